@@ -20,8 +20,8 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use crate::args::{
-    AccessVerb, Arguments, DnsVerb, GcVerb, ImageVerb, NodeVerb, OperatorVerb, PolicyVerb, RobotVerb, TagsVerb, TokenVerb,
-    UploadsVerb, UserVerb, Verb,
+    AccessVerb, Arguments, DnsVerb, GcVerb, ImageVerb, NodeVerb, OperatorVerb, PolicyVerb, RobotVerb, TagsVerb,
+    TokenVerb, UploadsVerb, UserVerb, Verb,
 };
 use crate::failure::{Exit, Failure};
 

@@ -28,8 +28,7 @@ pub(crate) async fn set(options: DnsSet) -> Result<(), Failure> {
 }
 
 pub(crate) async fn stop(options: DnsStop) -> Result<(), Failure> {
-    let revision =
-        Endpoints::new(options.endpoints.endpoints).serve_name(String::new(), 0, 0, Vec::new()).await?;
+    let revision = Endpoints::new(options.endpoints.endpoints).serve_name(String::new(), 0, 0, Vec::new()).await?;
     say!("the nodes answer for no name as of revision {}", units::thousands(revision));
     Ok(())
 }
@@ -106,16 +105,19 @@ struct Record {
 /// Names of the servers, and their addresses: these lie below the name themselves, so nobody else could tell them.
 fn records(names: &Names) -> Result<Vec<Record>, (&'static str, &'static str)> {
     let name = names.name.as_ref().ok_or(("the nodes answer for no name", "name one: `cluster-cli dns set`"))?;
-    let record = |name: &str, kind, data: &str| {
-        Record { name: name.to_owned(), ttl_s: DELEGATION_S, kind, data: data.to_owned() }
+    let record = |name: &str, kind, data: &str| Record {
+        name: name.to_owned(),
+        ttl_s: DELEGATION_S,
+        kind,
+        data: data.to_owned(),
     };
     let (mut servers, mut addresses) = (Vec::new(), Vec::new());
     for NamedRegion { region, servers: reached, .. } in names.regions.iter().filter(|one| !one.servers.is_empty()) {
         let server = format!("{region}.ns.{name}");
         servers.push(record(name, "NS", &format!("{server}.")));
-        addresses.extend(reached.iter().map(|address| {
-            record(&server, if address.contains(':') { "AAAA" } else { "A" }, address)
-        }));
+        addresses.extend(
+            reached.iter().map(|address| record(&server, if address.contains(':') { "AAAA" } else { "A" }, address)),
+        );
     }
     if servers.is_empty() {
         return Err(("no node answers questions yet", "set dns.listen in their configurations, and start them again"));

@@ -56,7 +56,11 @@ fn blobs(store: &Path) -> BTreeMap<Name, u64> {
     let mut blobs = BTreeMap::new();
     let parts = fs::read_dir(store.join("shared")).into_iter().flatten().flatten().map(|part| part.path());
     let number = |part: &PathBuf| part.file_name()?.to_str()?.parse::<u32>().ok();
-    let folders = parts.max_by_key(number).into_iter().chain([store.to_path_buf()]).map(|part| fs::read_dir(part.join("data/sha256")));
+    let folders = parts
+        .max_by_key(number)
+        .into_iter()
+        .chain([store.to_path_buf()])
+        .map(|part| fs::read_dir(part.join("data/sha256")));
     for folder in folders.flatten().flatten().flatten() {
         for file in fs::read_dir(folder.path()).into_iter().flatten().flatten() {
             let name = file.file_name().to_string_lossy().into_owned();

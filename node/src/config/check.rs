@@ -91,7 +91,8 @@ fn doors(config: &Config, reader: &Reader) -> Vec<Mistake> {
         let problem = "is not set, and clients cannot use the wildcard address of http.listen".to_owned();
         note("http", "public_url", problem, "set it to the URL by which clients reach this region");
     }
-    let mut listens = vec![("http", config.http.listen), ("peer", config.peer.listen), ("operator", config.operator.listen)];
+    let mut listens =
+        vec![("http", config.http.listen), ("peer", config.peer.listen), ("operator", config.operator.listen)];
     listens.extend(config.dns.listen.map(|listen| ("dns", listen)));
     for (at, (section, address)) in listens.iter().enumerate().filter(|(_, (_, address))| address.port() != 0) {
         if let Some((other, _)) = listens[..at].iter().find(|(_, other)| other == address) {

@@ -9,8 +9,8 @@ use super::reader::Reader;
 use super::schema::Preset::{Set, Unset};
 use super::schema::{Key, Section};
 use super::value::{
-    Addresses, Bandwidth, ByteSize, Count, HostPort, LogFormat, LogLevel, Millis, Networks, Position, Profile, ReadLease, Span,
-    StaleHead, Url, Via,
+    Addresses, Bandwidth, ByteSize, Count, HostPort, LogFormat, LogLevel, Millis, Networks, Position, Profile,
+    ReadLease, Span, StaleHead, Url, Via,
 };
 
 macro_rules! sections {

@@ -278,7 +278,8 @@ impl Value for Networks {
 pub struct Addresses(pub Vec<IpAddr>);
 
 impl Value for Addresses {
-    const ACCEPTS: &'static str = "a list of addresses such as [\"192.0.2.7\", \"2001:db8::7\"] (environment: \"192.0.2.7,2001:db8::7\")";
+    const ACCEPTS: &'static str =
+        "a list of addresses such as [\"192.0.2.7\", \"2001:db8::7\"] (environment: \"192.0.2.7,2001:db8::7\")";
 
     fn read(raw: &Raw) -> Option<Self> {
         let Networks(networks) = Networks::read(raw)?;

@@ -206,7 +206,8 @@ impl Names {
         // those are left that nobody took out on purpose.
         let is_any_fit = regions.iter().any(|(.., obstacle)| obstacle.is_none());
         let serves_pulls = Facts::gather(&self.0.phase.get()).readiness(Purpose::Pull).ready;
-        let is_left = |id: RegionId, obstacle| !is_any_fit && obstacle == Some(Obstacle::Unwell) && (id == here || !serves_pulls);
+        let is_left =
+            |id: RegionId, obstacle| !is_any_fit && obstacle == Some(Obstacle::Unwell) && (id == here || !serves_pulls);
         let regions = regions.into_iter().map(|(row, reach, obstacle)| Region {
             id: row.id,
             name: row.name,

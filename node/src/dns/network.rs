@@ -93,9 +93,9 @@ pub(super) async fn look(rooms: &Rooms, itself: Seen) -> Looks {
     }
     let together = own.iter().map(|(region, seen)| {
         let others = targets.iter().zip(&looked).filter(|(target, _)| target.region != *region);
-        let told = others.filter_map(|(_, (_, unwell))| unwell.as_ref()).map(|unwell| {
-            if unwell.contains(&region.0) { Seen::Unwell } else { Seen::Well }
-        });
+        let told = others
+            .filter_map(|(_, (_, unwell))| unwell.as_ref())
+            .map(|unwell| if unwell.contains(&region.0) { Seen::Unwell } else { Seen::Well });
         // What a region says of itself counts alone: nobody else knows that better.
         let all: Vec<Seen> = if *region == here { vec![*seen] } else { told.chain([*seen]).collect() };
         (*region, Seen::together(&all))

@@ -12,15 +12,16 @@ use proto::admin::{
     ComparisonRequest, ComparisonResponse, CordonRequest, CordonResponse, EnrolRequest, EnrolResponse,
     ImageStatusRequest, ImageStatusResponse, InitRequest, InitResponse, InviteRequest, InviteResponse, JoinRequest,
     JoinResponse, KeepAuditRequest, KeepAuditResponse, LeaveRequest, LeaveResponse, ListUploadsRequest,
-    ListUploadsResponse, LookAroundRequest, LookAroundResponse, NodeStatusRequest, NodeStatusResponse, PauseRequest, PauseResponse, Place as WirePlace,
-    ReloadRequest, ReloadResponse, RemovalsRequest, RemovalsResponse, RemoveOperatorRequest, RemoveOperatorResponse,
-    RemovePrincipalRequest, RemovePrincipalResponse, RenewSecretsRequest, RenewSecretsResponse, RequireLoginRequest,
-    RequireLoginResponse, RollbackTagRequest, RollbackTagResponse, SetDnsRequest, SetDnsResponse, SetGrantRequest, SetGrantResponse, SetPolicyRequest,
-    SetPolicyResponse, SetPrincipalRequest, SetPrincipalResponse, ShowAccessRequest, ShowAccessResponse, ShowDnsRequest, ShowDnsResponse,
-    ShowPoliciesRequest, ShowPoliciesResponse, ShowTrustRequest, ShowTrustResponse, SurveyPolicyRequest,
-    SurveyPolicyResponse, SurveyRetentionRequest, SurveyRetentionResponse, SyncRequest, SyncResponse,
-    TagHistoryRequest, TagHistoryResponse, TransferLeaderRequest, TransferLeaderResponse, UninviteRequest,
-    UninviteResponse, VerifyRequest, VerifyResponse,
+    ListUploadsResponse, LookAroundRequest, LookAroundResponse, NodeStatusRequest, NodeStatusResponse, PauseRequest,
+    PauseResponse, Place as WirePlace, ReloadRequest, ReloadResponse, RemovalsRequest, RemovalsResponse,
+    RemoveOperatorRequest, RemoveOperatorResponse, RemovePrincipalRequest, RemovePrincipalResponse,
+    RenewSecretsRequest, RenewSecretsResponse, RequireLoginRequest, RequireLoginResponse, RollbackTagRequest,
+    RollbackTagResponse, SetDnsRequest, SetDnsResponse, SetGrantRequest, SetGrantResponse, SetPolicyRequest,
+    SetPolicyResponse, SetPrincipalRequest, SetPrincipalResponse, ShowAccessRequest, ShowAccessResponse,
+    ShowDnsRequest, ShowDnsResponse, ShowPoliciesRequest, ShowPoliciesResponse, ShowTrustRequest, ShowTrustResponse,
+    SurveyPolicyRequest, SurveyPolicyResponse, SurveyRetentionRequest, SurveyRetentionResponse, SyncRequest,
+    SyncResponse, TagHistoryRequest, TagHistoryResponse, TransferLeaderRequest, TransferLeaderResponse,
+    UninviteRequest, UninviteResponse, VerifyRequest, VerifyResponse,
 };
 use state::command::{Command, NewNode, Trust};
 use tonic::{Code, Request, Response, Status};
@@ -30,8 +31,9 @@ use super::parse::parse_durability;
 use super::refusal::{from_birth, from_propose, from_read, from_state, refuse};
 use super::server_survey::{Cursor, Scope};
 use super::{
-    server_access, server_audit, server_backup, server_dns, server_image, server_join, server_keeping, server_leader, server_leave,
-    server_policy, server_status, server_survey, server_sync, server_tags, server_trust, server_uploads, server_verify,
+    server_access, server_audit, server_backup, server_dns, server_image, server_join, server_keeping, server_leader,
+    server_leave, server_policy, server_status, server_survey, server_sync, server_tags, server_trust, server_uploads,
+    server_verify,
 };
 use crate::assemble::{House, Joining};
 use crate::config::{Changes, table};

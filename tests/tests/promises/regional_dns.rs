@@ -122,7 +122,11 @@ async fn clients_are_sent_where_it_is_near_and_well() {
     for region in [0, 2] {
         wait::until("the dead region to be left out", PATIENCE, || async {
             let told = ask(server(&cluster, region), NAME, Kind::A, Some(client)).await?;
-            if told.records.len() == 1 && told.records != [address(1).to_string()] { Ok(()) } else { Err(format!("{told:?}")) }
+            if told.records.len() == 1 && told.records != [address(1).to_string()] {
+                Ok(())
+            } else {
+                Err(format!("{told:?}"))
+            }
         })
         .await;
     }
@@ -148,7 +152,11 @@ async fn a_region_that_is_cut_off_is_named_by_itself_alone() {
     for region in [0, 1] {
         wait::until("the region beyond the cut to be left out", PATIENCE, || async {
             let told = ask(server(&cluster, region), NAME, Kind::A, Some(client)).await?;
-            if told.records.len() == 1 && told.records != [address(2).to_string()] { Ok(()) } else { Err(format!("{told:?}")) }
+            if told.records.len() == 1 && told.records != [address(2).to_string()] {
+                Ok(())
+            } else {
+                Err(format!("{told:?}"))
+            }
         })
         .await;
     }

@@ -139,9 +139,8 @@ mod tests {
     #[test]
     fn a_network_gets_its_rate_and_no_more() {
         let limit = Limit::new(10);
-        let answered = |client: &str, now_ms| {
-            (0..100).filter(|_| limit.take(at(client), now_ms) == Verdict::Answer).count()
-        };
+        let answered =
+            |client: &str, now_ms| (0..100).filter(|_| limit.take(at(client), now_ms) == Verdict::Answer).count();
         assert_eq!(answered("192.0.2.1", 10_000), 20);
         assert_eq!(answered("192.0.2.99", 10_500), 5, "they share");
         assert_eq!(answered("198.51.100.1", 10_500), 20, "others do not");

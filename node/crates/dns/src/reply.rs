@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use dns_wire::base::charstr::CharStr;
 use dns_wire::base::iana::{Class, OptRcode, OptionCode, Rtype};
 use dns_wire::base::message_builder::{
-    AdditionalBuilder, AnswerBuilder, MessageBuilder, PushError, QuestionBuilder, RecordSectionBuilder, StaticCompressor,
+    AdditionalBuilder, AnswerBuilder, MessageBuilder, PushError, QuestionBuilder, RecordSectionBuilder,
+    StaticCompressor,
 };
 use dns_wire::base::name::{ParsedName, ToName};
 use dns_wire::base::wire::Composer;
@@ -234,7 +235,9 @@ impl Answer {
             Rtype::SOA if entry.is_top => records.soa(answer, LASTING_S),
             Rtype::NS if entry.is_top => {
                 let servers = records.view.servers.iter();
-                servers.map(|server| (records.name, Ttl::from_secs(LASTING_S), Ns::new(server))).try_for_each(|ns| answer.push(ns))
+                servers
+                    .map(|server| (records.name, Ttl::from_secs(LASTING_S), Ns::new(server)))
+                    .try_for_each(|ns| answer.push(ns))
             }
             Rtype::CAA if entry.is_top => {
                 records.view.zone.issuers.iter().try_for_each(|issuer| records.issuer(answer, issuer))
@@ -336,8 +339,7 @@ impl Records<'_> {
         let master = servers.first().unwrap_or(name);
         let absent = seconds(self.view.absent_s());
         let serial = Serial(zone.serial);
-        let soa =
-            Soa::new(master, contact, serial, seconds(REFRESH_S), seconds(RETRY_S), seconds(EXPIRE_S), absent);
+        let soa = Soa::new(master, contact, serial, seconds(REFRESH_S), seconds(RETRY_S), seconds(EXPIRE_S), absent);
         to.push((name, seconds(ttl_s), soa))
     }
 

@@ -178,7 +178,10 @@ fn the_name_has_the_address_of_the_nearest_region() {
     let header = asked.header();
     assert!(header.qr() && header.aa() && header.rd() && !header.ra() && !header.tc() && header.id() == 0x1234);
     assert_eq!(Question { client: "10.1.2.3", ..Question::default() }.ask(&view).answer(), ["30 A 198.51.100.1"]);
-    assert_eq!(Question { client: "::ffff:203.0.113.9", ..Question::default() }.ask(&view).answer(), ["30 A 198.51.100.1"]);
+    assert_eq!(
+        Question { client: "::ffff:203.0.113.9", ..Question::default() }.ask(&view).answer(),
+        ["30 A 198.51.100.1"]
+    );
     // The name comes back as it was written: some resolvers count on that.
     assert!(asked.0.packet.windows(8).any(|bytes| bytes == b"ReGiStRy"));
 }

@@ -160,13 +160,8 @@ const LEVEL_6: Rules = Rules {
     ..LEVEL_1
 };
 
-const LEVEL_8: Rules = Rules {
-    dns_addresses_max: 16,
-    dns_networks_max: 10_000,
-    dns_texts_max: 100,
-    dns_text_bytes_max: 1_000,
-    ..LEVEL_6
-};
+const LEVEL_8: Rules =
+    Rules { dns_addresses_max: 16, dns_networks_max: 10_000, dns_texts_max: 100, dns_text_bytes_max: 1_000, ..LEVEL_6 };
 
 /// The rules at a level; none where this release does not know it.
 pub(crate) fn rules(level: u32) -> Option<&'static Rules> {

@@ -153,7 +153,8 @@ impl Entry<'_> {
             },
             Command::Dns(Dns::Map { networks, region: to }) => {
                 let to = to.map(region).transpose()?;
-                Deed::new(if to.is_some() { "dns.map" } else { "dns.unmap" }, to.unwrap_or_default()).all("networks", networks)
+                Deed::new(if to.is_some() { "dns.map" } else { "dns.unmap" }, to.unwrap_or_default())
+                    .all("networks", networks)
             }
             Command::Dns(Dns::Text { name, texts }) => Deed::new("dns.text", name).with("texts", texts.len()),
             // What nodes say of their stores, and what the cluster does by rules that somebody set.

@@ -5,7 +5,8 @@ use std::fmt::Display;
 use domain::{Digest, RepositoryName};
 
 use super::{
-    Command, Dns, Expire, HeldCopy, NewNode, Precondition, PutManifest, Served, SetPolicy, SetPrincipal, StoreClaim, Trust,
+    Command, Dns, Expire, HeldCopy, NewNode, Precondition, PutManifest, Served, SetPolicy, SetPrincipal, StoreClaim,
+    Trust,
 };
 use crate::rows::{Grant, Keep, Placement, Purpose, Quota, Retention};
 

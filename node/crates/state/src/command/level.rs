@@ -1,9 +1,7 @@
 //! Which commands a cluster takes at its format level, and while its states differ.
 
 use super::{Command, SetPolicy, Trust};
-use crate::level::{
-    AUDIT_LEVEL, DNS_LEVEL, PEOPLE_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SHARING_LEVEL, TRUST_LEVEL,
-};
+use crate::level::{AUDIT_LEVEL, DNS_LEVEL, PEOPLE_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SHARING_LEVEL, TRUST_LEVEL};
 use crate::rows::Grant;
 
 impl Command {

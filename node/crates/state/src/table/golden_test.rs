@@ -24,8 +24,9 @@ use crate::codec::{Bad, Row};
 use crate::command::Served;
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{
-    Actions, Authority, Blob, Chain, Counting, Departure, DnsRegion, DnsZone, Grant, Keep, Link, Manifest, Meta, Move, Placement, Policy,
-    Purpose, Quota, QuotaRow, RegionState, Removed, Repository, Retention, RetentionRow, TagRow, Usage,
+    Actions, Authority, Blob, Chain, Counting, Departure, DnsRegion, DnsZone, Grant, Keep, Link, Manifest, Meta, Move,
+    Placement, Policy, Purpose, Quota, QuotaRow, RegionState, Removed, Repository, Retention, RetentionRow, TagRow,
+    Usage,
 };
 
 const DIGEST: Digest = Digest::Sha256([0x11; 32]);

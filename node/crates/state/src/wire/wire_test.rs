@@ -15,8 +15,8 @@ use crate::outcome::{Counted, Invalid, Refusal};
 use crate::rows::{Actions, Grant, Keep, Placement, Purpose, Quota, RegionState, Retention};
 use domain::manifest::Subject;
 use domain::{
-    Algorithm, BirthId, Blake3Root, Boot, ClusterId, CopyId, Digest, Durability, InvitationId, KeyId, Network, NodeId, Place,
-    RegionId, RegionName, RepositoryName, RequestId, Revision, Role, StoreId, Tag, digest::encode_hex,
+    Algorithm, BirthId, Blake3Root, Boot, ClusterId, CopyId, Digest, Durability, InvitationId, KeyId, Network, NodeId,
+    Place, RegionId, RegionName, RepositoryName, RequestId, Revision, Role, StoreId, Tag, digest::encode_hex,
 };
 
 fn digest() -> impl Strategy<Value = Digest> {
@@ -258,15 +258,18 @@ fn trust() -> impl Strategy<Value = Trust> {
 fn dns() -> impl Strategy<Value = Command> {
     let address = any::<IpAddr>;
     let addresses = || prop::collection::vec(address(), 0..4);
-    let network = (address(), 0u8..=32).prop_filter_map("a length", |(address, length)| Network::around(address, length));
-    let served = (".+", any::<(u32, u32, Vec<String>)>()).prop_map(|(name, (ttl_s, regions_per_answer, issuers))| {
-        Served { name, ttl_s, regions_per_answer, issuers }
-    });
+    let network =
+        (address(), 0u8..=32).prop_filter_map("a length", |(address, length)| Network::around(address, length));
+    let served = (".+", any::<(u32, u32, Vec<String>)>())
+        .prop_map(|(name, (ttl_s, regions_per_answer, issuers))| Served { name, ttl_s, regions_per_answer, issuers });
     let region = || any::<u32>().prop_map(RegionId);
     let change = prop_oneof![
         prop::option::of(served).prop_map(Dns::Serve),
-        (region(), addresses(), addresses())
-            .prop_map(|(region, registry, servers)| Dns::Reach { region, registry, servers }),
+        (region(), addresses(), addresses()).prop_map(|(region, registry, servers)| Dns::Reach {
+            region,
+            registry,
+            servers
+        }),
         (prop::collection::vec(network, 0..4), prop::option::of(region()))
             .prop_map(|(networks, region)| Dns::Map { networks, region }),
         any::<(String, Vec<String>)>().prop_map(|(name, texts)| Dns::Text { name, texts }),
