@@ -4,6 +4,7 @@ mod access;
 mod audit;
 mod checks;
 mod dns;
+pub(crate) mod events;
 mod places;
 mod policy;
 mod trust;
@@ -127,6 +128,11 @@ pub(crate) enum Verb {
     Cordon(Cordon),
     /// Take a cordon back
     Uncordon(Cordon),
+    /// Show what happened, in order: pushes, deletes, and where images have arrived
+    Events(events::Events),
+    /// Have events sent to other systems
+    #[command(subcommand)]
+    Webhook(events::WebhookVerb),
     /// The registry's own name, which the nodes answer for
     #[command(subcommand)]
     Dns(DnsVerb),

@@ -91,6 +91,8 @@ async fn run(verb: Verb) -> Result<(), Failure> {
         Verb::Login(options) => verbs::trust::login(options).await,
         Verb::Certificate(options) => verbs::certificate::make(options).await,
         Verb::Audit(options) => verbs::audit::audit(*options).await,
+        Verb::Events(options) => verbs::events::run(options).await,
+        Verb::Webhook(verb) => verbs::webhook::run(verb).await,
         Verb::Leave(options) => verbs::leave::leave(options).await,
         Verb::Cordon(options) => verbs::cordon::set(options, true).await,
         Verb::Uncordon(options) => verbs::cordon::set(options, false).await,

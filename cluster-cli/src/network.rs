@@ -7,6 +7,7 @@ mod checks;
 mod connect;
 mod device;
 mod dns;
+pub(crate) mod events;
 mod places;
 mod policy;
 mod trust;

@@ -87,6 +87,8 @@ fn place(mistake: Mistake) -> Option<Place> {
         Mistake::TrustLists => ("buckets", &[Kind::Silent(Fault::NoLists)]),
         Mistake::DeleteEarly => ("buckets", &[Kind::Late]),
         Mistake::CountReaders => ("shared-bucket", &[Kind::Emptied]),
+        Mistake::ForgetOutbox | Mistake::AdvanceEarly => ("hooks", &[Kind::Kill]),
+        Mistake::TellOnNews => ("hooks", &[Kind::Cut(Cut::Apart)]),
         Mistake::TrustState => ("trials", &[Kind::RottenState]),
         // The simulation looks for these. Real nodes do not even become a cluster with the first, and hardly ever meet the others.
         Mistake::ApplyUnordered

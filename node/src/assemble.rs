@@ -376,6 +376,7 @@ impl House {
             self.tasks.clone(),
             self.requests.clone(),
         );
+        let events = events::Handle::start(metadata.clone(), &self.tasks);
         let authorities = self.config().http.issuer_authorities.clone();
         let issuers = Arc::new(Issuers::new(authorities, self.requests.clone()));
         let mut routes = tonic::service::Routes::builder();
@@ -386,13 +387,19 @@ impl House {
         // Who knows from before that it was taken out serves nothing, not even until the task below says so.
         self.registry.set(match metadata.removal() {
             Some(removal) => self.closed(&removal.sentence(identity.node)),
-            None => http::routes(registry.clone(), issuers.clone(), self.limits.clone(), self.requests.clone()),
+            None => http::routes(
+                registry.clone(),
+                events.feed(),
+                issuers.clone(),
+                self.limits.clone(),
+                self.requests.clone(),
+            ),
         });
         let watching = blob_disk::watch(blobs.clone(), metadata.clone(), self.tasks.token());
         self.tasks.spawn(TaskKind::Worker, "blob-disk", watching);
         self.tasks.spawn(TaskKind::Worker, "bandwidth hours", Arc::clone(self).keep_hours());
         self.tasks.spawn(TaskKind::Worker, "removal", Arc::clone(self).close_when_removed(metadata.clone()));
-        let rooms = Arc::new(Rooms { metadata, blobs, replication, registry, issuers });
+        let rooms = Arc::new(Rooms { metadata, blobs, replication, registry, events, issuers });
         self.phase.set(Phase::Member(Arc::clone(&rooms)));
         self.names.begin(&rooms, &self.tasks);
         // The configuration may have changed while the rooms were opened.

@@ -16,6 +16,8 @@ pub struct Rooms {
     pub replication: replication::Handle,
     /// Pushes and pulls.
     pub registry: registry::Handle,
+    /// Events and webhooks.
+    pub events: events::Handle,
     /// Whose tokens let somebody in.
     pub issuers: Arc<Issuers>,
 }

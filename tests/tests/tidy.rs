@@ -23,6 +23,7 @@ const FLOORS: &[(&str, u8)] = &[
     ("state", 2),
     ("consensus", 3),
     ("replication", 4),
+    ("events", 4),
     ("registry", 5),
     ("node", 6),
 ];

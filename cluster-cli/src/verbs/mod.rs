@@ -7,6 +7,7 @@ pub(crate) mod birth;
 pub(crate) mod certificate;
 pub(crate) mod cordon;
 pub(crate) mod dns;
+pub(crate) mod events;
 pub(crate) mod gc;
 pub(crate) mod image;
 pub(crate) mod leader;
@@ -21,6 +22,7 @@ pub(crate) mod trust;
 pub(crate) mod uploads;
 pub(crate) mod verify;
 pub(crate) mod wait;
+pub(crate) mod webhook;
 
 use serde::Serialize;
 

@@ -10,6 +10,7 @@ mod server_access;
 mod server_audit;
 mod server_backup;
 mod server_dns;
+mod server_events;
 mod server_image;
 mod server_join;
 mod server_keeping;

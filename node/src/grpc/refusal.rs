@@ -123,6 +123,12 @@ pub(super) fn from_refusal(refusal: &Refusal) -> Status {
             Code::FailedPrecondition,
             "ask for fewer with `cluster-cli policy set PREFIX --durability …` (`policy show` lists them), or use --force",
         ),
+        Refusal::Invalid(Invalid::UnknownWebhook | Invalid::WebhookName) => {
+            (Code::InvalidArgument, "run `cluster-cli webhook list` to see what there is")
+        }
+        Refusal::Invalid(Invalid::OtherWebhook) => {
+            (Code::InvalidArgument, "`cluster-cli webhook add --replace` replaces it")
+        }
         Refusal::Invalid(_) => (Code::InvalidArgument, "run `cluster-cli regions` to see what there is"),
         Refusal::Level { .. } => (
             Code::FailedPrecondition,

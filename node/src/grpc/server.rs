@@ -8,17 +8,18 @@ use domain::{NodeId, Place, RegionId, RegionName, Revision, Token, TokenKind};
 use proto::admin::admin_server::{Admin, AdminServer};
 use proto::admin::{
     AppointRequest, AppointResponse, AuditRequest, AuditResponse, BackupRequest, CallOffLeaveRequest,
-    CallOffLeaveResponse, CancelUploadsRequest, CancelUploadsResponse, ClusterStatusRequest, ClusterStatusResponse,
-    ComparisonRequest, ComparisonResponse, CordonRequest, CordonResponse, EnrolRequest, EnrolResponse,
-    ImageStatusRequest, ImageStatusResponse, InitRequest, InitResponse, InviteRequest, InviteResponse, JoinRequest,
-    JoinResponse, KeepAuditRequest, KeepAuditResponse, LeaveRequest, LeaveResponse, ListUploadsRequest,
-    ListUploadsResponse, LookAroundRequest, LookAroundResponse, NodeStatusRequest, NodeStatusResponse, PauseRequest,
-    PauseResponse, Place as WirePlace, ReloadRequest, ReloadResponse, RemovalsRequest, RemovalsResponse,
-    RemoveOperatorRequest, RemoveOperatorResponse, RemovePrincipalRequest, RemovePrincipalResponse,
-    RenewSecretsRequest, RenewSecretsResponse, RequireLoginRequest, RequireLoginResponse, RollbackTagRequest,
-    RollbackTagResponse, SetDnsRequest, SetDnsResponse, SetGrantRequest, SetGrantResponse, SetPolicyRequest,
-    SetPolicyResponse, SetPrincipalRequest, SetPrincipalResponse, ShowAccessRequest, ShowAccessResponse,
-    ShowDnsRequest, ShowDnsResponse, ShowPoliciesRequest, ShowPoliciesResponse, ShowTrustRequest, ShowTrustResponse,
+    CallOffLeaveResponse, CancelUploadsRequest, CancelUploadsResponse, ChangeWebhookRequest, ChangeWebhookResponse,
+    ClusterStatusRequest, ClusterStatusResponse, ComparisonRequest, ComparisonResponse, CordonRequest, CordonResponse,
+    EnrolRequest, EnrolResponse, EventsRequest, EventsResponse, ImageStatusRequest, ImageStatusResponse, InitRequest,
+    InitResponse, InviteRequest, InviteResponse, JoinRequest, JoinResponse, KeepAuditRequest, KeepAuditResponse,
+    LeaveRequest, LeaveResponse, ListUploadsRequest, ListUploadsResponse, LookAroundRequest, LookAroundResponse,
+    NodeStatusRequest, NodeStatusResponse, PauseRequest, PauseResponse, Place as WirePlace, ReloadRequest,
+    ReloadResponse, RemovalsRequest, RemovalsResponse, RemoveOperatorRequest, RemoveOperatorResponse,
+    RemovePrincipalRequest, RemovePrincipalResponse, RenewSecretsRequest, RenewSecretsResponse, RequireLoginRequest,
+    RequireLoginResponse, RollbackTagRequest, RollbackTagResponse, SetDnsRequest, SetDnsResponse, SetEventsRequest,
+    SetEventsResponse, SetGrantRequest, SetGrantResponse, SetPolicyRequest, SetPolicyResponse, SetPrincipalRequest,
+    SetPrincipalResponse, ShowAccessRequest, ShowAccessResponse, ShowDnsRequest, ShowDnsResponse, ShowPoliciesRequest,
+    ShowPoliciesResponse, ShowTrustRequest, ShowTrustResponse, ShowWebhooksRequest, ShowWebhooksResponse,
     SurveyPolicyRequest, SurveyPolicyResponse, SurveyRetentionRequest, SurveyRetentionResponse, SyncRequest,
     SyncResponse, TagHistoryRequest, TagHistoryResponse, TransferLeaderRequest, TransferLeaderResponse,
     UninviteRequest, UninviteResponse, VerifyRequest, VerifyResponse,
@@ -31,9 +32,9 @@ use super::parse::parse_durability;
 use super::refusal::{from_birth, from_propose, from_read, from_state, refuse};
 use super::server_survey::{Cursor, Scope};
 use super::{
-    server_access, server_audit, server_backup, server_dns, server_image, server_join, server_keeping, server_leader,
-    server_leave, server_policy, server_status, server_survey, server_sync, server_tags, server_trust, server_uploads,
-    server_verify,
+    server_access, server_audit, server_backup, server_dns, server_events, server_image, server_join, server_keeping,
+    server_leader, server_leave, server_policy, server_status, server_survey, server_sync, server_tags, server_trust,
+    server_uploads, server_verify,
 };
 use crate::assemble::{House, Joining};
 use crate::config::{Changes, table};
@@ -437,6 +438,25 @@ impl Admin for AdminService {
 
     async fn audit(&self, request: Request<AuditRequest>) -> Result<Response<AuditResponse>, Status> {
         server_audit::show(&*self.rooms()?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn events(&self, request: Request<EventsRequest>) -> Result<Response<EventsResponse>, Status> {
+        server_events::page(&*self.rooms()?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn set_events(&self, request: Request<SetEventsRequest>) -> Result<Response<SetEventsResponse>, Status> {
+        server_events::set(&*self.rooms()?, origin(&request), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn change_webhook(
+        &self,
+        request: Request<ChangeWebhookRequest>,
+    ) -> Result<Response<ChangeWebhookResponse>, Status> {
+        server_events::change(&*self.rooms()?, origin(&request), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn show_webhooks(&self, _: Request<ShowWebhooksRequest>) -> Result<Response<ShowWebhooksResponse>, Status> {
+        server_events::show(&*self.rooms()?).await.map(Response::new)
     }
 
     async fn renew_secrets(

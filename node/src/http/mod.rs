@@ -12,6 +12,7 @@ mod body;
 mod byteranges;
 mod catalog;
 mod error;
+mod feed;
 mod framing;
 mod headers;
 mod limits;
@@ -67,6 +68,7 @@ const WAITS_AFTER: Duration = Duration::from_secs(1);
 /// What the door's handlers share.
 struct Door {
     registry: Handle,
+    feed: events::Feed,
     limits: Limits,
     tasks: Tasks,
     guard: access::Guard,
@@ -106,12 +108,12 @@ impl Asking {
 }
 
 /// The registry's routes: everything at and below `/v2`, and what clients need to log in.
-pub fn routes(registry: Handle, issuers: Arc<Issuers>, limits: Limits, tasks: Tasks) -> Routes {
+pub fn routes(registry: Handle, feed: events::Feed, issuers: Arc<Issuers>, limits: Limits, tasks: Tasks) -> Routes {
     let (region, node) = (registry.region().as_str(), registry.node().to_string());
     let own = [(names::REGION, region), (names::NODE, node.as_str())];
     let own = own.into_iter().filter_map(|(name, value)| Some((name, HeaderValue::from_str(value).ok()?))).collect();
     let guard = access::Guard::new(&registry, issuers, &limits.settings());
-    let door = Arc::new(Door { registry, limits, tasks, guard, own });
+    let door = Arc::new(Door { registry, feed, limits, tasks, guard, own });
     Routes::new(move |request| serve_one(door.clone(), request))
 }
 
@@ -210,7 +212,9 @@ async fn in_time(
     }
     wait(place)?;
     let answered = answering.await;
-    place.go_on();
+    if !answered.as_ref().is_ok_and(feed::is_stream) {
+        place.go_on();
+    }
     answered
 }
 
@@ -235,6 +239,9 @@ async fn answer(
     }
     if parts.uri.path().starts_with(access::ACCOUNT_PATH) {
         return Box::pin(access::serve_account(door, &parts, body)).await;
+    }
+    if parts.uri.path() == feed::PATH {
+        return Box::pin(feed::serve(door, parts, &place)).await;
     }
     let Some(path) = path::parse(parts.uri.path()) else { return Err(Failure::not_found(parts.uri.path())) };
     let Path { name, resource } = path;

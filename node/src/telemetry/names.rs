@@ -75,6 +75,10 @@ metrics! {
     RESTARTS Counter "longshore_worker_restarts" "Workers of replication and collection that panicked and began anew since start; a person must look";
     SUSPECTS Gauge "longshore_damaged_last_copies" "Damaged copies here of blobs that no other region holds; they serve what is whole of them";
     DURABILITY_SECONDS Histogram "longshore_durability_wait_seconds" "Seconds that manifest puts waited for their blobs to be durable in enough regions";
+    WEBHOOK_BEHIND Gauge "longshore_webhook_behind_events" "Events after the cursor of a webhook, be they for it or not, by webhook";
+    WEBHOOK_PARKED Gauge "longshore_webhook_parked_events" "Events that a receiver fails on and that wait for an operator, by webhook";
+    WEBHOOK_DELIVERED Counter "longshore_webhook_delivered_events" "Events that a receiver took from any region, by webhook";
+    WEBHOOK_FAILED Counter "longshore_webhook_failed_attempts" "Requests to a receiver that failed in any region, by webhook";
     UPLOADS Gauge "longshore_uploads" "Upload sessions open here";
     UPLOADS_MAX Gauge "longshore_uploads_max" "Upload sessions that may be open here at once";
     CERTIFICATE_END Gauge "longshore_certificate_not_after_seconds" "When the certificate of the registry's door ends, in seconds since 1970";

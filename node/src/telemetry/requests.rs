@@ -149,6 +149,7 @@ fn route_of(path: &str) -> &'static str {
         (Some("v2"), None, _) => "base",
         (Some("healthz" | "readyz" | "metrics"), None, _) => "operators",
         _ if !path.starts_with("v2/") => "other",
+        (Some("_events"), Some("v2"), None) => "events",
         (Some("_catalog"), Some("v2"), None) => "catalog",
         (Some("uploads"), Some("blobs"), Some(_)) | (Some(_), Some("uploads"), Some("blobs")) => "uploads",
         (Some("list"), Some("tags"), Some(_)) => "tags",

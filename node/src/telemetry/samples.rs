@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use consensus::Agreement;
 use domain::{NodeId, RegionId};
+use events::Standing;
 use runtime::durations::Counted;
 
 use super::names::{self, Metric};
@@ -68,6 +69,7 @@ pub(super) fn samples(phase: &Phase, limits: &Limits, certificate: Option<&Certi
     if let Some(rooms) = phase.rooms() {
         list.extend(of_metadata(&rooms));
         list.extend(of_blobs(&rooms));
+        list.extend(of_webhooks(&rooms));
     }
     list.extend(of_the_door(limits));
     if let Some(certificate) = certificate {
@@ -93,6 +95,19 @@ fn of_metadata(rooms: &Rooms) -> Vec<(Metric, Value)> {
         (names::UNDECIDED, matches!(agreement, Agreement::Undecided { .. }).into()),
         (names::COMMIT_SECONDS, Value::Durations(metadata.commits())),
         (names::PEER_ROUND_TRIP, Value::Each("region", round_trips(rooms))),
+    ]
+}
+
+fn of_webhooks(rooms: &Rooms) -> [(Metric, Value); 4] {
+    let all = rooms.metadata.local().and_then(|view| Standing::all(&view)).unwrap_or_default();
+    let each = |number: fn(&Standing) -> u64| {
+        Value::Each("webhook", all.iter().map(|one| (one.name.clone(), Number::Whole(number(one)))).collect())
+    };
+    [
+        (names::WEBHOOK_BEHIND, each(|one| one.behind)),
+        (names::WEBHOOK_PARKED, each(|one| one.deliveries.progress.parked.len() as u64)),
+        (names::WEBHOOK_DELIVERED, each(|one| one.deliveries.progress.delivered)),
+        (names::WEBHOOK_FAILED, each(|one| one.deliveries.progress.failed)),
     ]
 }
 

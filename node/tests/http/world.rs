@@ -266,7 +266,13 @@ async fn node(root: &Path, name: &str, member: Option<SocketAddr>, manner: Manne
         server.serve_with_incoming_shutdown(TcpListenerStream::new(peers), stop.cancelled_owned()).await.unwrap();
     });
     let limits = node::http::Limits::new(settings);
-    let routes = node::http::routes(registry, no_issuers(&tasks), limits.clone(), tasks.clone());
+    let routes = node::http::routes(
+        registry,
+        events::Feed::new(metadata.clone()),
+        no_issuers(&tasks),
+        limits.clone(),
+        tasks.clone(),
+    );
     let serving = node::http::serve(doors, None, routes, limits, tasks.token(), tasks.clone());
     tasks.spawn_fallible(TaskKind::Door, "http door", serving);
     Node { door, peer, metadata, blobs, held, tasks }

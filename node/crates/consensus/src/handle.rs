@@ -26,6 +26,7 @@ use crate::model::{
 };
 use crate::propose::Proposer;
 use crate::read::Reader;
+use crate::sealer::Sealer;
 use crate::server;
 
 /// The room's handle. Cheap to clone.
@@ -325,6 +326,12 @@ impl Handle {
     /// What this node proves itself with; none where nodes prove nothing.
     pub fn keys(&self) -> Option<&Keys> {
         self.member().peers().keys()
+    }
+
+    /// Seals and opens secrets of the state; none where nodes prove nothing, or the state cannot be read.
+    pub fn sealer(&self) -> Option<Sealer> {
+        let (keys, authority) = (self.keys()?.clone(), self.local().ok()?.authority().ok()??);
+        Some(Sealer { in_force: keys.in_force(&authority), keys })
     }
 
     /// Clients of the registry and their rights, as they are known here.

@@ -205,13 +205,18 @@ impl Keys {
         newest.expect("a cluster has a key from its birth on").seal(place, secret)
     }
 
-    fn open(&self, place: &str, sealed: &[u8]) -> Option<impl Deref<Target = Vec<u8>> + use<>> {
+    pub(crate) fn open(&self, place: &str, sealed: &[u8]) -> Option<impl Deref<Target = Vec<u8>> + use<>> {
         self.cluster_keys().iter().rev().find_map(|key| key.open(place, sealed))
     }
 
     /// Whether this node has the key that the authority's is sealed with.
     pub(crate) fn opens(&self, row: &rows::Authority) -> bool {
         self.open(AUTHORITY, &row.sealed_key).is_some()
+    }
+
+    /// That key.
+    pub(crate) fn in_force(&self, row: &rows::Authority) -> Option<ClusterKey> {
+        self.cluster_keys().into_iter().rfind(|key| key.open(AUTHORITY, &row.sealed_key).is_some())
     }
 
     /// Another authority for the cluster, its key sealed for the state: somebody was taken out who knows the one before.

@@ -5,6 +5,7 @@
 //! secret        passwords and robots' secrets, and what is kept of them
 //! federation    logins that rest on tokens of others
 //! oidc          tokens that foreign issuers wrote
+//! webhook       signatures that receivers of webhooks verify
 //! signer        texts that only this cluster can have written
 //! ```
 
@@ -12,10 +13,12 @@ mod federation;
 pub mod oidc;
 mod secret;
 mod signer;
+mod webhook;
 
 pub use federation::Federation;
 pub use secret::{Kept, hash_password, new_robot_secret};
 pub use signer::Signer;
+pub use webhook::WebhookKey;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

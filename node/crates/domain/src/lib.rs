@@ -8,7 +8,7 @@
 //! ```text
 //! reference, upload_id, correlation_id   a tag or a digest; the id of an upload session; of a client's request
 //! token                                  a text that lets its bearer in
-//! audit                                  who did what
+//! audit, event, calendar                 who did what; what happened; when
 //! repository, tag, region, role, ids     names, and numbers that the cluster mints
 //! network                                blocks of addresses
 //! manifest, content_range, durability    documents, chunks, what a policy asks for
@@ -18,11 +18,13 @@
 //! ```
 
 pub mod audit;
+pub mod calendar;
 pub mod content_range;
 pub mod correlation_id;
 pub mod digest;
 pub mod durability;
 pub mod entity_tag;
+pub mod event;
 pub mod ids;
 pub mod limits;
 pub mod manifest;

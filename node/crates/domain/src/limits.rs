@@ -65,3 +65,9 @@ pub const RESERVE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 pub const VOTERS_MAX: usize = 7;
 /// Age after which an abandoned upload session is purged, unless configured. Unit: milliseconds of cluster time.
 pub const UPLOAD_EXPIRY_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// Tags in one report of what has arrived in a region.
+pub const ARRIVALS_MAX: usize = 500;
+
+/// Events that a webhook has in hand at once; as many may be parked.
+pub const WEBHOOK_WINDOW: usize = 1_000;

@@ -73,6 +73,12 @@ mistakes! {
     CountOneCopy,
     /// A region has what it can read in the bucket that it shares, as if it kept a copy of its own there.
     CountReaders,
+    /// What a webhook is yet to send is known to its owner's memory alone.
+    ForgetOutbox,
+    /// The cursor of a webhook passes events before the receiver has taken them.
+    AdvanceEarly,
+    /// Webhooks hear of commands that are applied, and so of nothing that comes with a snapshot.
+    TellOnNews,
     /// Blobs are served as the disk gives them.
     TrustDisk,
     /// Manifests are served as the state file gives them.

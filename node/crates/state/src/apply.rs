@@ -12,7 +12,8 @@ mod collect;
 mod copies;
 mod departure;
 mod dns;
-mod glob;
+mod events;
+pub(crate) mod glob;
 mod inheritance;
 mod links;
 mod manifests;
@@ -26,6 +27,7 @@ pub(crate) mod retention;
 mod stores;
 mod tags;
 pub(crate) mod trust;
+mod webhooks;
 
 use domain::{RegionId, Revision};
 
@@ -33,7 +35,7 @@ use self::regions::Joining;
 use crate::command::{Command, Proposal, PutManifest};
 use crate::level::{AUDIT_LEVEL, Rules, rules};
 use crate::outcome::{Counted, Invalid, Outcome, Refusal};
-use crate::rows::Meta;
+use crate::rows::{Fact, Meta};
 use crate::table::places::Present;
 use crate::table::read::Read;
 use crate::table::space::{self, Space};
@@ -62,7 +64,7 @@ pub fn apply(state: &mut Batch, index: u64, proposal: &Proposal) -> Result<Answe
         return Ok(Answer { revision, outcome: Outcome::Refused(Refusal::TooOld) });
     }
     let before = state.changes();
-    let mut entry = Entry { state, index: revision, meta, rules, proposal };
+    let mut entry = Entry { state, index: revision, meta, rules, proposal, facts: Vec::new() };
     let outcome = match entry.judge(&proposal.command) {
         Ok(outcome) => outcome,
         Err(Stop::Refused(refusal)) => {
@@ -73,6 +75,7 @@ pub fn apply(state: &mut Batch, index: u64, proposal: &Proposal) -> Result<Answe
     };
     if !matches!(outcome, Outcome::Refused(_)) {
         entry.write_audit(&outcome)?;
+        entry.write_events()?;
     }
     let answer = Answer { revision, outcome };
     requests::record(state, proposal, &answer)?;
@@ -93,7 +96,7 @@ fn before_genesis(state: &mut Batch, revision: Revision, proposal: &Proposal) ->
     if *login && *format_level >= AUDIT_LEVEL {
         state.put(space::single(Space::Access), &Present)?;
     }
-    Entry { state, index: revision, meta, rules, proposal }.write_audit(&Outcome::Done)?;
+    Entry { state, index: revision, meta, rules, proposal, facts: Vec::new() }.write_audit(&Outcome::Done)?;
     let answer = Answer { revision, outcome: Outcome::Done };
     requests::record(state, proposal, &answer)?;
     Ok(answer)
@@ -161,6 +164,8 @@ struct Entry<'a> {
     /// Of the format level in force.
     rules: &'static Rules,
     proposal: &'a Proposal,
+    /// What has happened so far: its events.
+    facts: Vec<Fact>,
 }
 
 impl Entry<'_> {
@@ -224,6 +229,7 @@ impl Entry<'_> {
             Command::Pulled { manifests } => self.pulled(manifests),
             Command::Trust(change) => self.trust(change),
             Command::Dns(change) => self.change_dns(change),
+            Command::Events(change) => self.change_events(change),
             Command::Recover { node, incarnation } => self.recover(*node, *incarnation),
         }
     }

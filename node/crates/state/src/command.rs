@@ -3,6 +3,7 @@
 //! A command carries every nondeterministic input; `apply` alone decides what becomes of it.
 
 mod dns;
+mod events;
 mod facts;
 mod level;
 mod proposal;
@@ -18,6 +19,7 @@ use domain::{
 };
 
 pub use self::dns::{Dns, Served};
+pub use self::events::{Arrival, Events, HookChange, Report};
 pub use self::facts::Facts;
 pub use self::proposal::{Proposal, Source};
 pub use self::trust::{LoginFailures, SetPrincipal, Trust};
@@ -395,6 +397,8 @@ pub enum Command {
     Trust(Trust),
     /// Changes what the nodes answer to questions for the registry's name.
     Dns(Dns),
+    /// Changes which events there are, and who is told of them.
+    Events(Events),
     /// Puts a format level in force. Refused while a node is known not to understand it; harmless when it is in force.
     RaiseFormat {
         /// The level.

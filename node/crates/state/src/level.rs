@@ -28,6 +28,15 @@ pub(crate) const SHARING_LEVEL: u32 = 7;
 /// The level that brought the name that nodes answer for.
 pub const DNS_LEVEL: u32 = 8;
 
+/// The level that brought events and webhooks.
+pub const EVENTS_LEVEL: u32 = 8;
+
+/// How many events are kept from that level on, unless somebody says otherwise.
+pub(crate) const EVENTS_KEPT: u64 = 1_000_000;
+
+/// For how long. Unit: milliseconds of cluster time.
+pub(crate) const EVENTS_KEPT_MS: u64 = 7 * 86_400_000;
+
 /// What `apply` judges by at one level. `domain::limits` has what doors and workers ask for, which is never more.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
@@ -107,6 +116,16 @@ pub(crate) struct Rules {
     pub(crate) grace_ms: u64,
     /// Shortest grace: a push must find what it uploaded a moment ago. Unit: milliseconds of cluster time.
     pub(crate) grace_ms_min: u64,
+    /// Tags in one report of what has arrived in a region.
+    pub(crate) arrivals_max: usize,
+    /// Webhooks, and the bytes of the URL, headers and authorities of one.
+    pub(crate) webhooks_max: usize,
+    pub(crate) webhook_bytes_max: usize,
+    /// Events in each list of a webhook's progress, and attempts in its history.
+    pub(crate) positions_max: usize,
+    pub(crate) attempts_max: usize,
+    /// Networks and ports that webhooks are allowed.
+    pub(crate) egress_max: usize,
 }
 
 /// Numbers of a level that is in use never change: a new one gets numbers of its own.
@@ -150,6 +169,12 @@ const LEVEL_1: Rules = Rules {
     dns_text_bytes_max: 0,
     grace_ms: 86_400_000,
     grace_ms_min: 1_000,
+    arrivals_max: 500,
+    webhooks_max: 100,
+    webhook_bytes_max: 32 * 1024,
+    positions_max: 1_000,
+    attempts_max: 100,
+    egress_max: 1_000,
 };
 
 const LEVEL_6: Rules = Rules {
@@ -189,6 +214,7 @@ mod tests {
             assert!(limits::MANIFEST_CHILDREN_MAX <= rules.children_max);
             assert!(limits::TAGS_PER_PUT_MAX <= rules.tags_per_put_max);
             assert!(limits::REPORT_DIGESTS_MAX <= rules.report_copies_max);
+            assert!(limits::ARRIVALS_MAX <= rules.arrivals_max && limits::WEBHOOK_WINDOW <= rules.positions_max);
             assert!(limits::TAG_BYTES_MAX <= rules.glob_bytes_max);
             assert!(limits::REQUEST_HORIZON_MS >= rules.request_horizon_ms, "pins outlive every retry");
         }

@@ -342,6 +342,15 @@ pub enum Invalid {
     /// A name that DNS cannot have.
     #[error("a name in DNS has letters, digits, `-` and `_` between its dots, at most 63 of them, and 253 in all")]
     DnsName,
+    /// There is no webhook of that name.
+    #[error("there is no webhook of that name")]
+    UnknownWebhook,
+    /// The webhook of that name is not the one that was to be replaced.
+    #[error("a webhook of that name exists already, or was changed meanwhile")]
+    OtherWebhook,
+    /// A name that no webhook can have.
+    #[error("the name of a webhook has lower-case letters and digits, with `-`, `_`, `.` or `/` between them")]
+    WebhookName,
     /// No region would be left to keep blobs.
     #[error("no region would be left to keep the blobs of `{prefix}`")]
     Nowhere {
@@ -383,6 +392,14 @@ pub enum Counted {
     RobotsOfOne,
     /// What is granted to the robots of one user.
     GrantsOfOne,
+    /// Events that one command names.
+    Events,
+    /// Webhooks.
+    Webhooks,
+    /// Bytes of the URL, headers and authorities of one.
+    WebhookBytes,
+    /// Networks and ports that webhooks are allowed.
+    Egress,
     /// Addresses by which clients reach one region.
     DnsAddresses,
     /// Networks whose clients are sent to a certain region.
@@ -432,6 +449,10 @@ impl fmt::Display for Counted {
             Counted::Grants => "grants",
             Counted::RobotsOfOne => "robots of one user",
             Counted::GrantsOfOne => "grants to the robots of one user",
+            Counted::Events => "events at once",
+            Counted::Webhooks => "webhooks",
+            Counted::WebhookBytes => "bytes of URL, headers and authorities of a webhook",
+            Counted::Egress => "networks and ports for webhooks",
             Counted::DnsAddresses => "addresses of one region",
             Counted::DnsNetworks => "networks that are sent to a region",
             Counted::DnsTexts => "texts in DNS",

@@ -3,6 +3,7 @@
 mod access;
 mod audit;
 mod dns;
+mod events;
 mod quota;
 mod retention;
 mod sharing;
@@ -19,6 +20,7 @@ use domain::{
 pub use access::{Actions, Allowed, Grant, Principal, Tags};
 pub use audit::{Audited, Chain, Keep};
 pub use dns::{DnsRegion, DnsZone};
+pub use events::{Attempt, Cause, Deliveries, Egress, Event, EventLog, Fact, Progress, Subscription, Webhook};
 pub use quota::{Counting, Quota, QuotaRow, Usage};
 pub use retention::{Removal, Removed, Retention, RetentionRow};
 pub use sharing::{Places, Way};

@@ -8,6 +8,7 @@ pub(crate) mod audit;
 pub(crate) mod batch;
 pub(crate) mod content;
 pub(crate) mod dns;
+pub(crate) mod events;
 pub(crate) mod hash;
 pub(crate) mod keeping;
 pub(crate) mod places;

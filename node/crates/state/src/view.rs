@@ -5,6 +5,7 @@
 
 mod audit;
 mod dns;
+mod events;
 mod keeping;
 mod places;
 mod trust;
@@ -15,6 +16,7 @@ use bytes::Bytes;
 use domain::{Algorithm, Digest, RegionId, RepositoryName, Revision, StoreId, Tag};
 use kv::ledger::{Entry, Snapshot, prefix_end};
 
+pub use events::Presence;
 pub use keeping::{Expiring, Left, expiring};
 
 use crate::apply;

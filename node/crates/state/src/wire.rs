@@ -4,6 +4,7 @@
 
 mod command;
 mod dns;
+mod events;
 mod invalid;
 mod keeping;
 mod outcome;

@@ -1,4 +1,4 @@
-//! One question to a foreign server, and its answer: what issuers of tokens publish, logins, webhooks.
+//! One question to a foreign server, and its answer: what issuers of tokens publish, and logins.
 //!
 //! Each has a connection of its own, one deadline over everything, and a bound on what is read. A redirect is an answer like
 //! others: it is never followed, so that nobody is asked but who was meant.

@@ -1,10 +1,12 @@
-//! Many questions to a few servers, over connections that are kept: what object stores are asked.
+//! Many questions to a few servers, over connections that are kept: what object stores and receivers of webhooks are asked.
 
 use std::error::Error;
 use std::fmt;
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -62,9 +64,18 @@ where
 {
     /// Believes whom `client` believes, which has to speak HTTP/1.1. Without it only `http://` is asked.
     pub fn new(client: Option<Client>) -> Web<B> {
+        Web::over(Dialer { client, resolve: None })
+    }
+
+    /// The same for one server, whose addresses `resolve` gives or refuses for each new connection.
+    pub fn only_to(client: Option<Client>, resolve: impl Fn() -> Resolving + Send + Sync + 'static) -> Web<B> {
+        Web::over(Dialer { client, resolve: Some(Arc::new(resolve)) })
+    }
+
+    fn over(dialer: Dialer) -> Web<B> {
         let mut builder = legacy::Client::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX).pool_max_idle_per_host(IDLE_CONNECTIONS_MAX);
-        Web(builder.build(Dialer(client)))
+        Web(builder.build(dialer))
     }
 
     /// Asks one thing. Give it a deadline.
@@ -75,7 +86,12 @@ where
 
 /// Makes the connections.
 #[derive(Clone)]
-struct Dialer(Option<Client>);
+struct Dialer {
+    client: Option<Client>,
+    resolve: Option<Arc<dyn Fn() -> Resolving + Send + Sync>>,
+}
+
+type Resolving = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
@@ -93,21 +109,24 @@ impl Service<Uri> for Dialer {
     }
 
     fn call(&mut self, server: Uri) -> Self::Future {
-        let client = self.0.clone();
+        let dialer = self.clone();
         Box::pin(async move {
             let late = |_| io::Error::new(io::ErrorKind::TimedOut, "no connection came about in time");
-            tokio::time::timeout(CONNECT_MAX, dial(client, server)).await.map_err(late)?
+            tokio::time::timeout(CONNECT_MAX, dial(dialer, server)).await.map_err(late)?
         })
     }
 }
 
-async fn dial(client: Option<Client>, server: Uri) -> io::Result<Wire> {
+async fn dial(Dialer { client, resolve }: Dialer, server: Uri) -> io::Result<Wire> {
     let wrong = |what: &str| io::Error::new(io::ErrorKind::InvalidInput, what.to_owned());
     let host = server.host().ok_or_else(|| wrong("the URL names no server"))?;
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     let is_encrypted = server.scheme_str() == Some("https");
     let port = server.port_u16().unwrap_or(if is_encrypted { 443 } else { 80 });
-    let stream = TcpStream::connect((bare, port)).await?;
+    let stream = match resolve {
+        Some(resolve) => TcpStream::connect(resolve().await?.as_slice()).await?,
+        None => TcpStream::connect((bare, port)).await?,
+    };
     stream.set_nodelay(true)?;
     let stream: Box<dyn Stream> = match client {
         Some(client) if is_encrypted => Box::new(client.connect(host, stream).await?),

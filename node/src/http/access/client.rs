@@ -46,6 +46,18 @@ impl Client {
         access.allowed(self.name(), name).actions.includes(actions) || is_trusted
     }
 
+    /// Whether they may hear of what happens in a repository; without one, in the cluster, which no token is for.
+    pub(in crate::http) fn sees(&self, access: &Access, name: Option<&RepositoryName>) -> bool {
+        match name {
+            _ if self.is_free() => true,
+            Some(name) => {
+                self.may(access, name, Actions::PULL)
+                    && self.ticket().is_none_or(|ticket| ticket.covers(name, Actions::PULL))
+            }
+            None => self.ticket().is_none() && access.readable(self.name()).contains(""),
+        }
+    }
+
     pub(super) fn ticket(&self) -> Option<&Ticket> {
         match self {
             Client::Free { .. } => None,

@@ -9,7 +9,7 @@ use domain::audit::Record;
 use domain::token::FEDERATED;
 
 use super::{Entry, Judged, Stop};
-use crate::command::{Command, Dns, LoginFailures, SetPolicy, SetPrincipal, Source, Trust};
+use crate::command::{Command, Dns, Events, HookChange, LoginFailures, SetPolicy, SetPrincipal, Source, Trust};
 use crate::level::AUDIT_LEVEL;
 use crate::outcome::Outcome;
 use crate::rows::{Chain, Keep, Placement, Purpose, Quota, Retention};
@@ -146,6 +146,7 @@ impl Entry<'_> {
                 Deed::new("node.address", node).with("address", peer_address)
             }
             Command::RaiseFormat { level } => Deed::new("format.raise", level),
+            Command::Events(change) => return Ok(events(change)),
             Command::Trust(change) => return self.trust_deed(change),
             Command::Dns(Dns::Serve(served)) => match served {
                 Some(served) => Deed::new("dns.serve", &served.name).with("ttl-s", served.ttl_s),
@@ -276,6 +277,30 @@ impl Entry<'_> {
         self.state.put(space::single(Space::AuditChain), &chain)?;
         Ok(())
     }
+}
+
+fn events(change: &Events) -> Option<Deed> {
+    Some(match change {
+        Events::Keep { events_max, age_ms_max, kinds } => Deed::new("events.keep", "*")
+            .maybe("events", *events_max)
+            .maybe("age-ms", *age_ms_max)
+            .all("kinds", kinds.unwrap_or_default().iter().map(|kind| kind.name())),
+        Events::Allow(to) => Deed::new("webhook.allow", "*")
+            .all("networks", &to.networks)
+            .all("ports", &to.ports)
+            .with("plain", to.plain),
+        Events::Hook(name, change) => match change {
+            HookChange::Set { subscription, .. } => Deed::new("webhook.set", name)
+                .with("receiver", &subscription.receiver)
+                .with("prefix", prefix_or_all(&subscription.prefix)),
+            HookChange::Remove => Deed::new("webhook.remove", name),
+            HookChange::Pause(paused) => Deed::new(if *paused { "webhook.pause" } else { "webhook.resume" }, name),
+            HookChange::Replay(from) => Deed::new("webhook.replay", name).with("from", from),
+            HookChange::Redeliver(named) => Deed::new("webhook.redeliver", name).all("events", named),
+            HookChange::Discard => Deed::new("webhook.discard", name),
+        },
+        Events::Claim(..) | Events::Report(_) | Events::Arrived(..) | Events::AwaitMore(_) => return None,
+    })
 }
 
 fn policy(change: &SetPolicy) -> Deed {

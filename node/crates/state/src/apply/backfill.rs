@@ -20,6 +20,7 @@ impl Entry<'_> {
         let Some(mut row) = self.state.region(region)? else { return Ok(()) };
         row.state = RegionState::Backfilling;
         self.state.put(space::region(region), &row)?;
+        self.await_all(region)?;
         let mut held = Tally::default();
         for (id, store) in self.state.stores()? {
             if store.region == region && store.open {

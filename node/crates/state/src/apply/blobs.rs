@@ -1,12 +1,13 @@
 //! What stores report: blobs recorded, held, lost, deleted.
 
+use domain::event::Kind;
 use domain::{Blake3Root, CopyId, Digest, RepositoryName};
 
 use super::copies::Known;
 use super::{Entry, Judged, Stop, at_most};
 use crate::command::{HeldCopy, StoreClaim};
 use crate::outcome::{Counted, Invalid, Outcome};
-use crate::rows::{Blob, Holder, Way};
+use crate::rows::{Blob, Fact, Holder, Way};
 use crate::table::Error;
 use crate::table::read::Read;
 use crate::table::space;
@@ -92,7 +93,7 @@ impl Entry<'_> {
     pub(super) fn lost(&mut self, claim: StoreClaim, copies: &[HeldCopy]) -> Judged {
         self.bounded(copies)?;
         let store = self.fence(claim)?;
-        self.known_region(store.region)?;
+        let region = self.known_region(store.region)?.name;
         for HeldCopy { digest, copy } in copies {
             let readers = self.state.holders(digest)?;
             // Of what nobody keeps any more any region of the bucket may say that it is gone.
@@ -103,6 +104,8 @@ impl Entry<'_> {
             let Some(lost) = readers.iter().find(speaks).map(|reader| reader.store) else { continue };
             let Some(blob) = self.state.blob(digest)? else { continue };
             self.drop_copy(lost, digest, blob.size)?;
+            let damaged = Fact::about(Kind::CopyDamaged, &region);
+            self.facts.push(Fact { digest: Some(*digest), size: Some(blob.size), ..damaged });
             for reader in readers.iter().filter(|reader| reader.store == lost) {
                 self.miss(reader, Known { digest, size: blob.size, counted: reader.way != Way::Own })?;
             }

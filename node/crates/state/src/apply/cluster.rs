@@ -1,13 +1,14 @@
 //! The cluster itself: birth, time, policies.
 
+use domain::event::{Kind, Position};
 use domain::{BirthId, Durability, NodeId, RegionId, Revision};
 use std::ops::Bound;
 
 use super::{Entry, Judged, Stop, at_most, glob, names};
 use crate::command::{NewNode, SetPolicy};
-use crate::level::{AUDIT_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL};
+use crate::level::{AUDIT_LEVEL, EVENTS_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL};
 use crate::outcome::{Counted, Invalid, Outcome};
-use crate::rows::{Meta, Policy, RegionState};
+use crate::rows::{Fact, Meta, Policy, RegionState};
 use crate::table::places::{Mark, NodeRow, RegionRow};
 use crate::table::read::{Direction, Read, bad, decode, parts};
 use crate::table::space::{self, Space};
@@ -75,6 +76,7 @@ impl Entry<'_> {
         if self.meta.format_level >= AUDIT_LEVEL {
             self.prune_audit()?;
         }
+        self.prune_events()?;
         self.write_meta()?;
         Ok(Outcome::Done)
     }
@@ -92,7 +94,11 @@ impl Entry<'_> {
         if let Some((node, row)) = nodes.iter().find(|(_, row)| !row.removed && row.format_level_max < level) {
             return Err(Invalid::LevelOf { node: *node, understood: row.format_level_max }.into());
         }
-        self.meta.format_level = level;
+        if std::mem::replace(&mut self.meta.format_level, level) < EVENTS_LEVEL {
+            // Whoever asks for what happened before is told of a gap.
+            let now = Position::before(self.index);
+            self.change_event_log(|log| (log.dropped, log.newest) = (now, now))?;
+        }
         self.write_meta()?;
         Ok(Outcome::Done)
     }
@@ -140,6 +146,7 @@ impl Entry<'_> {
             immutable_tags: immutable_tags.clone().unwrap_or(before.immutable_tags),
         };
         self.state.put(space::policy(prefix), &policy)?;
+        self.facts.push(Fact::about(Kind::PolicyChanged, prefix));
         Ok(Outcome::Done)
     }
 

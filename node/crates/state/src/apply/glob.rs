@@ -7,7 +7,7 @@ pub(super) fn is_well_formed(glob: &str) -> bool {
 }
 
 /// Whether all of `text` matches. Linear in the product of the lengths, at worst.
-pub(super) fn matches(glob: &str, text: &str) -> bool {
+pub(crate) fn matches(glob: &str, text: &str) -> bool {
     let (glob, text) = (glob.as_bytes(), text.as_bytes());
     let (mut at, mut from) = (0, 0);
     // Where to go on when a character does not fit: after the last star, one character further.

@@ -1,11 +1,12 @@
 //! Links of blobs into repositories, and the references that follow from them.
 
+use domain::event::Kind;
 use domain::planted::{Mistake, makes};
 use domain::{Digest, RepositoryName};
 
 use super::{Entry, Judged};
 use crate::outcome::{Outcome, Refusal};
-use crate::rows::{Link, Repository};
+use crate::rows::{Fact, Link, Repository};
 use crate::table::Error;
 use crate::table::places::Present;
 use crate::table::read::Read;
@@ -13,9 +14,11 @@ use crate::table::space;
 
 impl Entry<'_> {
     /// The repository, made now if it is new.
-    pub(super) fn repository_or_new(&self, name: &RepositoryName) -> Result<Repository, Error> {
-        let new = Repository { created: self.index, manifests: 0, tags: 0, links: 0 };
-        Ok(self.state.repository(name)?.unwrap_or(new))
+    fn repository_or_new(&mut self, name: &RepositoryName) -> Result<Repository, Error> {
+        Ok(self.state.repository(name)?.unwrap_or_else(|| {
+            self.facts.push(Fact { repository: Some(name.clone()), ..Fact::about(Kind::RepositoryCreated, "") });
+            Repository { created: self.index, manifests: 0, tags: 0, links: 0 }
+        }))
     }
 
     pub(super) fn change_repository(
@@ -128,6 +131,8 @@ impl Entry<'_> {
         if !(makes(Mistake::ForgetMount) && self.state.link(to, digest)?.is_some()) {
             self.link_present(to, digest)?;
         }
+        let name = from.map(ToString::to_string).unwrap_or_default();
+        self.facts.push(Fact { size: Some(blob.size), name, ..Fact::of(Kind::BlobMounted, to, digest) });
         Ok(Outcome::Done)
     }
 
@@ -142,6 +147,7 @@ impl Entry<'_> {
             return Err(Refusal::Referenced.into());
         }
         self.write_link(repository, digest, Some(&before), None)?;
+        self.facts.push(Fact::of(Kind::BlobDeleted, repository, digest));
         Ok(Outcome::Done)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use domain::event::Kind;
 use domain::{Digest, RepositoryName, Revision};
 
 use super::put::{Accepted, judge};
@@ -11,7 +12,7 @@ use crate::access::shown;
 use crate::command::PutManifest;
 use crate::level::AUDIT_LEVEL;
 use crate::outcome::{Outcome, Refusal};
-use crate::rows::{Manifest, Policy};
+use crate::rows::{Fact, Manifest, Policy};
 use crate::table::Error;
 use crate::table::content::{BodyRow, ChildKind, ReferrerRow};
 use crate::table::read::{Read, bad, parts};
@@ -22,11 +23,21 @@ impl Entry<'_> {
         let accepted = judge(self.state, put, self.accepting(), self.rules)?;
         // Everything is judged; from here on it is done.
         let mut revision = self.store_manifest(put, &accepted)?;
+        let fact = |kind| Fact {
+            media_type: put.media_type.clone(),
+            size: Some(put.body.len() as u64),
+            ..Fact::of(kind, &put.repository, &put.digest)
+        };
+        if accepted.existing.is_none() {
+            self.facts.push(Fact { is_tagged: !put.tags.is_empty(), ..fact(Kind::ManifestPushed) });
+        }
         for (tag, before) in &accepted.tags {
             let moved = match before {
                 Some(row) if row.digest == put.digest => row.revision,
                 _ => {
                     self.move_tag(&put.repository, tag, before.as_ref(), Some(&put.digest))?;
+                    let previous = before.as_ref().map(|row| row.digest);
+                    self.facts.push(Fact { tag: Some(tag.clone()), previous, ..fact(Kind::TagMoved) });
                     self.index
                 }
             };
@@ -205,6 +216,8 @@ impl Entry<'_> {
         self.state.delete(space::manifest(repository, digest))?;
         self.state.delete(space::body(repository, digest))?;
         self.change_repository(repository, |row| row.manifests -= 1)?;
+        let (media_type, size) = (row.media_type.clone(), Some(row.size));
+        self.facts.push(Fact { media_type, size, ..Fact::of(Kind::ManifestDeleted, repository, digest) });
         self.leave_all(repository, digest, left_ms)
     }
 }

@@ -1,5 +1,6 @@
 //! Regions and nodes: how they come, change and go.
 
+use domain::event::Kind;
 use domain::{BirthId, InvitationId, NodeId, RegionId};
 
 use super::cluster::{node_row, region_row};
@@ -7,7 +8,7 @@ use super::{Entry, Judged, Stop};
 use crate::command::NewNode;
 use crate::level::AUDIT_LEVEL;
 use crate::outcome::{Invalid, Outcome};
-use crate::rows::RegionState;
+use crate::rows::{Fact, RegionState};
 use crate::table::Error;
 use crate::table::places::{NodeRow, Present, RegionCounters, RegionRow};
 use crate::table::read::Read;
@@ -133,6 +134,9 @@ impl Entry<'_> {
             return Ok(Outcome::Done);
         }
         self.meta.incarnation = incarnation;
+        let began = (incarnation, self.index);
+        self.change_event_log(|log| log.recoveries.push(began))?;
+        self.facts.push(Fact::about(Kind::ClusterRecovered, ""));
         self.write_meta()?;
         for (other, row) in self.state.nodes()? {
             if other != node && !row.removed {
@@ -172,11 +176,7 @@ impl Entry<'_> {
         match (row.state, state) {
             (from, to) if from == to => return Ok(Outcome::Done),
             // It has nothing to fetch.
-            (RegionState::Joining, RegionState::Backfilling) if self.state.is_witness(region)? => {
-                row.state = RegionState::Ready;
-                self.state.put(space::region(region), &row)?;
-                return Ok(Outcome::Done);
-            }
+            (RegionState::Joining, RegionState::Backfilling) if self.state.is_witness(region)? => {}
             (RegionState::Joining, RegionState::Backfilling) => {
                 self.restart_backfill(region)?;
                 return Ok(Outcome::Done);
@@ -190,13 +190,18 @@ impl Entry<'_> {
             // That it leaves is what `RemoveRegion` decides.
             (from, to) => return Err(Invalid::Step { region, from, to }.into()),
         }
-        row.state = state;
+        row.state = RegionState::Ready;
+        self.facts.push(Fact::about(Kind::RegionJoined, &row.name));
         self.state.put(space::region(region), &row)?;
         Ok(Outcome::Done)
     }
 
     pub(super) fn set_cordoned(&mut self, region: RegionId, cordoned: bool) -> Judged {
         let mut row = self.known_region(region)?;
+        if row.cordoned != cordoned {
+            let kind = if cordoned { Kind::RegionCordoned } else { Kind::RegionUncordoned };
+            self.facts.push(Fact::about(kind, &row.name));
+        }
         row.cordoned = cordoned;
         self.state.put(space::region(region), &row)?;
         Ok(Outcome::Done)
@@ -243,6 +248,7 @@ impl Entry<'_> {
         self.state.delete(space::departure(region))?;
         if let Some(mut row) = self.state.region(region)? {
             row.state = RegionState::Leaving;
+            self.facts.push(Fact::about(Kind::RegionLeft, &row.name));
             self.state.put(space::region(region), &row)?;
         }
         for (node, row) in self.state.nodes()? {
@@ -256,7 +262,7 @@ impl Entry<'_> {
     /// Clears at most `limit` wanted rows of a leaving region without stores; with none left the region is gone.
     pub(super) fn finish_region(&mut self, region: RegionId, limit: usize) -> Result<bool, Error> {
         let wanted = self.state.under(&space::wanted_in(region), None, limit)?;
-        let done = wanted.len() < limit;
+        let done = wanted.len() < limit && self.forget_awaited(region, limit - wanted.len())?;
         let mut counters = self.state.region_counters(region)?;
         for (key, value) in wanted {
             let row: crate::table::content::WantedRow = crate::table::read::decode(&key, &value)?;

@@ -1,12 +1,13 @@
 //! Tags: linearizable registers with a history.
 
+use domain::event::Kind;
 use domain::{Digest, RepositoryName, Tag};
 
 use super::{Entry, Judged, Stop, glob};
 use crate::access::shown;
 use crate::command::Precondition;
 use crate::outcome::{Outcome, Refusal};
-use crate::rows::{Policy, TagRow};
+use crate::rows::{Fact, Policy, TagRow};
 use crate::table::Error;
 use crate::table::content::{DeletedTagRow, MoveRow};
 use crate::table::places::Present;
@@ -50,9 +51,14 @@ impl Entry<'_> {
         }
         match (before, to) {
             (None, Some(_)) => self.change_repository(repository, |row| row.tags += 1)?,
-            (Some(_), None) => self.change_repository(repository, |row| row.tags -= 1)?,
+            (Some(before), None) => {
+                self.change_repository(repository, |row| row.tags -= 1)?;
+                let deleted = Fact::of(Kind::TagDeleted, repository, &before.digest);
+                self.facts.push(Fact { tag: Some(tag.clone()), ..deleted });
+            }
             (None, None) | (Some(_), Some(_)) => {}
         }
+        self.await_tag(repository, tag, to.is_some())?;
         self.remember_move(repository, tag, MoveRow { number: 0, digest: to.copied(), at_ms, actor, region })
     }
 

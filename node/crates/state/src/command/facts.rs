@@ -5,8 +5,8 @@ use std::fmt::Display;
 use domain::{Digest, RepositoryName};
 
 use super::{
-    Command, Dns, Expire, HeldCopy, NewNode, Precondition, PutManifest, Served, SetPolicy, SetPrincipal, StoreClaim,
-    Trust,
+    Command, Dns, Events, Expire, HeldCopy, HookChange, NewNode, Precondition, PutManifest, Served, SetPolicy,
+    SetPrincipal, StoreClaim, Trust,
 };
 use crate::rows::{Grant, Keep, Placement, Purpose, Quota, Retention};
 
@@ -123,6 +123,38 @@ fn dns(change: &Dns) -> (&'static str, About) {
     }
 }
 
+fn events(change: &Events) -> (&'static str, About) {
+    match change {
+        Events::Keep { events_max, age_ms_max, kinds } => {
+            let kinds = list(kinds.unwrap_or_default().iter().map(|kind| kind.name()));
+            ("keep_events", about![events_max: list(events_max), age_ms_max: list(age_ms_max), kinds: kinds])
+        }
+        Events::Allow(to) => {
+            ("allow_egress", about![networks: list(&to.networks), ports: list(&to.ports), plain: to.plain])
+        }
+        Events::Hook(name, change) => match change {
+            HookChange::Set { subscription, .. } => {
+                ("set_webhook", about![name: name, receiver: subscription.receiver])
+            }
+            HookChange::Remove => ("remove_webhook", about![name: name]),
+            HookChange::Pause(paused) => ("pause_webhook", about![name: name, paused: paused]),
+            HookChange::Replay(from) => ("replay_webhook", about![name: name, from: from]),
+            HookChange::Redeliver(named) => ("redeliver", about![name: name, events: list(named)]),
+            HookChange::Discard => ("discard_parked", about![name: name]),
+        },
+        Events::Claim(node, names) => ("claim_webhooks", about![node: node, names: list(names)]),
+        Events::Report(reports) => {
+            let cursors = reports.iter().map(|one| format!("{}@{}", one.name, one.deliveries.progress.cursor));
+            ("delivered", about![cursors: list(cursors)])
+        }
+        Events::Arrived(node, arrivals) => {
+            let images = arrivals.iter().map(|one| format!("{}:{}", one.repository, one.tag));
+            ("arrived", about![node: node, images: list(images)])
+        }
+        Events::AwaitMore(region) => ("await_more", about![region_id: region]),
+    }
+}
+
 fn trust(change: &Trust) -> (&'static str, About) {
     match change {
         Trust::SetAuthority { node, key, .. } => ("set_authority", about![node: node, key: key]),
@@ -229,6 +261,7 @@ impl Command {
             Command::Recover { node, incarnation } => ("recover", about![node: node, incarnation: incarnation]),
             Command::Trust(change) => trust(change),
             Command::Dns(change) => dns(change),
+            Command::Events(change) => events(change),
             Command::RaiseFormat { level } => ("raise_format", about![level: level]),
         };
         about.retain(|(_, text)| !text.is_empty());

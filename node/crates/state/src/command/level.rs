@@ -1,7 +1,9 @@
 //! Which commands a cluster takes at its format level, and while its states differ.
 
 use super::{Command, SetPolicy, Trust};
-use crate::level::{AUDIT_LEVEL, DNS_LEVEL, PEOPLE_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SHARING_LEVEL, TRUST_LEVEL};
+use crate::level::{
+    AUDIT_LEVEL, DNS_LEVEL, EVENTS_LEVEL, PEOPLE_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SHARING_LEVEL, TRUST_LEVEL,
+};
 use crate::rows::Grant;
 
 impl Command {
@@ -18,6 +20,7 @@ impl Command {
             ) => AUDIT_LEVEL,
             Command::OpenStore { bucket: Some(_), .. } => SHARING_LEVEL,
             Command::Dns(_) => DNS_LEVEL,
+            Command::Events(_) => EVENTS_LEVEL,
             Command::Trust(Trust::Appoint { .. } | Trust::LogIn { .. }) => PEOPLE_LEVEL,
             // Releases before it do not know the action, and would grant the rest.
             Command::Trust(Trust::Grant { grant: Some(Grant { actions, .. }), .. }) if actions.admin => PEOPLE_LEVEL,
@@ -102,6 +105,7 @@ impl Command {
             | Command::ForgetStore { .. }
             | Command::Trust(_)
             | Command::Dns(_)
+            | Command::Events(_)
             | Command::SetPolicy(_) => false,
         }
     }

@@ -21,7 +21,7 @@ use crate::codec::Row;
 const RECORDED_MAX: usize = 4;
 
 /// Spaces that say what the cluster is made of, and what it promises.
-const CLUSTER: [Space; 23] = [
+const CLUSTER: &[Space] = &[
     Space::Regions,
     Space::Nodes,
     Space::Stores,
@@ -45,6 +45,7 @@ const CLUSTER: [Space; 23] = [
     Space::AuthorityKnown,
     Space::Appointments,
     Space::Sessions,
+    Space::Webhooks,
 ];
 
 /// What a batch changed, for those who wait.

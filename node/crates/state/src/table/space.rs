@@ -6,7 +6,7 @@ use domain::{
 
 use crate::codec::Bad;
 
-/// Ordinals are permanent. 0x43 and 0x44 (webhooks) are reserved.
+/// Ordinals are permanent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Space {
@@ -92,6 +92,8 @@ pub(crate) enum Space {
     Grants = 0x42,
     /// `{}` → by what tokens of clients are signed.
     Signing = 0x43,
+    /// `name` → a webhook.
+    Webhooks = 0x44,
     /// `prefix` → what repositories may take up, and do.
     Quotas = 0x45,
     /// `prefix` → regions that keep the blobs.
@@ -128,6 +130,18 @@ pub(crate) enum Space {
     DnsNetworks = 0x55,
     /// `name` → texts.
     DnsTexts = 0x56,
+    /// `revision` → what happened.
+    Events = 0x60,
+    /// `{}` → which events there are, and which are kept.
+    EventLog = 0x61,
+    /// `region ‖ repository ‖ tag` → since when the region waits for that image.
+    AwaitedTags = 0x62,
+    /// `region` → how far the tags from before its backfill are looked through.
+    Refills = 0x63,
+    /// `name` → what a webhook has done.
+    Deliveries = 0x64,
+    /// `{}` → where webhooks may send.
+    Egress = 0x65,
 }
 
 /// A key under construction.

@@ -10,6 +10,7 @@ use proto::log::{self, proposal::Command as Kind};
 
 use super::Error;
 use super::dns::{dns, read_dns};
+use super::events::{events, read_events};
 use super::keeping::{expire, quota, read_expire, read_quota, read_retention, retention};
 use super::parts::{
     array, bad, claim, digest, digests, durability, id, new_node, placement, read_claim, read_digest, read_digests,
@@ -144,6 +145,7 @@ fn later_kind(command: &Command) -> Kind {
         }
         Command::RaiseFormat { level } => Kind::RaiseFormat(*level),
         Command::Trust(change) => Kind::Trust(trust(change)),
+        Command::Events(change) => Kind::Events(events(change)),
         Command::Dns(change) => Kind::Dns(dns(change)),
         Command::Recover { node, incarnation } => {
             Kind::Recover(log::Recover { node: node.0, incarnation: *incarnation })
@@ -361,6 +363,7 @@ fn read_later_kind(kind: Kind) -> Result<Command, Error> {
             Command::SetNodeAddress { node: NodeId(node), peer_address }
         }
         Kind::RaiseFormat(level) => Command::RaiseFormat { level },
+        Kind::Events(change) => Command::Events(read_events(change)?),
         Kind::Dns(change) => Command::Dns(read_dns(change)?),
         Kind::Trust(change) => Command::Trust(read_trust(change)?),
         Kind::Recover(log::Recover { node, incarnation }) => Command::Recover { node: NodeId(node), incarnation },

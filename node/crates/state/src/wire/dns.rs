@@ -42,12 +42,12 @@ fn read_address(raw: &Bytes) -> Result<IpAddr, Error> {
     short.or_else(|_| <[u8; 16]>::try_from(&raw[..]).map(IpAddr::from)).map_err(|_| bad("address"))
 }
 
-fn network(network: &Network) -> Bytes {
+pub(super) fn network(network: &Network) -> Bytes {
     let (first, length) = network.parts();
     [&first.to_be_bytes()[..], &[length]].concat().into()
 }
 
-fn read_network(raw: &Bytes) -> Result<Network, Error> {
+pub(super) fn read_network(raw: &Bytes) -> Result<Network, Error> {
     let read = || {
         let (first, rest) = raw.split_first_chunk::<16>()?;
         let [length] = rest else { return None };

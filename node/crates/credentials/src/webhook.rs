@@ -1,0 +1,28 @@
+//! By what a receiver knows that a webhook is ours. Source: Standard Webhooks 1.0.0, the symmetric scheme.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ring::hmac;
+
+const PREFIX: &str = "whsec_";
+
+/// Signs the requests of a webhook.
+pub struct WebhookKey(hmac::Key);
+
+impl WebhookKey {
+    /// Random bytes as the secret that a receiver is given.
+    pub fn text(random: &[u8; 32]) -> String {
+        format!("{PREFIX}{}", STANDARD.encode(random))
+    }
+
+    /// Reads such a secret; none for any other text.
+    pub fn parse(text: &str) -> Option<WebhookKey> {
+        let secret = STANDARD.decode(text.strip_prefix(PREFIX)?).ok()?;
+        Some(WebhookKey(hmac::Key::new(hmac::HMAC_SHA256, &secret)))
+    }
+
+    /// One signature of `webhook-signature`. Unit of `at_s`: seconds since the Unix epoch.
+    pub fn sign(&self, id: &str, at_s: u64, body: &str) -> String {
+        format!("v1,{}", STANDARD.encode(hmac::sign(&self.0, format!("{id}.{at_s}.{body}").as_bytes())))
+    }
+}

@@ -1,0 +1,84 @@
+//! Says which images this region has whole: the cause of `region-ready`. Driven by the rows of awaited tags alone.
+
+use std::time::Duration;
+
+use consensus::{Origin, Watched};
+use domain::limits::ARRIVALS_MAX;
+use domain::{RegionId, RepositoryName, Tag};
+use runtime::clock;
+use state::command::{Arrival, Command, Events};
+use state::rows::RegionState;
+use state::view::{self, Presence, View};
+
+use crate::rows;
+
+/// Arrivals of so long a time share one entry of the log.
+const GATHER: Duration = Duration::from_millis(100);
+/// Pause after a failure.
+const AGAIN: Duration = Duration::from_secs(1);
+/// Looking in vain takes at most one part in so many of a thread's time, however long the backlog is.
+const REST: u32 = 10;
+
+/// Runs until it is dropped.
+pub(crate) async fn run(metadata: consensus::Handle) {
+    // Before that the rows may speak of a store that was wiped.
+    metadata.opened().await;
+    let mut applied = metadata.watch(Watched::Applied);
+    loop {
+        applied.mark_unchanged();
+        let rest = match round(&metadata).await {
+            Ok(in_vain) if applied.changed().await.is_ok() => GATHER.max(in_vain * REST),
+            Ok(_) => return,
+            Err(error) => {
+                tracing::debug!(%error, "images that have arrived are reported later");
+                AGAIN
+            }
+        };
+        tokio::time::sleep(rest).await;
+    }
+}
+
+/// Goes through all awaited tags once. Gives the time spent on full pages of which nothing had arrived.
+async fn round(metadata: &consensus::Handle) -> Result<Duration, Box<dyn std::error::Error + Send + Sync>> {
+    let (node, region) = (metadata.identity().node, metadata.identity().region);
+    let propose = |change| metadata.propose(Origin::system(), Command::Events(change));
+    let (mut last, mut in_vain) = (None, Duration::ZERO);
+    loop {
+        let began = clock::now();
+        let (arrivals, next) = rows::read(metadata.local()?, move |view| page(view, region, last)).await?;
+        if !arrivals.is_empty() {
+            propose(Events::Arrived(node, arrivals)).await?;
+        } else if next.is_some() {
+            in_vain += began.elapsed();
+        }
+        last = next;
+        if last.is_none() {
+            break;
+        }
+    }
+    let is_filled = |view: &View| {
+        let is_ready = view.region(region)?.is_some_and(|row| row.state == RegionState::Ready);
+        Ok(is_ready && view.has_more_to_await(region)?)
+    };
+    if rows::read(metadata.local()?, is_filled).await? {
+        propose(Events::AwaitMore(region)).await?;
+    }
+    Ok(in_vain)
+}
+
+type Cursor = Option<(RepositoryName, Tag)>;
+
+/// What has arrived of the next awaited tags, and after which there are more.
+fn page(view: &View, region: RegionId, last: Cursor) -> Result<(Vec<Arrival>, Cursor), view::Error> {
+    let awaited = view.awaited_tags(region, last.as_ref(), ARRIVALS_MAX)?;
+    let next = awaited.get(ARRIVALS_MAX - 1).map(|(repository, tag, _)| (repository.clone(), tag.clone()));
+    let mut arrivals = Vec::new();
+    for (repository, tag, since) in awaited {
+        let presence = view.presence(region, &repository, &tag)?;
+        if presence != Presence::Coming {
+            arrivals.push(Arrival { repository, tag, since, is_whole: presence == Presence::Whole });
+        }
+    }
+    arrivals.sort_by_key(|arrival| arrival.since);
+    Ok((arrivals, next))
+}

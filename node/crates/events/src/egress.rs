@@ -1,0 +1,186 @@
+//! Where a webhook may send: nobody is to reach through a node what only the node can reach (SSRF).
+//!
+//! A URL is judged when it is set, and its addresses again for each connection. The connection goes to the very addresses that
+//! were judged, so a name that changes its mind gains nothing.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use domain::Network;
+use domain::network::number;
+use futures_util::future::join_all;
+use http::Uri;
+use state::rows::Egress;
+
+/// Ports that need no permission.
+const PORTS: [u16; 2] = [443, 8443];
+/// Longest wait for the addresses of another node.
+const LOOKUP_MAX: Duration = Duration::from_secs(1);
+
+/// No operator can allow these: this host, link-local, the metadata services of clouds, multicast, and IPv6 addresses that
+/// carry an IPv4 address. Source: RFC 6890.
+const NEVER: &[&str] = &[
+    "0.0.0.0/8",
+    "169.254.0.0/16",
+    "100.100.100.200",
+    "168.63.129.16",
+    "192.0.0.0/24",
+    "224.0.0.0/3",
+    "::/96",
+    "::ffff:0:0:0/96",
+    "64:ff9b::/32",
+    "2001::/32",
+    "2002::/16",
+    "fd00:ec2::/32",
+    "fd20:ce::254",
+    "fe80::/10",
+    "ff00::/8",
+];
+/// Allowed where a listed network has them, as is all of IPv6 outside of [`GLOBAL`].
+const PRIVATE: &[&str] = &["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "198.18.0.0/15"];
+const GLOBAL: &[&str] = &["0.0.0.0/0", "2000::/3"];
+/// Allowed only by a listed network that has nothing else.
+const LOOPBACK: &[&str] = &["127.0.0.0/8", "::1"];
+
+/// Why a webhook may not send there.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Forbidden {
+    #[error("a webhook's URL looks like https://host:port/path, in ASCII, without a user and without a fragment")]
+    Url,
+    #[error("webhooks send by https:// only, until `cluster-cli webhook allow --plain`")]
+    Plain,
+    #[error("webhooks do not send to port {0}, until `cluster-cli webhook allow --port {0}`")]
+    Port(u16),
+    #[error("{0} is no public address: webhooks do not send there, until `cluster-cli webhook allow --network {0}`")]
+    Private(IpAddr),
+    #[error("webhooks never send to {0}: it is link-local, multicast, a metadata service or reserved")]
+    Never(IpAddr),
+    #[error("webhooks never send to {0}: a node of this cluster is there")]
+    Node(SocketAddr),
+}
+
+/// A URL that is allowed, as far as its text says.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub(crate) uri: Uri,
+    /// Scheme, host and port.
+    pub(crate) origin: String,
+    pub(crate) is_encrypted: bool,
+    /// A name, or an address without brackets.
+    host: String,
+    port: u16,
+}
+
+impl Target {
+    pub(crate) fn parse(url: &str, egress: &Egress) -> Result<Target, Forbidden> {
+        let is_clean = url.bytes().all(|byte| byte.is_ascii_graphic() && !b"#\\".contains(&byte));
+        let uri: Uri = url.parse().ok().filter(|_| is_clean).ok_or(Forbidden::Url)?;
+        let (scheme, authority) = uri.scheme_str().zip(uri.authority()).ok_or(Forbidden::Url)?;
+        let usual = match scheme {
+            "https" => 443,
+            "http" if egress.plain => 80,
+            "http" => return Err(Forbidden::Plain),
+            _ => return Err(Forbidden::Url),
+        };
+        let port = match authority.as_str().strip_prefix(authority.host()) {
+            Some("") => Some(usual),
+            rest => rest.and_then(|rest| rest.strip_prefix(':')?.parse().ok()),
+        };
+        let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
+        let port = port.filter(|_| is_name(&host) || host.parse::<IpAddr>().is_ok()).ok_or(Forbidden::Url)?;
+        if port != usual && !PORTS.contains(&port) && !egress.ports.contains(&port) {
+            return Err(Forbidden::Port(port));
+        }
+        Ok(Target { origin: format!("{scheme}://{authority}"), is_encrypted: scheme == "https", uri, host, port })
+    }
+
+    /// Its addresses now, if all of them are allowed; else the error holds a [`Forbidden`]. `nodes`: `host:port` of each peer door.
+    pub(crate) async fn resolve(&self, egress: &Egress, nodes: &[String]) -> io::Result<Vec<SocketAddr>> {
+        let found: Vec<_> = tokio::net::lookup_host((self.host.as_str(), self.port)).await?.collect();
+        let lookups = nodes.iter().map(|node| tokio::time::timeout(LOOKUP_MAX, tokio::net::lookup_host(node)));
+        let nodes: Vec<_> = join_all(lookups).await.into_iter().flatten().flatten().flatten().collect();
+        found.iter().try_for_each(|address| judge(*address, egress, &nodes)).map_err(io::Error::other)?;
+        Ok(found)
+    }
+}
+
+/// Why an address was refused, if that is what an error says.
+pub(crate) fn forbidden(error: &io::Error) -> Option<&Forbidden> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// Resolvers read `2130706433`, `0x7f.1` and `0177.0.0.1` as addresses: the last label of a name begins with a letter.
+fn is_name(host: &str) -> bool {
+    let last = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
+    last.starts_with(|first: char| first.is_ascii_alphabetic())
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+}
+
+fn has(network: Network, address: u128) -> bool {
+    (network.parts().0..=network.last()).contains(&address)
+}
+
+fn is_in(networks: &[&str], address: u128) -> bool {
+    networks.iter().any(|text| has(text.parse().expect("the lists above are well formed"), address))
+}
+
+fn judge(to: SocketAddr, egress: &Egress, nodes: &[SocketAddr]) -> Result<(), Forbidden> {
+    let (address, at) = (to.ip().to_canonical(), number(to.ip()));
+    let mut listed = egress.networks.iter().filter(|network| has(**network, at));
+    let is_allowed = if address.is_loopback() {
+        listed.any(|network| is_in(LOOPBACK, network.parts().0) && is_in(LOOPBACK, network.last()))
+    } else if is_in(NEVER, at) {
+        return Err(Forbidden::Never(address));
+    } else {
+        (is_in(GLOBAL, at) && !is_in(PRIVATE, at)) || listed.next().is_some()
+    };
+    // Nodes on one machine share its loopback addresses with their receivers.
+    let is_node =
+        |node: &SocketAddr| if address.is_loopback() { node.port() == to.port() } else { number(node.ip()) == at };
+    if nodes.iter().any(is_node) {
+        return Err(Forbidden::Node(to));
+    }
+    if is_allowed { Ok(()) } else { Err(Forbidden::Private(address)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn allows(networks: &[&str], address: &str) -> bool {
+        let networks = networks.iter().map(|text| text.parse().unwrap()).collect();
+        let (to, node) = (SocketAddr::new(address.parse().unwrap(), 443), "10.1.0.4:7000".parse().unwrap());
+        judge(to, &Egress { networks, ..Egress::default() }, &[node]).is_ok()
+    }
+
+    #[test]
+    fn private_addresses_need_a_word_and_some_addresses_no_word_opens() {
+        for public in ["192.0.2.7", "172.32.0.1", "2001:db8::1", "::ffff:192.0.2.7"] {
+            assert!(allows(&[], public), "{public}");
+        }
+        for private in ["10.0.0.1", "172.31.255.255", "192.168.1.1", "100.64.0.1", "fd12::1", "::ffff:10.0.0.1"] {
+            assert!(!allows(&["10.9.0.0/16"], private) && allows(&["::/0"], private), "{private}");
+        }
+        for loopback in ["127.0.0.1", "127.9.9.9", "::1", "::ffff:127.0.0.1"] {
+            assert!(!allows(&["::/0", "0.0.0.0/0", "0.0.0.0/1"], loopback) && allows(LOOPBACK, loopback), "{loopback}");
+        }
+        let never = "0.0.0.0 :: 169.254.169.254 ::ffff:169.254.169.254 100.100.100.200 168.63.129.16 224.0.0.1 255.255.255.255 \
+                     fe80::1 ff02::1 fd00:ec2::254 ::127.0.0.1 64:ff9b::7f00:1 2002:7f00:1:: 10.1.0.4 ::ffff:10.1.0.4";
+        for address in never.split(' ') {
+            assert!(!allows(&["::/0", address], address), "{address}");
+        }
+    }
+
+    #[test]
+    fn a_url_says_plainly_where_it_leads() {
+        let parse = |url| Target::parse(url, &Egress::default()).map(|target| target.origin);
+        assert_eq!(parse("https://ci.example.com:8443/a?token=b").unwrap(), "https://ci.example.com:8443");
+        assert_eq!(parse("https://[2001:db8::1]").unwrap(), "https://[2001:db8::1]");
+        assert_eq!(parse("http://example.com"), Err(Forbidden::Plain));
+        assert_eq!(parse("https://example.com:22"), Err(Forbidden::Port(22)));
+        for url in ["example.com", "https://a:443@a/", "https://example.com:99999", "https://0x7f.1", "https://"] {
+            assert_eq!(parse(url), Err(Forbidden::Url), "{url}");
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Which events a webhook sends, and how each format writes them. Plain functions.
+
+use domain::ClusterId;
+use domain::calendar::timestamp;
+use domain::event::{Format, Kind};
+use serde_json::{Value, json};
+use state::rows::{Cause, Event, Fact, Subscription};
+
+use crate::notice::{Notice, compact};
+
+const JSON: &str = "application/json";
+/// Events in one request of the batched format.
+const BATCH_MAX: usize = 100;
+
+/// What is known of the registry that speaks.
+#[derive(Clone, Debug)]
+pub(crate) struct Registry {
+    pub(crate) cluster: ClusterId,
+    /// Name and public URL of each region, that of the sender first.
+    pub(crate) regions: Vec<(String, String)>,
+}
+
+impl Registry {
+    /// URL and host of a region; those of the sender for one that is gone.
+    fn reach(&self, region: &str) -> (&str, &str) {
+        let found = self.regions.iter().find(|(name, _)| name == region).or(self.regions.first());
+        let url = found.map_or("", |(_, url)| url.trim_end_matches('/'));
+        (url, url.split_once("://").map_or(url, |(_, host)| host))
+    }
+}
+
+/// A request before it is signed.
+#[derive(Clone, Debug)]
+pub(crate) struct Message {
+    /// The same whenever the same is sent.
+    pub(crate) id: String,
+    pub(crate) headers: Vec<(String, String)>,
+    pub(crate) body: String,
+}
+
+impl Message {
+    fn new(id: String, content_type: &str, body: &Value) -> Message {
+        Message { id, headers: vec![("content-type".to_owned(), content_type.to_owned())], body: body.to_string() }
+    }
+}
+
+/// How many events a request may have.
+pub(crate) fn batch_max(format: Format) -> usize {
+    if format == Format::CloudEventsBatch { BATCH_MAX } else { 1 }
+}
+
+/// Whether a webhook sends this. `bound` names its region, if it has one.
+pub(crate) fn is_for(subscription: &Subscription, bound: Option<&str>, notice: &Notice) -> bool {
+    let Some(fact) = notice.fact() else { return true };
+    let is_elsewhere = fact.kind == Kind::RegionReady && subscription.region.is_some() && bound != Some(&fact.name);
+    // These formats have one word for both, and say it once for each tag.
+    let says_push = matches!(subscription.format, Format::DockerV1 | Format::DockerV2 | Format::Acr);
+    let is_said_twice = says_push && fact.is_tagged && subscription.kinds.has(Kind::TagMoved);
+    subscription.matches(fact) && !is_elsewhere && !is_said_twice
+}
+
+/// The request for some notices: one, or up to [`batch_max`].
+pub(crate) fn message(format: Format, registry: &Registry, first: &Notice, more: &[Notice]) -> Message {
+    let id = first.id(registry.cluster);
+    let data = |notice: &Notice| notice.to_json(registry.cluster);
+    match (format, first) {
+        (Format::DockerV1 | Format::DockerV2, Notice::Event(event)) => {
+            Message::new(id.clone(), docker_type(format), &json!({ "events": [docker(registry, &id, event)] }))
+        }
+        (Format::Acr, Notice::Event(event)) => Message::new(id.clone(), JSON, &acr(registry, &id, event)),
+        (Format::CloudEventsBatch, _) => {
+            let all = std::iter::once(first).chain(more).map(|notice| cloud_event(registry, data(notice)));
+            let id = more.last().map_or(id.clone(), |last| format!("{id}-{}", last.position()));
+            Message::new(id, "application/cloudevents-batch+json", &all.collect())
+        }
+        _ => wrap(format, registry, id, data(first)),
+    }
+}
+
+/// A request that tells of nothing, and that a receiver which works takes.
+pub(crate) fn ping(format: Format, registry: &Registry, at_ms: u64) -> Message {
+    let id = format!("ping-{}-{at_ms}", registry.cluster);
+    wrap(format, registry, id.clone(), json!({ "id": id, "kind": "ping", "time": timestamp(at_ms) }))
+}
+
+/// Our own JSON within a format.
+fn wrap(format: Format, registry: &Registry, id: String, data: Value) -> Message {
+    let kind = data["kind"].as_str().unwrap_or_default().to_owned();
+    match format {
+        // GitLab refuses an envelope with an action that it does not know, and takes an empty one.
+        Format::DockerV1 | Format::DockerV2 => {
+            Message::new(id, docker_type(format), &json!({ "events": [], kind: data }))
+        }
+        Format::Acr => {
+            let said = json!({
+                "id": id, "timestamp": data["time"], "action": kind, "after": data["after"], "through": data["through"],
+            });
+            Message::new(id, JSON, &compact(said))
+        }
+        Format::CloudEvents => Message::new(id, "application/cloudevents+json", &cloud_event(registry, data)),
+        Format::CloudEventsBatch => {
+            Message::new(id, "application/cloudevents-batch+json", &json!([cloud_event(registry, data)]))
+        }
+        Format::CloudEventsBinary => {
+            let mut message = Message::new(id, JSON, &data);
+            let event = cloud_event(registry, data);
+            let header = |name| Some((format!("ce-{name}"), event[name].as_str()?.to_owned()));
+            message
+                .headers
+                .extend(["specversion", "id", "source", "type", "subject", "time"].into_iter().filter_map(header));
+            message
+        }
+    }
+}
+
+/// Source: CloudEvents 1.0, "Context Attributes" and the JSON event format.
+fn cloud_event(registry: &Registry, data: Value) -> Value {
+    compact(json!({
+        "specversion": "1.0",
+        "id": data["id"],
+        "source": format!("urn:longshore:{}", registry.cluster),
+        "type": format!("longshore.{}", data["kind"].as_str().unwrap_or_default()),
+        "subject": data["repository"],
+        "time": data["time"],
+        "datacontenttype": JSON,
+        "data": data,
+    }))
+}
+
+fn docker_type(format: Format) -> &'static str {
+    match format {
+        Format::DockerV2 => "application/vnd.docker.distribution.events.v2+json",
+        _ => "application/vnd.docker.distribution.events.v1+json",
+    }
+}
+
+/// The region that an event names as its host: where the image has arrived, or else where the request came in.
+fn region_of(event: &Event) -> &str {
+    if event.fact.kind == Kind::RegionReady { &event.fact.name } else { &event.cause.region }
+}
+
+/// Source: "Azure Container Registry webhook reference". The log does not know user agents.
+fn acr(registry: &Registry, id: &str, event: &Event) -> Value {
+    let Fact { kind, repository, tag, digest, media_type, size, .. } = &event.fact;
+    let (action, method, size) = match kind {
+        Kind::ManifestDeleted | Kind::TagDeleted | Kind::BlobDeleted => ("delete", "DELETE", None),
+        Kind::BlobMounted => ("mount", "POST", *size),
+        _ => ("push", "PUT", *size),
+    };
+    let target = compact(json!({
+        "mediaType": media_type,
+        "size": size,
+        "length": size,
+        // With a digest receivers would take it that the manifest is gone.
+        "digest": digest.filter(|_| *kind != Kind::TagDeleted).map(|digest| digest.to_string()),
+        "repository": repository.as_ref().map(ToString::to_string),
+        "tag": tag.as_ref().map(ToString::to_string),
+    }));
+    let (_, host) = registry.reach(region_of(event));
+    let request = json!({ "id": event.cause.request, "host": host, "method": method, "useragent": "" });
+    json!({ "id": id, "timestamp": timestamp(event.cause.at_ms), "action": action, "target": target, "request": request })
+}
+
+/// What ACR says, and more. Source: distribution, "Work with notifications".
+fn docker(registry: &Registry, id: &str, event: &Event) -> Value {
+    let (Event { cause: Cause { actor, address, .. }, fact, .. }, region) = (event, region_of(event));
+    let (mut said, (url, host)) = (acr(registry, id, event), registry.reach(region));
+    said["request"]["addr"] = address.as_str().into();
+    said["actor"] = json!({ "name": actor });
+    said["source"] = json!({ "addr": host, "instanceID": region });
+    let mut resource = "manifests";
+    if fact.kind == Kind::BlobMounted {
+        resource = "blobs";
+        said["target"]["mediaType"] = "application/octet-stream".into();
+        said["target"]["fromRepository"] = fact.name.as_str().into();
+    }
+    if let Some((repository, digest)) = fact.repository.as_ref().zip(fact.digest).filter(|_| said["action"] != "delete")
+    {
+        said["target"]["url"] = format!("{url}/v2/{repository}/{resource}/{digest}").into();
+    }
+    said
+}

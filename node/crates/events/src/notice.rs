@@ -1,0 +1,115 @@
+//! What a reader is told: an event, or that some are no longer kept.
+
+use domain::ClusterId;
+use domain::calendar::timestamp;
+use domain::event::{Kind, Position};
+use serde_json::{Value, json};
+use state::rows::{Cause, Event, Fact};
+use state::view::{self, View};
+
+/// An event or a gap.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// Something happened.
+    Event(Box<Event>),
+    /// The reader is too far behind: exactly the events between these two are no longer kept.
+    Gap {
+        /// The last that it has had.
+        after: Position,
+        /// The last that it has missed.
+        through: Position,
+        /// Incarnation of the cluster that says so.
+        incarnation: u32,
+    },
+}
+
+/// The id of what stands at a position: the same in every region, and never that of another event.
+pub(crate) fn id(cluster: ClusterId, incarnation: u32, position: Position) -> String {
+    format!("{cluster}-{incarnation}/{position}")
+}
+
+/// An object without the fields that say nothing.
+pub(crate) fn compact(mut value: Value) -> Value {
+    if let Some(fields) = value.as_object_mut() {
+        fields.retain(|_, field| !field.is_null() && field.as_str() != Some(""));
+    }
+    value
+}
+
+impl Notice {
+    /// What comes after a position, oldest first: at most `limit`, which is 1 or more.
+    pub(crate) fn after(view: &View, after: Position, limit: usize) -> Result<Vec<Notice>, view::Error> {
+        let (log, mut notices) = (view.event_log()?, Vec::new());
+        if after < log.dropped {
+            let incarnation = view.meta()?.map_or(0, |meta| meta.incarnation);
+            notices.push(Notice::Gap { after, through: log.dropped, incarnation });
+        }
+        if after < log.newest {
+            notices.extend(view.events(after, limit - notices.len())?.into_iter().map(Box::new).map(Notice::Event));
+        }
+        Ok(notices)
+    }
+
+    /// Where a reader stands who has had it.
+    pub fn position(&self) -> Position {
+        match self {
+            Notice::Event(event) => event.position,
+            Notice::Gap { through, .. } => *through,
+        }
+    }
+
+    /// What happened; none for a gap.
+    pub fn fact(&self) -> Option<&Fact> {
+        match self {
+            Notice::Event(event) => Some(&event.fact),
+            Notice::Gap { .. } => None,
+        }
+    }
+
+    /// The name of its kind.
+    pub fn kind(&self) -> &'static str {
+        self.fact().map_or("gap", |fact| fact.kind.name())
+    }
+
+    /// By which a receiver knows it again, and after which a reader goes on.
+    pub fn id(&self, cluster: ClusterId) -> String {
+        match self {
+            Notice::Event(event) => id(cluster, event.cause.incarnation, event.position),
+            Notice::Gap { through, incarnation, .. } => format!("gap-{}", id(cluster, *incarnation, *through)),
+        }
+    }
+
+    /// As the feed and the data of a CloudEvent have it (docs/events.md).
+    pub fn to_json(&self, cluster: ClusterId) -> Value {
+        let mut value = match self {
+            Notice::Gap { after, through, .. } => json!({ "after": after.to_string(), "through": through.to_string() }),
+            Notice::Event(event) => {
+                let Cause { at_ms, actor, region, request, incarnation: _, address: _ } = &event.cause;
+                let Fact { kind, repository, tag, digest, media_type, size, previous, name, is_tagged: _ } =
+                    &event.fact;
+                let named = match kind {
+                    Kind::PolicyChanged => "prefix",
+                    Kind::BlobMounted => "from",
+                    _ => "region",
+                };
+                compact(json!({
+                    "time": timestamp(*at_ms),
+                    "actor": actor,
+                    "accepted_in": region,
+                    "request_id": request,
+                    "repository": repository.as_ref().map(ToString::to_string),
+                    "tag": tag.as_ref().map(ToString::to_string),
+                    "digest": digest.map(|digest| digest.to_string()),
+                    "previous_digest": previous.map(|digest| digest.to_string()),
+                    "media_type": media_type,
+                    "size": size,
+                    named: name,
+                }))
+            }
+        };
+        value["id"] = self.id(cluster).into();
+        value["kind"] = self.kind().into();
+        value["revision"] = self.position().revision.0.into();
+        value
+    }
+}

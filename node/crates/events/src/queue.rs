@@ -1,0 +1,286 @@
+//! What one webhook sends next. No I/O, and no clock: times are milliseconds since any beginning.
+//!
+//! The queue is a window over the event rows, so it never grows with a backlog. Events of one repository form a *lane* and
+//! leave one after the other; lanes do not wait for each other within the window.
+//!
+//! A receiver that is down and an event that it cannot digest both fail again and again. They are told apart by evidence: an
+//! event is parked only if it goes on failing right after the receiver took something else, be it a ping. In an outage nothing is.
+
+use std::collections::VecDeque;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use domain::event::Position;
+use domain::limits::WEBHOOK_WINDOW;
+use domain::planted::{Mistake, makes};
+use state::rows::Progress;
+
+use crate::answer::Answer;
+use crate::notice::Notice;
+
+/// Requests under way to one receiver.
+const FLIGHTS_MAX: usize = 8;
+/// How often a suspect event has to fail against the evidence before it is parked.
+const STRIKES: u32 = 3;
+/// How often the pause doubles while a receiver is down.
+const DOUBLINGS_MAX: u32 = 5;
+
+/// How a queue treats its receiver.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Patience {
+    /// Failures in a row after which the receiver is down, or an event suspect.
+    pub(crate) threshold: u32,
+    /// First pause while it is down, and the longest before that.
+    pub(crate) backoff_ms: u64,
+    /// Events in one request.
+    pub(crate) batch_max: usize,
+}
+
+/// A request under way.
+#[derive(Debug)]
+pub(crate) struct Flight {
+    /// What it tells of; nothing for a ping.
+    pub(crate) notices: Vec<Notice>,
+    /// The items that wait for it.
+    items: Vec<u64>,
+    /// Successes of the queue when it left.
+    successes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Waits { until_ms: u64 },
+    Flies,
+    Done,
+}
+
+#[derive(Debug)]
+struct Item {
+    notice: Notice,
+    /// How far the rows were read before it; none for one that an operator asked for again.
+    before: Option<Position>,
+    lane: u64,
+    stage: Stage,
+    /// Failures that may be its own fault, and those of them against the evidence.
+    failures: u32,
+    strikes: u32,
+    /// Successes of the queue when it failed last, and whether a ping has left since.
+    successes: u64,
+    has_pinged: bool,
+}
+
+/// The events that a webhook has in hand.
+#[derive(Debug)]
+pub(crate) struct Queue {
+    patience: Patience,
+    items: VecDeque<Item>,
+    /// Items that have left the front: the number of the first.
+    retired: u64,
+    /// How far the rows are read.
+    read: Position,
+    /// What an earlier owner has done beyond that, in order.
+    done_before: VecDeque<Position>,
+    parked: Vec<Position>,
+    flights: usize,
+    /// Requests that the receiver took, pings too.
+    successes: u64,
+    /// Failures since it last took an event.
+    in_a_row: u32,
+    /// Nothing leaves before.
+    held_until_ms: u64,
+    delivered: u64,
+    failed: u64,
+}
+
+impl Queue {
+    /// Goes on from a report. `again` has the notices at the positions of `progress.again`.
+    pub(crate) fn new(patience: Patience, progress: Progress, again: Vec<Notice>) -> Queue {
+        let Progress { cursor, done, parked, again: _, delivered, failed } = progress;
+        let mut queue = Queue {
+            patience,
+            items: VecDeque::new(),
+            retired: 0,
+            read: cursor,
+            done_before: done.into(),
+            parked,
+            flights: 0,
+            successes: 0,
+            in_a_row: 0,
+            held_until_ms: 0,
+            delivered,
+            failed,
+        };
+        again.into_iter().for_each(|notice| queue.push(notice, None, Stage::Waits { until_ms: 0 }));
+        queue
+    }
+
+    fn push(&mut self, notice: Notice, before: Option<Position>, stage: Stage) {
+        let mut lane = DefaultHasher::new();
+        notice.fact().map(|fact| &fact.repository).hash(&mut lane);
+        let lane = lane.finish();
+        self.items.push_back(Item {
+            notice,
+            before,
+            lane,
+            stage,
+            failures: 0,
+            strikes: 0,
+            successes: 0,
+            has_pinged: false,
+        });
+    }
+
+    /// After which position it wants more; none while it has enough in hand.
+    pub(crate) fn wants(&self) -> Option<Position> {
+        (self.items.len() <= WEBHOOK_WINDOW * 3 / 4).then_some(self.read)
+    }
+
+    /// Whether it has nothing in hand.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    /// Whether the receiver counts as down: it gets one request at a time, ever more rarely.
+    pub(crate) fn is_down(&self) -> bool {
+        self.in_a_row >= self.patience.threshold
+    }
+
+    /// Takes what follows the position that it [wants](Queue::wants) more after, as far as there is room.
+    pub(crate) fn offer(&mut self, notices: &[Notice], is_for_it: impl Fn(&Notice) -> bool) {
+        for notice in notices {
+            if self.items.len() >= WEBHOOK_WINDOW {
+                break;
+            }
+            let before = std::mem::replace(&mut self.read, notice.position());
+            let mut stage = Stage::Waits { until_ms: 0 };
+            while let Some(done) = self.done_before.pop_front_if(|done| *done <= notice.position()) {
+                // A gap that ends with something that was done may begin with something that was not.
+                if done == self.read && notice.fact().is_some() {
+                    stage = Stage::Done;
+                }
+            }
+            if is_for_it(notice) {
+                self.push(notice.clone(), Some(before), stage);
+            }
+        }
+        self.retire();
+    }
+
+    fn retire(&mut self) {
+        while self.items.pop_front_if(|item| item.stage == Stage::Done).is_some() {
+            self.retired += 1;
+        }
+    }
+
+    /// The next request that may leave now.
+    pub(crate) fn next(&mut self, now_ms: u64) -> Option<Flight> {
+        if now_ms < self.held_until_ms || self.flights >= if self.is_down() { 1 } else { FLIGHTS_MAX } {
+            return None;
+        }
+        let at = self.due(now_ms)?;
+        self.flights += 1;
+        let mut flight = Flight { notices: Vec::new(), items: Vec::new(), successes: self.successes };
+        let head = &mut self.items[at];
+        let pings = head.failures >= self.patience.threshold && head.successes == self.successes && !head.has_pinged;
+        head.has_pinged = pings;
+        // After a failure it goes alone: that is how the one is found that the receiver fails on.
+        let (lane, count) = (head.lane, if head.failures == 0 { self.patience.batch_max } else { 1 });
+        let rest = (self.retired..).zip(&mut self.items).skip(at);
+        for (number, item) in rest.filter(|(_, item)| item.lane == lane && item.stage != Stage::Done).take(count) {
+            item.stage = Stage::Flies;
+            flight.items.push(number);
+            flight.notices.extend((!pings).then(|| item.notice.clone()));
+        }
+        Some(flight)
+    }
+
+    /// The head of a lane whose time has come: the oldest, but while the receiver is down they take turns.
+    fn due(&self, now_ms: u64) -> Option<usize> {
+        let mut lanes = Vec::new();
+        let mut due = self.items.iter().enumerate().filter_map(|(at, item)| {
+            if item.stage == Stage::Done || lanes.contains(&item.lane) {
+                return None;
+            }
+            lanes.push(item.lane);
+            let Stage::Waits { until_ms } = item.stage else { return None };
+            (until_ms <= now_ms).then_some((until_ms, at))
+        });
+        if self.is_down() { due.min() } else { due.next() }.map(|(_, at)| at)
+    }
+
+    /// A request has ended. `wait_ms`: for how long the receiver wants no other. Gives the event that is parked now.
+    pub(crate) fn land(&mut self, flight: &Flight, answer: Answer, wait_ms: u64, now_ms: u64) -> Option<Position> {
+        self.flights -= 1;
+        self.successes += u64::from(answer.is_success());
+        let mut parked = None;
+        let stage = if flight.notices.is_empty() {
+            Stage::Waits { until_ms: 0 }
+        } else if answer.is_success() {
+            self.delivered += flight.notices.len() as u64;
+            self.in_a_row = 0;
+            Stage::Done
+        } else if self.blame(flight, answer) {
+            parked = Some(flight.notices[0].position());
+            self.parked.extend(parked.filter(|position| !self.parked.contains(position)));
+            Stage::Done
+        } else {
+            Stage::Waits { until_ms: self.pause(flight, now_ms) }
+        };
+        for number in &flight.items {
+            self.item(*number).stage = stage;
+        }
+        self.held_until_ms = self.held_until_ms.max(now_ms + wait_ms);
+        self.retire();
+        parked
+    }
+
+    fn item(&mut self, number: u64) -> &mut Item {
+        &mut self.items[usize::try_from(number - self.retired).expect("it is within the window")]
+    }
+
+    /// Counts a failure; whether its event is to be parked.
+    fn blame(&mut self, flight: &Flight, answer: Answer) -> bool {
+        self.failed += 1;
+        self.in_a_row = self.in_a_row.saturating_add(1);
+        let (threshold, successes, has_room) =
+            (self.patience.threshold, self.successes, self.parked.len() < WEBHOOK_WINDOW);
+        let head = self.item(flight.items[0]);
+        let takes_others = flight.successes > std::mem::replace(&mut head.successes, successes);
+        if answer.is_outage() {
+            return false;
+        }
+        head.strikes += u32::from(head.failures >= threshold && (takes_others || answer.rejects_event()));
+        head.failures = head.failures.saturating_add(1);
+        head.strikes >= STRIKES && has_room
+    }
+
+    /// When what has failed is tried again.
+    fn pause(&mut self, flight: &Flight, now_ms: u64) -> u64 {
+        let Patience { threshold, backoff_ms, .. } = self.patience;
+        if self.is_down() {
+            let doublings = ((self.in_a_row - threshold) / FLIGHTS_MAX as u32).min(DOUBLINGS_MAX);
+            self.held_until_ms = self.held_until_ms.max(now_ms + (backoff_ms << doublings));
+        }
+        now_ms + (backoff_ms >> 4_u32.saturating_sub(self.item(flight.items[0]).failures))
+    }
+
+    /// How far it has come: whoever goes on from that misses nothing.
+    pub(crate) fn progress(&self) -> Progress {
+        let open = || self.items.iter().filter(|item| item.stage != Stage::Done);
+        let first = open().find_map(|item| item.before).filter(|_| !makes(Mistake::AdvanceEarly));
+        let cursor = first.unwrap_or(self.read);
+        let done = self.items.iter().filter(|item| item.stage == Stage::Done && item.before.is_some());
+        let done = done.map(|item| item.notice.position()).chain(self.done_before.iter().copied());
+        Progress {
+            cursor,
+            done: done.filter(|position| *position > cursor).take(WEBHOOK_WINDOW).collect(),
+            parked: self.parked.clone(),
+            again: open().filter(|item| item.before.is_none()).map(|item| item.notice.position()).collect(),
+            delivered: self.delivered,
+            failed: self.failed,
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "queue_test.rs"]
+mod tests;

@@ -1,0 +1,136 @@
+use domain::event::Kind;
+use domain::{Digest, RepositoryName, Revision};
+use proptest::prelude::*;
+use state::rows::{Cause, Event, Fact};
+
+use super::*;
+
+const PATIENCE: Patience = Patience { threshold: 4, backoff_ms: 1_000, batch_max: 1 };
+const OK: Answer = Answer(200);
+
+fn at(revision: u64) -> Position {
+    Position { revision: Revision(revision), number: 1 }
+}
+
+/// Events at the revisions from 1 on, in so many repositories by turns.
+fn events(count: u64, repositories: u64) -> Vec<Notice> {
+    let one = |revision| {
+        let repository = RepositoryName::parse(&format!("r{}", revision % repositories)).unwrap();
+        let fact = Fact::of(Kind::TagMoved, &repository, &Digest::Sha256([0; 32]));
+        Notice::Event(Box::new(Event { position: at(revision), cause: Cause::default(), fact }))
+    };
+    (1..=count).map(one).collect()
+}
+
+fn fill(queue: &mut Queue, rows: &[Notice]) {
+    if let Some(after) = queue.wants() {
+        queue.offer(&rows[rows.partition_point(|row| row.position() <= after)..], |_| true);
+    }
+}
+
+fn revisions(flight: &Flight) -> Vec<u64> {
+    flight.notices.iter().map(|notice| notice.position().revision.0).collect()
+}
+
+/// Lets seconds pass before a receiver; gives what it took.
+fn run(
+    queue: &mut Queue,
+    rows: &[Notice],
+    seconds: std::ops::Range<u64>,
+    answer: impl Fn(&[u64]) -> Answer,
+) -> Vec<u64> {
+    let mut taken = Vec::new();
+    for now_ms in seconds.map(|second| second * 1_000) {
+        fill(queue, rows);
+        while let Some(flight) = queue.next(now_ms) {
+            let answer = answer(&revisions(&flight));
+            taken.extend(revisions(&flight).into_iter().filter(|_| answer.is_success()));
+            queue.land(&flight, answer, 0, now_ms);
+        }
+    }
+    taken
+}
+
+#[test]
+fn an_outage_of_days_parks_nothing_loses_nothing_and_takes_no_more_memory() {
+    let (rows, days) = (events(5_000, 3), 3 * 86_400);
+    for answer in [Answer::UNREACHABLE, Answer(500), Answer(401)] {
+        let mut queue = Queue::new(PATIENCE, Progress::default(), Vec::new());
+        run(&mut queue, &rows, 0..days, |_| answer);
+        let progress = queue.progress();
+        assert_eq!(
+            (progress.cursor, progress.parked, queue.items.len()),
+            (Position::default(), vec![], WEBHOOK_WINDOW)
+        );
+        assert!(progress.failed < days / 30, "{} attempts", progress.failed);
+        assert_eq!(run(&mut queue, &rows, days..days + 60, |_| OK).len(), rows.len());
+        assert_eq!(queue.progress().cursor, at(5_000));
+    }
+}
+
+#[test]
+fn a_poisonous_event_is_parked_and_the_rest_goes_on_in_order() {
+    let rows = events(20, 1);
+    // Found out by pings; or by the answer alone, where a receiver takes no pings.
+    for (batch_max, poison, ping) in [(1, Answer(500), OK), (100, Answer::LATE, OK), (1, Answer(400), Answer(400))] {
+        let mut queue = Queue::new(Patience { batch_max, ..PATIENCE }, Progress::default(), Vec::new());
+        let taken = run(&mut queue, &rows, 0..60, |sent| match sent {
+            [] => ping,
+            sent if sent.contains(&7) => poison,
+            _ => OK,
+        });
+        assert_eq!(taken, (1..=20).filter(|revision| *revision != 7).collect::<Vec<_>>());
+        assert_eq!((queue.progress().cursor, queue.progress().parked), (at(20), vec![at(7)]));
+    }
+}
+
+#[test]
+fn a_receiver_that_asks_for_time_gets_it() {
+    let mut queue = Queue::new(PATIENCE, Progress::default(), Vec::new());
+    fill(&mut queue, &events(9, 9));
+    let flight = queue.next(0).unwrap();
+    queue.land(&flight, Answer(429), 30_000, 0);
+    assert!(queue.next(29_999).is_none());
+    assert_eq!(std::iter::from_fn(|| queue.next(30_000)).count(), FLIGHTS_MAX);
+}
+
+#[test]
+fn a_gap_is_told_also_where_its_last_event_was_delivered() {
+    let mut queue =
+        Queue::new(PATIENCE, Progress { cursor: at(1), done: vec![at(5)], ..Progress::default() }, Vec::new());
+    let gap = [Notice::Gap { after: at(1), through: at(5), incarnation: 1 }];
+    fill(&mut queue, &gap);
+    assert_eq!(queue.progress().cursor, at(1));
+    assert_eq!(queue.next(0).unwrap().notices, gap);
+}
+
+proptest! {
+    /// Requests end in any order and may fail, and at any moment another owner goes on from the progress alone.
+    #[test]
+    fn every_event_arrives_once_and_in_the_order_of_its_repository(
+        steps in prop::collection::vec((0..10_u8, any::<prop::sample::Index>()), 0..300),
+        batch_max in 1..4_usize,
+    ) {
+        let (rows, patience) = (events(100, 5), Patience { threshold: 1_000, batch_max, ..PATIENCE });
+        let mut queue = Queue::new(patience, Progress::default(), Vec::new());
+        let (mut flights, mut taken) = (Vec::new(), Vec::new());
+        for (now_ms, (step, which)) in (0..).step_by(100).zip(steps) {
+            fill(&mut queue, &rows);
+            flights.extend(std::iter::from_fn(|| queue.next(now_ms)));
+            if step == 0 {
+                queue = Queue::new(patience, queue.progress(), Vec::new());
+                flights.clear();
+            } else if !flights.is_empty() {
+                let flight = flights.swap_remove(which.index(flights.len()));
+                taken.extend(revisions(&flight).into_iter().filter(|_| step > 3));
+                queue.land(&flight, if step > 3 { OK } else { Answer(500) }, 0, now_ms);
+            }
+        }
+        taken.extend(run(&mut Queue::new(patience, queue.progress(), Vec::new()), &rows, 0..1, |_| OK));
+        let mut expected: Vec<u64> = (1..=100).collect();
+        for all in [&mut taken, &mut expected] {
+            all.sort_by_key(|revision| revision % 5);
+        }
+        prop_assert_eq!(taken, expected);
+    }
+}

@@ -1,0 +1,153 @@
+//! One request to a receiver: signed, within a time, to an address that is allowed. No redirect is followed, no proxy is asked,
+//! and of the answer only the status counts.
+
+use std::error::Error as _;
+use std::io;
+use std::time::Duration;
+
+use credentials::WebhookKey;
+use http::header::{RETRY_AFTER, USER_AGENT};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
+use http_body_util::{BodyExt as _, Limited};
+use runtime::clock;
+use state::view::{self, View};
+use tls::{Client, Protocol, Web, WebError};
+
+use crate::answer::Answer;
+use crate::egress::{Target, forbidden};
+use crate::format::{Message, Registry};
+use crate::secrets::Secrets;
+
+/// So much of an answer is read, for so long, so that its connection can be used again.
+const BODY_BYTES_MAX: usize = 4096;
+const BODY_WAIT_MAX: Duration = Duration::from_millis(200);
+/// Longest `Retry-After` that is obeyed. Unit: seconds.
+const WAIT_S_MAX: u64 = 3600;
+/// Headers that frame or sign a request.
+const OURS: &[&str] =
+    &["host", "content-length", "transfer-encoding", "connection", "upgrade", "expect", "te", "trailer"];
+
+/// What came of a request.
+#[derive(Clone, Debug)]
+pub struct Reply {
+    /// The status, or why there is none.
+    pub answer: Answer,
+    /// More about a failure, in words; never anything of the answer's body.
+    pub detail: String,
+    /// For how long the receiver wants no other request. Unit: milliseconds.
+    pub wait_ms: u64,
+}
+
+impl Reply {
+    pub(crate) fn failed(answer: Answer, detail: impl ToString) -> Reply {
+        Reply { answer, detail: detail.to_string(), wait_ms: 0 }
+    }
+}
+
+/// Speaks to one receiver, over connections that it keeps.
+pub(crate) struct Sender {
+    web: Web<String>,
+    pub(crate) target: Target,
+    headers: HeaderMap,
+    keys: Vec<WebhookKey>,
+}
+
+/// What messages say of the registry.
+pub(crate) fn registry(metadata: &consensus::Handle, view: &View) -> Result<Registry, view::Error> {
+    let mut regions = view.regions()?;
+    regions.sort_by_key(|region| region.id != metadata.identity().region);
+    let regions = regions.into_iter().map(|region| (region.name.to_string(), region.public_url)).collect();
+    Ok(Registry { cluster: metadata.identity().cluster, regions })
+}
+
+/// The addresses of a target, judged by the rules and the nodes of this moment.
+pub(crate) async fn resolve(metadata: consensus::Handle, target: Target) -> io::Result<Vec<std::net::SocketAddr>> {
+    let known = metadata.local().and_then(|view| Ok((view.egress()?, view.nodes()?)));
+    let (egress, nodes) = known.map_err(io::Error::other)?;
+    let nodes: Vec<_> = nodes.into_iter().filter(|node| !node.removed).map(|node| node.peer_address).collect();
+    target.resolve(&egress, &nodes).await
+}
+
+fn header_map(pairs: &[(String, String)]) -> Result<HeaderMap, String> {
+    let one = |(name, value): &(String, String)| {
+        let parsed = HeaderName::try_from(name).ok().zip(HeaderValue::try_from(value).ok());
+        parsed.ok_or_else(|| "a header has characters that HTTP does not allow".to_owned())
+    };
+    pairs.iter().map(one).collect()
+}
+
+impl Sender {
+    /// The sender of a webhook in the state.
+    pub(crate) async fn open(metadata: &consensus::Handle, name: &str, sealed: &[u8]) -> Result<Sender, Reply> {
+        let why = "its secrets are sealed with a key that this node lacks: `cluster-cli webhook add --replace` sets them anew";
+        let secrets = Secrets::open(metadata, name, sealed).ok_or_else(|| Reply::failed(Answer::UNUSABLE, why))?;
+        Sender::new(metadata, &secrets).await
+    }
+
+    /// Errors: what every request would come to.
+    pub(crate) async fn new(metadata: &consensus::Handle, secrets: &Secrets) -> Result<Sender, Reply> {
+        let unusable = |why: String| Reply::failed(Answer::UNUSABLE, why);
+        let egress = metadata.local().and_then(|view| view.egress()).map_err(|error| unusable(error.to_string()))?;
+        let target = Target::parse(&secrets.url, &egress).map_err(|why| Reply::failed(Answer::FORBIDDEN, why))?;
+        let headers = header_map(&secrets.headers).map_err(unusable)?;
+        let is_ours = |name: &&str| OURS.contains(name) || name.starts_with("webhook-");
+        if let Some(name) = headers.keys().map(HeaderName::as_str).find(is_ours) {
+            return Err(unusable(format!("the header `{name}` is set by the node")));
+        }
+        let keys = secrets.keys.iter().map(|text| WebhookKey::parse(text)).collect::<Option<_>>();
+        let keys = keys.ok_or_else(|| unusable("a signing secret is malformed".to_owned()))?;
+        let (authorities, is_encrypted) = (secrets.authorities.clone(), target.is_encrypted);
+        let client = tokio::task::spawn_blocking(move || match authorities.as_str() {
+            _ if !is_encrypted => Ok(None),
+            "" => Client::system(Protocol::Http1).map(Some),
+            pem => Client::trusting(pem.as_bytes(), Protocol::Http1).map(Some),
+        });
+        let client = client.await.map_err(|error| unusable(error.to_string()))?;
+        let client = client.map_err(|error| unusable(error.to_string()))?;
+        let (metadata, dialled) = (metadata.clone(), target.clone());
+        let web = Web::only_to(client, move || Box::pin(resolve(metadata.clone(), dialled.clone())));
+        Ok(Sender { web, target, headers, keys })
+    }
+
+    /// Source: Standard Webhooks 1.0.0.
+    fn request(&self, Message { id, mut headers, body }: Message) -> Result<Request<String>, String> {
+        let at_s = clock::wall_ms() / 1000;
+        let signatures: Vec<_> = self.keys.iter().map(|key| key.sign(&id, at_s, &body)).collect();
+        let signed = [("id", id), ("timestamp", at_s.to_string()), ("signature", signatures.join(" "))];
+        headers.extend(signed.map(|(name, value)| (format!("webhook-{name}"), value)));
+        let mut request = Request::new(body);
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = self.target.uri.clone();
+        *request.headers_mut() = header_map(&headers)?;
+        request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("longshore"));
+        request.headers_mut().extend(self.headers.clone());
+        Ok(request)
+    }
+
+    pub(crate) async fn send(&self, message: Message, within: Duration) -> Reply {
+        let request = match self.request(message) {
+            Ok(request) => request,
+            Err(why) => return Reply::failed(Answer::UNUSABLE, why),
+        };
+        let (head, body) = match tokio::time::timeout(within, self.web.ask(request)).await {
+            Ok(Ok(response)) => response.into_parts(),
+            Ok(Err(error)) => return failure(&error),
+            Err(_) => return Reply::failed(Answer::LATE, format!("no answer within {} ms", within.as_millis())),
+        };
+        let _unread = tokio::time::timeout(BODY_WAIT_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await;
+        let wait_s = head.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+        let wait_ms = wait_s.filter(|_| !head.status.is_success()).unwrap_or(0).min(WAIT_S_MAX) * 1000;
+        Reply { answer: Answer(head.status.as_u16().into()), detail: String::new(), wait_ms }
+    }
+}
+
+fn failure(error: &WebError) -> Reply {
+    let causes = || std::iter::successors(error.source(), |cause| (*cause).source());
+    if let Some(why) = causes().find_map(|cause| forbidden(cause.downcast_ref()?)) {
+        return Reply::failed(Answer::FORBIDDEN, why);
+    }
+    Reply::failed(
+        if error.is_connect() { Answer::UNREACHABLE } else { Answer::BROKEN },
+        causes().last().unwrap_or(error),
+    )
+}

@@ -1,0 +1,152 @@
+//! `GET /v2/_events`: what happened, in pages that may wait for news, or as server-sent events (docs/events.md).
+//!
+//! A reader is let in as for the catalog, and judged anew after each page was read: a stream ends with its reader's rights.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use consensus::Demand;
+use domain::Revision;
+use domain::event::Kind;
+use domain::path::Resource;
+use domain::query::Query;
+use events::{FeedError, Page, Start};
+use futures_util::stream::{self, StreamExt as _};
+use http::request::Parts;
+use http::{Method, Response, header};
+use registry::{AsOf, Consistency};
+use runtime::clock::{self, Instant};
+use serde_json::json;
+use state::rows::Fact;
+use state::view::Freshness;
+
+use super::error::{Code, Failure};
+use super::pools::Place;
+use super::{Door, headers};
+
+pub(super) const PATH: &str = "/v2/_events";
+const EVENT_STREAM: &str = "text/event-stream";
+/// Longest wait of a page for news. Unit: seconds.
+const WAIT_S_MAX: u64 = 60;
+/// Longest silence of a stream: proxies close what says nothing.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+/// Who reads, and what of it.
+struct Reader {
+    door: Arc<Door>,
+    parts: Parts,
+    kinds: Vec<Kind>,
+    prefix: String,
+}
+
+fn bad(message: impl std::fmt::Display) -> Failure {
+    Failure::bad(Code::Unsupported, message)
+}
+
+/// Whether an answer goes on to wait for as long as it lasts.
+pub(super) fn is_stream(response: &Response<Body>) -> bool {
+    response.headers().get(header::CONTENT_TYPE).is_some_and(|value| value == EVENT_STREAM)
+}
+
+fn start(parts: &Parts, query: &Query) -> Result<Start, Failure> {
+    // A stream that connects again has the URL of its first time.
+    let last = parts.headers.get("last-event-id").and_then(|id| id.to_str().ok());
+    Ok(match (last.or(query.get("after")), query.get("from")) {
+        (Some(id), _) => Start::After(id.to_owned()),
+        (None, Some("now")) => Start::Now,
+        (None, Some(text)) => Start::From(Revision(text.parse().map_err(|_| bad("from is a revision, or now"))?)),
+        (None, None) => Start::Oldest,
+    })
+}
+
+pub(super) async fn serve(door: &Arc<Door>, parts: Parts, place: &Place) -> Result<Response<Body>, Failure> {
+    if parts.method != Method::GET {
+        return Err(Failure::wrong_method(&parts.method, &[Method::GET]));
+    }
+    door.guard.admit(&parts, &Resource::Catalog, None).await?;
+    let query = Query::parse(parts.uri.query().unwrap_or_default());
+    let kinds = query.all("kind").map(str::parse).collect::<Result<_, _>>().map_err(bad)?;
+    let wait_s = query.get("wait").unwrap_or("0s").strip_suffix('s').and_then(|number| number.parse::<u64>().ok());
+    let wait =
+        Duration::from_secs(wait_s.ok_or_else(|| bad("wait is a number of seconds, such as 30s"))?.min(WAIT_S_MAX));
+    let accepted = parts.headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+    let is_stream = accepted.is_some_and(|accepted| accepted.contains(EVENT_STREAM));
+    let demand = match headers::asked(&parts.headers)?.consistency {
+        None => Demand::Pull,
+        Some(Consistency::Strict) => Demand::Strict,
+        Some(Consistency::Local) => Demand::Local,
+    };
+    let (start, prefix) = (start(&parts, &query)?, query.get("prefix").unwrap_or_default().to_owned());
+    let reader = Reader { door: door.clone(), parts, kinds, prefix };
+    let mut page = reader.page(&start, demand).await?;
+    if !is_stream && page.notices.is_empty() {
+        page = reader.next(page, clock::now() + wait).await?;
+    }
+    let as_of = AsOf { revision: page.revision, stale: page.freshness == Freshness::Stale };
+    let response = headers::with_as_of(Response::builder(), as_of, door.registry.region());
+    let response = response.header(header::CACHE_CONTROL, "no-store");
+    if is_stream {
+        // For as long as it lasts it takes no place of a pull.
+        super::wait(place)?;
+        return headers::finish(response.header(header::CONTENT_TYPE, EVENT_STREAM), reader.stream(page));
+    }
+    let events: Vec<_> = page.notices.iter().map(|notice| notice.to_json(door.feed.cluster())).collect();
+    let body = json!({ "events": events, "next": page.next, "more": page.more }).to_string();
+    headers::finish(response.header(header::CONTENT_TYPE, "application/json"), Body::from(body))
+}
+
+impl Reader {
+    /// A page, with what this reader wants and may see of it.
+    async fn page(&self, start: &Start, demand: Demand) -> Result<Page, Failure> {
+        let mut page = self.door.feed.page(start, demand).await.map_err(|error| match error {
+            FeedError::Id(_) => bad(error),
+            FeedError::Read(_) => Failure::unavailable(error),
+        })?;
+        let client = self.door.guard.admit(&self.parts, &Resource::Catalog, None).await?;
+        let access = self.door.registry.access()?;
+        let is_shown = |fact: &Fact| {
+            (self.kinds.is_empty() || self.kinds.contains(&fact.kind))
+                && fact.is_below(&self.prefix)
+                && client.sees(&access, fact.repository.as_ref())
+        };
+        page.notices.retain(|notice| notice.fact().is_none_or(is_shown));
+        Ok(page)
+    }
+
+    /// The next page that has something; an empty one when the time is over, or the node stops.
+    async fn next(&self, mut page: Page, until: Instant) -> Result<Page, Failure> {
+        page.notices.clear();
+        while page.notices.is_empty() && clock::now() < until {
+            tokio::select! {
+                biased;
+                () = self.door.tasks.cancelled() => break,
+                () = tokio::time::sleep_until(until) => {}
+                () = self.door.feed.news(&page) => {}
+            }
+            page = self.page(&Start::After(page.next), Demand::Local).await?;
+        }
+        Ok(page)
+    }
+
+    /// Source: HTML Living Standard §9.2, "Server-sent events". An id alone moves a reader on, and tells of nothing.
+    fn lines(&self, page: &Page) -> String {
+        let cluster = self.door.feed.cluster();
+        let events =
+            page.notices.iter().map(|one| format!("id: {}\ndata: {}\n\n", one.id(cluster), one.to_json(cluster)));
+        events.chain([format!("id: {}\n\n", page.next)]).collect()
+    }
+
+    /// Whatever ends it, the reader connects again, and is told why then.
+    fn stream(self, first: Page) -> Body {
+        let begun = stream::iter([self.lines(&first)]);
+        let rest = stream::unfold((self, first), |(reader, page)| async move {
+            let page = reader.next(page, clock::now() + SILENCE_MAX).await.ok()?;
+            // Silence must not stand for a region that hears nothing.
+            let is_cut_off = page.notices.is_empty() && reader.door.registry.cut_off_for().is_some();
+            (!is_cut_off && !reader.door.tasks.token().is_cancelled()).then(|| (reader.lines(&page), (reader, page)))
+        });
+        Body::from_stream(begun.chain(rest).map(Ok::<_, Infallible>))
+    }
+}
