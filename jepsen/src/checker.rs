@@ -6,6 +6,7 @@
 mod images;
 mod keeping;
 mod orders;
+mod outbox;
 mod regions;
 mod register;
 mod rights;
@@ -130,6 +131,7 @@ pub(crate) fn judge(journal: &Journal, told: &Told) -> Vec<Verdict> {
     verdicts.push(collected(told, case()));
     verdicts.push(policies(told, case()));
     verdicts.push(allowed(told, case()));
+    verdicts.extend((!told.hooks.is_empty()).then(|| delivered(told, case())));
     verdicts.push(awake(journal, told, case()));
     verdicts.push(documented(told, case()));
     for finding in journal.findings.iter().filter(|finding| !finding.promise.is_empty()) {
@@ -284,6 +286,18 @@ fn regions<'a>(told: &Told, case: &dyn Fn() -> Case<'a>) -> Vec<Verdict> {
             states.broken,
         ),
     ]
+}
+
+/// Whether webhooks told of everything.
+fn delivered(told: &Told, case: Case) -> Verdict {
+    let (checked, events) = (outbox::check(told), told.events.len());
+    let twice = checked.as_ref().map(|twice| format!(", {} came twice", count(*twice))).unwrap_or_default();
+    case.needs(events, FEW, "events").judge(
+        "16",
+        "Every change is told to every webhook at least once, in the order of its repository, and nothing else is",
+        format!("{} events to each of {} webhooks{twice}", count(events), told.hooks.len()),
+        checked.err(),
+    )
 }
 
 /// Whether anything was collected too soon.

@@ -14,8 +14,8 @@ use crate::pulse::Pulse;
 use crate::report;
 use crate::scenario::Scenario;
 use crate::tool;
-use crate::workload::{self, Door, Told};
-use crate::world::{Ground, PATIENCE, Region, World};
+use crate::workload::{self, Door, Hooks, Told};
+use crate::world::{Ground, HOME_ADDRESS, PATIENCE, Region, World};
 
 /// Rest between two looks at what was found.
 const LOOK: Duration = Duration::from_millis(500);
@@ -57,9 +57,13 @@ pub(crate) async fn run(ground: &Ground, order: &Order) -> Result<(Journal, Vec<
     let diary = Diary::begin(Journal { scenario: scenario.name.to_owned(), seed, regions, ..Journal::default() });
     let world = World::lay(ground, &scenario, order.planted, folder, diary.clone())?;
     world.give_birth().await?;
+    let hooks = match scenario.has_hooks {
+        true => Some(Hooks::add(&doors(&world), HOME_ADDRESS.into(), seed).await?),
+        false => None,
+    };
     let pulse = Pulse::begin(&world).await?;
     let told = tokio::select! {
-        told = phases(&world, &pulse, order) => told?,
+        told = phases(&world, &pulse, hooks, order) => told?,
         () = world.keep() => unreachable!("it keeps the nodes running for ever"),
     };
     for region in &world.regions {
@@ -112,10 +116,14 @@ fn panics(log: &Path, counts: impl Fn(&str) -> bool) -> Vec<String> {
     panics
 }
 
-async fn phases(world: &World, pulse: &Pulse, order: &Order) -> Result<Told, String> {
-    let clock = world.diary.clock();
+fn doors(world: &World) -> Vec<Door> {
     let door = |region: &Region| Door { region: region.name.to_owned(), http: region.http, peer: region.endpoint() };
-    let doors: Vec<Door> = world.regions.iter().map(door).collect();
+    world.regions.iter().map(door).collect()
+}
+
+async fn phases(world: &World, pulse: &Pulse, hooks: Option<Hooks>, order: &Order) -> Result<Told, String> {
+    let clock = world.diary.clock();
+    let doors = doors(world);
 
     let begin = clock.now();
     let plan = workload::Plan { seed: order.seed, clients: order.scenario.clients };
@@ -143,6 +151,9 @@ async fn phases(world: &World, pulse: &Pulse, order: &Order) -> Result<Told, Str
 
     let begin = clock.now();
     workload::final_reads(&doors, &mut told, clock).await;
+    if let Some(hooks) = hooks {
+        hooks.settle(&mut told).await?;
+    }
     workload::look_at_disks(&world.stores().await, &mut told).await;
     if let Some(store) = &world.store
         && let Err(error) = tool::until(PATIENCE, async || store.is_clean()).await

@@ -32,6 +32,8 @@ pub(crate) struct Scenario {
     pub(crate) has_buckets: bool,
     /// The first two of them share one.
     pub(crate) shares_bucket: bool,
+    /// Webhooks send to a receiver that misbehaves.
+    pub(crate) has_hooks: bool,
     /// How long faults come in a smoke test; 0 when it is none of them. Unit: s.
     pub(crate) smoke_seconds: u64,
 }
@@ -56,6 +58,7 @@ const USUAL: Scenario = Scenario {
     clients: 12,
     has_buckets: false,
     shares_bucket: false,
+    has_hooks: false,
     smoke_seconds: 0,
 };
 
@@ -122,6 +125,15 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         settings: SHORT_LOG,
         kinds: &[Kind::Replace, Kind::Leave, Kind::Kill, Kind::Pause, Kind::Cut(Cut::Apart), Kind::Transfer],
         clients: 0,
+        smoke_seconds: 40,
+        ..USUAL
+    },
+    Scenario {
+        name: "hooks",
+        about: "webhooks send to a receiver that fails, while their owners are killed, cut off and replaced, and logs are short",
+        settings: &[("raft.snapshot_every", "50"), ("raft.log_entries_kept", "50")],
+        kinds: &[Kind::Kill, Kind::PowerLoss, Kind::Pause, Kind::Cut(Cut::Apart), Kind::Transfer, Kind::Replace],
+        has_hooks: true,
         smoke_seconds: 40,
         ..USUAL
     },

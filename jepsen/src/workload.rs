@@ -5,6 +5,7 @@
 
 mod disks;
 mod hand;
+mod hooks;
 mod keeping;
 mod last;
 mod loose;
@@ -29,6 +30,7 @@ use self::pushes::{Board, Pusher};
 use self::uploads::Uploader;
 
 pub(crate) use self::disks::look_at_disks;
+pub(crate) use self::hooks::Hooks;
 pub(crate) use self::keeping::{LAST, MANIFESTS};
 pub(crate) use self::last::final_reads;
 pub(crate) use self::loose::GRACE;

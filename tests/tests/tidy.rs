@@ -113,7 +113,7 @@ const PLACES: &[(&str, &[&str])] = &[
     ("sled::", &["node/crates/kv/src/cache"]),
     ("object_store::", &["node/crates/blobs/"]),
     ("axum::", &["node/src/", "node/tests/"]),
-    ("hyper::server", &["node/src/", "tests/src/balancer", "tests/src/bucket/"]),
+    ("hyper::server", &["node/src/", "tests/src/balancer", "tests/src/bucket/", "tests/src/receiver"]),
     ("hyper_util::server", &["node/src/"]),
     ("mimalloc::", &["node/src/main.rs"]),
     ("prometheus_client::", &["node/src/"]),

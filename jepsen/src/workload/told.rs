@@ -28,6 +28,9 @@ pub(crate) struct Told {
     pub(crate) remains: Option<Remains>,
     /// Rights that were given and taken back, and used.
     pub(crate) rights: Vec<Right>,
+    /// Events of tags as the feed has them in the end, and as each webhook brought them.
+    pub(crate) events: Vec<serde_json::Value>,
+    pub(crate) hooks: Vec<(String, Vec<serde_json::Value>)>,
     /// What nodes said of themselves.
     pub(crate) standings: Vec<Standing>,
     /// Pushed images after the end, in every region.

@@ -38,6 +38,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::link::{Link, Pair};
 pub(crate) use self::region::{Node, Region};
+pub(crate) use self::space::HOME_ADDRESS;
 pub(crate) use self::store::Store;
 pub(crate) use self::volume::Volume;
 

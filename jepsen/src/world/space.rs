@@ -15,6 +15,8 @@ use crate::tool;
 
 /// Largest packet between regions. Large ones cost the harness less. Unit: bytes.
 pub(super) const PACKET_BYTES_MAX: usize = 9000;
+/// Where every node reaches the harness under one address, by its way that is never cut.
+pub(crate) const HOME_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
 /// Set for a harness that lives in a network namespace of its own.
 const AT_HOME: &str = "LONGSHORE_JEPSEN_AT_HOME";
 
@@ -29,7 +31,7 @@ pub(super) fn go_home() -> Result<(), String> {
         let error = command.env_remove("CARGO").exec();
         return Err(format!("unshare: {error}"));
     }
-    tool::run("ip", ["link", "set", "lo", "up"]).map(drop)
+    tool::feed("ip", ["-batch", "-"], &format!("link set lo up\naddr replace {HOME_ADDRESS}/32 dev lo\n")).map(drop)
 }
 
 /// The network namespace of a node.
@@ -56,6 +58,7 @@ impl Space {
         let space = Space { name, _held: held };
         let client_address = client_address(number);
         space.ip(&format!("link set lo up\naddr add {client_address}/30 dev clients\nlink set clients up\n"))?;
+        space.ip(&format!("route add {HOME_ADDRESS}/32 via {}\n", harness_address(number)))?;
         Ok(space)
     }
 

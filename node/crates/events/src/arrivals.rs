@@ -56,7 +56,7 @@ async fn round(metadata: &consensus::Handle) -> Result<Duration, Box<dyn std::er
             break;
         }
     }
-    let is_filled = |view: &View| {
+    let is_filled = move |view: &View| {
         let is_ready = view.region(region)?.is_some_and(|row| row.state == RegionState::Ready);
         Ok(is_ready && view.has_more_to_await(region)?)
     };

@@ -236,4 +236,4 @@ impl Entry<'_> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

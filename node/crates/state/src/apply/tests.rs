@@ -7,6 +7,7 @@ mod blobs;
 mod collection;
 mod departure;
 mod dns;
+pub(crate) mod events;
 mod invariants;
 mod keeping;
 mod levels;

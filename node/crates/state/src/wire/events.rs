@@ -158,3 +158,7 @@ fn read_report(message: log::HookReport) -> Result<Report, Error> {
     let attempts = attempts.into_iter().map(attempt).collect::<Result<_, Error>>()?;
     Ok(Report { name, fence: Revision(fence), deliveries: Deliveries { progress, attempts } })
 }
+
+#[cfg(test)]
+#[path = "events_test.rs"]
+mod tests;

@@ -422,7 +422,10 @@ fn after_invalid(invalid: &Invalid) -> Option<(&'static str, Invalid)> {
         Invalid::UnknownOperator => ("invalid-lifetime", Invalid::Lifetime { at_most_ms: 1_000 }),
         Invalid::Lifetime { .. } => ("invalid-grantee", Invalid::Grantee),
         Invalid::Grantee => ("invalid-unknown-principal", Invalid::UnknownPrincipal),
-        Invalid::UnknownPrincipal => ("invalid-dns-name", Invalid::DnsName),
+        Invalid::UnknownPrincipal => ("invalid-unknown-webhook", Invalid::UnknownWebhook),
+        Invalid::UnknownWebhook => ("invalid-other-webhook", Invalid::OtherWebhook),
+        Invalid::OtherWebhook => ("invalid-webhook-name", Invalid::WebhookName),
+        Invalid::WebhookName => ("invalid-dns-name", Invalid::DnsName),
         Invalid::DnsName => return None,
     })
 }

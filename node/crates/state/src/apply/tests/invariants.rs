@@ -10,6 +10,7 @@ use crate::rows::{
 };
 use crate::table::TABLE;
 use crate::table::content::{BodyRow, ChildKind, DeletedTagRow, HeldRow, HolderRow, MoveRow, WantedRow};
+use crate::table::events::{EventsRow, event_log, tag_in};
 use crate::table::places::Tally;
 use crate::table::placing::PlacedRow;
 use crate::table::read::{Read, decode, parts};
@@ -44,8 +45,27 @@ pub(crate) fn check(snapshot: Snapshot, came_back: bool) {
     check_placements(&rows);
     check_quotas(&rows);
     check_untagged(&rows);
+    check_events(&rows);
     let view = View::new(snapshot, Revision(0), Freshness::Local);
     assert_eq!(view.state_hash().unwrap(), view.recompute_hash().unwrap(), "kept hash and recomputed hash");
+}
+
+/// Events are kept without a hole, and only regions that there are wait, for tags that there are.
+fn check_events(rows: &Rows<'_>) {
+    let log = event_log(rows.0).unwrap();
+    let mut counted = log.written - log.kept;
+    for (key, value) in rows.of(Space::Events) {
+        let row: EventsRow = decode(&key, &value).unwrap();
+        assert!(parts(&key, 1).unwrap().u64().unwrap() > log.dropped.revision.0, "events before the gap");
+        assert_eq!(row.earlier, counted, "events before a row");
+        counted += row.facts.len() as u64;
+    }
+    assert_eq!(counted, log.written, "events that are kept");
+    for (key, _) in rows.of(Space::AwaitedTags) {
+        let (region, (repository, tag)) = (RegionId(parts(&key, 1).unwrap().u32().unwrap()), tag_in(&key, 5).unwrap());
+        let exists = rows.0.region(region).unwrap().is_some() && rows.0.tag(&repository, &tag).unwrap().is_some();
+        assert!(exists, "region {region} waits for {repository}:{tag}");
+    }
 }
 
 fn links_of(rows: &Rows<'_>) -> BTreeMap<(RepositoryName, Digest), Link> {

@@ -8,11 +8,13 @@ use domain::limits::PAGE_ROWS_MAX;
 use domain::{BirthId, Boot, Durability, InvitationId, KeyId, NodeId, RegionId, Revision, Role};
 use kv::ledger::{Builder, Ledger, Sync};
 
+use super::events::{arrivals, subscription};
 use super::invariants;
 use super::world::{World, child, copy, digest, is_refused, new_node, only_if, put, repo, store_id, subject, tag};
 use crate::apply::{Answer, apply};
 use crate::command::{
-    Command, Expire, HeldCopy, ManifestChild, Precondition, Proposal, SetPolicy, SetPrincipal, StoreClaim, Trust,
+    Command, Dns, Events, Expire, HeldCopy, HookChange, ManifestChild, Precondition, Proposal, Report, Served,
+    SetPolicy, SetPrincipal, StoreClaim, Trust,
 };
 use crate::level::FORMAT_LEVEL;
 use crate::outcome::{Outcome, Refusal};
@@ -22,7 +24,7 @@ use crate::view::{Freshness, View};
 
 const COMMANDS: usize = 10_000;
 /// Commands that can be done after the first.
-const KINDS: usize = 30;
+const KINDS: usize = 32;
 const REPOSITORIES: [&str; 3] = ["a", "team/api", "team/web"];
 const TAGS: [&str; 4] = ["latest", "v1", "v2", "rc"];
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
@@ -95,7 +97,9 @@ impl Author {
 
     fn command(&mut self, world: &World) -> Command {
         let view = world.view();
-        match self.dice.roll(100) {
+        match self.dice.roll(106) {
+            100..=104 => Command::Events(self.events(&view)),
+            105 => Command::Dns(self.dns(&view)),
             0..=17 => self.record(&view),
             18..=27 => self.fetch(&view),
             28..=30 => self.lose(&view),
@@ -305,6 +309,52 @@ impl Author {
                 login: false,
             },
             _ => self.open(view),
+        }
+    }
+
+    fn events(&mut self, view: &View) -> Events {
+        let nodes = view.nodes().unwrap();
+        let node = &nodes[nodes.len() - 1 - self.dice.roll(nodes.len().min(4))];
+        let name = NAMES[self.dice.roll(2)].to_owned();
+        let (hook, newest) = (view.webhook(&name).unwrap(), view.event_log().unwrap().newest);
+        let change = match self.dice.roll(20) {
+            0..=2 => {
+                HookChange::Set { subscription: Box::new(subscription()), replaces: hook.map(|hook| hook.changed) }
+            }
+            3 => HookChange::Remove,
+            4 => HookChange::Pause(self.dice.once_in(2)),
+            5 => HookChange::Replay(Revision(self.dice.roll(3_000) as u64)),
+            6 => HookChange::Redeliver(vec![newest; self.dice.roll(2)]),
+            7 => HookChange::Discard,
+            8 => return Events::Claim(node.id, vec![name]),
+            9 | 10 => {
+                let mut deliveries = view.deliveries(&name).unwrap();
+                deliveries.progress.parked = vec![std::mem::replace(&mut deliveries.progress.cursor, newest)];
+                return Events::Report(vec![Report {
+                    name,
+                    fence: hook.map_or(Revision(1), |hook| hook.fence),
+                    deliveries,
+                }]);
+            }
+            11 => {
+                let [events_max, age_ms_max] = [500, 3_000_000].map(|most| Some(self.dice.roll(most) as u64));
+                return Events::Keep { events_max, age_ms_max, kinds: None };
+            }
+            12 => return Events::Allow(Default::default()),
+            13 | 14 => return Events::AwaitMore(self.region(view)),
+            _ => return Events::Arrived(node.id, arrivals(view, node.region)),
+        };
+        Events::Hook(name, change)
+    }
+
+    fn dns(&mut self, view: &View) -> Dns {
+        let (region, address) = (self.region(view), std::net::IpAddr::from([192, 0, 2, self.dice.number()]));
+        let name = "registry.example.com".to_owned();
+        match self.dice.roll(4) {
+            0 => Dns::Serve(Some(Served { name, ttl_s: 30, regions_per_answer: 1, ..Served::default() })),
+            1 => Dns::Reach { region, registry: vec![address], servers: vec![address] },
+            2 => Dns::Map { networks: Vec::from_iter(domain::Network::around(address, 28)), region: Some(region) },
+            _ => Dns::Text { name: NAMES[self.dice.roll(4)].to_owned(), texts: vec![name; self.dice.roll(2)] },
         }
     }
 

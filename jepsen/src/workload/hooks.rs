@@ -1,0 +1,58 @@
+//! Webhooks to a receiver that fails three times in ten: one sent by whoever leads, and one by each region.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tests::operator::Operator;
+use tests::receiver::{Does, Receiver};
+
+use super::Door;
+use super::told::Told;
+use crate::tool;
+
+const KINDS: &str = "--kind tag-moved,tag-deleted";
+/// Its threshold is beyond all bad luck: nothing here is poison.
+const HOW: &str = "--timeout 300ms --backoff 100ms --threshold 100";
+/// How long what is left may take in the end.
+const PATIENCE: Duration = Duration::from_secs(90);
+
+/// The receiver, and the names of the webhooks that send to it.
+pub(crate) struct Hooks {
+    receiver: Receiver,
+    operator: Operator,
+    names: Vec<String>,
+}
+
+impl Hooks {
+    /// Adds the webhooks, before any fault. Every region reaches `address`, whatever happens between them.
+    pub(crate) async fn add(doors: &[Door], address: IpAddr, seed: u64) -> Result<Hooks, String> {
+        let (receiver, operator) = (Receiver::plain(address).await, Operator(doors[0].peer.clone()));
+        receiver.misbehave(seed);
+        operator.attempt(&format!("webhook allow --plain --network {address} --port {}", receiver.port)).await?;
+        let bound = doors.iter().map(|door| (door.region.clone(), format!(" --region {}", door.region)));
+        let mut names = Vec::new();
+        for (name, region) in bound.chain([("leader".to_owned(), String::new())]) {
+            operator.attempt(&format!("webhook add {name} {}/{name} {KINDS} {HOW}{region}", receiver.url)).await?;
+            names.push(name);
+        }
+        Ok(Hooks { receiver, operator, names })
+    }
+
+    /// Writes down the events that there are, and what each webhook brought once it says that it is through.
+    pub(crate) async fn settle(self, told: &mut Told) -> Result<(), String> {
+        let Hooks { receiver, operator, names } = self;
+        receiver.behave(|_| Does::Answer(200));
+        let command = format!("events {KINDS}");
+        told.events = tool::until(PATIENCE, || operator.json(&command)).await?;
+        // What has not come by then is judged as lost.
+        tool::until(PATIENCE, || operator.has_delivered()).await.ok();
+        // A retention may still be at work.
+        let last = told.events.last().and_then(|event| event["revision"].as_u64());
+        for name in names {
+            let mut taken = receiver.events(&format!("/{name}"));
+            taken.retain(|event| event["revision"].as_u64() <= last);
+            told.hooks.push((name, taken));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,227 @@
+//! A receiver of webhooks that notes every request, and misbehaves on command.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use domain::event::Position;
+use http::{HeaderMap, Request, Response};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use ring::hmac;
+use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::certificate;
+use crate::content::Random;
+
+/// What it does with a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Does {
+    /// It answers with this status; a redirect leads to `/elsewhere`.
+    Answer(u16),
+    /// It never answers.
+    Hang,
+    /// It closes the connection.
+    Reset,
+}
+
+/// A request.
+#[derive(Clone, Debug)]
+pub struct Received {
+    /// Its path.
+    pub path: String,
+    /// Its headers.
+    pub headers: HeaderMap,
+    /// Its body.
+    pub text: String,
+    /// When it came.
+    pub at: Instant,
+}
+
+impl Received {
+    /// A header; empty when there is none.
+    pub fn header(&self, name: &str) -> &str {
+        self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+    }
+
+    /// Its body.
+    pub fn json(&self) -> Value {
+        serde_json::from_str(&self.text).expect("webhooks send JSON")
+    }
+
+    /// Whether one of its signatures is by that secret. Source: Standard Webhooks 1.0.0.
+    pub fn is_signed_by(&self, secret: &str) -> bool {
+        let secret = STANDARD.decode(secret.trim_start_matches("whsec_")).expect("base64");
+        let signed = [self.header("webhook-id"), self.header("webhook-timestamp"), &self.text].join(".");
+        let expected = STANDARD.encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &secret), signed.as_bytes()));
+        self.header("webhook-signature").split(' ').any(|one| one.strip_prefix("v1,") == Some(&expected))
+    }
+}
+
+struct Notes {
+    behaviour: Box<dyn FnMut(&Received) -> Does + Send>,
+    taken: Vec<Received>,
+    connections: usize,
+}
+
+#[derive(Clone)]
+struct Shared(Arc<Mutex<Notes>>);
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Notes> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn answer(&self, request: Request<Incoming>) -> Result<Response<String>, String> {
+        let (head, body) = request.into_parts();
+        let text = String::from_utf8_lossy(&body.collect().await.map_err(|error| error.to_string())?.to_bytes()).into();
+        let received = Received { path: head.uri.path().to_owned(), headers: head.headers, text, at: Instant::now() };
+        let does = (self.lock().behaviour)(&received);
+        match does {
+            Does::Answer(status) => {
+                self.lock().taken.extend((status < 300).then_some(received));
+                Ok(Response::builder()
+                    .status(status)
+                    .header("location", "/elsewhere")
+                    .body(String::new())
+                    .expect("a status"))
+            }
+            Does::Hang => std::future::pending().await,
+            Does::Reset => Err("reset".to_owned()),
+        }
+    }
+
+    async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin) {
+        let service = service_fn(|request| self.answer(request));
+        http1::Builder::new().serve_connection(TokioIo::new(stream), service).await.ok();
+    }
+}
+
+/// Listens until it is dropped.
+pub struct Receiver {
+    /// Scheme, address and port.
+    pub url: String,
+    /// The port.
+    pub port: u16,
+    shared: Shared,
+    _listening: JoinSet<()>,
+}
+
+impl Receiver {
+    /// Takes everything, by plain HTTP.
+    pub async fn plain(address: IpAddr) -> Receiver {
+        Receiver::start(address, None).await
+    }
+
+    /// Takes everything, by HTTPS; its certificate comes to lie in that file.
+    pub async fn encrypted(file: &Path) -> Receiver {
+        let (pair, key) = (certificate::Pair::new(), file.with_extension("key"));
+        std::fs::write(file, pair.certificate).and_then(|()| std::fs::write(&key, pair.key)).expect("written");
+        let server = tls::Server::new(&tls::Pair::read(file, &key).expect("a pair"), &[tls::Protocol::Http1]);
+        Receiver::start([127, 0, 0, 1].into(), Some(Arc::new(server.expect("a server")))).await
+    }
+
+    async fn start(address: IpAddr, server: Option<Arc<tls::Server>>) -> Receiver {
+        let listener = TcpListener::bind((address, 0)).await.expect("a port");
+        let bound = listener.local_addr().expect("an address");
+        let url = format!("{}://{bound}", if server.is_some() { "https" } else { "http" });
+        let notes = Notes { behaviour: Box::new(|_| Does::Answer(200)), taken: Vec::new(), connections: 0 };
+        let (shared, mut listening) = (Shared(Arc::new(Mutex::new(notes))), JoinSet::new());
+        let own = shared.clone();
+        listening.spawn(async move {
+            let mut connections = JoinSet::new();
+            loop {
+                let Ok((stream, _)) = listener.accept().await else { continue };
+                own.lock().connections += 1;
+                let (own, server) = (own.clone(), server.clone());
+                connections.spawn(async move {
+                    let Some(server) = server else { return own.serve(stream).await };
+                    if let Ok((stream, _)) = server.accept(stream).await {
+                        own.serve(stream).await;
+                    }
+                });
+                while connections.try_join_next().is_some() {}
+            }
+        });
+        Receiver { url, port: bound.port(), shared, _listening: listening }
+    }
+
+    /// Says what it does from now on.
+    pub fn behave(&self, behaviour: impl FnMut(&Received) -> Does + Send + 'static) {
+        self.shared.lock().behaviour = Box::new(behaviour);
+    }
+
+    /// From now on it answers 500, hangs or resets three times in ten.
+    pub fn misbehave(&self, seed: u64) {
+        let mut random = Random::new(seed);
+        self.behave(move |_| match random.below(10) {
+            0 => Does::Answer(500),
+            1 => Does::Hang,
+            2 => Does::Reset,
+            _ => Does::Answer(200),
+        });
+    }
+
+    /// The requests to a path that it answered with a success, in order.
+    pub fn taken(&self, path: &str) -> Vec<Received> {
+        self.shared.lock().taken.iter().filter(|one| one.path == path).cloned().collect()
+    }
+
+    /// The events in them, where they are structured CloudEvents; without pings.
+    pub fn events(&self, path: &str) -> Vec<Value> {
+        self.taken(path).iter().map(|one| one.json()["data"].take()).filter(|event| event["kind"] != "ping").collect()
+    }
+
+    /// How many connections it has seen.
+    pub fn connections(&self) -> usize {
+        self.shared.lock().connections
+    }
+}
+
+/// Compares what a receiver took with the events that are for it. Gives how many came twice; errors: the first that never came,
+/// has no cause, or overtook an earlier one of its repository.
+pub fn compare(taken: &[Value], events: &[Value]) -> Result<usize, String> {
+    let id = |event: &Value| event["id"].as_str().unwrap_or_default().to_owned();
+    let known: BTreeMap<String, &Value> = events.iter().map(|event| (id(event), event)).collect();
+    let (mut seen, mut newest) = (BTreeSet::new(), BTreeMap::new());
+    for event in taken {
+        if known.get(&id(event)) != Some(&event) {
+            return Err(format!("{event} was sent, and is not in the feed"));
+        }
+        let position: Position = id(event).parse()?;
+        if seen.insert(id(event)) && newest.insert(event["repository"].to_string(), position) > Some(position) {
+            return Err(format!("{event} came after a later event of its repository"));
+        }
+    }
+    match events.iter().find(|event| !seen.contains(&id(event))) {
+        Some(event) => {
+            Err(format!("{} of {} events never came, the first is {event}", known.len() - seen.len(), known.len()))
+        }
+        None => Ok(taken.len() - seen.len()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn losses_inventions_and_disorder_are_found() {
+        let events = |numbers: &[u8]| {
+            Vec::from_iter(numbers.iter().map(|n| json!({ "id": format!("c/{n}/1"), "repository": n % 2 })))
+        };
+        let compare = |taken: &[u8]| super::compare(&events(taken), &events(&[1, 2, 3]));
+        assert_eq!(compare(&[2, 1, 3, 1]), Ok(1));
+        assert!(compare(&[1, 2]).is_err() && compare(&[1, 2, 3, 4]).is_err() && compare(&[3, 2, 1]).is_err());
+    }
+}

@@ -1,0 +1,168 @@
+//! Every region has the same events, shows each reader what that one may see, and says `region-ready` only of what it can serve
+//! by itself.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use http::{Method, StatusCode};
+use serde_json::Value;
+use tests::client::{self, Ask, Open};
+use tests::cluster::{Cluster, Options, PATIENCE};
+use tests::image::{Image, Manifest};
+use tests::metrics::metric;
+use tests::operator::Operator;
+use tests::receiver::Does;
+use tests::registry::Registry;
+use tests::{scale, wait};
+
+async fn get(registry: &Registry, path: &str) -> Value {
+    let answer = registry.expect(Ask::new(Method::GET, path), StatusCode::OK).await.expect("an answer");
+    serde_json::from_slice(&answer.body).expect("JSON")
+}
+
+fn tags(page: &Value) -> Vec<&str> {
+    page["events"].as_array().expect("a list").iter().map(|event| event["tag"].as_str().unwrap_or("-")).collect()
+}
+
+/// What a stream says until it has said these words, or ends.
+async fn read_until(stream: &mut Open, words: &str) -> String {
+    let (mut said, deadline) = (String::new(), tokio::time::Instant::now() + PATIENCE);
+    while !said.contains(words)
+        && let Some(piece) = tokio::time::timeout_at(deadline, stream.next()).await.expect("it says more")
+    {
+        said.push_str(&String::from_utf8_lossy(&piece.expect("it ends cleanly")));
+    }
+    said
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_goes_on_in_any_region_and_sees_only_what_it_may_pull() {
+    const MOVES: &str = "/v2/_events?kind=tag-moved";
+    let cluster = Cluster::start(2, Options { login: true, ..Options::default() }).await;
+    let operator = Operator(cluster.regions[0].endpoint());
+    let secret = operator.run("robot create reader").await;
+    operator.run("grant reader pull team").await;
+    let at = |index: usize| Registry::at(cluster.regions[index].http.to_string());
+    let readers = [0, 1].map(|index| at(index).showing(client::basic(&format!("reader:{}", secret.trim()))));
+    let put = async |repository, tag| {
+        drop(cluster.at(0).put_manifest(repository, tag, &Manifest::bare(1, 100)).await.expect("put"))
+    };
+    put("hidden/app", "hidden-1").await;
+    put("team/app", "v1").await;
+    at(0).expect(Ask::new(Method::GET, MOVES), StatusCode::UNAUTHORIZED).await.expect("nobody without a login");
+    let all = get(&readers[1], "/v2/_events").await;
+    assert!(all["events"].as_array().expect("a list").iter().all(|event| event["repository"] == "team/app"), "{all}");
+    let token = get(&readers[0], "/token?scope=registry:catalog:*").await;
+    let narrow = at(0).showing(format!("Bearer {}", token["token"].as_str().expect("a token")));
+    assert!(tags(&get(&narrow, "/v2/_events").await).is_empty(), "a token is an upper bound");
+    for wrong in ["after=1/1", "from=x", "wait=30", "kind=push"] {
+        readers[0]
+            .expect(Ask::new(Method::GET, format!("{MOVES}&{wrong}")), StatusCode::BAD_REQUEST)
+            .await
+            .expect(wrong);
+    }
+
+    let first = get(&readers[0], MOVES).await;
+    let waiting = format!("{MOVES}&wait=50s&after={}", first["next"].as_str().expect("an id"));
+    let (second, ()) = tokio::join!(get(&readers[1], &waiting), async {
+        put("hidden/app", "hidden-2").await;
+        put("team/app", "v2").await;
+    });
+    assert_eq!([tags(&first), tags(&second)], [["v1"], ["v2"]]);
+    assert_eq!(tags(&get(&readers[0], &format!("{MOVES}&from={}", second["events"][0]["revision"])).await), ["v2"]);
+
+    let stream = Ask::new(Method::GET, MOVES).header("accept", "text/event-stream");
+    let resumed = stream.clone().header("last-event-id", second["events"][0]["id"].as_str().expect("an id"));
+    let mut resumed = readers[1].open(resumed).await.expect("a stream");
+    put("team/app", "v3").await;
+    let said = read_until(&mut resumed, "\"v3\"").await;
+    assert!(said.contains("\"v3\"") && said.matches("data: ").count() == 1, "{said}");
+    operator.run("robot remove reader").await;
+    put("team/app", "v4").await;
+    assert!(!read_until(&mut resumed, "\"v4\"").await.contains("data: "), "it ends with its reader's rights");
+    // A node that stops does not wait for it.
+    let _open = cluster.at(0).open(stream).await.expect("a stream");
+    cluster.finish().await;
+}
+
+/// Waits until tokyo, which is cut off, needs a snapshot.
+async fn await_purge(cluster: &Cluster) {
+    let applied = cluster.regions[2].status().await.expect("it answers").applied;
+    for region in &cluster.regions[..2] {
+        let is_purged = || async {
+            (metric(region, "longshore_log_purged_revision").await? > applied + 10)
+                .then_some(())
+                .ok_or_else(String::new)
+        };
+        wait::until("the log to be too short for tokyo", PATIENCE, is_purged).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_that_is_ready_has_the_image_also_after_a_cut_a_snapshot_and_a_wipe() {
+    let (seed, count) = (scale::seed("region-ready"), usize::try_from(scale::scaled(30, 1_000)).expect("few"));
+    let settings = ["raft.snapshot_every", "raft.log_entries_kept"].map(|key| (key, "10".to_owned())).to_vec();
+    let (mut cluster, operator, receiver) = crate::webhooks::start(3, Options { settings, ..Options::meshed() }).await;
+    let images: Arc<Vec<_>> =
+        Arc::new((0..count as u64).map(|number| Image::new(seed + number, &[3_000, 40_000])).collect());
+    // Looked at on receipt, and on the disk: a pull would fetch what is missing.
+    let (ready, early) = (Arc::new(Mutex::new(BTreeSet::new())), Arc::new(Mutex::new(Vec::new())));
+    let (store, own) =
+        (cluster.regions[2].data().join("blobs/data/sha256"), (images.clone(), ready.clone(), early.clone()));
+    receiver.behave(move |request| {
+        let ((images, ready, early), event) = (&own, request.json()["data"].take());
+        let number: usize = event["tag"].as_str().and_then(|tag| tag.parse().ok()).expect("a number");
+        for hex in images[number].blobs.iter().map(|blob| blob.digest().replace("sha256:", "")) {
+            let mut files = std::fs::read_dir(store.join(&hex[..3])).into_iter().flatten().flatten();
+            if event["region"] != "tokyo" || !files.any(|file| file.file_name().to_string_lossy().starts_with(&hex)) {
+                early.lock().expect("whole").push(event.clone());
+            }
+        }
+        ready.lock().expect("whole").insert(number);
+        Does::Answer(200)
+    });
+    operator.run(&format!("webhook add deploy {}/ --region tokyo --kind region-ready", receiver.url)).await;
+    let all_ready = async |expected: usize| {
+        let look = || async {
+            let told = ready.lock().expect("whole").len();
+            if told == expected { operator.has_delivered().await } else { Err(format!("{told} are")) }
+        };
+        wait::until("tokyo to be ready with all images", PATIENCE, look).await;
+        assert_eq!(*early.lock().expect("whole"), Vec::<Value>::new());
+    };
+    let push = async |cluster: &Cluster, numbers: std::ops::Range<usize>| {
+        for number in numbers {
+            cluster
+                .at(0)
+                .push_image_patiently("app", &number.to_string(), &images[number], PATIENCE)
+                .await
+                .expect("pushed");
+        }
+    };
+    // It knows the tags long before it has their bytes.
+    operator.run("pause tokyo").await;
+    push(&cluster, 0..count / 3).await;
+    operator.run("resume tokyo").await;
+    all_ready(count / 3).await;
+    let installed = metric(&cluster.regions[2], "longshore_snapshots_installed_total").await.expect("a metric");
+    cluster.cut(2);
+    push(&cluster, count / 3..count).await;
+    await_purge(&cluster).await;
+    cluster.heal(2);
+    all_ready(count).await;
+    assert!(metric(&cluster.regions[2], "longshore_snapshots_installed_total").await.expect("a metric") > installed);
+    let moves = async |index: usize| {
+        Operator(cluster.regions[index].endpoint()).json("events --kind tag-moved").await.expect("events")
+    };
+    assert_eq!((moves(2).await.len(), moves(2).await), (count, moves(0).await));
+    cluster.destroy(2);
+    ready.lock().expect("whole").clear();
+    cluster.rejoin(2, 0).await;
+    all_ready(count).await;
+    cluster.cut(2);
+    for (number, image) in images.iter().enumerate() {
+        cluster.at(2).pull_image("app", &number.to_string(), image).await.expect("it needs nobody else");
+    }
+    cluster.heal(2);
+    cluster.finish().await;
+}

@@ -1,0 +1,277 @@
+//! Webhooks get every event at least once, in the order of its repository, in the words that their receivers know, and never
+//! reach where they may not.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+use tests::client::Ask;
+use tests::cluster::{Cluster, Options, PATIENCE};
+use tests::image::{Image, MANIFEST, Manifest};
+use tests::metrics::metric;
+use tests::operator::Operator;
+use tests::receiver::{self, Does, Received, Receiver};
+use tests::registry::patiently;
+use tests::{scale, wait};
+use tokio::time::Instant;
+
+/// A cluster whose webhooks may send to a receiver on this machine.
+pub(crate) async fn start(regions: usize, mut options: Options) -> (Cluster, Operator, Receiver) {
+    options.allowed.push("a webhook's receiver");
+    let (cluster, receiver) = (Cluster::start(regions, options).await, Receiver::plain([127, 0, 0, 1].into()).await);
+    let operator = Operator(cluster.regions[0].endpoint());
+    operator.run(&format!("webhook allow --plain --network 127.0.0.1 --port {}", receiver.port)).await;
+    (cluster, operator, receiver)
+}
+
+async fn delivered(operator: &Operator) {
+    wait::until("the webhooks to catch up", PATIENCE, || operator.has_delivered()).await;
+}
+
+async fn secret(operator: &Operator, command: &str) -> String {
+    operator.json(command).await.expect("done")[0]["secret"].as_str().expect("a secret").to_owned()
+}
+
+async fn tag(cluster: &Cluster, tag: &str) {
+    cluster.at(0).put_manifest("team/app", tag, &Manifest::bare(1, 100)).await.expect("put");
+}
+
+fn field(events: &[Value], name: &str) -> Vec<String> {
+    events.iter().map(|event| event[name].as_str().unwrap_or("-").to_owned()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_push_is_told_while_owners_are_killed_and_the_receiver_misbehaves() {
+    const WRITERS: u64 = 50;
+    let (seed, pushes) = (scale::seed("webhooks"), scale::scaled(300, 10_000));
+    let (mut cluster, operator, receiver) = start(3, Options::default()).await;
+    receiver.misbehave(seed);
+    // The threshold is beyond all bad luck: nothing here is poison.
+    let how = "--kind tag-moved --timeout 200ms --backoff 100ms --threshold 50";
+    operator.run(&format!("webhook add all {}/all {how}", receiver.url)).await;
+    let (registry, done) = (&cluster.rotating(), &AtomicU64::new(0));
+    let write = |writer| async move {
+        // A hundred a second together.
+        let mut pace =
+            tokio::time::interval_at(Instant::now() + Duration::from_millis(writer * 10), Duration::from_millis(500));
+        for number in 0..pushes / WRITERS {
+            pace.tick().await;
+            let (repository, tag, manifest) = (format!("r{writer}"), format!("t{number}"), Manifest::bare(number, 100));
+            patiently(Instant::now() + PATIENCE, || registry.put_manifest(&repository, &tag, &manifest))
+                .await
+                .expect("put");
+            done.fetch_add(1, Ordering::Relaxed);
+        }
+    };
+    let kill = async {
+        let every = (pushes / 3).min(1_000);
+        for round in 1..pushes / every {
+            let is_due =
+                || async { (done.load(Ordering::Relaxed) >= round * every).then_some(()).ok_or_else(String::new) };
+            wait::until("more pushes", PATIENCE, is_due).await;
+            let leader = cluster.leader().await;
+            cluster.kill(leader);
+            cluster.restart(leader);
+            cluster.await_ready().await;
+        }
+    };
+    tokio::join!(join_all((0..WRITERS).map(write)), kill);
+    delivered(&operator).await;
+    let events = operator.json("events --kind tag-moved").await.expect("events");
+    let images: BTreeSet<_> = field(&events, "repository").into_iter().zip(field(&events, "tag")).collect();
+    assert_eq!(
+        [events.len() as u64, images.len() as u64],
+        [done.load(Ordering::Relaxed); 2],
+        "one event for each push"
+    );
+    let twice = receiver::compare(&receiver.events("/all"), &events).expect("all came, and in order");
+    println!("{} pushes, {twice} told twice", events.len());
+    cluster.assert_same_state(PATIENCE).await;
+    cluster.finish().await;
+}
+
+/// What the formats of other registries made of a push, a mount, and the deletions of a tag and a manifest.
+fn check_foreign_formats(receiver: &Receiver, manifest: &Manifest) {
+    let (digest, size) = (&manifest.digest, manifest.body.len());
+    let mut pushed = json!({ "mediaType": MANIFEST, "size": size, "length": size, "digest": digest, "repository": "team/app", "tag": "v1" });
+    let deleted = json!({ "mediaType": MANIFEST, "digest": digest, "repository": "team/app" });
+    let acr: Vec<_> = receiver.taken("/acr").iter().map(Received::json).collect();
+    assert_eq!(field(&acr, "action"), ["push", "delete"]);
+    assert_eq!([&acr[0]["target"], &acr[1]["target"]], [&pushed, &deleted]);
+    let keys = |object: &Value| object.as_object().expect("an object").keys().cloned().collect::<Vec<_>>().join(" ");
+    assert_eq!(
+        [keys(&acr[0]), keys(&acr[1]["request"])],
+        ["action id request target timestamp", "host id method useragent"]
+    );
+    let requests = receiver.taken("/gitlab");
+    assert_eq!(requests[0].header("content-type"), "application/vnd.docker.distribution.events.v1+json");
+    assert_eq!(requests[0].header("authorization"), "a-header-secret");
+    let gitlab: Vec<_> = requests.iter().map(|one| one.json()["events"][0].take()).collect();
+    assert_eq!(field(&gitlab, "action"), ["push", "delete", "delete"]);
+    let host = acr[0]["request"]["host"].as_str().expect("a host");
+    pushed["url"] = format!("http://{host}/v2/team/app/manifests/{digest}").into();
+    let targets: Vec<_> = gitlab.iter().map(|event| event["target"].clone()).collect();
+    assert_eq!(targets, [pushed, json!({ "repository": "team/app", "tag": "v1" }), deleted]);
+    let mount = &receiver.taken("/mounts")[0];
+    assert_eq!(mount.header("content-type"), "application/vnd.docker.distribution.events.v2+json");
+    assert_eq!(mount.json()["events"][0]["target"]["fromRepository"], "team/app");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_format_says_it_in_its_own_words_signed_and_no_secret_lies_in_clear() {
+    let (cluster, operator, _) = start(1, Options::default()).await;
+    let file = cluster.directory().join("receiver.pem");
+    let receiver = Receiver::encrypted(&file).await;
+    operator.run(&format!("webhook allow --port {}", receiver.port)).await;
+    let add = |name, how| {
+        format!("webhook add {name} {}/{name}?a-url-secret --ca-file {} {how}", receiver.url, file.display())
+    };
+    let first = secret(&operator, &add("plain", "--prefix team")).await;
+    for (name, how) in [
+        ("binary", "--format cloudevents-binary --tag v* --kind tag-moved,manifest-pushed"),
+        ("batch", "--format cloudevents-batch --prefix team"),
+        ("none", "--prefix tea"),
+        ("gitlab", "--preset gitlab --header Authorization:a-header-secret"),
+        ("acr", "--preset acr"),
+        ("mounts", "--format docker-v2 --kind blob-mounted"),
+    ] {
+        operator.run(&add(name, how)).await;
+    }
+    let (registry, image) = (cluster.at(0), Image::new(scale::seed("formats"), &[1_000]));
+    registry.push_image("team/app", "v1", &image).await.expect("pushed");
+    let mount = format!("/v2/other/blobs/uploads/?mount={}&from=team/app", image.blobs[1].digest());
+    registry.expect(Ask::new(Method::POST, mount), StatusCode::CREATED).await.expect("mounted");
+    for reference in ["v1", &image.manifest.digest] {
+        let delete = Ask::new(Method::DELETE, format!("/v2/team/app/manifests/{reference}"));
+        registry.expect(delete, StatusCode::ACCEPTED).await.expect("deleted");
+    }
+    delivered(&operator).await;
+    let events = operator.json("events --prefix team").await.expect("events");
+    assert_eq!(receiver.events("/plain"), events);
+    let batches = receiver.taken("/batch").into_iter().flat_map(|one| one.json().as_array().cloned().expect("a list"));
+    assert_eq!(batches.map(|mut event| event["data"].take()).collect::<Vec<_>>(), events);
+    let [binary] = &receiver.taken("/binary")[..] else { panic!("one event has a tag") };
+    assert_eq!([binary.header("ce-type"), binary.header("ce-subject")], ["longshore.tag-moved", "team/app"]);
+    assert!(events.contains(&binary.json()) && receiver.taken("/none").is_empty());
+    check_foreign_formats(&receiver, &image.manifest);
+
+    assert!(receiver.taken("/plain").iter().all(|one| one.is_signed_by(&first)));
+    let second = secret(&operator, "webhook rotate-secret plain").await;
+    let signers = async || {
+        operator.run("webhook ping plain").await;
+        [&first, &second].map(|secret| receiver.taken("/plain").last().expect("a ping").is_signed_by(secret))
+    };
+    assert_eq!(signers().await, [true, true]);
+    operator.run("webhook rotate-secret plain --finish").await;
+    operator.run("rotate-keys").await;
+    wait::until("all secrets to be sealed with the new key", PATIENCE, || async {
+        let sealed = operator.json("audit --actor system --action webhook.set").await?.len();
+        if sealed == 7 { Ok(()) } else { Err(format!("{sealed} are")) }
+    })
+    .await;
+    assert_eq!(signers().await, [false, true]);
+    let region = &cluster.regions[0];
+    for file in [region.log(), region.files("raft.redb").remove(0), region.files("state.redb").remove(0)] {
+        let text = String::from_utf8_lossy(&std::fs::read(&file).expect("read")).into_owned();
+        assert!(!["a-url-secret", "a-header-secret", "whsec_"].iter().any(|secret| text.contains(secret)), "{file:?}");
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn poison_is_parked_a_gap_is_exact_and_an_operator_can_send_anything_again() {
+    let (cluster, operator, receiver) = start(1, Options::default()).await;
+    operator.run("events --record tag-moved").await;
+    operator.run(&format!("webhook add ci {}/ci --kind tag-moved --threshold 2 --backoff 20ms", receiver.url)).await;
+    let has = async |expected: &str| {
+        let look = || async {
+            let tags = field(&receiver.events("/ci"), "tag").join(" ");
+            let counted = operator.json("webhook list").await?[0]["delivered"] == expected.split(' ').count();
+            if tags == expected && counted { Ok(()) } else { Err(tags) }
+        };
+        wait::until(expected, PATIENCE, look).await;
+    };
+    receiver.behave(|request| Does::Answer(if request.text.contains("poison") { 500 } else { 200 }));
+    for name in ["a", "poison", "b"] {
+        tag(&cluster, name).await;
+    }
+    has("a b").await;
+    assert_eq!(metric(&cluster.regions[0], "longshore_webhook_parked_events{webhook=\"ci\"}").await, Ok(1));
+    assert!(operator.run("status").await.contains("webhook ci has parked events: 1"));
+    assert!(operator.run("webhook history ci").await.contains("HTTP 500"));
+    receiver.behave(|_| Does::Answer(200));
+    operator.run("webhook redeliver ci").await;
+    has("a b poison").await;
+    let told = receiver.events("/ci");
+    operator.run(&format!("webhook redeliver ci {}", field(&told, "id")[0])).await;
+    has("a b poison a").await;
+    operator.attempt("webhook redeliver ci 1/1").await.expect_err("there is no such event");
+    operator.run(&format!("webhook replay ci --from {}", told[1]["revision"])).await;
+    has("a b poison a b").await;
+
+    receiver.behave(|_| Does::Answer(410));
+    tag(&cluster, "c").await;
+    let is_paused =
+        || async { operator.run("webhook list").await.contains("paused").then_some(()).ok_or_else(String::new) };
+    wait::until("a receiver that is gone to be left alone", PATIENCE, is_paused).await;
+    receiver.behave(|_| Does::Answer(200));
+    for name in ["d", "e"] {
+        tag(&cluster, name).await;
+    }
+    let before = operator.json("events --kind tag-moved").await.expect("events");
+    operator.run("events --keep-events 1").await;
+    tag(&cluster, "f").await;
+    wait::until("old events to go", PATIENCE, || async {
+        operator.json("events").await.and_then(|kept| if kept.len() == 1 { Ok(()) } else { Err(format!("{kept:?}")) })
+    })
+    .await;
+    operator.run("webhook resume ci").await;
+    delivered(&operator).await;
+    let (gaps, rest): (Vec<_>, Vec<_>) =
+        receiver.events("/ci").split_off(5).into_iter().partition(|one| one["kind"] == "gap");
+    assert_eq!(field(&rest, "tag"), ["c", "f"], "what it had in hand is not lost");
+    let [c, e] = [3, 5].map(|number| vec![format!("{}/1", before[number]["revision"])]);
+    assert_eq!((field(&gaps, "after"), field(&gaps, "through")), (c, e));
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_url_leads_where_webhooks_may_not_send() {
+    let (cluster, operator, receiver) = start(1, Options::default()).await;
+    let port = receiver.port;
+    // A name that was good when it was set, and is no longer when it is dialled.
+    operator.run("webhook allow --network ::1").await;
+    operator.run(&format!("webhook add turned http://localhost:{port}/turned")).await;
+    operator.run("webhook forbid --network 127.0.0.1 --network ::1").await;
+    operator.run("webhook allow --network 0.0.0.0/0 --network ::/0").await;
+    let hosts = "127.0.0.1 127.1 127.0.1 2130706433 0x7f000001 0x7f.1 0x7f.0.0.1 0177.0.0.1 017700000001 127.000.000.001 \
+                 127.0.0.1. 0 0.0.0.0 [::] [::1] [::ffff:127.0.0.1] [::ffff:7f00:1] [0:0:0:0:0:ffff:7f00:1] [::1%25lo] localhost \
+                 LOCALHOST example.com@127.0.0.1 a:b@localhost 127.0.0.1#@example.com 127.0.0.1\\@example.com %6cocalhost \
+                 ⓛocalhost 127。0。0。1";
+    for url in hosts.split(' ').flat_map(|host| ["http", "https"].map(|scheme| format!("{scheme}://{host}:{port}/"))) {
+        let refused = operator.attempt(&format!("webhook add evil {url}")).await.expect_err(&url);
+        assert!(refused.contains("error: ") && refused.contains("webhook"), "{url}: {refused}");
+    }
+    tag(&cluster, "a").await;
+    let fails_with = async |words: &str| {
+        let look = || async {
+            operator.run("webhook history turned").await.contains(words).then_some(()).ok_or_else(String::new)
+        };
+        wait::until(words, PATIENCE, look).await;
+    };
+    fails_with("address not allowed").await;
+    assert!(operator.attempt("webhook ping turned").await.expect_err("forbidden").contains("no public address"));
+    assert_eq!(receiver.connections(), 0);
+
+    receiver.behave(|request| Does::Answer(if request.path == "/turned" { 307 } else { 200 }));
+    let peer = cluster.regions[0].peer;
+    operator.run(&format!("webhook allow --network 127.0.0.0/8 --network ::1 --port {}", peer.port())).await;
+    fails_with("HTTP 307").await;
+    assert!(receiver.taken("/elsewhere").is_empty(), "a redirect is not followed");
+    let refused = operator.attempt(&format!("webhook add evil http://{peer}/")).await.expect_err("a peer door");
+    assert!(refused.contains("a node of this cluster"), "{refused}");
+    cluster.finish().await;
+}
