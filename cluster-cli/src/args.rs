@@ -3,7 +3,7 @@
 mod access;
 mod audit;
 mod checks;
-mod dns;
+pub(crate) mod dns;
 mod places;
 mod policy;
 mod trust;
@@ -21,7 +21,7 @@ pub(crate) use access::{
 };
 pub(crate) use audit::Audit;
 pub(crate) use checks::{Backup, Certificate, Recover, SyncNode, Verify};
-pub(crate) use dns::{DnsMap, DnsSet, DnsShow, DnsStop, DnsText, DnsUnmap, DnsVerb, DnsWhy};
+pub(crate) use dns::DnsVerb;
 pub(crate) use places::{Condition, Cordon, Image, ImageStatus, ImageVerb, PolicyExplain, Wait};
 pub(crate) use policy::{GcPreview, GcReport, GcVerb, PolicySet, PolicyShow, PolicyVerb, Quota, Retention, Sparse};
 pub(crate) use trust::{

@@ -20,8 +20,8 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use crate::args::{
-    AccessVerb, Arguments, DnsVerb, GcVerb, ImageVerb, NodeVerb, OperatorVerb, PolicyVerb, RobotVerb, TagsVerb,
-    TokenVerb, UploadsVerb, UserVerb, Verb,
+    AccessVerb, Arguments, GcVerb, ImageVerb, NodeVerb, OperatorVerb, PolicyVerb, RobotVerb, TagsVerb, TokenVerb,
+    UploadsVerb, UserVerb, Verb,
 };
 use crate::failure::{Exit, Failure};
 
@@ -94,16 +94,7 @@ async fn run(verb: Verb) -> Result<(), Failure> {
         Verb::Leave(options) => verbs::leave::leave(options).await,
         Verb::Cordon(options) => verbs::cordon::set(options, true).await,
         Verb::Uncordon(options) => verbs::cordon::set(options, false).await,
-        Verb::Dns(verb) => match verb {
-            DnsVerb::Set(options) => verbs::dns::set(options).await,
-            DnsVerb::Stop(options) => verbs::dns::stop(options).await,
-            DnsVerb::Show(options) => verbs::dns::show(options).await,
-            DnsVerb::Why(options) => verbs::dns::why(options).await,
-            DnsVerb::Map(options) => verbs::dns::map(options).await,
-            DnsVerb::Unmap(options) => verbs::dns::unmap(options).await,
-            DnsVerb::Text(options) => verbs::dns::text(options).await,
-            DnsVerb::Delegation(options) => verbs::dns::delegation(options).await,
-        },
+        Verb::Dns(verb) => verbs::dns::run(verb).await,
         Verb::Pause(options) => verbs::cordon::pause(options, true).await,
         Verb::Resume(options) => verbs::cordon::pause(options, false).await,
         Verb::Regions(options) => verbs::look::regions(options).await,

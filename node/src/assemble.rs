@@ -85,7 +85,7 @@ impl House {
         let limits = http::Limits::new(door_settings(&config));
         let registry = Switch::new(http::closed(limits.clone(), requests.clone(), http::NO_ROOMS));
         let metrics = Metrics::new(phase.clone(), limits.clone(), certificate.clone());
-        let names = Names::new(dns_settings(&config), phase.clone(), &metrics);
+        let names = Names::new(dns_settings(&config), phase.clone(), certificate.clone(), &metrics);
         Arc::new(House {
             config: RwLock::new(Arc::new(config)),
             source,

@@ -53,6 +53,11 @@ impl Certificate {
         self.0.shown.lock().unwrap_or_else(PoisonError::into_inner).not_after()
     }
 
+    /// Whether clients accept it at this time.
+    pub fn is_valid(&self) -> bool {
+        self.0.shown.lock().unwrap_or_else(PoisonError::into_inner).is_valid_at(now())
+    }
+
     /// What an operator should see to, if there is something.
     pub fn remark(&self) -> Option<Remark> {
         let shown = self.0.shown.lock().unwrap_or_else(PoisonError::into_inner);

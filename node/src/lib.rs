@@ -10,12 +10,12 @@
 //! store                        whether a bucket can keep the blobs; a store that begins anew
 //! say                          what a verb tells whoever runs it
 //! assemble                     opens the rooms below in order, and makes a node a member
+//! dns                          questions for the registry's name
 //! telemetry, handover          logs and metrics; what a region that stops waits for
 //! blob_disk                    whether the disk of the blobs answers
 //! status                       what the node says of itself
 //! phase, descriptors           where the node stands in its life; how many files and connections the system allows
 //! certificate, seal            what the registry's door shows to its clients; what the node's own secrets are sealed with
-//! dns                          questions for the registry's name
 //! http                         the registry's door, a file per resource
 //! issuers                      whose tokens let somebody in, at both doors, and their keys
 //! pace                         how often somebody may change rights

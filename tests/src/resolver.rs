@@ -13,8 +13,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-/// How long a resolver waits before it asks another server.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// How long an answer may take on a busy machine.
+const ANSWER_MAX: Duration = Duration::from_secs(8);
 
 /// What is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! `dns`: the registry's own name.
 
-use crate::args::{DnsMap, DnsSet, DnsShow, DnsStop, DnsText, DnsUnmap, DnsWhy};
+use crate::args::dns::{DnsMap, DnsSet, DnsShow, DnsStop, DnsText, DnsUnmap, DnsVerb, DnsWhy};
 use crate::failure::{Exit, Failure};
 use crate::network::{Endpoints, NamedRegion, Names, Why};
 use crate::show::out::{say, say_part};
@@ -11,9 +11,25 @@ use crate::verbs::print_json;
 /// How long the zone above keeps the servers. Unit: seconds.
 const DELEGATION_S: u32 = 3600;
 
-pub(crate) async fn set(options: DnsSet) -> Result<(), Failure> {
+pub(crate) async fn run(verb: DnsVerb) -> Result<(), Failure> {
+    match verb {
+        DnsVerb::Set(options) => set(options).await,
+        DnsVerb::Stop(options) => stop(options).await,
+        DnsVerb::Show(options) => show(options).await,
+        DnsVerb::Why(options) => why(options).await,
+        DnsVerb::Map(options) => map(options).await,
+        DnsVerb::Unmap(options) => unmap(options).await,
+        DnsVerb::Text(options) => text(options).await,
+        DnsVerb::Delegation(options) => delegation(options).await,
+    }
+}
+
+async fn set(options: DnsSet) -> Result<(), Failure> {
     let DnsSet { name, ttl, regions_per_answer, issuers, endpoints } = options;
     let name = name.trim_end_matches('.').to_owned();
+    if name.is_empty() {
+        return Err(Failure::new(Exit::Usage, "the name is empty", "name one such as registry.example.com"));
+    }
     let ttl_s = u32::try_from(ttl / 1000).unwrap_or(u32::MAX);
     let endpoints = Endpoints::new(endpoints.endpoints);
     let revision = endpoints.serve_name(name.clone(), ttl_s, regions_per_answer, issuers).await?;
@@ -27,13 +43,13 @@ pub(crate) async fn set(options: DnsSet) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) async fn stop(options: DnsStop) -> Result<(), Failure> {
+async fn stop(options: DnsStop) -> Result<(), Failure> {
     let revision = Endpoints::new(options.endpoints.endpoints).serve_name(String::new(), 0, 0, Vec::new()).await?;
     say!("the nodes answer for no name as of revision {}", units::thousands(revision));
     Ok(())
 }
 
-pub(crate) async fn show(options: DnsShow) -> Result<(), Failure> {
+async fn show(options: DnsShow) -> Result<(), Failure> {
     let names = Endpoints::new(options.endpoints.endpoints).names(None).await?;
     if options.output.json {
         return print_json(&names);
@@ -42,7 +58,7 @@ pub(crate) async fn show(options: DnsShow) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) async fn why(options: DnsWhy) -> Result<(), Failure> {
+async fn why(options: DnsWhy) -> Result<(), Failure> {
     let DnsWhy { client, endpoints, output } = options;
     let names = Endpoints::new(endpoints.endpoints).names(Some(client)).await?;
     let why = names.why.clone().unwrap_or_default();
@@ -53,7 +69,7 @@ pub(crate) async fn why(options: DnsWhy) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) async fn map(options: DnsMap) -> Result<(), Failure> {
+async fn map(options: DnsMap) -> Result<(), Failure> {
     let DnsMap { region, networks, endpoints } = options;
     let count = units::count(networks.len() as u64, "network", "networks");
     let networks = networks.iter().map(ToString::to_string).collect();
@@ -62,7 +78,7 @@ pub(crate) async fn map(options: DnsMap) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) async fn unmap(options: DnsUnmap) -> Result<(), Failure> {
+async fn unmap(options: DnsUnmap) -> Result<(), Failure> {
     let DnsUnmap { networks, endpoints } = options;
     let count = units::count(networks.len() as u64, "network", "networks");
     let networks = networks.iter().map(ToString::to_string).collect();
@@ -71,7 +87,7 @@ pub(crate) async fn unmap(options: DnsUnmap) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) async fn text(options: DnsText) -> Result<(), Failure> {
+async fn text(options: DnsText) -> Result<(), Failure> {
     let DnsText { name, texts, endpoints } = options;
     let count = units::count(texts.len() as u64, "text", "texts");
     let relative = if name == "@" { String::new() } else { name.clone() };
@@ -80,7 +96,7 @@ pub(crate) async fn text(options: DnsText) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) async fn delegation(options: DnsShow) -> Result<(), Failure> {
+async fn delegation(options: DnsShow) -> Result<(), Failure> {
     let names = Endpoints::new(options.endpoints.endpoints).names(None).await?;
     let records = records(&names).map_err(|(what, next)| Failure::new(Exit::NotNow, what, next))?;
     if options.output.json {

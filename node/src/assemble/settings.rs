@@ -34,8 +34,7 @@ pub(super) fn dns_settings(own: &Config) -> dns::Settings {
         (Some(_), Some(listened)) => vec![listened],
         (Some(_), None) => addresses.0.clone(),
     };
-    let limit = Some(answers_max.0).filter(|limit| *limit > 0);
-    dns::Settings { listen: *listen, addresses: addresses.0.clone(), servers, limit }
+    dns::Settings { listen: *listen, addresses: addresses.0.clone(), servers, limit: answers_max.0 }
 }
 
 /// What the room of replication takes of the settings.

@@ -160,7 +160,7 @@ sections! {
         addresses: Addresses = Set("[]");
         /// Addresses by which resolvers reach `listen`, where they are others.
         server_addresses: Addresses = Set("[]");
-        /// Answers a second that one network gets over UDP before it has to prove its address. 0: any number.
+        /// Answers a second that one network gets over UDP before it has to prove its address.
         answers_max: Count = Set("1000");
     }
 

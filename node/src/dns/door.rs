@@ -1,5 +1,6 @@
 //! The sockets: datagrams, and connections for what is too long or has to be proved.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,8 +10,8 @@ use dns::Over;
 use runtime::{TaskKind, Tasks};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::Names;
 
@@ -18,7 +19,7 @@ use super::Names;
 const WORKERS: usize = 2;
 /// Longest question that is read. Unit: bytes.
 const QUESTION_BYTES_MAX: usize = 4096;
-/// Connections at once; more wait until one ends.
+/// Connections at once; one more ends the oldest, so that idle ones lock nobody out (RFC 7766 §6.2.3).
 const CONNECTIONS_MAX: usize = 256;
 /// Questions of one connection, and how long it may be silent (RFC 7766 §6.2.3).
 const QUESTIONS_MAX: usize = 1000;
@@ -76,21 +77,24 @@ async fn datagrams(socket: Arc<UdpSocket>, names: Names, tasks: Tasks) {
 }
 
 async fn connections(listener: TcpListener, names: Names, tasks: Tasks) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut open = VecDeque::<CancellationToken>::new();
     loop {
-        let accepted = async {
-            let place = Arc::clone(&places).acquire_owned().await.ok();
-            (listener.accept().await, place)
-        };
-        let (accepted, place) = tokio::select! {
-            accepted = accepted => accepted,
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
             () = tasks.cancelled() => return,
         };
         match accepted {
             Ok((stream, client)) => {
-                let (names, ended) = (names.clone(), tasks.token());
+                open.retain(|ended| !ended.is_cancelled());
+                if open.len() >= CONNECTIONS_MAX
+                    && let Some(oldest) = open.pop_front()
+                {
+                    oldest.cancel();
+                }
+                let (names, ended) = (names.clone(), tasks.token().child_token());
+                open.push_back(ended.clone());
                 tasks.spawn(TaskKind::Request, "dns connection", async move {
-                    let _place = place;
+                    let _gone = ended.clone().drop_guard();
                     tokio::select! {
                         // Whatever breaks off there is the client's to ask again.
                         _ = connection(stream, client, &names) => {}

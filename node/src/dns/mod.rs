@@ -22,15 +22,17 @@ use runtime::{Backoff, TaskKind, Tasks};
 use state::command::{Command, Dns};
 use state::rows::{self, DnsRegion, RegionState};
 use state::view::Error;
+use tokio::sync::Notify;
 
 pub(crate) use self::door::Sockets;
+use crate::certificate::Certificate;
 use crate::phase::{PhaseCell, Rooms};
 use crate::status::{Facts, Purpose};
 use crate::switch::Switch;
 use crate::telemetry::{DNS_ANSWERS, Metrics};
 
-/// Pause between two looks at the other regions.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// From the beginning of one look at the other regions to the next: one that is gone is out within five of these.
+const LOOK_EVERY: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Answered {
@@ -45,8 +47,8 @@ pub(crate) struct Settings {
     pub(crate) addresses: Vec<IpAddr>,
     /// Of its name server.
     pub(crate) servers: Vec<IpAddr>,
-    /// Answers a second for one network; any number for none.
-    pub(crate) limit: Option<u64>,
+    /// Answers a second for one network.
+    pub(crate) limit: u64,
 }
 
 /// The room. Cheap to clone.
@@ -56,7 +58,10 @@ pub(crate) struct Names(Arc<Inner>);
 struct Inner {
     settings: Settings,
     phase: PhaseCell,
+    certificate: Option<Certificate>,
     began: Instant,
+    /// Something that the view is made of has changed outside of the rows.
+    stale: Notify,
     /// None until the node knows what to answer.
     view: Switch<Option<Arc<View>>>,
     defence: Switch<Arc<Defence>>,
@@ -84,7 +89,7 @@ impl Obstacle {
             Obstacle::NotReady => "it is not ready",
             Obstacle::Cordoned => "it is cordoned",
             Obstacle::Leaving => "it leaves",
-            Obstacle::Unwell => "it takes no pushes, or is not reached",
+            Obstacle::Unwell => "it takes no pushes, has no valid certificate, or is not reached",
         }
     }
 }
@@ -96,13 +101,20 @@ pub(crate) struct Shown {
 }
 
 impl Names {
-    pub(crate) fn new(settings: Settings, phase: PhaseCell, metrics: &Metrics) -> Names {
+    pub(crate) fn new(
+        settings: Settings,
+        phase: PhaseCell,
+        certificate: Option<Certificate>,
+        metrics: &Metrics,
+    ) -> Names {
         let secret = runtime::random::bytes::<32>();
         let names = Names(Arc::new(Inner {
             defence: Switch::new(Arc::new(defence(&settings, &secret))),
             settings,
             phase,
+            certificate,
             began: clock::now(),
+            stale: Notify::new(),
             view: Switch::new(None),
             health: Mutex::default(),
             seen: Mutex::default(),
@@ -117,6 +129,11 @@ impl Names {
     /// Where it is asked; none when it answers nobody.
     pub(crate) fn listen(&self) -> Option<SocketAddr> {
         self.0.settings.listen
+    }
+
+    /// Whether this node has a part in the name, and therefore looks at the other regions.
+    pub(crate) fn looks(&self) -> bool {
+        self.listen().is_some() || !self.0.settings.addresses.is_empty()
     }
 
     /// Answers a packet. `buffer` is taken for the answer.
@@ -156,7 +173,11 @@ impl Names {
         let facts = Facts::gather(&self.0.phase.get());
         // A cordon stands in the rows, for everybody.
         let is_well = Facts { cordoned: false, ..facts }.readiness(Purpose::Push).ready;
-        if is_well { Seen::Well } else { Seen::Unwell }
+        if is_well && self.0.certificate.as_ref().is_none_or(Certificate::is_valid) { Seen::Well } else { Seen::Unwell }
+    }
+
+    fn serves_pulls(&self) -> bool {
+        Facts::gather(&self.0.phase.get()).readiness(Purpose::Pull).ready
     }
 
     /// Everything that is said of the name, and of each region.
@@ -196,18 +217,18 @@ impl Names {
             issuers: served.issuers,
             texts: state.dns_texts()?,
         };
-        let mapped = state.dns_networks()?.into_iter().map(|(network, region)| Block {
-            first: network.parts().0,
-            last: network.last(),
-            origin: dns::Origin::Mapped(region),
-        });
+        // What is mapped to a region that has left is decided by the other rules.
+        let mapped = state.dns_networks()?.into_iter().filter(|(_, to)| regions.iter().any(|(row, ..)| row.id == *to));
+        let mapped: Vec<Block> = mapped.map(|(network, to)| Block::of(network, dns::Origin::Mapped(to))).collect();
+        let atlases = [Arc::new(Atlas::new(&mapped))];
         let here = rooms.metadata.identity().region;
         // Where all are unwell this node may be cut off from them: whoever reaches it is best served here, if it can serve. Else
         // those are left that nobody took out on purpose.
         let is_any_fit = regions.iter().any(|(.., obstacle)| obstacle.is_none());
-        let serves_pulls = Facts::gather(&self.0.phase.get()).readiness(Purpose::Pull).ready;
+        let serves_pulls = self.serves_pulls()
+            && regions.iter().any(|(row, _, obstacle)| row.id == here && *obstacle == Some(Obstacle::Unwell));
         let is_left =
-            |id: RegionId, obstacle| !is_any_fit && obstacle == Some(Obstacle::Unwell) && (id == here || !serves_pulls);
+            |id: RegionId, obstacle| !is_any_fit && obstacle == Some(Obstacle::Unwell) && (id == here) == serves_pulls;
         let regions = regions.into_iter().map(|(row, reach, obstacle)| Region {
             id: row.id,
             name: row.name,
@@ -216,7 +237,7 @@ impl Names {
             servers: reach.servers,
             fit: obstacle.is_none() || is_left(row.id, obstacle),
         });
-        match View::new(zone, regions.collect(), Arc::new(Atlas::new(&[mapped.collect()])), here) {
+        match View::new(zone, regions.collect(), &atlases, here) {
             Ok(view) => Ok(Some(view)),
             Err(error) => {
                 tracing::error!(error = %error, "questions for the registry's name cannot be answered");
@@ -236,7 +257,7 @@ impl Names {
     /// Begins, once the node is a member.
     pub(crate) fn begin(&self, rooms: &Arc<Rooms>, tasks: &Tasks) {
         tasks.spawn(TaskKind::Worker, "dns: own addresses", self.clone().tell_own(Arc::clone(rooms), tasks.clone()));
-        if self.0.settings.listen.is_none() {
+        if !self.looks() {
             return;
         }
         // All nodes know the cookies that any of them gave.
@@ -246,14 +267,19 @@ impl Names {
         tasks.spawn(TaskKind::Worker, "dns: looks", self.clone().look_around(Arc::clone(rooms), tasks.clone()));
     }
 
-    /// Follows the rows.
+    /// Follows the rows, from the first look on. Nobody else makes views: an older one could replace a newer one.
     async fn follow(self, rooms: Arc<Rooms>, tasks: Tasks) {
         let mut changes = rooms.metadata.watch(Watched::Cluster);
+        tokio::select! {
+            () = self.0.stale.notified() => {}
+            () = tasks.cancelled() => return,
+        }
         loop {
             let (names, reading) = (self.clone(), Arc::clone(&rooms));
             tokio::task::spawn_blocking(move || names.refresh(&reading)).await.ok();
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
+                () = self.0.stale.notified() => {}
                 () = tasks.cancelled() => return,
             }
         }
@@ -261,7 +287,9 @@ impl Names {
 
     /// Looks at the other regions, together with the other nodes that answer for the name.
     async fn look_around(self, rooms: Arc<Rooms>, tasks: Tasks) {
+        let mut served_pulls = None;
         loop {
+            let next = clock::now() + LOOK_EVERY;
             let looks = tokio::select! {
                 looks = network::look(&rooms, self.own()) => looks,
                 () = tasks.cancelled() => return,
@@ -280,12 +308,12 @@ impl Names {
                 });
                 noted.count() > 0
             };
-            if is_changed {
-                let (names, reading) = (self.clone(), Arc::clone(&rooms));
-                tokio::task::spawn_blocking(move || names.refresh(&reading)).await.ok();
+            let serves_pulls = self.serves_pulls();
+            if served_pulls.replace(serves_pulls) != Some(serves_pulls) || is_changed {
+                self.0.stale.notify_one();
             }
             tokio::select! {
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep_until(next) => {}
                 () = tasks.cancelled() => return,
             }
         }
@@ -320,5 +348,5 @@ impl Names {
 }
 
 fn defence(settings: &Settings, secret: &[u8]) -> Defence {
-    Defence { cookies: Cookies::new(secret), limit: settings.limit.map(Limit::new) }
+    Defence { cookies: Cookies::new(secret), limit: Some(Limit::new(settings.limit)) }
 }

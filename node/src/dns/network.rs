@@ -22,7 +22,7 @@ const LOOK_MAX: Duration = Duration::from_millis(1500);
 pub(super) struct Looks {
     /// By this node.
     pub(super) own: BTreeMap<RegionId, Seen>,
-    /// By all nodes that can be heard and that answer for the name.
+    /// By all nodes that can be heard and that look.
     pub(super) together: BTreeMap<RegionId, Seen>,
 }
 
@@ -77,7 +77,7 @@ async fn look_at(rooms: &Rooms, target: &Target) -> (Seen, Option<Vec<u32>>) {
         Some(said) if said.is_well && is_reached => Seen::Well,
         Some(_) | None => Seen::Unwell,
     };
-    (seen, said.filter(|said| said.answers).map(|said| said.unwell))
+    (seen, said.filter(|said| said.looks).map(|said| said.unwell))
 }
 
 /// Looks once. `itself` is how this node is.
@@ -96,8 +96,9 @@ pub(super) async fn look(rooms: &Rooms, itself: Seen) -> Looks {
         let told = others
             .filter_map(|(_, (_, unwell))| unwell.as_ref())
             .map(|unwell| if unwell.contains(&region.0) { Seen::Unwell } else { Seen::Well });
-        // What a region says of itself counts alone: nobody else knows that better.
-        let all: Vec<Seen> = if *region == here { vec![*seen] } else { told.chain([*seen]).collect() };
+        // A region knows best that it is not well, but only others know whether it can be reached.
+        let all: Vec<Seen> =
+            if *region == here && *seen != Seen::Well { vec![*seen] } else { told.chain([*seen]).collect() };
         (*region, Seen::together(&all))
     });
     Looks { together: together.collect(), own }

@@ -27,7 +27,7 @@ use state::command::{Command, NewNode, Trust};
 use tonic::{Code, Request, Response, Status};
 
 use super::connections::{Link, is_near_open};
-use super::parse::parse_durability;
+use super::parse::{parse_durability, region_named};
 use super::refusal::{from_birth, from_propose, from_read, from_state, refuse};
 use super::server_survey::{Cursor, Scope};
 use super::{
@@ -84,17 +84,6 @@ impl AdminService {
             certificate: Vec::new(),
         })
     }
-}
-
-/// A region that there is.
-pub(super) fn region_named(rooms: &Rooms, name: &str) -> Result<RegionId, Status> {
-    let parsed = RegionName::parse(name).map_err(|error| refuse(Code::InvalidArgument, error.to_string(), ""))?;
-    let found =
-        rooms.metadata.local().and_then(|view| view.region_named(&parsed)).map_err(|error| from_state(&error))?;
-    found.map(|region| region.id).ok_or_else(|| {
-        let next = "run `cluster-cli regions` to see which there are";
-        refuse(Code::InvalidArgument, format!("there is no region `{name}` in this cluster"), next)
-    })
 }
 
 /// Who asks, for the history.

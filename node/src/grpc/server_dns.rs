@@ -14,8 +14,8 @@ use state::command::{Command, Dns, Served};
 use state::rows;
 use tonic::{Code, Status};
 
+use super::parse::region_named;
 use super::refusal::{from_propose, from_state, refuse};
-use super::server::region_named;
 use crate::dns::{Names, Obstacle, Shown};
 use crate::phase::Rooms;
 
@@ -26,7 +26,7 @@ pub(super) fn look_around(names: &Names) -> LookAroundResponse {
         is_well: own == Seen::Well,
         is_leaving: own == Seen::Leaving,
         unwell: names.unwell().into_iter().map(|region| region.0).collect(),
-        answers: names.listen().is_some(),
+        looks: names.looks(),
     }
 }
 

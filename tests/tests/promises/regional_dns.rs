@@ -21,17 +21,21 @@ fn server(cluster: &Cluster, region: usize) -> SocketAddr {
     SocketAddr::new(address(region), cluster.regions[region].operator.port())
 }
 
-async fn start(options: Options) -> Cluster {
+/// Three regions; `more` gives further settings for each.
+async fn start(options: Options, more: impl Fn(&Cluster, usize) -> Vec<(&'static str, String)>) -> Cluster {
     let mut cluster = Cluster::unborn(3, options).await;
     for index in 0..3 {
         let port = cluster.regions[index].http.port();
-        let settings = [
+        let mut settings = vec![
             ("http.listen", quoted(format!("0.0.0.0:{port}"))),
             ("http.plain", "true".to_owned()),
             ("http.public_url", quoted(format!("http://127.0.0.1:{port}"))),
             ("dns.listen", quoted(server(&cluster, index))),
             ("dns.addresses", format!("[{}]", quoted(address(index)))),
         ];
+        let more = more(&cluster, index);
+        settings.retain(|(key, _)| more.iter().all(|(other, _)| other != key));
+        settings.extend(more);
         cluster.configure(index, &settings);
         cluster.regions[index].start();
     }
@@ -63,10 +67,22 @@ async fn await_answer(cluster: &Cluster, regions: &[usize], client: IpAddr, expe
     }
 }
 
+/// Waits until every one of these regions sends a client elsewhere.
+async fn await_left_out(cluster: &Cluster, regions: &[usize], client: IpAddr, out: usize) {
+    for region in regions {
+        wait::until(&format!("region {region} to leave region {out} out"), PATIENCE, || async {
+            let told = ask(server(cluster, *region), NAME, Kind::A, Some(client)).await?;
+            let is_out = told.records.len() == 1 && told.records != [address(out).to_string()];
+            if is_out { Ok(()) } else { Err(format!("{told:?}")) }
+        })
+        .await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_are_sent_where_it_is_near_and_well() {
     let allowed = vec!["cannot be reached", "unreachable", "no answer", "cannot be fetched", "is not reached"];
-    let mut cluster = start(Options { allowed, ..Options::default() }).await;
+    let mut cluster = start(Options { allowed, ..Options::default() }, |_, _| Vec::new()).await;
     let client = IpAddr::from([10, 81, 3, 4]);
     cli(&cluster, 0, &["dns", "set", NAME, "--ttl", "5s"]);
     cli(&cluster, 1, &["dns", "map", "tokyo", "10.81.0.0/16"]);
@@ -78,7 +94,7 @@ async fn clients_are_sent_where_it_is_near_and_well() {
 
     // The address leads to a registry.
     let told = ask(server(&cluster, 0), NAME, Kind::A, Some(client)).await.expect("it answers");
-    let registry = Client::new(&format!("{}:{}", told.records[0], cluster.regions[2].http.port()));
+    let registry = Client::new(format!("{}:{}", told.records[0], cluster.regions[2].http.port()));
     let answer = registry.send(Ask::new(http::Method::GET, "/v2/")).await.expect("it answers");
     assert_eq!(answer.status, http::StatusCode::OK);
 
@@ -100,16 +116,9 @@ async fn clients_are_sent_where_it_is_near_and_well() {
 
     // Whoever is cordoned is named to nobody but those who name it.
     cli(&cluster, 0, &["cordon", "tokyo"]);
-    let page = cli(&cluster, 1, &["dns", "show"]);
+    let page = cli(&cluster, 0, &["dns", "show"]);
     assert!(page.contains("it is cordoned"), "{page}");
-    for region in [0, 1, 2] {
-        wait::until("the cordoned region to be left out", PATIENCE, || async {
-            let told = ask(server(&cluster, region), NAME, Kind::A, Some(client)).await?;
-            let is_out = told.records.len() == 1 && told.records != [address(2).to_string()];
-            if is_out { Ok(()) } else { Err(format!("{told:?}")) }
-        })
-        .await;
-    }
+    await_left_out(&cluster, &[0, 1, 2], client, 2).await;
     let named = ask(server(&cluster, 0), &format!("tokyo.{NAME}"), Kind::A, None).await.expect("it answers");
     assert_eq!(named.records, [address(2).to_string()]);
     cli(&cluster, 0, &["uncordon", "tokyo"]);
@@ -119,17 +128,7 @@ async fn clients_are_sent_where_it_is_near_and_well() {
     cli(&cluster, 0, &["dns", "map", "virginia", "10.81.3.0/24"]);
     await_answer(&cluster, &[0, 1, 2], client, 1).await;
     cluster.kill(1);
-    for region in [0, 2] {
-        wait::until("the dead region to be left out", PATIENCE, || async {
-            let told = ask(server(&cluster, region), NAME, Kind::A, Some(client)).await?;
-            if told.records.len() == 1 && told.records != [address(1).to_string()] {
-                Ok(())
-            } else {
-                Err(format!("{told:?}"))
-            }
-        })
-        .await;
-    }
+    await_left_out(&cluster, &[0, 2], client, 1).await;
     let why = cli(&cluster, 0, &["dns", "why", "10.81.3.4", "--json"]);
     let why: serde_json::Value = serde_json::from_str(&why).expect("it is JSON");
     assert_eq!((&why["rule"], &why["network"]), (&"mapping".into(), &"10.81.3.0/24".into()), "{why}");
@@ -142,27 +141,39 @@ async fn clients_are_sent_where_it_is_near_and_well() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_that_is_cut_off_is_named_by_itself_alone() {
     let allowed = vec!["cannot be reached", "unreachable", "no answer", "cannot be fetched", "is not reached"];
-    let cluster = start(Options { allowed, ..Options::meshed() }).await;
+    let cluster = start(Options { allowed, ..Options::meshed() }, |_, _| Vec::new()).await;
     let client = IpAddr::from([10, 81, 3, 4]);
     cli(&cluster, 0, &["dns", "set", NAME]);
     cli(&cluster, 0, &["dns", "map", "tokyo", "10.81.0.0/16"]);
     await_answer(&cluster, &[0, 1, 2], client, 2).await;
     let mesh = cluster.mesh.as_ref().expect("it was asked for");
     mesh.cut(2);
-    for region in [0, 1] {
-        wait::until("the region beyond the cut to be left out", PATIENCE, || async {
-            let told = ask(server(&cluster, region), NAME, Kind::A, Some(client)).await?;
-            if told.records.len() == 1 && told.records != [address(2).to_string()] {
-                Ok(())
-            } else {
-                Err(format!("{told:?}"))
-            }
-        })
-        .await;
-    }
+    await_left_out(&cluster, &[0, 1], client, 2).await;
     await_answer(&cluster, &[2], IpAddr::from([192, 0, 2, 1]), 2).await;
     await_answer(&cluster, &[2], client, 2).await;
     mesh.heal(2);
     await_answer(&cluster, &[0, 1], client, 2).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_whose_registry_nobody_reaches_does_not_name_itself() {
+    let elsewhere = |cluster: &Cluster, index: usize| match index {
+        2 => vec![("http.listen", quoted(cluster.regions[2].http))],
+        _ => Vec::new(),
+    };
+    let cluster = start(Options::default(), elsewhere).await;
+    let client = IpAddr::from([192, 0, 2, 1]);
+    cli(&cluster, 0, &["dns", "set", NAME]);
+    cli(&cluster, 0, &["dns", "map", "virginia", "10.81.0.0/16"]);
+    await_answer(&cluster, &[2], IpAddr::from([10, 81, 0, 1]), 1).await;
+    await_left_out(&cluster, &[2], client, 2).await;
+
+    // More idle connections than there are places for lock nobody out.
+    let mut idle = Vec::new();
+    for _ in 0..300 {
+        idle.push(tokio::net::TcpStream::connect(server(&cluster, 2)).await.expect("connected"));
+    }
+    ask_over_tcp(server(&cluster, 2), NAME, Kind::Ns).await.expect("it answers");
     cluster.finish().await;
 }

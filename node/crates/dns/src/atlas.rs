@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use domain::{Place, RegionId};
+use domain::{Network, Place, RegionId};
 
 /// What is known of an address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -30,6 +30,13 @@ pub struct Block {
     pub last: u128,
     /// What is known of them.
     pub origin: Origin,
+}
+
+impl Block {
+    /// All addresses of a network.
+    pub fn of(network: Network, origin: Origin) -> Block {
+        Block { first: network.parts().0, last: network.last(), origin }
+    }
 }
 
 /// A partition of all addresses.
@@ -58,12 +65,12 @@ pub(crate) struct Found {
     pub(crate) length: u8,
 }
 
-/// Parts in order, each up to the next; none where nothing is said.
-struct Parts(Vec<(u128, Option<u16>)>);
+/// Parts in order, each up to the next, with the number of its origin.
+struct Parts(Vec<(u128, u16)>);
 
 impl Parts {
     /// The rest of all addresses, from here on. What was said for the same place before does not count.
-    fn push(&mut self, start: u128, kind: Option<u16>) {
+    fn push(&mut self, start: u128, kind: u16) {
         self.0.pop_if(|(last, _)| *last == start);
         if self.0.last().is_none_or(|(_, last)| *last != kind) {
             self.0.push((start, kind));
@@ -74,11 +81,11 @@ impl Parts {
     fn of(blocks: &[Block], number: &mut impl FnMut(Origin) -> u16) -> Parts {
         let mut sorted: Vec<&Block> = blocks.iter().filter(|block| block.first <= block.last).collect();
         sorted.sort_by_key(|block| (block.first, u128::MAX - block.last));
-        let (mut parts, mut open) = (Parts(vec![(0, None)]), Vec::<(u128, u16)>::new());
+        let (mut parts, mut open) = (Parts(vec![(0, 0)]), Vec::<(u128, u16)>::new());
         let close = |parts: &mut Parts, open: &mut Vec<(u128, u16)>, before: Option<u128>| {
             while let Some((last, _)) = open.pop_if(|(last, _)| before.is_none_or(|before| *last < before)) {
                 if let Some(next) = last.checked_add(1) {
-                    parts.push(next, open.last().map(|(_, kind)| *kind));
+                    parts.push(next, open.last().map_or(0, |(_, kind)| *kind));
                 }
             }
         };
@@ -87,36 +94,17 @@ impl Parts {
             // Blocks never overlap in part; where a careless table says so the outer one ends the inner.
             let last = open.last().map_or(block.last, |(outer, _)| block.last.min(*outer));
             let kind = number(block.origin);
-            parts.push(block.first, Some(kind));
+            parts.push(block.first, kind);
             open.push((last, kind));
         }
         close(&mut parts, &mut open, None);
         parts
     }
-
-    /// Where these say nothing, those below count.
-    fn over(&self, below: &Parts) -> Parts {
-        let mut parts = Parts(Vec::with_capacity(self.0.len() + below.0.len()));
-        let (mut upper, mut lower) = (0, 0);
-        let next = |parts: &Parts, at: usize| parts.0.get(at + 1).map(|(start, _)| *start);
-        let mut start = 0;
-        loop {
-            parts.push(start, self.0[upper].1.or(below.0[lower].1));
-            let (above, under) = (next(self, upper), next(below, lower));
-            start = match (above, under) {
-                (None, None) => return parts,
-                (Some(one), Some(other)) => one.min(other),
-                (one, other) => one.or(other).unwrap_or(0),
-            };
-            upper += usize::from(above == Some(start));
-            lower += usize::from(under == Some(start));
-        }
-    }
 }
 
 impl Atlas {
-    /// From layers: what the first one says counts before the others.
-    pub fn new(layers: &[Vec<Block>]) -> Atlas {
+    /// Of blocks within each other the smaller one counts.
+    pub fn new(blocks: &[Block]) -> Atlas {
         let mut numbers = HashMap::from([(Origin::Unknown, 0)]);
         let mut origins = vec![Origin::Unknown];
         let mut number = |origin: Origin| {
@@ -129,15 +117,7 @@ impl Atlas {
                 next
             })
         };
-        let mut all = Parts(vec![(0, None)]);
-        for layer in layers {
-            all = all.over(&Parts::of(layer, &mut number));
-        }
-        let mut merged = Parts(Vec::with_capacity(all.0.len()));
-        for (start, kind) in all.0 {
-            merged.push(start, Some(kind.unwrap_or(0)));
-        }
-        let (starts, kinds) = merged.0.into_iter().map(|(start, kind)| (start, kind.unwrap_or(0))).unzip();
+        let (starts, kinds) = Parts::of(blocks, &mut number).0.into_iter().unzip();
         Atlas { starts, kinds, origins }
     }
 
@@ -159,15 +139,13 @@ impl Atlas {
 
 #[cfg(test)]
 mod tests {
-    use domain::Network;
     use domain::network::number;
     use proptest::prelude::{ProptestConfig, any, prop, proptest};
 
     use super::*;
 
     fn block(text: &str, region: u32) -> Block {
-        let network: Network = text.parse().unwrap();
-        Block { first: network.parts().0, last: network.last(), origin: Origin::Mapped(RegionId(region)) }
+        Block::of(text.parse().unwrap(), Origin::Mapped(RegionId(region)))
     }
 
     fn at(atlas: &Atlas, address: &str) -> (Origin, u8) {
@@ -176,10 +154,13 @@ mod tests {
     }
 
     #[test]
-    fn the_smaller_block_counts_and_the_upper_layer_before_the_lower() {
-        let upper = vec![block("10.1.0.0/16", 1)];
-        let lower = vec![block("10.0.0.0/8", 2), block("10.2.0.0/16", 3), block("2001:db8::/32", 4)];
-        let atlas = Atlas::new(&[upper, lower]);
+    fn the_smaller_block_counts() {
+        let atlas = Atlas::new(&[
+            block("10.1.0.0/16", 1),
+            block("10.0.0.0/8", 2),
+            block("10.2.0.0/16", 3),
+            block("2001:db8::/32", 4),
+        ]);
         let region = |number| Origin::Mapped(RegionId(number));
         assert_eq!(at(&atlas, "10.1.2.3"), (region(1), 96 + 16));
         assert_eq!(at(&atlas, "10.2.2.3"), (region(3), 96 + 16));
@@ -201,29 +182,22 @@ mod tests {
         /// says the same.
         #[test]
         fn the_length_told_is_true_and_the_shortest(
-            layers in prop::collection::vec(
-                prop::collection::vec((any::<u32>(), 0u8..=32, 1u32..4), 0..12), 0..4,
-            ),
+            blocks in prop::collection::vec((any::<u32>(), 0u8..=32, 1u32..4), 0..36),
             address in any::<u32>(), others in prop::collection::vec(any::<u32>(), 20),
         ) {
             let address = number(std::net::Ipv4Addr::from_bits(address).into());
-            let layers: Vec<Vec<Block>> = layers.into_iter().map(|layer| {
-                let blocks = layer.into_iter().map(|(address, length, region)| {
-                    let around = Network::around(std::net::Ipv4Addr::from_bits(address).into(), length).unwrap();
-                    Block { first: around.parts().0, last: around.last(), origin: Origin::Mapped(RegionId(region)) }
-                });
-                // A block that is named twice: the table says the same of it.
-                let mut named = HashMap::new();
-                blocks.filter(|block| named.insert((block.first, block.last), ()).is_none()).collect()
-            }).collect();
+            let blocks = blocks.into_iter().map(|(address, length, region)| {
+                let around = Network::around(std::net::Ipv4Addr::from_bits(address).into(), length).unwrap();
+                Block::of(around, Origin::Mapped(RegionId(region)))
+            });
+            // A block that is named twice: the table says the same of it.
+            let mut named = HashMap::new();
+            let blocks: Vec<Block> = blocks.filter(|block| named.insert((block.first, block.last), ()).is_none()).collect();
             let slow = |address: u128| {
-                let within = |layer: &Vec<Block>| {
-                    let around = layer.iter().filter(|block| (block.first..=block.last).contains(&address));
-                    around.min_by_key(|block| block.last - block.first).map(|block| block.origin)
-                };
-                layers.iter().find_map(within).unwrap_or_default()
+                let around = blocks.iter().filter(|block| (block.first..=block.last).contains(&address));
+                around.min_by_key(|block| block.last - block.first).map(|block| block.origin).unwrap_or_default()
             };
-            let atlas = Atlas::new(&layers);
+            let atlas = Atlas::new(&blocks);
             let found = atlas.find(address);
             let origin = |found: Found| atlas.origins()[usize::from(found.kind)];
             assert_eq!(origin(found), slow(address));

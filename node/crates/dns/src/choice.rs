@@ -18,7 +18,7 @@ pub(crate) struct Candidate {
 }
 
 /// The way along a great circle. Unit: km.
-pub fn kilometres(one: Place, other: Place) -> f64 {
+pub(crate) fn kilometres(one: Place, other: Place) -> f64 {
     let radians = |micros: i32| (f64::from(micros) / 1e6).to_radians();
     let (north, south) = (radians(one.latitude_micros), radians(other.latitude_micros));
     let east = radians(one.longitude_micros) - radians(other.longitude_micros);

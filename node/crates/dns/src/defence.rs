@@ -68,7 +68,8 @@ impl Limit {
         let slot = &mut slots[usize::try_from(tag % SLOTS as u64).unwrap_or(0)];
         let passed = now_ms.saturating_sub(slot.at_ms);
         slot.left = slot.left.saturating_add(passed.saturating_mul(self.rate)).min(full);
-        slot.at_ms = now_ms;
+        // Tasks read the clock before they get here, in any order.
+        slot.at_ms = slot.at_ms.max(now_ms);
         // A slot that is full again is as good as new.
         if slot.tag != tag && slot.left == full {
             *slot = Slot { tag, left: full, at_ms: now_ms, beyond: 0 };
@@ -86,8 +87,8 @@ impl Limit {
     }
 }
 
-/// Cookies that all nodes of a cluster know for theirs: laid out as in RFC 9018, which leaves the hash to who needs no other
-/// software beside him.
+/// Cookies that all nodes of a cluster know for theirs: laid out as in RFC 9018, but with BLAKE3, for no other software
+/// has to check them.
 #[derive(Clone)]
 pub struct Cookies([u8; 32]);
 

@@ -43,19 +43,22 @@ struct Standing {
     /// Looks in a row that said the opposite.
     against: u32,
     out_since_ms: u64,
-    /// By its own word: it is back when it says so.
+    /// By its own word, or before anybody looked: it is not held out.
     has_left: bool,
 }
 
-/// How regions stand. Whoever was never looked at is well: a node that has just started would answer nothing else.
+/// How regions stand. The first look counts at once: a node that has just started must not name a region that is long gone.
 #[derive(Clone, Debug, Default)]
 pub struct Health(BTreeMap<RegionId, Standing>);
 
 impl Health {
     /// Takes a look into account; whether that changes how the region stands. `now_ms` is of a clock that never goes back.
     pub fn note(&mut self, region: RegionId, seen: Seen, now_ms: u64) -> bool {
-        let standing = self.0.entry(region).or_default();
         let says_out = seen != Seen::Well;
+        let Some(standing) = self.0.get_mut(&region) else {
+            self.0.insert(region, Standing { is_out: says_out, has_left: says_out, ..Standing::default() });
+            return says_out;
+        };
         if standing.is_out == says_out {
             standing.against = 0;
             standing.has_left |= seen == Seen::Leaving;
@@ -98,6 +101,7 @@ mod tests {
     fn a_region_is_out_after_three_looks_and_back_after_two_and_a_while() {
         let mut health = Health::default();
         assert!(health.is_well(REGION), "nobody looked yet");
+        assert!(!health.note(REGION, Seen::Well, 0));
         assert!(!health.note(REGION, Seen::Unwell, 0) && !health.note(REGION, Seen::Unwell, 2_000));
         assert!(!health.note(REGION, Seen::Well, 4_000), "a lost packet or two");
         assert_eq!([6_000, 8_000, 10_000].map(|at| health.note(REGION, Seen::Unwell, at)), [false, false, true]);
@@ -109,9 +113,17 @@ mod tests {
     #[test]
     fn who_says_that_it_leaves_is_out_at_once_and_back_when_it_is_well() {
         let mut health = Health::default();
+        health.note(REGION, Seen::Well, 0);
         assert!(health.note(REGION, Seen::Leaving, 0) && !health.is_well(REGION));
         assert!(!health.note(REGION, Seen::Unwell, 2_000) && !health.note(REGION, Seen::Well, 4_000));
         assert!(health.note(REGION, Seen::Well, 6_000) && health.is_well(REGION));
+    }
+
+    #[test]
+    fn the_first_look_counts_at_once_and_holds_nobody_out() {
+        let mut health = Health::default();
+        assert!(health.note(REGION, Seen::Unwell, 0) && !health.is_well(REGION));
+        assert!(!health.note(REGION, Seen::Well, 2_000) && health.note(REGION, Seen::Well, 4_000));
     }
 
     #[test]

@@ -8,6 +8,8 @@
 //! defence          how often somebody is answered; cookies that prove an address
 //! ask              what a packet asks for
 //! view             what there is below the name, for whom
+//! zone             the names, and the records that are the same for everybody
+//! record_set       records of one name and type
 //! choice           the nearest regions
 //! health           which regions are well
 //! atlas            what is known of addresses
@@ -18,13 +20,15 @@ mod atlas;
 mod choice;
 mod defence;
 mod health;
+mod record_set;
 mod reply;
 mod view;
+mod zone;
 
 pub use ask::Over;
 pub use atlas::{Atlas, Block, Origin};
-pub use choice::kilometres;
 pub use defence::{Cookies, Limit};
 pub use health::{Health, Seen};
 pub use reply::{Defence, Request, Said, reply};
-pub use view::{BadZone, Region, View, Why, Zone};
+pub use view::{View, Why};
+pub use zone::{BadZone, Region, Zone};

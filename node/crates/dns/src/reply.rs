@@ -2,33 +2,21 @@
 
 use std::net::IpAddr;
 
-use dns_wire::base::charstr::CharStr;
 use dns_wire::base::iana::{Class, OptRcode, OptionCode, Rtype};
 use dns_wire::base::message_builder::{
-    AdditionalBuilder, AnswerBuilder, MessageBuilder, PushError, QuestionBuilder, RecordSectionBuilder,
-    StaticCompressor,
+    AdditionalBuilder, MessageBuilder, PushError, QuestionBuilder, RecordSectionBuilder, StaticCompressor,
 };
-use dns_wire::base::name::{ParsedName, ToName};
-use dns_wire::base::wire::Composer;
-use dns_wire::base::{Serial, Ttl};
+use dns_wire::base::name::ToName as _;
+use dns_wire::base::{Ttl, UnknownRecordData};
 use dns_wire::dep::octseq::OctetsBuilder as _;
-use dns_wire::rdata::caa::{CaaFlags, CaaTag};
-use dns_wire::rdata::{A, Aaaa, Caa, Hinfo, Ns, Soa, Txt};
-use domain::RegionId;
 use domain::network::number;
 
-use crate::ask::{self, Extended, Over, Subnet, Wrong};
+use crate::ask::{self, Asked, Extended, Over, Subnet};
+use crate::atlas::Origin;
 use crate::defence::{Cookies, Limit, Verdict};
-use crate::view::{Elsewhere, Entry, View, Where};
+use crate::record_set::{Name, RecordSet};
+use crate::view::View;
 
-/// How long resolvers keep what hardly ever changes: name servers, and who may sign certificates. Unit: seconds.
-const LASTING_S: u32 = 3600;
-/// Longest time for which resolvers remember that something is not there (RFC 2308 §5). Unit: seconds.
-const ABSENT_S_MAX: u32 = 30;
-/// Secondary servers, which there are none of, would ask again after these. Unit: seconds.
-const REFRESH_S: u32 = 3600;
-const RETRY_S: u32 = 600;
-const EXPIRE_S: u32 = 604_800;
 /// Bytes of an OPT record without options, and of the largest that an answer has beside it: cookie and client subnet.
 const OPT_BYTES: usize = 11 + 28 + 24;
 /// Largest message over TCP (RFC 1035 §4.2.2). Unit: bytes.
@@ -64,8 +52,6 @@ pub struct Said {
     pub packet: Vec<u8>,
     /// Its code by name, such as `NXDOMAIN`. `dropped` when it was beyond the limit, empty when nobody waits for it.
     pub code: &'static str,
-    /// The region that somebody was sent to.
-    pub region: Option<RegionId>,
 }
 
 /// Where messages are written: names that came before are named by their place.
@@ -75,12 +61,8 @@ type Builder = AdditionalBuilder<Target>;
 /// Answers a packet. Without a view the node does not know the name yet, and resolvers ask another one. `buffer` is taken for
 /// the answer, whatever it had.
 pub fn reply(view: Option<&View>, request: &Request<'_>, defence: &Defence, buffer: Vec<u8>) -> Said {
-    let asked = match ask::read(request.packet) {
-        Ok(asked) => Ok(asked),
-        Err(Wrong::Silent) => return Said::default(),
-        Err(wrong) => Err(wrong),
-    };
-    let cookie = asked.as_ref().ok().and_then(|asked| asked.extended?.cookie);
+    let Some(asked) = ask::read(request.packet) else { return Said::default() };
+    let cookie = asked.extended.and_then(|extended| extended.cookie);
     let is_proved = request.over == Over::Tcp
         || cookie.is_some_and(|cookie| defence.cookies.is_ours(&cookie, request.client, request.wall_s));
     let verdict = match &defence.limit {
@@ -90,27 +72,30 @@ pub fn reply(view: Option<&View>, request: &Request<'_>, defence: &Defence, buff
     if verdict == Verdict::Drop {
         return Said { code: "dropped", ..Said::default() };
     }
-    let message = begin(request.packet, buffer);
-    let mut answer = Answer { code: OptRcode::NOERROR, scope: 0, region: None };
-    let (message, extended) = match asked {
-        Ok(asked) => {
-            let limit = match request.over {
-                Over::Udp => Extended::limit(asked.extended.as_ref()),
-                Over::Tcp => TCP_BYTES_MAX,
-            };
-            let message = answer.fill(message, view, &asked, request, (limit, verdict == Verdict::Slip));
-            (message, asked.extended)
+    let mut message = begin(request.packet, buffer);
+    if let Some(question) = &asked.question {
+        message.push(question).expect("a vector grows");
+    }
+    let answer = match asked.error {
+        Some(code) => Answer::empty(code),
+        None if verdict == Verdict::Slip => {
+            message.header_mut().set_tc(true);
+            Answer::empty(OptRcode::NOERROR)
         }
-        Err(wrong) => {
-            answer.code = if wrong == Wrong::Operation { OptRcode::NOTIMP } else { OptRcode::FORMERR };
-            (message.additional(), None)
-        }
+        None => Answer::to(&asked, request.client, view),
     };
+    let limit = match request.over {
+        Over::Udp => Extended::limit(asked.extended.as_ref()),
+        Over::Tcp => TCP_BYTES_MAX,
+    };
+    message.set_push_limit(limit - asked.extended.map_or(0, |_| OPT_BYTES));
+    let mut message = answer.write(message);
+    message.clear_push_limit();
     let minted = cookie.map(|cookie| {
         let server = defence.cookies.mint(cookie.client, request.client, request.wall_s);
         (cookie.client, server)
     });
-    answer.end(message, extended.as_ref(), minted)
+    answer.end(message, asked.extended.as_ref(), minted)
 }
 
 /// An answer without anything in it yet.
@@ -128,122 +113,81 @@ fn begin(packet: &[u8], mut buffer: Vec<u8>) -> QuestionBuilder<Target> {
 }
 
 /// What an answer comes to.
-struct Answer {
+struct Answer<'a> {
     code: OptRcode,
     /// For whom the same answer is right. Unit: bits of IPv6.
     scope: u8,
-    region: Option<RegionId>,
+    found: Option<&'a RecordSet>,
+    authority: Vec<&'a RecordSet>,
+    additional: Vec<&'a RecordSet>,
 }
 
-/// Records go into a vector, which always has room below its limit.
-type Pushed = Result<(), PushError>;
-
-impl Answer {
-    /// Writes what was asked for, in at most so many bytes; or only that it has to be asked for over TCP.
-    fn fill(
-        &mut self,
-        mut message: QuestionBuilder<Target>,
-        view: Option<&View>,
-        asked: &ask::Asked<'_>,
-        request: &Request<'_>,
-        (limit, slips): (usize, bool),
-    ) -> Builder {
-        let Some(question) = &asked.question else { return message.additional() };
-        let pushed = message.push(question);
-        let is_newer = asked.extended.is_some_and(|extended| extended.version > 0);
-        let (Ok(()), Some(view), false, false) = (pushed, view, is_newer, slips) else {
-            if is_newer {
-                self.code = OptRcode::BADVERS;
-            } else if slips {
-                message.header_mut().set_tc(true);
-            } else {
-                self.code = OptRcode::SERVFAIL;
-            }
-            return message.additional();
-        };
-        let is_refused = matches!(question.qtype(), Rtype::AXFR | Rtype::IXFR)
-            || !matches!(question.qclass(), Class::IN | Class::ANY);
-        let entry = match view.find(question.qname()) {
-            Ok(entry) if !is_refused => entry,
-            Ok(_) | Err(Elsewhere) => {
-                self.code = OptRcode::REFUSED;
-                return message.additional();
-            }
-        };
-        message.header_mut().set_aa(true);
-        let subnet = asked.extended.and_then(|extended| extended.subnet);
-        let client = subnet.filter(|subnet| subnet.source > 0).map_or(number(request.client), |subnet| subnet.first);
-        let records = Records { view, name: question.qname(), client };
-        message.set_push_limit(limit.saturating_sub(OPT_BYTES));
-        let mut message = self.write(message.answer(), &records, question.qtype(), entry);
-        message.clear_push_limit();
-        message
+impl<'a> Answer<'a> {
+    fn empty(code: OptRcode) -> Self {
+        Answer { code, scope: 0, found: None, authority: Vec::new(), additional: Vec::new() }
     }
 
-    fn write(
-        &mut self,
-        mut answer: AnswerBuilder<Target>,
-        records: &Records<'_>,
-        asked: Rtype,
-        entry: Option<&Entry>,
-    ) -> Builder {
-        let before = answer.counts().ancount();
-        let written = entry.map_or(Ok(()), |entry| self.records(&mut answer, records, asked, entry));
-        if written.is_err() {
-            // Whoever asks again over TCP gets all of it (RFC 2181 §9).
-            return answer.tc_rewind_into().additional();
+    /// Looks a question up.
+    fn to(asked: &Asked<'_>, resolver: IpAddr, view: Option<&'a View>) -> Self {
+        let Some(question) = &asked.question else { return Answer::empty(OptRcode::NOERROR) };
+        let Some(view) = view else { return Answer::empty(OptRcode::SERVFAIL) };
+        let (name, rtype, records): (Name, _, _) = (question.qname().to_name(), question.qtype(), &view.records);
+        if matches!(rtype, Rtype::AXFR | Rtype::IXFR)
+            || !matches!(question.qclass(), Class::IN | Class::ANY)
+            || !name.ends_with(&records.apex)
+        {
+            return Answer::empty(OptRcode::REFUSED);
         }
-        let is_empty = answer.counts().ancount() == before;
-        if entry.is_none() {
-            self.code = OptRcode::NXDOMAIN;
+        let extended = asked.extended.unwrap_or_default();
+        let mut answer = Answer::empty(OptRcode::NOERROR);
+        if matches!(rtype, Rtype::A | Rtype::AAAA) && name == records.apex {
+            let client = extended.subnet.filter(|subnet| subnet.source > 0).map(|subnet| view.choose(subnet.first));
+            answer.scope = client.as_ref().map_or(0, |client| client.length);
+            // A client of whom nothing is known is taken to be near its resolver.
+            let chosen = client
+                .filter(|client| client.origin != Origin::Unknown)
+                .unwrap_or_else(|| view.choose(number(resolver)));
+            answer.found = chosen.nearest.sets.iter().find(|set| set.rtype == rtype);
+        } else {
+            answer.found = records.get(&name, rtype);
         }
+        if answer.found.is_none() {
+            answer = Answer::empty(if records.has(&name) { OptRcode::NOERROR } else { OptRcode::NXDOMAIN });
+            answer.authority.extend(records.get(&records.apex, Rtype::SOA));
+        } else if rtype == Rtype::NS {
+            let glue = |server| [Rtype::A, Rtype::AAAA].map(|rtype| records.get(server, rtype));
+            answer.additional.extend(records.servers.iter().flat_map(glue).flatten());
+        }
+        answer
+    }
+
+    /// Writes the records; where they do not fit, only that they have to be asked for over TCP (RFC 2181 §9).
+    fn write(&self, mut message: QuestionBuilder<Target>) -> Builder {
+        message.header_mut().set_aa(self.found.is_some() || !self.authority.is_empty());
+        let mut answer = message.answer();
+        let found = self.push(&mut answer, self.found.as_slice());
         let mut authority = answer.authority();
-        if is_empty && records.soa(&mut authority, records.view.absent_s()).is_err() {
-            authority.rewind();
+        if found.and_then(|()| self.push(&mut authority, &self.authority)).is_err() {
+            let mut message = authority.question();
+            message.header_mut().set_tc(true);
+            return message.additional();
         }
         let mut additional = authority.additional();
-        if asked == Rtype::NS && !is_empty && records.glue(&mut additional).is_err() {
+        if self.push(&mut additional, &self.additional).is_err() {
             additional.rewind();
         }
         additional
     }
 
-    fn records(
-        &mut self,
-        answer: &mut AnswerBuilder<Target>,
-        records: &Records<'_>,
-        asked: Rtype,
-        entry: &Entry,
-    ) -> Pushed {
-        match asked {
-            Rtype::A | Rtype::AAAA => {
-                let (regions, scope) = match &entry.addresses {
-                    Where::Nearest => records.view.choose(records.client),
-                    Where::Nowhere => return Ok(()),
-                    Where::Registry(at) => return records.registry(answer, *at, asked),
-                    Where::Server(at) => return records.server(answer, records.name, *at, Some(asked)),
-                };
-                self.scope = scope;
-                self.region = regions.first().map(|at| records.view.regions[*at].id);
-                regions.iter().try_for_each(|at| records.registry(answer, *at, asked))
-            }
-            Rtype::TXT => entry.texts.iter().try_for_each(|text| records.text(answer, text)),
-            // RFC 8482 §4.2.
-            Rtype::ANY => {
-                answer.push((records.name, Ttl::from_secs(LASTING_S), Hinfo::new(short(b"RFC8482")?, short(b"")?)))
-            }
-            Rtype::SOA if entry.is_top => records.soa(answer, LASTING_S),
-            Rtype::NS if entry.is_top => {
-                let servers = records.view.servers.iter();
-                servers
-                    .map(|server| (records.name, Ttl::from_secs(LASTING_S), Ns::new(server)))
-                    .try_for_each(|ns| answer.push(ns))
-            }
-            Rtype::CAA if entry.is_top => {
-                records.view.zone.issuers.iter().try_for_each(|issuer| records.issuer(answer, issuer))
-            }
-            _ => Ok(()),
+    fn push(&self, to: &mut impl RecordSectionBuilder<Target>, sets: &[&RecordSet]) -> Result<(), PushError> {
+        for set in sets {
+            let mut record = |rtype, data: &[u8]| {
+                let data = UnknownRecordData::from_octets(rtype, data).map_err(|_| PushError::ShortBuf)?;
+                to.push((&set.owner, Ttl::from_secs(set.ttl_s), data))
+            };
+            set.data.iter().try_for_each(|data| record(set.rtype, data))?;
         }
+        Ok(())
     }
 
     fn end(self, mut message: Builder, extended: Option<&Extended>, cookie: Option<([u8; 8], [u8; 16])>) -> Said {
@@ -279,7 +223,7 @@ impl Answer {
             });
             debug_assert!(pushed.is_ok(), "a vector grows");
         }
-        Said { packet: message.finish().into_target(), code: name(code), region: self.region }
+        Said { packet: message.finish().into_target(), code: name(code) }
     }
 }
 
@@ -294,84 +238,6 @@ fn name(code: OptRcode) -> &'static str {
         OptRcode::BADVERS => "BADVERS",
         _ => "other",
     }
-}
-
-impl View {
-    /// How long it is remembered that something is not there. Unit: seconds.
-    fn absent_s(&self) -> u32 {
-        self.zone.ttl_s.min(ABSENT_S_MAX)
-    }
-}
-
-/// What records are made from.
-struct Records<'a> {
-    view: &'a View,
-    /// As it was asked for: some resolvers compare upper and lower case.
-    name: &'a ParsedName<&'a [u8]>,
-    client: u128,
-}
-
-impl Records<'_> {
-    fn registry<B: RecordSectionBuilder<T>, T: Composer>(&self, to: &mut B, region: usize, asked: Rtype) -> Pushed {
-        let addresses = &self.view.regions[region].addresses;
-        push_addresses(to, self.name, addresses, Some(asked), self.view.zone.ttl_s)
-    }
-
-    fn server<B: RecordSectionBuilder<T>, T: Composer>(
-        &self,
-        to: &mut B,
-        name: &impl ToName,
-        region: usize,
-        asked: Option<Rtype>,
-    ) -> Pushed {
-        push_addresses(to, name, &self.view.regions[region].servers, asked, LASTING_S)
-    }
-
-    /// Addresses of the name servers.
-    fn glue(&self, to: &mut Builder) -> Pushed {
-        let with_server = (0..self.view.regions.len()).filter(|at| !self.view.regions[*at].servers.is_empty());
-        with_server.zip(&self.view.servers).try_for_each(|(at, name)| self.server(to, name, at, None))
-    }
-
-    fn soa<B: RecordSectionBuilder<T>, T: Composer>(&self, to: &mut B, ttl_s: u32) -> Pushed {
-        let View { name, contact, servers, zone, .. } = self.view;
-        let seconds = Ttl::from_secs;
-        let master = servers.first().unwrap_or(name);
-        let absent = seconds(self.view.absent_s());
-        let serial = Serial(zone.serial);
-        let soa = Soa::new(master, contact, serial, seconds(REFRESH_S), seconds(RETRY_S), seconds(EXPIRE_S), absent);
-        to.push((name, seconds(ttl_s), soa))
-    }
-
-    fn text<B: RecordSectionBuilder<T>, T: Composer>(&self, to: &mut B, text: &str) -> Pushed {
-        let text = Txt::<Vec<u8>>::build_from_slice(text.as_bytes()).map_err(|_| PushError::ShortBuf)?;
-        to.push((self.name, Ttl::from_secs(self.view.absent_s()), text))
-    }
-
-    fn issuer<B: RecordSectionBuilder<T>, T: Composer>(&self, to: &mut B, issuer: &str) -> Pushed {
-        let tag = CaaTag::new(short(b"issue")?).map_err(|_| PushError::ShortBuf)?;
-        to.push((self.name, Ttl::from_secs(LASTING_S), Caa::new(CaaFlags::new(0), tag, issuer.as_bytes())))
-    }
-}
-
-fn short(text: &[u8]) -> Result<CharStr<&[u8]>, PushError> {
-    CharStr::from_octets(text).map_err(|_| PushError::ShortBuf)
-}
-
-/// Those of the addresses that were asked for; all of them for none.
-fn push_addresses<B: RecordSectionBuilder<T>, T: Composer>(
-    to: &mut B,
-    name: &impl ToName,
-    addresses: &[IpAddr],
-    asked: Option<Rtype>,
-    ttl_s: u32,
-) -> Pushed {
-    let ttl = Ttl::from_secs(ttl_s);
-    addresses.iter().try_for_each(|address| match address {
-        IpAddr::V4(address) if asked != Some(Rtype::AAAA) => to.push((name, ttl, A::new(*address))),
-        IpAddr::V6(address) if asked != Some(Rtype::A) => to.push((name, ttl, Aaaa::new(*address))),
-        IpAddr::V4(_) | IpAddr::V6(_) => Ok(()),
-    })
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! §7, RFC 8020, RFC 8482, RFC 2308.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use dns_wire::base::iana::{Opcode, OptRcode, OptionCode, Rtype};
 use dns_wire::base::message::Message;
@@ -12,13 +12,12 @@ use dns_wire::base::opt::UnknownOptData;
 use dns_wire::base::{Header, Record};
 use dns_wire::dep::octseq::OctetsBuilder as _;
 use dns_wire::rdata::AllRecordData;
-use domain::network::number;
 use domain::{Network, Place, RegionId, RegionName};
 use proptest::prelude::{ProptestConfig, any, prop, proptest};
 
 use super::*;
 use crate::atlas::{Atlas, Block, Origin};
-use crate::view::{Region, Zone};
+use crate::zone::{Region, Zone};
 
 const PARIS: Place = Place { latitude_micros: 48_850_000, longitude_micros: 2_350_000 };
 const TOKYO: Place = Place { latitude_micros: 35_680_000, longitude_micros: 139_690_000 };
@@ -49,19 +48,19 @@ fn zone() -> Zone {
     }
 }
 
-fn atlas() -> Atlas {
-    let block = |text: &str, origin| {
-        let network: Network = text.parse().unwrap();
-        Block { first: network.parts().0, last: network.last(), origin }
-    };
-    Atlas::new(&[
-        vec![block("10.0.0.0/8", Origin::Mapped(RegionId(2)))],
-        vec![block("203.0.113.0/24", Origin::Country(TOKYO)), block("2001:db8:7::/48", Origin::Country(TOKYO))],
-    ])
+fn atlases() -> [Arc<Atlas>; 2] {
+    let block = |text: &str, origin| Block::of(text.parse().unwrap(), origin);
+    let mapped = [block("10.0.0.0/8", Origin::Mapped(RegionId(2)))];
+    let countries = [
+        block("203.0.113.0/24", Origin::Country(TOKYO)),
+        block("2001:db8:7::/48", Origin::Country(TOKYO)),
+        block("10.1.0.0/16", Origin::Country(PARIS)),
+    ];
+    [Arc::new(Atlas::new(&mapped)), Arc::new(Atlas::new(&countries))]
 }
 
 fn view_of(regions: Vec<Region>) -> View {
-    View::new(zone(), regions, Arc::new(atlas()), RegionId(1)).unwrap()
+    View::new(zone(), regions, &atlases(), RegionId(1)).unwrap()
 }
 
 fn defence() -> Defence {
@@ -174,7 +173,6 @@ fn the_name_has_the_address_of_the_nearest_region() {
     let view = view_of(regions());
     let asked = Question::of("ReGiStRy.example.COM", Rtype::A).ask(&view);
     assert_eq!(asked.answer(), ["30 A 192.0.2.1"], "nobody knows the resolver: the region that it asked");
-    assert_eq!(asked.0.region, Some(RegionId(1)));
     let header = asked.header();
     assert!(header.qr() && header.aa() && header.rd() && !header.ra() && !header.tc() && header.id() == 0x1234);
     assert_eq!(Question { client: "10.1.2.3", ..Question::default() }.ask(&view).answer(), ["30 A 198.51.100.1"]);
@@ -234,6 +232,7 @@ fn a_client_subnet_that_is_not_exact_is_an_error() {
     ] {
         let asked = Question::with(8, &sent).ask(&view);
         assert_eq!((asked.0.code, asked.answer().len()), ("FORMERR", 0), "{what}");
+        assert!(asked.options().is_empty() && asked.message().sole_question().is_ok(), "RFC 6891 §7: {what}");
     }
 }
 
@@ -271,7 +270,7 @@ fn the_name_has_servers_an_authority_and_texts() {
     assert_eq!(Question::of(APEX, Rtype::CAA).ask(&view).answer(), ["3600 CAA 0 issue \"ca.example.net\""]);
     let text = Question::of("_acme-challenge.registry.example.com", Rtype::TXT).ask(&view);
     assert_eq!(text.answer(), ["30 TXT \"token\""]);
-    assert_eq!(Question::of(APEX, Rtype::ANY).ask(&view).answer(), ["3600 HINFO \"RFC8482\" \"\""]);
+    assert_eq!(Question::of(APEX, Rtype::ANY).ask(&view).answer(), named, "one type only");
     assert_eq!(Question::of(APEX, Rtype::AXFR).ask(&view).0.code, "REFUSED");
 }
 
@@ -317,7 +316,7 @@ fn odd_packets_are_answered_or_left_alone() {
 fn what_is_too_long_is_to_be_asked_for_over_tcp() {
     let texts = (0..40).map(|number| format!("a text of some length with the number {number}")).collect();
     let long = Zone { texts: vec![(String::new(), texts)], ..zone() };
-    let view = View::new(long, regions(), Arc::default(), RegionId(1)).unwrap();
+    let view = View::new(long, regions(), &[], RegionId(1)).unwrap();
     let told = Question::of(APEX, Rtype::TXT).ask(&view);
     assert!(told.header().tc() && told.answer().is_empty() && told.message().opt().is_some());
     let whole = Question { over: Over::Tcp, ..Question::of(APEX, Rtype::TXT) }.ask(&view);
@@ -351,8 +350,30 @@ fn who_proves_an_address_is_not_limited() {
 fn a_name_that_dns_cannot_have_is_refused() {
     for name in ["", ".", "a..b", "with space.example.com", &"long.".repeat(60), "registry.example.com/x"] {
         let zone = Zone { name: name.to_owned(), ..zone() };
-        assert!(View::new(zone, regions(), Arc::default(), RegionId(1)).is_err(), "{name}");
+        assert!(View::new(zone, regions(), &[], RegionId(1)).is_err(), "{name}");
     }
+}
+
+#[test]
+fn a_client_of_whom_nothing_is_known_is_near_its_resolver() {
+    let question = Question { client: "10.1.2.3", ..Question::with(8, &subnet(1, 24, &[172, 16, 0])) };
+    assert_eq!(question.ask(&view_of(regions())).answer(), ["30 A 198.51.100.1"]);
+}
+
+#[test]
+fn whether_there_is_an_address_does_not_depend_on_who_asks() {
+    let from_tokyo = Question { client: "10.1.2.3", ..Question::of(APEX, Rtype::AAAA) };
+    assert_eq!(from_tokyo.ask(&view_of(regions())).answer(), ["30 AAAA 2001:db8::1"]);
+    let mut regions = regions();
+    regions[0].fit = false;
+    assert!(from_tokyo.ask(&view_of(regions)).answer().is_empty(), "the only region with IPv6 is not fit");
+}
+
+#[test]
+fn a_name_that_is_too_long_takes_no_other_with_it_and_no_record_comes_twice() {
+    let texts = ["a.".repeat(120) + "a", String::new()].map(|name| (name, vec!["text".to_owned(); 2])).to_vec();
+    let view = View::new(Zone { texts, ..zone() }, regions(), &[], RegionId(1)).unwrap();
+    assert_eq!(Question::of(APEX, Rtype::TXT).ask(&view).answer(), ["30 TXT \"text\""]);
 }
 
 proptest! {
@@ -371,7 +392,8 @@ proptest! {
         if is_cut {
             packet.truncate(cut % packet.len());
         }
-        let told = Answered::to(&packet, "192.0.2.77", Over::Udp, &view_of(regions()), &defence());
+        static VIEW: LazyLock<View> = LazyLock::new(|| view_of(regions()));
+        let told = Answered::to(&packet, "192.0.2.77", Over::Udp, &VIEW, &defence());
         if !told.0.packet.is_empty() {
             assert!(told.0.packet[..2] == packet[..2] && told.header().qr() && told.0.packet.len() <= 1232);
             for record in told.message().iter() {
@@ -379,16 +401,31 @@ proptest! {
             }
         }
     }
+}
 
-    /// Whoever a resolver may give an answer to, by its scope, would have got the same.
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 1_000, failure_persistence: None, ..ProptestConfig::default() })]
+
+    /// Whoever a resolver may give an answer to, by its scope, would have got the same: 100,000 pairs, in one /16 that three
+    /// atlases cut up.
     #[test]
-    fn a_scope_is_true(client in any::<u32>(), others in prop::collection::vec(any::<u32>(), 50)) {
-        let view = view_of(regions());
-        let client = number(std::net::Ipv4Addr::from_bits(client).into());
-        let (answered, length) = view.choose(client);
-        let rest = u128::MAX.checked_shr(length.into()).unwrap_or(0);
-        for other in others {
-            assert_eq!(view.choose(client & !rest | u128::from(other) & rest).0, answered);
+    fn a_scope_is_true(
+        layers in prop::collection::vec(prop::collection::vec((any::<u16>(), 17u8..=26, 1u32..=2), 0..10), 3),
+        pairs in prop::collection::vec(any::<(u16, u16)>(), 100),
+    ) {
+        let address = |low: u16| std::net::Ipv4Addr::from_bits(0x0a51_0000 | u32::from(low));
+        let block = |&(low, length, region): &(u16, u8, u32)| {
+            Block::of(Network::around(address(low).into(), length).unwrap(), Origin::Mapped(RegionId(region)))
+        };
+        let atlas = |layer: &Vec<_>| Arc::new(Atlas::new(&layer.iter().map(block).collect::<Vec<_>>()));
+        let view = View::new(zone(), regions(), &layers.iter().map(atlas).collect::<Vec<_>>(), RegionId(1)).unwrap();
+        for (one, other) in pairs {
+            let told = Question::with(8, &subnet(1, 32, &address(one).octets())).ask(&view);
+            // The packet ends with the option: scope, address.
+            let scope = told.0.packet[told.0.packet.len() - 5];
+            let rest = u16::MAX.checked_shr(scope.saturating_sub(16).into()).unwrap_or(0);
+            let chosen = |low| view.choose(number(address(low).into())).origin;
+            assert_eq!(chosen(one), chosen(one & !rest | other & rest));
         }
     }
 }

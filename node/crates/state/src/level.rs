@@ -100,7 +100,7 @@ pub(crate) struct Rules {
     pub(crate) dns_addresses_max: usize,
     /// Networks that are mapped to regions.
     pub(crate) dns_networks_max: usize,
-    /// Names that have texts, texts of one of them, and the longest. Unit of the last: bytes.
+    /// Names that have texts, texts of one of them, and their sum. Unit of the last: bytes.
     pub(crate) dns_texts_max: usize,
     pub(crate) dns_text_bytes_max: usize,
     /// Grace that a cluster is born with. Unit: milliseconds of cluster time.

@@ -389,7 +389,7 @@ pub enum Counted {
     DnsNetworks,
     /// Texts in DNS, and names that have some.
     DnsTexts,
-    /// The longest of them.
+    /// Bytes of those at one name.
     DnsTextBytes,
 }
 
@@ -435,7 +435,7 @@ impl fmt::Display for Counted {
             Counted::DnsAddresses => "addresses of one region",
             Counted::DnsNetworks => "networks that are sent to a region",
             Counted::DnsTexts => "texts in DNS",
-            Counted::DnsTextBytes => "bytes of a text in DNS",
+            Counted::DnsTextBytes => "bytes of the texts at one name in DNS",
         })
     }
 }

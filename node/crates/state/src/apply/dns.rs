@@ -65,7 +65,7 @@ impl Entry<'_> {
         let row = DnsRegion { registry: registry.to_vec(), servers: servers.to_vec() };
         let is_empty = row == DnsRegion::default();
         let key = space::dns_region(region);
-        Ok(if is_empty { self.state.delete(key)? } else { self.state.put(key, &row)? })
+        if is_empty { Ok(self.state.delete(key)?) } else { Ok(self.state.put(key, &row)?) }
     }
 
     fn map_networks(&mut self, networks: &[Network], region: Option<RegionId>) -> Result<(), Stop> {
@@ -95,12 +95,19 @@ impl Entry<'_> {
             check_name(name)?;
         }
         let (key, allowed) = (space::dns_text(&name.to_ascii_lowercase()), self.rules.dns_texts_max);
+        if texts.is_empty() {
+            return Ok(self.state.delete(key)?);
+        }
+        if let Some(zone) = self.state.row::<DnsZone>(&space::single(Space::DnsZone))?.filter(|_| !name.is_empty()) {
+            check_name(&format!("{name}.{}", zone.served.name))?;
+        }
         let known = self.state.under(&space::single(Space::DnsTexts), None, allowed)?.len();
         at_most(Counted::DnsTexts, texts.len(), allowed)?;
         at_most(Counted::DnsTexts, known + usize::from(!self.state.has(&key)?), allowed)?;
-        let longest = texts.iter().map(String::len).max().unwrap_or(0);
-        at_most(Counted::DnsTextBytes, longest, self.rules.dns_text_bytes_max)?;
-        Ok(if texts.is_empty() { self.state.delete(key)? } else { self.state.put(key, &TextsRow(texts.to_vec()))? })
+        // All of them are one answer, which has to fit into a message.
+        let bytes = texts.iter().map(String::len).sum();
+        at_most(Counted::DnsTextBytes, bytes, self.rules.dns_text_bytes_max)?;
+        Ok(self.state.put(key, &TextsRow(texts.to_vec()))?)
     }
 
     /// What belongs to a region goes with it.

@@ -4,18 +4,7 @@ use std::net::IpAddr;
 
 use domain::{Network, RegionId};
 
-/// What is said of the name as a whole.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Served {
-    /// The name, such as `registry.example.com`.
-    pub name: String,
-    /// How long resolvers keep an address. Unit: seconds.
-    pub ttl_s: u32,
-    /// How many regions one answer names.
-    pub regions_per_answer: u32,
-    /// Authorities that may sign certificates for it; any when there is none.
-    pub issuers: Vec<String>,
-}
+pub use crate::rows::Served;
 
 /// A change of what the nodes answer.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,7 +4,18 @@ use std::net::IpAddr;
 
 use domain::Revision;
 
-use crate::command::Served;
+/// What is said of the name as a whole.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Served {
+    /// The name, such as `registry.example.com`.
+    pub name: String,
+    /// How long resolvers keep an address. Unit: seconds.
+    pub ttl_s: u32,
+    /// How many regions one answer names.
+    pub regions_per_answer: u32,
+    /// Authorities that may sign certificates for it; any when there is none.
+    pub issuers: Vec<String>,
+}
 
 /// The name, and since when all that belongs to it stands as it does.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,8 +5,7 @@ use std::net::IpAddr;
 use domain::RegionId;
 
 use crate::codec::{Bad, Reader, Row, Writer};
-use crate::command::Served;
-use crate::rows::{DnsRegion, DnsZone};
+use crate::rows::{DnsRegion, DnsZone, Served};
 
 impl Row for DnsZone {
     fn write(&self, to: &mut Writer) {

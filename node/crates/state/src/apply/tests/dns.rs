@@ -78,11 +78,14 @@ fn names_and_numbers_have_bounds() {
     }
     let too_many = |what, given: u64, allowed| Refusal::from(Invalid::TooMany { what, given, allowed });
     assert_eq!(world.refused(reach(1, &["192.0.2.1"; 17])), too_many(Counted::DnsAddresses, 17, 16));
-    let long = "t".repeat(1001);
-    assert_eq!(world.refused(text("a", &[&long])), too_many(Counted::DnsTextBytes, 1001, 1000));
+    let long = "t".repeat(501);
+    assert_eq!(world.refused(text("a", &[&long, &long])), too_many(Counted::DnsTextBytes, 1002, 1000));
     for number in 0..100 {
         world.done(text(&format!("t{number}"), &["text"]));
     }
     assert_eq!(world.refused(text("another", &["text"])), too_many(Counted::DnsTexts, 101, 100));
     world.done(text("t0", &["it may change"]));
+    world.done(text("never-there", &[]));
+    world.done(serve("registry.example.com"));
+    assert_eq!(world.refused(text(&("a.".repeat(120) + "a"), &["text"])), Invalid::DnsName.into());
 }
