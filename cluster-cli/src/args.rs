@@ -3,8 +3,8 @@
 mod access;
 mod audit;
 mod checks;
-pub(crate) mod events;
 pub(crate) mod dns;
+pub(crate) mod events;
 mod places;
 mod policy;
 mod trust;

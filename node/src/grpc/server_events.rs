@@ -17,8 +17,8 @@ use state::rows::{Attempt, Egress, Fact, Subscription};
 use state::view::{self, Freshness, View};
 use tonic::{Code, Status};
 
+use super::parse::region_named;
 use super::refusal::{from_propose, from_read, from_state, refuse};
-use super::server::region_named;
 use crate::phase::Rooms;
 
 /// Longest wait for news: a node that stops waits for it.

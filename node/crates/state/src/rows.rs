@@ -19,8 +19,8 @@ use domain::{
 
 pub use access::{Actions, Allowed, Grant, Principal, Tags};
 pub use audit::{Audited, Chain, Keep};
-pub use events::{Attempt, Cause, Deliveries, Egress, Event, EventLog, Fact, Progress, Subscription, Webhook};
 pub use dns::{DnsRegion, DnsZone, Served};
+pub use events::{Attempt, Cause, Deliveries, Egress, Event, EventLog, Fact, Progress, Subscription, Webhook};
 pub use quota::{Counting, Quota, QuotaRow, Usage};
 pub use retention::{Removal, Removed, Retention, RetentionRow};
 pub use sharing::{Places, Way};

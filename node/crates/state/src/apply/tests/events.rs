@@ -78,6 +78,7 @@ fn what_changes_is_told_once_and_what_changes_nothing_is_not() {
 #[test]
 fn events_go_by_count_and_by_age_and_the_last_that_went_is_known() {
     let mut world = World::born_at(7);
+    world.open(1, 1, 1);
     world.stored(put("r", 100, &[], &["before"]));
     world.done(Command::RaiseFormat { level: 8 });
     assert_eq!(world.view().event_log().unwrap().dropped, Position::before(Revision(world.index)));
