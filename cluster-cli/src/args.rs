@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+pub(crate) mod cert;
 mod checks;
 pub(crate) mod dns;
 pub(crate) mod events;
@@ -128,6 +129,9 @@ pub(crate) enum Verb {
     Cordon(Cordon),
     /// Take a cordon back
     Uncordon(Cordon),
+    /// The certificate that all regions show, ordered by ACME or given
+    #[command(subcommand)]
+    Cert(cert::CertVerb),
     /// Show what happened, in order: pushes, deletes, and where images have arrived
     Events(events::Events),
     /// Have events sent to other systems

@@ -3,6 +3,7 @@
 mod access;
 mod audit;
 mod backup;
+pub(crate) mod cert;
 mod checks;
 mod connect;
 mod device;

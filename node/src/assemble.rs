@@ -24,7 +24,7 @@ use crate::issuers::Issuers;
 use crate::phase::{Phase, PhaseCell, Rooms};
 use crate::switch::Switch;
 use crate::telemetry::{Logs, Metrics};
-use crate::{blob_disk, handover, http};
+use crate::{blob_disk, handover, http, issuance};
 
 /// How often the bandwidth is looked up in its timetable.
 const HOURS_EVERY: Duration = Duration::from_secs(10);
@@ -402,6 +402,7 @@ impl House {
         let rooms = Arc::new(Rooms { metadata, blobs, replication, registry, events, issuers });
         self.phase.set(Phase::Member(Arc::clone(&rooms)));
         self.names.begin(&rooms, &self.tasks);
+        issuance::begin(&rooms, &self.names, self.certificate(), &self.tasks);
         // The configuration may have changed while the rooms were opened.
         self.apply_limits();
         tracing::info!(cluster = %identity.cluster, url = self.config().public_url(), "node is a member");
@@ -445,51 +446,5 @@ impl House {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use domain::RegionName;
-
-    use super::*;
-
-    fn house(directory: &Path) -> (Arc<House>, NewNode) {
-        let text = format!(
-            "[http]\nlisten = \"127.0.0.1:0\"\n[peer]\nlisten = \"127.0.0.1:1\"\n[storage]\ndata = \"{}\"",
-            directory.join("data").display()
-        );
-        let config = Config::parse("node.toml", &text, &[], false, false).expect("a configuration").config;
-        let (source, tasks) = (Source { file: "node.toml".into(), allow_unknown: false }, Tasks::new());
-        let house = House::new(config, source, None, (tasks.clone(), Tasks::new()), Logs::default(), Seals::default());
-        let node = NewNode {
-            region: RegionName::parse("paris").expect("valid"),
-            place: Default::default(),
-            public_url: "http://127.0.0.1".to_owned(),
-            peer_address: "127.0.0.1:1".to_owned(),
-            certificate: Vec::new(),
-        };
-        (house, node)
-    }
-
-    #[tokio::test]
-    async fn a_birth_before_the_node_has_looked_at_its_disk_is_a_birth() {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let (house, node) = house(directory.path());
-        house.init(node, Durability::Majority, false).await.expect("the first of a cluster");
-        house.open().await.expect("nothing is left to open");
-        assert!(house.phase().get().rooms().is_some());
-        house.close(Duration::from_secs(10)).await;
-    }
-
-    /// It would be a member without rooms, and stay one until it was started again.
-    #[tokio::test]
-    async fn a_birth_comes_to_its_end_when_whoever_asked_for_it_is_gone() {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let (house, node) = house(directory.path());
-        let asked = house.init(node.clone(), Durability::Majority, false);
-        tokio::time::timeout(Duration::ZERO, asked).await.expect_err("a birth takes longer");
-        let again = house.init(node, Durability::Majority, false).await;
-        assert!(matches!(again, Err(birth::Error::AlreadyMember { .. })), "{again:?}");
-        assert!(house.phase().get().rooms().is_some());
-        house.close(Duration::from_secs(10)).await;
-    }
-}
+#[path = "assemble_test.rs"]
+mod tests;

@@ -1,7 +1,7 @@
-//! The certificate that the registry's door shows: read at start, and again whenever its files change.
+//! The certificate that the registry's door shows: read at start, and again whenever its files change; or the cluster's.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use runtime::clock;
@@ -21,23 +21,25 @@ const DAY: i64 = 24 * 60 * 60;
 pub struct Certificate(Arc<Inner>);
 
 struct Inner {
-    certificate: PathBuf,
-    key: PathBuf,
+    /// Of chain and key; none where it is the cluster's.
+    files: Option<(PathBuf, PathBuf)>,
     server: Server,
-    shown: Mutex<Pair>,
+    shown: Mutex<Option<Pair>>,
 }
 
 impl Certificate {
     /// Reads what the configuration names; `None` when it names none. Blocks.
     pub fn open(config: &Config) -> Result<Option<Certificate>, String> {
-        let (Some(certificate), Some(key)) = (config.http.certificate.clone(), config.http.key.clone()) else {
+        let files = config.http.certificate.clone().zip(config.http.key.clone());
+        if files.is_none() && !config.http.cluster_certificate {
             return Ok(None);
-        };
-        let pair = Pair::read(&certificate, &key).map_err(|error| error.to_string())?;
+        }
         // Blobs come half as fast again over HTTP/1.1, each on a connection of its own: docs/decisions/0021-ring-for-tls.md.
-        let server = Server::new(&pair, &[Protocol::Http1, Protocol::Http2]).map_err(|error| error.to_string())?;
-        let opened = Certificate(Arc::new(Inner { certificate, key, server, shown: Mutex::new(pair) }));
-        if let Some(remark) = opened.remark() {
+        let server = Server::blank(&[Protocol::Http1, Protocol::Http2]).map_err(|error| error.to_string())?;
+        let opened = Certificate(Arc::new(Inner { files, server, shown: Mutex::default() }));
+        if opened.renew()?
+            && let Some(remark) = opened.remark()
+        {
             tracing::warn!("{}", remark.text);
         }
         Ok(Some(opened))
@@ -48,40 +50,57 @@ impl Certificate {
         self.0.server.clone()
     }
 
-    /// Until when clients accept it. Unit: seconds since 1970, UTC.
+    /// Whether it is the one that the cluster keeps.
+    pub fn is_of_the_cluster(&self) -> bool {
+        self.0.files.is_none()
+    }
+
+    fn shown(&self) -> MutexGuard<'_, Option<Pair>> {
+        self.0.shown.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Until when clients accept it; 0 while there is none. Unit: seconds since 1970, UTC.
     pub fn not_after(&self) -> i64 {
-        self.0.shown.lock().unwrap_or_else(PoisonError::into_inner).not_after()
+        self.shown().as_ref().map_or(0, Pair::not_after)
     }
 
     /// Whether clients accept it at this time.
     pub fn is_valid(&self) -> bool {
-        self.0.shown.lock().unwrap_or_else(PoisonError::into_inner).is_valid_at(now())
+        self.shown().as_ref().is_some_and(|pair| pair.is_valid_at(now()))
     }
 
     /// What an operator should see to, if there is something.
     pub fn remark(&self) -> Option<Remark> {
-        let shown = self.0.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        remark(shown.is_valid_at(now()), shown.not_after() - now())
+        let Some(shown) = &*self.shown() else {
+            let text = "the registry's door has no certificate yet: see `cluster-cli cert show`".to_owned();
+            return Some(Remark { text, is_refused: true });
+        };
+        let left = shown.not_after() - now();
+        // Some authorities give a few days at a time.
+        let is_young = self.is_of_the_cluster() && left > (shown.not_after() - shown.not_before()) / 4;
+        remark(shown.is_valid_at(now()), left).filter(|remark| remark.is_refused || !is_young)
+    }
+
+    /// Shows a pair from now on; true when it is new. One that clients would refuse does not replace one that they accept.
+    pub fn show(&self, pair: Pair) -> Result<bool, &'static str> {
+        let mut shown = self.shown();
+        if shown.as_ref() == Some(&pair) {
+            return Ok(false);
+        }
+        if !pair.is_valid_at(now()) && shown.as_ref().is_some_and(|shown| shown.is_valid_at(now())) {
+            return Err("is not valid at this time, and the certificate before it is");
+        }
+        self.0.server.show(&pair);
+        *shown = Some(pair);
+        Ok(true)
     }
 
     /// Reads the files again, and shows what is new in them; true when something was. A pair that is none, or that clients
     /// would refuse, changes nothing. Blocks.
     pub fn renew(&self) -> Result<bool, String> {
-        let Inner { certificate, key, server, shown } = &*self.0;
+        let Some((certificate, key)) = &self.0.files else { return Ok(false) };
         let pair = Pair::read(certificate, key).map_err(|error: PairError| error.to_string())?;
-        let mut shown = shown.lock().unwrap_or_else(PoisonError::into_inner);
-        if pair == *shown {
-            return Ok(false);
-        }
-        if !pair.is_valid_at(now()) && shown.is_valid_at(now()) {
-            return Err(format!(
-                "{} is not valid at this time, and the certificate before it is",
-                certificate.display()
-            ));
-        }
-        server.show(&pair);
-        *shown = pair;
-        Ok(true)
+        self.show(pair).map_err(|why| format!("{} {why}", certificate.display()))
     }
 
     /// Renews it with the configuration in `file`, which named its own files when the node started.
@@ -125,7 +144,8 @@ impl Certificate {
     }
 }
 
-fn now() -> i64 {
+/// Unit: seconds since 1970, UTC.
+pub(crate) fn now() -> i64 {
     i64::try_from(clock::wall_ms() / 1000).unwrap_or(i64::MAX)
 }
 

@@ -10,6 +10,7 @@
 //! store                        whether a bucket can keep the blobs; a store that begins anew
 //! say                          what a verb tells whoever runs it
 //! assemble                     opens the rooms below in order, and makes a node a member
+//! issuance                     the cluster's own certificate, ordered by ACME
 //! dns                          questions for the registry's name
 //! telemetry, handover          logs and metrics; what a region that stops waits for
 //! blob_disk                    whether the disk of the blobs answers
@@ -35,6 +36,7 @@ pub mod grpc;
 mod handover;
 pub mod health;
 pub mod http;
+mod issuance;
 pub mod issuers;
 mod memory;
 mod pace;

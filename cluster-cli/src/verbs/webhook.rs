@@ -1,17 +1,15 @@
 //! `webhook`: who is told of events.
 
-use std::path::Path;
-
 use domain::event::{Format, Kind, Kinds};
 
 use crate::args::events::{Asking, Named, Preset, WebhookAdd, WebhookAllow, WebhookVerb};
-use crate::failure::{Exit, Failure, explain};
+use crate::failure::{Exit, Failure};
 use crate::network::Endpoints;
 use crate::network::events::{Attempt, Hook, Settings, Wish, names};
 use crate::show::out::{say, say_part};
 use crate::show::table::{self, Cell, Tone};
 use crate::show::{self, units};
-use crate::verbs::print_json;
+use crate::verbs::{print_json, read_text};
 
 /// So many parked events are named.
 const PARKED_SHOWN: usize = 20;
@@ -50,12 +48,6 @@ pub(crate) async fn run(verb: WebhookVerb) -> Result<(), Failure> {
     Ok(())
 }
 
-fn read(file: &Path) -> Result<String, Failure> {
-    let unread =
-        |error| Failure::new(Exit::Usage, format!("{} cannot be read: {}", file.display(), explain(&error)), "");
-    std::fs::read_to_string(file).map_err(unread)
-}
-
 /// Format and kinds, as far as nobody named them.
 fn choose(options: &WebhookAdd) -> (Format, Vec<Kind>) {
     let format = options.preset.map_or(options.format, |preset| match preset {
@@ -80,7 +72,7 @@ fn add(options: WebhookAdd) -> Result<Wish, Failure> {
     for header in options.headers {
         match header.strip_prefix('@') {
             Some(file) => {
-                headers.extend(read(file.as_ref())?.lines().filter(|line| !line.is_empty()).map(str::to_owned))
+                headers.extend(read_text(file.as_ref())?.lines().filter(|line| !line.is_empty()).map(str::to_owned))
             }
             None => headers.push(header),
         }
@@ -95,7 +87,7 @@ fn add(options: WebhookAdd) -> Result<Wish, Failure> {
         threshold: options.threshold,
         backoff_ms: options.backoff,
     });
-    let authorities = options.ca_file.as_deref().map(read).transpose()?.unwrap_or_default();
+    let authorities = options.ca_file.as_deref().map(read_text).transpose()?.unwrap_or_default();
     Ok(Wish::Add { url: options.url, headers, authorities, settings, replace: options.replace })
 }
 

@@ -61,6 +61,12 @@ fn limits(config: &Config, reader: &Reader) -> Vec<Mistake> {
 fn encryption(config: &Config, reader: &Reader) -> Option<Mistake> {
     let http = &config.http;
     let (key, problem, remedy) = match (&http.certificate, &http.key) {
+        (None, None) if http.cluster_certificate => return None,
+        _ if http.cluster_certificate => (
+            "cluster_certificate",
+            "is set beside http.certificate or http.key".to_owned(),
+            "choose the cluster's certificate, or the files",
+        ),
         (Some(_), None) => {
             ("key", "is not set, and http.certificate is".to_owned(), "name the file of its private key")
         }

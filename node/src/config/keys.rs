@@ -91,6 +91,9 @@ sections! {
         certificate: Option<PathBuf> = Unset("\"/etc/longshore/registry.crt\"");
         /// The private key (PEM) of the first of them.
         key: Option<PathBuf> = Unset("\"/etc/longshore/registry.key\"");
+        /// Answer https:// with the certificate that the cluster keeps for all regions (`cluster-cli cert set`), instead of one
+        /// from files. Until it has one, no handshake succeeds.
+        cluster_certificate: bool = Set("false");
         /// Answer http:// although other machines reach that door: behind a proxy that speaks https://, or inside a network you
         /// trust. Without it, and without a certificate, the node refuses to start on any but a loopback address. With a certificate it
         /// answers both.

@@ -143,7 +143,7 @@ impl Config {
 
     /// URL by which clients reach this region.
     pub fn public_url(&self) -> String {
-        let scheme = if self.http.certificate.is_some() { "https" } else { "http" };
+        let scheme = if self.http.certificate.is_some() || self.http.cluster_certificate { "https" } else { "http" };
         self.http.public_url.as_ref().map_or_else(|| format!("{scheme}://{}", self.http.listen), |url| url.0.clone())
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use consensus::{Origin, Watched};
 use dns::{Atlas, Block, Cookies, Defence, Health, Limit, Over, Region, Request, Said, Seen, View, Zone};
-use domain::{Place, RegionId};
+use domain::{Place, RegionId, Revision};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -66,6 +66,8 @@ struct Inner {
     view: Switch<Option<Arc<View>>>,
     defence: Switch<Arc<Defence>>,
     health: Mutex<Health>,
+    /// The view has all that the state had at this revision.
+    revision: Switch<Revision>,
     /// What this node alone saw last.
     seen: Mutex<BTreeMap<RegionId, Seen>>,
     answered: Family<Answered, Counter>,
@@ -117,6 +119,7 @@ impl Names {
             stale: Notify::new(),
             view: Switch::new(None),
             health: Mutex::default(),
+            revision: Switch::new(Revision(0)),
             seen: Mutex::default(),
             answered: Family::default(),
         }));
@@ -152,6 +155,11 @@ impl Names {
             self.0.answered.get_or_create(&Answered { code: said.code }).inc();
         }
         said
+    }
+
+    /// The state that its answers are made from, at least.
+    pub(crate) fn revision(&self) -> Revision {
+        self.0.revision.get()
     }
 
     /// What this node answers now.
@@ -247,8 +255,11 @@ impl Names {
     }
 
     fn refresh(&self, rooms: &Rooms) {
-        match self.make(rooms) {
-            Ok(view) => self.0.view.set(view.map(Arc::new)),
+        match rooms.metadata.local().and_then(|before| Ok((before.revision(), self.make(rooms)?))) {
+            Ok((revision, view)) => {
+                self.0.view.set(view.map(Arc::new));
+                self.0.revision.set(revision);
+            }
             // What was answered before is answered on.
             Err(error) => tracing::warn!(error = %error, "what to answer for the registry's name cannot be read"),
         }

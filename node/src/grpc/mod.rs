@@ -9,6 +9,7 @@ mod server;
 mod server_access;
 mod server_audit;
 mod server_backup;
+mod server_cert;
 mod server_dns;
 mod server_events;
 mod server_image;

@@ -129,6 +129,7 @@ pub(super) fn from_refusal(refusal: &Refusal) -> Status {
         Refusal::Invalid(Invalid::OtherWebhook) => {
             (Code::InvalidArgument, "`cluster-cli webhook add --replace` replaces it")
         }
+        Refusal::Invalid(Invalid::OtherCertificate) => (Code::Unavailable, "run it again"),
         Refusal::Invalid(_) => (Code::InvalidArgument, "run `cluster-cli regions` to see what there is"),
         Refusal::Level { .. } => (
             Code::FailedPrecondition,

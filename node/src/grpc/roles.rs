@@ -46,9 +46,9 @@ pub(super) fn needs(path: &str) -> Option<Needs> {
         return matches!(method, "Status" | "Cancel" | "Append" | "Close").then_some(Needs::Node);
     }
     Some(match of(ADMIN)? {
-        "Events" | "ShowWebhooks" => Needs::Operator(Role::View),
+        "Events" | "ShowCert" | "ShowWebhooks" => Needs::Operator(Role::View),
         "ChangeWebhook" => Needs::Operator(Role::Operate),
-        "SetEvents" => Needs::Operator(Role::Own),
+        "SetEvents" | "SetCert" => Needs::Operator(Role::Own),
         "Init" | "Join" => Needs::Near,
         "Enrol" => Needs::Anybody,
         "NodeStatus" | "LookAround" => Needs::NodeOr(Role::View),

@@ -16,13 +16,14 @@ use proto::admin::{
     NodeStatusRequest, NodeStatusResponse, PauseRequest, PauseResponse, Place as WirePlace, ReloadRequest,
     ReloadResponse, RemovalsRequest, RemovalsResponse, RemoveOperatorRequest, RemoveOperatorResponse,
     RemovePrincipalRequest, RemovePrincipalResponse, RenewSecretsRequest, RenewSecretsResponse, RequireLoginRequest,
-    RequireLoginResponse, RollbackTagRequest, RollbackTagResponse, SetDnsRequest, SetDnsResponse, SetEventsRequest,
-    SetEventsResponse, SetGrantRequest, SetGrantResponse, SetPolicyRequest, SetPolicyResponse, SetPrincipalRequest,
-    SetPrincipalResponse, ShowAccessRequest, ShowAccessResponse, ShowDnsRequest, ShowDnsResponse, ShowPoliciesRequest,
-    ShowPoliciesResponse, ShowTrustRequest, ShowTrustResponse, ShowWebhooksRequest, ShowWebhooksResponse,
-    SurveyPolicyRequest, SurveyPolicyResponse, SurveyRetentionRequest, SurveyRetentionResponse, SyncRequest,
-    SyncResponse, TagHistoryRequest, TagHistoryResponse, TransferLeaderRequest, TransferLeaderResponse,
-    UninviteRequest, UninviteResponse, VerifyRequest, VerifyResponse,
+    RequireLoginResponse, RollbackTagRequest, RollbackTagResponse, SetCertRequest, SetCertResponse, SetDnsRequest,
+    SetDnsResponse, SetEventsRequest, SetEventsResponse, SetGrantRequest, SetGrantResponse, SetPolicyRequest,
+    SetPolicyResponse, SetPrincipalRequest, SetPrincipalResponse, ShowAccessRequest, ShowAccessResponse,
+    ShowCertRequest, ShowCertResponse, ShowDnsRequest, ShowDnsResponse, ShowPoliciesRequest, ShowPoliciesResponse,
+    ShowTrustRequest, ShowTrustResponse, ShowWebhooksRequest, ShowWebhooksResponse, SurveyPolicyRequest,
+    SurveyPolicyResponse, SurveyRetentionRequest, SurveyRetentionResponse, SyncRequest, SyncResponse,
+    TagHistoryRequest, TagHistoryResponse, TransferLeaderRequest, TransferLeaderResponse, UninviteRequest,
+    UninviteResponse, VerifyRequest, VerifyResponse,
 };
 use state::command::{Command, NewNode, Trust};
 use tonic::{Code, Request, Response, Status};
@@ -32,9 +33,9 @@ use super::parse::{parse_durability, region_named};
 use super::refusal::{from_birth, from_propose, from_read, from_state, refuse};
 use super::server_survey::{Cursor, Scope};
 use super::{
-    server_access, server_audit, server_backup, server_dns, server_events, server_image, server_join, server_keeping,
-    server_leader, server_leave, server_policy, server_status, server_survey, server_sync, server_tags, server_trust,
-    server_uploads, server_verify,
+    server_access, server_audit, server_backup, server_cert, server_dns, server_events, server_image, server_join,
+    server_keeping, server_leader, server_leave, server_policy, server_status, server_survey, server_sync, server_tags,
+    server_trust, server_uploads, server_verify,
 };
 use crate::assemble::{House, Joining};
 use crate::config::{Changes, table};
@@ -427,6 +428,14 @@ impl Admin for AdminService {
 
     async fn audit(&self, request: Request<AuditRequest>) -> Result<Response<AuditResponse>, Status> {
         server_audit::show(&*self.rooms()?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn set_cert(&self, request: Request<SetCertRequest>) -> Result<Response<SetCertResponse>, Status> {
+        server_cert::set(&*self.rooms()?, origin(&request), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn show_cert(&self, _: Request<ShowCertRequest>) -> Result<Response<ShowCertResponse>, Status> {
+        server_cert::show(&*self.rooms()?, self.0.certificate()).await.map(Response::new)
     }
 
     async fn events(&self, request: Request<EventsRequest>) -> Result<Response<EventsResponse>, Status> {

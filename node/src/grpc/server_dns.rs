@@ -23,6 +23,7 @@ use crate::phase::Rooms;
 pub(super) fn look_around(names: &Names) -> LookAroundResponse {
     let own = names.own();
     LookAroundResponse {
+        revision: names.revision().0,
         is_well: own == Seen::Well,
         is_leaving: own == Seen::Leaving,
         unwell: names.unwell().into_iter().map(|region| region.0).collect(),

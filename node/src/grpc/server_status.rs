@@ -49,7 +49,9 @@ pub(super) fn node(house: &House) -> NodeStatusResponse {
         impaired: facts.impaired(),
         ..NodeStatusResponse::default()
     };
-    status.remarks.extend(house.phase().get().rooms().iter().flat_map(|rooms| super::server_events::remarks(rooms)));
+    if let Some(rooms) = house.phase().get().rooms() {
+        status.remarks.extend(super::server_events::remarks(&rooms).into_iter().chain(crate::issuance::remark(&rooms)));
+    }
     if let Some(remark) = house.certificate().and_then(Certificate::remark) {
         if remark.is_refused { &mut status.impaired } else { &mut status.remarks }.push(remark.text);
     }

@@ -1,6 +1,7 @@
 //! What the registry promises, asked of real regions. One program, so that tests that wait do so beside each other.
 
 mod account;
+mod acme;
 mod bucket;
 mod bucket_reads;
 mod certificate;

@@ -10,19 +10,19 @@ use tests::config::quoted;
 use tests::resolver::{Answer, Kind, ask, ask_over_tcp};
 use tests::wait;
 
-const NAME: &str = "registry.example.com";
+pub(crate) const NAME: &str = "registry.example.com";
 
 /// Each region has an address of its own, as on machines of their own.
 fn address(region: usize) -> IpAddr {
     IpAddr::from([127, 81, 0, u8::try_from(region).expect("a few regions") + 1])
 }
 
-fn server(cluster: &Cluster, region: usize) -> SocketAddr {
+pub(crate) fn server(cluster: &Cluster, region: usize) -> SocketAddr {
     SocketAddr::new(address(region), cluster.regions[region].operator.port())
 }
 
 /// Three regions; `more` gives further settings for each.
-async fn start(options: Options, more: impl Fn(&Cluster, usize) -> Vec<(&'static str, String)>) -> Cluster {
+pub(crate) async fn start(options: Options, more: impl Fn(&Cluster, usize) -> Vec<(&'static str, String)>) -> Cluster {
     let mut cluster = Cluster::unborn(3, options).await;
     for index in 0..3 {
         let port = cluster.regions[index].http.port();

@@ -1,7 +1,6 @@
 //! One request to a receiver: signed, within a time, to an address that is allowed. No redirect is followed, no proxy is asked,
 //! and of the answer only the status counts.
 
-use std::error::Error as _;
 use std::io;
 use std::time::Duration;
 
@@ -97,10 +96,8 @@ impl Sender {
         let keys = secrets.keys.iter().map(|text| WebhookKey::parse(text)).collect::<Option<_>>();
         let keys = keys.ok_or_else(|| unusable("a signing secret is malformed".to_owned()))?;
         let (authorities, is_encrypted) = (secrets.authorities.clone(), target.is_encrypted);
-        let client = tokio::task::spawn_blocking(move || match authorities.as_str() {
-            _ if !is_encrypted => Ok(None),
-            "" => Client::system(Protocol::Http1).map(Some),
-            pem => Client::trusting(pem.as_bytes(), Protocol::Http1).map(Some),
+        let client = tokio::task::spawn_blocking(move || {
+            is_encrypted.then(|| Client::trusting_or_system(&authorities, Protocol::Http1)).transpose()
         });
         let client = client.await.map_err(|error| unusable(error.to_string()))?;
         let client = client.map_err(|error| unusable(error.to_string()))?;
@@ -142,12 +139,10 @@ impl Sender {
 }
 
 fn failure(error: &WebError) -> Reply {
-    let causes = || std::iter::successors(error.source(), |cause| (*cause).source());
-    if let Some(why) = causes().find_map(|cause| forbidden(cause.downcast_ref()?)) {
-        return Reply::failed(Answer::FORBIDDEN, why);
-    }
-    Reply::failed(
-        if error.is_connect() { Answer::UNREACHABLE } else { Answer::BROKEN },
-        causes().last().unwrap_or(error),
-    )
+    let answer = match error.cause().downcast_ref().and_then(forbidden) {
+        Some(_) => Answer::FORBIDDEN,
+        None if error.is_connect() => Answer::UNREACHABLE,
+        None => Answer::BROKEN,
+    };
+    Reply::failed(answer, error.cause())
 }

@@ -229,6 +229,7 @@ impl Entry<'_> {
             Command::Pulled { manifests } => self.pulled(manifests),
             Command::Trust(change) => self.trust(change),
             Command::Dns(change) => self.change_dns(change),
+            Command::SetCertificate(row) => self.set_certificate(row),
             Command::Events(change) => self.change_events(change),
             Command::Recover { node, incarnation } => self.recover(*node, *incarnation),
         }

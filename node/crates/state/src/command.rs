@@ -23,7 +23,7 @@ pub use self::events::{Arrival, Events, HookChange, Report};
 pub use self::facts::Facts;
 pub use self::proposal::{Proposal, Source};
 pub use self::trust::{LoginFailures, SetPrincipal, Trust};
-use crate::rows::{Placement, Quota, Retention};
+use crate::rows::{Certificate, Placement, Quota, Retention};
 
 /// A store's claim: a node speaks for the bytes on its own disk, fenced by its boot (design §8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -399,6 +399,8 @@ pub enum Command {
     Dns(Dns),
     /// Changes which events there are, and who is told of them.
     Events(Events),
+    /// Replaces the certificate that all regions show. Compare-and-set on its `changed`.
+    SetCertificate(Box<Certificate>),
     /// Puts a format level in force. Refused while a node is known not to understand it; harmless when it is in force.
     RaiseFormat {
         /// The level.

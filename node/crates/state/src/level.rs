@@ -126,6 +126,8 @@ pub(crate) struct Rules {
     pub(crate) attempts_max: usize,
     /// Networks and ports that webhooks are allowed.
     pub(crate) egress_max: usize,
+    /// The cluster's certificate with all that belongs to it. Unit: bytes.
+    pub(crate) certificate_bytes_max: usize,
 }
 
 /// Numbers of a level that is in use never change: a new one gets numbers of its own.
@@ -175,6 +177,7 @@ const LEVEL_1: Rules = Rules {
     positions_max: 1_000,
     attempts_max: 100,
     egress_max: 1_000,
+    certificate_bytes_max: 128 * 1024,
 };
 
 const LEVEL_6: Rules = Rules {

@@ -342,6 +342,9 @@ pub enum Invalid {
     /// A name that DNS cannot have.
     #[error("a name in DNS has letters, digits, `-` and `_` between its dots, at most 63 of them, and 253 in all")]
     DnsName,
+    /// The cluster's certificate is not the one that was to be replaced.
+    #[error("the cluster's certificate was changed meanwhile")]
+    OtherCertificate,
     /// There is no webhook of that name.
     #[error("there is no webhook of that name")]
     UnknownWebhook,
@@ -392,6 +395,8 @@ pub enum Counted {
     RobotsOfOne,
     /// What is granted to the robots of one user.
     GrantsOfOne,
+    /// Bytes of the cluster's certificate, its key and its authorities.
+    CertificateBytes,
     /// Events that one command names.
     Events,
     /// Webhooks.
@@ -449,6 +454,7 @@ impl fmt::Display for Counted {
             Counted::Grants => "grants",
             Counted::RobotsOfOne => "robots of one user",
             Counted::GrantsOfOne => "grants to the robots of one user",
+            Counted::CertificateBytes => "bytes of certificates and keys",
             Counted::Events => "events at once",
             Counted::Webhooks => "webhooks",
             Counted::WebhookBytes => "bytes of URL, headers and authorities of a webhook",

@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+mod certificate;
 mod dns;
 mod events;
 mod quota;
@@ -19,6 +20,7 @@ use domain::{
 
 pub use access::{Actions, Allowed, Grant, Principal, Tags};
 pub use audit::{Audited, Chain, Keep};
+pub use certificate::Certificate;
 pub use dns::{DnsRegion, DnsZone, Served};
 pub use events::{Attempt, Cause, Deliveries, Egress, Event, EventLog, Fact, Progress, Subscription, Webhook};
 pub use quota::{Counting, Quota, QuotaRow, Usage};

@@ -6,6 +6,7 @@
 pub(crate) mod access;
 pub(crate) mod audit;
 pub(crate) mod batch;
+mod certificate;
 pub(crate) mod content;
 pub(crate) mod dns;
 pub(crate) mod events;

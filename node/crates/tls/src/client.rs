@@ -58,6 +58,11 @@ impl Client {
         Client::of(roots, protocol)
     }
 
+    /// The same; without any, as [`Client::system`]. Blocks.
+    pub fn trusting_or_system(pem: &str, protocol: Protocol) -> Result<Client, TrustError> {
+        if pem.is_empty() { Client::system(protocol) } else { Client::trusting(pem.as_bytes(), protocol) }
+    }
+
     /// Believes the authorities that the system believes. Blocks.
     pub fn system(protocol: Protocol) -> Result<Client, TrustError> {
         let mut roots = RootCertStore::empty();

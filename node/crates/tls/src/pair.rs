@@ -7,7 +7,7 @@ use std::{fs, io};
 use rustls::pki_types::pem::{Error as PemError, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use crate::provider;
 
@@ -15,6 +15,7 @@ use crate::provider;
 #[derive(Clone, Debug)]
 pub struct Pair {
     pub(crate) certified: Arc<CertifiedKey>,
+    names: Vec<String>,
     not_before: i64,
     not_after: i64,
 }
@@ -59,18 +60,31 @@ pub enum PairError {
 impl Pair {
     /// Reads a chain, the server's own certificate first, and its key (PKCS#8, PKCS#1 or SEC1). Blocks.
     pub fn read(certificate: &Path, key: &Path) -> Result<Pair, PairError> {
-        let (chain_file, key_file) = (certificate.to_owned(), key.to_owned());
+        Pair::of((certificate.to_owned(), &read(certificate)?), (key.to_owned(), &read(key)?))
+    }
+
+    /// The same from texts.
+    pub fn parse(chain: &str, key: &str) -> Result<Pair, PairError> {
+        Pair::of(("the chain".into(), chain.as_bytes()), ("the given key".into(), key.as_bytes()))
+    }
+
+    /// Each with what errors call it.
+    fn of((chain_file, chain): (PathBuf, &[u8]), (key_file, key): (PathBuf, &[u8])) -> Result<Pair, PairError> {
         let lacking = |file: &PathBuf, what| PairError::Lacking { file: file.clone(), what };
         let unusable = |file: &PathBuf, why: String| PairError::Unusable { file: file.clone(), why };
-        let chain: Result<Vec<CertificateDer<'static>>, PemError> =
-            CertificateDer::pem_slice_iter(&read(&chain_file)?).collect();
+        let chain: Result<Vec<CertificateDer<'static>>, PemError> = CertificateDer::pem_slice_iter(chain).collect();
         let chain = chain.map_err(|error| unusable(&chain_file, error.to_string()))?;
         let own = chain.first().ok_or_else(|| lacking(&chain_file, "certificate"))?;
         let (_, parsed) = X509Certificate::from_der(own)
             .map_err(|_| unusable(&chain_file, "its first certificate is no X.509 certificate".to_owned()))?;
+        let names =
+            parsed.subject_alternative_name().ok().flatten().into_iter().flat_map(|all| &all.value.general_names);
+        let names = names
+            .filter_map(|name| if let GeneralName::DNSName(name) = name { Some(name.to_string()) } else { None })
+            .collect();
         let validity = parsed.validity();
         let (not_before, not_after) = (validity.not_before.timestamp(), validity.not_after.timestamp());
-        let key = PrivateKeyDer::from_pem_slice(&read(&key_file)?).map_err(|error| match error {
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| match error {
             PemError::NoItemsFound => lacking(&key_file, "private key"),
             other => unusable(&key_file, other.to_string()),
         })?;
@@ -80,7 +94,22 @@ impl Pair {
             }
             other => unusable(&key_file, other.to_string()),
         })?;
-        Ok(Pair { certified: Arc::new(certified), not_before, not_after })
+        Ok(Pair { certified: Arc::new(certified), names, not_before, not_after })
+    }
+
+    /// The names in DNS that it is for.
+    pub fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    /// Whether that very name is among them.
+    pub fn has_name(&self, name: &str) -> bool {
+        self.names.iter().any(|own| own.eq_ignore_ascii_case(name))
+    }
+
+    /// From when on clients accept it. Unit: seconds since 1970, UTC.
+    pub fn not_before(&self) -> i64 {
+        self.not_before
     }
 
     /// Until when clients accept it. Unit: seconds since 1970, UTC.

@@ -25,7 +25,12 @@ pub struct Server {
 impl Server {
     /// Shows `pair`, and speaks the first of `protocols` that a client knows. Clients are not asked who they are.
     pub fn new(pair: &Pair, protocols: &[Protocol]) -> Result<Server, rustls::Error> {
-        let shown = Arc::new(Shown(RwLock::new(pair.certified.clone())));
+        Server::blank(protocols).inspect(|server| server.show(pair))
+    }
+
+    /// The same without a certificate: it ends every handshake until it is given one to [show](Server::show).
+    pub fn blank(protocols: &[Protocol]) -> Result<Server, rustls::Error> {
+        let shown = Arc::new(Shown(RwLock::new(None)));
         let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
         let mut config = builder.with_no_client_auth().with_cert_resolver(shown.clone());
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.name().to_vec()).collect();
@@ -34,7 +39,7 @@ impl Server {
 
     /// Shows another pair from now on. Connections that stand go on.
     pub fn show(&self, pair: &Pair) {
-        *self.shown.0.write().unwrap_or_else(PoisonError::into_inner) = pair.certified.clone();
+        *self.shown.0.write().unwrap_or_else(PoisonError::into_inner) = Some(pair.certified.clone());
     }
 
     /// The server's part of the handshake. It takes as long as the client likes: give it a deadline.
@@ -50,10 +55,10 @@ impl Server {
 
 /// What is shown to clients now.
 #[derive(Debug)]
-struct Shown(RwLock<Arc<CertifiedKey>>);
+struct Shown(RwLock<Option<Arc<CertifiedKey>>>);
 
 impl ResolvesServerCert for Shown {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.read().unwrap_or_else(PoisonError::into_inner).clone())
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

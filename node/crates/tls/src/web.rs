@@ -51,6 +51,11 @@ impl<B> fmt::Debug for Web<B> {
 pub struct WebError(#[source] legacy::Error);
 
 impl WebError {
+    /// What lies at the bottom of it.
+    pub fn cause(&self) -> &(dyn Error + 'static) {
+        std::iter::successors(self.source(), |cause| (*cause).source()).last().unwrap_or(self)
+    }
+
     /// Whether the question never left.
     pub fn is_connect(&self) -> bool {
         self.0.is_connect()

@@ -56,6 +56,7 @@ pub(crate) fn kind(command: &Command) -> &'static str {
         Command::SetPaused { .. } => "set paused",
         Command::Trust(_) => "trust",
         Command::Dns(_) => "dns",
+        Command::SetCertificate(_) => "set certificate",
         Command::Events(_) => "events",
     }
 }

@@ -12,7 +12,7 @@ use super::{Entry, Judged, Stop};
 use crate::command::{Command, Dns, Events, HookChange, LoginFailures, SetPolicy, SetPrincipal, Source, Trust};
 use crate::level::AUDIT_LEVEL;
 use crate::outcome::Outcome;
-use crate::rows::{Chain, Keep, Placement, Purpose, Quota, Retention};
+use crate::rows::{Certificate, Chain, Keep, Placement, Purpose, Quota, Retention};
 use crate::table::Error;
 use crate::table::audit::AuditRow;
 use crate::table::read::{Read, bad, decode, parts};
@@ -146,6 +146,7 @@ impl Entry<'_> {
                 Deed::new("node.address", node).with("address", peer_address)
             }
             Command::RaiseFormat { level } => Deed::new("format.raise", level),
+            Command::SetCertificate(row) => certificate(row),
             Command::Events(change) => return Ok(events(change)),
             Command::Trust(change) => return self.trust_deed(change),
             Command::Dns(Dns::Serve(served)) => match served {
@@ -277,6 +278,15 @@ impl Entry<'_> {
         self.state.put(space::single(Space::AuditChain), &chain)?;
         Ok(())
     }
+}
+
+fn certificate(row: &Certificate) -> Deed {
+    let action = match (row.failures, row.is_due) {
+        (0, false) => "certificate.set",
+        (0, true) => "certificate.order",
+        _ => "certificate.failed",
+    };
+    Deed::new(action, prefix_or_all(&row.directory))
 }
 
 fn events(change: &Events) -> Option<Deed> {

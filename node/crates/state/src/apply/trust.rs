@@ -6,7 +6,7 @@ use domain::{InvitationId, KeyId, NodeId, RegionName, Revision, Role};
 use super::{Entry, Judged, Stop, at_most};
 use crate::command::Trust;
 use crate::outcome::{Counted, Invalid, Outcome};
-use crate::rows::{Authority, Purpose};
+use crate::rows::{Authority, Certificate, Purpose};
 use crate::table::Error;
 use crate::table::read::{Read, bad, decode, parts};
 use crate::table::space::{self, Space};
@@ -67,6 +67,17 @@ impl Entry<'_> {
                 unreachable!("`change_access` judges these")
             }
         }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn set_certificate(&mut self, row: &Certificate) -> Judged {
+        let key = space::single(Space::Certificate);
+        if self.state.row::<Certificate>(&key)?.unwrap_or_default().changed != row.changed {
+            return Err(Invalid::OtherCertificate.into());
+        }
+        let bytes = row.chain.len() + row.sealed.len() + row.directory.len() + row.failure.len();
+        at_most(Counted::CertificateBytes, bytes, self.rules.certificate_bytes_max)?;
+        self.state.put(key, &Certificate { changed: self.index, ..row.clone() })?;
         Ok(Outcome::Done)
     }
 

@@ -261,6 +261,7 @@ impl Command {
             Command::Recover { node, incarnation } => ("recover", about![node: node, incarnation: incarnation]),
             Command::Trust(change) => trust(change),
             Command::Dns(change) => dns(change),
+            Command::SetCertificate(row) => ("set_certificate", about![acme: row.directory, failures: row.failures]),
             Command::Events(change) => events(change),
             Command::RaiseFormat { level } => ("raise_format", about![level: level]),
         };

@@ -19,7 +19,7 @@ impl Command {
                 | Trust::Note { .. },
             ) => AUDIT_LEVEL,
             Command::OpenStore { bucket: Some(_), .. } => SHARING_LEVEL,
-            Command::Dns(_) => DNS_LEVEL,
+            Command::Dns(_) | Command::SetCertificate(_) => DNS_LEVEL,
             Command::Events(_) => EVENTS_LEVEL,
             Command::Trust(Trust::Appoint { .. } | Trust::LogIn { .. }) => PEOPLE_LEVEL,
             // Releases before it do not know the action, and would grant the rest.
@@ -106,6 +106,7 @@ impl Command {
             | Command::Trust(_)
             | Command::Dns(_)
             | Command::Events(_)
+            | Command::SetCertificate(_)
             | Command::SetPolicy(_) => false,
         }
     }

@@ -46,6 +46,7 @@ const CLUSTER: &[Space] = &[
     Space::Appointments,
     Space::Sessions,
     Space::Webhooks,
+    Space::Certificate,
 ];
 
 /// What a batch changed, for those who wait.

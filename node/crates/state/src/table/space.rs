@@ -142,6 +142,8 @@ pub(crate) enum Space {
     Deliveries = 0x64,
     /// `{}` → where webhooks may send.
     Egress = 0x65,
+    /// `{}` → the certificate that all regions show.
+    Certificate = 0x66,
 }
 
 /// A key under construction.

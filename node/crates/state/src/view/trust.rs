@@ -23,6 +23,11 @@ fn appointment(name: String, row: AppointmentRow) -> rows::Appointment {
 }
 
 impl View {
+    /// The certificate that all regions show.
+    pub fn certificate(&self) -> Result<Option<rows::Certificate>, Error> {
+        Ok(self.rows.row(&space::single(Space::Certificate))?)
+    }
+
     /// Who signs the certificates of nodes; none where nodes prove nothing.
     pub fn authority(&self) -> Result<Option<rows::Authority>, Error> {
         Ok(self.rows.row(&space::single(Space::Authority))?)

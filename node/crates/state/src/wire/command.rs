@@ -17,7 +17,7 @@ use super::parts::{
     read_durability, read_new_node, read_placement, read_region_state, read_report, read_repository, read_tag,
     region_state, report, some,
 };
-use super::trust::{read_invitation, read_trust, trust};
+use super::trust::{certificate, read_certificate, read_invitation, read_trust, trust};
 use crate::command::{Command, ManifestChild, Precondition, Proposal, PutManifest, SetPolicy, Source};
 
 pub(super) fn proposal(value: &Proposal) -> log::Proposal {
@@ -145,6 +145,7 @@ fn later_kind(command: &Command) -> Kind {
         }
         Command::RaiseFormat { level } => Kind::RaiseFormat(*level),
         Command::Trust(change) => Kind::Trust(trust(change)),
+        Command::SetCertificate(row) => Kind::SetCertificate(certificate(row)),
         Command::Events(change) => Kind::Events(events(change)),
         Command::Dns(change) => Kind::Dns(dns(change)),
         Command::Recover { node, incarnation } => {
@@ -363,6 +364,7 @@ fn read_later_kind(kind: Kind) -> Result<Command, Error> {
             Command::SetNodeAddress { node: NodeId(node), peer_address }
         }
         Kind::RaiseFormat(level) => Command::RaiseFormat { level },
+        Kind::SetCertificate(row) => Command::SetCertificate(Box::new(read_certificate(row))),
         Kind::Events(change) => Command::Events(read_events(change)?),
         Kind::Dns(change) => Command::Dns(read_dns(change)?),
         Kind::Trust(change) => Command::Trust(read_trust(change)?),

@@ -5,7 +5,7 @@ use prost::Message as _;
 
 use super::*;
 use crate::codec::Row;
-use crate::rows::{Cause, EventLog, Fact, Webhook};
+use crate::rows::{Cause, Certificate, EventLog, Fact, Webhook};
 use crate::table::events::{
     AwaitedRow, EventsRow, RefillRow, awaited_key, deliveries_key, events_key, refill_key, webhook_key,
 };
@@ -91,9 +91,19 @@ fn rows() -> String {
     .concat()
 }
 
+fn certificate() -> String {
+    let [chain, directory, failure] = ["PEM", "https://acme.example.com", "no"].map(String::from);
+    let set =
+        Certificate { changed: Revision(4), chain, sealed: vec![1], directory, is_due: true, failures: 2, failure };
+    let message = crate::wire::trust::certificate(&set);
+    assert_eq!(crate::wire::trust::read_certificate(message.clone()), set);
+    format!("set-certificate {}\n", encode_hex(&message.encode_to_vec()))
+        + &row("certificate", &single(Space::Certificate), set)
+}
+
 /// A line of `events_golden.txt` never changes; new lines may be added.
 #[test]
 fn golden_bytes_of_commands_and_rows_are_kept() {
-    let lines = commands() + &rows();
+    let lines = commands() + &rows() + &certificate();
     assert_eq!(lines, include_str!("events_golden.txt"), "\n{lines}");
 }

@@ -425,7 +425,8 @@ fn after_invalid(invalid: &Invalid) -> Option<(&'static str, Invalid)> {
         Invalid::UnknownPrincipal => ("invalid-unknown-webhook", Invalid::UnknownWebhook),
         Invalid::UnknownWebhook => ("invalid-other-webhook", Invalid::OtherWebhook),
         Invalid::OtherWebhook => ("invalid-webhook-name", Invalid::WebhookName),
-        Invalid::WebhookName => ("invalid-dns-name", Invalid::DnsName),
+        Invalid::WebhookName => ("invalid-other-certificate", Invalid::OtherCertificate),
+        Invalid::OtherCertificate => ("invalid-dns-name", Invalid::DnsName),
         Invalid::DnsName => return None,
     })
 }

@@ -6,7 +6,7 @@ use proto::log::{self, trust::Kind};
 use super::Error;
 use super::parts::{array, bad, id, some};
 use crate::command::{LoginFailures, SetPrincipal, Trust};
-use crate::rows::{Actions, Grant, Keep, Purpose};
+use crate::rows::{Actions, Certificate, Grant, Keep, Purpose};
 
 pub(super) fn trust(value: &Trust) -> log::Trust {
     let kind = match value {
@@ -158,4 +158,14 @@ fn read_role(value: i32) -> Result<Role, Error> {
         Ok(log::Role::Own) => Ok(Role::Own),
         Ok(log::Role::Unspecified) | Err(_) => some(None, "role"),
     }
+}
+
+pub(super) fn certificate(row: &Certificate) -> log::SetCertificate {
+    let Certificate { changed, chain, sealed, directory, is_due, failures, failure } = row.clone();
+    log::SetCertificate { changed: changed.0, chain, sealed: sealed.into(), directory, is_due, failures, failure }
+}
+
+pub(super) fn read_certificate(message: log::SetCertificate) -> Certificate {
+    let log::SetCertificate { changed, chain, sealed, directory, is_due, failures, failure } = message;
+    Certificate { changed: Revision(changed), chain, sealed: sealed.into(), directory, is_due, failures, failure }
 }

@@ -24,7 +24,7 @@ use crate::view::{Freshness, View};
 
 const COMMANDS: usize = 10_000;
 /// Commands that can be done after the first.
-const KINDS: usize = 32;
+const KINDS: usize = 33;
 const REPOSITORIES: [&str; 3] = ["a", "team/api", "team/web"];
 const TAGS: [&str; 4] = ["latest", "v1", "v2", "rc"];
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
@@ -99,6 +99,10 @@ impl Author {
         let view = world.view();
         match self.dice.roll(106) {
             100..=104 => Command::Events(self.events(&view)),
+            105 if self.dice.once_in(3) => {
+                let read = view.certificate().unwrap().filter(|_| self.dice.once_in(2));
+                Command::SetCertificate(Box::new(read.unwrap_or_default()))
+            }
             105 => Command::Dns(self.dns(&view)),
             0..=17 => self.record(&view),
             18..=27 => self.fetch(&view),

@@ -199,3 +199,12 @@ fn who_is_appointed_logs_in_for_a_while_until_they_are_no_more() {
     let late = log_in(&world, 7);
     assert_eq!(world.refused(late), unknown);
 }
+
+#[test]
+fn a_late_order_does_not_replace_a_certificate_that_was_set_since() {
+    let mut world = World::one();
+    world.done(Command::SetCertificate(Box::default()));
+    let read = Box::new(world.view().certificate().unwrap().unwrap());
+    world.done(Command::SetCertificate(read.clone()));
+    assert_eq!(world.refused(Command::SetCertificate(read)), Invalid::OtherCertificate.into());
+}

@@ -1,0 +1,52 @@
+//! Questions about the cluster's certificate.
+
+use proto::admin::set_cert_request::Source;
+use proto::admin::{AcmeAuthority, GivenCert, SetCertRequest, ShowCertRequest, ShowCertResponse};
+use serde::Serialize;
+
+use super::{Client, Endpoints, READ, WRITE};
+use crate::failure::Failure;
+
+/// The cluster's certificate; proto/certificate.proto has the fields.
+#[derive(Serialize)]
+pub(crate) struct Cert {
+    pub(crate) changed: u64,
+    pub(crate) chain: String,
+    pub(crate) names: Vec<String>,
+    pub(crate) not_after: i64,
+    pub(crate) renews_at: Option<i64>,
+    pub(crate) directory: String,
+    pub(crate) is_due: bool,
+    pub(crate) failure: String,
+    pub(crate) is_shown: bool,
+}
+
+/// Where the next certificate comes from.
+pub(crate) enum Next {
+    Given { chain: String, key: String },
+    Acme { directory: String, contact: String, authorities: String },
+    Renewal,
+}
+
+impl Endpoints {
+    pub(crate) async fn cert(&self) -> Result<Cert, Failure> {
+        let ask = |mut client: Client| async move { client.show_cert(ShowCertRequest {}).await };
+        let ShowCertResponse { changed, chain, names, not_after, renews_at, directory, is_due, failure, is_shown } =
+            self.ask(READ, ask).await?.into_inner();
+        Ok(Cert { changed, chain, names, not_after, renews_at, directory, is_due, failure, is_shown })
+    }
+
+    /// Gives the revision.
+    pub(crate) async fn set_cert(&self, next: Next) -> Result<u64, Failure> {
+        let source = match next {
+            Next::Given { chain, key } => Some(Source::Given(GivenCert { chain, key })),
+            Next::Acme { directory, contact, authorities } => {
+                Some(Source::Acme(AcmeAuthority { directory, contact, authorities }))
+            }
+            Next::Renewal => None,
+        };
+        let request = &SetCertRequest { source };
+        let ask = |mut client: Client| async move { client.set_cert(request.clone()).await };
+        Ok(self.ask(WRITE, ask).await?.into_inner().revision)
+    }
+}

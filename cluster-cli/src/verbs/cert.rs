@@ -1,0 +1,86 @@
+//! `cert`: the certificate that all regions show.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::args::cert::{CertSet, CertVerb};
+use crate::failure::{Exit, Failure};
+use crate::network::Endpoints;
+use crate::network::cert::{Cert, Next};
+use crate::show::out::say;
+use crate::show::units;
+use crate::verbs::{print_json, read_text};
+
+/// How often an order is looked at, and for how long: longer than a node gives it.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+const ORDER_MAX: Duration = Duration::from_mins(6);
+
+pub(crate) async fn run(verb: CertVerb) -> Result<(), Failure> {
+    let read = |file: Option<PathBuf>| file.as_deref().map(read_text).transpose().map(Option::unwrap_or_default);
+    let (asking, next) = match verb {
+        CertVerb::Show(asking) => (asking, None),
+        CertVerb::Renew(asking) => (asking, Some(Next::Renewal)),
+        CertVerb::Set(CertSet { acme: Some(directory), contact, ca_file, asking, .. }) => {
+            (asking, Some(Next::Acme { directory, contact: contact.unwrap_or_default(), authorities: read(ca_file)? }))
+        }
+        CertVerb::Set(CertSet { chain, key, asking, .. }) => {
+            (asking, Some(Next::Given { chain: read(chain)?, key: read(key)? }))
+        }
+    };
+    let endpoints = Endpoints::new(asking.endpoints.endpoints);
+    let cert = match next {
+        None => endpoints.cert().await?,
+        Some(next) => {
+            let is_order = !matches!(next, Next::Given { .. });
+            let revision = endpoints.set_cert(next).await?;
+            if is_order {
+                eprintln!(
+                    "the leader orders a certificate; Ctrl-C leaves this view, `cluster-cli cert show` comes back"
+                );
+            }
+            let late = |_| Failure::new(Exit::NotNow, "the order is not through yet", "see `cluster-cli cert show`");
+            tokio::time::timeout(ORDER_MAX, outcome(endpoints.quiet(), revision)).await.map_err(late)??
+        }
+    };
+    if asking.output.json {
+        return print_json(&cert);
+    }
+    tell(&cert);
+    Ok(())
+}
+
+/// Waits for what comes of a change.
+async fn outcome(endpoints: Endpoints, revision: u64) -> Result<Cert, Failure> {
+    loop {
+        match endpoints.cert().await {
+            Ok(cert) if cert.changed >= revision && !cert.failure.is_empty() => {
+                let next =
+                    "the leader tries again by itself; `cluster-cli dns check` says whether the name is delegated";
+                return Err(Failure::failed(format!("no certificate was issued: {}", cert.failure), next));
+            }
+            Ok(cert) if cert.changed >= revision && !cert.is_due => return Ok(cert),
+            Err(failure) if failure.exit != Exit::NotNow => return Err(failure),
+            _ => tokio::time::sleep(LOOK_EVERY).await,
+        }
+    }
+}
+
+fn tell(cert: &Cert) {
+    let time = |seconds: i64| units::instant(seconds.unsigned_abs() * 1000);
+    if cert.not_after > 0 {
+        say!("certificate for {}, valid until {} UTC", cert.names.join(", "), time(cert.not_after));
+    } else if cert.chain.is_empty() {
+        say!("the cluster has no certificate");
+    } else {
+        say!("the certificate is sealed with a key that this node lacks: `cluster-cli cert set` sets another");
+    }
+    match cert.renews_at {
+        _ if !cert.failure.is_empty() => say!("the last order at {} failed: {}", cert.directory, cert.failure),
+        _ if cert.is_due => say!("a new one is being ordered at {}", cert.directory),
+        Some(at) => say!("renewed at {} from {} UTC on", cert.directory, time(at)),
+        None => say!("none is ordered: `cluster-cli cert set` gives one, or names an authority"),
+    }
+    if !cert.is_shown {
+        say!("the node that was asked does not show it to clients: that takes http.cluster_certificate = true");
+    }
+}

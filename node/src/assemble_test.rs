@@ -1,0 +1,47 @@
+
+use std::path::Path;
+
+use domain::RegionName;
+
+use super::*;
+
+fn house(directory: &Path) -> (Arc<House>, NewNode) {
+    let text = format!(
+        "[http]\nlisten = \"127.0.0.1:0\"\n[peer]\nlisten = \"127.0.0.1:1\"\n[storage]\ndata = \"{}\"",
+        directory.join("data").display()
+    );
+    let config = Config::parse("node.toml", &text, &[], false, false).expect("a configuration").config;
+    let (source, tasks) = (Source { file: "node.toml".into(), allow_unknown: false }, Tasks::new());
+    let house = House::new(config, source, None, (tasks.clone(), Tasks::new()), Logs::default(), Seals::default());
+    let node = NewNode {
+        region: RegionName::parse("paris").expect("valid"),
+        place: Default::default(),
+        public_url: "http://127.0.0.1".to_owned(),
+        peer_address: "127.0.0.1:1".to_owned(),
+        certificate: Vec::new(),
+    };
+    (house, node)
+}
+
+#[tokio::test]
+async fn a_birth_before_the_node_has_looked_at_its_disk_is_a_birth() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (house, node) = house(directory.path());
+    house.init(node, Durability::Majority, false).await.expect("the first of a cluster");
+    house.open().await.expect("nothing is left to open");
+    assert!(house.phase().get().rooms().is_some());
+    house.close(Duration::from_secs(10)).await;
+}
+
+/// It would be a member without rooms, and stay one until it was started again.
+#[tokio::test]
+async fn a_birth_comes_to_its_end_when_whoever_asked_for_it_is_gone() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (house, node) = house(directory.path());
+    let asked = house.init(node.clone(), Durability::Majority, false);
+    tokio::time::timeout(Duration::ZERO, asked).await.expect_err("a birth takes longer");
+    let again = house.init(node, Durability::Majority, false).await;
+    assert!(matches!(again, Err(birth::Error::AlreadyMember { .. })), "{again:?}");
+    assert!(house.phase().get().rooms().is_some());
+    house.close(Duration::from_secs(10)).await;
+}

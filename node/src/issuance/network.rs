@@ -1,0 +1,59 @@
+//! Whether all name servers answer with a change: an authority may ask any of them, and asks once.
+
+use std::time::Duration;
+
+use consensus::ChannelClass;
+use domain::{NodeId, Revision};
+use futures_util::future::try_join_all;
+use proto::admin::LookAroundRequest;
+use proto::admin::admin_client::AdminClient;
+use runtime::clock;
+use state::view;
+
+use crate::dns::Names;
+use crate::phase::Rooms;
+
+/// How long a name server is waited for. One that is silent then counts as down, and as silent to the authority too: a region
+/// that is lost must not let the certificate of all others run out.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+const ASK_MAX: Duration = Duration::from_secs(3);
+const ASK_EVERY: Duration = Duration::from_millis(100);
+
+fn name_servers(rooms: &Rooms) -> Result<Vec<NodeId>, view::Error> {
+    let (view, mut servers) = (rooms.metadata.local()?, Vec::new());
+    for node in view.nodes()?.into_iter().filter(|node| !node.removed) {
+        servers.extend((!view.dns_region(node.region)?.servers.is_empty()).then_some(node.id));
+    }
+    Ok(servers)
+}
+
+/// The revision that a node's answers are made from; none when it is silent.
+async fn answered(rooms: &Rooms, names: &Names, node: NodeId) -> Option<Revision> {
+    if node == rooms.metadata.identity().node {
+        return Some(names.revision());
+    }
+    let mut client = AdminClient::new(rooms.metadata.channel(node, ChannelClass::Forward)?);
+    let said = tokio::time::timeout(ASK_MAX, client.look_around(LookAroundRequest::default())).await;
+    Some(Revision(said.ok()?.ok()?.into_inner().revision))
+}
+
+/// Waits until each one does.
+pub(super) async fn await_answered(rooms: &Rooms, names: &Names, revision: Revision) -> Result<(), String> {
+    let (servers, until) = (name_servers(rooms).map_err(|error| error.to_string())?, clock::now() + WAIT_MAX);
+    if servers.is_empty() {
+        return Err("no node is a name server: set dns.listen in their configurations".to_owned());
+    }
+    let one = |node| async move {
+        loop {
+            match answered(rooms, names, node).await {
+                Some(answered) if answered >= revision => return Ok(()),
+                _ if clock::now() < until => tokio::time::sleep(ASK_EVERY).await,
+                Some(_) => {
+                    return Err(format!("the name server of node {node} is behind, and would answer without the proof"));
+                }
+                None => return Ok(()),
+            }
+        }
+    };
+    try_join_all(servers.into_iter().map(one)).await.map(drop)
+}

@@ -1,0 +1,168 @@
+//! The cluster gets its certificates from an authority (pebble), by proofs that its own name servers give, and renews them while
+//! clients come and go.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use http::Method;
+use serde_json::json;
+use tests::client::{Ask, Client};
+use tests::cluster::{Cluster, Options, PATIENCE, consecutive_ports};
+use tests::operator::Operator;
+use tests::resolver::{Kind, ask};
+use tests::{certificate, scale, skip, wait};
+use tokio::net::TcpStream;
+use tokio::process::{Child, Command};
+
+use crate::regional_dns::{NAME, server, start};
+
+/// The region whose name server the authority asks, and for how long it is kept behind the others.
+const ASKED: usize = 2;
+const BEHIND: Duration = Duration::from_secs(2);
+
+/// An authority, until it is dropped.
+struct Pebble {
+    /// The command that names it to a cluster.
+    set: String,
+    /// What its certificates are believed by (PEM).
+    root: String,
+    _process: Child,
+}
+
+impl Pebble {
+    async fn start(cluster: &Cluster, life_s: u64) -> Pebble {
+        let port = consecutive_ports(2);
+        let [pem, key, file] =
+            ["pem", "key", "json"].map(|end| cluster.directory().join(format!("pebble-{port}.{end}")));
+        let management = format!("127.0.0.1:{}", port + 1);
+        let config = json!({ "pebble": {
+            "listenAddress": format!("127.0.0.1:{port}"), "managementListenAddress": management, "certificate": pem,
+            "privateKey": key, "certificateValidityPeriod": life_s, "profiles": { "default": { "validityPeriod": life_s } },
+        }});
+        let shown = certificate::shown();
+        for (path, text) in [(&pem, &shown.certificate), (&key, &shown.key), (&file, &config.to_string())] {
+            std::fs::write(path, text).expect("written");
+        }
+        let mut command = Command::new("pebble");
+        command.arg("-config").arg(file).args(["-dnsserver", &server(cluster, ASKED).to_string()]);
+        // Every order is proved anew, and at once.
+        command.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_AUTHZREUSE", "0"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
+        let process = command.stdout(Stdio::null()).kill_on_drop(true).spawn().expect("pebble runs");
+        let root = wait::until("pebble", PATIENCE, || async {
+            TcpStream::connect(("127.0.0.1", port)).await.map_err(|error| error.to_string())?;
+            let answer = Client::new(format!("https://{management}")).send(Ask::new(Method::GET, "/roots/0")).await;
+            answer.map(|answer| answer.text()).map_err(|failure| format!("{failure:?}"))
+        });
+        let set = format!("cert set --acme https://127.0.0.1:{port}/dir --agree-terms --ca-file {}", pem.display());
+        Pebble { set, root: root.await, _process: process }
+    }
+}
+
+/// The certificate that a door shows, if these roots vouch for it under that name.
+async fn handshake(door: SocketAddr, name: &str, roots: &str) -> Result<Vec<u8>, String> {
+    let client = tls::Client::trusting(roots.as_bytes(), tls::Protocol::Http1).expect("roots");
+    let stream = async { client.connect(name, TcpStream::connect(door).await?).await }.await;
+    Ok(stream.map_err(|error| error.to_string())?.get_ref().1.peer_certificates().expect("a chain")[0].to_vec())
+}
+
+/// Waits until all regions show one certificate that none has shown before.
+async fn await_new(cluster: &Cluster, name: &str, roots: &str, seen: &mut BTreeSet<Vec<u8>>) {
+    let new = wait::until("a new certificate in every region", PATIENCE, || async {
+        let mut shown = BTreeSet::new();
+        for region in &cluster.regions {
+            shown.insert(handshake(region.http, name, roots).await?);
+        }
+        if shown.len() == 1 && shown.is_disjoint(seen) { Ok(shown) } else { Err("an old one is shown".to_owned()) }
+    });
+    let new = new.await;
+    seen.extend(new);
+}
+
+/// The proofs that a region's name server has.
+async fn proofs(cluster: &Cluster, region: usize, expected: usize) -> Result<(), String> {
+    let told = ask(server(cluster, region), &format!("_acme-challenge.{NAME}"), Kind::Txt, None).await?;
+    if told.records.len() == expected { Ok(()) } else { Err(format!("{told:?}")) }
+}
+
+/// An order while the name server that the authority asks is behind, and in whose middle another one is killed.
+async fn order_in_trouble(cluster: &mut Cluster, kills_leader: bool) {
+    for region in 0..3 {
+        wait::until("the proofs before to go", PATIENCE, || proofs(cluster, region, 0)).await;
+    }
+    cluster.cut(ASKED);
+    let leader = wait::until("another region to lead", PATIENCE, || async {
+        Some(cluster.leader().await).filter(|leader| *leader != ASKED).ok_or_else(String::new)
+    });
+    let leader = leader.await;
+    let victim = if kills_leader { leader } else { 1 - leader };
+    let operator = Operator(cluster.regions[1 - victim].endpoint());
+    tokio::join!(operator.run("cert renew"), async {
+        wait::until("the proofs", PATIENCE, || proofs(cluster, 1 - victim, 2)).await;
+        tokio::time::sleep(BEHIND).await;
+        cluster.kill(victim);
+        cluster.heal(ASKED);
+        cluster.restart(victim);
+    });
+    cluster.await_ready().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_region_shows_what_the_cluster_was_given_or_has_ordered() {
+    let options = Options { allowed: vec!["no certificate was issued"], ..Options::meshed() };
+    let mut cluster = start(options, |_, _| vec![("http.cluster_certificate", "true".to_owned())]).await;
+    let (operator, given, mut seen) = (Operator(cluster.regions[0].endpoint()), certificate::shown(), BTreeSet::new());
+    assert!(operator.run("status").await.contains("has no certificate yet"));
+    let [chain, key, other] =
+        [("chain", &given.certificate), ("key", &given.key), ("other", &certificate::Pair::new().key)].map(
+            |(name, text)| {
+                let file = cluster.directory().join(name);
+                std::fs::write(&file, text).expect("written");
+                file.display().to_string()
+            },
+        );
+    operator.attempt(&format!("cert set --chain {chain} --key {other}")).await.expect_err("no pair");
+    operator.run(&format!("cert set --chain {chain} --key {key}")).await;
+    await_new(&cluster, "localhost", &given.certificate, &mut seen).await;
+    let log = std::fs::read(cluster.regions[1].files("raft.redb").remove(0)).expect("read");
+    assert!(!String::from_utf8_lossy(&log).contains("PRIVATE KEY"), "the key is sealed");
+    if Command::new("pebble").arg("-help").output().await.is_err() {
+        skip::skipped("orders by ACME need `pebble`");
+        return cluster.finish().await;
+    }
+
+    let pebble = Pebble::start(&cluster, 86_400).await;
+    assert!(operator.attempt(&pebble.set).await.expect_err("there is no name").contains("dns set"));
+    handshake(cluster.regions[1].http, "localhost", &given.certificate).await.expect("the one before it stays");
+    operator.run(&format!("dns set {NAME}")).await;
+    println!("{}", operator.run("cert renew").await);
+    await_new(&cluster, &format!("tokyo.{NAME}"), &pebble.root, &mut seen).await;
+    for order in 0..scale::scaled(2, 100) {
+        order_in_trouble(&mut cluster, order % 2 == 0).await;
+        await_new(&cluster, NAME, &pebble.root, &mut seen).await;
+    }
+
+    // Another key of the cluster, another authority, and then time itself bring new ones, and no client notices.
+    let (brief, is_over) = (Pebble::start(&cluster, 45).await, AtomicBool::new(false));
+    let roots = format!("{}\n{}", pebble.root, brief.root);
+    let clients = async {
+        let mut handshakes = 0;
+        while !is_over.load(Ordering::Relaxed) {
+            handshake(cluster.regions[handshakes % 3].http, NAME, &roots).await.expect("no handshake fails");
+            handshakes += 1;
+            wait::breath().await;
+        }
+        handshakes
+    };
+    let (handshakes, ()) = tokio::join!(clients, async {
+        for command in ["rotate-keys", &brief.set, "cert show"] {
+            operator.run(command).await;
+            await_new(&cluster, NAME, &roots, &mut seen).await;
+        }
+        is_over.store(true, Ordering::Relaxed);
+    });
+    println!("{} certificates; {handshakes} handshakes during the last three", seen.len());
+    cluster.finish().await;
+}
