@@ -49,7 +49,9 @@ pub(super) async fn await_answered(rooms: &Rooms, names: &Names, revision: Revis
                 Some(answered) if answered >= revision => return Ok(()),
                 _ if clock::now() < until => tokio::time::sleep(ASK_EVERY).await,
                 Some(_) => {
-                    return Err(format!("the name server of node {node} is behind, and would answer without the proof"));
+                    return Err(format!(
+                        "the name server of node {node} is behind, and would answer without the proof"
+                    ));
                 }
                 None => return Ok(()),
             }

@@ -166,3 +166,33 @@ async fn a_region_that_is_ready_has_the_image_also_after_a_cut_a_snapshot_and_a_
     cluster.heal(2);
     cluster.finish().await;
 }
+
+/// By age and by size the late image would be the last to arrive.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repository_with_a_long_backlog_does_not_hold_up_the_image_of_another() {
+    const BULK: u64 = 16;
+    let last = vec![("replication.fetches_max", "1".to_owned()), ("replication.bandwidth", "\"1MiB/s\"".to_owned())];
+    let cluster = Cluster::start(2, Options { durability: "local", last, ..Options::default() }).await;
+    let (seed, operator) = (scale::seed("turns"), Operator(cluster.regions[1].endpoint()));
+    operator.run("pause virginia").await;
+    for number in 0..BULK {
+        cluster
+            .at(0)
+            .push_image("bulk", &format!("v{number}"), &Image::new(seed + number, &[400_000]))
+            .await
+            .expect("pushed");
+    }
+    cluster.at(0).push_image("late", "v1", &Image::new(seed + BULK, &[500_000])).await.expect("pushed");
+    operator.run("resume virginia").await;
+    let place = wait::until("the late image to arrive", PATIENCE, || async {
+        let mut ready = operator
+            .json("events --kind region-ready")
+            .await?
+            .into_iter()
+            .filter(|event| event["region"] == "virginia");
+        ready.position(|event| event["repository"] == "late").ok_or_else(String::new)
+    });
+    let place = place.await as u64;
+    assert!(place < BULK * 3 / 4, "{place} images of the other repository came first");
+    cluster.finish().await;
+}

@@ -74,8 +74,8 @@ fn page(view: &View, region: RegionId, last: Cursor) -> Result<(Vec<Arrival>, Cu
     let next = awaited.get(ARRIVALS_MAX - 1).map(|(repository, tag, _)| (repository.clone(), tag.clone()));
     let mut arrivals = Vec::new();
     for (repository, tag, since) in awaited {
-        let presence = view.presence(region, &repository, &tag)?;
-        if presence != Presence::Coming {
+        let presence = view.presence(region, &repository, &tag, 1)?;
+        if !matches!(presence, Presence::Lacks(_)) {
             arrivals.push(Arrival { repository, tag, since, is_whole: presence == Presence::Whole });
         }
     }

@@ -12,3 +12,4 @@ mod retries;
 mod slots;
 mod small;
 pub(crate) mod transfer;
+mod turns;

@@ -185,6 +185,10 @@ impl Cluster for Port {
         Ok(digests.iter().map(comers).collect())
     }
 
+    fn needs(&self, _after: Option<RepositoryName>) -> Result<BTreeMap<RepositoryName, Vec<Digest>>, view::Error> {
+        Ok(BTreeMap::new())
+    }
+
     fn wanted(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<rows::Wanted>, view::Error> {
         let rows = self.world.rows();
         let own =

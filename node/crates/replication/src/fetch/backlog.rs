@@ -16,8 +16,9 @@ use tracing::{debug, warn};
 
 use super::fetcher::Fetcher;
 use super::flight::{Departed, Flight};
-use super::plan::{self, Action, Candidate, Free, Input, Lane, Urgency};
+use super::plan::{self, Action, Candidate, Free, Input, Lane, NO_TURN, Urgency};
 use super::retries::LEFT_MS;
+use super::turns::Turns;
 use super::{small, transfer};
 use crate::model::config::{SMALL_BATCH_BLOBS_MAX, SMALL_BLOB_BYTES, UNSETTLED_MAX};
 use crate::model::error::FetchError;
@@ -48,6 +49,7 @@ struct Window {
     loaded_ms: Option<u64>,
     /// When the first page was read last.
     first_ms: u64,
+    turns: Turns,
 }
 
 /// Runs until shutdown.
@@ -104,6 +106,14 @@ async fn round(fetcher: &Arc<Fetcher>, window: &mut Window, changed: bool) -> Re
     let is_left = close.len() < looked_at;
     let sources = measured(fetcher, &close);
     let plan = plan::plan(&Input { now_ms, candidates: &close, in_flight: &in_flight, sources: &sources, slots });
+    for action in &plan.actions {
+        match action {
+            Action::Fetch { digest, .. } => window.turns.serve(digest),
+            // Small blobs of all repositories ride along: the turn is that of the first.
+            Action::FetchSmall { blobs, .. } => blobs.iter().take(1).for_each(|(digest, _)| window.turns.serve(digest)),
+            Action::BackOff { .. } => {}
+        }
+    }
     let begun = act(fetcher, plan.actions);
     let more = begun > 0 && slots.backlog > 0 && fetcher.slots.free().backlog > 0 && !window.rows.is_empty();
     let left_ms = is_left.then_some(now_ms + LEFT_MS);
@@ -148,8 +158,14 @@ async fn refill(
 async fn reload(fetcher: &Arc<Fetcher>, window: &mut Window) -> Result<(), view::Error> {
     let limit = fetcher.ports.config.window_rows;
     let cluster = fetcher.ports.cluster.clone();
-    let from = window.from;
-    let rows = blocking(move || cluster.wanted(from.as_ref(), limit)).await?;
+    let (from, served) = (window.from, window.turns.served.clone());
+    let (rows, needs) = blocking(move || {
+        let rows = cluster.wanted(from.as_ref(), limit)?;
+        let needs = if rows.is_empty() { BTreeMap::new() } else { cluster.needs(served)? };
+        Ok((rows, needs))
+    })
+    .await?;
+    window.turns.needs = needs;
     let now_ms = fetcher.ports.now_ms();
     if from.is_none() {
         window.first_ms = now_ms;
@@ -161,7 +177,7 @@ async fn reload(fetcher: &Arc<Fetcher>, window: &mut Window) -> Result<(), view:
     Ok(())
 }
 
-/// The rows worth a closer look: urgent ones and the oldest of the window, with their holders. And when the first of those is
+/// The rows worth a closer look: urgent ones, those whose turn it is, and the oldest of the window, with their holders. And when the first of those is
 /// due that are not yet.
 async fn close_candidates(
     fetcher: &Arc<Fetcher>,
@@ -173,26 +189,32 @@ async fn close_candidates(
     let waited_close = (slots.waited + slots.quick) * SMALL_BATCH_BLOBS_MAX;
     let backlog_close = slots.backlog * SMALL_BATCH_BLOBS_MAX;
     let mut urgent = fetcher.urgent();
-    let mut backlog: Vec<(u64, u64, Digest)> = {
+    let line = window.turns.line(in_flight);
+    let mut backlog: Vec<(usize, u64, u64, Digest)> = {
         let retries = fetcher.retries();
         urgent.retain(|(digest, _)| !in_flight.contains(digest) && retries.at_ms(digest) <= now_ms);
         let taken: BTreeSet<&Digest> = urgent.iter().map(|(digest, _)| digest).chain(in_flight).collect();
-        let lacking = window.rows.iter().filter(|row| !taken.contains(&row.digest));
-        lacking.map(|row| (retries.at_ms(&row.digest), row.since_ms, row.digest)).collect()
+        let rest = window.rows.iter().filter(|row| !line.contains_key(&row.digest));
+        let all = line
+            .iter()
+            .map(|(digest, turn)| (*turn, 0, digest))
+            .chain(rest.map(|row| (NO_TURN, row.since_ms, &row.digest)));
+        let lacking = all.filter(|(.., digest)| !taken.contains(digest));
+        lacking.map(|(turn, since_ms, digest)| (turn, retries.at_ms(digest), since_ms, *digest)).collect()
     };
-    let later_ms = backlog.iter().map(|(at_ms, ..)| *at_ms).filter(|at_ms| *at_ms > now_ms).min();
+    let later_ms = backlog.iter().map(|(_, at_ms, ..)| *at_ms).filter(|at_ms| *at_ms > now_ms).min();
     // Many may be left to others for a moment: what is not due is not looked up.
-    backlog.retain(|(at_ms, ..)| *at_ms <= now_ms);
+    backlog.retain(|(_, at_ms, ..)| *at_ms <= now_ms);
     backlog.sort_unstable();
     backlog.truncate(backlog_close);
     let cluster = fetcher.ports.cluster.clone();
     blocking(move || {
-        let look = |digest, urgency, since_ms, retry_at_ms| {
+        let look = |digest, urgency, turn, since_ms, retry_at_ms| {
             let facts = cluster.facts(&digest)?;
             let is_wanted = facts.is_wanted();
             let Some(blob) = facts.blob.filter(|_| is_wanted) else { return Ok::<_, view::Error>(None) };
             let (size, holders) = (blob.size, facts.holders);
-            Ok(Some(Candidate { digest, size, since_ms, urgency, retry_at_ms, holders, comers: Vec::new() }))
+            Ok(Some(Candidate { digest, size, since_ms, urgency, turn, retry_at_ms, holders, comers: Vec::new() }))
         };
         let mut candidates = Vec::new();
         // Many are urged that are not lacking here: they take no place.
@@ -200,10 +222,10 @@ async fn close_candidates(
             if candidates.len() >= waited_close {
                 break;
             }
-            candidates.extend(look(digest, Urgency::Waited, since_ms, 0)?);
+            candidates.extend(look(digest, Urgency::Waited, NO_TURN, since_ms, 0)?);
         }
-        for (retry_at_ms, since_ms, digest) in backlog {
-            candidates.extend(look(digest, Urgency::Backlog, since_ms, retry_at_ms)?);
+        for (turn, retry_at_ms, since_ms, digest) in backlog {
+            candidates.extend(look(digest, Urgency::Backlog, turn, since_ms, retry_at_ms)?);
         }
         let lines_up =
             |candidate: &&mut Candidate| candidate.urgency == Urgency::Backlog && candidate.size < SMALL_BLOB_BYTES;

@@ -16,6 +16,9 @@ pub(crate) enum Urgency {
     Waited,
 }
 
+/// Behind all that have a turn.
+pub(crate) const NO_TURN: usize = usize::MAX;
+
 /// A wanted blob.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Candidate {
@@ -26,6 +29,8 @@ pub(crate) struct Candidate {
     /// urgency. Unit: milliseconds.
     pub(crate) since_ms: u64,
     pub(crate) urgency: Urgency,
+    /// Its place in the line of the repositories' turns; [`NO_TURN`] outside of it.
+    pub(crate) turn: usize,
     /// Not before this time. Unit: milliseconds of the room's clock.
     pub(crate) retry_at_ms: u64,
     /// Nodes that hold it.
@@ -114,7 +119,7 @@ struct Batch {
     urgency: Urgency,
 }
 
-/// Decides. Urgent candidates first, then the oldest; small ones share a stream per source; whoever backs off, or has only
+/// Decides. Urgent candidates first, then by turns, then the oldest; small ones share a stream per source; whoever backs off, or has only
 /// resting holders, waits; never more transfers in a lane than it has slots.
 pub(crate) fn plan(input: &Input<'_>) -> Plan {
     let mut plan = Plan::default();
@@ -168,7 +173,7 @@ fn sorted<'a>(input: &'a Input<'_>) -> Vec<&'a Candidate> {
         .filter(|candidate| !input.in_flight.contains(&candidate.digest) && seen.insert(candidate.digest))
         .collect();
     candidates.sort_by_key(|candidate| {
-        (std::cmp::Reverse(candidate.urgency), candidate.since_ms, candidate.size, candidate.digest)
+        (std::cmp::Reverse(candidate.urgency), candidate.turn, candidate.since_ms, candidate.size, candidate.digest)
     });
     candidates
 }

@@ -14,6 +14,7 @@ fn candidate(byte: u8, size: u64) -> Candidate {
         size,
         since_ms: u64::from(byte),
         urgency: Urgency::Backlog,
+        turn: NO_TURN,
         retry_at_ms: 0,
         holders: vec![A],
         comers: Vec::new(),

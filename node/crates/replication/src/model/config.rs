@@ -97,6 +97,9 @@ pub(crate) const FAR_AHEAD_BYTES: u64 = 8 * 1024 * 1024;
 /// Landed flights that wait for their settlement beyond which no more begin: without a quorum clients are served straight
 /// from holders then, and nothing more is kept. Every one of them costs memory, a pinned copy on the disk and its report.
 pub(crate) const UNSETTLED_MAX: usize = 1_024;
+/// Repositories whose turns at the backlog are known at once, and the next blobs of each.
+pub(crate) const TURNS_MAX: usize = 16;
+pub(crate) const TURN_BLOBS_MAX: usize = 16;
 /// Most digests remembered as urgent or as backing off.
 pub(crate) const REMEMBERED_MAX: usize = 10_000;
 /// Size of a group. Unit: bytes.

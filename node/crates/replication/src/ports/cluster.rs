@@ -1,13 +1,13 @@
 //! What transfers need to know of the cluster: a narrow port onto `consensus` and the state that it keeps, so that flights,
 //! readers and reports can be tested against real blob stores without a Raft cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use blobs::handle::Section;
 use blobs::sketch::Element;
 use consensus::{Applied, ChannelClass, Demand, Origin, ProposeError, Watched};
-use domain::{CopyId, Digest, NodeId, RegionId};
+use domain::{CopyId, Digest, NodeId, RegionId, RepositoryName};
 use futures_util::future::BoxFuture;
 use state::command::{Command, StoreClaim};
 use state::rows::{self, Places, RegionState, Way};
@@ -15,6 +15,7 @@ use state::view::{self, View};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
+use crate::model::config::{TURN_BLOBS_MAX, TURNS_MAX};
 use crate::model::facts::{Below, Beside, Count, Facts, Held, Peer, Unseen, Wish};
 
 /// Rows read at once when copies are counted.
@@ -32,6 +33,8 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     fn comers(&self, digests: &[Digest]) -> Result<Vec<Vec<NodeId>>, view::Error>;
     /// Backlog rows of this region after `last`.
     fn wanted(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<rows::Wanted>, view::Error>;
+    /// Blobs that this region lacks of the newest tags of the next repositories.
+    fn needs(&self, after: Option<RepositoryName>) -> Result<BTreeMap<RepositoryName, Vec<Digest>>, view::Error>;
     /// Regions that want something.
     fn regions_behind(&self) -> Result<Vec<RegionId>, view::Error>;
     /// Backlog rows of any region after `last`, each with who holds its blob.
@@ -132,6 +135,10 @@ impl Cluster for consensus::Handle {
 
     fn wanted(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<rows::Wanted>, view::Error> {
         self.local()?.wanted(self.identity().region, last, limit)
+    }
+
+    fn needs(&self, after: Option<RepositoryName>) -> Result<BTreeMap<RepositoryName, Vec<Digest>>, view::Error> {
+        self.local()?.needs(self.identity().region, after, TURNS_MAX, TURN_BLOBS_MAX)
     }
 
     fn regions_behind(&self) -> Result<Vec<RegionId>, view::Error> {

@@ -142,9 +142,7 @@ impl Entry<'_> {
             }
             Command::CallOffDeparture { region: id } => Deed::new("region.stay", region(*id)?),
             Command::SetPolicy(change) => policy(change),
-            Command::SetNodeAddress { node, peer_address } => {
-                Deed::new("node.address", node).with("address", peer_address)
-            }
+            Command::SetNodeAddress { node, peer_address: to } => Deed::new("node.address", node).with("address", to),
             Command::RaiseFormat { level } => Deed::new("format.raise", level),
             Command::SetCertificate(row) => certificate(row),
             Command::Events(change) => return Ok(events(change)),

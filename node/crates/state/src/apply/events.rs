@@ -1,7 +1,8 @@
 //! Events: written by the entry that causes them, so that a snapshot carries them like any other row (decision 0035).
 //!
 //! `region-ready` alone has a command of its own. A tag that moves is *awaited* in each region that keeps its blobs, until the
-//! node there says that it has arrived: only that node knows that it has applied the tag.
+//! node there says that it has arrived: only that node knows that it has applied the tag. Those rows also say whose turn it
+//! is in a backlog, so they are written whether `region-ready` is recorded or not.
 
 use domain::event::{Kind, Kinds, Position};
 use domain::{NodeId, RegionId, RepositoryName, Revision, Tag};
@@ -121,12 +122,11 @@ impl Entry<'_> {
         if !self.has_events() {
             return Ok(());
         }
-        let is_awaited = exists && self.records_arrivals()?;
         let (_, placement) = self.state.placement_of(repository.as_str())?;
         for (region, row) in self.state.regions()? {
             let key = awaited_key(region, repository, tag);
             let keeps = row.state != RegionState::Leaving && placement.includes(region);
-            if is_awaited && keeps && !self.state.is_witness(region)? {
+            if exists && keeps && !self.state.is_witness(region)? {
                 self.state.put(key, &AwaitedRow(self.index))?;
             } else {
                 self.state.delete(key)?;

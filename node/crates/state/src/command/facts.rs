@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use domain::digest::encode_hex;
 use domain::{Digest, RepositoryName};
 
 use super::{
@@ -201,8 +202,7 @@ impl Command {
                 ("genesis", [node(first), about![cluster: cluster, durability: durability]].concat())
             }
             Command::Tick { elapsed_ms, hash_index, hash } => {
-                let hash: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
-                ("tick", about![elapsed_ms: elapsed_ms, hash_index: hash_index, hash: hash])
+                ("tick", about![elapsed_ms: elapsed_ms, hash_index: hash_index, hash: encode_hex(hash)])
             }
             Command::MintNode { node: new, replace, witness, .. } => {
                 let witness = list(witness.then_some("yes"));

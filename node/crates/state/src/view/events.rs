@@ -1,9 +1,9 @@
 //! Events and webhooks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use domain::event::Position;
-use domain::{RegionId, RepositoryName, Revision, Tag};
+use domain::{Digest, RegionId, RepositoryName, Revision, Tag};
 
 use super::{Error, View};
 use crate::access::covers;
@@ -14,15 +14,15 @@ use crate::table::events::{
     webhook_key, webhooks,
 };
 use crate::table::read::{Read, decode};
-use crate::table::space::{self, Space};
+use crate::table::space::{self, Key, Space};
 
 /// How much of an image a region has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Presence {
     /// Every byte that the registry was given of it.
     Whole,
-    /// Blobs are yet to come.
-    Coming,
+    /// Blobs are yet to come; these are the first.
+    Lacks(Vec<Digest>),
     /// It will not be whole there: it is placed elsewhere, or a manifest of it was deleted.
     Never,
 }
@@ -106,16 +106,58 @@ impl View {
         })
     }
 
+    /// Up to `blobs_max` blobs that a region lacks of the tags it waits for, in each of the next `repositories_max` repositories.
+    /// After the last one comes the first.
+    pub fn needs(
+        &self,
+        region: RegionId,
+        mut after: Option<RepositoryName>,
+        repositories_max: usize,
+        blobs_max: usize,
+    ) -> Result<BTreeMap<RepositoryName, Vec<Digest>>, Error> {
+        let (prefix, mut needs) = (awaited_in(region), BTreeMap::new());
+        while needs.len() < repositories_max {
+            // No tag begins with that byte.
+            let last = after
+                .as_ref()
+                .map(|name| Key::of(Space::AwaitedTags).region(region).repository(name).raw(&[0xff]).done());
+            let tags = self.list(&prefix, last, blobs_max, |key, _| tag_in(key, prefix.len()))?;
+            let repository = match tags.first() {
+                Some((repository, _)) if !needs.contains_key(repository) => repository,
+                None if after.take().is_some() => continue,
+                _ => break,
+            };
+            let mut blobs = Vec::new();
+            for (_, tag) in tags.iter().filter(|(of, _)| of == repository) {
+                if blobs.len() < blobs_max
+                    && let Presence::Lacks(mut more) =
+                        self.presence(region, repository, tag, blobs_max - blobs.len())?
+                {
+                    more.retain(|blob| !blobs.contains(blob));
+                    blobs.append(&mut more);
+                }
+            }
+            needs.insert(after.insert(repository.clone()).clone(), blobs);
+        }
+        Ok(needs)
+    }
+
     /// Whether there are tags from before a region's backfill that it does not wait for yet.
     pub fn has_more_to_await(&self, region: RegionId) -> Result<bool, Error> {
         Ok(self.rows.has(&refill_key(region))?)
     }
 
-    /// How much a region has of what a tag names, through all indexes.
-    pub fn presence(&self, region: RegionId, repository: &RepositoryName, tag: &Tag) -> Result<Presence, Error> {
+    /// How much a region has of what a tag names, through all indexes. It stops looking at `limit` blobs that it lacks.
+    pub fn presence(
+        &self,
+        region: RegionId,
+        repository: &RepositoryName,
+        tag: &Tag,
+        limit: usize,
+    ) -> Result<Presence, Error> {
         let keeps = self.placement(repository)?.1.includes(region) && !self.rows.is_witness(region)?;
         let Some(row) = self.tag(repository, tag)?.filter(|_| keeps) else { return Ok(Presence::Never) };
-        let (mut seen, mut manifests) = (BTreeSet::new(), vec![row.digest]);
+        let (mut seen, mut manifests, mut lacking) = (BTreeSet::new(), vec![row.digest], Vec::new());
         while let Some(manifest) = manifests.pop() {
             for child in self.children(repository, &manifest)?.into_iter().filter(|child| seen.insert(child.digest)) {
                 // What a sparse manifest lacked may have been pushed since.
@@ -123,7 +165,10 @@ impl View {
                     (child.manifest || child.missing) && self.manifest(repository, &child.digest)?.is_some();
                 let is_blob = child.blob && self.link(repository, &child.digest)?.is_some_and(|link| link.present);
                 if is_blob && self.holders(&child.digest)?.iter().all(|holder| holder.region != region) {
-                    return Ok(Presence::Coming);
+                    lacking.push(child.digest);
+                    if lacking.len() >= limit {
+                        return Ok(Presence::Lacks(lacking));
+                    }
                 }
                 if is_manifest {
                     manifests.push(child.digest);
@@ -132,6 +177,6 @@ impl View {
                 }
             }
         }
-        Ok(Presence::Whole)
+        Ok(if lacking.is_empty() { Presence::Whole } else { Presence::Lacks(lacking) })
     }
 }

@@ -26,8 +26,8 @@ pub(crate) fn subscription() -> Subscription {
 
 /// What the node of a region would report now.
 pub(super) fn arrivals(view: &View, region: RegionId) -> Vec<Arrival> {
-    let judge = |(repository, tag, since)| match view.presence(region, &repository, &tag).unwrap() {
-        Presence::Coming => None,
+    let judge = |(repository, tag, since)| match view.presence(region, &repository, &tag, 1).unwrap() {
+        Presence::Lacks(_) => None,
         presence => Some(Arrival { repository, tag, since, is_whole: presence == Presence::Whole }),
     };
     view.awaited_tags(region, None, 500).unwrap().into_iter().filter_map(judge).collect()
@@ -114,7 +114,7 @@ fn a_region_is_ready_with_the_last_blob_below_the_newest_move_of_a_tag() {
     assert_eq!(report(&mut world, 3), ["region-ready t c"]);
     assert!(report(&mut world, 3).is_empty());
     world.done(Command::DeleteManifest { repository: repo("r"), digest: digest(102) });
-    assert_eq!(world.view().presence(RegionId(2), &repo("r"), &tag("t")).unwrap(), Presence::Never);
+    assert_eq!(world.view().presence(RegionId(2), &repo("r"), &tag("t"), 1).unwrap(), Presence::Never);
     assert!(report(&mut world, 2).is_empty());
 }
 
@@ -161,4 +161,19 @@ fn only_the_newest_claim_moves_a_cursor() {
     assert_eq!(cursor_after(&mut world, new), Position::before(Revision(1)), "a report under way undoes no replay");
     world.done(hook(HookChange::Remove));
     assert_eq!(world.view().event_log().unwrap().recorded(), Kinds::USUAL);
+}
+
+#[test]
+fn what_repositories_need_is_read_round_and_round() {
+    let mut world = World::three();
+    for (blob, name) in [(1, "a"), (2, "a"), (3, "a"), (4, "a/b"), (5, "c")] {
+        world.record(name, blob, 1);
+        world.held(2, &[blob]);
+        world.stored(put(name, 100 + blob, &[blob], &[&format!("t{blob}")]));
+    }
+    let needs = |after: Option<&str>| {
+        let needs = world.view().needs(RegionId(3), after.map(repo), 2, 2).unwrap();
+        needs.into_values().flatten().map(|blob| blob.raw()[0]).collect::<Vec<_>>()
+    };
+    assert_eq!([needs(None), needs(Some("a")), needs(Some("a/b"))], [vec![1, 2, 4], vec![4, 5], vec![1, 2, 5]]);
 }
