@@ -133,7 +133,6 @@ async fn renew(rooms: &Rooms, names: &Names) {
             && let Err(error) = tend(rooms, names, row, &mut ordered).await
         {
             tracing::debug!(%error, "the cluster's certificate is seen to later");
-            // A certificate that could not be saved still counts at its authority.
             tokio::time::sleep(AGAIN).await;
         }
     }
@@ -154,6 +153,10 @@ async fn tend(
     }
     let zone = rooms.metadata.local().and_then(|view| view.dns_zone()).ok().flatten();
     let name = zone.map(|zone| zone.served.name.to_ascii_lowercase()).unwrap_or_default();
+    if row.failures > 0 {
+        // Another leader may have failed a moment ago.
+        ordered.get_or_insert_with(clock::now);
+    }
     let since = ordered.map_or(Duration::MAX, |at| at.elapsed());
     if !is_acme || !is_due(&row, Pair::parse(&row.chain, &secrets.key).ok().as_ref(), &name, since, now()) {
         return Ok(());
@@ -181,7 +184,13 @@ async fn tend(
             row.failures = row.failures.saturating_add(1);
         }
     }
-    save(rooms, Origin::system(), row, &secrets).await?;
+    // What was issued counts at the authority, and the next order may be weeks away: it is not thrown away for a lost quorum.
+    while let Err(error) = save(rooms, Origin::system(), row.clone(), &secrets).await {
+        if !error.is_retryable() {
+            return Err(error);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
     publish(rooms, Vec::new()).await.map(drop)
 }
 

@@ -12,6 +12,9 @@ use crate::certificate::{Certificate, now};
 use crate::issuance::{self, Authority, Secrets};
 use crate::phase::Rooms;
 
+/// The row has to have room for chain and key beside these. Unit: bytes.
+const AUTHORITY_BYTES_MAX: usize = 32 * 1024;
+
 async fn row(rooms: &Rooms, demand: Demand) -> Result<rows::Certificate, Status> {
     let view = rooms.metadata.view(demand, None).await.map_err(|error| from_read(&error))?;
     Ok(view.certificate().map_err(|error| from_state(&error))?.unwrap_or_default())
@@ -37,6 +40,12 @@ pub(super) async fn set(rooms: &Rooms, origin: Origin, request: SetCertRequest) 
         Some(Source::Acme(AcmeAuthority { directory, contact, authorities })) => {
             if !Authority::is_directory(&directory) {
                 return Err(wrong("an ACME directory is a URL that begins with https://", ""));
+            }
+            if directory.len() + contact.len() + authorities.len() > AUTHORITY_BYTES_MAX {
+                return Err(wrong(
+                    "the authorities have more than 32 KiB",
+                    "name only the one that vouches for this server",
+                ));
             }
             (row.directory, secrets.authority) = (directory, Authority { authorities, contact, account: None });
         }

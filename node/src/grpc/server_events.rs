@@ -199,7 +199,7 @@ fn webhook(view: &View, standing: Standing) -> Result<Webhook, view::Error> {
     })
 }
 
-/// What `status` should say of the webhooks that this node owns.
+/// What `status` should say of the webhooks that this node owns; the leader speaks of those whose region is silent.
 pub(super) fn remarks(rooms: &Rooms) -> Vec<String> {
     let all = rooms.metadata.local().and_then(|view| Standing::all(&view)).unwrap_or_default();
     let mut remarks = Vec::new();
@@ -210,5 +210,19 @@ pub(super) fn remarks(rooms: &Rooms) -> Vec<String> {
         );
         remarks.extend((parked > 0).then(|| format!("webhook {name} has parked events: {parked}")));
     }
+    for one in all.iter().filter(|one| one.behind > 0 && rooms.metadata.quorum().is_leader) {
+        if one.hook.subscription.region.is_some_and(|region| is_silent(rooms, region)) {
+            remarks.push(format!("webhook {} waits for its region; events behind: {}", one.name, one.behind));
+        }
+    }
     remarks
+}
+
+/// Whether another region is there, and no node of it was heard lately.
+fn is_silent(rooms: &Rooms, region: RegionId) -> bool {
+    let Ok((Some(_), nodes)) = rooms.metadata.local().and_then(|view| Ok((view.region(region)?, view.nodes()?))) else {
+        return false;
+    };
+    let mut own = nodes.iter().filter(|node| node.region == region && !node.removed);
+    region != rooms.metadata.identity().region && own.all(|node| rooms.metadata.round_trip(node.id).is_none())
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use axum::body::Body;
 use consensus::Demand;
-use domain::Revision;
 use domain::event::Kind;
 use domain::path::Resource;
 use domain::query::Query;
-use events::{FeedError, Page, Start};
+use domain::{RepositoryName, Revision};
+use events::{FeedError, Notice, Page, Start};
 use futures_util::stream::{self, StreamExt as _};
 use http::request::Parts;
 use http::{Method, Response, header};
@@ -112,6 +112,15 @@ impl Reader {
                 && client.sees(&access, fact.repository.as_ref())
         };
         page.notices.retain(|notice| notice.fact().is_none_or(is_shown));
+        for notice in &mut page.notices {
+            // A mount names a second repository.
+            if let Notice::Event(event) = notice
+                && event.fact.kind == Kind::BlobMounted
+                && !client.sees(&access, RepositoryName::parse(&event.fact.name).ok().as_ref())
+            {
+                event.fact.name.clear();
+            }
+        }
         Ok(page)
     }
 

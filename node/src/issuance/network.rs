@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use consensus::ChannelClass;
 use domain::{NodeId, Revision};
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use proto::admin::LookAroundRequest;
 use proto::admin::admin_client::AdminClient;
 use runtime::clock;
@@ -13,8 +13,8 @@ use state::view;
 use crate::dns::Names;
 use crate::phase::Rooms;
 
-/// How long a name server is waited for. One that is silent then counts as down, and as silent to the authority too: a region
-/// that is lost must not let the certificate of all others run out.
+/// How long a name server is waited for. Then the authority is told all the same, and may not meet it: a region that is
+/// lost or stuck must not let the certificate of all others run out.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const ASK_MAX: Duration = Duration::from_secs(3);
 const ASK_EVERY: Duration = Duration::from_millis(100);
@@ -44,18 +44,10 @@ pub(super) async fn await_answered(rooms: &Rooms, names: &Names, revision: Revis
         return Err("no node is a name server: set dns.listen in their configurations".to_owned());
     }
     let one = |node| async move {
-        loop {
-            match answered(rooms, names, node).await {
-                Some(answered) if answered >= revision => return Ok(()),
-                _ if clock::now() < until => tokio::time::sleep(ASK_EVERY).await,
-                Some(_) => {
-                    return Err(format!(
-                        "the name server of node {node} is behind, and would answer without the proof"
-                    ));
-                }
-                None => return Ok(()),
-            }
+        while answered(rooms, names, node).await < Some(revision) && clock::now() < until {
+            tokio::time::sleep(ASK_EVERY).await;
         }
     };
-    try_join_all(servers.into_iter().map(one)).await.map(drop)
+    join_all(servers.into_iter().map(one)).await;
+    Ok(())
 }

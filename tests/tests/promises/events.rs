@@ -50,8 +50,14 @@ async fn a_reader_goes_on_in_any_region_and_sees_only_what_it_may_pull() {
     put("hidden/app", "hidden-1").await;
     put("team/app", "v1").await;
     at(0).expect(Ask::new(Method::GET, MOVES), StatusCode::UNAUTHORIZED).await.expect("nobody without a login");
+    operator.run("events --record tag-moved,blob-mounted").await;
+    let blob = &Image::new(1, &[]).blobs[0];
+    cluster.at(0).push_blob("hidden/app", blob).await.expect("pushed");
+    let mount = Ask::new(Method::POST, format!("/v2/team/app/blobs/uploads/?mount={}&from=hidden/app", blob.digest()));
+    cluster.at(0).expect(mount, StatusCode::CREATED).await.expect("mounted");
     let all = get(&readers[1], "/v2/_events").await;
     assert!(all["events"].as_array().expect("a list").iter().all(|event| event["repository"] == "team/app"), "{all}");
+    assert!(all.to_string().contains("blob-mounted") && !all.to_string().contains("hidden"), "{all}");
     let token = get(&readers[0], "/token?scope=registry:catalog:*").await;
     let narrow = at(0).showing(format!("Bearer {}", token["token"].as_str().expect("a token")));
     assert!(tags(&get(&narrow, "/v2/_events").await).is_empty(), "a token is an upper bound");
@@ -83,6 +89,13 @@ async fn a_reader_goes_on_in_any_region_and_sees_only_what_it_may_pull() {
     // A node that stops does not wait for it.
     let _open = cluster.at(0).open(stream).await.expect("a stream");
     cluster.finish().await;
+}
+
+async fn await_remark(operator: &Operator, words: &str) {
+    let look = || async {
+        operator.attempt("status").await.and_then(|said| if said.contains(words) { Ok(()) } else { Err(said) })
+    };
+    wait::until(words, PATIENCE, look).await;
 }
 
 /// Waits until tokyo, which is cut off, needs a snapshot.
@@ -148,6 +161,7 @@ async fn a_region_that_is_ready_has_the_image_also_after_a_cut_a_snapshot_and_a_
     cluster.cut(2);
     push(&cluster, count / 3..count).await;
     await_purge(&cluster).await;
+    await_remark(&operator, "webhook deploy waits for its region").await;
     cluster.heal(2);
     all_ready(count).await;
     assert!(metric(&cluster.regions[2], "longshore_snapshots_installed_total").await.expect("a metric") > installed);

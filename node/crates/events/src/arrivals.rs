@@ -38,19 +38,17 @@ pub(crate) async fn run(metadata: consensus::Handle) {
     }
 }
 
-/// Goes through all awaited tags once. Gives the time spent on full pages of which nothing had arrived.
+/// Goes through all awaited tags once. Gives the time spent on tags that have not arrived.
 async fn round(metadata: &consensus::Handle) -> Result<Duration, Box<dyn std::error::Error + Send + Sync>> {
     let (node, region) = (metadata.identity().node, metadata.identity().region);
     let propose = |change| metadata.propose(Origin::system(), Command::Events(change));
     let (mut last, mut in_vain) = (None, Duration::ZERO);
     loop {
-        let began = clock::now();
-        let (arrivals, next) = rows::read(metadata.local()?, move |view| page(view, region, last)).await?;
+        let (arrivals, next, spent) = rows::read(metadata.local()?, move |view| page(view, region, last)).await?;
         if !arrivals.is_empty() {
             propose(Events::Arrived(node, arrivals)).await?;
-        } else if next.is_some() {
-            in_vain += began.elapsed();
         }
+        in_vain += spent;
         last = next;
         if last.is_none() {
             break;
@@ -68,17 +66,20 @@ async fn round(metadata: &consensus::Handle) -> Result<Duration, Box<dyn std::er
 
 type Cursor = Option<(RepositoryName, Tag)>;
 
-/// What has arrived of the next awaited tags, and after which there are more.
-fn page(view: &View, region: RegionId, last: Cursor) -> Result<(Vec<Arrival>, Cursor), view::Error> {
+/// What has arrived of the next awaited tags, after which there are more, and the time spent on the others.
+fn page(view: &View, region: RegionId, last: Cursor) -> Result<(Vec<Arrival>, Cursor, Duration), view::Error> {
     let awaited = view.awaited_tags(region, last.as_ref(), ARRIVALS_MAX)?;
     let next = awaited.get(ARRIVALS_MAX - 1).map(|(repository, tag, _)| (repository.clone(), tag.clone()));
-    let mut arrivals = Vec::new();
+    let (mut arrivals, mut in_vain) = (Vec::new(), Duration::ZERO);
     for (repository, tag, since) in awaited {
+        let began = clock::now();
         let presence = view.presence(region, &repository, &tag, 1)?;
-        if !matches!(presence, Presence::Lacks(_)) {
+        if let Presence::Lacks(_) = presence {
+            in_vain += began.elapsed();
+        } else {
             arrivals.push(Arrival { repository, tag, since, is_whole: presence == Presence::Whole });
         }
     }
     arrivals.sort_by_key(|arrival| arrival.since);
-    Ok((arrivals, next))
+    Ok((arrivals, next, in_vain))
 }

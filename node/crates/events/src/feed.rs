@@ -1,9 +1,12 @@
 //! Events in pages, from this region's own state. Every region has the same ones in the same order.
 
+use std::sync::Arc;
+
 use consensus::{Demand, ReadError, Watched};
 use domain::event::Position;
 use domain::{ClusterId, Revision};
 use state::view::{self, Freshness};
+use tokio::sync::Semaphore;
 
 use crate::notice::{self, Notice};
 use crate::rows;
@@ -53,7 +56,11 @@ pub enum FeedError {
 
 /// Reads events. Cheap to clone.
 #[derive(Clone)]
-pub struct Feed(consensus::Handle);
+pub struct Feed {
+    metadata: consensus::Handle,
+    /// However many read through all events, they take one thread from pulls and pushes.
+    turn: Arc<Semaphore>,
+}
 
 /// Incarnation and position in an id of this cluster.
 fn parse(cluster: ClusterId, id: &str) -> Option<(u32, Position)> {
@@ -70,17 +77,17 @@ fn resume(incarnation: u32, position: Position, recoveries: &[(u32, Revision)]) 
 impl Feed {
     /// The feed of a node.
     pub fn new(metadata: consensus::Handle) -> Feed {
-        Feed(metadata)
+        Feed { metadata, turn: Arc::new(Semaphore::new(1)) }
     }
 
     /// The cluster that ids name.
     pub fn cluster(&self) -> ClusterId {
-        self.0.identity().cluster
+        self.metadata.identity().cluster
     }
 
     /// The next page, which may be empty.
     pub async fn page(&self, start: &Start, demand: Demand) -> Result<Page, FeedError> {
-        let (view, cluster) = (self.0.view(demand, None).await?, self.cluster());
+        let (view, cluster) = (self.metadata.view(demand, None).await?, self.cluster());
         let log = view.event_log().map_err(ReadError::from)?;
         let mut incarnation = view.meta().map_err(ReadError::from)?.map_or(0, |meta| meta.incarnation);
         let after = match start {
@@ -94,6 +101,7 @@ impl Feed {
             }
         };
         let (revision, freshness) = (view.revision(), view.freshness());
+        let _turn = self.turn.acquire().await;
         let notices = rows::read(view, move |view| Notice::after(view, after, PAGE)).await.map_err(ReadError::from)?;
         let end = notices.last().map_or(after, Notice::position);
         let next = notice::id(cluster, incarnation, end);
@@ -102,8 +110,8 @@ impl Feed {
 
     /// Waits until there are events after a page, or the state cannot say. Give it a deadline; it may be dropped.
     pub async fn news(&self, page: &Page) {
-        let mut applied = self.0.watch(Watched::Applied);
-        let newest = || Ok::<_, view::Error>(self.0.local()?.event_log()?.newest);
+        let mut applied = self.metadata.watch(Watched::Applied);
+        let newest = || Ok::<_, view::Error>(self.metadata.local()?.event_log()?.newest);
         while newest().is_ok_and(|newest| newest <= page.end) && applied.changed().await.is_ok() {
             // Many readers must not each look at every entry.
             tokio::time::sleep(rows::PACE).await;

@@ -19,8 +19,10 @@ use crate::notice::Notice;
 
 /// Requests under way to one receiver.
 const FLIGHTS_MAX: usize = 8;
-/// How often a suspect event has to fail against the evidence before it is parked.
+/// How often an event has to fail against the evidence, and beyond the threshold, before it is parked.
 const STRIKES: u32 = 3;
+/// A receiver that takes no event between so many parked ones is broken, whatever it says to pings.
+const PARKED_IN_A_ROW_MAX: u32 = 5;
 /// How often the pause doubles while a receiver is down.
 const DOUBLINGS_MAX: u32 = 5;
 
@@ -63,7 +65,7 @@ struct Item {
     /// Failures that may be its own fault, and those of them against the evidence.
     failures: u32,
     strikes: u32,
-    /// Successes of the queue when it failed last, and whether a ping has left since.
+    /// Successes of the queue when it failed last (the most before its first failure), and whether a ping has left since.
     successes: u64,
     has_pinged: bool,
 }
@@ -83,8 +85,9 @@ pub(crate) struct Queue {
     flights: usize,
     /// Requests that the receiver took, pings too.
     successes: u64,
-    /// Failures since it last took an event.
+    /// Failures since it last took an event, and events parked since.
     in_a_row: u32,
+    parked_in_a_row: u32,
     /// Nothing leaves before.
     held_until_ms: u64,
     delivered: u64,
@@ -105,6 +108,7 @@ impl Queue {
             flights: 0,
             successes: 0,
             in_a_row: 0,
+            parked_in_a_row: 0,
             held_until_ms: 0,
             delivered,
             failed,
@@ -124,7 +128,7 @@ impl Queue {
             stage,
             failures: 0,
             strikes: 0,
-            successes: 0,
+            successes: u64::MAX,
             has_pinged: false,
         });
     }
@@ -216,10 +220,12 @@ impl Queue {
             Stage::Waits { until_ms: 0 }
         } else if answer.is_success() {
             self.delivered += flight.notices.len() as u64;
-            self.in_a_row = 0;
+            (self.in_a_row, self.parked_in_a_row) = (0, 0);
             Stage::Done
         } else if self.blame(flight, answer) {
-            parked = Some(flight.notices[0].position());
+            // A gap that the receiver has refused so often has been told: a position could not stand for it.
+            parked = flight.notices[0].fact().map(|_| flight.notices[0].position());
+            self.parked_in_a_row += 1;
             self.parked.extend(parked.filter(|position| !self.parked.contains(position)));
             Stage::Done
         } else {
@@ -241,16 +247,19 @@ impl Queue {
     fn blame(&mut self, flight: &Flight, answer: Answer) -> bool {
         self.failed += 1;
         self.in_a_row = self.in_a_row.saturating_add(1);
-        let (threshold, successes, has_room) =
-            (self.patience.threshold, self.successes, self.parked.len() < WEBHOOK_WINDOW);
+        let (threshold, successes, has_room) = (
+            self.patience.threshold,
+            self.successes,
+            self.parked.len() < WEBHOOK_WINDOW && self.parked_in_a_row < PARKED_IN_A_ROW_MAX,
+        );
         let head = self.item(flight.items[0]);
         let takes_others = flight.successes > std::mem::replace(&mut head.successes, successes);
         if answer.is_outage() {
             return false;
         }
-        head.strikes += u32::from(head.failures >= threshold && (takes_others || answer.rejects_event()));
+        head.strikes += u32::from(takes_others || answer.rejects_event());
         head.failures = head.failures.saturating_add(1);
-        head.strikes >= STRIKES && has_room
+        head.strikes >= STRIKES && head.failures >= threshold.saturating_add(STRIKES) && has_room
     }
 
     /// When what has failed is tried again.

@@ -85,6 +85,14 @@ fn a_poisonous_event_is_parked_and_the_rest_goes_on_in_order() {
 }
 
 #[test]
+fn a_receiver_that_takes_nothing_but_pings_has_few_events_parked() {
+    let (rows, mut queue) = (events(100, 3), Queue::new(PATIENCE, Progress::default(), Vec::new()));
+    run(&mut queue, &rows, 0..86_400, |sent| if sent.is_empty() { OK } else { Answer(500) });
+    assert_eq!(queue.progress().parked.len(), 5);
+    assert_eq!(run(&mut queue, &rows, 86_400..86_500, |_| OK).len(), 95);
+}
+
+#[test]
 fn a_receiver_that_asks_for_time_gets_it() {
     let mut queue = Queue::new(PATIENCE, Progress::default(), Vec::new());
     fill(&mut queue, &events(9, 9));

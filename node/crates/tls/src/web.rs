@@ -19,12 +19,15 @@ use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tower_service::Service;
 
 use crate::client::Client;
 
 /// Longest that a connection may take to come about.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
+/// After so long the next address of a server is tried as well.
+const HEAD_START: Duration = Duration::from_millis(250);
 /// How long a connection without a question is kept. Many servers close theirs after a minute.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// Connections without a question that are kept for each server.
@@ -128,10 +131,11 @@ async fn dial(Dialer { client, resolve }: Dialer, server: Uri) -> io::Result<Wir
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     let is_encrypted = server.scheme_str() == Some("https");
     let port = server.port_u16().unwrap_or(if is_encrypted { 443 } else { 80 });
-    let stream = match resolve {
-        Some(resolve) => TcpStream::connect(resolve().await?.as_slice()).await?,
-        None => TcpStream::connect((bare, port)).await?,
+    let addresses = match resolve {
+        Some(resolve) => resolve().await?,
+        None => tokio::net::lookup_host((bare, port)).await?.collect(),
     };
+    let stream = connect(&addresses).await?;
     stream.set_nodelay(true)?;
     let stream: Box<dyn Stream> = match client {
         Some(client) if is_encrypted => Box::new(client.connect(host, stream).await?),
@@ -139,6 +143,25 @@ async fn dial(Dialer { client, resolve }: Dialer, server: Uri) -> io::Result<Wir
         _ => Box::new(stream),
     };
     Ok(Wire(TokioIo::new(stream)))
+}
+
+/// Connects to the first address that answers. One that swallows packets has a head start, and not all the time (RFC 8305 §5).
+async fn connect(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let (mut attempts, mut rest) = (JoinSet::new(), addresses.iter());
+    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    loop {
+        if let Some(address) = rest.next() {
+            attempts.spawn(TcpStream::connect(*address));
+        }
+        match tokio::time::timeout(HEAD_START, attempts.join_next()).await {
+            Ok(Some(ended)) => match ended? {
+                Ok(stream) => return Ok(stream),
+                Err(error) => failure = error,
+            },
+            Ok(None) => return Err(failure),
+            Err(_) => {}
+        }
+    }
 }
 
 impl Connection for Wire {
@@ -180,5 +203,24 @@ impl Write for Wire {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write_vectored(context, slices)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_address_that_never_answers_does_not_hide_the_next() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let (full, open) = (socket.listen(0).unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let addresses = [&full, &open].map(|listener| listener.local_addr().unwrap());
+        // Linux answers nobody while a listener's queue is full.
+        let _queued = TcpStream::connect(addresses[0]).await.unwrap();
+        tokio::time::timeout(CONNECT_MAX * 6, connect(&addresses)).await.expect("in time").unwrap();
+        assert_eq!(connect(&[]).await.unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 }

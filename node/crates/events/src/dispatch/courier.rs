@@ -124,6 +124,9 @@ impl Courier {
     }
 
     pub(super) fn offer(&mut self, page: &[Notice]) {
+        if let Some(Notice::Gap { after, through, .. }) = page.first() {
+            tracing::warn!(webhook = self.shared.name, %after, %through, "a webhook's receiver misses events that are no longer kept");
+        }
         self.queue.offer(page, |notice| format::is_for(&self.shared.subscription, self.bound.as_deref(), notice));
     }
 
