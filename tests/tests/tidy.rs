@@ -78,6 +78,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("ipnet", &["node"]),
     ("libtest-mimic", &["tests"]),
     ("lz4_flex", &["consensus"]),
+    ("maxminddb", &["dns"]),
     ("mimalloc", &["node"]),
     ("object_store", &["blobs"]),
     ("openraft", &["consensus"]),

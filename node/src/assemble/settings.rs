@@ -26,7 +26,7 @@ pub(super) fn blobs_config(own: &Config, cluster: ClusterId) -> blobs::Config {
 /// What the name server takes of the settings. Without addresses of its own it is reached where it listens, or else where the
 /// registry is.
 pub(super) fn dns_settings(own: &Config) -> dns::Settings {
-    let Dns { listen, addresses, server_addresses, answers_max } = &own.dns;
+    let Dns { listen, addresses, server_addresses, answers_max, countries } = &own.dns;
     let listened = listen.map(|listen| listen.ip()).filter(|ip| !ip.is_unspecified());
     let servers = match (listen, listened) {
         (None, _) => Vec::new(),
@@ -34,7 +34,13 @@ pub(super) fn dns_settings(own: &Config) -> dns::Settings {
         (Some(_), Some(listened)) => vec![listened],
         (Some(_), None) => addresses.0.clone(),
     };
-    dns::Settings { listen: *listen, addresses: addresses.0.clone(), servers, limit: answers_max.0 }
+    dns::Settings {
+        listen: *listen,
+        addresses: addresses.0.clone(),
+        servers,
+        limit: answers_max.0,
+        countries: countries.clone(),
+    }
 }
 
 /// What the room of replication takes of the settings.

@@ -110,6 +110,12 @@ fn doors(config: &Config, reader: &Reader) -> Vec<Mistake> {
     mistakes
 }
 
+/// Reads the file of `dns.countries`. Blocks. Errors: what is wrong, in words.
+pub(crate) fn read_countries(path: &Path) -> Result<dns::Atlas, String> {
+    let file = fs::read(path).map_err(|error| format!("{}: {}", path.display(), explain(&error)))?;
+    dns::read_countries(&file).map_err(|error| format!("{}: {error}", path.display()))
+}
+
 /// Whether the directories exist or can be made, and can be written, and log and state have room beside blobs.
 pub(super) fn disks(config: Option<&Config>, reader: &Reader) -> Vec<Mistake> {
     let mut mistakes = Vec::new();
@@ -128,6 +134,9 @@ pub(super) fn disks(config: Option<&Config>, reader: &Reader) -> Vec<Mistake> {
     {
         let remedy = "name PEM files that this user can read: a chain of certificates, and the key of the first";
         mistakes.push(reader.mistake("http", "certificate", error.to_string(), remedy));
+    }
+    if let Some(Err(why)) = config.and_then(|config| config.dns.countries.as_deref()).map(read_countries) {
+        mistakes.push(reader.mistake("dns", "countries", why, "name a table of addresses by country, see docs/dns.md"));
     }
     if let Some(Err(why)) = config.and_then(Config::bucket).map(|bucket| bucket.check()) {
         mistakes.push(reader.mistake(

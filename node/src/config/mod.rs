@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use blobs::BucketConfig;
 
+pub(crate) use check::read_countries;
 pub use example::render as render_example;
 pub use keys::{Config, Dns};
 pub use live::Changes;

@@ -3,11 +3,13 @@
 //! What is answered stands in the replicated state and is the same on every node; what is decided from it, in the crate `dns`.
 //! Here are the sockets, and the looks at other regions.
 
+mod countries;
 mod door;
 mod network;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -49,6 +51,8 @@ pub(crate) struct Settings {
     pub(crate) servers: Vec<IpAddr>,
     /// Answers a second for one network.
     pub(crate) limit: u64,
+    /// The table of addresses by country.
+    pub(crate) countries: Option<PathBuf>,
 }
 
 /// The room. Cheap to clone.
@@ -65,6 +69,7 @@ struct Inner {
     /// None until the node knows what to answer.
     view: Switch<Option<Arc<View>>>,
     defence: Switch<Arc<Defence>>,
+    countries: Switch<Arc<Atlas>>,
     health: Mutex<Health>,
     /// What this node alone saw last.
     seen: Mutex<BTreeMap<RegionId, Seen>>,
@@ -116,6 +121,7 @@ impl Names {
             began: clock::now(),
             stale: Notify::new(),
             view: Switch::new(None),
+            countries: Switch::new(Arc::default()),
             health: Mutex::default(),
             seen: Mutex::default(),
             answered: Family::default(),
@@ -220,7 +226,7 @@ impl Names {
         // What is mapped to a region that has left is decided by the other rules.
         let mapped = state.dns_networks()?.into_iter().filter(|(_, to)| regions.iter().any(|(row, ..)| row.id == *to));
         let mapped: Vec<Block> = mapped.map(|(network, to)| Block::of(network, dns::Origin::Mapped(to))).collect();
-        let atlases = [Arc::new(Atlas::new(&mapped))];
+        let atlases = [Arc::new(Atlas::new(&mapped)), self.0.countries.get()];
         let here = rooms.metadata.identity().region;
         // Where all are unwell this node may be cut off from them: whoever reaches it is best served here, if it can serve. Else
         // those are left that nobody took out on purpose.
@@ -247,6 +253,9 @@ impl Names {
     }
 
     fn refresh(&self, rooms: &Rooms) {
+        if self.0.health.lock().unwrap_or_else(PoisonError::into_inner).is_empty() {
+            return;
+        }
         match self.make(rooms) {
             Ok(view) => self.0.view.set(view.map(Arc::new)),
             // What was answered before is answered on.
@@ -264,16 +273,16 @@ impl Names {
         let secret = rooms.metadata.signer("cookies of DNS").tag(&[]);
         self.0.defence.set(Arc::new(defence(&self.0.settings, secret.as_bytes())));
         tasks.spawn(TaskKind::Worker, "dns: view", self.clone().follow(Arc::clone(rooms), tasks.clone()));
+        if let Some(path) = self.0.settings.countries.clone() {
+            tasks.spawn(TaskKind::Worker, "dns: countries", countries::follow(self.clone(), path, tasks.clone()));
+        }
         tasks.spawn(TaskKind::Worker, "dns: looks", self.clone().look_around(Arc::clone(rooms), tasks.clone()));
     }
 
     /// Follows the rows, from the first look on. Nobody else makes views: an older one could replace a newer one.
     async fn follow(self, rooms: Arc<Rooms>, tasks: Tasks) {
         let mut changes = rooms.metadata.watch(Watched::Cluster);
-        tokio::select! {
-            () = self.0.stale.notified() => {}
-            () = tasks.cancelled() => return,
-        }
+
         loop {
             let (names, reading) = (self.clone(), Arc::clone(&rooms));
             tokio::task::spawn_blocking(move || names.refresh(&reading)).await.ok();

@@ -177,3 +177,33 @@ async fn a_region_whose_registry_nobody_reaches_does_not_name_itself() {
     ask_over_tcp(server(&cluster, 2), NAME, Kind::Ns).await.expect("it answers");
     cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_are_sent_near_to_their_country() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (table, next) = (folder.path().join("countries.csv"), folder.path().join("next"));
+    let write =
+        |text: &str| std::fs::write(&next, text).and_then(|()| std::fs::rename(&next, &table)).expect("written");
+    write("10.1.0.0/16,KR\n10.2.0.0/16,MX\n");
+    let places = ["48.86,2.35", "39.04,-77.49", "35.68,139.69"];
+    let settings = |_: &Cluster, index: usize| {
+        vec![("dns.countries", quoted(table.display())), ("region.place", quoted(places[index]))]
+    };
+    let refused = "the table of countries cannot be used";
+    let cluster = start(Options { allowed: vec![refused], ..Options::default() }, settings).await;
+    cli(&cluster, 0, &["dns", "set", NAME]);
+    cli(&cluster, 0, &["dns", "map", "paris", "10.1.9.0/24"]);
+    for (client, region) in [([10, 1, 0, 1], 2), ([10, 2, 0, 1], 1), ([10, 1, 9, 1], 0)] {
+        await_answer(&cluster, &[0, 1, 2], client.into(), region).await;
+    }
+    write("<html>not found</html>");
+    wait::until("the wrong table to be refused", PATIENCE, || async {
+        let log = std::fs::read_to_string(cluster.regions[0].log()).expect("a log");
+        if log.contains(refused) { Ok(()) } else { Err("no warning".to_owned()) }
+    })
+    .await;
+    await_answer(&cluster, &[0], [10, 1, 0, 1].into(), 2).await;
+    write("10.1.0.0/16,ES\n");
+    await_answer(&cluster, &[0, 1, 2], [10, 1, 0, 1].into(), 0).await;
+    cluster.finish().await;
+}

@@ -85,6 +85,11 @@ impl Health {
         self.0.get(&region).is_none_or(|standing| !standing.is_out)
     }
 
+    /// Whether nobody was looked at yet.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Forgets all others.
     pub fn retain(&mut self, regions: &[RegionId]) {
         self.0.retain(|region, _| regions.contains(region));

@@ -12,12 +12,14 @@
 //! record_set       records of one name and type
 //! choice           the nearest regions
 //! health           which regions are well
+//! countries        the operator's table of addresses by country
 //! atlas            what is known of addresses
 //! ```
 
 mod ask;
 mod atlas;
 mod choice;
+mod countries;
 mod defence;
 mod health;
 mod record_set;
@@ -27,6 +29,7 @@ mod zone;
 
 pub use ask::Over;
 pub use atlas::{Atlas, Block, Origin};
+pub use countries::{BadTable, read_countries};
 pub use defence::{Cookies, Limit};
 pub use health::{Health, Seen};
 pub use reply::{Defence, Request, Said, reply};

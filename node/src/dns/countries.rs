@@ -1,0 +1,39 @@
+//! The file of `dns.countries`: read at start, and again whenever it changes.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runtime::Tasks;
+
+use super::Names;
+use crate::config::read_countries;
+
+/// How often the file is looked at.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+/// Follows the file. One that cannot be used is reported once, and changes nothing.
+pub(super) async fn follow(names: Names, path: PathBuf, tasks: Tasks) {
+    let mut known = None;
+    loop {
+        let stamp =
+            tokio::fs::metadata(&path).await.ok().map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()));
+        if known.replace(stamp) != Some(stamp) {
+            let path = path.clone();
+            let read = tokio::task::spawn_blocking(move || read_countries(&path)).await;
+            match read.unwrap_or_else(|error| Err(error.to_string())) {
+                Ok(atlas) => {
+                    names.0.countries.set(Arc::new(atlas));
+                    names.0.stale.notify_one();
+                    tracing::info!("the table of countries was read");
+                }
+                Err(error) => tracing::warn!(%error, "the table of countries cannot be used, the one before it stays"),
+            }
+        }
+        tokio::select! {
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tasks.cancelled() => return,
+        }
+    }
+}
