@@ -73,10 +73,11 @@ pub(crate) struct Why {
 pub(crate) struct Way {
     pub(crate) region: String,
     pub(crate) kilometres: Option<f64>,
+    pub(crate) round_trip_ms: Option<u32>,
 }
 
 fn why(WireWhy { network, rule, ways, answered }: WireWhy) -> Why {
-    let way = |WireWay { region, kilometres }| Way { region, kilometres };
+    let way = |WireWay { region, kilometres, round_trip_ms }| Way { region, kilometres, round_trip_ms };
     Why { network, rule, ways: ways.into_iter().map(way).collect(), answered }
 }
 

@@ -200,9 +200,10 @@ fn why_page(client: &str, names: &Names, why: &Why, colour: bool) -> String {
             _ => units::DASH.into(),
         };
         let far = way.kilometres.map_or(units::DASH.to_owned(), |far| format!("{far:.0} km"));
-        vec![way.region.clone().into(), Cell::number(far), state]
+        let time = way.round_trip_ms.map_or(units::DASH.to_owned(), |ms| format!("{ms} ms"));
+        vec![way.region.clone().into(), Cell::number(far), Cell::number(time), state]
     };
-    page + &table::render(&["region", "far", ""], &ways.iter().map(row).collect::<Vec<_>>(), colour)
+    page + &table::render(&["region", "distance", "round trip", ""], &ways.iter().map(row).collect::<Vec<_>>(), colour)
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub(super) fn blobs_config(own: &Config, cluster: ClusterId) -> blobs::Config {
 /// What the name server takes of the settings. Without addresses of its own it is reached where it listens, or else where the
 /// registry is.
 pub(super) fn dns_settings(own: &Config) -> dns::Settings {
-    let Dns { listen, addresses, server_addresses, answers_max, countries } = &own.dns;
+    let Dns { listen, addresses, server_addresses, answers_max, round_trips, countries } = &own.dns;
     let listened = listen.map(|listen| listen.ip()).filter(|ip| !ip.is_unspecified());
     let servers = match (listen, listened) {
         (None, _) => Vec::new(),
@@ -39,6 +39,7 @@ pub(super) fn dns_settings(own: &Config) -> dns::Settings {
         addresses: addresses.0.clone(),
         servers,
         limit: answers_max.0,
+        measured: round_trips.then_some(own.http.listen),
         countries: countries.clone(),
     }
 }

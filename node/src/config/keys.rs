@@ -162,6 +162,8 @@ sections! {
         server_addresses: Addresses = Set("[]");
         /// Answers a second that one network gets over UDP before it has to prove its address.
         answers_max: Count = Set("1000");
+        /// Measure round trips of the registry's clients, and send a network to a region that is clearly faster for it.
+        round_trips: bool = Set("true");
         /// A table of addresses by country, CSV or MaxMind DB; read again when it changes. Give every node the same.
         countries: Option<PathBuf> = Unset("\"/etc/longshore/countries.mmdb\"");
     }

@@ -6,6 +6,9 @@
 mod countries;
 mod door;
 mod network;
+mod round_trips;
+#[cfg(target_os = "linux")]
+mod tcp_info;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -27,6 +30,7 @@ use state::view::Error;
 use tokio::sync::Notify;
 
 pub(crate) use self::door::Sockets;
+use self::round_trips::{Report, Reports};
 use crate::certificate::Certificate;
 use crate::phase::{PhaseCell, Rooms};
 use crate::status::{Facts, Purpose};
@@ -35,6 +39,8 @@ use crate::telemetry::{DNS_ANSWERS, Metrics};
 
 /// From the beginning of one look at the other regions to the next: one that is gone is out within five of these.
 const LOOK_EVERY: Duration = Duration::from_millis(1500);
+/// Pause before other regions are asked for their round trips again.
+const FETCH_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Answered {
@@ -53,6 +59,8 @@ pub(crate) struct Settings {
     pub(crate) limit: u64,
     /// The table of addresses by country.
     pub(crate) countries: Option<PathBuf>,
+    /// The door whose clients are measured; none when round trips do not count.
+    pub(crate) measured: Option<SocketAddr>,
 }
 
 /// The room. Cheap to clone.
@@ -70,6 +78,7 @@ struct Inner {
     view: Switch<Option<Arc<View>>>,
     defence: Switch<Arc<Defence>>,
     countries: Switch<Arc<Atlas>>,
+    reports: Reports,
     health: Mutex<Health>,
     /// What this node alone saw last.
     seen: Mutex<BTreeMap<RegionId, Seen>>,
@@ -122,6 +131,7 @@ impl Names {
             stale: Notify::new(),
             view: Switch::new(None),
             countries: Switch::new(Arc::default()),
+            reports: Reports::default(),
             health: Mutex::default(),
             seen: Mutex::default(),
             answered: Family::default(),
@@ -163,6 +173,16 @@ impl Names {
     /// What this node answers now.
     pub(crate) fn view(&self) -> Option<Arc<View>> {
         self.0.view.get()
+    }
+
+    /// What the regions measured.
+    pub(crate) fn reports(&self) -> &Reports {
+        &self.0.reports
+    }
+
+    /// What this one did.
+    pub(crate) fn own_report(&self) -> Option<Arc<Report>> {
+        self.0.reports.all().remove(&self.0.phase.get().rooms()?.metadata.identity().region)
     }
 
     /// Regions that this node finds unwell by itself.
@@ -226,7 +246,6 @@ impl Names {
         // What is mapped to a region that has left is decided by the other rules.
         let mapped = state.dns_networks()?.into_iter().filter(|(_, to)| regions.iter().any(|(row, ..)| row.id == *to));
         let mapped: Vec<Block> = mapped.map(|(network, to)| Block::of(network, dns::Origin::Mapped(to))).collect();
-        let atlases = [Arc::new(Atlas::new(&mapped)), self.0.countries.get()];
         let here = rooms.metadata.identity().region;
         // Where all are unwell this node may be cut off from them: whoever reaches it is best served here, if it can serve. Else
         // those are left that nobody took out on purpose.
@@ -243,7 +262,11 @@ impl Names {
             servers: reach.servers,
             fit: obstacle.is_none() || is_left(row.id, obstacle),
         });
-        match View::new(zone, regions.collect(), &atlases, here) {
+        let (regions, countries, reports): (Vec<_>, _, _) =
+            (regions.collect(), self.0.countries.get(), self.0.reports.all());
+        let times = reports.iter().map(|(region, report)| (*region, &report.times)).collect();
+        let atlases = [Arc::new(Atlas::new(&mapped)), Arc::new(dns::fastest(&times, &regions, &countries)), countries];
+        match View::new(zone, regions, &atlases, here) {
             Ok(view) => Ok(Some(view)),
             Err(error) => {
                 tracing::error!(error = %error, "questions for the registry's name cannot be answered");
@@ -275,6 +298,15 @@ impl Names {
         tasks.spawn(TaskKind::Worker, "dns: view", self.clone().follow(Arc::clone(rooms), tasks.clone()));
         if let Some(path) = self.0.settings.countries.clone() {
             tasks.spawn(TaskKind::Worker, "dns: countries", countries::follow(self.clone(), path, tasks.clone()));
+        }
+        if let Some(door) = self.0.settings.measured {
+            let here = rooms.metadata.identity().region;
+            tasks.spawn(
+                TaskKind::Worker,
+                "dns: round trips",
+                round_trips::measure(self.clone(), here, door, tasks.clone()),
+            );
+            tasks.spawn(TaskKind::Worker, "dns: reports", self.clone().fetch_reports(Arc::clone(rooms), tasks.clone()));
         }
         tasks.spawn(TaskKind::Worker, "dns: looks", self.clone().look_around(Arc::clone(rooms), tasks.clone()));
     }
@@ -326,6 +358,18 @@ impl Names {
                 () = tasks.cancelled() => return,
             }
         }
+    }
+
+    async fn fetch_reports(self, rooms: Arc<Rooms>, tasks: Tasks) {
+        let fetching = async {
+            loop {
+                if network::fetch_reports(&rooms, &self.0.reports).await {
+                    self.0.stale.notify_one();
+                }
+                tokio::time::sleep(FETCH_EVERY).await;
+            }
+        };
+        tasks.token().run_until_cancelled(fetching).await;
     }
 
     /// Says where clients reach this region, until the rows say the same.

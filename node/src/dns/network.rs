@@ -13,10 +13,13 @@ use proto::admin::{LookAroundRequest, LookAroundResponse};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::round_trips::{Report, Reports};
 use crate::phase::Rooms;
 
 /// How long a node may take to answer, and its registry to take a connection.
 const LOOK_MAX: Duration = Duration::from_millis(1500);
+/// How long it may take to send its round trips, half a megabyte at most.
+const REPORT_MAX: Duration = Duration::from_secs(20);
 
 /// What was seen.
 pub(super) struct Looks {
@@ -56,10 +59,10 @@ fn targets(rooms: &Rooms) -> Result<Vec<Target>, state::view::Error> {
     Ok(targets)
 }
 
-async fn ask(rooms: &Rooms, node: NodeId) -> Option<LookAroundResponse> {
+async fn ask(rooms: &Rooms, node: NodeId, request: LookAroundRequest, within: Duration) -> Option<LookAroundResponse> {
     let channel = rooms.metadata.channel(node, ChannelClass::Forward)?;
     let mut client = AdminClient::new(channel);
-    let asked = timeout(LOOK_MAX, client.look_around(LookAroundRequest {})).await;
+    let asked = timeout(within, client.look_around(request)).await;
     asked.ok()?.ok().map(tonic::Response::into_inner)
 }
 
@@ -71,7 +74,7 @@ async fn look_at(rooms: &Rooms, target: &Target) -> (Seen, Option<Vec<u32>>) {
             None => true,
         }
     };
-    let (said, is_reached) = tokio::join!(ask(rooms, target.node), connects);
+    let (said, is_reached) = tokio::join!(ask(rooms, target.node, LookAroundRequest::default(), LOOK_MAX), connects);
     let seen = match &said {
         Some(said) if said.is_leaving => Seen::Leaving,
         Some(said) if said.is_well && is_reached => Seen::Well,
@@ -102,6 +105,26 @@ pub(super) async fn look(rooms: &Rooms, itself: Seen) -> Looks {
         (*region, Seen::together(&all))
     });
     Looks { together: together.collect(), own }
+}
+
+/// Fetches what other regions measured since they were asked last; whether there was something. Apart from the looks, so that
+/// a long report makes nobody seem unwell. A region that is silent keeps its report, and so gets its clients back.
+pub(super) async fn fetch_reports(rooms: &Rooms, reports: &Reports) -> bool {
+    let (known, here) = (reports.all(), rooms.metadata.identity().region);
+    let Ok(mut targets) = targets(rooms) else { return false };
+    targets.retain(|target| target.region != here);
+    let gone = known.keys().filter(|region| **region != here && targets.iter().all(|target| target.region != **region));
+    gone.for_each(|region| reports.set(*region, None));
+    let fetched = targets.into_iter().map(|Target { node, region, .. }| {
+        let round_trips_unless = Some(known.get(&region).map_or(0, |report| report.version));
+        async move {
+            let told = ask(rooms, node, LookAroundRequest { round_trips_unless }, REPORT_MAX).await?.round_trips?;
+            let times = told.times.iter().filter_map(|time| Some((time.network.parse().ok()?, time.ms))).collect();
+            reports.set(region, (told.version != 0).then_some(Report { version: told.version, times }));
+            Some(())
+        }
+    });
+    join_all(fetched).await.iter().any(Option::is_some)
 }
 
 #[cfg(test)]

@@ -233,8 +233,8 @@ impl Admin for AdminService {
         server_dns::show(self.0.names(), &*self.rooms()?, &request.into_inner()).map(Response::new)
     }
 
-    async fn look_around(&self, _: Request<LookAroundRequest>) -> Result<Response<LookAroundResponse>, Status> {
-        Ok(Response::new(server_dns::look_around(self.0.names())))
+    async fn look_around(&self, request: Request<LookAroundRequest>) -> Result<Response<LookAroundResponse>, Status> {
+        Ok(Response::new(server_dns::look_around(self.0.names(), request.get_ref())))
     }
 
     async fn set_policy(&self, request: Request<SetPolicyRequest>) -> Result<Response<SetPolicyResponse>, Status> {

@@ -7,8 +7,8 @@ use dns::{Seen, Why};
 use domain::{Network, RegionId};
 use proto::admin::set_dns_request::Change;
 use proto::admin::{
-    DnsMapping, DnsName, DnsRegion, DnsTexts, DnsWay, DnsWhy, LookAroundResponse, SetDnsRequest, SetDnsResponse,
-    ShowDnsRequest, ShowDnsResponse,
+    DnsMapping, DnsName, DnsRegion, DnsRoundTrip, DnsRoundTrips, DnsTexts, DnsWay, DnsWhy, LookAroundRequest,
+    LookAroundResponse, SetDnsRequest, SetDnsResponse, ShowDnsRequest, ShowDnsResponse,
 };
 use state::command::{Command, Dns, Served};
 use state::rows;
@@ -20,14 +20,25 @@ use crate::dns::{Names, Obstacle, Shown};
 use crate::phase::Rooms;
 
 /// How this node is, and which regions it finds unwell.
-pub(super) fn look_around(names: &Names) -> LookAroundResponse {
+pub(super) fn look_around(names: &Names, request: &LookAroundRequest) -> LookAroundResponse {
     let own = names.own();
     LookAroundResponse {
         is_well: own == Seen::Well,
         is_leaving: own == Seen::Leaving,
         unwell: names.unwell().into_iter().map(|region| region.0).collect(),
         looks: names.looks(),
+        round_trips: request.round_trips_unless.and_then(|known| round_trips(names, known)),
     }
+}
+
+fn round_trips(names: &Names, known: u64) -> Option<DnsRoundTrips> {
+    let report = names.own_report();
+    let version = report.as_ref().map_or(0, |report| report.version);
+    let times = report
+        .iter()
+        .flat_map(|report| &report.times)
+        .map(|(network, ms)| DnsRoundTrip { network: network.to_string(), ms: *ms });
+    (version != known).then(|| DnsRoundTrips { version, times: times.collect() })
 }
 
 fn change(rooms: &Rooms, change: Change) -> Result<Dns, Status> {
@@ -73,7 +84,7 @@ pub(super) fn show(names: &Names, rooms: &Rooms, request: &ShowDnsRequest) -> Re
                 let next = "ask a node with dns.listen in its configuration, once `cluster-cli dns set` named a name";
                 refuse(Code::FailedPrecondition, "this node answers no questions for the registry's name", next)
             })?;
-            Some(explain(view.why(client), name_of))
+            Some(explain(view.why(client), name_of, |region| names.reports().time(region, client)))
         }
     };
     let state = rooms.metadata.local().map_err(|error| from_state(&error))?;
@@ -114,7 +125,7 @@ fn by_region(networks: Vec<(Network, RegionId)>, name_of: impl Fn(RegionId) -> S
     mappings
 }
 
-fn explain(why: Why, name_of: impl Fn(RegionId) -> String) -> DnsWhy {
+fn explain(why: Why, name_of: impl Fn(RegionId) -> String, time_to: impl Fn(RegionId) -> Option<u32>) -> DnsWhy {
     let Why { network, origin, regions, answered } = why;
     let rule = match origin {
         dns::Origin::Unknown => "nothing",
@@ -122,7 +133,11 @@ fn explain(why: Why, name_of: impl Fn(RegionId) -> String) -> DnsWhy {
         dns::Origin::Measured(_) => "measured",
         dns::Origin::Country(_) => "country",
     };
-    let way = |(region, kilometres): (RegionId, Option<f64>)| DnsWay { region: name_of(region), kilometres };
+    let way = |(region, kilometres): (RegionId, Option<f64>)| DnsWay {
+        region: name_of(region),
+        kilometres,
+        round_trip_ms: time_to(region),
+    };
     DnsWhy {
         network: network.to_string(),
         rule: rule.to_owned(),

@@ -55,6 +55,10 @@ fn cli(cluster: &Cluster, region: usize, arguments: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
+fn json(cluster: &Cluster, arguments: &[&str]) -> serde_json::Value {
+    serde_json::from_str(&cli(cluster, 0, arguments)).expect("it is JSON")
+}
+
 /// Waits until every one of these regions answers a client so.
 async fn await_answer(cluster: &Cluster, regions: &[usize], client: IpAddr, expected: usize) {
     let address = address(expected).to_string();
@@ -129,8 +133,7 @@ async fn clients_are_sent_where_it_is_near_and_well() {
     await_answer(&cluster, &[0, 1, 2], client, 1).await;
     cluster.kill(1);
     await_left_out(&cluster, &[0, 2], client, 1).await;
-    let why = cli(&cluster, 0, &["dns", "why", "10.81.3.4", "--json"]);
-    let why: serde_json::Value = serde_json::from_str(&why).expect("it is JSON");
+    let why = json(&cluster, &["dns", "why", "10.81.3.4", "--json"]);
     assert_eq!((&why["rule"], &why["network"]), (&"mapping".into(), &"10.81.3.0/24".into()), "{why}");
     cluster.restart(1);
     await_answer(&cluster, &[0, 2], client, 1).await;
@@ -205,5 +208,27 @@ async fn clients_are_sent_near_to_their_country() {
     await_answer(&cluster, &[0], [10, 1, 0, 1].into(), 2).await;
     write("10.1.0.0/16,ES\n");
     await_answer(&cluster, &[0, 1, 2], [10, 1, 0, 1].into(), 0).await;
+    cluster.finish().await;
+}
+
+/// On loopback all regions are equally fast. `tests/dns/run` has a slow link, and sees clients move.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn regions_tell_each_other_the_round_trips_of_their_clients() {
+    let cluster = start(Options::default(), |_, index| vec![("dns.round_trips", (index != 2).to_string())]).await;
+    cli(&cluster, 0, &["dns", "set", NAME]);
+    await_answer(&cluster, &[0], [192, 0, 2, 1].into(), 0).await;
+    let clients: Vec<Client> = cluster.regions.iter().map(|region| Client::new(region.http.to_string())).collect();
+    wait::until("the times of the two regions that measure", PATIENCE, || async {
+        for client in &clients {
+            client.send(Ask::new(http::Method::GET, "/v2/")).await.expect("it answers");
+        }
+        let why = json(&cluster, &["dns", "why", "127.0.0.9", "--json"]);
+        let ways = why["ways"].as_array().expect("a list").iter();
+        let mut measured: Vec<_> =
+            ways.filter(|way| way["round_trip_ms"].is_u64()).filter_map(|way| way["region"].as_str()).collect();
+        measured.sort_unstable();
+        if measured == ["paris", "virginia"] { Ok(()) } else { Err(why.to_string()) }
+    })
+    .await;
     cluster.finish().await;
 }

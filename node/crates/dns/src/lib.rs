@@ -8,6 +8,7 @@
 //! defence          how often somebody is answered; cookies that prove an address
 //! ask              what a packet asks for
 //! view             what there is below the name, for whom
+//! round_trips      how fast regions reach networks of clients
 //! zone             the names, and the records that are the same for everybody
 //! record_set       records of one name and type
 //! choice           the nearest regions
@@ -24,6 +25,7 @@ mod defence;
 mod health;
 mod record_set;
 mod reply;
+mod round_trips;
 mod view;
 mod zone;
 
@@ -33,5 +35,6 @@ pub use countries::{BadTable, read_countries};
 pub use defence::{Cookies, Limit};
 pub use health::{Health, Seen};
 pub use reply::{Defence, Request, Said, reply};
+pub use round_trips::{RoundTrips, Times, fastest, measured_as};
 pub use view::{View, Why};
 pub use zone::{BadZone, Region, Zone};

@@ -1,0 +1,79 @@
+//! Measures the clients of this region's registry. What was measured lives in memory, where the other nodes fetch it.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use dns::{RoundTrips, Times};
+use domain::RegionId;
+use runtime::{Tasks, clock, random};
+
+use super::Names;
+#[cfg(target_os = "linux")]
+use super::tcp_info::clients;
+
+/// How often the open connections are sampled, and after how many samples others are told of what is new.
+const SAMPLE_EVERY: Duration = Duration::from_secs(2);
+const SAMPLES_PER_REPORT: u64 = 5;
+
+/// What one region measured.
+#[derive(Debug)]
+pub(crate) struct Report {
+    /// Another one for other times; never 0.
+    pub(crate) version: u64,
+    pub(crate) times: Times,
+}
+
+/// The last report of each region.
+#[derive(Debug, Default)]
+pub(crate) struct Reports(Mutex<BTreeMap<RegionId, Arc<Report>>>);
+
+impl Reports {
+    pub(crate) fn all(&self) -> BTreeMap<RegionId, Arc<Report>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The round trip between a region and a client's network. Unit: milliseconds.
+    pub(crate) fn time(&self, region: RegionId, client: IpAddr) -> Option<u32> {
+        self.all().get(&region)?.times.get(&dns::measured_as(client)).copied()
+    }
+
+    /// Replaces the report of a region, or forgets it.
+    pub(super) fn set(&self, region: RegionId, report: Option<Report>) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match report {
+            Some(report) => all.insert(region, Arc::new(report)),
+            None => all.remove(&region),
+        };
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn clients(_door: SocketAddr) -> std::io::Result<Vec<(IpAddr, u32)>> {
+    Err(std::io::ErrorKind::Unsupported.into())
+}
+
+/// Samples until the end.
+pub(super) async fn measure(names: Names, here: RegionId, door: SocketAddr, tasks: Tasks) {
+    let (mut trips, mut has_failed) = (RoundTrips::default(), false);
+    for sample in 1.. {
+        tokio::select! {
+            () = tokio::time::sleep(SAMPLE_EVERY) => {}
+            () = tasks.cancelled() => return,
+        }
+        let found = tokio::task::spawn_blocking(move || clients(door)).await.unwrap_or_else(|error| Err(error.into()));
+        if let (Err(error), false) = (&found, has_failed) {
+            tracing::info!(%error, "round trips of clients cannot be measured on this system");
+        }
+        has_failed = found.is_err();
+        trips.note(&found.unwrap_or_default(), clock::elapsed_ms(names.0.began));
+        if sample % SAMPLES_PER_REPORT == 0 {
+            let times = trips.times();
+            if names.reports().all().get(&here).is_none_or(|told| told.times != times) {
+                names.reports().set(here, Some(Report { version: u64::from_le_bytes(random::bytes()) | 1, times }));
+                names.0.stale.notify_one();
+            }
+        }
+    }
+}

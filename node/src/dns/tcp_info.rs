@@ -1,0 +1,122 @@
+//! Round-trip times of open connections, as Linux tells them to `ss`: by sock_diag(7), which needs no privilege and no unsafe
+//! code, and adds nothing to the path of a request. Offsets are those of the kernel's structures, which only grow at their ends.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with};
+
+/// `struct nlmsghdr`, and its types and flags.
+const HEADER_BYTES: usize = 16;
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const NLM_F_REQUEST_DUMP: u16 = 0x301;
+/// The header and `struct inet_diag_req_v2`.
+const REQUEST_BYTES: u32 = 72;
+const AF_INET: u8 = 2;
+const AF_INET6: u8 = 10;
+const IPPROTO_TCP: u8 = 6;
+const TCP_ESTABLISHED: u32 = 1;
+/// In `struct inet_diag_msg`; attributes follow it.
+const LOCAL_AT: usize = 8;
+const REMOTE_AT: usize = 24;
+const ATTRIBUTES_AT: usize = 72;
+/// The attribute that holds `struct tcp_info`, and fields of that.
+const INET_DIAG_INFO: u16 = 2;
+const BYTES_RECEIVED_AT: usize = 128;
+const MIN_RTT_AT: usize = 148;
+/// Largest datagram of a dump.
+const DATAGRAM_BYTES_MAX: usize = 32 * 1024;
+
+/// The clients that are connected to a door and have sent something, each with its shortest round trip in milliseconds. Other
+/// nodes that only try the door send nothing. Blocks.
+pub(super) fn clients(door: SocketAddr) -> io::Result<Vec<(IpAddr, u32)>> {
+    let socket =
+        socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, Some(netlink::SOCK_DIAG))?;
+    send(&socket, &request(door), SendFlags::empty())?;
+    let (mut clients, mut datagram) = (Vec::new(), vec![0; DATAGRAM_BYTES_MAX]);
+    loop {
+        let (length, _) = recv(&socket, &mut datagram[..], RecvFlags::empty())?;
+        let mut rest = &datagram[..length];
+        while !rest.is_empty() {
+            let length = field(rest, 0).map_or(0, u32::from_ne_bytes) as usize;
+            let body = rest.get(HEADER_BYTES..length).ok_or(io::ErrorKind::InvalidData)?;
+            if field(rest, 4).map(u16::from_ne_bytes) != Some(SOCK_DIAG_BY_FAMILY) {
+                // The end, or an error: both begin with a negative error number or 0.
+                return match field(body, 0).map_or(0, i32::from_ne_bytes) {
+                    0 => Ok(clients),
+                    error => Err(io::Error::from_raw_os_error(error.saturating_neg())),
+                };
+            }
+            clients.extend(client(body, door.ip()));
+            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+        }
+    }
+}
+
+fn request(door: SocketAddr) -> Vec<u8> {
+    let mut request = REQUEST_BYTES.to_ne_bytes().to_vec();
+    request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
+    request.extend(NLM_F_REQUEST_DUMP.to_ne_bytes());
+    request.resize(HEADER_BYTES, 0);
+    request.extend([if door.is_ipv4() { AF_INET } else { AF_INET6 }, IPPROTO_TCP, 1 << (INET_DIAG_INFO - 1), 0]);
+    request.extend((1u32 << TCP_ESTABLISHED).to_ne_bytes());
+    request.extend(door.port().to_be_bytes());
+    request.resize(REQUEST_BYTES as usize, 0);
+    request
+}
+
+fn client(body: &[u8], door: IpAddr) -> Option<(IpAddr, u32)> {
+    let address = |at| {
+        if door.is_ipv4() { field::<4>(body, at).map(IpAddr::from) } else { field::<16>(body, at).map(IpAddr::from) }
+    };
+    if !door.is_unspecified() && address(LOCAL_AT)? != door {
+        return None;
+    }
+    let mut attributes = body.get(ATTRIBUTES_AT..)?;
+    loop {
+        let length = usize::from(u16::from_ne_bytes(field(attributes, 0)?));
+        let value = attributes.get(4..length)?;
+        if u16::from_ne_bytes(field(attributes, 2)?) == INET_DIAG_INFO {
+            let received = u64::from_ne_bytes(field(value, BYTES_RECEIVED_AT)?);
+            let micros = u32::from_ne_bytes(field(value, MIN_RTT_AT)?);
+            return (received > 0 && micros != u32::MAX).then_some((address(REMOTE_AT)?, micros.div_ceil(1000)));
+        }
+        attributes = attributes.get(length.next_multiple_of(4)..)?;
+    }
+}
+
+fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+    bytes.get(at..)?.first_chunk().copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn clients_of_the_door_that_sent_something_are_measured() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let door = listener.local_addr().unwrap();
+        let (mut open, mut expected) = (Vec::new(), Vec::new());
+        // More than one datagram holds.
+        for number in 0..120 {
+            let (socket, from) = (TcpSocket::new_v4().unwrap(), IpAddr::from([127, 82, number, 1]));
+            socket.bind((from, 0).into()).unwrap();
+            let mut near = socket.connect(door).await.unwrap();
+            let (mut far, _) = listener.accept().await.unwrap();
+            if number % 2 == 0 {
+                near.write_u8(1).await.unwrap();
+                far.read_u8().await.unwrap();
+                expected.push(from);
+            }
+            open.push((near, far));
+        }
+        // A dump is no snapshot: it may skip a connection while others come and go.
+        let found = (0..3).flat_map(|_| clients(door).unwrap()).map(|(client, _)| client);
+        assert_eq!(found.collect::<std::collections::BTreeSet<_>>(), expected.into_iter().collect());
+        assert!(clients(([127, 82, 0, 2], door.port()).into()).unwrap().is_empty(), "another door");
+    }
+}
