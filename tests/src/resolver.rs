@@ -42,7 +42,7 @@ impl Kind {
 pub struct Answer {
     /// `NOERROR`, `NXDOMAIN` and so on.
     pub code: String,
-    /// The data of each record, as a master file has it.
+    /// The data of each record, signatures too, as a master file has it.
     pub records: Vec<String>,
 }
 
@@ -53,6 +53,7 @@ fn question(name: &str, kind: Kind, client: Option<IpAddr>) -> Vec<u8> {
     let mut message = message.additional();
     let written = message.opt(|opt| {
         opt.set_udp_payload_size(1232);
+        opt.set_dnssec_ok(true);
         // RFC 7871: the client's network, 24 bits of it.
         if let Some(IpAddr::V4(client)) = client {
             let [a, b, c, _] = client.octets();

@@ -88,7 +88,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("protox", &["proto"]),
     ("rcgen", &["tls", "tests"]),
     ("redb", &["kv"]),
-    ("ring", &["blobs", "registry", "tls", "credentials", "cluster-cli", "tests"]),
+    ("ring", &["blobs", "dns", "registry", "tls", "credentials", "cluster-cli", "tests"]),
     ("rpassword", &["cluster-cli"]),
     ("rustls", &["tls"]),
     ("rustls-native-certs", &["tls"]),

@@ -13,7 +13,7 @@ pub(crate) enum DnsVerb {
     /// Say for which name the nodes answer
     Set(DnsSet),
     /// Have the nodes answer for no name any more
-    Stop(DnsStop),
+    Stop(EndpointList),
     /// Show the name, and which regions clients are sent to
     Show(DnsShow),
     /// Show why clients at an address are sent where they are
@@ -26,6 +26,12 @@ pub(crate) enum DnsVerb {
     Text(DnsText),
     /// Print what has to stand in the zone above, so that resolvers find the nodes
     Delegation(DnsShow),
+    /// Make a key that signs the answers (DNSSEC); a second one begins a rollover
+    AddKey(EndpointList),
+    /// Destroy a key that signs the answers
+    RemoveKey(DnsRemoveKey),
+    /// Print the DS records for the zone above, by which resolvers trust the keys
+    Ds(DnsShow),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -53,7 +59,13 @@ pub(crate) struct DnsSet {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(crate) struct DnsStop {
+pub(crate) struct DnsRemoveKey {
+    /// Its key tag, as `dns show` lists it
+    #[arg(value_name = "TAG")]
+    pub(crate) tag: u32,
+    /// Confirm that the zone above has had no DS record for it for that record's TTL
+    #[arg(long)]
+    pub(crate) ds_withdrawn: bool,
     #[command(flatten)]
     pub(crate) endpoints: EndpointList,
 }

@@ -2,8 +2,8 @@
 
 use proto::admin::set_dns_request::Change;
 use proto::admin::{
-    DnsMapping as WireMapping, DnsName as WireName, DnsRegion as WireRegion, DnsTexts as WireTexts, DnsWay as WireWay,
-    DnsWhy as WireWhy, SetDnsRequest, ShowDnsRequest, ShowDnsResponse,
+    DnsKey as WireKey, DnsMapping as WireMapping, DnsName as WireName, DnsNewKey, DnsRegion as WireRegion,
+    DnsTexts as WireTexts, DnsWay as WireWay, DnsWhy as WireWhy, SetDnsRequest, ShowDnsRequest, ShowDnsResponse,
 };
 use serde::Serialize;
 
@@ -27,6 +27,8 @@ pub(crate) struct Names {
     pub(crate) regions: Vec<NamedRegion>,
     pub(crate) mappings: Vec<Mapping>,
     pub(crate) texts: Vec<Texts>,
+    /// The oldest first.
+    pub(crate) keys: Vec<Key>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) why: Option<Why>,
 }
@@ -47,6 +49,16 @@ pub(crate) struct NamedRegion {
 pub(crate) struct Mapping {
     pub(crate) region: String,
     pub(crate) networks: Vec<String>,
+}
+
+/// A key of DNSSEC.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct Key {
+    pub(crate) tag: u32,
+    /// The data of its DS record.
+    pub(crate) ds: String,
+    /// The node can open its private part.
+    pub(crate) signs: bool,
 }
 
 /// Texts at a name.
@@ -82,7 +94,7 @@ fn why(WireWhy { network, rule, ways, answered }: WireWhy) -> Why {
 }
 
 fn names(answer: ShowDnsResponse) -> Names {
-    let ShowDnsResponse { answered_by, listen, name, changed, regions, mappings, texts, why: explained } = answer;
+    let ShowDnsResponse { answered_by, listen, name, changed, regions, mappings, texts, keys, why: explained } = answer;
     let is_named = name.is_some();
     let WireName { name, ttl_s, regions_per_answer, issuers } = name.unwrap_or_default();
     let region = |WireRegion { region, addresses, servers, is_answered, obstacle }| NamedRegion {
@@ -103,6 +115,7 @@ fn names(answer: ShowDnsResponse) -> Names {
         regions: regions.into_iter().map(region).collect(),
         mappings: mappings.into_iter().map(|WireMapping { networks, region }| Mapping { region, networks }).collect(),
         texts: texts.into_iter().map(|WireTexts { name, texts }| Texts { name, texts }).collect(),
+        keys: keys.into_iter().map(|WireKey { tag, ds, signs }| Key { tag, ds, signs }).collect(),
         why: explained.map(why),
     }
 }
@@ -141,6 +154,16 @@ impl Endpoints {
     /// Sends clients of networks to a region, or wherever it is near; gives the revision.
     pub(crate) async fn map_networks(&self, networks: Vec<String>, region: String) -> Result<u64, Failure> {
         self.change_names(Change::Mapping(WireMapping { networks, region })).await
+    }
+
+    /// Has one more key sign the answers; gives the revision.
+    pub(crate) async fn add_dns_key(&self) -> Result<u64, Failure> {
+        self.change_names(Change::AddKey(DnsNewKey {})).await
+    }
+
+    /// Removes a key; gives the revision.
+    pub(crate) async fn remove_dns_key(&self, tag: u32) -> Result<u64, Failure> {
+        self.change_names(Change::RemoveKey(tag)).await
     }
 
     /// Puts texts at a name; gives the revision.

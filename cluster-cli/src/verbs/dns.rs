@@ -1,6 +1,7 @@
 //! `dns`: the registry's own name.
 
-use crate::args::dns::{DnsMap, DnsSet, DnsShow, DnsStop, DnsText, DnsUnmap, DnsVerb, DnsWhy};
+use crate::args::EndpointList;
+use crate::args::dns::{DnsMap, DnsRemoveKey, DnsSet, DnsShow, DnsText, DnsUnmap, DnsVerb, DnsWhy};
 use crate::failure::{Exit, Failure};
 use crate::network::{Endpoints, NamedRegion, Names, Why};
 use crate::show::out::{say, say_part};
@@ -21,6 +22,9 @@ pub(crate) async fn run(verb: DnsVerb) -> Result<(), Failure> {
         DnsVerb::Unmap(options) => unmap(options).await,
         DnsVerb::Text(options) => text(options).await,
         DnsVerb::Delegation(options) => delegation(options).await,
+        DnsVerb::AddKey(options) => add_key(options).await,
+        DnsVerb::RemoveKey(options) => remove_key(options).await,
+        DnsVerb::Ds(options) => ds(options).await,
     }
 }
 
@@ -43,8 +47,8 @@ async fn set(options: DnsSet) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn stop(options: DnsStop) -> Result<(), Failure> {
-    let revision = Endpoints::new(options.endpoints.endpoints).serve_name(String::new(), 0, 0, Vec::new()).await?;
+async fn stop(options: EndpointList) -> Result<(), Failure> {
+    let revision = Endpoints::new(options.endpoints).serve_name(String::new(), 0, 0, Vec::new()).await?;
     say!("the nodes answer for no name as of revision {}", units::thousands(revision));
     Ok(())
 }
@@ -98,8 +102,50 @@ async fn text(options: DnsText) -> Result<(), Failure> {
 
 async fn delegation(options: DnsShow) -> Result<(), Failure> {
     let names = Endpoints::new(options.endpoints.endpoints).names(None).await?;
-    let records = records(&names).map_err(|(what, next)| Failure::new(Exit::NotNow, what, next))?;
-    if options.output.json {
+    let records = records(&names)?;
+    print(&records, options.output.json)
+}
+
+async fn add_key(options: EndpointList) -> Result<(), Failure> {
+    let revision = Endpoints::new(options.endpoints).add_dns_key().await?;
+    say!("a new key signs the answers as of revision {}", units::thousands(revision));
+    say!("once older answers have left the caches (an hour), put what `cluster-cli dns ds` prints into the zone above");
+    Ok(())
+}
+
+async fn remove_key(options: DnsRemoveKey) -> Result<(), Failure> {
+    let DnsRemoveKey { tag, ds_withdrawn, endpoints } = options;
+    let endpoints = Endpoints::new(endpoints.endpoints);
+    if endpoints.names(None).await?.keys.iter().all(|key| key.tag != tag) {
+        return Err(Failure::failed(format!("there is no key {tag}"), "`cluster-cli dns show` lists them"));
+    }
+    if !ds_withdrawn {
+        let next = "remove its DS record from the zone above, wait for that record's TTL, then add --ds-withdrawn";
+        return Err(Failure::new(Exit::Refused, "resolvers that trust this key alone would refuse every answer", next));
+    }
+    say!("key {tag} is gone as of revision {}", units::thousands(endpoints.remove_dns_key(tag).await?));
+    Ok(())
+}
+
+async fn ds(options: DnsShow) -> Result<(), Failure> {
+    let names = Endpoints::new(options.endpoints.endpoints).names(None).await?;
+    let name = named(&names)?;
+    let records: Vec<_> =
+        names.keys.iter().filter(|key| key.signs).map(|key| Record::new(&name, DELEGATION_S, "DS", &key.ds)).collect();
+    if records.is_empty() {
+        return Err(Failure::new(Exit::NotNow, "no key signs the answers", "make one: `cluster-cli dns add-key`"));
+    }
+    print(&records, options.output.json)
+}
+
+/// The registry's name, in lower case.
+fn named(names: &Names) -> Result<String, Failure> {
+    let none = || Failure::new(Exit::NotNow, "the nodes answer for no name", "name one: `cluster-cli dns set`");
+    names.name.as_deref().map(str::to_ascii_lowercase).ok_or_else(none)
+}
+
+fn print(records: &[Record], as_json: bool) -> Result<(), Failure> {
+    if as_json {
         return print_json(&records);
     }
     for Record { name, ttl_s, kind, data } in records {
@@ -108,35 +154,41 @@ async fn delegation(options: DnsShow) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A record of the zone above.
+/// A record as in a zone file.
 #[derive(Clone, Debug, PartialEq, serde::Serialize)]
 struct Record {
     name: String,
     ttl_s: u32,
     #[serde(rename = "type")]
-    kind: &'static str,
+    kind: String,
     data: String,
 }
 
+impl Record {
+    fn new(name: &str, ttl_s: u32, kind: &str, data: &str) -> Record {
+        Record { name: name.to_owned(), ttl_s, kind: kind.to_owned(), data: data.to_owned() }
+    }
+
+    fn address(name: &str, ttl_s: u32, address: &str) -> Record {
+        Record::new(name, ttl_s, if address.contains(':') { "AAAA" } else { "A" }, address)
+    }
+}
+
 /// Names of the servers, and their addresses: these lie below the name themselves, so nobody else could tell them.
-fn records(names: &Names) -> Result<Vec<Record>, (&'static str, &'static str)> {
-    let name = names.name.as_ref().ok_or(("the nodes answer for no name", "name one: `cluster-cli dns set`"))?;
-    let record = |name: &str, kind, data: &str| Record {
-        name: name.to_owned(),
-        ttl_s: DELEGATION_S,
-        kind,
-        data: data.to_owned(),
-    };
+fn records(names: &Names) -> Result<Vec<Record>, Failure> {
+    let name = named(names)?;
     let (mut servers, mut addresses) = (Vec::new(), Vec::new());
     for NamedRegion { region, servers: reached, .. } in names.regions.iter().filter(|one| !one.servers.is_empty()) {
         let server = format!("{region}.ns.{name}");
-        servers.push(record(name, "NS", &format!("{server}.")));
-        addresses.extend(
-            reached.iter().map(|address| record(&server, if address.contains(':') { "AAAA" } else { "A" }, address)),
-        );
+        servers.push(Record::new(&name, DELEGATION_S, "NS", &format!("{server}.")));
+        addresses.extend(reached.iter().map(|address| Record::address(&server, DELEGATION_S, address)));
     }
     if servers.is_empty() {
-        return Err(("no node answers questions yet", "set dns.listen in their configurations, and start them again"));
+        return Err(Failure::new(
+            Exit::NotNow,
+            "no node answers questions yet",
+            "set dns.listen in their configurations, and start them again",
+        ));
     }
     Ok([servers, addresses].concat())
 }
@@ -172,6 +224,10 @@ fn page(names: &Names, colour: bool) -> String {
     for texts in &names.texts {
         let at = if texts.name.is_empty() { "@" } else { &texts.name };
         page += &format!("text at {at}: {}\n", texts.texts.join(" · "));
+    }
+    for key in &names.keys {
+        let state = if key.signs { "signs the answers" } else { "cannot be opened on this node, and signs nothing" };
+        page += &format!("DNSSEC key {} {state}\n", key.tag);
     }
     if !issuers.is_empty() {
         page += &format!("certificates may come from {}\n", issuers.join(", "));

@@ -5,6 +5,7 @@
 
 mod countries;
 mod door;
+pub(crate) mod keys;
 mod network;
 mod round_trips;
 #[cfg(target_os = "linux")]
@@ -13,6 +14,7 @@ mod tcp_info;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -74,6 +76,8 @@ struct Inner {
     began: Instant,
     /// Something that the view is made of has changed outside of the rows.
     stale: Notify,
+    /// A key of DNSSEC did not open. What opens it may come from another node, without any change of the rows.
+    lacks_key: AtomicBool,
     /// None until the node knows what to answer.
     view: Switch<Option<Arc<View>>>,
     defence: Switch<Arc<Defence>>,
@@ -129,6 +133,7 @@ impl Names {
             certificate,
             began: clock::now(),
             stale: Notify::new(),
+            lacks_key: AtomicBool::new(false),
             view: Switch::new(None),
             countries: Switch::new(Arc::default()),
             reports: Reports::default(),
@@ -242,7 +247,9 @@ impl Names {
             serial: u32::try_from(changed.0 & u64::from(u32::MAX)).unwrap_or(0),
             issuers: served.issuers,
             texts: state.dns_texts()?,
+            keys: keys::open(rooms)?,
         };
+        self.0.lacks_key.store(!zone.keys.iter().all(dns::Key::signs), Ordering::Relaxed);
         // What is mapped to a region that has left is decided by the other rules.
         let mapped = state.dns_networks()?.into_iter().filter(|(_, to)| regions.iter().any(|(row, ..)| row.id == *to));
         let mapped: Vec<Block> = mapped.map(|(network, to)| Block::of(network, dns::Origin::Mapped(to))).collect();
@@ -289,6 +296,7 @@ impl Names {
     /// Begins, once the node is a member.
     pub(crate) fn begin(&self, rooms: &Arc<Rooms>, tasks: &Tasks) {
         tasks.spawn(TaskKind::Worker, "dns: own addresses", self.clone().tell_own(Arc::clone(rooms), tasks.clone()));
+        tasks.spawn(TaskKind::Worker, "dns: seals", keys::reseal(Arc::clone(rooms), tasks.clone()));
         if !self.looks() {
             return;
         }
@@ -350,7 +358,10 @@ impl Names {
                 noted.count() > 0
             };
             let serves_pulls = self.serves_pulls();
-            if served_pulls.replace(serves_pulls) != Some(serves_pulls) || is_changed {
+            if served_pulls.replace(serves_pulls) != Some(serves_pulls)
+                || is_changed
+                || self.0.lacks_key.load(Ordering::Relaxed)
+            {
                 self.0.stale.notify_one();
             }
             tokio::select! {

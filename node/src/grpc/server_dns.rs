@@ -7,8 +7,8 @@ use dns::{Seen, Why};
 use domain::{Network, RegionId};
 use proto::admin::set_dns_request::Change;
 use proto::admin::{
-    DnsMapping, DnsName, DnsRegion, DnsRoundTrip, DnsRoundTrips, DnsTexts, DnsWay, DnsWhy, LookAroundRequest,
-    LookAroundResponse, SetDnsRequest, SetDnsResponse, ShowDnsRequest, ShowDnsResponse,
+    DnsKey, DnsMapping, DnsName, DnsNewKey, DnsRegion, DnsRoundTrip, DnsRoundTrips, DnsTexts, DnsWay, DnsWhy,
+    LookAroundRequest, LookAroundResponse, SetDnsRequest, SetDnsResponse, ShowDnsRequest, ShowDnsResponse,
 };
 use state::command::{Command, Dns, Served};
 use state::rows;
@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 
 use super::parse::region_named;
 use super::refusal::{from_propose, from_state, refuse};
-use crate::dns::{Names, Obstacle, Shown};
+use crate::dns::{Names, Obstacle, Shown, keys};
 use crate::phase::Rooms;
 
 /// How this node is, and which regions it finds unwell.
@@ -55,6 +55,12 @@ fn change(rooms: &Rooms, change: Change) -> Result<Dns, Status> {
             Dns::Map { networks, region }
         }
         Change::Texts(DnsTexts { name, texts }) => Dns::Text { name, texts },
+        Change::AddKey(DnsNewKey {}) => {
+            let next = "a cluster that began with peer.insecure has none; in any other, ask again";
+            let none = || refuse(Code::FailedPrecondition, "this node has no key to seal secrets with", next);
+            Dns::AddKey(keys::generate(rooms).map_err(|error| from_state(&error))?.ok_or_else(none)?)
+        }
+        Change::RemoveKey(tag) => Dns::RemoveKey { tag },
     })
 }
 
@@ -97,7 +103,13 @@ pub(super) fn show(names: &Names, rooms: &Rooms, request: &ShowDnsRequest) -> Re
         is_answered: obstacle.is_none(),
         obstacle: obstacle.map_or("", Obstacle::words).to_owned(),
     };
+    let key = |key: &dns::Key| DnsKey {
+        tag: key.tag().into(),
+        ds: zone.as_ref().and_then(|zone| key.ds(&zone.served.name)).unwrap_or_default(),
+        signs: key.signs(),
+    };
     Ok(ShowDnsResponse {
+        keys: keys::open(rooms).map_err(|error| from_state(&error))?.iter().map(key).collect(),
         answered_by: rooms.metadata.identity().region_name.to_string(),
         listen: names.listen().map(|address| address.to_string()).unwrap_or_default(),
         changed: zone.as_ref().map_or(0, |zone| zone.changed.0),

@@ -1,7 +1,7 @@
 //! The nodes answer for the registry's name: every client is sent to a region that is well, and near.
 
 use std::net::{IpAddr, SocketAddr};
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 
 use tests::binaries;
 use tests::client::{Ask, Client};
@@ -47,10 +47,14 @@ async fn start(options: Options, more: impl Fn(&Cluster, usize) -> Vec<(&'static
     cluster
 }
 
-fn cli(cluster: &Cluster, region: usize, arguments: &[&str]) -> String {
+fn run(cluster: &Cluster, region: usize, arguments: &[&str]) -> Output {
     let endpoint = cluster.regions[region].endpoint();
     let output = binaries::cli().args(arguments).args(["--endpoint", &endpoint]).stdin(Stdio::null()).output();
-    let output = output.expect("cluster-cli runs");
+    output.expect("cluster-cli runs")
+}
+
+fn cli(cluster: &Cluster, region: usize, arguments: &[&str]) -> String {
+    let output = run(cluster, region, arguments);
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
@@ -230,5 +234,49 @@ async fn regions_tell_each_other_the_round_trips_of_their_clients() {
         if measured == ["paris", "virginia"] { Ok(()) } else { Err(why.to_string()) }
     })
     .await;
+    cluster.finish().await;
+}
+
+/// Waits until every region signs the address with exactly these keys.
+async fn await_signed(cluster: &Cluster, tags: &[&str]) {
+    for region in 0..3 {
+        wait::until(&format!("region {region} to sign with {tags:?}"), PATIENCE, || async {
+            let told = ask(server(cluster, region), NAME, Kind::A, None).await?;
+            let signers: Vec<_> = told.records.iter().filter_map(|record| record.split(' ').nth(6)).collect();
+            if told.code == "NOERROR" && signers == tags { Ok(()) } else { Err(format!("{told:?}")) }
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_region_signs_also_one_that_missed_a_new_key_of_the_cluster() {
+    let allowed =
+        vec!["cannot be reached", "unreachable", "no answer", "is not reached", "does not vouch for this node yet"];
+    let mut cluster = start(Options { allowed, ..Options::default() }, |_, _| Vec::new()).await;
+    let show = |cluster: &Cluster| json(cluster, &["dns", "show", "--json"]);
+    cli(&cluster, 0, &["dns", "set", NAME]);
+    cli(&cluster, 0, &["dns", "add-key"]);
+    let (old, ds) = (show(&cluster)["keys"][0]["tag"].to_string(), cli(&cluster, 0, &["dns", "ds"]));
+    assert!(ds.starts_with(&format!("{NAME}. 3600 IN DS {old} 13 2 ")), "{ds}");
+    await_signed(&cluster, &[&old]).await;
+
+    cluster.stop(2).await;
+    cluster.await_pushable(&cluster.regions[0]).await;
+    let before = show(&cluster)["changed"].clone();
+    cli(&cluster, 0, &["rotate-keys"]);
+    wait::until("the key to be sealed anew", PATIENCE, || async {
+        if show(&cluster)["changed"] == before { Err("no change".to_owned()) } else { Ok(()) }
+    })
+    .await;
+    assert_eq!(cli(&cluster, 0, &["dns", "ds"]), ds);
+    cli(&cluster, 0, &["dns", "add-key"]);
+    let new = show(&cluster)["keys"][1]["tag"].to_string();
+    cluster.restart(2);
+    await_signed(&cluster, &[&old, &new]).await;
+
+    assert_eq!(run(&cluster, 0, &["dns", "remove-key", &old]).status.code(), Some(4));
+    cli(&cluster, 0, &["dns", "remove-key", &old, "--ds-withdrawn"]);
+    await_signed(&cluster, &[&new]).await;
     cluster.finish().await;
 }

@@ -3,6 +3,8 @@
 //! A node without that file belongs to a cluster that began without certificates (`peer.insecure`). The file is written before
 //! anything is promised under its keys, and holds the authority's own key only until the cluster keeps that sealed.
 
+mod kept;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;

@@ -11,6 +11,7 @@
 //! round_trips      how fast regions reach networks of clients
 //! zone             the names, and the records that are the same for everybody
 //! record_set       records of one name and type
+//! key              keys of DNSSEC
 //! choice           the nearest regions
 //! health           which regions are well
 //! countries        the operator's table of addresses by country
@@ -23,6 +24,7 @@ mod choice;
 mod countries;
 mod defence;
 mod health;
+mod key;
 mod record_set;
 mod reply;
 mod round_trips;
@@ -34,6 +36,7 @@ pub use atlas::{Atlas, Block, Origin};
 pub use countries::{BadTable, read_countries};
 pub use defence::{Cookies, Limit};
 pub use health::{Health, Seen};
+pub use key::Key;
 pub use reply::{Defence, Request, Said, reply};
 pub use round_trips::{RoundTrips, Times, fastest, measured_as};
 pub use view::{View, Why};

@@ -16,6 +16,7 @@ use crate::atlas::Origin;
 use crate::defence::{Cookies, Limit, Verdict};
 use crate::record_set::{Name, RecordSet};
 use crate::view::View;
+use crate::zone::Records;
 
 /// Bytes of an OPT record without options, and of the largest that an answer has beside it: cookie and client subnet.
 const OPT_BYTES: usize = 11 + 28 + 24;
@@ -82,7 +83,7 @@ pub fn reply(view: Option<&View>, request: &Request<'_>, defence: &Defence, buff
             message.header_mut().set_tc(true);
             Answer::empty(OptRcode::NOERROR)
         }
-        None => Answer::to(&asked, request.client, view),
+        None => Answer::to(&asked, request, view),
     };
     let limit = match request.over {
         Over::Udp => Extended::limit(asked.extended.as_ref()),
@@ -120,19 +121,22 @@ struct Answer<'a> {
     found: Option<&'a RecordSet>,
     authority: Vec<&'a RecordSet>,
     additional: Vec<&'a RecordSet>,
+    /// The zone and the wall time, where signatures go with the records.
+    signed: Option<(&'a Records, u32)>,
 }
 
 impl<'a> Answer<'a> {
     fn empty(code: OptRcode) -> Self {
-        Answer { code, scope: 0, found: None, authority: Vec::new(), additional: Vec::new() }
+        Answer { code, scope: 0, found: None, authority: Vec::new(), additional: Vec::new(), signed: None }
     }
 
     /// Looks a question up.
-    fn to(asked: &Asked<'_>, resolver: IpAddr, view: Option<&'a View>) -> Self {
+    fn to(asked: &Asked<'_>, request: &Request<'_>, view: Option<&'a View>) -> Self {
         let Some(question) = &asked.question else { return Answer::empty(OptRcode::NOERROR) };
         let Some(view) = view else { return Answer::empty(OptRcode::SERVFAIL) };
         let (name, rtype, records): (Name, _, _) = (question.qname().to_name(), question.qtype(), &view.records);
-        if matches!(rtype, Rtype::AXFR | Rtype::IXFR)
+        // Signatures come with their records only: by themselves they prove nothing, and make large answers.
+        if matches!(rtype, Rtype::AXFR | Rtype::IXFR | Rtype::RRSIG)
             || !matches!(question.qclass(), Class::IN | Class::ANY)
             || !name.ends_with(&records.apex)
         {
@@ -146,7 +150,7 @@ impl<'a> Answer<'a> {
             // A client of whom nothing is known is taken to be near its resolver.
             let chosen = client
                 .filter(|client| client.origin != Origin::Unknown)
-                .unwrap_or_else(|| view.choose(number(resolver)));
+                .unwrap_or_else(|| view.choose(number(request.client)));
             answer.found = chosen.nearest.sets.iter().find(|set| set.rtype == rtype);
         } else {
             answer.found = records.get(&name, rtype);
@@ -157,6 +161,12 @@ impl<'a> Answer<'a> {
         } else if rtype == Rtype::NS {
             let glue = |server| [Rtype::A, Rtype::AAAA].map(|rtype| records.get(server, rtype));
             answer.additional.extend(records.servers.iter().flat_map(glue).flatten());
+        }
+        if extended.dnssec_ok && !records.keys.is_empty() {
+            answer.signed = Some((records, request.wall_s));
+            if answer.found.is_none() {
+                answer.authority.extend(records.denial(&name));
+            }
         }
         answer
     }
@@ -186,6 +196,9 @@ impl<'a> Answer<'a> {
                 to.push((&set.owner, Ttl::from_secs(set.ttl_s), data))
             };
             set.data.iter().try_for_each(|data| record(set.rtype, data))?;
+            if let Some((Records { apex, keys, .. }, wall_s)) = self.signed {
+                set.signatures(apex, keys, wall_s).iter().try_for_each(|data| record(Rtype::RRSIG, data))?;
+            }
         }
         Ok(())
     }

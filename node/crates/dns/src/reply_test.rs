@@ -9,14 +9,17 @@ use dns_wire::base::message::Message;
 use dns_wire::base::message_builder::MessageBuilder;
 use dns_wire::base::name::Name;
 use dns_wire::base::opt::UnknownOptData;
+use dns_wire::base::rdata::ComposeRecordData as _;
 use dns_wire::base::{Header, Record};
 use dns_wire::dep::octseq::OctetsBuilder as _;
 use dns_wire::rdata::AllRecordData;
 use domain::{Network, Place, RegionId, RegionName};
 use proptest::prelude::{ProptestConfig, any, prop, proptest};
+use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 
 use super::*;
 use crate::atlas::{Atlas, Block, Origin};
+use crate::key::Key;
 use crate::zone::{Region, Zone};
 
 const PARIS: Place = Place { latitude_micros: 48_850_000, longitude_micros: 2_350_000 };
@@ -43,6 +46,7 @@ fn zone() -> Zone {
         ttl_s: 30,
         regions_per_answer: 1,
         serial: 7,
+        keys: Vec::new(),
         issuers: vec!["ca.example.net".to_owned()],
         texts: vec![("_acme-challenge".to_owned(), vec!["token".to_owned()])],
     }
@@ -374,6 +378,74 @@ fn a_name_that_is_too_long_takes_no_other_with_it_and_no_record_comes_twice() {
     let texts = ["a.".repeat(120) + "a", String::new()].map(|name| (name, vec!["text".to_owned(); 2])).to_vec();
     let view = View::new(Zone { texts, ..zone() }, regions(), &[], RegionId(1)).unwrap();
     assert_eq!(Question::of(APEX, Rtype::TXT).ask(&view).answer(), ["30 TXT \"text\""]);
+}
+
+/// Asks for signatures, requires a good one by each key for each set of records, and gives names and types of the sets.
+fn validated(question: &Question, view: &View, keys: &[Key], wall_s: u32) -> Vec<String> {
+    let mut packet = question.packet();
+    let flags = packet.len() - 4;
+    packet[flags] |= 0x80;
+    let request =
+        Request { packet: &packet, client: question.client.parse().unwrap(), over: Over::Udp, wall_s, now_ms: 0 };
+    let told = Answered(reply(Some(view), &request, &defence(), Vec::new()));
+    let message = told.message();
+    let records = [message.answer().unwrap(), message.authority().unwrap()]
+        .into_iter()
+        .flat_map(|section| section.limit_to::<AllRecordData<_, _>>());
+    let (signatures, records): (Vec<_>, Vec<_>) =
+        records.map(Result::unwrap).partition(|record| record.rtype() == Rtype::RRSIG);
+    let (mut signatures, mut sets) = (signatures.iter(), Vec::new());
+    for set in records.chunk_by(|one, other| one.owner() == other.owner() && one.rtype() == other.rtype()) {
+        let mut sorted = set.to_vec();
+        sorted.sort_by(dns_wire::base::CanonicalOrd::canonical_cmp);
+        for key in keys {
+            let AllRecordData::Rrsig(signature) = signatures.next().unwrap().data() else { unreachable!() };
+            assert_eq!((signature.key_tag(), signature.type_covered()), (key.tag(), set[0].rtype()));
+            assert_eq!(usize::from(signature.labels()) + 1, set[0].owner().label_count());
+            assert!(
+                signature.inception().into_int() + 3600 < wall_s && wall_s + 86_400 < signature.expiration().into_int()
+            );
+            let mut signed = Vec::new();
+            signature.compose_canonical_rdata(&mut signed).unwrap();
+            signed.truncate(signed.len() - 64);
+            sorted.iter().for_each(|record| record.compose_canonical(&mut signed).unwrap());
+            let public = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, [&[4], &key.public()[4..]].concat());
+            public.verify(&signed, signature.signature()).unwrap();
+        }
+        let next = if set[0].rtype() == Rtype::NSEC { format!(" {}", set[0].data()) } else { String::new() };
+        sets.push(format!("{} {}{next}", set[0].owner().to_string().to_lowercase(), set[0].rtype()).replace(APEX, "@"));
+    }
+    sets
+}
+
+#[test]
+fn what_is_there_is_signed_and_what_is_not_is_proved_absent() {
+    let keys = vec![Key::generate().0, Key::generate().0];
+    let view =
+        View::new(Zone { keys: keys.clone(), regions_per_answer: 2, ..zone() }, regions(), &atlases(), RegionId(1))
+            .unwrap();
+    let apex = "@ NSEC _acme-challenge.@. A NS SOA AAAA RRSIG NSEC DNSKEY CAA";
+    let (text, last) = ("_acme-challenge.@ NSEC paris.ns.@. TXT RRSIG NSEC", "tokyo.@ NSEC @. A RRSIG NSEC");
+    for (name, asked, expected) in [
+        ("REGISTRY.example.com", Rtype::A, &["@ A"][..]),
+        (APEX, Rtype::NS, &["@ NS"]),
+        (APEX, Rtype::DNSKEY, &["@ DNSKEY"]),
+        (APEX, Rtype::MX, &["@ SOA", apex]),
+        ("tokyo.registry.example.com", Rtype::AAAA, &["@ SOA", last]),
+        ("ns.registry.example.com", Rtype::A, &["@ SOA", text]),
+        ("a.zz.registry.example.com", Rtype::A, &["@ SOA", apex, last]),
+        ("rome.ns.registry.example.com", Rtype::A, &["@ SOA", text, "paris.ns.@ NSEC tokyo.ns.@. A RRSIG NSEC"]),
+    ] {
+        // Also long after the first signatures have expired.
+        for (client, wall_s) in [("192.0.2.77", 1_000_000), ("10.1.2.3", 1_000_000), ("10.1.2.3", 9_000_000)] {
+            assert_eq!(
+                validated(&Question { client, ..Question::of(name, asked) }, &view, &keys, wall_s),
+                expected,
+                "{name} {asked}"
+            );
+        }
+    }
+    assert_eq!(Question::of(APEX, Rtype::MX).ask(&view).records()[1].len(), 1, "nobody asked for proofs");
 }
 
 proptest! {

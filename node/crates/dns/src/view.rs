@@ -85,7 +85,7 @@ impl View {
     /// The view of a node of the region `here`. Where no region is fit, all are: an answer that may be wrong is better than none.
     pub fn new(zone: Zone, mut regions: Vec<Region>, atlases: &[Arc<Atlas>], here: RegionId) -> Result<View, BadZone> {
         regions.sort_unstable_by_key(|region| region.id);
-        let records = Records::new(&zone, &regions)?;
+        let mut records = Records::new(&zone, &regions)?;
         let is_any_fit = regions.iter().any(|region| region.fit && !region.addresses.is_empty());
         let mut made = HashMap::new();
         let mut nearest = |origin: &Origin| {
@@ -99,6 +99,7 @@ impl View {
             .iter()
             .map(|atlas| (Arc::clone(atlas), atlas.origins().iter().map(&mut nearest).collect()))
             .collect();
+        records.secure(&zone, &unknown.sets.iter().map(|set| set.rtype).collect::<Vec<_>>());
         Ok(View { records, regions, here, atlases, unknown })
     }
 

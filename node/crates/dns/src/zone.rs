@@ -5,8 +5,10 @@ use std::net::IpAddr;
 
 use dns_wire::base::iana::Rtype;
 use dns_wire::base::name::ToName as _;
+use dns_wire::rdata::dnssec::RtypeBitmapBuilder;
 use domain::{Place, RegionId, RegionName};
 
+use crate::key::Key;
 use crate::record_set::{Name, RecordSet, strings};
 
 /// How long resolvers keep what hardly ever changes: name servers, and who may sign certificates. Unit: seconds.
@@ -19,7 +21,7 @@ const RETRY_S: u32 = 600;
 const EXPIRE_S: u32 = 604_800;
 
 /// What is said of the name as a whole.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct Zone {
     /// The name, such as `registry.example.com`.
     pub name: String,
@@ -33,6 +35,8 @@ pub struct Zone {
     pub issuers: Vec<String>,
     /// Texts, by names relative to this one. The empty name is the name itself.
     pub texts: Vec<(String, Vec<String>)>,
+    /// Keys of DNSSEC. The zone is signed if one of them signs.
+    pub keys: Vec<Key>,
 }
 
 /// Why there is no view.
@@ -66,6 +70,8 @@ pub(crate) struct Records {
     pub(crate) apex: Name,
     /// Names of the name servers.
     pub(crate) servers: Vec<Name>,
+    /// None where it is not signed.
+    pub(crate) keys: Vec<Key>,
     /// A name that only has names below it is there without records (RFC 8020).
     names: BTreeMap<Name, Vec<RecordSet>>,
 }
@@ -81,7 +87,7 @@ impl Records {
         let apex = parse(&zone.name).ok_or_else(|| BadZone { name: zone.name.clone() })?;
         let below = |name: &str| if name.is_empty() { Some(apex.clone()) } else { parse(&format!("{name}.{apex}")) };
         let absent_s = zone.ttl_s.min(ABSENT_S_MAX);
-        let mut records = Records { apex: apex.clone(), servers: Vec::new(), names: BTreeMap::new() };
+        let mut records = Records { apex: apex.clone(), servers: Vec::new(), keys: Vec::new(), names: BTreeMap::new() };
         for region in regions {
             if let Some(name) = below(&region.name.to_string()) {
                 records.add_addresses(&name, zone.ttl_s, &region.addresses);
@@ -106,6 +112,43 @@ impl Records {
         let soa = [primary, contact, numbers.as_flattened()].concat();
         records.add(RecordSet::new(&apex, Rtype::SOA, absent_s, [soa]));
         Ok(records)
+    }
+
+    /// Publishes the keys, and links the names by NSEC records (RFC 4034 §4). `chosen` are the types of the apex's addresses.
+    pub(crate) fn secure(&mut self, zone: &Zone, chosen: &[Rtype]) {
+        if !zone.keys.iter().any(Key::signs) {
+            return;
+        }
+        self.keys.clone_from(&zone.keys);
+        self.add(RecordSet::new(
+            &self.apex,
+            Rtype::DNSKEY,
+            LASTING_S,
+            zone.keys.iter().map(|key| key.public().to_vec()),
+        ));
+        let mut next = &self.apex;
+        for (name, sets) in self.names.iter_mut().rev().filter(|(_, sets)| !sets.is_empty()) {
+            let more = chosen.iter().filter(|_| *name == self.apex).chain(&[Rtype::RRSIG, Rtype::NSEC]);
+            let mut types = RtypeBitmapBuilder::new_vec();
+            for rtype in sets.iter().map(|set| &set.rtype).chain(more) {
+                let Ok(()) = types.add(*rtype);
+            }
+            let data = [next.as_slice(), types.finalize().as_slice()].concat();
+            sets.push(RecordSet::new(name, Rtype::NSEC, zone.ttl_s.min(ABSENT_S_MAX), [data]));
+            next = name;
+        }
+    }
+
+    /// The NSEC records that prove what a name lacks, or that neither it nor a wildcard for it exists (RFC 4035 §3.1.3).
+    pub(crate) fn denial(&self, name: &Name) -> Vec<&RecordSet> {
+        let covering = |name: &Name| {
+            self.names.range::<Name, _>(..=name).rev().flat_map(|(_, sets)| sets).find(|set| set.rtype == Rtype::NSEC)
+        };
+        // `*` sorts before every label of ours: what covers the closest encloser covers its wildcard.
+        let encloser = name.iter_suffixes().map(|above| above.to_name()).find(|above| self.has(above));
+        let mut proof: Vec<_> = encloser.iter().chain([name]).filter_map(covering).collect();
+        proof.dedup_by(|one, other| one.owner == other.owner);
+        proof
     }
 
     fn add_addresses(&mut self, name: &Name, ttl_s: u32, addresses: &[IpAddr]) {

@@ -17,7 +17,7 @@ use domain::{
     RegionName, RepositoryName, Revision, StoreId, Tag,
 };
 
-pub use self::dns::{Dns, Served};
+pub use self::dns::{Dns, DnsKey, Served};
 pub use self::facts::Facts;
 pub use self::proposal::{Proposal, Source};
 pub use self::trust::{LoginFailures, SetPrincipal, Trust};

@@ -385,6 +385,8 @@ pub enum Counted {
     GrantsOfOne,
     /// Addresses by which clients reach one region.
     DnsAddresses,
+    /// Keys of DNSSEC.
+    DnsKeys,
     /// Networks whose clients are sent to a certain region.
     DnsNetworks,
     /// Texts in DNS, and names that have some.
@@ -433,6 +435,7 @@ impl fmt::Display for Counted {
             Counted::RobotsOfOne => "robots of one user",
             Counted::GrantsOfOne => "grants to the robots of one user",
             Counted::DnsAddresses => "addresses of one region",
+            Counted::DnsKeys => "keys of DNSSEC",
             Counted::DnsNetworks => "networks that are sent to a region",
             Counted::DnsTexts => "texts in DNS",
             Counted::DnsTextBytes => "bytes of the texts at one name in DNS",

@@ -18,7 +18,7 @@ use domain::{
 
 pub use access::{Actions, Allowed, Grant, Principal, Tags};
 pub use audit::{Audited, Chain, Keep};
-pub use dns::{DnsRegion, DnsZone, Served};
+pub use dns::{DnsKey, DnsRegion, DnsZone, Served};
 pub use quota::{Counting, Quota, QuotaRow, Usage};
 pub use retention::{Removal, Removed, Retention, RetentionRow};
 pub use sharing::{Places, Way};

@@ -55,6 +55,21 @@ fn prefix_or_all(prefix: &str) -> &str {
     if prefix.is_empty() { "*" } else { prefix }
 }
 
+/// `region` gives the name of a region.
+fn dns_deed<E>(change: &Dns, region: impl Fn(domain::RegionId) -> Result<String, E>) -> Result<Option<Deed>, E> {
+    Ok(Some(match change {
+        Dns::Serve(Some(served)) => Deed::new("dns.serve", &served.name).with("ttl-s", served.ttl_s),
+        Dns::Serve(None) => Deed::new("dns.stop", "*"),
+        Dns::Map { networks, region: Some(to) } => Deed::new("dns.map", region(*to)?).all("networks", networks),
+        Dns::Map { networks, region: None } => Deed::new("dns.unmap", "").all("networks", networks),
+        Dns::Text { name, texts } => Deed::new("dns.text", name).with("texts", texts.len()),
+        Dns::AddKey(key) => Deed::new("dns.key.add", key.tag),
+        Dns::RemoveKey { tag } => Deed::new("dns.key.remove", tag),
+        // What nodes do by themselves.
+        Dns::Reach { .. } | Dns::ResealKey { .. } => return Ok(None),
+    }))
+}
+
 impl Entry<'_> {
     /// Writes down what was done.
     pub(super) fn write_audit(&mut self, outcome: &Outcome) -> Result<(), Error> {
@@ -147,19 +162,9 @@ impl Entry<'_> {
             }
             Command::RaiseFormat { level } => Deed::new("format.raise", level),
             Command::Trust(change) => return self.trust_deed(change),
-            Command::Dns(Dns::Serve(served)) => match served {
-                Some(served) => Deed::new("dns.serve", &served.name).with("ttl-s", served.ttl_s),
-                None => Deed::new("dns.stop", "*"),
-            },
-            Command::Dns(Dns::Map { networks, region: to }) => {
-                let to = to.map(region).transpose()?;
-                Deed::new(if to.is_some() { "dns.map" } else { "dns.unmap" }, to.unwrap_or_default())
-                    .all("networks", networks)
-            }
-            Command::Dns(Dns::Text { name, texts }) => Deed::new("dns.text", name).with("texts", texts.len()),
+            Command::Dns(change) => return dns_deed(change, region),
             // What nodes say of their stores, and what the cluster does by rules that somebody set.
-            Command::Dns(Dns::Reach { .. })
-            | Command::Tick { .. }
+            Command::Tick { .. }
             | Command::OpenStore { .. }
             | Command::RecordBlob { .. }
             | Command::Held { .. }

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use domain::{Network, RegionId};
 
 use super::{Entry, Judged, Stop, at_most};
-use crate::command::{Dns, Served};
+use crate::command::{Dns, DnsKey, Served};
 use crate::outcome::{Counted, Invalid, Outcome};
 use crate::rows::{DnsRegion, DnsZone};
 use crate::table::Error;
-use crate::table::dns::{NetworkRow, TextsRow};
+use crate::table::dns::{KeysRow, NetworkRow, TextsRow};
 use crate::table::read::Read;
 use crate::table::space::{self, Space};
 
@@ -18,6 +18,8 @@ const NAME_CHARS_MAX: usize = 253;
 const LABEL_CHARS_MAX: usize = 63;
 /// Longest time to keep an address: a region that is gone would be asked for so long. Unit: seconds.
 const TTL_S_MAX: u32 = 86_400;
+/// Keys of DNSSEC: the old and the new one of a rollover. Each adds a signature to every answer.
+const KEYS_MAX: usize = 2;
 
 /// Letters, digits, `-` and `_` between dots.
 fn is_name(name: &str) -> bool {
@@ -42,6 +44,11 @@ impl Entry<'_> {
             Dns::Reach { region, registry, servers } => self.set_reach(*region, registry, servers)?,
             Dns::Map { networks, region } => self.map_networks(networks, *region)?,
             Dns::Text { name, texts } => self.set_texts(name, texts)?,
+            Dns::AddKey(key) => self.change_keys(|keys| keys.push(key.clone()))?,
+            Dns::RemoveKey { tag } => self.change_keys(|keys| keys.retain(|key| key.tag != *tag))?,
+            Dns::ResealKey { before, sealed } => self.change_keys(|keys| {
+                keys.iter_mut().filter(|key| key.sealed == *before).for_each(|key| key.sealed.clone_from(sealed));
+            })?,
         }
         self.note_dns_change()?;
         Ok(Outcome::Done)
@@ -108,6 +115,14 @@ impl Entry<'_> {
         let bytes = texts.iter().map(String::len).sum();
         at_most(Counted::DnsTextBytes, bytes, self.rules.dns_text_bytes_max)?;
         Ok(self.state.put(key, &TextsRow(texts.to_vec()))?)
+    }
+
+    fn change_keys(&mut self, change: impl FnOnce(&mut Vec<DnsKey>)) -> Result<(), Stop> {
+        let key = space::single(Space::DnsKeys);
+        let KeysRow(mut keys) = self.state.row(&key)?.unwrap_or_default();
+        change(&mut keys);
+        at_most(Counted::DnsKeys, keys.len(), KEYS_MAX)?;
+        if keys.is_empty() { Ok(self.state.delete(key)?) } else { Ok(self.state.put(key, &KeysRow(keys))?) }
     }
 
     /// What belongs to a region goes with it.

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use domain::{Network, RegionId};
 
-pub use crate::rows::Served;
+pub use crate::rows::{DnsKey, Served};
 
 /// A change of what the nodes answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,5 +33,19 @@ pub enum Dns {
         name: String,
         /// All of them.
         texts: Vec<String>,
+    },
+    /// One more key signs the answers.
+    AddKey(DnsKey),
+    /// A key signs no more.
+    RemoveKey {
+        /// Its key tag.
+        tag: u32,
+    },
+    /// A key is sealed with a newer key of the cluster. Nothing happens if it was removed or sealed anew meanwhile.
+    ResealKey {
+        /// Its private part as it was read.
+        before: Vec<u8>,
+        /// The same under the new seal.
+        sealed: Vec<u8>,
     },
 }

@@ -120,6 +120,9 @@ fn dns(change: &Dns) -> (&'static str, About) {
         }
         Dns::Map { networks, region } => ("dns_map", about![networks: list(networks), region_id: list(region)]),
         Dns::Text { name, texts } => ("dns_text", about![name: name, texts: list(texts)]),
+        Dns::AddKey(key) => ("dns_add_key", about![key_tag: key.tag]),
+        Dns::RemoveKey { tag } => ("dns_remove_key", about![key_tag: tag]),
+        Dns::ResealKey { .. } => ("dns_reseal_key", About::new()),
     }
 }
 

@@ -26,6 +26,17 @@ pub struct DnsZone {
     pub changed: Revision,
 }
 
+/// A key of DNSSEC.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DnsKey {
+    /// Its key tag, by which operators name it.
+    pub tag: u32,
+    /// The data of its DNSKEY record.
+    pub public: Vec<u8>,
+    /// Its private part, sealed with a key of the cluster.
+    pub sealed: Vec<u8>,
+}
+
 /// Where clients reach a region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DnsRegion {

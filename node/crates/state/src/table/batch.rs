@@ -21,7 +21,7 @@ use crate::codec::Row;
 const RECORDED_MAX: usize = 4;
 
 /// Spaces that say what the cluster is made of, and what it promises.
-const CLUSTER: [Space; 23] = [
+const CLUSTER: [Space; 24] = [
     Space::Regions,
     Space::Nodes,
     Space::Stores,
@@ -39,6 +39,7 @@ const CLUSTER: [Space; 23] = [
     Space::Access,
     Space::Signing,
     Space::DnsZone,
+    Space::DnsKeys,
     Space::DnsRegions,
     Space::DnsNetworks,
     Space::DnsTexts,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use domain::RegionId;
 
 use crate::codec::{Bad, Reader, Row, Writer};
-use crate::rows::{DnsRegion, DnsZone, Served};
+use crate::rows::{DnsKey, DnsRegion, DnsZone, Served};
 
 impl Row for DnsZone {
     fn write(&self, to: &mut Writer) {
@@ -87,5 +87,26 @@ impl Row for TextsRow {
 
     fn read(from: &mut Reader<'_>) -> Result<Self, Bad> {
         from.list(Reader::string).map(TextsRow)
+    }
+}
+
+/// Keys of DNSSEC, the oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct KeysRow(pub(crate) Vec<DnsKey>);
+
+impl Row for KeysRow {
+    fn write(&self, to: &mut Writer) {
+        to.list(&self.0, |to, DnsKey { tag, public, sealed }| {
+            to.u32(*tag);
+            to.bytes(public);
+            to.bytes(sealed);
+        });
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<Self, Bad> {
+        from.list(|from| {
+            Ok(DnsKey { tag: from.u32()?, public: from.bytes()?.to_vec(), sealed: from.bytes()?.to_vec() })
+        })
+        .map(KeysRow)
     }
 }

@@ -13,7 +13,7 @@ use super::audit::AuditRow;
 use super::content::{
     BodyRow, ChildKind, CondemnedRow, DeletedTagRow, HeldRow, HolderRow, MoveRow, ReferrerRow, WantedRow,
 };
-use super::dns::{NetworkRow, TextsRow};
+use super::dns::{KeysRow, NetworkRow, TextsRow};
 use super::keeping::{AgeRow, RemovalRow, SinceRow};
 use super::places::{HashRow, Mark, NodeRow, Present, RegionCounters, RegionRow, RequestRow, StoreRow, Tally};
 use super::placing::PlacedRow;
@@ -270,6 +270,8 @@ fn dns_rows(lines: &mut Lines) {
         .map(|addresses| addresses.map(|address| address.parse().unwrap()).to_vec());
     lines.row("dns-region", &space::dns_region(RegionId(3)), &DnsRegion { registry, servers });
     lines.row("dns-network", &space::dns_network("10.0.0.0/8".parse().unwrap()), &NetworkRow(RegionId(3)));
+    let key = crate::command::DnsKey { tag: 7, public: vec![1, 2], sealed: vec![3] };
+    lines.row("dns-keys", &space::single(Space::DnsKeys), &KeysRow(vec![key]));
     lines.row("dns-text", &space::dns_text("_acme-challenge"), &TextsRow(vec!["token".to_owned()]));
 }
 

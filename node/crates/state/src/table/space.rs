@@ -128,6 +128,8 @@ pub(crate) enum Space {
     DnsNetworks = 0x55,
     /// `name` → texts.
     DnsTexts = 0x56,
+    /// `{}` → keys of DNSSEC.
+    DnsKeys = 0x57,
 }
 
 /// A key under construction.

@@ -3,8 +3,8 @@
 use domain::{Network, RegionId};
 
 use super::{Error, View};
-use crate::rows::{DnsRegion, DnsZone};
-use crate::table::dns::{NetworkRow, TextsRow};
+use crate::rows::{DnsKey, DnsRegion, DnsZone};
+use crate::table::dns::{KeysRow, NetworkRow, TextsRow};
 use crate::table::read::{Read, bad, decode, parts};
 use crate::table::space::{self, Space};
 
@@ -12,6 +12,11 @@ impl View {
     /// The name; none where the nodes answer for none.
     pub fn dns_zone(&self) -> Result<Option<DnsZone>, Error> {
         Ok(self.rows.row(&space::single(Space::DnsZone))?)
+    }
+
+    /// Keys of DNSSEC, the oldest first.
+    pub fn dns_keys(&self) -> Result<Vec<DnsKey>, Error> {
+        Ok(self.rows.row::<KeysRow>(&space::single(Space::DnsKeys))?.unwrap_or_default().0)
     }
 
     /// Where clients reach a region.

@@ -8,7 +8,7 @@ use proto::log::{self, dns::Kind};
 
 use super::Error;
 use super::parts::bad;
-use crate::command::{Dns, Served};
+use crate::command::{Dns, DnsKey, Served};
 
 pub(super) fn dns(value: &Dns) -> log::Dns {
     let kind = match value {
@@ -26,6 +26,13 @@ pub(super) fn dns(value: &Dns) -> log::Dns {
             Kind::Map(log::DnsMap { networks, region: region.map(|region| region.0) })
         }
         Dns::Text { name, texts } => Kind::Text(log::DnsText { name: name.clone(), texts: texts.clone() }),
+        Dns::AddKey(DnsKey { tag, public, sealed }) => {
+            Kind::AddKey(log::DnsKey { tag: *tag, public: public.clone().into(), sealed: sealed.clone().into() })
+        }
+        Dns::RemoveKey { tag } => Kind::RemoveKey(*tag),
+        Dns::ResealKey { before, sealed } => {
+            Kind::ResealKey(log::DnsResealKey { before: before.clone().into(), sealed: sealed.clone().into() })
+        }
     };
     log::Dns { kind: Some(kind) }
 }
@@ -73,5 +80,12 @@ pub(super) fn read_dns(message: log::Dns) -> Result<Dns, Error> {
             region: region.map(RegionId),
         },
         Kind::Text(log::DnsText { name, texts }) => Dns::Text { name, texts },
+        Kind::AddKey(log::DnsKey { tag, public, sealed }) => {
+            Dns::AddKey(DnsKey { tag, public: public.into(), sealed: sealed.into() })
+        }
+        Kind::RemoveKey(tag) => Dns::RemoveKey { tag },
+        Kind::ResealKey(log::DnsResealKey { before, sealed }) => {
+            Dns::ResealKey { before: before.into(), sealed: sealed.into() }
+        }
     })
 }

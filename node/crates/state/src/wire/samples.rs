@@ -228,6 +228,9 @@ fn dns() -> Vec<(&'static str, Command)> {
         ("dns-reach", Dns::Reach { region, registry, servers }),
         ("dns-map", Dns::Map { networks: networks.clone(), region: Some(region) }),
         ("dns-unmap", Dns::Map { networks, region: None }),
+        ("dns-add-key", Dns::AddKey(crate::command::DnsKey { tag: 7, public: vec![1, 2], sealed: vec![3] })),
+        ("dns-remove-key", Dns::RemoveKey { tag: 7 }),
+        ("dns-reseal-key", Dns::ResealKey { before: vec![3], sealed: vec![4] }),
         ("dns-text", Dns::Text { name: "_acme-challenge".to_owned(), texts: vec!["token".to_owned()] }),
     ];
     changes.into_iter().map(|(name, change)| (name, Command::Dns(change))).collect()

@@ -273,6 +273,13 @@ fn dns() -> impl Strategy<Value = Command> {
         (prop::collection::vec(network, 0..4), prop::option::of(region()))
             .prop_map(|(networks, region)| Dns::Map { networks, region }),
         any::<(String, Vec<String>)>().prop_map(|(name, texts)| Dns::Text { name, texts }),
+        any::<(u32, Vec<u8>, Vec<u8>)>().prop_map(|(tag, public, sealed)| Dns::AddKey(crate::command::DnsKey {
+            tag,
+            public,
+            sealed
+        })),
+        any::<u32>().prop_map(|tag| Dns::RemoveKey { tag }),
+        any::<(Vec<u8>, Vec<u8>)>().prop_map(|(before, sealed)| Dns::ResealKey { before, sealed }),
     ];
     change.prop_map(Command::Dns)
 }

@@ -3,7 +3,7 @@
 use domain::{Network, RegionId};
 
 use super::world::{World, mint};
-use crate::command::{Command, Dns, Served};
+use crate::command::{Command, Dns, DnsKey, Served};
 use crate::outcome::{Counted, Invalid, Refusal};
 use crate::rows::DnsRegion;
 
@@ -88,4 +88,19 @@ fn names_and_numbers_have_bounds() {
     world.done(text("never-there", &[]));
     world.done(serve("registry.example.com"));
     assert_eq!(world.refused(text(&("a.".repeat(120) + "a"), &["text"])), Invalid::DnsName.into());
+}
+
+#[test]
+fn a_late_seal_brings_back_neither_a_key_nor_an_older_seal() {
+    let mut world = World::one();
+    let key = |tag, sealed| DnsKey { tag, public: vec![1], sealed: vec![sealed] };
+    let reseal = |before, sealed| Dns::ResealKey { before: vec![before], sealed: vec![sealed] };
+    world.done(Command::Dns(Dns::AddKey(key(1, 10))));
+    world.done(Command::Dns(Dns::AddKey(key(2, 20))));
+    let too_many = Invalid::TooMany { what: Counted::DnsKeys, given: 3, allowed: 2 };
+    assert_eq!(world.refused(Command::Dns(Dns::AddKey(key(3, 30)))), too_many.into());
+    for change in [reseal(20, 21), reseal(20, 22), Dns::RemoveKey { tag: 1 }, reseal(10, 11)] {
+        world.done(Command::Dns(change));
+    }
+    assert_eq!(world.view().dns_keys().unwrap(), [key(2, 21)]);
 }
