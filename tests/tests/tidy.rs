@@ -71,7 +71,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("blake3", &["domain", "dns", "kv", "blobs", "state", "consensus", "cluster-cli", "tests"]),
     ("cargo_metadata", &["tests"]),
     ("clap", &["node", "cluster-cli", "jepsen"]),
-    ("dns-wire", &["dns", "tests"]),
+    ("dns-wire", &["dns", "cluster-cli", "tests"]),
     ("getrandom", &["runtime"]),
     ("hyper", &["tls", "node", "cluster-cli", "tests"]),
     ("hyper-util", &["tls", "node", "cluster-cli", "tests"]),

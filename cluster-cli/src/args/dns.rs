@@ -1,6 +1,7 @@
 //! The registry's own name, for which its nodes answer.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use domain::{Network, RegionName};
@@ -32,6 +33,12 @@ pub(crate) enum DnsVerb {
     RemoveKey(DnsRemoveKey),
     /// Print the DS records for the zone above, by which resolvers trust the keys
     Ds(DnsShow),
+    /// Ask the zone above and every name server from here, and say what is wrong
+    Check(DnsCheck),
+    /// Print the records for a DNS of your own: lines of a zone file, or with --json a change batch for a hosted zone
+    Export(DnsShow),
+    /// Write the addresses of the regions that are well to a DNS of your own (RFC 2136)
+    Push(DnsPush),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -133,6 +140,52 @@ pub(crate) struct DnsText {
     /// All texts that are to stand there; none to take them away
     #[arg(value_name = "TEXT")]
     pub(crate) texts: Vec<String>,
+    #[command(flatten)]
+    pub(crate) endpoints: EndpointList,
+}
+
+/// An address, with port 53 unless it names another.
+fn name_server(text: &str) -> Result<SocketAddr, &'static str> {
+    let parsed = text.parse().or_else(|_| text.parse().map(|address| SocketAddr::new(address, 53)));
+    parsed.map_err(|_| "an address such as 192.0.2.53 or 192.0.2.53:5353")
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DnsCheck {
+    /// A name server of the zone above; repeat it for several. Default: all that the resolver finds
+    #[arg(long = "parent", value_name = "ADDRESS", value_parser = name_server)]
+    pub(crate) parents: Vec<SocketAddr>,
+    /// The resolver that finds them. Default: the first in /etc/resolv.conf
+    #[arg(long, value_name = "ADDRESS", value_parser = name_server, conflicts_with = "parents")]
+    pub(crate) resolver: Option<SocketAddr>,
+    /// The port at which the nodes are asked
+    #[arg(long, value_name = "PORT", default_value_t = 53)]
+    pub(crate) port: u16,
+    #[command(flatten)]
+    pub(crate) endpoints: EndpointList,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Example:
+  cluster-cli dns push --server 192.0.2.53 --zone example.com --key-file longshore.key --follow
+
+Replaces the A and AAAA records of the registry's name and of each region's, and touches nothing else.")]
+pub(crate) struct DnsPush {
+    /// The primary name server of the zone
+    #[arg(long, value_name = "ADDRESS", value_parser = name_server)]
+    pub(crate) server: SocketAddr,
+    /// The zone that the registry's name lies in
+    #[arg(long, value_name = "NAME")]
+    pub(crate) zone: String,
+    /// A file with the TSIG key: ALGORITHM:NAME:SECRET, such as hmac-sha256:longshore:BASE64
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key_file: PathBuf,
+    /// Keep running, and push every change
+    #[arg(long)]
+    pub(crate) follow: bool,
     #[command(flatten)]
     pub(crate) endpoints: EndpointList,
 }

@@ -123,7 +123,16 @@ fn names(answer: ShowDnsResponse) -> Names {
 impl Endpoints {
     /// What is answered; with an address also why clients there are sent where they are.
     pub(crate) async fn names(&self, client: Option<std::net::IpAddr>) -> Result<Names, Failure> {
-        let request = ShowDnsRequest { client: client.map(|client| client.to_string()).unwrap_or_default() };
+        let client = client.map(|client| client.to_string()).unwrap_or_default();
+        self.show_names(ShowDnsRequest { client, current: false }).await
+    }
+
+    /// What is answered, as the first node says it that can tell which regions are well.
+    pub(crate) async fn current_names(&self) -> Result<Names, Failure> {
+        self.show_names(ShowDnsRequest { client: String::new(), current: true }).await
+    }
+
+    async fn show_names(&self, request: ShowDnsRequest) -> Result<Names, Failure> {
         let ask = |mut client: Client| {
             let request = request.clone();
             async move { client.show_dns(request).await }

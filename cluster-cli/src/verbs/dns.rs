@@ -1,5 +1,10 @@
 //! `dns`: the registry's own name.
 
+mod check;
+mod exchange;
+mod export;
+mod push;
+
 use crate::args::EndpointList;
 use crate::args::dns::{DnsMap, DnsRemoveKey, DnsSet, DnsShow, DnsText, DnsUnmap, DnsVerb, DnsWhy};
 use crate::failure::{Exit, Failure};
@@ -25,6 +30,9 @@ pub(crate) async fn run(verb: DnsVerb) -> Result<(), Failure> {
         DnsVerb::AddKey(options) => add_key(options).await,
         DnsVerb::RemoveKey(options) => remove_key(options).await,
         DnsVerb::Ds(options) => ds(options).await,
+        DnsVerb::Check(options) => check::run(options).await,
+        DnsVerb::Export(options) => export::run(options).await,
+        DnsVerb::Push(options) => push::run(options).await,
     }
 }
 
@@ -266,7 +274,7 @@ fn why_page(client: &str, names: &Names, why: &Why, colour: bool) -> String {
 mod tests {
     use super::*;
 
-    fn names() -> Names {
+    pub(super) fn names() -> Names {
         let region = |name: &str, server: &str, obstacle: &str| NamedRegion {
             region: name.to_owned(),
             addresses: vec!["192.0.2.1".to_owned()],

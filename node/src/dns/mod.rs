@@ -157,6 +157,11 @@ impl Names {
         self.listen().is_some() || !self.0.settings.addresses.is_empty()
     }
 
+    /// Whether it has done so.
+    pub(crate) fn has_looked(&self) -> bool {
+        !self.0.health.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+    }
+
     /// Answers a packet. `buffer` is taken for the answer.
     fn answer(&self, packet: &[u8], client: IpAddr, over: Over, buffer: Vec<u8>) -> Said {
         let wall_s = clock::wall_ms() / 1000;
@@ -283,7 +288,7 @@ impl Names {
     }
 
     fn refresh(&self, rooms: &Rooms) {
-        if self.0.health.lock().unwrap_or_else(PoisonError::into_inner).is_empty() {
+        if !self.has_looked() {
             return;
         }
         match self.make(rooms) {

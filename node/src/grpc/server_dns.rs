@@ -73,6 +73,10 @@ pub(super) async fn set(rooms: &Rooms, origin: Origin, request: SetDnsRequest) -
 
 /// What this node answers; with an address also why somebody there is sent where.
 pub(super) fn show(names: &Names, rooms: &Rooms, request: &ShowDnsRequest) -> Result<ShowDnsResponse, Status> {
+    if request.current && !(names.has_looked() && rooms.metadata.quorum().heard) {
+        let next = "ask a node that hears a majority and has dns.addresses in its configuration";
+        return Err(refuse(Code::Unavailable, "this node cannot tell which regions are well", next));
+    }
     let Shown { zone, regions } = names.shown(rooms).map_err(|error| from_state(&error))?;
     let name_of = |id: RegionId| {
         let named = regions.iter().find(|(region, ..)| region.id == id);

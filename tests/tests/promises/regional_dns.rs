@@ -18,7 +18,7 @@ fn address(region: usize) -> IpAddr {
 }
 
 fn server(cluster: &Cluster, region: usize) -> SocketAddr {
-    SocketAddr::new(address(region), cluster.regions[region].operator.port())
+    SocketAddr::new(address(region), cluster.regions[0].operator.port())
 }
 
 /// Three regions; `more` gives further settings for each.
@@ -158,6 +158,11 @@ async fn a_region_that_is_cut_off_is_named_by_itself_alone() {
     await_left_out(&cluster, &[0, 1], client, 2).await;
     await_answer(&cluster, &[2], IpAddr::from([192, 0, 2, 1]), 2).await;
     await_answer(&cluster, &[2], client, 2).await;
+    wait::until("the region to know that it cannot judge", PATIENCE, || async {
+        let said = String::from_utf8_lossy(&run(&cluster, 2, &["dns", "export"]).stderr).into_owned();
+        if said.contains("cannot tell which regions are well") { Ok(()) } else { Err(said) }
+    })
+    .await;
     mesh.heal(2);
     await_answer(&cluster, &[0, 1], client, 2).await;
     cluster.finish().await;
@@ -278,5 +283,47 @@ async fn every_region_signs_also_one_that_missed_a_new_key_of_the_cluster() {
     assert_eq!(run(&cluster, 0, &["dns", "remove-key", &old]).status.code(), Some(4));
     cli(&cluster, 0, &["dns", "remove-key", &old, "--ds-withdrawn"]);
     await_signed(&cluster, &[&new]).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_finds_what_is_wrong_and_export_has_the_regions_that_are_well() {
+    let allowed = vec!["cannot be reached", "unreachable", "no answer", "cannot be fetched", "is not reached"];
+    let cluster = start(Options { allowed, ..Options::meshed() }, |_, _| Vec::new()).await;
+    cli(&cluster, 0, &["dns", "set", NAME]);
+    cli(&cluster, 0, &["dns", "map", "virginia", "10.81.0.0/16"]);
+    await_answer(&cluster, &[0, 1, 2], [10, 81, 0, 1].into(), 1).await;
+    // A node has the NS and glue records that the zone above should have, and no DS record.
+    let (parent, port) = (server(&cluster, 0).to_string(), server(&cluster, 0).port().to_string());
+    let await_check = async |code, lines: &[&str]| {
+        wait::until(&format!("the check to say {lines:?}"), PATIENCE, || async {
+            let output = run(&cluster, 0, &["dns", "check", "--parent", &parent, "--port", &port]);
+            let said = String::from_utf8_lossy(&output.stdout);
+            let is_so = output.status.code() == Some(code) && lines.iter().all(|line| said.contains(line));
+            if is_so { Ok(()) } else { Err(format!("{output:?}")) }
+        })
+        .await;
+    };
+    await_check(0, &[&format!("tokyo at {} over TCP: ok", server(&cluster, 2))]).await;
+    cluster.cut(2);
+    await_answer(&cluster, &[2], [10, 81, 0, 1].into(), 2).await;
+    cluster.await_pushable(&cluster.regions[0]).await;
+    cli(&cluster, 0, &["dns", "add-key"]);
+    let wrong =
+        ["it has no DS record", "its serial is", "it does not sign", "it sends 10.81.0.0", "it sends this machine"];
+    await_check(1, &wrong).await;
+
+    let expected = [("", 0), ("", 1), ("paris.", 0), ("virginia.", 1), ("tokyo.", 2)];
+    let expected = expected.map(|(label, region)| format!("{label}{NAME}. 30 IN A {}\n", address(region))).concat();
+    let values = serde_json::json!([{ "Value": "127.81.0.1" }, { "Value": "127.81.0.2" }]);
+    wait::until("the export to have two regions", PATIENCE, || async {
+        let [lines, batch] = [&["dns", "export"][..], &["dns", "export", "--json"]].map(|verb| run(&cluster, 0, verb));
+        let batch: serde_json::Value = serde_json::from_slice(&batch.stdout).unwrap_or_default();
+        let is_so = lines.stdout == expected.as_bytes()
+            && batch["Changes"][1]["ResourceRecordSet"]["ResourceRecords"] == values;
+        if is_so { Ok(()) } else { Err(format!("{lines:?} {batch}")) }
+    })
+    .await;
+    cluster.heal(2);
     cluster.finish().await;
 }

@@ -1,0 +1,141 @@
+//! One message to a name server, and its response. Errors are words for the operator.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use dns_wire::base::iana::{Rcode, Rtype};
+use dns_wire::base::message_builder::QuestionBuilder;
+use dns_wire::base::{Message, MessageBuilder, Name};
+use dns_wire::rdata::AllRecordData;
+use domain::digest::encode_hex;
+use ring::rand::{SystemRandom, generate};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::timeout;
+
+use super::Record;
+use crate::failure::explain;
+
+/// How long a server may take, and when a datagram is sent again.
+const ANSWER_MAX: Duration = Duration::from_secs(8);
+const AGAIN: Duration = Duration::from_secs(2);
+/// Largest datagram that is asked for. Unit: bytes.
+const UDP_BYTES: u16 = 1232;
+
+/// A name server, and how it is asked.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Server {
+    pub(super) address: SocketAddr,
+    pub(super) over_tcp: bool,
+    /// It is a resolver.
+    pub(super) recurses: bool,
+}
+
+/// What a server said.
+#[derive(Debug, Default)]
+pub(super) struct Response {
+    pub(super) is_authoritative: bool,
+    /// Of all sections, names and data in lower case. The data of an SOA record is its serial, of a signature its key tag.
+    pub(super) records: Vec<Record>,
+}
+
+impl Response {
+    /// The data of the records of one name and type, sorted.
+    pub(super) fn data(&self, name: &str, rtype: Rtype) -> Vec<String> {
+        let found = self.records.iter().filter(|record| record.name == name && record.kind == rtype.to_string());
+        let mut data: Vec<_> = found.map(|record| record.data.clone()).collect();
+        data.sort_unstable();
+        data
+    }
+}
+
+pub(super) fn parse_name(name: &str) -> Result<Name<Vec<u8>>, String> {
+    Name::vec_from_str(name).map_err(|_| format!("`{name}` is no name that DNS can have"))
+}
+
+/// A message with one question and an id that nobody guesses.
+pub(super) fn begin(name: &str, rtype: Rtype) -> Result<QuestionBuilder<Vec<u8>>, String> {
+    let [high, low, ..]: [u8; 4] = generate(&SystemRandom::new()).expect("the system gives randomness").expose();
+    let mut message = MessageBuilder::new_vec().question();
+    message.header_mut().set_id(u16::from_be_bytes([high, low]));
+    message.push((parse_name(name)?, rtype)).expect("a vector grows");
+    Ok(message)
+}
+
+impl Server {
+    /// Asks, for a client where one is given. That a name does not exist is no error.
+    pub(super) async fn ask(self, name: &str, rtype: Rtype, client: Option<IpAddr>) -> Result<Response, String> {
+        let mut message = begin(name, rtype)?.additional();
+        message.header_mut().set_rd(self.recurses);
+        let written = message.opt(|opt| {
+            opt.set_udp_payload_size(UDP_BYTES);
+            opt.set_dnssec_ok(true);
+            client.map_or(Ok(()), |client| opt.client_subnet(if client.is_ipv4() { 32 } else { 128 }, 0, client))
+        });
+        written.expect("a vector grows");
+        let mut response = self.send(message.as_slice()).await?;
+        if response.header().tc() {
+            response = Server { over_tcp: true, ..self }.send(message.as_slice()).await?;
+        }
+        match response.header().rcode() {
+            Rcode::NOERROR | Rcode::NXDOMAIN => read(&response).ok_or_else(|| "its response is malformed".to_owned()),
+            code => Err(format!("it answers {code}")),
+        }
+    }
+
+    pub(super) async fn send(self, packet: &[u8]) -> Result<Message<Vec<u8>>, String> {
+        let sending =
+            async { if self.over_tcp { tcp(self.address, packet).await } else { udp(self.address, packet).await } };
+        let response = timeout(ANSWER_MAX, sending).await.map_err(|_| "no answer")?.map_err(|error| explain(&error))?;
+        let belongs = |response: &Message<Vec<u8>>| response.header().qr() && response.as_slice()[..2] == packet[..2];
+        Message::from_octets(response).ok().filter(belongs).ok_or_else(|| "what it sent is no response".to_owned())
+    }
+}
+
+async fn tcp(server: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
+    let length = u16::try_from(packet.len()).map_err(io::Error::other)?;
+    let mut stream = TcpStream::connect(server).await?;
+    stream.write_all(&[&length.to_be_bytes(), packet].concat()).await?;
+    let mut response = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut response).await?;
+    Ok(response)
+}
+
+async fn udp(server: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
+    let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect(server).await?;
+    let mut response = vec![0; UDP_BYTES.into()];
+    loop {
+        socket.send(packet).await?;
+        if let Ok(length) = timeout(AGAIN, socket.recv(&mut response)).await {
+            response.truncate(length?);
+            return Ok(response);
+        }
+    }
+}
+
+fn read(message: &Message<Vec<u8>>) -> Option<Response> {
+    let mut records = Vec::new();
+    for record in message.iter() {
+        let (record, _section) = record.ok()?;
+        let record = record.to_any_record::<AllRecordData<_, _>>().ok()?;
+        let data = match record.data() {
+            AllRecordData::Opt(_) => continue,
+            AllRecordData::Soa(soa) => soa.serial().to_string(),
+            AllRecordData::Rrsig(signature) => signature.key_tag().to_string(),
+            AllRecordData::Ds(ds) => format!(
+                "{} {} {} {}",
+                ds.key_tag(),
+                ds.algorithm().to_int(),
+                ds.digest_type().to_int(),
+                encode_hex(ds.digest())
+            ),
+            other => other.to_string().to_ascii_lowercase(),
+        };
+        let name = record.owner().to_string().to_ascii_lowercase();
+        records.push(Record { name, ttl_s: record.ttl().as_secs(), kind: record.rtype().to_string(), data });
+    }
+    Some(Response { is_authoritative: message.header().aa(), records })
+}

@@ -1,0 +1,91 @@
+//! `dns export`: the records for a DNS that gives everybody the same answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::{Record, named, print};
+use crate::args::dns::DnsShow;
+use crate::failure::{Exit, Failure};
+use crate::network::{Endpoints, Names};
+use crate::verbs::print_json;
+
+/// Longest string within a TXT record (RFC 1035 §3.3). Unit: bytes.
+const STRING_BYTES_MAX: usize = 255;
+
+pub(super) async fn run(options: DnsShow) -> Result<(), Failure> {
+    let names = Endpoints::new(options.endpoints.endpoints).current_names().await?;
+    let as_json = options.output.json;
+    let (name, mut records) = (named(&names)?, addresses(&names)?);
+    records.extend(
+        names.issuers.iter().map(|issuer| Record::new(&name, names.ttl_s, "CAA", &format!("0 issue \"{issuer}\""))),
+    );
+    for texts in &names.texts {
+        let owner = if texts.name.is_empty() { name.clone() } else { format!("{}.{name}", texts.name) };
+        records.extend(texts.texts.iter().map(|text| Record::new(&owner, names.ttl_s, "TXT", &quoted(text, as_json))));
+    }
+    if as_json { print_json(&change_batch(&records)) } else { print(&records, false) }
+}
+
+/// The registry's name with all regions that are well, and each region under its own. Never a name without an address.
+pub(super) fn addresses(names: &Names) -> Result<Vec<Record>, Failure> {
+    let name = named(names)?;
+    let well: BTreeSet<_> =
+        names.regions.iter().filter(|region| region.is_answered).flat_map(|region| &region.addresses).collect();
+    if well.is_empty() {
+        return Err(Failure::new(Exit::NotNow, "clients can be sent to no region", "`cluster-cli dns show` says why"));
+    }
+    let mut records: Vec<_> = well.into_iter().map(|address| Record::address(&name, names.ttl_s, address)).collect();
+    for region in &names.regions {
+        let owner = format!("{}.{name}", region.region);
+        records.extend(region.addresses.iter().map(|address| Record::address(&owner, names.ttl_s, address)));
+    }
+    Ok(records)
+}
+
+/// A text as strings in quotes. Zone files escape bytes by decimal numbers, Route 53 by octal ones.
+fn quoted(text: &str, is_octal: bool) -> String {
+    let escape = |byte: &u8| match byte {
+        b'"' | b'\\' => format!("\\{}", char::from(*byte)),
+        b' '..=b'~' => char::from(*byte).to_string(),
+        _ if is_octal => format!("\\{byte:03o}"),
+        _ => format!("\\{byte:03}"),
+    };
+    let strings: Vec<String> =
+        text.as_bytes().chunks(STRING_BYTES_MAX).map(|part| part.iter().map(escape).collect()).collect();
+    format!("\"{}\"", strings.join("\" \""))
+}
+
+/// The `ChangeBatch` of Route 53's `ChangeResourceRecordSets`.
+fn change_batch(records: &[Record]) -> Value {
+    let mut sets = BTreeMap::<_, BTreeSet<_>>::new();
+    for Record { name, ttl_s, kind, data } in records {
+        sets.entry((name, kind, ttl_s)).or_default().insert(data);
+    }
+    let changes = sets.into_iter().map(|((name, kind, ttl_s), data)| {
+        let values: Vec<_> = data.into_iter().map(|data| json!({ "Value": data })).collect();
+        let set = json!({ "Name": format!("{name}."), "Type": kind, "TTL": ttl_s, "ResourceRecords": values });
+        json!({ "Action": "UPSERT", "ResourceRecordSet": set })
+    });
+    json!({ "Changes": changes.collect::<Vec<_>>() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_text_breaks_out_of_its_record() {
+        assert_eq!(quoted("a\"\\\n", false), r#""a\"\\\010""#);
+        assert_eq!(quoted("\n", true), r#""\012""#);
+        assert_eq!(quoted("", false), r#""""#);
+        assert!(quoted(&"a".repeat(256), false).ends_with(r#"a" "a""#));
+    }
+
+    #[test]
+    fn the_name_is_never_left_without_an_address() {
+        let mut names = super::super::tests::names();
+        names.regions.iter_mut().for_each(|region| region.is_answered = false);
+        assert_eq!(addresses(&names).unwrap_err().exit, Exit::NotNow);
+    }
+}

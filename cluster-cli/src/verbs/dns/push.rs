@@ -1,0 +1,177 @@
+//! `dns push`: dynamic updates (RFC 2136) of somebody else's zone, signed by TSIG (RFC 8945). The key stays with the operator.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use dns_wire::base::iana::{Class, Opcode, Rcode, Rtype};
+use dns_wire::base::message_builder::AdditionalBuilder;
+use dns_wire::base::{Ttl, UnknownRecordData};
+use dns_wire::rdata::tsig::Time48;
+use dns_wire::tsig::{ClientTransaction, Key};
+
+use super::exchange::{Server, begin, parse_name};
+use super::{Record, export};
+use crate::args::dns::DnsPush;
+use crate::failure::{Exit, Failure, explain};
+use crate::network::Endpoints;
+use crate::show::out::say;
+
+/// How often the cluster is asked.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Somebody else's zone.
+struct Zone {
+    name: String,
+    server: Server,
+    key: Key,
+    /// What it is known to have; nothing after an update whose outcome is not known.
+    pushed: Vec<Record>,
+    /// Names at which it may have addresses from this run.
+    owners: BTreeSet<String>,
+}
+
+pub(super) async fn run(options: DnsPush) -> Result<(), Failure> {
+    let DnsPush { server, zone, key_file, follow, endpoints } = options;
+    let next = "name a file with one line such as hmac-sha256:NAME:BASE64";
+    let unusable = |why: &str| Failure::new(Exit::Usage, format!("{}: {why}", key_file.display()), next);
+    let text = std::fs::read_to_string(&key_file).map_err(|error| unusable(&explain(&error)))?;
+    let key = parse_key(&text).ok_or_else(|| unusable("it holds no TSIG key"))?;
+    let server = Server { address: server, over_tcp: true, recurses: false };
+    let mut zone = Zone { name: zone, server, key, pushed: Vec::new(), owners: BTreeSet::new() };
+    let endpoints = Endpoints::new(endpoints.endpoints);
+    // A wrong key or zone ends it at once. What fails later is said once, and tried again.
+    zone.follow(&endpoints).await?;
+    if !follow {
+        return Ok(());
+    }
+    let mut before = None;
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let failed = zone.follow(&endpoints).await.err();
+        if let Some(failure) = failed.as_ref().filter(|_| failed != before) {
+            eprintln!("{failure}");
+        }
+        before = failed;
+    }
+}
+
+fn parse_key(text: &str) -> Option<Key> {
+    let (algorithm, rest) = text.trim().split_once(':')?;
+    let (name, secret) = rest.split_once(':')?;
+    let secret: Vec<u8> = dns_wire::utils::base64::decode(secret).ok()?;
+    Key::new(algorithm.parse().ok()?, &secret, name.parse().ok()?, None, None).ok()
+}
+
+impl Zone {
+    async fn follow(&mut self, endpoints: &Endpoints) -> Result<(), Failure> {
+        let names = endpoints.current_names().await?;
+        let records = export::addresses(&names)?;
+        if records != self.pushed {
+            let (address, next) = (self.server.address, "check --zone, the key, and that it may update these names");
+            self.push(records).await.map_err(|why| Failure::failed(format!("{address}: {why}"), next))?;
+            let well: Vec<_> =
+                names.regions.iter().filter(|one| one.is_answered).map(|one| one.region.as_str()).collect();
+            say!("{address} sends clients to {}", well.join(", "));
+        }
+        Ok(())
+    }
+
+    async fn push(&mut self, records: Vec<Record>) -> Result<(), String> {
+        let owners = records.iter().map(|record| record.name.clone());
+        self.owners.extend(owners.clone());
+        self.pushed.clear();
+        let mut update = self.update(&records)?;
+        let signed =
+            ClientTransaction::request(&self.key, &mut update, Time48::now()).map_err(|error| error.to_string())?;
+        let mut response = self.server.send(update.as_slice()).await?;
+        if response.header().rcode() != Rcode::NOERROR {
+            return Err(format!("it answers {}", response.header().rcode()));
+        }
+        signed
+            .answer(&mut response, Time48::now())
+            .map_err(|error| format!("its response is not signed with the key: {error}"))?;
+        self.owners = owners.collect();
+        self.pushed = records;
+        Ok(())
+    }
+
+    /// Deletes and adds in one message, which a server applies whole or not at all.
+    fn update(&self, records: &[Record]) -> Result<AdditionalBuilder<Vec<u8>>, String> {
+        let mut message = begin(&self.name, Rtype::SOA)?.authority();
+        message.header_mut().set_opcode(Opcode::UPDATE);
+        let mut add = |owner: &str, class, ttl_s, rtype, data: &[u8]| {
+            let data = UnknownRecordData::from_octets(rtype, data).expect("an address is short");
+            message.push((parse_name(owner)?, class, Ttl::from_secs(ttl_s), data)).map_err(|error| error.to_string())
+        };
+        for owner in &self.owners {
+            // RFC 2136 §2.5.2.
+            add(owner, Class::ANY, 0, Rtype::A, &[])?;
+            add(owner, Class::ANY, 0, Rtype::AAAA, &[])?;
+        }
+        for Record { name, ttl_s, data, .. } in records {
+            match data.parse().map_err(|_| format!("`{data}` is no address"))? {
+                IpAddr::V4(address) => add(name, Class::IN, *ttl_s, Rtype::A, &address.octets())?,
+                IpAddr::V6(address) => add(name, Class::IN, *ttl_s, Rtype::AAAA, &address.octets())?,
+            }
+        }
+        Ok(message.additional())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dns_wire::base::{Message, MessageBuilder};
+    use dns_wire::tsig::ServerTransaction;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    const KEY: &str = "hmac-sha256:longshore:c2VjcmV0\n";
+
+    /// Takes one update that is signed with the key, and gives its lines.
+    async fn take(listener: &TcpListener, code: Rcode, signs: bool) -> Vec<String> {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let mut packet = vec![0; stream.read_u16().await.unwrap().into()];
+        stream.read_exact(&mut packet).await.unwrap();
+        let (mut update, key) = (Message::from_octets(packet).unwrap(), parse_key(KEY).unwrap());
+        let signed = ServerTransaction::request(&&key, &mut update, Time48::now()).unwrap().unwrap();
+        assert_eq!(update.header().opcode(), Opcode::UPDATE);
+        let mut response = MessageBuilder::new_vec().start_answer(&update, code).unwrap().additional();
+        if signs {
+            signed.answer(&mut response, Time48::now()).unwrap();
+        }
+        stream.write_u16(response.as_slice().len().try_into().unwrap()).await.unwrap();
+        stream.write_all(response.as_slice()).await.unwrap();
+        let records = update.authority().unwrap().map(Result::unwrap);
+        records
+            .map(|one| {
+                format!("{}{} {}", if one.class() == Class::ANY { '-' } else { '+' }, one.owner(), one.rtype())
+                    .replace(".example.com", "")
+            })
+            .collect()
+    }
+
+    #[tokio::test]
+    async fn an_update_counts_when_the_server_signs_for_it_and_takes_old_names_away() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = Server { address: listener.local_addr().unwrap(), over_tcp: true, recurses: false };
+        let mut zone = Zone {
+            name: "example.com".to_owned(),
+            server,
+            key: parse_key(KEY).unwrap(),
+            pushed: Vec::new(),
+            owners: BTreeSet::new(),
+        };
+        for (code, signs) in [(Rcode::REFUSED, true), (Rcode::NOERROR, false)] {
+            let records = vec![Record::address("a.example.com", 30, "192.0.2.1")];
+            let (pushed, _) = tokio::join!(zone.push(records), take(&listener, code, signs));
+            assert!(pushed.is_err() && zone.pushed.is_empty(), "{code}");
+        }
+        let records = vec![Record::address("b.example.com", 30, "2001:db8::1")];
+        let (pushed, lines) = tokio::join!(zone.push(records), take(&listener, Rcode::NOERROR, true));
+        assert_eq!(pushed, Ok(()));
+        assert_eq!(lines, ["-a A", "-a AAAA", "-b A", "-b AAAA", "+b AAAA"]);
+    }
+}
