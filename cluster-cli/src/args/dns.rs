@@ -1,6 +1,7 @@
 //! The registry's own name, for which its nodes answer.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use domain::{Network, RegionName};
@@ -13,7 +14,7 @@ pub(crate) enum DnsVerb {
     /// Say for which name the nodes answer
     Set(DnsSet),
     /// Have the nodes answer for no name any more
-    Stop(DnsStop),
+    Stop(EndpointList),
     /// Show the name, and which regions clients are sent to
     Show(DnsShow),
     /// Show why clients at an address are sent where they are
@@ -26,6 +27,18 @@ pub(crate) enum DnsVerb {
     Text(DnsText),
     /// Print what has to stand in the zone above, so that resolvers find the nodes
     Delegation(DnsShow),
+    /// Make a key that signs the answers (DNSSEC); a second one begins a rollover
+    AddKey(EndpointList),
+    /// Destroy a key that signs the answers
+    RemoveKey(DnsRemoveKey),
+    /// Print the DS records for the zone above, by which resolvers trust the keys
+    Ds(DnsShow),
+    /// Ask the zone above and every name server from here, and say what is wrong
+    Check(DnsCheck),
+    /// Print the records for a DNS of your own: lines of a zone file, or with --json a change batch for a hosted zone
+    Export(DnsShow),
+    /// Write the addresses of the regions that are well to a DNS of your own (RFC 2136)
+    Push(DnsPush),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -53,7 +66,13 @@ pub(crate) struct DnsSet {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(crate) struct DnsStop {
+pub(crate) struct DnsRemoveKey {
+    /// Its key tag, as `dns show` lists it
+    #[arg(value_name = "TAG")]
+    pub(crate) tag: u32,
+    /// Confirm that the zone above has had no DS record for it for that record's TTL
+    #[arg(long)]
+    pub(crate) ds_withdrawn: bool,
     #[command(flatten)]
     pub(crate) endpoints: EndpointList,
 }
@@ -121,6 +140,52 @@ pub(crate) struct DnsText {
     /// All texts that are to stand there; none to take them away
     #[arg(value_name = "TEXT")]
     pub(crate) texts: Vec<String>,
+    #[command(flatten)]
+    pub(crate) endpoints: EndpointList,
+}
+
+/// An address, with port 53 unless it names another.
+fn name_server(text: &str) -> Result<SocketAddr, &'static str> {
+    let parsed = text.parse().or_else(|_| text.parse().map(|address| SocketAddr::new(address, 53)));
+    parsed.map_err(|_| "an address such as 192.0.2.53 or 192.0.2.53:5353")
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DnsCheck {
+    /// A name server of the zone above; repeat it for several. Default: all that the resolver finds
+    #[arg(long = "parent", value_name = "ADDRESS", value_parser = name_server)]
+    pub(crate) parents: Vec<SocketAddr>,
+    /// The resolver that finds them. Default: the first in /etc/resolv.conf
+    #[arg(long, value_name = "ADDRESS", value_parser = name_server, conflicts_with = "parents")]
+    pub(crate) resolver: Option<SocketAddr>,
+    /// The port at which the nodes are asked
+    #[arg(long, value_name = "PORT", default_value_t = 53)]
+    pub(crate) port: u16,
+    #[command(flatten)]
+    pub(crate) endpoints: EndpointList,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Example:
+  cluster-cli dns push --server 192.0.2.53 --zone example.com --key-file longshore.key --follow
+
+Replaces the A and AAAA records of the registry's name and of each region's, and touches nothing else.")]
+pub(crate) struct DnsPush {
+    /// The primary name server of the zone
+    #[arg(long, value_name = "ADDRESS", value_parser = name_server)]
+    pub(crate) server: SocketAddr,
+    /// The zone that the registry's name lies in
+    #[arg(long, value_name = "NAME")]
+    pub(crate) zone: String,
+    /// A file with the TSIG key: ALGORITHM:NAME:SECRET, such as hmac-sha256:longshore:BASE64
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key_file: PathBuf,
+    /// Keep running, and push every change
+    #[arg(long)]
+    pub(crate) follow: bool,
     #[command(flatten)]
     pub(crate) endpoints: EndpointList,
 }

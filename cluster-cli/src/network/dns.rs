@@ -2,8 +2,8 @@
 
 use proto::admin::set_dns_request::Change;
 use proto::admin::{
-    DnsMapping as WireMapping, DnsName as WireName, DnsRegion as WireRegion, DnsTexts as WireTexts, DnsWay as WireWay,
-    DnsWhy as WireWhy, SetDnsRequest, ShowDnsRequest, ShowDnsResponse,
+    DnsKey as WireKey, DnsMapping as WireMapping, DnsName as WireName, DnsNewKey, DnsRegion as WireRegion,
+    DnsTexts as WireTexts, DnsWay as WireWay, DnsWhy as WireWhy, SetDnsRequest, ShowDnsRequest, ShowDnsResponse,
 };
 use serde::Serialize;
 
@@ -27,6 +27,8 @@ pub(crate) struct Names {
     pub(crate) regions: Vec<NamedRegion>,
     pub(crate) mappings: Vec<Mapping>,
     pub(crate) texts: Vec<Texts>,
+    /// The oldest first.
+    pub(crate) keys: Vec<Key>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) why: Option<Why>,
 }
@@ -47,6 +49,16 @@ pub(crate) struct NamedRegion {
 pub(crate) struct Mapping {
     pub(crate) region: String,
     pub(crate) networks: Vec<String>,
+}
+
+/// A key of DNSSEC.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct Key {
+    pub(crate) tag: u32,
+    /// The data of its DS record.
+    pub(crate) ds: String,
+    /// The node can open its private part.
+    pub(crate) signs: bool,
 }
 
 /// Texts at a name.
@@ -73,15 +85,16 @@ pub(crate) struct Why {
 pub(crate) struct Way {
     pub(crate) region: String,
     pub(crate) kilometres: Option<f64>,
+    pub(crate) round_trip_ms: Option<u32>,
 }
 
 fn why(WireWhy { network, rule, ways, answered }: WireWhy) -> Why {
-    let way = |WireWay { region, kilometres }| Way { region, kilometres };
+    let way = |WireWay { region, kilometres, round_trip_ms }| Way { region, kilometres, round_trip_ms };
     Why { network, rule, ways: ways.into_iter().map(way).collect(), answered }
 }
 
 fn names(answer: ShowDnsResponse) -> Names {
-    let ShowDnsResponse { answered_by, listen, name, changed, regions, mappings, texts, why: explained } = answer;
+    let ShowDnsResponse { answered_by, listen, name, changed, regions, mappings, texts, keys, why: explained } = answer;
     let is_named = name.is_some();
     let WireName { name, ttl_s, regions_per_answer, issuers } = name.unwrap_or_default();
     let region = |WireRegion { region, addresses, servers, is_answered, obstacle }| NamedRegion {
@@ -102,6 +115,7 @@ fn names(answer: ShowDnsResponse) -> Names {
         regions: regions.into_iter().map(region).collect(),
         mappings: mappings.into_iter().map(|WireMapping { networks, region }| Mapping { region, networks }).collect(),
         texts: texts.into_iter().map(|WireTexts { name, texts }| Texts { name, texts }).collect(),
+        keys: keys.into_iter().map(|WireKey { tag, ds, signs }| Key { tag, ds, signs }).collect(),
         why: explained.map(why),
     }
 }
@@ -109,7 +123,16 @@ fn names(answer: ShowDnsResponse) -> Names {
 impl Endpoints {
     /// What is answered; with an address also why clients there are sent where they are.
     pub(crate) async fn names(&self, client: Option<std::net::IpAddr>) -> Result<Names, Failure> {
-        let request = ShowDnsRequest { client: client.map(|client| client.to_string()).unwrap_or_default() };
+        let client = client.map(|client| client.to_string()).unwrap_or_default();
+        self.show_names(ShowDnsRequest { client, current: false }).await
+    }
+
+    /// What is answered, as the first node says it that can tell which regions are well.
+    pub(crate) async fn current_names(&self) -> Result<Names, Failure> {
+        self.show_names(ShowDnsRequest { client: String::new(), current: true }).await
+    }
+
+    async fn show_names(&self, request: ShowDnsRequest) -> Result<Names, Failure> {
         let ask = |mut client: Client| {
             let request = request.clone();
             async move { client.show_dns(request).await }
@@ -140,6 +163,16 @@ impl Endpoints {
     /// Sends clients of networks to a region, or wherever it is near; gives the revision.
     pub(crate) async fn map_networks(&self, networks: Vec<String>, region: String) -> Result<u64, Failure> {
         self.change_names(Change::Mapping(WireMapping { networks, region })).await
+    }
+
+    /// Has one more key sign the answers; gives the revision.
+    pub(crate) async fn add_dns_key(&self) -> Result<u64, Failure> {
+        self.change_names(Change::AddKey(DnsNewKey {})).await
+    }
+
+    /// Removes a key; gives the revision.
+    pub(crate) async fn remove_dns_key(&self, tag: u32) -> Result<u64, Failure> {
+        self.change_names(Change::RemoveKey(tag)).await
     }
 
     /// Puts texts at a name; gives the revision.

@@ -3,11 +3,18 @@
 //! What is answered stands in the replicated state and is the same on every node; what is decided from it, in the crate `dns`.
 //! Here are the sockets, and the looks at other regions.
 
+mod countries;
 mod door;
+pub(crate) mod keys;
 mod network;
+mod round_trips;
+#[cfg(target_os = "linux")]
+mod tcp_info;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -25,6 +32,7 @@ use state::view::Error;
 use tokio::sync::Notify;
 
 pub(crate) use self::door::Sockets;
+use self::round_trips::{Report, Reports};
 use crate::certificate::Certificate;
 use crate::phase::{PhaseCell, Rooms};
 use crate::status::{Facts, Purpose};
@@ -33,6 +41,8 @@ use crate::telemetry::{DNS_ANSWERS, Metrics};
 
 /// From the beginning of one look at the other regions to the next: one that is gone is out within five of these.
 const LOOK_EVERY: Duration = Duration::from_millis(1500);
+/// Pause before other regions are asked for their round trips again.
+const FETCH_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Answered {
@@ -49,6 +59,10 @@ pub(crate) struct Settings {
     pub(crate) servers: Vec<IpAddr>,
     /// Answers a second for one network.
     pub(crate) limit: u64,
+    /// The table of addresses by country.
+    pub(crate) countries: Option<PathBuf>,
+    /// The door whose clients are measured; none when round trips do not count.
+    pub(crate) measured: Option<SocketAddr>,
 }
 
 /// The room. Cheap to clone.
@@ -62,9 +76,13 @@ struct Inner {
     began: Instant,
     /// Something that the view is made of has changed outside of the rows.
     stale: Notify,
+    /// A key of DNSSEC did not open. What opens it may come from another node, without any change of the rows.
+    lacks_key: AtomicBool,
     /// None until the node knows what to answer.
     view: Switch<Option<Arc<View>>>,
     defence: Switch<Arc<Defence>>,
+    countries: Switch<Arc<Atlas>>,
+    reports: Reports,
     health: Mutex<Health>,
     /// The view has all that the state had at this revision.
     revision: Switch<Revision>,
@@ -117,7 +135,10 @@ impl Names {
             certificate,
             began: clock::now(),
             stale: Notify::new(),
+            lacks_key: AtomicBool::new(false),
             view: Switch::new(None),
+            countries: Switch::new(Arc::default()),
+            reports: Reports::default(),
             health: Mutex::default(),
             revision: Switch::new(Revision(0)),
             seen: Mutex::default(),
@@ -137,6 +158,11 @@ impl Names {
     /// Whether this node has a part in the name, and therefore looks at the other regions.
     pub(crate) fn looks(&self) -> bool {
         self.listen().is_some() || !self.0.settings.addresses.is_empty()
+    }
+
+    /// Whether it has done so.
+    pub(crate) fn has_looked(&self) -> bool {
+        !self.0.health.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
     /// Answers a packet. `buffer` is taken for the answer.
@@ -165,6 +191,16 @@ impl Names {
     /// What this node answers now.
     pub(crate) fn view(&self) -> Option<Arc<View>> {
         self.0.view.get()
+    }
+
+    /// What the regions measured.
+    pub(crate) fn reports(&self) -> &Reports {
+        &self.0.reports
+    }
+
+    /// What this one did.
+    pub(crate) fn own_report(&self) -> Option<Arc<Report>> {
+        self.0.reports.all().remove(&self.0.phase.get().rooms()?.metadata.identity().region)
     }
 
     /// Regions that this node finds unwell by itself.
@@ -224,11 +260,12 @@ impl Names {
             serial: u32::try_from(changed.0 & u64::from(u32::MAX)).unwrap_or(0),
             issuers: served.issuers,
             texts: state.dns_texts()?,
+            keys: keys::open(rooms)?,
         };
+        self.0.lacks_key.store(!zone.keys.iter().all(dns::Key::signs), Ordering::Relaxed);
         // What is mapped to a region that has left is decided by the other rules.
         let mapped = state.dns_networks()?.into_iter().filter(|(_, to)| regions.iter().any(|(row, ..)| row.id == *to));
         let mapped: Vec<Block> = mapped.map(|(network, to)| Block::of(network, dns::Origin::Mapped(to))).collect();
-        let atlases = [Arc::new(Atlas::new(&mapped))];
         let here = rooms.metadata.identity().region;
         // Where all are unwell this node may be cut off from them: whoever reaches it is best served here, if it can serve. Else
         // those are left that nobody took out on purpose.
@@ -245,7 +282,11 @@ impl Names {
             servers: reach.servers,
             fit: obstacle.is_none() || is_left(row.id, obstacle),
         });
-        match View::new(zone, regions.collect(), &atlases, here) {
+        let (regions, countries, reports): (Vec<_>, _, _) =
+            (regions.collect(), self.0.countries.get(), self.0.reports.all());
+        let times = reports.iter().map(|(region, report)| (*region, &report.times)).collect();
+        let atlases = [Arc::new(Atlas::new(&mapped)), Arc::new(dns::fastest(&times, &regions, &countries)), countries];
+        match View::new(zone, regions, &atlases, here) {
             Ok(view) => Ok(Some(view)),
             Err(error) => {
                 tracing::error!(error = %error, "questions for the registry's name cannot be answered");
@@ -255,6 +296,9 @@ impl Names {
     }
 
     fn refresh(&self, rooms: &Rooms) {
+        if !self.has_looked() {
+            return;
+        }
         match rooms.metadata.local().and_then(|before| Ok((before.revision(), self.make(rooms)?))) {
             Ok((revision, view)) => {
                 self.0.view.set(view.map(Arc::new));
@@ -268,6 +312,7 @@ impl Names {
     /// Begins, once the node is a member.
     pub(crate) fn begin(&self, rooms: &Arc<Rooms>, tasks: &Tasks) {
         tasks.spawn(TaskKind::Worker, "dns: own addresses", self.clone().tell_own(Arc::clone(rooms), tasks.clone()));
+        tasks.spawn(TaskKind::Worker, "dns: seals", keys::reseal(Arc::clone(rooms), tasks.clone()));
         if !self.looks() {
             return;
         }
@@ -275,16 +320,25 @@ impl Names {
         let secret = rooms.metadata.signer("cookies of DNS").tag(&[]);
         self.0.defence.set(Arc::new(defence(&self.0.settings, secret.as_bytes())));
         tasks.spawn(TaskKind::Worker, "dns: view", self.clone().follow(Arc::clone(rooms), tasks.clone()));
+        if let Some(path) = self.0.settings.countries.clone() {
+            tasks.spawn(TaskKind::Worker, "dns: countries", countries::follow(self.clone(), path, tasks.clone()));
+        }
+        if let Some(door) = self.0.settings.measured {
+            let here = rooms.metadata.identity().region;
+            tasks.spawn(
+                TaskKind::Worker,
+                "dns: round trips",
+                round_trips::measure(self.clone(), here, door, tasks.clone()),
+            );
+            tasks.spawn(TaskKind::Worker, "dns: reports", self.clone().fetch_reports(Arc::clone(rooms), tasks.clone()));
+        }
         tasks.spawn(TaskKind::Worker, "dns: looks", self.clone().look_around(Arc::clone(rooms), tasks.clone()));
     }
 
     /// Follows the rows, from the first look on. Nobody else makes views: an older one could replace a newer one.
     async fn follow(self, rooms: Arc<Rooms>, tasks: Tasks) {
         let mut changes = rooms.metadata.watch(Watched::Cluster);
-        tokio::select! {
-            () = self.0.stale.notified() => {}
-            () = tasks.cancelled() => return,
-        }
+
         loop {
             let (names, reading) = (self.clone(), Arc::clone(&rooms));
             tokio::task::spawn_blocking(move || names.refresh(&reading)).await.ok();
@@ -320,7 +374,10 @@ impl Names {
                 noted.count() > 0
             };
             let serves_pulls = self.serves_pulls();
-            if served_pulls.replace(serves_pulls) != Some(serves_pulls) || is_changed {
+            if served_pulls.replace(serves_pulls) != Some(serves_pulls)
+                || is_changed
+                || self.0.lacks_key.load(Ordering::Relaxed)
+            {
                 self.0.stale.notify_one();
             }
             tokio::select! {
@@ -328,6 +385,18 @@ impl Names {
                 () = tasks.cancelled() => return,
             }
         }
+    }
+
+    async fn fetch_reports(self, rooms: Arc<Rooms>, tasks: Tasks) {
+        let fetching = async {
+            loop {
+                if network::fetch_reports(&rooms, &self.0.reports).await {
+                    self.0.stale.notify_one();
+                }
+                tokio::time::sleep(FETCH_EVERY).await;
+            }
+        };
+        tasks.token().run_until_cancelled(fetching).await;
     }
 
     /// Says where clients reach this region, until the rows say the same.

@@ -7,8 +7,8 @@ use dns::{Seen, Why};
 use domain::{Network, RegionId};
 use proto::admin::set_dns_request::Change;
 use proto::admin::{
-    DnsMapping, DnsName, DnsRegion, DnsTexts, DnsWay, DnsWhy, LookAroundResponse, SetDnsRequest, SetDnsResponse,
-    ShowDnsRequest, ShowDnsResponse,
+    DnsKey, DnsMapping, DnsName, DnsNewKey, DnsRegion, DnsRoundTrip, DnsRoundTrips, DnsTexts, DnsWay, DnsWhy,
+    LookAroundRequest, LookAroundResponse, SetDnsRequest, SetDnsResponse, ShowDnsRequest, ShowDnsResponse,
 };
 use state::command::{Command, Dns, Served};
 use state::rows;
@@ -16,11 +16,11 @@ use tonic::{Code, Status};
 
 use super::parse::region_named;
 use super::refusal::{from_propose, from_state, refuse};
-use crate::dns::{Names, Obstacle, Shown};
+use crate::dns::{Names, Obstacle, Shown, keys};
 use crate::phase::Rooms;
 
 /// How this node is, and which regions it finds unwell.
-pub(super) fn look_around(names: &Names) -> LookAroundResponse {
+pub(super) fn look_around(names: &Names, request: &LookAroundRequest) -> LookAroundResponse {
     let own = names.own();
     LookAroundResponse {
         revision: names.revision().0,
@@ -28,7 +28,18 @@ pub(super) fn look_around(names: &Names) -> LookAroundResponse {
         is_leaving: own == Seen::Leaving,
         unwell: names.unwell().into_iter().map(|region| region.0).collect(),
         looks: names.looks(),
+        round_trips: request.round_trips_unless.and_then(|known| round_trips(names, known)),
     }
+}
+
+fn round_trips(names: &Names, known: u64) -> Option<DnsRoundTrips> {
+    let report = names.own_report();
+    let version = report.as_ref().map_or(0, |report| report.version);
+    let times = report
+        .iter()
+        .flat_map(|report| &report.times)
+        .map(|(network, ms)| DnsRoundTrip { network: network.to_string(), ms: *ms });
+    (version != known).then(|| DnsRoundTrips { version, times: times.collect() })
 }
 
 fn change(rooms: &Rooms, change: Change) -> Result<Dns, Status> {
@@ -45,6 +56,12 @@ fn change(rooms: &Rooms, change: Change) -> Result<Dns, Status> {
             Dns::Map { networks, region }
         }
         Change::Texts(DnsTexts { name, texts }) => Dns::Text { name, texts },
+        Change::AddKey(DnsNewKey {}) => {
+            let next = "a cluster that began with peer.insecure has none; in any other, ask again";
+            let none = || refuse(Code::FailedPrecondition, "this node has no key to seal secrets with", next);
+            Dns::AddKey(keys::generate(rooms).map_err(|error| from_state(&error))?.ok_or_else(none)?)
+        }
+        Change::RemoveKey(tag) => Dns::RemoveKey { tag },
     })
 }
 
@@ -57,6 +74,10 @@ pub(super) async fn set(rooms: &Rooms, origin: Origin, request: SetDnsRequest) -
 
 /// What this node answers; with an address also why somebody there is sent where.
 pub(super) fn show(names: &Names, rooms: &Rooms, request: &ShowDnsRequest) -> Result<ShowDnsResponse, Status> {
+    if request.current && !(names.has_looked() && rooms.metadata.quorum().heard) {
+        let next = "ask a node that hears a majority and has dns.addresses in its configuration";
+        return Err(refuse(Code::Unavailable, "this node cannot tell which regions are well", next));
+    }
     let Shown { zone, regions } = names.shown(rooms).map_err(|error| from_state(&error))?;
     let name_of = |id: RegionId| {
         let named = regions.iter().find(|(region, ..)| region.id == id);
@@ -74,7 +95,7 @@ pub(super) fn show(names: &Names, rooms: &Rooms, request: &ShowDnsRequest) -> Re
                 let next = "ask a node with dns.listen in its configuration, once `cluster-cli dns set` named a name";
                 refuse(Code::FailedPrecondition, "this node answers no questions for the registry's name", next)
             })?;
-            Some(explain(view.why(client), name_of))
+            Some(explain(view.why(client), name_of, |region| names.reports().time(region, client)))
         }
     };
     let state = rooms.metadata.local().map_err(|error| from_state(&error))?;
@@ -87,7 +108,13 @@ pub(super) fn show(names: &Names, rooms: &Rooms, request: &ShowDnsRequest) -> Re
         is_answered: obstacle.is_none(),
         obstacle: obstacle.map_or("", Obstacle::words).to_owned(),
     };
+    let key = |key: &dns::Key| DnsKey {
+        tag: key.tag().into(),
+        ds: zone.as_ref().and_then(|zone| key.ds(&zone.served.name)).unwrap_or_default(),
+        signs: key.signs(),
+    };
     Ok(ShowDnsResponse {
+        keys: keys::open(rooms).map_err(|error| from_state(&error))?.iter().map(key).collect(),
         answered_by: rooms.metadata.identity().region_name.to_string(),
         listen: names.listen().map(|address| address.to_string()).unwrap_or_default(),
         changed: zone.as_ref().map_or(0, |zone| zone.changed.0),
@@ -115,7 +142,7 @@ fn by_region(networks: Vec<(Network, RegionId)>, name_of: impl Fn(RegionId) -> S
     mappings
 }
 
-fn explain(why: Why, name_of: impl Fn(RegionId) -> String) -> DnsWhy {
+fn explain(why: Why, name_of: impl Fn(RegionId) -> String, time_to: impl Fn(RegionId) -> Option<u32>) -> DnsWhy {
     let Why { network, origin, regions, answered } = why;
     let rule = match origin {
         dns::Origin::Unknown => "nothing",
@@ -123,7 +150,11 @@ fn explain(why: Why, name_of: impl Fn(RegionId) -> String) -> DnsWhy {
         dns::Origin::Measured(_) => "measured",
         dns::Origin::Country(_) => "country",
     };
-    let way = |(region, kilometres): (RegionId, Option<f64>)| DnsWay { region: name_of(region), kilometres };
+    let way = |(region, kilometres): (RegionId, Option<f64>)| DnsWay {
+        region: name_of(region),
+        kilometres,
+        round_trip_ms: time_to(region),
+    };
     DnsWhy {
         network: network.to_string(),
         rule: rule.to_owned(),

@@ -1,7 +1,7 @@
 //! The nodes answer for the registry's name: every client is sent to a region that is well, and near.
 
 use std::net::{IpAddr, SocketAddr};
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 
 use tests::binaries;
 use tests::client::{Ask, Client};
@@ -18,7 +18,7 @@ fn address(region: usize) -> IpAddr {
 }
 
 pub(crate) fn server(cluster: &Cluster, region: usize) -> SocketAddr {
-    SocketAddr::new(address(region), cluster.regions[region].operator.port())
+    SocketAddr::new(address(region), cluster.regions[0].operator.port())
 }
 
 /// Three regions; `more` gives further settings for each.
@@ -47,12 +47,20 @@ pub(crate) async fn start(options: Options, more: impl Fn(&Cluster, usize) -> Ve
     cluster
 }
 
-fn cli(cluster: &Cluster, region: usize, arguments: &[&str]) -> String {
+fn run(cluster: &Cluster, region: usize, arguments: &[&str]) -> Output {
     let endpoint = cluster.regions[region].endpoint();
     let output = binaries::cli().args(arguments).args(["--endpoint", &endpoint]).stdin(Stdio::null()).output();
-    let output = output.expect("cluster-cli runs");
+    output.expect("cluster-cli runs")
+}
+
+fn cli(cluster: &Cluster, region: usize, arguments: &[&str]) -> String {
+    let output = run(cluster, region, arguments);
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn json(cluster: &Cluster, arguments: &[&str]) -> serde_json::Value {
+    serde_json::from_str(&cli(cluster, 0, arguments)).expect("it is JSON")
 }
 
 /// Waits until every one of these regions answers a client so.
@@ -129,8 +137,7 @@ async fn clients_are_sent_where_it_is_near_and_well() {
     await_answer(&cluster, &[0, 1, 2], client, 1).await;
     cluster.kill(1);
     await_left_out(&cluster, &[0, 2], client, 1).await;
-    let why = cli(&cluster, 0, &["dns", "why", "10.81.3.4", "--json"]);
-    let why: serde_json::Value = serde_json::from_str(&why).expect("it is JSON");
+    let why = json(&cluster, &["dns", "why", "10.81.3.4", "--json"]);
     assert_eq!((&why["rule"], &why["network"]), (&"mapping".into(), &"10.81.3.0/24".into()), "{why}");
     cluster.restart(1);
     await_answer(&cluster, &[0, 2], client, 1).await;
@@ -151,6 +158,11 @@ async fn a_region_that_is_cut_off_is_named_by_itself_alone() {
     await_left_out(&cluster, &[0, 1], client, 2).await;
     await_answer(&cluster, &[2], IpAddr::from([192, 0, 2, 1]), 2).await;
     await_answer(&cluster, &[2], client, 2).await;
+    wait::until("the region to know that it cannot judge", PATIENCE, || async {
+        let said = String::from_utf8_lossy(&run(&cluster, 2, &["dns", "export"]).stderr).into_owned();
+        if said.contains("cannot tell which regions are well") { Ok(()) } else { Err(said) }
+    })
+    .await;
     mesh.heal(2);
     await_answer(&cluster, &[0, 1], client, 2).await;
     cluster.finish().await;
@@ -175,5 +187,143 @@ async fn a_region_whose_registry_nobody_reaches_does_not_name_itself() {
         idle.push(tokio::net::TcpStream::connect(server(&cluster, 2)).await.expect("connected"));
     }
     ask_over_tcp(server(&cluster, 2), NAME, Kind::Ns).await.expect("it answers");
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_are_sent_near_to_their_country() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (table, next) = (folder.path().join("countries.csv"), folder.path().join("next"));
+    let write =
+        |text: &str| std::fs::write(&next, text).and_then(|()| std::fs::rename(&next, &table)).expect("written");
+    write("10.1.0.0/16,KR\n10.2.0.0/16,MX\n");
+    let places = ["48.86,2.35", "39.04,-77.49", "35.68,139.69"];
+    let settings = |_: &Cluster, index: usize| {
+        vec![("dns.countries", quoted(table.display())), ("region.place", quoted(places[index]))]
+    };
+    let refused = "the table of countries cannot be used";
+    let cluster = start(Options { allowed: vec![refused], ..Options::default() }, settings).await;
+    cli(&cluster, 0, &["dns", "set", NAME]);
+    cli(&cluster, 0, &["dns", "map", "paris", "10.1.9.0/24"]);
+    for (client, region) in [([10, 1, 0, 1], 2), ([10, 2, 0, 1], 1), ([10, 1, 9, 1], 0)] {
+        await_answer(&cluster, &[0, 1, 2], client.into(), region).await;
+    }
+    write("<html>not found</html>");
+    wait::until("the wrong table to be refused", PATIENCE, || async {
+        let log = std::fs::read_to_string(cluster.regions[0].log()).expect("a log");
+        if log.contains(refused) { Ok(()) } else { Err("no warning".to_owned()) }
+    })
+    .await;
+    await_answer(&cluster, &[0], [10, 1, 0, 1].into(), 2).await;
+    write("10.1.0.0/16,ES\n");
+    await_answer(&cluster, &[0, 1, 2], [10, 1, 0, 1].into(), 0).await;
+    cluster.finish().await;
+}
+
+/// On loopback all regions are equally fast. `tests/dns/run` has a slow link, and sees clients move.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn regions_tell_each_other_the_round_trips_of_their_clients() {
+    let cluster = start(Options::default(), |_, index| vec![("dns.round_trips", (index != 2).to_string())]).await;
+    cli(&cluster, 0, &["dns", "set", NAME]);
+    await_answer(&cluster, &[0], [192, 0, 2, 1].into(), 0).await;
+    let clients: Vec<Client> = cluster.regions.iter().map(|region| Client::new(region.http.to_string())).collect();
+    wait::until("the times of the two regions that measure", PATIENCE, || async {
+        for client in &clients {
+            client.send(Ask::new(http::Method::GET, "/v2/")).await.expect("it answers");
+        }
+        let why = json(&cluster, &["dns", "why", "127.0.0.9", "--json"]);
+        let ways = why["ways"].as_array().expect("a list").iter();
+        let mut measured: Vec<_> =
+            ways.filter(|way| way["round_trip_ms"].is_u64()).filter_map(|way| way["region"].as_str()).collect();
+        measured.sort_unstable();
+        if measured == ["paris", "virginia"] { Ok(()) } else { Err(why.to_string()) }
+    })
+    .await;
+    cluster.finish().await;
+}
+
+/// Waits until every region signs the address with exactly these keys.
+async fn await_signed(cluster: &Cluster, tags: &[&str]) {
+    for region in 0..3 {
+        wait::until(&format!("region {region} to sign with {tags:?}"), PATIENCE, || async {
+            let told = ask(server(cluster, region), NAME, Kind::A, None).await?;
+            let signers: Vec<_> = told.records.iter().filter_map(|record| record.split(' ').nth(6)).collect();
+            if told.code == "NOERROR" && signers == tags { Ok(()) } else { Err(format!("{told:?}")) }
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_region_signs_also_one_that_missed_a_new_key_of_the_cluster() {
+    let allowed =
+        vec!["cannot be reached", "unreachable", "no answer", "is not reached", "does not vouch for this node yet"];
+    let mut cluster = start(Options { allowed, ..Options::default() }, |_, _| Vec::new()).await;
+    let show = |cluster: &Cluster| json(cluster, &["dns", "show", "--json"]);
+    cli(&cluster, 0, &["dns", "set", NAME]);
+    cli(&cluster, 0, &["dns", "add-key"]);
+    let (old, ds) = (show(&cluster)["keys"][0]["tag"].to_string(), cli(&cluster, 0, &["dns", "ds"]));
+    assert!(ds.starts_with(&format!("{NAME}. 3600 IN DS {old} 13 2 ")), "{ds}");
+    await_signed(&cluster, &[&old]).await;
+
+    cluster.stop(2).await;
+    cluster.await_pushable(&cluster.regions[0]).await;
+    let before = show(&cluster)["changed"].clone();
+    cli(&cluster, 0, &["rotate-keys"]);
+    wait::until("the key to be sealed anew", PATIENCE, || async {
+        if show(&cluster)["changed"] == before { Err("no change".to_owned()) } else { Ok(()) }
+    })
+    .await;
+    assert_eq!(cli(&cluster, 0, &["dns", "ds"]), ds);
+    cli(&cluster, 0, &["dns", "add-key"]);
+    let new = show(&cluster)["keys"][1]["tag"].to_string();
+    cluster.restart(2);
+    await_signed(&cluster, &[&old, &new]).await;
+
+    assert_eq!(run(&cluster, 0, &["dns", "remove-key", &old]).status.code(), Some(4));
+    cli(&cluster, 0, &["dns", "remove-key", &old, "--ds-withdrawn"]);
+    await_signed(&cluster, &[&new]).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_finds_what_is_wrong_and_export_has_the_regions_that_are_well() {
+    let allowed = vec!["cannot be reached", "unreachable", "no answer", "cannot be fetched", "is not reached"];
+    let cluster = start(Options { allowed, ..Options::meshed() }, |_, _| Vec::new()).await;
+    cli(&cluster, 0, &["dns", "set", NAME]);
+    cli(&cluster, 0, &["dns", "map", "virginia", "10.81.0.0/16"]);
+    await_answer(&cluster, &[0, 1, 2], [10, 81, 0, 1].into(), 1).await;
+    // A node has the NS and glue records that the zone above should have, and no DS record.
+    let (parent, port) = (server(&cluster, 0).to_string(), server(&cluster, 0).port().to_string());
+    let await_check = async |code, lines: &[&str]| {
+        wait::until(&format!("the check to say {lines:?}"), PATIENCE, || async {
+            let output = run(&cluster, 0, &["dns", "check", "--parent", &parent, "--port", &port]);
+            let said = String::from_utf8_lossy(&output.stdout);
+            let is_so = output.status.code() == Some(code) && lines.iter().all(|line| said.contains(line));
+            if is_so { Ok(()) } else { Err(format!("{output:?}")) }
+        })
+        .await;
+    };
+    await_check(0, &[&format!("tokyo at {} over TCP: ok", server(&cluster, 2))]).await;
+    cluster.cut(2);
+    await_answer(&cluster, &[2], [10, 81, 0, 1].into(), 2).await;
+    cluster.await_pushable(&cluster.regions[0]).await;
+    cli(&cluster, 0, &["dns", "add-key"]);
+    let wrong =
+        ["it has no DS record", "its serial is", "it does not sign", "it sends 10.81.0.0", "it sends this machine"];
+    await_check(1, &wrong).await;
+
+    let expected = [("", 0), ("", 1), ("paris.", 0), ("virginia.", 1), ("tokyo.", 2)];
+    let expected = expected.map(|(label, region)| format!("{label}{NAME}. 30 IN A {}\n", address(region))).concat();
+    let values = serde_json::json!([{ "Value": "127.81.0.1" }, { "Value": "127.81.0.2" }]);
+    wait::until("the export to have two regions", PATIENCE, || async {
+        let [lines, batch] = [&["dns", "export"][..], &["dns", "export", "--json"]].map(|verb| run(&cluster, 0, verb));
+        let batch: serde_json::Value = serde_json::from_slice(&batch.stdout).unwrap_or_default();
+        let is_so = lines.stdout == expected.as_bytes()
+            && batch["Changes"][1]["ResourceRecordSet"]["ResourceRecords"] == values;
+        if is_so { Ok(()) } else { Err(format!("{lines:?} {batch}")) }
+    })
+    .await;
+    cluster.heal(2);
     cluster.finish().await;
 }

@@ -18,7 +18,7 @@ use domain::{
     RegionName, RepositoryName, Revision, StoreId, Tag,
 };
 
-pub use self::dns::{Dns, Served};
+pub use self::dns::{Dns, DnsKey, Served};
 pub use self::events::{Arrival, Events, HookChange, Report};
 pub use self::facts::Facts;
 pub use self::proposal::{Proposal, Source};

@@ -407,6 +407,8 @@ pub enum Counted {
     Egress,
     /// Addresses by which clients reach one region.
     DnsAddresses,
+    /// Keys of DNSSEC.
+    DnsKeys,
     /// Networks whose clients are sent to a certain region.
     DnsNetworks,
     /// Texts in DNS, and names that have some.
@@ -460,6 +462,7 @@ impl fmt::Display for Counted {
             Counted::WebhookBytes => "bytes of URL, headers and authorities of a webhook",
             Counted::Egress => "networks and ports for webhooks",
             Counted::DnsAddresses => "addresses of one region",
+            Counted::DnsKeys => "keys of DNSSEC",
             Counted::DnsNetworks => "networks that are sent to a region",
             Counted::DnsTexts => "texts in DNS",
             Counted::DnsTextBytes => "bytes of the texts at one name in DNS",

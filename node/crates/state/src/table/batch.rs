@@ -39,6 +39,7 @@ const CLUSTER: &[Space] = &[
     Space::Access,
     Space::Signing,
     Space::DnsZone,
+    Space::DnsKeys,
     Space::DnsRegions,
     Space::DnsNetworks,
     Space::DnsTexts,

@@ -130,6 +130,8 @@ pub(crate) enum Space {
     DnsNetworks = 0x55,
     /// `name` → texts.
     DnsTexts = 0x56,
+    /// `{}` → keys of DNSSEC.
+    DnsKeys = 0x57,
     /// `revision` → what happened.
     Events = 0x60,
     /// `{}` → which events there are, and which are kept.
