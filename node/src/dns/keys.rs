@@ -19,7 +19,7 @@ const AGAIN: Duration = Duration::from_secs(5);
 /// All keys, with their private parts as far as this node can open them.
 pub(crate) fn open(rooms: &Rooms) -> Result<Vec<Key>, Error> {
     let open = |row: &DnsKey| {
-        let secret = rooms.metadata.keys().and_then(|keys| keys.open_kept(PLACE, &row.sealed));
+        let secret = rooms.metadata.sealer().and_then(|sealer| sealer.open(PLACE, &row.sealed));
         Key::new(&row.public, secret.as_ref().map(|secret| secret.as_slice()))
     };
     Ok(rooms.metadata.local()?.dns_keys()?.iter().map(open).collect())
@@ -28,14 +28,14 @@ pub(crate) fn open(rooms: &Rooms) -> Result<Vec<Key>, Error> {
 /// A new key with a tag of its own; none where this node has nothing to seal it with.
 pub(crate) fn generate(rooms: &Rooms) -> Result<Option<DnsKey>, Error> {
     let view = rooms.metadata.local()?;
-    let (Some(keys), Some(authority), known) = (rooms.metadata.keys(), view.authority()?, view.dns_keys()?) else {
+    let (Some(sealer), known) = (rooms.metadata.sealer(), view.dns_keys()?) else {
         return Ok(None);
     };
     loop {
         let (key, secret) = Key::generate();
         let (tag, public) = (key.tag().into(), key.public().to_vec());
         if known.iter().all(|other| other.tag != tag) {
-            return Ok(keys.seal_kept(&authority, PLACE, secret.as_ref()).map(|sealed| DnsKey { tag, public, sealed }));
+            return Ok(sealer.seal(PLACE, secret.as_ref()).map(|sealed| DnsKey { tag, public, sealed }));
         }
     }
 }
@@ -44,7 +44,7 @@ pub(crate) fn generate(rooms: &Rooms) -> Result<Option<DnsKey>, Error> {
 fn outdated(rooms: &Rooms) -> Option<Dns> {
     let view = rooms.metadata.local().ok()?;
     view.dns_keys().ok()?.into_iter().find_map(|key| {
-        let sealed = rooms.metadata.keys()?.reseal_kept(&view.authority().ok()??, PLACE, &key.sealed)?;
+        let sealed = rooms.metadata.sealer()?.seal_anew(PLACE, &key.sealed)?;
         Some(Dns::ResealKey { before: key.sealed, sealed })
     })
 }

@@ -19,6 +19,7 @@ use tonic::transport::Channel;
 
 use crate::birth::{self, Backup, FormatStore, Running};
 use crate::keys::Keys;
+use crate::keys::sealer::Sealer;
 use crate::member::Member;
 use crate::model::{
     Agreement, Applied, ChannelClass, Config, Demand, Disk, Identity, Origin, ProposeError, Quorum, ReadError, Removal,
@@ -26,7 +27,6 @@ use crate::model::{
 };
 use crate::propose::Proposer;
 use crate::read::Reader;
-use crate::sealer::Sealer;
 use crate::server;
 
 /// The room's handle. Cheap to clone.
@@ -330,8 +330,7 @@ impl Handle {
 
     /// Seals and opens secrets of the state; none where nodes prove nothing, or the state cannot be read.
     pub fn sealer(&self) -> Option<Sealer> {
-        let (keys, authority) = (self.keys()?.clone(), self.local().ok()?.authority().ok()??);
-        Some(Sealer { in_force: keys.in_force(&authority), keys })
+        Some(self.keys()?.sealer(&self.local().ok()?.authority().ok()??))
     }
 
     /// Clients of the registry and their rights, as they are known here.

@@ -3,7 +3,7 @@
 //! A node without that file belongs to a cluster that began without certificates (`peer.insecure`). The file is written before
 //! anything is promised under its keys, and holds the authority's own key only until the cluster keeps that sealed.
 
-mod kept;
+pub(crate) mod sealer;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -207,18 +207,13 @@ impl Keys {
         newest.expect("a cluster has a key from its birth on").seal(place, secret)
     }
 
-    pub(crate) fn open(&self, place: &str, sealed: &[u8]) -> Option<impl Deref<Target = Vec<u8>> + use<>> {
+    fn open(&self, place: &str, sealed: &[u8]) -> Option<impl Deref<Target = Vec<u8>> + use<>> {
         self.cluster_keys().iter().rev().find_map(|key| key.open(place, sealed))
     }
 
     /// Whether this node has the key that the authority's is sealed with.
     pub(crate) fn opens(&self, row: &rows::Authority) -> bool {
         self.open(AUTHORITY, &row.sealed_key).is_some()
-    }
-
-    /// That key.
-    pub(crate) fn in_force(&self, row: &rows::Authority) -> Option<ClusterKey> {
-        self.cluster_keys().into_iter().rfind(|key| key.open(AUTHORITY, &row.sealed_key).is_some())
     }
 
     /// Another authority for the cluster, its key sealed for the state: somebody was taken out who knows the one before.

@@ -15,7 +15,6 @@
 //! propose, read, repair          writes through the leader, wherever it is; reads at a proved index; a damaged state
 //! member                         this node's Raft: who leads, whether a quorum is heard, how it ends
 //! network                        connections to other nodes, and what is asked of them
-//! sealer                         secrets that other rooms keep in the state
 //! keys                           what this node proves itself with, and by which it believes others
 //! log, machine                   the log file; the state file and its snapshots
 //! raft                           openraft's types under names of our own, and their bytes
@@ -39,7 +38,6 @@ mod propose;
 mod raft;
 mod read;
 mod repair;
-mod sealer;
 mod server;
 mod sharing;
 #[cfg(feature = "simulated")]
@@ -58,9 +56,9 @@ mod hung_test;
 
 pub use handle::{Handle, Opened};
 pub use keys::Keys;
+pub use keys::sealer::Sealer;
 pub use model::{
     Agreement, Applied, ChannelClass, Config, Demand, Disk, Identity, Origin, Profile, ProposeError, Quorum, ReadError,
     Removal, Roll, Seals, SecretFiles, Snapshots, TransferError, Watched, Who,
 };
 pub use network::correlation::{Correlate, Correlated};
-pub use sealer::Sealer;

@@ -1,0 +1,65 @@
+//! Secrets that other rooms keep in the state.
+
+use std::ops::Deref;
+
+use state::rows::Authority;
+use tls::ClusterKey;
+
+use super::{AUTHORITY, Keys};
+
+/// Seals with the key of the cluster that is in force: the one that the authority is sealed with, for a majority has that on its
+/// disks. A newer one may be known to this node alone.
+pub struct Sealer {
+    keys: Keys,
+    /// None while this node is yet to be given it.
+    in_force: Option<ClusterKey>,
+}
+
+impl Keys {
+    pub(crate) fn sealer(&self, authority: &Authority) -> Sealer {
+        let in_force =
+            self.cluster_keys().into_iter().rfind(|key| key.open(AUTHORITY, &authority.sealed_key).is_some());
+        Sealer { keys: self.clone(), in_force }
+    }
+}
+
+impl Sealer {
+    /// Seals a secret, to open only for the same `place`; none while this node lacks the key in force.
+    pub fn seal(&self, place: &str, secret: &[u8]) -> Option<Vec<u8>> {
+        Some(self.in_force.as_ref()?.seal(place, secret))
+    }
+
+    /// Opens what was sealed for a place, with whichever key.
+    pub fn open(&self, place: &str, sealed: &[u8]) -> Option<impl Deref<Target = Vec<u8>> + use<>> {
+        self.keys.open(place, sealed)
+    }
+
+    /// The same secret under the key in force; none when it is so already, or cannot be opened.
+    pub fn seal_anew(&self, place: &str, sealed: &[u8]) -> Option<Vec<u8>> {
+        let key = self.in_force.as_ref().filter(|key| key.open(place, sealed).is_none())?;
+        Some(key.seal(place, &self.open(place, sealed)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use domain::{ClusterId, Incarnation, NodeId};
+    use tls::NodeName;
+
+    use super::*;
+
+    #[test]
+    fn a_secret_follows_the_key_in_force_and_the_old_one_opens_it_no_more() {
+        let keys = Keys::found(NodeName { cluster: ClusterId([7; 16]), incarnation: Incarnation(1), node: NodeId(1) })
+            .unwrap();
+        let before = keys.new_authority();
+        let sealed = keys.sealer(&before).seal("place", b"secret").unwrap();
+        keys.0.cluster_keys.write().unwrap().push(ClusterKey::generate());
+        assert_eq!(keys.sealer(&before).seal_anew("place", &sealed), None, "others may not have the new key");
+        let after = keys.new_authority();
+        let again = keys.sealer(&after).seal_anew("place", &sealed).unwrap();
+        assert_eq!(*keys.sealer(&after).open("place", &again).unwrap(), b"secret");
+        assert!(keys.cluster_keys()[0].open("place", &again).is_none());
+        assert_eq!(keys.sealer(&after).seal_anew("place", &again), None);
+    }
+}
