@@ -207,7 +207,8 @@ async fn proposals_beyond_the_bytes_of_the_leader_are_refused_as_busy() {
             command,
         };
         let (door, proposal) = (doors[number % doors.len()].clone(), wire::encode_proposal(&proposal));
-        forwarded.spawn(async move { door.propose(proposal).await });
+        // Who gives up while 192 MiB are on their way takes the very load away that is to be refused.
+        forwarded.spawn(async move { door.propose_within(proposal, std::time::Duration::from_mins(2)).await });
     }
     let (mut busy, mut decided) = (0, 0);
     while let Some(said) = forwarded.join_next().await {

@@ -3,22 +3,16 @@
 use consensus::{Config, Handle, ProposeError, birth};
 use domain::NodeId;
 use runtime::Tasks;
+use state::command::Events;
 use state::outcome::Refusal;
 use state::{Command, FORMAT_LEVEL};
 
 use super::support::{TestNode, cluster, cluster_with, new_node, origin, until};
 use super::{put, same_state, write};
 
-/// What only the newest level can say: that a node's store lies in a bucket of several.
-fn newest(of: &TestNode) -> Command {
-    let identity = of.handle().identity();
-    Command::OpenStore {
-        store: identity.store,
-        node: identity.node,
-        region: identity.region,
-        format_level_max: of.config.format_level_max,
-        bucket: Some(identity.store),
-    }
+/// What only the newest level can say: how many events are kept.
+fn newest() -> Command {
+    Command::Events(Events::Keep { events_max: Some(1_000), age_ms_max: None, kinds: None })
 }
 
 fn level_in_force(node: &TestNode) -> u32 {
@@ -37,7 +31,7 @@ async fn nodes_of_two_levels_agree_and_the_newer_level_comes_with_the_last_upgra
     let mut nodes = cluster_with(root.path(), 3, older).await;
     for (number, node) in nodes.iter().enumerate() {
         write(node, put(number as u64, "latest", 100)).await;
-        let refused = node.handle().propose(origin(), newest(node)).await;
+        let refused = node.handle().propose(origin(), newest()).await;
         let level = Refusal::Level { needed: FORMAT_LEVEL, in_force: FORMAT_LEVEL - 1 };
         assert!(matches!(&refused, Err(ProposeError::Refused(why)) if *why == level), "{refused:?}");
     }
@@ -48,7 +42,7 @@ async fn nodes_of_two_levels_agree_and_the_newer_level_comes_with_the_last_upgra
     nodes[0].start().await;
     let raised = || nodes.iter().all(|node| level_in_force(node) == FORMAT_LEVEL);
     until("the newer level is in force everywhere", async || raised()).await;
-    write(&nodes[1], newest(&nodes[1])).await;
+    write(&nodes[1], newest()).await;
     same_state(&nodes).await;
 
     // There is no way back.

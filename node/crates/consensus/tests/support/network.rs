@@ -59,11 +59,15 @@ impl Door {
 
     /// Proposes as a node does that forwards for its client.
     pub(crate) async fn propose(&self, proposal: Bytes) -> Said {
+        self.propose_within(proposal, ANSWER_MAX).await
+    }
+
+    pub(crate) async fn propose_within(&self, proposal: Bytes, limit: Duration) -> Said {
         use pb::propose_reply::Result as Wire;
         let mut request = tonic::Request::new(pb::ProposeRequest { proposal });
         request.metadata_mut().insert("longshore-cluster", self.header.clone());
         let mut client = self.client.clone();
-        let Ok(Ok(reply)) = tokio::time::timeout(ANSWER_MAX, client.propose(request)).await else {
+        let Ok(Ok(reply)) = tokio::time::timeout(limit, client.propose(request)).await else {
             return Said::Unknown;
         };
         match reply.into_inner().result {
