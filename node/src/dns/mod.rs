@@ -39,7 +39,7 @@ use crate::status::{Facts, Purpose};
 use crate::switch::Switch;
 use crate::telemetry::{DNS_ANSWERS, Metrics};
 
-/// From the beginning of one look at the other regions to the next: one that is gone is out within five of these.
+/// From the beginning of one look at the other regions to the next: one that is gone is out after four to six of these.
 const LOOK_EVERY: Duration = Duration::from_millis(1500);
 /// Pause before other regions are asked for their round trips again.
 const FETCH_EVERY: Duration = Duration::from_secs(5);
