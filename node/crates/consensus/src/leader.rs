@@ -72,6 +72,8 @@ pub(crate) async fn run(proposer: Proposer) {
         };
         match done {
             Ok(more) => pause = if more { PAGE_PAUSE } else { STEP },
+            // A proposal ends with its node too, and may be the first to notice.
+            Err(_) if token.is_cancelled() => return,
             // Whoever hears no quorum has said so.
             Err(Error::Propose(error)) if !member.quorum().heard => {
                 tracing::info!(%error, "the leader's duties wait for a quorum")
@@ -170,7 +172,9 @@ impl Term {
         if let Some(keys) = member.peers().keys() {
             let all: BTreeSet<NodeId> = members.voters.union(&members.learners).copied().collect();
             let is_counted_on = all.iter().any(is_out);
-            if let Err(error) = renew_secrets(proposer, keys, &view, &all, is_counted_on, &mut self.next_key).await {
+            if let Err(error) = renew_secrets(proposer, keys, &view, &all, is_counted_on, &mut self.next_key).await
+                && !member.tasks().token().is_cancelled()
+            {
                 // The next step does it; what else the cluster needs does not wait for it.
                 tracing::warn!(%error, "secrets that somebody knows who is out are not replaced yet");
             }

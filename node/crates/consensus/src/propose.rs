@@ -119,7 +119,10 @@ impl Proposer {
             tokio::select! {
                 () = tokio::time::sleep(RETRY_PAUSE) => {}
                 // Nobody agrees to anything here any more, and what waits for it holds up the end.
-                () = stopping.cancelled() => return Err(if maybe { ProposeError::Unknown } else { self.cut_off() }),
+                () = stopping.cancelled() => {
+                    let detail = format!("the node of {} is stopping", self.member.identity().region_name);
+                    return Err(if maybe { ProposeError::Unknown } else { ProposeError::Unavailable { detail } });
+                }
             }
         }
     }
