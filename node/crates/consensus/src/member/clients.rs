@@ -21,6 +21,8 @@ pub(super) struct Known(Mutex<Option<Seen>>);
 struct Seen {
     /// As of which change of the cluster, and as of which tick of its time.
     at: (Option<u64>, Revision),
+    /// The index up to which that is the last tick: its row is not read for every request.
+    applied: u64,
     /// When that tick was seen first: where no other comes, as in a region that is cut off, time goes on all the same.
     ticked: Instant,
     /// Cluster time as of it. Unit: milliseconds.
@@ -61,16 +63,20 @@ impl Member {
     }
 
     fn clients<T>(&self, of: impl Fn(&Seen) -> T) -> Result<T, view::Error> {
-        let tick = self.file().last_tick().unwrap_or_default().0;
-        let at = (self.file().settled(Watched::Cluster)?, tick);
-        let mut known = self.inner.clients.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let settled = self.file().settled(Watched::Cluster)?;
+        let applied = self.file().changed(Watched::Applied);
+        let lock = || self.inner.clients.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let same = lock().as_ref().filter(|seen| settled.is_some() && seen.applied == applied).map(|seen| seen.at.1);
+        let tick = same.unwrap_or_else(|| self.file().last_tick().unwrap_or_default().0);
+        let (at, mut known) = ((settled, tick), lock());
         let ticked = match &*known {
             Some(seen) if seen.at.1 == tick => seen.ticked,
             _ => clock::now(),
         };
-        if let Some(seen) = known.as_ref().filter(|seen| at.0.is_some() && seen.at == at)
+        if let Some(seen) = known.as_mut().filter(|seen| at.0.is_some() && seen.at == at)
             && !seen.is_over()
         {
+            seen.applied = applied;
             return Ok(of(seen));
         }
         if makes(Mistake::KeepRights)
@@ -84,7 +90,7 @@ impl Member {
         let tick_ms = access.now_ms;
         access.now_ms = tick_ms.saturating_add(since(ticked));
         let tokens = self.peers().keys().zip(sealed).and_then(|(keys, sealed)| keys.tokens(&sealed));
-        let seen = Seen { at, ticked, tick_ms, next_end: access.next_end(), tokens, access: Arc::new(access) };
+        let seen = Seen { at, applied, ticked, tick_ms, next_end: access.next_end(), tokens, access: Arc::new(access) };
         Ok(of(known.insert(seen)))
     }
 }
