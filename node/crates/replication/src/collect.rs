@@ -2,4 +2,5 @@
 
 pub(crate) mod collector;
 pub(crate) mod condemned;
+mod grace;
 mod retention;

@@ -245,8 +245,9 @@ async fn what_nothing_refers_to_is_collected_and_its_bytes_deleted() {
     let folder = folder();
     let config = replication::Config { collect_every_ms: Some(50), ..replication::Config::default() };
     let a = Node::start(folder.path(), "paris", None, config).await;
-    let grace = SetPolicy { gc_grace_ms: Some(1_000), ..SetPolicy::default() };
+    let grace = SetPolicy { gc_grace_ms: Some(3_000), ..SetPolicy::default() };
     a.metadata.propose(origin(), Command::SetPolicy(grace)).await.unwrap();
+    let began = clock::now();
     let bytes = content(2 * 1024 * 1024, 1);
     let digest = a.push(&bytes).await;
     assert!(a.read(digest).await == bytes);
@@ -255,10 +256,11 @@ async fn what_nothing_refers_to_is_collected_and_its_bytes_deleted() {
     // Cluster time is advanced by hand: nothing waits for the leader's next tick.
     while a.metadata.local().unwrap().blob(&digest).unwrap().is_some() {
         assert!(clock::now() < deadline, "never collected");
-        let tick = Command::Tick { elapsed_ms: 5_000, hash_index: domain::Revision(0), hash: [0; 32] };
+        let tick = Command::Tick { elapsed_ms: 1_000, hash_index: domain::Revision(0), hash: [0; 32] };
         a.metadata.propose(origin(), tick).await.unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+    assert!(clock::elapsed_ms(began) >= 3_000, "time that a tick brings may have passed before the push");
     a.until("the condemned row is worked off", |view| view.condemned(store, 10).unwrap().is_empty()).await;
     assert_eq!(a.blobs.inventory(None, 10).await.unwrap(), [], "the bytes are gone");
     a.stop().await;

@@ -37,6 +37,9 @@ pub(crate) const EVENTS_KEPT: u64 = 1_000_000;
 /// For how long. Unit: milliseconds of cluster time.
 pub(crate) const EVENTS_KEPT_MS: u64 = 7 * 86_400_000;
 
+/// Longest step of cluster time at any level. Unit: milliseconds.
+pub const TICK_MS_MAX: u64 = LEVEL_1.tick_ms_max;
+
 /// What `apply` judges by at one level. `domain::limits` has what doors and workers ask for, which is never more.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {

@@ -11,6 +11,7 @@ use state::rows::Meta;
 use state::view::Collectable;
 use tracing::{debug, info, warn};
 
+use super::grace::Ticks;
 use super::retention;
 use crate::ports::Ports;
 
@@ -33,7 +34,8 @@ fn every_ms(configured: Option<u64>, age_ms: u64) -> u64 {
 /// Runs until shutdown.
 pub(crate) async fn run(ports: Ports, metadata: consensus::Handle) {
     let mut changes = metadata.watch(Watched::Applied);
-    let mut last = clock::now();
+    let (began, mut ticks) = (clock::now(), Ticks::default());
+    let mut last = began;
     loop {
         // The grace is a policy: it may be another one now.
         let age_ms = grace_ms(&metadata).unwrap_or(u64::MAX).min(ports.config.upload_expiry_ms);
@@ -48,6 +50,7 @@ pub(crate) async fn run(ports: Ports, metadata: consensus::Handle) {
         }
         if let Ok(now_ms) = cluster_time_ms(&metadata) {
             ports.blobs.note_cluster_time(now_ms);
+            ticks.note(now_ms, clock::elapsed_ms(began));
         }
         if clock::now() < due {
             continue;
@@ -57,7 +60,7 @@ pub(crate) async fn run(ports: Ports, metadata: consensus::Handle) {
             warn!(error = %error, "abandoned uploads cannot be looked for");
         }
         if metadata.quorum().is_leader
-            && let Err(error) = collect(&metadata).await
+            && let Err(error) = collect(&metadata, &ticks, clock::elapsed_ms(began)).await
         {
             debug!(error = %error, "collection broke off, it goes on next time");
         }
@@ -88,12 +91,12 @@ async fn expire(ports: &Ports, metadata: &consensus::Handle) -> Result<(), Strin
     Ok(())
 }
 
-async fn collect(metadata: &consensus::Handle) -> Result<(), String> {
+async fn collect(metadata: &consensus::Handle, ticks: &Ticks, own_ms: u64) -> Result<(), String> {
     let mut before = Collectable::default();
     for _ in 0..CHUNKS_MAX {
         let Some(meta) = facts(metadata)? else { return Ok(()) };
         let grace_ms = if makes(Mistake::CollectAtOnce) { 0 } else { meta.gc_grace_ms };
-        let Some(limit_ms) = meta.cluster_time_ms.checked_sub(grace_ms) else { return Ok(()) };
+        let Some(limit_ms) = ticks.over_until(grace_ms, meta.cluster_time_ms, own_ms) else { return Ok(()) };
         let reading = metadata.clone();
         let found = tokio::task::spawn_blocking(move || reading.local()?.collectable(limit_ms, CHUNK))
             .await
