@@ -22,6 +22,8 @@ use crate::peers::network;
 
 /// Pause between two hints to the other regions, whose answers tell whether bytes arrive. Unit: milliseconds.
 const URGE_EVERY_MS: u64 = 500;
+/// The same when somebody has come since the last one: his blobs may stand in line behind a region that is down.
+const URGE_NEW_MS: u64 = 50;
 /// Shortest pause between two looks at the rows. Unit: milliseconds.
 const LOOK_EVERY_MS: u64 = 5;
 /// The pause is so many times as long as the look.
@@ -112,16 +114,19 @@ impl Durability {
         let mut changes = self.fetcher.ports.cluster.watch(Watched::Holders);
         let answers = Arc::new(Mutex::new(Answers::default()));
         let mut waits: Vec<Wait> = Vec::new();
-        let mut urged: Option<Instant> = None;
+        let (mut urged, mut pause) = (clock::now(), Duration::ZERO);
         loop {
+            let before = waits.len();
             waits.append(&mut lock(&self.new));
+            if waits.len() > before {
+                pause = Duration::from_millis(URGE_NEW_MS);
+            }
             changes.borrow_and_update();
             let begun = clock::now();
             waits = self.round(waits, &answers).await;
             let rest = (begun.elapsed() * REST_FACTOR).max(Duration::from_millis(LOOK_EVERY_MS));
-            let is_due = urged.is_none_or(|at| at.elapsed() >= Duration::from_millis(URGE_EVERY_MS));
-            if is_due && !waits.is_empty() {
-                urged = Some(clock::now());
+            if urged.elapsed() >= pause && !waits.is_empty() {
+                (urged, pause) = (clock::now(), Duration::from_millis(URGE_EVERY_MS));
                 self.urge(&waits, &answers);
             }
             let news = async {
@@ -129,7 +134,7 @@ impl Durability {
                 tokio::select! {
                     () = self.wake.notified() => {}
                     _ = changes.changed(), if !waits.is_empty() => {}
-                    () = tokio::time::sleep(Duration::from_millis(URGE_EVERY_MS)), if !waits.is_empty() => {}
+                    () = tokio::time::sleep_until(urged + pause), if !waits.is_empty() => {}
                 }
             };
             tokio::select! {

@@ -47,6 +47,8 @@ struct Window {
     /// Where the next one begins; none = there is none.
     next: Option<Digest>,
     loaded_ms: Option<u64>,
+    /// Rows have changed since then.
+    is_stale: bool,
     /// When the first page was read last.
     first_ms: u64,
     turns: Turns,
@@ -57,10 +59,9 @@ pub(crate) async fn run(fetcher: Arc<Fetcher>) {
     let mut changes = fetcher.ports.cluster.watch(Watched::Wanted);
     let mut window = Window::default();
     let mut rate = Rate::new(&fetcher);
-    let mut changed = true;
     loop {
         rate.measure(&fetcher);
-        let wake_at_ms = match round(&fetcher, &mut window, changed).await {
+        let wake_at_ms = match round(&fetcher, &mut window).await {
             Ok(wake_at_ms) => wake_at_ms,
             Err(error) => {
                 warn!(error = %error, "backlog cannot be read");
@@ -69,7 +70,7 @@ pub(crate) async fn run(fetcher: Arc<Fetcher>) {
         };
         let now_ms = fetcher.ports.now_ms();
         let idle = wake_at_ms.map_or(IDLE_MS_MAX, |at| at.saturating_sub(now_ms).min(IDLE_MS_MAX));
-        changed = tokio::select! {
+        window.is_stale |= tokio::select! {
             () = fetcher.ports.tasks.cancelled() => return,
             () = fetcher.wake.notified() => false,
             () = fetcher.health.reported.notified() => false,
@@ -81,7 +82,7 @@ pub(crate) async fn run(fetcher: Arc<Fetcher>) {
 }
 
 /// One round; returns when the next one is due at the latest.
-async fn round(fetcher: &Arc<Fetcher>, window: &mut Window, changed: bool) -> Result<Option<u64>, view::Error> {
+async fn round(fetcher: &Arc<Fetcher>, window: &mut Window) -> Result<Option<u64>, view::Error> {
     let mut slots = fetcher.slots.free();
     if fetcher.ports.cluster.is_paused() {
         // Whom somebody waits for is not held up.
@@ -94,7 +95,7 @@ async fn round(fetcher: &Arc<Fetcher>, window: &mut Window, changed: bool) -> Re
     }
     let now_ms = fetcher.ports.now_ms();
     let in_flight = fetcher.flights.digests();
-    refill(fetcher, window, &in_flight, changed).await?;
+    refill(fetcher, window, &in_flight).await?;
     let (mut close, later_ms) = close_candidates(fetcher, window, &in_flight, slots).await?;
     let looked_at = close.len();
     let peers = fetcher.ports.cluster.peers()?;
@@ -117,25 +118,21 @@ async fn round(fetcher: &Arc<Fetcher>, window: &mut Window, changed: bool) -> Re
     let begun = act(fetcher, plan.actions);
     let more = begun > 0 && slots.backlog > 0 && fetcher.slots.free().backlog > 0 && !window.rows.is_empty();
     let left_ms = is_left.then_some(now_ms + LEFT_MS);
+    let reload_ms = window.loaded_ms.filter(|_| window.is_stale).map(|at| at + RELOAD_MS_MIN);
     Ok(if more {
         Some(now_ms + ROUND_MS_MIN)
     } else {
-        plan.wake_at_ms.into_iter().chain(left_ms).chain(later_ms).min()
+        plan.wake_at_ms.into_iter().chain(left_ms).chain(later_ms).chain(reload_ms).min()
     })
 }
 
 /// Reads the page anew when it may have changed, and goes on to the next ones while there is nothing to do on it.
-async fn refill(
-    fetcher: &Arc<Fetcher>,
-    window: &mut Window,
-    in_flight: &BTreeSet<Digest>,
-    changed: bool,
-) -> Result<(), view::Error> {
+async fn refill(fetcher: &Arc<Fetcher>, window: &mut Window, in_flight: &BTreeSet<Digest>) -> Result<(), view::Error> {
     let now_ms = fetcher.ports.now_ms();
-    if changed && now_ms >= window.first_ms + FIRST_PAGE_MS {
+    if window.is_stale && now_ms >= window.first_ms + FIRST_PAGE_MS {
         window.from = None;
     }
-    let pause_ms = if changed { RELOAD_MS_MIN } else { IDLE_MS_MAX };
+    let pause_ms = if window.is_stale { RELOAD_MS_MIN } else { IDLE_MS_MAX };
     if window.loaded_ms.is_none_or(|at| now_ms >= at + pause_ms) {
         reload(fetcher, window).await?;
     }
@@ -173,7 +170,7 @@ async fn reload(fetcher: &Arc<Fetcher>, window: &mut Window) -> Result<(), view:
     window.next = if rows.len() == limit { rows.last().map(|row| row.digest) } else { None };
     fetcher.lag.see(rows.iter().map(|row| row.digest));
     window.rows = rows;
-    window.loaded_ms = Some(now_ms);
+    (window.loaded_ms, window.is_stale) = (Some(now_ms), false);
     Ok(())
 }
 
