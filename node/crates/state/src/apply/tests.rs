@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+mod author;
 mod backfill;
 mod blobs;
 mod collection;
