@@ -117,6 +117,12 @@ fn wildcard_doors_need_an_address_for_others() {
 }
 
 #[test]
+fn the_server_of_a_bucket_may_have_a_path() {
+    let config = parse("[storage]\nbucket = \"s3://registry\"\nbucket_endpoint = \"http://127.0.0.1:9000/account/\"");
+    assert_eq!(config.unwrap().config.storage.bucket_endpoint.unwrap().0, "http://127.0.0.1:9000/account");
+}
+
+#[test]
 fn sizes_durations_and_places_mean_what_they_say() {
     let config = parse(
         "[storage]\nreserve_bytes = \"2GiB\"\n[raft]\nlog_bytes_max = 1_000\n[replication]\nbandwidth = \"10MB/s\"\n\

@@ -9,8 +9,8 @@ use super::reader::Reader;
 use super::schema::Preset::{Set, Unset};
 use super::schema::{Key, Section};
 use super::value::{
-    Addresses, Bandwidth, ByteSize, Count, HostPort, LogFormat, LogLevel, Millis, Networks, Position, Profile,
-    ReadLease, Span, StaleHead, Url, Via,
+    Addresses, Bandwidth, ByteSize, Count, Endpoint, HostPort, LogFormat, LogLevel, Millis, Networks, Position,
+    Profile, ReadLease, Span, StaleHead, Url, Via,
 };
 
 macro_rules! sections {
@@ -190,7 +190,7 @@ sections! {
         /// and all of them read it there. For durability they count as one. It counts when the region joins.
         bucket_shared: bool = Set("false");
         /// URL of the bucket's server, where that is not its provider's own.
-        bucket_endpoint: Option<Url> = Unset("\"https://minio.example.com:9000\"");
+        bucket_endpoint: Option<Endpoint> = Unset("\"https://minio.example.com:9000\"");
         /// Region of the bucket at its provider.
         bucket_region: Option<String> = Unset("\"eu-west-3\"");
         /// File with the keys to the bucket. S3: lines `aws_access_key_id = …` and `aws_secret_access_key = …`. Google: the JSON of

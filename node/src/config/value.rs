@@ -313,10 +313,23 @@ impl Value for Url {
     const ACCEPTS: &'static str = "a URL without a path such as \"https://paris.registry.example.com\"";
 
     fn read(raw: &Raw) -> Option<Self> {
+        let Endpoint(text) = Endpoint::read(raw)?;
+        (!text.split_once("://")?.1.contains('/')).then_some(Url(text))
+    }
+}
+
+/// The URL of an object store. It may have a path: Azurite has its account there.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoint(pub String);
+
+impl Value for Endpoint {
+    const ACCEPTS: &'static str = "a URL such as \"https://minio.example.com:9000\"";
+
+    fn read(raw: &Raw) -> Option<Self> {
         let text = raw.text()?.trim().trim_end_matches('/');
         let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"))?;
-        let good = !rest.is_empty() && !rest.contains(['/', '?', '#', '@', ' ']);
-        good.then(|| Url(text.to_owned()))
+        let good = !rest.is_empty() && !rest.starts_with('/') && !rest.contains(['?', '#', '@', ' ']);
+        good.then(|| Endpoint(text.to_owned()))
     }
 }
 
