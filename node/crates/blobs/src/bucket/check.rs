@@ -11,7 +11,7 @@ use object_store::{Error, ObjectStore as _, PutMode, PutPayload};
 use runtime::clock;
 
 use super::{Bucket, BucketConfig, fault};
-use crate::disk::Source as _;
+use crate::disk::{Source as _, prefix_number};
 
 /// What is sent in parts: two of them. Unit: bytes.
 const LARGE_BYTES: usize = 17 * 1024 * 1024 + 5;
@@ -109,9 +109,9 @@ impl Trial<'_> {
     }
 
     fn listed(&self) -> io::Result<String> {
-        let below = self.bucket.names.all();
-        let below = (!below.as_ref().is_empty()).then_some(&below);
-        let found: Vec<_> = self.bucket.wait(self.bucket.objects.list(below).try_collect()).map_err(fault)?;
+        // Not the whole store: it may have millions.
+        let below = self.bucket.names.prefix(self.digest.algorithm(), prefix_number(&self.digest));
+        let found: Vec<_> = self.bucket.wait(self.bucket.objects.list(Some(&below)).try_collect()).map_err(fault)?;
         if found.iter().any(|found| found.location == self.key() && found.size == 7) {
             Ok("at once".to_owned())
         } else {
