@@ -239,7 +239,7 @@ struct Doors {
 impl Doors {
     async fn bind(config: &Config) -> Result<Self, ExitCode> {
         let names = match config.dns.listen {
-            Some(address) => Some(Sockets::bind(address).await.map_err(|error| taken(address, "dns", &error))?),
+            Some(address) => Some(Sockets::bind(address).map_err(|error| taken(address, "dns", &error))?),
             None => None,
         };
         Ok(Doors {

@@ -23,6 +23,7 @@ import dns.name
 import dns.rcode
 
 import world
+from speed import speed
 from world import NAME, ORACLE, PARENT, PARIS, REGIONS, RESOLVER, TOKYO, VIRGINIA
 from world import addresses, all_well, ask, cli, resolver, run, start, until
 
@@ -348,7 +349,7 @@ def certificate():
 def main():
     checks = [rfc8906, gdnsd, mutations, dnsviz, validation, subnets, round_trips, push, flapping, failover, certificate]
     checks = {one.__name__: one for one in checks}
-    chosen, failed = [checks[name] for name in sys.argv[1:] or checks], False
+    chosen, failed = [(checks | {"speed": speed})[name] for name in sys.argv[1:] or checks], False
     world.begin()
     for check in chosen:
         try:

@@ -24,7 +24,7 @@ PLACES = {"paris": "48.86,2.35", "virginia": "39.04,-77.49", "tokyo": "35.68,139
 PARIS, VIRGINIA, TOKYO = REGIONS.values()
 PARENT, RESOLVER, ORACLE = "192.0.2.10", "192.0.2.11", "192.0.2.12"
 PATIENCE_S = 120
-nodes = {}
+nodes, others = {}, {}
 
 
 def run(*command, check=True, stdin=""):
@@ -98,7 +98,7 @@ def begin():
             storage = {{ data = "{os.getcwd()}/{region}", reserve_bytes = "64MiB" }}
             region.place = "{PLACES[region]}"
             raft.profile = "lan"
-            dns = {{ listen = "{address}:53", addresses = ["{address}"], countries = "countries.csv" }}
+            dns = {{ listen = "{address}:53", addresses = ["{address}"], countries = "countries.csv", answers_max = 100000 }}
         """)
         start_node(region)
         node = ["--node", f"{address}:7000", "--region", region]
@@ -142,7 +142,7 @@ zone:
     dnssec-signing: on
     acl: update
 """)
-    start("knot", "knotd", "-c", "knot.conf")
+    others["knot"] = start("knot", "knotd", "-c", "knot.conf")
     until("the zone above", lambda: ask(PARENT, "example.com", "DNSKEY").answer)
     keys = ask(PARENT, "example.com", "DNSKEY").answer[0]
     Path("anchor").write_text("".join(f"example.com. IN DNSKEY {key}\n" for key in keys if key.flags == 257))

@@ -2,21 +2,23 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dns::Over;
 use runtime::{TaskKind, Tasks};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::Names;
 
-/// Tasks that answer datagrams.
+/// Threads that answer datagrams. They block: a query costs two system calls, and waits for no task that serves a blob.
 const WORKERS: usize = 2;
+/// How soon they notice that the node stops.
+const BLOCK_MAX: Duration = Duration::from_millis(100);
 /// Longest question that is read. Unit: bytes.
 const QUESTION_BYTES_MAX: usize = 4096;
 /// Connections at once; one more ends the oldest, so that idle ones lock nobody out (RFC 7766 §6.2.3).
@@ -35,8 +37,10 @@ pub(crate) struct Sockets {
 
 impl Sockets {
     /// Listens at an address, over UDP and TCP.
-    pub(crate) async fn bind(address: SocketAddr) -> io::Result<Sockets> {
-        let datagrams = UdpSocket::bind(address).await?;
+    pub(crate) fn bind(address: SocketAddr) -> io::Result<Sockets> {
+        let datagrams = UdpSocket::bind(address)?;
+        datagrams.set_read_timeout(Some(BLOCK_MAX))?;
+        datagrams.set_write_timeout(Some(BLOCK_MAX))?;
         // Port 0 takes a free one, the same for both.
         let connections = crate::http::listen::bind(datagrams.local_addr()?)?;
         Ok(Sockets { datagrams: Arc::new(datagrams), connections })
@@ -48,27 +52,26 @@ impl Sockets {
             tracing::info!(%address, "questions for the registry's name are answered");
         }
         for _ in 0..WORKERS {
-            let answering = datagrams(Arc::clone(&self.datagrams), names.clone(), tasks.clone());
-            tasks.spawn(TaskKind::Door, "dns over udp", answering);
+            let (socket, names, ended) = (Arc::clone(&self.datagrams), names.clone(), tasks.token().child_token());
+            tasks.spawn_fallible(TaskKind::Door, "dns over udp", async move {
+                let _with_its_task = ended.clone().drop_guard();
+                tokio::task::spawn_blocking(move || datagrams(&socket, &names, &ended)).await
+            });
         }
         tasks.spawn(TaskKind::Door, "dns over tcp", connections(self.connections, names.clone(), tasks.clone()));
     }
 }
 
-async fn datagrams(socket: Arc<UdpSocket>, names: Names, tasks: Tasks) {
+fn datagrams(socket: &UdpSocket, names: &Names, ended: &CancellationToken) {
     let (mut packet, mut buffer) = ([0; QUESTION_BYTES_MAX], Vec::new());
-    loop {
-        let received = tokio::select! {
-            received = socket.recv_from(&mut packet) => received,
-            () = tasks.cancelled() => return,
-        };
-        let Ok((length, client)) = received else {
-            // Somebody did not wait for an earlier answer.
+    while !ended.is_cancelled() {
+        let Ok((length, client)) = socket.recv_from(&mut packet) else {
+            // Nobody asked, or somebody did not wait for an earlier answer.
             continue;
         };
         let said = names.answer(&packet[..length], client.ip(), Over::Udp, buffer);
         if !said.packet.is_empty()
-            && let Err(error) = socket.send_to(&said.packet, client).await
+            && let Err(error) = socket.send_to(&said.packet, client)
         {
             tracing::debug!(%client, error = %error, "an answer was not sent");
         }
