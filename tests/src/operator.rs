@@ -1,5 +1,7 @@
 //! `cluster-cli`, as an operator runs it.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
 use crate::binaries;
@@ -11,8 +13,12 @@ pub struct Operator(pub String);
 impl Operator {
     /// Runs a command, whose words are parted by spaces. Gives what it printed; errors: what it complained of.
     pub async fn attempt(&self, command: &str) -> Result<String, String> {
+        self.attempt_at("--endpoint", command).await
+    }
+
+    async fn attempt_at(&self, option: &str, command: &str) -> Result<String, String> {
         let mut cli = tokio::process::Command::from(binaries::cli());
-        cli.args(command.split(' ')).args(["--endpoint", &self.0]).kill_on_drop(true);
+        cli.args(command.split(' ')).args([option, &self.0]).kill_on_drop(true);
         let run = cli.stdin(std::process::Stdio::null()).output().await.map_err(|error| error.to_string())?;
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         if run.status.success() { Ok(text(&run.stdout)) } else { Err(text(&run.stderr)) }
@@ -27,6 +33,12 @@ impl Operator {
     pub async fn json(&self, command: &str) -> Result<Vec<Value>, String> {
         let printed = self.attempt(&format!("{command} --json")).await?;
         printed.lines().map(|line| serde_json::from_str(line).map_err(|error| error.to_string())).collect()
+    }
+
+    /// Has the node compare its store with its rows, and waits for the end of that.
+    pub async fn sync(&self, within: Duration) -> Result<String, String> {
+        let ended = tokio::time::timeout(within, self.attempt_at("--node", "sync")).await;
+        ended.map_err(|_| format!("the comparison has not ended after {within:?}"))?
     }
 
     /// Succeeds when every webhook has passed every event.

@@ -3,10 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use tests::bucket::proxy::{Fault, Proxy};
 use tests::client::Payload;
 use tests::content::Content;
+use tests::operator::Operator;
 use tests::registry::{Registry, Trouble, patiently};
 use tokio::time::Instant;
 
@@ -24,6 +27,8 @@ const SOME: u64 = 300;
 const LARGE: u64 = 17_000_000;
 /// One of so many blows comes with such a blob.
 const LARGE_EVERY: u64 = 4;
+/// How long a node may take to notice a loss: it lists thousands of prefixes, on a server that shares the processors with everybody.
+const COMPARISON_MAX: Duration = Duration::from_secs(300);
 const REPOSITORY: &str = "large";
 
 /// The store of each victim, and the way to it.
@@ -141,10 +146,9 @@ pub(super) async fn emptied(blow: &Blow<'_>) -> Struck {
         }
     }
     drop(narrow);
-    for sharer in SHARE {
-        if let Err(error) = async { world.regions[sharer].door().await?.compare().await }.await {
-            return Ok(Installed::Unknown(error));
-        }
+    let syncs = SHARE.map(async |sharer| Operator(world.regions[sharer].endpoint()).sync(COMPARISON_MAX).await);
+    if let Err(error) = try_join_all(syncs).await {
+        return Ok(Installed::Unknown(error));
     }
     let back = tool::until(PATIENCE, async || match lie_there().len() {
         there if there >= blobs.len() => Ok(()),
