@@ -21,6 +21,7 @@ END
 background() {
   local folder=$1
   shift
+  command -v "$1" >/dev/null || { echo "error: $1 is not installed; tests/stores/install does that" >&2 && return 1; }
   "$@" </dev/null >"$folder/log" 2>&1 &
   started+=($!)
 }
