@@ -16,6 +16,7 @@ pub(crate) mod words;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::{Finding, Installed, Journal};
+use crate::nemesis::SENT_AWAY;
 use crate::workload::{GRACE, Loose, Push, Told};
 
 use self::words::count;
@@ -132,6 +133,7 @@ pub(crate) fn judge(journal: &Journal, told: &Told) -> Vec<Verdict> {
     verdicts.push(policies(told, case()));
     verdicts.push(allowed(told, case()));
     verdicts.extend((!told.hooks.is_empty()).then(|| delivered(told, case())));
+    verdicts.extend(steered(case()));
     verdicts.push(awake(journal, told, case()));
     verdicts.push(documented(told, case()));
     for finding in journal.findings.iter().filter(|finding| !finding.promise.is_empty()) {
@@ -298,6 +300,15 @@ fn delivered(told: &Told, case: Case) -> Verdict {
         format!("{} events to each of {} webhooks{twice}", count(events), told.hooks.len()),
         checked.err(),
     )
+}
+
+/// Whether the name servers left out who was hurt; none where nobody asked them. Counter-examples come as findings.
+fn steered(case: Case) -> Option<Verdict> {
+    let times = case.journal.recoveries.iter().filter(|recovery| recovery.span.name == SENT_AWAY).count();
+    (times > 0 || case.journal.findings.iter().any(|finding| finding.promise == "17")).then(|| {
+        let promise = "Clients are sent away from a region that takes no pushes, and back when it does";
+        case.judge("17", promise, format!("{} faults, and every other name server asked meanwhile", count(times)), None)
+    })
 }
 
 /// Whether anything was collected too soon.

@@ -9,7 +9,7 @@ use tests::bucket::proxy::Fault;
 use tokio::time::Instant;
 
 use crate::checker::{Kept, Verdict};
-use crate::nemesis::{Cut, Kind};
+use crate::nemesis::{Cut, Kind, Part};
 use crate::run::Order;
 use crate::scenario::{SCENARIOS, Scenario};
 use crate::{BROKEN, INTERRUPTED, SKIPPED, Stage, own_seed, runs};
@@ -89,6 +89,7 @@ fn place(mistake: Mistake) -> Option<Place> {
         Mistake::CountReaders => ("shared-bucket", &[Kind::Emptied]),
         Mistake::ForgetOutbox | Mistake::AdvanceEarly => ("hooks", &[Kind::Kill]),
         Mistake::TellOnNews => ("hooks", &[Kind::Cut(Cut::Apart)]),
+        Mistake::NameWithoutQuorum => ("names", &[Kind::Shunned(&Kind::Stalled(Part::Log))]),
         Mistake::TrustState => ("trials", &[Kind::RottenState]),
         // The simulation looks for these. Real nodes do not even become a cluster with the first, and hardly ever meet the others.
         Mistake::ApplyUnordered

@@ -61,6 +61,9 @@ pub(crate) async fn run(ground: &Ground, order: &Order) -> Result<(Journal, Vec<
         true => Some(Hooks::add(&doors(&world), HOME_ADDRESS.into(), seed).await?),
         false => None,
     };
+    if scenario.has_name() {
+        nemesis::publish_name(&world).await?;
+    }
     let pulse = Pulse::begin(&world).await?;
     let told = tokio::select! {
         told = phases(&world, &pulse, hooks, order) => told?,

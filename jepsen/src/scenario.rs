@@ -138,6 +138,19 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         ..USUAL
     },
     Scenario {
+        name: "names",
+        about: "the nodes answer for the registry's name, while one at a time is gone, cut off, or cannot write",
+        kinds: &[
+            Kind::Shunned(&Kind::Kill),
+            Kind::Shunned(&Kind::Pause),
+            Kind::Shunned(&Kind::Cut(Cut::Apart)),
+            Kind::Shunned(&Kind::Cut(Cut::Deaf)),
+            Kind::Shunned(&Kind::Stalled(Part::Log)),
+            Kind::Shunned(&Kind::Full(Part::Blobs)),
+        ],
+        ..USUAL
+    },
+    Scenario {
         name: "wide",
         about: "three continents with bad links, little processor time and wrong clocks",
         profile: "wan",
@@ -337,6 +350,11 @@ impl Scenario {
     /// Regions far from each other, to which nothing happens.
     pub(crate) const fn far(regions: usize, round_trips_ms: &'static [u64]) -> Scenario {
         Scenario { name: "links", regions, profile: "wan", round_trips_ms, ..USUAL }
+    }
+
+    /// Whether its nodes answer for the registry's name.
+    pub(crate) fn has_name(&self) -> bool {
+        self.kinds.iter().any(|kind| matches!(kind, Kind::Shunned(_)))
     }
 
     /// Whether this machine has what it needs; what is missing is said.

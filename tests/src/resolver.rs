@@ -79,7 +79,7 @@ fn read(packet: &[u8]) -> Result<Answer, String> {
 /// Asks over UDP, in the name of a client where one is given.
 pub async fn ask(server: SocketAddr, name: &str, kind: Kind, client: Option<IpAddr>) -> Result<Answer, String> {
     let asked = async {
-        let socket = UdpSocket::bind("127.0.0.1:0").await?;
+        let socket = UdpSocket::bind(if server.ip().is_loopback() { "127.0.0.1:0" } else { "0.0.0.0:0" }).await?;
         socket.connect(server).await?;
         socket.send(&question(name, kind, client)).await?;
         let mut packet = vec![0; 1232];

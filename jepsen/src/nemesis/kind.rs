@@ -81,6 +81,8 @@ pub(crate) enum Kind {
     Late,
     /// The bucket that two regions share loses an image that one of them acknowledged a moment before.
     Emptied,
+    /// Another fault, for so long that the name servers have to send the victim's clients elsewhere.
+    Shunned(&'static Kind),
 }
 
 /// One of the disks of a node.
@@ -188,6 +190,7 @@ impl Kind {
             Kind::Silent(_) => "store does not say that it is done",
             Kind::Late => "store deletes late",
             Kind::Emptied => "shared bucket loses an image",
+            Kind::Shunned(kind) => kind.name(),
         }
     }
 
@@ -226,6 +229,7 @@ impl Kind {
             | Kind::Unmounted
             | Kind::Store(_)
             | Kind::Silent(_)
+            | Kind::Shunned(_)
             | Kind::Late => Takes::Some,
         }
     }

@@ -5,6 +5,7 @@ mod disk;
 mod kind;
 mod members;
 mod moves;
+mod names;
 mod plan;
 mod process;
 mod store;
@@ -17,6 +18,7 @@ use tokio::sync::MutexGuard;
 
 pub(crate) use self::cut::Cut;
 pub(crate) use self::kind::{Kind, Part, Table, Weather};
+pub(crate) use self::names::{SENT_AWAY, publish_name};
 pub(crate) use self::plan::{Plan, Rules};
 
 use self::plan::{Period, Stroke};
@@ -148,6 +150,7 @@ impl<'a> Blow<'a> {
             Kind::Silent(fault) => store::silent(self, fault).await,
             Kind::Late => store::late(self).await,
             Kind::Emptied => store::emptied(self).await,
+            Kind::Shunned(kind) => names::shunned(self, *kind).await,
         }
     }
 }

@@ -112,6 +112,7 @@ impl World {
         let common = Common {
             profile: scenario.profile,
             has_clocks: scenario.kinds.contains(&Kind::Clock),
+            has_name: scenario.has_name(),
             settings: scenario.settings,
             planted,
             images: images.path(),

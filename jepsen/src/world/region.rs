@@ -22,6 +22,7 @@ use super::space::{Space, client_address, wan_address};
 use super::volume::Volume;
 
 const HTTP_PORT: u16 = 5000;
+const DNS_PORT: u16 = 53;
 const PEER_PORT: u16 = 7000;
 /// How long a node may take to say how it is.
 const ASK: Duration = Duration::from_millis(700);
@@ -81,6 +82,8 @@ pub(crate) struct Common<'a> {
     pub(crate) profile: &'a str,
     /// Its nodes can be told a wrong time.
     pub(crate) has_clocks: bool,
+    /// They answer for the registry's name.
+    pub(crate) has_name: bool,
     /// `section.key` and TOML value.
     pub(crate) settings: &'a [(&'a str, &'a str)],
     /// What its nodes do wrong on purpose.
@@ -133,6 +136,13 @@ impl Region {
         settings.set("peer.socket", config::quoted(self.socket.display()));
         settings.set("http.plain", "true");
         settings.set("storage.blobs", config::quoted(node.blobs.data().display()));
+        if common.has_name {
+            // Regions try each other's doors, by the network that is cut.
+            settings.set("http.listen", config::quoted(SocketAddr::new(listen.ip(), HTTP_PORT)));
+            settings.set("http.public_url", config::quoted(format!("http://{}", self.http)));
+            settings.set("dns.listen", config::quoted(self.name_server()));
+            settings.set("dns.addresses", format!("[{}]", config::quoted(self.peer.ip())));
+        }
         for (key, value) in common.settings {
             settings.set(key, *value);
         }
@@ -169,6 +179,11 @@ impl Region {
     /// Its peer door, as whoever wants reaches it whatever happens between the regions.
     pub(crate) fn near(&self) -> String {
         SocketAddr::new(self.http.ip(), PEER_PORT).to_string()
+    }
+
+    /// Its name server, likewise.
+    pub(crate) fn name_server(&self) -> SocketAddr {
+        SocketAddr::new(self.http.ip(), DNS_PORT)
     }
 
     /// How its node is operated.

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use consensus::{Origin, Watched};
 use dns::{Atlas, Block, Cookies, Defence, Health, Limit, Over, Region, Request, Said, Seen, View, Zone};
+use domain::planted::{Mistake, makes};
 use domain::{Place, RegionId, Revision};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -215,8 +216,9 @@ impl Names {
             return Seen::Leaving;
         }
         let facts = Facts::gather(&self.0.phase.get());
+        let purpose = if makes(Mistake::NameWithoutQuorum) { Purpose::Pull } else { Purpose::Push };
         // A cordon stands in the rows, for everybody.
-        let is_well = Facts { cordoned: false, ..facts }.readiness(Purpose::Push).ready;
+        let is_well = Facts { cordoned: false, ..facts }.readiness(purpose).ready;
         if is_well && self.0.certificate.as_ref().is_none_or(Certificate::is_valid) { Seen::Well } else { Seen::Unwell }
     }
 

@@ -79,6 +79,8 @@ mistakes! {
     AdvanceEarly,
     /// Webhooks hear of commands that are applied, and so of nothing that comes with a snapshot.
     TellOnNews,
+    /// Clients are sent to every region that serves pulls, whether it hears a quorum or not.
+    NameWithoutQuorum,
     /// Blobs are served as the disk gives them.
     TrustDisk,
     /// Manifests are served as the state file gives them.
