@@ -101,6 +101,8 @@ fn check_foreign_formats(receiver: &Receiver, manifest: &Manifest) {
     let acr: Vec<_> = receiver.taken("/acr").iter().map(Received::json).collect();
     assert_eq!(field(&acr, "action"), ["push", "delete"]);
     assert_eq!([&acr[0]["target"], &acr[1]["target"]], [&pushed, &deleted]);
+    let ids = field(&acr, "id");
+    assert!(ids[0] != ids[1] && ids[0].split('-').map(str::len).eq([8, 4, 4, 4, 12]), "UUIDs: {ids:?}");
     let keys = |object: &Value| object.as_object().expect("an object").keys().cloned().collect::<Vec<_>>().join(" ");
     assert_eq!(
         [keys(&acr[0]), keys(&acr[1]["request"])],

@@ -93,7 +93,7 @@ fn wrap(format: Format, registry: &Registry, id: String, data: Value) -> Message
         }
         Format::Acr => {
             let said = json!({
-                "id": id, "timestamp": data["time"], "action": kind, "after": data["after"], "through": data["through"],
+                "id": uuid(&id), "timestamp": data["time"], "action": kind, "after": data["after"], "through": data["through"],
             });
             Message::new(id, JSON, &compact(said))
         }
@@ -134,6 +134,12 @@ fn docker_type(format: Format) -> &'static str {
     }
 }
 
+/// An id as receivers of distribution and ACR parse it. Source: RFC 9562 §5.8.
+fn uuid(id: &str) -> String {
+    let hex = blake3::hash(id.as_bytes()).to_hex();
+    format!("{}-{}-8{}-8{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..32])
+}
+
 /// The region that an event names as its host: where the image has arrived, or else where the request came in.
 fn region_of(event: &Event) -> &str {
     if event.fact.kind == Kind::RegionReady { &event.fact.name } else { &event.cause.region }
@@ -158,7 +164,7 @@ fn acr(registry: &Registry, id: &str, event: &Event) -> Value {
     }));
     let (_, host) = registry.reach(region_of(event));
     let request = json!({ "id": event.cause.request, "host": host, "method": method, "useragent": "" });
-    json!({ "id": id, "timestamp": timestamp(event.cause.at_ms), "action": action, "target": target, "request": request })
+    json!({ "id": uuid(id), "timestamp": timestamp(event.cause.at_ms), "action": action, "target": target, "request": request })
 }
 
 /// What ACR says, and more. Source: distribution, "Work with notifications".
