@@ -41,7 +41,7 @@ const IMPURE: &[&str] = &["tokio", "tokio-stream", "tokio-util", "futures-util",
 const BESIDE: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("cluster-cli", &["proto", "domain", "tls", "credentials"]),
-    ("tests", &["proto", "domain", "tls"]),
+    ("tests", &["proto", "domain", "dns", "tls"]),
     ("jepsen", &["proto", "domain", "tests"]),
 ];
 
@@ -69,7 +69,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("argon2", &["credentials"]),
     ("axum", &["node"]),
     ("base64", &["credentials", "tests"]),
-    ("blake3", &["domain", "dns", "kv", "blobs", "state", "consensus", "cluster-cli", "tests"]),
+    ("blake3", &["domain", "dns", "kv", "blobs", "state", "consensus", "events", "cluster-cli", "tests"]),
     ("cargo_metadata", &["tests"]),
     ("clap", &["node", "cluster-cli", "jepsen"]),
     ("dns-wire", &["dns", "cluster-cli", "tests"]),

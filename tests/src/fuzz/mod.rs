@@ -3,10 +3,12 @@
 //! A check compares the parser with an oracle: a second reading, written from the specification and in another manner
 //! than the parser. It also writes what was read and reads it again. The fuzz targets (`tests/fuzz`), the replay of
 //! their corpora (`tests/tests/corpora.rs`) and the property tests (`tests/tests/parsers.rs`) run the same checks. The
-//! fuzz targets take this folder as a crate of its own, so it sees `domain`, `serde_json` and nothing else.
+//! fuzz targets take this folder as a crate of its own, so it sees `domain`, `dns`, `serde_json` and nothing else.
 
 pub mod content_range;
+pub mod countries;
 pub mod digest;
+pub mod dns_query;
 pub mod entity_tag;
 pub mod json;
 pub mod manifest;
@@ -22,7 +24,9 @@ pub type Check = fn(&[u8]);
 /// Every target: the name of its corpus and of its binary, and its check.
 pub const TARGETS: &[(&str, Check)] = &[
     ("content_range", content_range::check),
+    ("countries", countries::check),
     ("digest", digest::check),
+    ("dns_query", dns_query::check),
     ("entity_tag", entity_tag::check),
     ("manifest", manifest::check),
     ("path", path::check),

@@ -1,0 +1,130 @@
+//! A packet for the name server. The oracle is a second decoder (RFC 1035 §4.1), which reads query and response.
+
+use std::net::IpAddr;
+use std::sync::{Arc, LazyLock};
+
+use dns::{Atlas, Block, Cookies, Defence, Key, Origin, Over, Region, Request, View, Zone};
+use domain::{RegionId, RegionName};
+
+const APEX: &[u8] = b"\x08registry\x07example\x03com\x00";
+const HEADER_BYTES: usize = 12;
+const IS_RESPONSE: u16 = 0x8000;
+const OPCODE: u16 = 0x7800;
+const RCODE: u16 = 0xf;
+const FORMERR: u16 = 1;
+const A: u16 = 1;
+const IN: u16 = 1;
+const OPT: u16 = 41;
+
+static VIEW: LazyLock<View> = LazyLock::new(|| {
+    let region = |number: u8, name| Region {
+        id: RegionId(number.into()),
+        name: RegionName::parse(name).expect("a name"),
+        place: None,
+        addresses: vec![IpAddr::from([192, 0, 2, number])],
+        servers: vec![IpAddr::from([198, 51, 100, number])],
+        fit: true,
+    };
+    let zone = Zone {
+        name: "registry.example.com".to_owned(),
+        ttl_s: 30,
+        regions_per_answer: 1,
+        serial: 1,
+        keys: vec![Key::generate().0],
+        issuers: vec!["ca.example.com".to_owned()],
+        texts: vec![("long".to_owned(), vec!["text".repeat(200)])],
+    };
+    let mapped = Block::of("10.0.0.0/8".parse().expect("a network"), Origin::Mapped(RegionId(2)));
+    View::new(zone, vec![region(1, "paris"), region(2, "tokyo")], &[Arc::new(Atlas::new(&[mapped]))], RegionId(1))
+        .expect("a zone")
+});
+
+/// A question, or the head of a record. The name is uncompressed, in its own case.
+#[derive(Debug, PartialEq, Eq)]
+struct Entry {
+    name: Vec<u8>,
+    kind: u16,
+    class: u16,
+}
+
+struct Message {
+    flags: u16,
+    questions: Vec<Entry>,
+    answers: Vec<Entry>,
+    additional: Vec<Entry>,
+    /// Where it ends.
+    bytes: usize,
+}
+
+fn number(packet: &[u8], at: usize) -> Option<u16> {
+    Some(u16::from_be_bytes([*packet.get(at)?, *packet.get(at + 1)?]))
+}
+
+/// A name, and where it ends.
+fn name(packet: &[u8], mut at: usize) -> Option<(Vec<u8>, usize)> {
+    let (mut name, mut end) = (Vec::new(), None);
+    while name.len() < 255 {
+        match usize::from(*packet.get(at)?) {
+            0 => return Some(([&name[..], &[0]].concat(), end.unwrap_or(at + 1))),
+            length @ 1..64 => {
+                name.extend(packet.get(at..=at + length)?);
+                at += length + 1;
+            }
+            64..192 => return None,
+            _ => {
+                end.get_or_insert(at + 2);
+                at = Some(usize::from(number(packet, at)? & 0x3fff)).filter(|earlier| *earlier < at)?;
+            }
+        }
+    }
+    None
+}
+
+fn decode(packet: &[u8]) -> Option<Message> {
+    let (mut sections, mut at) = (<[Vec<Entry>; 4]>::default(), HEADER_BYTES);
+    for (section, entries) in sections.iter_mut().enumerate() {
+        for _ in 0..number(packet, 4 + 2 * section)? {
+            let (name, end) = name(packet, at)?;
+            entries.push(Entry { name, kind: number(packet, end)?, class: number(packet, end + 2)? });
+            at = if section == 0 { end + 4 } else { end + 10 + usize::from(number(packet, end + 8)?) };
+        }
+    }
+    let ([questions, answers, _, additional], flags) = (sections, number(packet, 2)?);
+    (at <= packet.len()).then_some(Message { flags, questions, answers, additional, bytes: at })
+}
+
+impl Message {
+    fn opt(&self) -> Option<&Entry> {
+        self.additional.iter().find(|entry| entry.kind == OPT)
+    }
+}
+
+/// Every query gets a response that can be read, that fits, and that is about what was asked; nothing else gets any.
+pub fn check(packet: &[u8]) {
+    let defence = Defence { cookies: Cookies::new(&[7; 32]), limit: None };
+    let client = IpAddr::from([203, 0, 113, 9]);
+    let request = Request { packet, client, over: Over::Udp, wall_s: 1_800_000_000, now_ms: 0 };
+    let said = dns::reply(Some(&VIEW), &request, &defence, Vec::new()).packet;
+    let is_query = packet.len() >= HEADER_BYTES && number(packet, 2).is_some_and(|flags| flags & IS_RESPONSE == 0);
+    assert_eq!(!said.is_empty(), is_query, "queries are answered, and only they");
+    if !is_query {
+        return;
+    }
+    let response = decode(&said).expect("a response can be read");
+    assert_eq!((response.bytes, &said[..2]), (said.len(), &packet[..2]), "it has no tail, and the id of its query");
+    assert_ne!(response.flags & IS_RESPONSE, 0);
+    let Some(query) = decode(packet) else {
+        return assert!(response.answers.is_empty() && said.len() <= 512, "what cannot be read is not looked up");
+    };
+    assert!(said.len() <= query.opt().map_or(512, |opt| opt.class.clamp(512, 1232).into()), "{} bytes", said.len());
+    assert_eq!(response.opt().is_some(), query.opt().is_some(), "EDNS is answered in kind");
+    let [question] = &query.questions[..] else { return assert_eq!(response.answers, []) };
+    assert_eq!(response.questions, query.questions);
+    assert!(response.answers.iter().all(|answer| answer.name.eq_ignore_ascii_case(&question.name)));
+    if query.flags & OPCODE == 0 && query.opt().is_none() {
+        assert_ne!(response.flags & RCODE, FORMERR, "a plain query is understood");
+        if question.name.eq_ignore_ascii_case(APEX) && (question.kind, question.class) == (A, IN) {
+            assert_eq!(response.answers.len(), 1, "the name has an address");
+        }
+    }
+}
