@@ -1,8 +1,9 @@
 //! Backfill of a new or wiped region, and its counters.
 
+use domain::limits::DEPARTURE_BLOBS_MAX;
 use domain::{Algorithm, Blake3Root, CopyId, Digest, NodeId, RegionId};
 
-use super::world::{World, digest, mint, put, repo};
+use super::world::{World, digest, mint, put, repo, store_id};
 use crate::command::{Command, HeldCopy};
 use crate::outcome::Refusal;
 use crate::rows::{Region, RegionState};
@@ -78,6 +79,37 @@ fn the_cursor_moves_a_thousand_rows_at_a_time_and_counts_down_exactly() {
     assert_eq!((at.wanted_blobs, at.backfill_blobs, at.backfill_bytes), (1500, 0, 0));
     world.set_state(2, RegionState::Ready);
     super::invariants::check(world.ledger.read().unwrap(), false);
+}
+
+/// The most changes of rows in one command, while a region fills with so many blobs and leaves again.
+fn largest_step(blobs: u32) -> u64 {
+    let mut world = filling(blobs);
+    for first in (0..blobs).step_by(100) {
+        advance(&mut world);
+        let copies = (first..first + 100).map(|number| HeldCopy { digest: numbered(number), copy: CopyId([2; 16]) });
+        world.done(Command::Held { claim: world.claim(2), copies: copies.collect() });
+    }
+    world.set_state(2, RegionState::Ready);
+    world.done(Command::RemoveRegion { region: B, force: false });
+    for _ in 0..blobs {
+        let Some(row) = world.view().region(B).unwrap() else { return world.changes_max };
+        world.done(match row.departure {
+            Some(at) => Command::AdvanceDeparture {
+                region: B,
+                from: at.next,
+                blobs: DEPARTURE_BLOBS_MAX as u32,
+                silent: Vec::new(),
+            },
+            None if world.view().store(store_id(2)).unwrap().is_some() => Command::ForgetStore { store: store_id(2) },
+            None => Command::RemoveRegion { region: B, force: true },
+        });
+    }
+    panic!("the region does not leave");
+}
+
+#[test]
+fn no_command_of_a_join_or_a_leave_grows_with_the_registry() {
+    assert_eq!(largest_step(2_000), largest_step(4_000));
 }
 
 #[test]

@@ -25,6 +25,8 @@ pub(crate) struct World {
     /// Region the next commands are accepted in.
     pub(crate) region: RegionId,
     pub(crate) touched: Touched,
+    /// The most changes of rows that one entry has made.
+    pub(crate) changes_max: u64,
     /// Every entry, from Genesis on.
     pub(crate) log: Vec<Proposal>,
 }
@@ -127,7 +129,15 @@ pub(crate) fn only_if(mut put: PutManifest, condition: Precondition) -> PutManif
 impl World {
     pub(crate) fn unborn() -> Self {
         let ledger = Ledger::in_memory(&[TABLE]).unwrap();
-        World { ledger, index: 0, requests: 0, region: RegionId(1), touched: Touched::default(), log: Vec::new() }
+        World {
+            ledger,
+            index: 0,
+            requests: 0,
+            region: RegionId(1),
+            touched: Touched::default(),
+            changes_max: 0,
+            log: Vec::new(),
+        }
     }
 
     /// One region `a`, ready, with node 1 and store 1 open.
@@ -191,6 +201,7 @@ impl World {
         self.log.push(proposal.clone());
         let mut batch = Batch::begin(&self.ledger).unwrap();
         let answer = apply(&mut batch, self.index, proposal).unwrap();
+        self.changes_max = self.changes_max.max(batch.changes());
         batch.set_last_applied(&self.index.to_be_bytes()).unwrap();
         self.touched = batch.commit(Sync::Visible).unwrap();
         answer
