@@ -305,7 +305,7 @@ fn delivered(told: &Told, case: Case) -> Verdict {
 /// Whether the name servers left out who was hurt; none where nobody asked them. Counter-examples come as findings.
 fn steered(case: Case) -> Option<Verdict> {
     let times = case.journal.recoveries.iter().filter(|recovery| recovery.span.name == SENT_AWAY).count();
-    (times > 0 || case.journal.findings.iter().any(|finding| finding.promise == "17")).then(|| {
+    (times > 0).then(|| {
         let promise = "Clients are sent away from a region that takes no pushes, and back when it does";
         case.judge("17", promise, format!("{} faults, and every other name server asked meanwhile", count(times)), None)
     })

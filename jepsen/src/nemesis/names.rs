@@ -16,8 +16,8 @@ pub(crate) const SENT_AWAY: &str = "clients are sent elsewhere";
 const NAME: &str = "registry.example.com";
 /// How soon that has to be. A node takes some seconds to give its disk up, the others three looks to believe it.
 const OUT_MAX: Duration = Duration::from_secs(25);
-/// For so long after that the fault goes on, and no answer may turn back.
-const STAYS: Duration = Duration::from_secs(5);
+/// How long the fault lasts. No answer may turn back before its end.
+const LASTS: Duration = Duration::from_secs(30);
 
 fn clients_of(region: usize) -> IpAddr {
     IpAddr::from([10, 100, u8::try_from(region).expect("a few regions"), 0])
@@ -69,13 +69,14 @@ async fn goes_out_and_stays(world: &World, victim: usize) -> Result<(), String> 
     world.diary.recovery(SENT_AWAY, begin, out.is_ok());
     out?;
     let is_back = async || is_out(world, victim).await.err().ok_or_else(String::new);
-    tool::until(STAYS, is_back).await.map_or(Ok(()), |why| Err(format!("it was left out, and then {why}")))
+    let left = LASTS.saturating_sub(Duration::from_nanos(world.diary.clock().now() - begin));
+    tool::until(left, is_back).await.map_or(Ok(()), |why| Err(format!("it was left out, and then {why}")))
 }
 
 /// A region takes no pushes for a while: the others stop naming it, and all name it again afterwards.
 pub(super) async fn shunned(blow: &Blow<'_>, kind: Kind) -> Struck {
     let (world, victim) = (blow.world, *blow.victims.first().ok_or("nobody is hurt")?);
-    let long = Blow { victims: vec![victim], length: OUT_MAX + STAYS, ..*blow };
+    let long = Blow { victims: vec![victim], length: LASTS, ..*blow };
     let (struck, out) = tokio::join!(Box::pin(long.strike(kind)), goes_out_and_stays(world, victim));
     let (installed, name) = (struck?, world.regions[victim].name);
     if let (Installed::Yes, Err(why)) = (&installed, out) {

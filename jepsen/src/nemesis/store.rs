@@ -148,7 +148,7 @@ pub(super) async fn emptied(blow: &Blow<'_>) -> Struck {
     drop(narrow);
     let syncs = SHARE.map(async |sharer| Operator(world.regions[sharer].endpoint()).sync(COMPARISON_MAX).await);
     if let Err(error) = try_join_all(syncs).await {
-        return Ok(Installed::Unknown(error));
+        world.diary.finding(region.name, format!("its bucket is not compared with the rows: {error}"));
     }
     let back = tool::until(PATIENCE, async || match lie_there().len() {
         there if there >= blobs.len() => Ok(()),

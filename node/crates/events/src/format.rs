@@ -136,8 +136,11 @@ fn docker_type(format: Format) -> &'static str {
 
 /// An id as receivers of distribution and ACR parse it. Source: RFC 9562 §5.8.
 fn uuid(id: &str) -> String {
-    let hex = blake3::hash(id.as_bytes()).to_hex();
-    format!("{}-{}-8{}-8{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..32])
+    let mut bytes = [0; 16];
+    bytes.copy_from_slice(&blake3::hash(id.as_bytes()).as_bytes()[..16]);
+    // Version and variant.
+    (bytes[6], bytes[8]) = (0x80 | (bytes[6] & 0x0f), 0x80 | (bytes[8] & 0x3f));
+    domain::upload_id::uuid(&bytes)
 }
 
 /// The region that an event names as its host: where the image has arrived, or else where the request came in.

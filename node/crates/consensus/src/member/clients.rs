@@ -108,25 +108,28 @@ mod tests {
 
     #[tokio::test]
     async fn the_time_of_a_client_ends_where_no_tick_comes() {
+        let (born, mut ttl_ms) = (clock::now(), 0);
         let folder = tempfile::tempdir().expect("a folder");
         let (handle, _tasks) = born_alone(folder.path(), |_| {}).await;
         let is_in = || handle.access().expect("it can be read").principal("ci").is_some();
         // Its time counts from the last tick: on a slow disk a short one is over before it is agreed on.
-        let mut times_ms = [300, 1_000, 3_000, 9_000].into_iter();
+        let mut times_ms = [300, 1_000, 3_000, 6_000].into_iter();
         while !is_in() {
+            ttl_ms = times_ms.next().expect("it is let in at all");
             let robot = SetPrincipal {
                 name: "ci".to_owned(),
                 kept: Some("sha256:00".to_owned()),
-                ttl_ms: Some(times_ms.next().expect("it is let in at all")),
+                ttl_ms: Some(ttl_ms),
                 ..SetPrincipal::default()
             };
             handle.propose(Origin::system(), Command::Trust(Trust::SetPrincipal(robot))).await.expect("agreed");
         }
         let began = clock::now();
         while is_in() {
-            assert!(began.elapsed() < Duration::from_secs(20), "it is let in for ever");
+            assert!(began.elapsed() < Duration::from_secs(10), "it is let in for ever");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+        assert!(since(born) >= ttl_ms, "it is shut out before its time");
     }
 
     /// So many that one of them meets the moment that matters.
