@@ -27,7 +27,7 @@ pub(crate) enum Bench {
     Push(Blobs),
     /// Pull blobs, which are pushed first
     #[command(after_help = EXAMPLES)]
-    Pull(Blobs),
+    Pull(Pulls),
     /// Put manifests under tags, then get them by tag
     #[command(after_help = EXAMPLES)]
     Manifests(Manifests),
@@ -75,12 +75,24 @@ pub(crate) struct Blobs {
 }
 
 #[derive(Args, Clone, Debug)]
+pub(crate) struct Pulls {
+    #[command(flatten)]
+    pub(crate) blobs: Blobs,
+    /// Hash all that comes, as docker and containerd do, instead of dropping it
+    #[arg(long)]
+    pub(crate) check: bool,
+}
+
+#[derive(Args, Clone, Debug)]
 pub(crate) struct Manifests {
     #[command(flatten)]
     pub(crate) common: Common,
     /// How many
     #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub(crate) count: u64,
+    /// How often one of them is got. Default: each once
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+    pub(crate) gets: Option<u64>,
     /// Connections at once
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) connections: u16,

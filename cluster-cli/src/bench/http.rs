@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Fuse};
 use http::{Request, Response, StatusCode, header};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Empty, Full, StreamBody};
@@ -11,8 +13,9 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::task::JoinSet;
+use tokio::time::Instant;
 
+use super::login;
 use super::target::Target;
 use crate::failure::{Exit, Failure, explain};
 
@@ -25,46 +28,93 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(120);
 /// Most of an answer's text that is shown in an error.
 const SHOWN_MAX: usize = 300;
 
+/// Moves the bytes of a connection, for as long as it is polled.
+type Driver = Fuse<BoxFuture<'static, hyper::Result<()>>>;
+
 /// One connection to a registry.
 pub(crate) struct Client {
     target: Target,
     sender: Option<SendRequest<Body>>,
-    /// Drives the connection; ends with the client.
-    driver: JoinSet<()>,
+    /// Polled by whoever waits for the connection: a task of its own would cost each request two wake-ups, on processors that the
+    /// registry may share.
+    driver: Driver,
+    /// What requests show, and when it is to be renewed.
+    login: Option<(String, Option<Instant>)>,
+}
+
+/// Waits for something that needs the connection.
+async fn driven<T>(driver: &mut Driver, waiting: impl Future<Output = T>) -> T {
+    let mut waiting = std::pin::pin!(waiting);
+    std::future::poll_fn(|context| {
+        // Its end shows in the request it breaks.
+        let _ended = driver.poll_unpin(context);
+        waiting.as_mut().poll(context)
+    })
+    .await
 }
 
 impl Client {
     pub(crate) fn new(target: Target) -> Self {
-        Client { target, sender: None, driver: JoinSet::new() }
+        Client { target, sender: None, driver: Fuse::terminated(), login: None }
     }
 
     /// Sends a request and returns the answer with its body unread.
-    pub(crate) async fn send(
+    async fn send(
         &mut self,
         method: &str,
         path: &str,
         headers: &[(&str, &str)],
         body: Body,
     ) -> Result<Response<Incoming>, Failure> {
-        let target = self.target.clone();
-        let mut request = Request::builder().method(method).uri(path).header(header::HOST, &target.authority);
+        let is_due = self.login.as_ref().is_none_or(|(_, until)| until.is_some_and(|until| until <= Instant::now()));
+        if let Some(secret) = self.target.authorization.as_ref().filter(|_| is_due) {
+            Box::pin(self.log_in(secret.clone())).await?;
+        }
+        self.exchange(method, path, headers, body).await
+    }
+
+    async fn log_in(&mut self, secret: String) -> Result<(), Failure> {
+        self.login = None;
+        let (asked, body) = self.exchange("GET", "/v2/", &[], empty()).await?.into_parts();
+        self.whole(body).await?;
+        self.login = Some((secret, None));
+        let challenge = asked.headers.get(header::WWW_AUTHENTICATE).and_then(|value| value.to_str().ok());
+        let path = login::token_path(challenge.unwrap_or_default(), &self.target.url(), &self.target.repository);
+        let Some(path) = path else { return Ok(()) };
+        let (given, body) = self.exchange("GET", &path, &[], empty()).await?.into_parts();
+        let text = self.whole(body).await?;
+        let (token, good_for) = login::read_token(&text).ok_or_else(|| self.refused("GET", &path, given.status, &text))?;
+        self.login = Some((token, Some(Instant::now() + good_for)));
+        Ok(())
+    }
+
+    async fn exchange(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Body,
+    ) -> Result<Response<Incoming>, Failure> {
+        let mut request = Request::builder().method(method).uri(path).header(header::HOST, &self.target.authority);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        if let Some(value) = &target.authorization {
+        if let Some((value, _)) = &self.login {
             request = request.header(header::AUTHORIZATION, value);
         }
-        let request = request.body(body).map_err(|error| unreachable_target(&target, &error.to_string()))?;
-        let sender = self.connected().await?;
-        let answer = tokio::time::timeout(ANSWER_DEADLINE, sender.send_request(request)).await;
-        match answer {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(error)) => {
-                self.sender = None;
-                Err(unreachable_target(&target, &format!("the connection broke: {error}")))
-            }
-            Err(_) => Err(unreachable_target(&target, &format!("no answer within {} s", ANSWER_DEADLINE.as_secs()))),
-        }
+        let request = request.body(body).map_err(|error| unreachable_target(&self.target, &error.to_string()))?;
+        let answer = self.connected().await?.send_request(request);
+        let why = match tokio::time::timeout(ANSWER_DEADLINE, driven(&mut self.driver, answer)).await {
+            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Err(error)) => format!("the connection broke: {error}"),
+            Err(_) => format!("no answer within {} s", ANSWER_DEADLINE.as_secs()),
+        };
+        self.sender = None;
+        Err(unreachable_target(&self.target, &why))
+    }
+
+    async fn whole(&mut self, body: Incoming) -> Result<Bytes, Failure> {
+        Ok(driven(&mut self.driver, body.collect()).await.map_err(|error| self.broken(&error))?.to_bytes())
     }
 
     /// Sends a request and reads the answer, which must have this status; gives its headers.
@@ -76,9 +126,8 @@ impl Client {
         body: Body,
         status: StatusCode,
     ) -> Result<http::HeaderMap, Failure> {
-        let answer = self.send(method, path, headers, body).await?;
-        let (parts, body) = answer.into_parts();
-        let text = body.collect().await.map_err(|error| self.broken(&error))?.to_bytes();
+        let (parts, body) = self.send(method, path, headers, body).await?.into_parts();
+        let text = self.whole(body).await?;
         if parts.status != status {
             return Err(self.refused(method, path, parts.status, &text));
         }
@@ -95,11 +144,11 @@ impl Client {
         let answer = self.send("GET", path, headers, empty()).await?;
         let (parts, mut body) = answer.into_parts();
         if parts.status != StatusCode::OK {
-            let text = body.collect().await.map_err(|error| self.broken(&error))?.to_bytes();
+            let text = self.whole(body).await?;
             return Err(self.refused("GET", path, parts.status, &text));
         }
         let mut length = 0;
-        while let Some(frame) = body.frame().await {
+        while let Some(frame) = driven(&mut self.driver, body.frame()).await {
             let frame = frame.map_err(|error| self.broken(&error))?;
             if let Some(piece) = frame.data_ref() {
                 length += piece.len() as u64;
@@ -111,11 +160,11 @@ impl Client {
 
     async fn connected(&mut self) -> Result<&mut SendRequest<Body>, Failure> {
         let ready = match &mut self.sender {
-            Some(sender) => sender.ready().await.is_ok(),
+            Some(sender) => driven(&mut self.driver, sender.ready()).await.is_ok(),
             None => false,
         };
         if !ready {
-            self.sender = Some(self.connect().await?);
+            self.sender = Some(Box::pin(self.connect()).await?);
         }
         self.sender.as_mut().ok_or_else(|| unreachable_target(&self.target, "the connection closed"))
     }
@@ -143,10 +192,7 @@ impl Client {
         let (sender, connection) = handshake(TokioIo::new(stream))
             .await
             .map_err(|error| unreachable_target(&self.target, &error.to_string()))?;
-        self.driver.spawn(async move {
-            // Its end shows in the request it breaks.
-            let _ended = connection.await;
-        });
+        self.driver = connection.boxed().fuse();
         Ok(sender)
     }
 

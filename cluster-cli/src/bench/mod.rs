@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod content;
 mod http;
+mod login;
 mod machine;
 mod report;
 mod requests;
@@ -18,7 +19,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use crate::failure::{Failure, explain};
 use crate::show::out::say;
 use crate::verbs::print_json;
-use args::{Bench, Blobs, Common, Manifests};
+use args::{Bench, Blobs, Common, Manifests, Pulls};
 use content::Content;
 use http::Client;
 use report::Comparison;
@@ -39,7 +40,7 @@ pub(crate) async fn run(bench: Bench) -> Result<(), Failure> {
             push(options).await
         }
         Bench::Pull(mut options) => {
-            trust(&mut options.common)?;
+            trust(&mut options.blobs.common)?;
             pull(options).await
         }
         Bench::Manifests(mut options) => {
@@ -49,8 +50,9 @@ pub(crate) async fn run(bench: Bench) -> Result<(), Failure> {
     }
 }
 
-/// Settles which certificates are believed.
+/// Settles what tokens are asked for, and which certificates are believed.
 fn trust(common: &mut Common) -> Result<(), Failure> {
+    common.targets.iter_mut().chain(&mut common.beside).for_each(|target| target.repository.clone_from(&common.repository));
     let targets = || common.targets.iter().chain(&common.beside);
     if !targets().any(Target::is_encrypted) {
         return Ok(());
@@ -83,7 +85,7 @@ async fn push(options: Blobs) -> Result<(), Failure> {
     tell_machine(&options.common, Some(pushed.bytes_per_second))
 }
 
-async fn pull(options: Blobs) -> Result<(), Failure> {
+async fn pull(Pulls { blobs: options, check }: Pulls) -> Result<(), Failure> {
     let (work, content, repository) = prepare(&options, "pull")?;
     let distinct = options.count.min(PULLED_BLOBS_MAX);
     for target in options.common.targets.iter().take(1).chain(&options.common.beside) {
@@ -99,10 +101,15 @@ async fn pull(options: Blobs) -> Result<(), Failure> {
             requests::check_blob(&mut client, &repository, &content.blob(number)).await?;
         }
     }
+    let blobs: Arc<[_]> = (0..distinct).map(|number| Arc::new(content.blob(number))).collect();
     let pulled = race(&options.common, &work, move |mut client: Client, number| {
-        let (content, repository) = (Arc::clone(&content), Arc::clone(&repository));
+        let (blob, repository) = (Arc::clone(&blobs[(number % distinct) as usize]), Arc::clone(&repository));
         async move {
-            requests::pull_blob(&mut client, &repository, &content.blob(number % distinct)).await?;
+            if check {
+                requests::check_blob(&mut client, &repository, &blob).await?;
+            } else {
+                requests::pull_blob(&mut client, &repository, &blob).await?;
+            }
             Ok(client)
         }
     });
@@ -111,7 +118,7 @@ async fn pull(options: Blobs) -> Result<(), Failure> {
 }
 
 async fn manifests(options: Manifests) -> Result<(), Failure> {
-    let Manifests { common, count, connections } = options;
+    let Manifests { common, count, gets, connections } = options;
     let repository: Arc<str> = common.repository.as_str().into();
     let run = run_id()?;
     let (config, layer) = (Bytes::from_static(b"{}"), Bytes::from(run.clone().into_bytes()));
@@ -145,9 +152,9 @@ async fn manifests(options: Manifests) -> Result<(), Failure> {
         }
     });
     puts.await?;
-    work.what = "tag gets";
+    (work.what, work.count) = ("tag gets", gets.unwrap_or(count));
     let gets = race(&common, &work, move |mut client: Client, number| {
-        let (repository, tag) = (Arc::clone(&repository), tag(number));
+        let (repository, tag) = (Arc::clone(&repository), tag(number % count));
         async move {
             requests::get_manifest(&mut client, &repository, &tag).await?;
             Ok(client)

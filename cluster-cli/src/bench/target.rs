@@ -7,8 +7,10 @@ pub(crate) struct Target {
     pub(crate) authority: String,
     /// Whether it speaks HTTPS.
     is_encrypted: bool,
-    /// What every request shows, where somebody logs in.
+    /// Name and secret as `Authorization` has them, where somebody logs in.
     pub(crate) authorization: Option<String>,
+    /// What tokens are asked for.
+    pub(crate) repository: String,
     /// Whom to believe there, once [`Target::trust`] has said it.
     pub(crate) tls: Option<tls::Client>,
 }
@@ -35,7 +37,7 @@ impl Target {
         let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         let port = if is_encrypted { 443 } else { 80 };
         let authority = if has_port { authority.to_owned() } else { format!("{authority}:{port}") };
-        Ok(Target { authority, is_encrypted, authorization, tls: None })
+        Ok(Target { authority, is_encrypted, authorization, repository: String::new(), tls: None })
     }
 
     /// Has it believed as that client does, if it is encrypted at all.

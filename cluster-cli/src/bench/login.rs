@@ -1,0 +1,60 @@
+//! Logging in as docker does: a secret is shown once, for a token. Source: distribution's "Token Authentication Specification".
+
+use std::time::Duration;
+
+use domain::query::escape;
+use serde::Deserialize;
+
+/// How long a token lives of which that is not said. Unit: seconds.
+const LIFE_S: u64 = 60;
+
+/// Where a registry at `url` that answered with this `WWW-Authenticate` gives tokens for a repository. None where it wants the
+/// secret with every request, or would have it sent to another server.
+pub(crate) fn token_path(challenge: &str, url: &str, repository: &str) -> Option<String> {
+    let fields = challenge.strip_prefix("Bearer ")?;
+    let field = |name: &str| Some(fields.split_once(&format!("{name}=\""))?.1.split_once('"')?.0);
+    let realm = field("realm")?;
+    let short = url.strip_suffix(if url.starts_with("https:") { ":443" } else { ":80" }).unwrap_or(url);
+    let path = [url, short].into_iter().filter_map(|own| realm.strip_prefix(own)).find(|path| path.starts_with('/'))?;
+    let (service, scope) = (field("service").unwrap_or_default(), format!("repository:{repository}:pull,push"));
+    Some(format!("{path}?service={}&scope={}", escape(service), escape(&scope)))
+}
+
+/// The `Authorization` that an answer from there gives, and after how long another one is asked for.
+pub(crate) fn read_token(body: &[u8]) -> Option<(String, Duration)> {
+    #[derive(Deserialize)]
+    struct Given {
+        token: String,
+        expires_in: Option<u64>,
+    }
+    let Given { token, expires_in } = serde_json::from_slice(body).ok()?;
+    let life_s = expires_in.unwrap_or(LIFE_S).min(u32::MAX.into());
+    Some((format!("Bearer {token}"), Duration::from_secs(life_s) / 2))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_goes_to_the_registry_alone() {
+        let path = |realm: &str| {
+            token_path(&format!("Bearer realm=\"{realm}\",service=\"a/b\""), "https://r.example.com:443", "team/app")
+        };
+        let own = "/token?service=a%2Fb&scope=repository%3Ateam%2Fapp%3Apull%2Cpush";
+        assert_eq!(path("https://r.example.com/token").as_deref(), Some(own));
+        assert_eq!(path("https://r.example.com:443/token").as_deref(), Some(own));
+        for other in ["http://r.example.com/token", "https://r.example.com:4430/token", "https://r.example.com.example.org/"] {
+            assert_eq!(path(other), None, "{other}");
+        }
+        assert_eq!(token_path("Basic realm=\"r\"", "http://r.example.com:80", "app"), None);
+    }
+
+    #[test]
+    fn a_token_is_renewed_before_it_ends() {
+        let read = |body: &str| read_token(body.as_bytes()).map(|(shown, good)| (shown, good.as_secs()));
+        assert_eq!(read(r#"{"token":"t","expires_in":900}"#), Some(("Bearer t".to_owned(), 450)));
+        assert_eq!(read(r#"{"token":"t"}"#), Some(("Bearer t".to_owned(), 30)));
+        assert_eq!(read("<html>"), None);
+    }
+}
