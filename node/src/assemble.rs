@@ -12,7 +12,7 @@ use domain::{Durability, NodeId, Token};
 use runtime::clock::Instant;
 use runtime::{TaskKind, Tasks};
 use state::command::NewNode;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::Mutex;
 
 pub use self::settings::consensus_config;
 pub(crate) use self::settings::format_store;
@@ -286,11 +286,7 @@ impl House {
         name: &'static str,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
-        let (answer, answered) = oneshot::channel();
-        self.tasks.spawn(TaskKind::Worker, name, async move {
-            let _gone = answer.send(work.await);
-        });
-        answered.await.ok()
+        self.tasks.to_the_end(TaskKind::Worker, name, work).await
     }
 
     /// Waits, for at most `limit`, until other regions have fetched the blobs that only this one holds; what is left of

@@ -83,7 +83,8 @@ impl Client {
         let Some(path) = path else { return Ok(()) };
         let (given, body) = self.exchange("GET", &path, &[], empty()).await?.into_parts();
         let text = self.whole(body).await?;
-        let (token, good_for) = login::read_token(&text).ok_or_else(|| self.refused("GET", &path, given.status, &text))?;
+        let (token, good_for) =
+            login::read_token(&text).ok_or_else(|| self.refused("GET", &path, given.status, &text))?;
         self.login = Some((token, Some(Instant::now() + good_for)));
         Ok(())
     }

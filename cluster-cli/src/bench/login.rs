@@ -44,7 +44,9 @@ mod tests {
         let own = "/token?service=a%2Fb&scope=repository%3Ateam%2Fapp%3Apull%2Cpush";
         assert_eq!(path("https://r.example.com/token").as_deref(), Some(own));
         assert_eq!(path("https://r.example.com:443/token").as_deref(), Some(own));
-        for other in ["http://r.example.com/token", "https://r.example.com:4430/token", "https://r.example.com.example.org/"] {
+        for other in
+            ["http://r.example.com/token", "https://r.example.com:4430/token", "https://r.example.com.example.org/"]
+        {
             assert_eq!(path(other), None, "{other}");
         }
         assert_eq!(token_path("Basic realm=\"r\"", "http://r.example.com:80", "app"), None);

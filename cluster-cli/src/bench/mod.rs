@@ -52,7 +52,11 @@ pub(crate) async fn run(bench: Bench) -> Result<(), Failure> {
 
 /// Settles what tokens are asked for, and which certificates are believed.
 fn trust(common: &mut Common) -> Result<(), Failure> {
-    common.targets.iter_mut().chain(&mut common.beside).for_each(|target| target.repository.clone_from(&common.repository));
+    common
+        .targets
+        .iter_mut()
+        .chain(&mut common.beside)
+        .for_each(|target| target.repository.clone_from(&common.repository));
     let targets = || common.targets.iter().chain(&common.beside);
     if !targets().any(Target::is_encrypted) {
         return Ok(());

@@ -11,7 +11,6 @@ use domain::shares::Client;
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
 use runtime::correlation;
-use tracing::Instrument as _;
 
 /// Who a request proved to be from; filled in at the door, read by the access log.
 #[derive(Clone, Debug, Default)]
@@ -102,10 +101,7 @@ pub(super) fn client(extensions: &Extensions) -> Client {
 /// Routes for other nodes: what they ask for a client is logged, and passed on, under the id of the client's request.
 pub fn named(routes: Router) -> Router {
     routes.layer(from_fn(async |request: Request, next: Next| match id(request.headers()) {
-        Some(id) => {
-            let span = tracing::info_span!("request", request_id = %id);
-            correlation::scope(id, next.run(request)).instrument(span).await
-        }
+        Some(id) => correlation::scope(id, next.run(request)).await,
         None => next.run(request).await,
     }))
 }

@@ -39,7 +39,7 @@ async fn head(asking: &Asking, name: &RepositoryName, digest: Digest) -> Result<
     let found = asking.registry().blob_head(name, digest, asking.asked).await?;
     let response = described(asking, digest, &found);
     headers::if_match(&asking.headers, &digest)?;
-    if headers::if_none_match(&asking.headers, &tag(&digest)) {
+    if headers::if_none_match(&asking.headers, &headers::tag_of(&digest)) {
         return headers::not_modified(response);
     }
     let response = response.header(header::CONTENT_LENGTH, found.row.size);
@@ -50,7 +50,7 @@ async fn get(asking: &Asking, name: &RepositoryName, digest: Digest) -> Result<R
     let found = asking.registry().blob_find(name, digest, asking.asked).await?;
     let response = described(asking, digest, &found);
     headers::if_match(&asking.headers, &digest)?;
-    if headers::if_none_match(&asking.headers, &tag(&digest)) {
+    if headers::if_none_match(&asking.headers, &headers::tag_of(&digest)) {
         return headers::not_modified(response);
     }
     let size = found.row.size;
@@ -118,7 +118,7 @@ fn requested(asking: &Asking, digest: &Digest, size: u64) -> Requested {
         return Requested::Whole;
     };
     match asking.headers.get(header::IF_RANGE) {
-        Some(condition) if condition.as_bytes() != tag(digest).as_bytes() => Requested::Whole,
+        Some(condition) if condition.as_bytes() != headers::tag_of(digest).as_bytes() => Requested::Whole,
         Some(_) | None => parse_range(range, size),
     }
 }
@@ -184,15 +184,9 @@ async fn read(asking: &Asking, digest: Digest, found: &Found, range: ByteRange) 
     })))
 }
 
-fn tag(digest: &Digest) -> String {
-    format!("\"{digest}\"")
-}
-
 /// What every answer with a blob, or with a part of it, says.
 fn described(asking: &Asking, digest: Digest, found: &Found) -> Builder {
-    let response = Response::builder()
-        .header(names::DIGEST, digest.to_string())
-        .header(header::ETAG, tag(&digest))
+    let response = headers::naming(&headers::tag_of(&digest))
         .header(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"))
         .header(header::CACHE_CONTROL, HeaderValue::from_static("max-age=31536000"));
     headers::with_as_of(response, found.as_of, asking.registry().region())

@@ -14,7 +14,7 @@ use http_body::{Body as _, Frame, SizeHint};
 use registry::upload::BodyError;
 use runtime::{TaskKind, Tasks};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, Sleep};
+use tokio::time::Sleep;
 
 use super::pools::Place;
 
@@ -30,7 +30,8 @@ const DRAIN_MAX: Duration = Duration::from_secs(5);
 pub(super) struct RequestBody {
     body: Option<Body>,
     announced: Option<u64>,
-    idle: Pin<Box<Sleep>>,
+    /// Set while its client is waited for.
+    idle: Option<Pin<Box<Sleep>>>,
     idle_max: Duration,
     tasks: Tasks,
     is_untouched: bool,
@@ -55,7 +56,7 @@ impl RequestBody {
         let announced = headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
         RequestBody {
             announced,
-            idle: Box::pin(tokio::time::sleep(idle_max)),
+            idle: None,
             idle_max,
             tasks,
             is_untouched: true,
@@ -141,8 +142,7 @@ impl Stream for RequestBody {
         let item = loop {
             match Pin::new(&mut *body).poll_frame(context) {
                 Poll::Ready(Some(Ok(frame))) => {
-                    let deadline = Instant::now() + this.idle_max;
-                    this.idle.as_mut().reset(deadline);
+                    this.idle = None;
                     if let Ok(data) = frame.into_data() {
                         return Poll::Ready(Some(Ok(data)));
                     }
@@ -150,7 +150,8 @@ impl Stream for RequestBody {
                 Poll::Ready(Some(Err(error))) => break Some(Err(BodyError::of_client(error.to_string()))),
                 Poll::Ready(None) => break None,
                 Poll::Pending => {
-                    if this.idle.as_mut().poll(context).is_pending() {
+                    let idle = this.idle.get_or_insert_with(|| Box::pin(tokio::time::sleep(this.idle_max)));
+                    if idle.as_mut().poll(context).is_pending() {
                         return Poll::Pending;
                     }
                     let detail = format!("the client sent nothing for {} s", this.idle_max.as_secs());

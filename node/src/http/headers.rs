@@ -1,6 +1,7 @@
 //! What headers ask, and what they say: freshness, conditions on entity tags.
 
 use std::convert::Infallible;
+use std::fmt::Write as _;
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -12,7 +13,12 @@ use http::{HeaderMap, HeaderName, Response, StatusCode, header};
 use registry::{AsOf, Asked, Condition, Consistency, Revisions};
 
 use super::error::{Code, Failure};
-use super::names::{CONSISTENCY, MIN_REVISION, REVISION};
+use super::names::{CONSISTENCY, DIGEST, MIN_REVISION, REVISION};
+
+/// Length of the entity tag of a sha256 digest. Unit: bytes.
+const TAG_BYTES: usize = 73;
+/// Headers of an answer with a blob or a manifest.
+const HEADERS: usize = 12;
 
 /// What a read asks by `Longshore-Consistency` and `Longshore-Min-Revision`.
 pub(super) fn asked(headers: &HeaderMap) -> Result<Asked, Failure> {
@@ -42,6 +48,22 @@ pub(super) fn is_ahead(least: Revision, known: &Revisions) -> Result<bool, Failu
         return Err(Failure::bad(Code::Unsupported, message));
     }
     Ok(least > known.applied)
+}
+
+/// The entity tag of what a digest names.
+pub(super) fn tag_of(digest: &Digest) -> String {
+    let mut tag = String::with_capacity(TAG_BYTES);
+    let _infallible = write!(tag, "\"{digest}\"");
+    tag
+}
+
+/// Begins an answer with what an entity tag of [`tag_of`] names, and with room for all other headers.
+pub(super) fn naming(tag: &str) -> Builder {
+    let mut response = Response::builder();
+    if let Some(headers) = response.headers_mut() {
+        headers.reserve(HEADERS);
+    }
+    response.header(DIGEST, tag.trim_matches('"')).header(header::ETAG, tag)
 }
 
 /// Says which state an answer reflects, and warns when it may not be the newest.

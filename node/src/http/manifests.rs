@@ -45,8 +45,8 @@ pub(super) async fn serve(
 
 async fn get(asking: &Asking, name: RepositoryName, reference: &Reference) -> Result<Response<Body>, Failure> {
     let found = asking.registry().manifest(&name, reference, asking.asked, asking.is_head()).await?;
-    let tag = format!("\"{}\"", found.digest);
-    let response = Response::builder().header(names::DIGEST, found.digest.to_string()).header(header::ETAG, &tag);
+    let tag = headers::tag_of(&found.digest);
+    let response = headers::naming(&tag);
     let response = headers::with_as_of(response, found.as_of, asking.registry().region());
     headers::if_match(&asking.headers, &found.digest)?;
     if headers::if_none_match(&asking.headers, &tag) {

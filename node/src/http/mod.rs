@@ -32,6 +32,7 @@ mod uploads;
 
 use std::future::Future;
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,7 +45,6 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, header};
 use registry::{Asked, Handle};
 use runtime::Tasks;
-use tracing::Instrument;
 
 use crate::issuers::Issuers;
 
@@ -54,6 +54,8 @@ pub use limits::Limits;
 pub use listen::serve;
 pub use routes::Routes;
 pub use settings::Settings;
+#[cfg(test)]
+pub(crate) use shown::about;
 pub(crate) use shown::shown;
 
 use body::RequestBody;
@@ -114,7 +116,7 @@ pub fn routes(registry: Handle, feed: events::Feed, issuers: Arc<Issuers>, limit
     let own = own.into_iter().filter_map(|(name, value)| Some((name, HeaderValue::from_str(value).ok()?))).collect();
     let guard = access::Guard::new(&registry, issuers, &limits.settings());
     let door = Arc::new(Door { registry, feed, limits, tasks, guard, own });
-    Routes::new(move |request| serve_one(door.clone(), request))
+    Routes::new(move |request| respond(door.clone(), request))
 }
 
 /// What a node says that has no rooms yet.
@@ -159,22 +161,8 @@ pub fn only_reads(method: &Method) -> Response<Body> {
     response
 }
 
-async fn serve_one(door: Arc<Door>, request: Request<Body>) -> Response<Body> {
-    let path = shown(request.uri());
-    let id = runtime::correlation::current().unwrap_or_else(runtime::correlation::new_id);
-    let span = tracing::info_span!("request", request_id = %id, method = %request.method(), path);
-    let start = runtime::clock::now();
-    async {
-        let response = respond(door, request).await;
-        let elapsed_ms = runtime::clock::elapsed_ms(start);
-        tracing::debug!(status = response.status().as_u16(), elapsed_ms, "request answered");
-        response
-    }
-    .instrument(span)
-    .await
-}
-
 async fn respond(door: Arc<Door>, request: Request<Body>) -> Response<Body> {
+    let start = tracing::enabled!(tracing::Level::DEBUG).then(runtime::clock::now);
     let (parts, body) = request.into_parts();
     // Made before anything is refused: it is drained when dropped, so that a client that is still sending gets to see
     // the answer.
@@ -183,7 +171,7 @@ async fn respond(door: Arc<Door>, request: Request<Body>) -> Response<Body> {
     let pool = Pool::of(&parts.method);
     let mut response = match door.limits.pools().enter(pool, asker::client(&parts.extensions)) {
         Some(place) => {
-            let answering = answer(&door, parts, body, place.clone());
+            let answering = std::pin::pin!(answer(&door, parts, body, place.clone()));
             let answered = if pool == Pool::Pulls { in_time(answering, &place).await } else { answering.await };
             // A body that still streams counts as a request at work.
             answered.unwrap_or_else(Failure::into_response).map(|body| Body::new(Watched { body, watch: place }))
@@ -194,21 +182,24 @@ async fn respond(door: Arc<Door>, request: Request<Body>) -> Response<Body> {
     if left.ends_the_connection() {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
-    response.headers_mut().extend(door.own.iter().cloned());
+    for (name, value) in &door.own {
+        response.headers_mut().insert(name, value.clone());
+    }
+    let elapsed_ms = start.map(runtime::clock::elapsed_ms);
+    tracing::debug!(status = response.status().as_u16(), elapsed_ms, "request answered");
     response
 }
 
 /// An answer to a read. One that does not come soon waits for something, and takes a place among the waiters; a read may be
 /// given up at any point.
 async fn in_time(
-    answering: impl Future<Output = Result<Response<Body>, Failure>>,
+    mut answering: Pin<&mut impl Future<Output = Result<Response<Body>, Failure>>>,
     place: &Place,
 ) -> Result<Response<Body>, Failure> {
-    let mut answering = std::pin::pin!(answering);
     tokio::select! {
         biased;
         answered = &mut answering => return answered,
-        () = tokio::time::sleep(WAITS_AFTER) => {}
+        () = async { tokio::time::sleep(WAITS_AFTER).await } => {}
     }
     wait(place)?;
     let answered = answering.await;

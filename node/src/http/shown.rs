@@ -1,11 +1,31 @@
 //! Paths as log lines show them.
 
+use std::sync::Arc;
+
 use domain::path::{self, Path, Resource};
-use http::Uri;
+use http::{Method, Request, Uri};
+use runtime::correlation::About;
 
 /// Most bytes of a path that a line shows.
 const SHOWN_MAX: usize = 300;
 const UPLOADS: &str = "/blobs/uploads/";
+
+/// What a request asks, to be shown if a line is ever logged for it.
+pub(crate) fn about<B>(request: &Request<B>) -> Arc<dyn About> {
+    Arc::new(Asked(request.method().clone(), request.uri().clone()))
+}
+
+struct Asked(Method, Uri);
+
+impl About for Asked {
+    fn method(&self) -> &str {
+        self.0.as_str()
+    }
+
+    fn path(&self) -> String {
+        shown(&self.1)
+    }
+}
 
 /// Path and query, without what gives power over an upload: of its id only the part that `cluster-cli uploads` shows.
 pub(crate) fn shown(uri: &Uri) -> String {

@@ -1,13 +1,14 @@
 //! Log lines: one per thing that happened, with the node's region and id on each, as text or JSON.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use runtime::correlation::{self, Request};
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
-use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields};
 use tracing_subscriber::layer::SubscriberExt;
@@ -40,7 +41,7 @@ impl Logs {
         let base = layer::layer().with_writer(Queue::to_standard_error).with_ansi(false);
         let own = identity.clone();
         let started = match config.format {
-            LogFormat::Text => registry.with(base.fmt_fields(TextFields).event_format(TextLines(own))).try_init(),
+            LogFormat::Text => registry.with(base.event_format(TextLines(own))).try_init(),
             LogFormat::Json => registry.with(base.fmt_fields(JsonFields).event_format(JsonLines(own))).try_init(),
         };
         if started.is_err() {
@@ -93,23 +94,14 @@ fn directives(level: &str) -> String {
     directives
 }
 
-/// Fields of spans as the library writes them, but in one piece: every request begins one, few are ever shown.
-struct TextFields;
-
-impl<'writer> FormatFields<'writer> for TextFields {
-    fn format_fields<R: tracing_subscriber::field::RecordFields>(
-        &self,
-        mut writer: Writer<'writer>,
-        fields: R,
-    ) -> fmt::Result {
-        let mut text = String::with_capacity(TEXT_BYTES);
-        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        writer.write_str(&text)
-    }
+/// What a line says of the request that it is written for, but for what its event says itself.
+fn request_fields(event: &Event<'_>) -> Vec<(&'static str, String)> {
+    let Some(Request { id, about }) = correlation::request() else { return Vec::new() };
+    let mut fields = vec![("request_id", id.to_string())];
+    fields.extend(about.into_iter().flat_map(|about| [("method", about.method().to_owned()), ("path", about.path())]));
+    fields.retain(|(name, _)| event.metadata().fields().field(name).is_none());
+    fields
 }
-
-/// Room for the fields of most requests.
-const TEXT_BYTES: usize = 200;
 
 struct TextLines(Identity);
 
@@ -132,6 +124,9 @@ where
                 write!(line, " node={node}")?;
             }
         }
+        for (name, value) in request_fields(event) {
+            write_pair(&mut line, name, &value)?;
+        }
         for span in context.event_scope().into_iter().flat_map(|scope| scope.from_root()) {
             let extensions = span.extensions();
             if let Some(fields) = extensions.get::<FormattedFields<N>>().filter(|fields| !fields.is_empty()) {
@@ -139,6 +134,14 @@ where
             }
         }
         writeln!(line, "{} {:?}", fields.pairs, fields.message)
+    }
+}
+
+fn write_pair(line: &mut impl fmt::Write, name: &str, value: &str) -> fmt::Result {
+    if value.is_empty() || value.contains(|char: char| char.is_control() || [' ', '"', '='].contains(&char)) {
+        write!(line, " {name}={value:?}")
+    } else {
+        write!(line, " {name}={value}")
     }
 }
 
@@ -152,10 +155,8 @@ impl Visit for TextVisitor {
     fn record_str(&mut self, field: &Field, value: &str) {
         if field.name() == "message" {
             self.message = value.to_owned();
-        } else if value.is_empty() || value.contains([' ', '"', '=', '\n']) {
-            let _infallible = write!(self.pairs, " {}={value:?}", field.name());
         } else {
-            let _infallible = write!(self.pairs, " {}={value}", field.name());
+            let _infallible = write_pair(&mut self.pairs, field.name(), value);
         }
     }
 
@@ -182,6 +183,7 @@ where
             fields.insert("region".to_owned(), Value::from(region.as_str()));
             fields.insert("node".to_owned(), Value::from(*node));
         }
+        fields.extend(request_fields(event).into_iter().map(|(name, value)| (name.to_owned(), value.into())));
         for span in context.event_scope().into_iter().flat_map(|scope| scope.from_root()) {
             let extensions = span.extensions();
             let Some(recorded) = extensions.get::<FormattedFields<N>>() else { continue };
@@ -249,6 +251,8 @@ mod tests {
     use std::io;
     use std::sync::Mutex;
 
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     #[derive(Clone, Default)]
@@ -272,8 +276,13 @@ mod tests {
     }
 
     fn say_something() {
-        let span = tracing::info_span!("request", request_id = "r-1");
-        let _inside = span.enter();
+        let id = domain::CorrelationId::parse("r-1").unwrap();
+        let asked = http::Request::put("/v2/a/blobs/uploads/0b5c.1.c2VjcmV0").body(()).unwrap();
+        let request = Request { id, about: Some(crate::http::about(&asked)) };
+        correlation::scope(request, async { say_it() }).now_or_never().unwrap();
+    }
+
+    fn say_it() {
         let nobody: Option<u64> = None;
         let wait = std::time::Duration::from_millis(250);
         tracing::info!(
@@ -295,7 +304,7 @@ mod tests {
         tracing::subscriber::with_default(subscriber, say_something);
         let line = String::from_utf8(sink.0.lock().unwrap().clone()).unwrap();
         let (_time, rest) = line.split_once(' ').unwrap();
-        let expected = "INFO region=tokyo node=3 request_id=\"r-1\" peer=virginia bytes=81264640 wait_ms=250 error=\"it broke\" \"blob fetched\"\n";
+        let expected = "INFO region=tokyo node=3 request_id=r-1 method=PUT path=/v2/a/blobs/uploads/0b5c peer=virginia bytes=81264640 wait_ms=250 error=\"it broke\" \"blob fetched\"\n";
         assert_eq!(rest, expected);
     }
 
@@ -322,6 +331,7 @@ mod tests {
         value.as_object_mut().unwrap().remove("target");
         let expected = serde_json::json!({
             "level": "info", "region": "tokyo", "node": 3, "request_id": "r-1",
+            "method": "PUT", "path": "/v2/a/blobs/uploads/0b5c",
             "peer": "virginia", "bytes": 81_264_640, "wait_ms": 250, "error": "it broke", "message": "blob fetched",
         });
         assert_eq!(value, expected);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use domain::limits::{UPLOAD_IDLE_MS, UPLOADS_OPEN_MAX};
 use domain::{ClusterId, StoreId};
 use runtime::{TaskKind, Tasks, Threads};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 
 use crate::bucket::{Bucket, BucketConfig, Unsure};
 use crate::disk::format::clear_mark;
@@ -154,7 +154,7 @@ const PASSING_BYTES_MAX: u64 = 10 * 1024 * 1024 * 1024;
 /// See [`Config::upload_bytes_max`].
 const UPLOAD_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// See [`Config::hot_bytes_max`].
-const HOT_BYTES_MAX: usize = 32 * 1024 * 1024;
+const HOT_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// See [`Config::client_read_bytes_max`].
 const CLIENT_READ_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Looks at the cache at once.
@@ -253,17 +253,11 @@ impl Store {
         self.work(work).await?
     }
 
-    /// Runs work to its end even when the caller goes away; `None` when it panicked or the node is stopping.
-    pub(crate) async fn to_the_end<T, F>(&self, name: &'static str, work: F) -> Option<T>
+    /// Runs work to its end even when the caller goes away; `None` when it panicked.
+    pub(crate) fn to_the_end<F>(&self, name: &'static str, work: F) -> impl Future<Output = Option<F::Output>> + use<F>
     where
-        T: Send + 'static,
-        F: Future<Output = T> + Send + 'static,
+        F: Future<Output: Send> + Send + 'static,
     {
-        let (answer, answered) = oneshot::channel();
-        self.tasks.spawn(TaskKind::Request, name, async move {
-            // A caller that went away needs no answer.
-            let _gone = answer.send(work.await);
-        });
-        answered.await.ok()
+        self.tasks.to_the_end(TaskKind::Request, name, work)
     }
 }

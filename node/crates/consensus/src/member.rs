@@ -195,6 +195,9 @@ impl Member {
 
     /// Waits until `index` is applied here; false when `limit` ran out first.
     pub(crate) async fn wait_applied(&self, index: Revision, limit: Duration) -> bool {
+        if self.applied() >= index {
+            return true;
+        }
         let mut applied = self.file().applied().subscribe();
         let reached = applied.wait_for(|applied| *applied >= index.0);
         matches!(tokio::time::timeout(limit, reached).await, Ok(Ok(_)))

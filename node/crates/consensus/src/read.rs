@@ -115,11 +115,10 @@ impl Reader {
 
     /// See [`crate::Handle::view`]. Nothing is proved or arrives any more once the node stops: nobody waits for it then.
     pub(crate) async fn view(&self, demand: Demand, min: Option<Revision>) -> Result<View, ReadError> {
-        let token = self.member.tasks().token();
         tokio::select! {
             biased;
             view = self.view_in_time(demand, min) => view,
-            () = token.cancelled() => Err(ReadError::Unavailable { detail: "this node is stopping".to_owned() }),
+            () = self.member.tasks().cancelled() => Err(ReadError::Unavailable { detail: "this node is stopping".to_owned() }),
         }
     }
 
@@ -179,6 +178,14 @@ impl Reader {
         if makes(Mistake::ReadLocally) {
             return Ok(());
         }
+        if self.member.decides_alone().is_some_and(|index| self.member.applied() >= index) && self.was_proved() {
+            return Ok(());
+        }
+        // What waits is far larger than all else of a read.
+        Box::pin(self.confirm_or_wait(limit, lost)).await
+    }
+
+    async fn confirm_or_wait(&self, limit: Duration, lost: bool) -> Result<(), ReadError> {
         let deadline = clock::now() + limit;
         loop {
             let detail = match tokio::time::timeout_at(deadline, self.confirm(deadline)).await {

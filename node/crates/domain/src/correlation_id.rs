@@ -21,7 +21,7 @@ impl CorrelationId {
 
     /// An id of our own, from random bytes.
     pub fn from_random(bytes: [u8; 16]) -> Self {
-        CorrelationId(format!("{:032x}", u128::from_be_bytes(bytes)).into())
+        CorrelationId(crate::digest::encode_hex(&bytes).into())
     }
 
     /// As it is written.

@@ -38,7 +38,7 @@ pub enum Resource {
 /// Reads a path; none for what the registry does not have.
 pub fn parse(path: &str) -> Option<Path> {
     // What is no text becomes what no name, tag or digest holds, and is refused by whom it concerns.
-    let path = percent_decode_str(path).decode_utf8_lossy();
+    let path = if path.contains('%') { percent_decode_str(path).decode_utf8_lossy() } else { path.into() };
     let rest = match path.strip_prefix("/v2")? {
         "" => return Some(Path { name: None, resource: Resource::BaseWithoutSlash }),
         "/" => return Some(Path { name: None, resource: Resource::Base }),

@@ -1,16 +1,22 @@
 //! Every task has a kind, an owner and an end.
 
+use std::any::Any;
 use std::fmt;
 use std::future::Future;
+use std::panic::AssertUnwindSafe;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::correlation;
+use crate::{correlation, threads};
 
 /// What a task is for. The kind decides what its failure means and how it ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,11 +44,14 @@ impl TaskKind {
 
 /// Owner of tasks: spawn through it, cancel through it, drain through it. Cheap to clone.
 #[derive(Clone)]
-pub struct Tasks {
+pub struct Tasks(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
     tracker: TaskTracker,
     cancel: CancellationToken,
     failed: CancellationToken,
-    restarts: Arc<AtomicU64>,
+    restarts: AtomicU64,
 }
 
 /// Pause before a worker that panicked begins anew; it doubles.
@@ -54,7 +63,7 @@ const STEADY: Duration = Duration::from_secs(600);
 
 impl fmt::Debug for Tasks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tasks").field("running", &self.tracker.len()).finish_non_exhaustive()
+        f.debug_struct("Tasks").field("running", &self.0.tracker.len()).finish_non_exhaustive()
     }
 }
 
@@ -67,12 +76,7 @@ impl Default for Tasks {
 impl Tasks {
     /// A fresh owner.
     pub fn new() -> Self {
-        Tasks {
-            tracker: TaskTracker::new(),
-            cancel: CancellationToken::new(),
-            failed: CancellationToken::new(),
-            restarts: Arc::default(),
-        }
+        Tasks(Arc::default())
     }
 
     /// Spawns a task. It should end soon after [`Tasks::cancelled`]; a panic in it is reported and, for kinds that ask
@@ -82,19 +86,41 @@ impl Tasks {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let failed = self.failed.clone();
-        let inner = tokio::spawn(self.tracker.track_future(correlation::carry(future)));
-        tokio::spawn(self.tracker.track_future(async move {
-            let abort = AbortOnDrop(Some(inner));
-            if let Err(error) = abort.join().await
-                && error.is_panic()
-            {
-                tracing::error!(task = name, ?kind, error = %error, "task panicked");
-                if kind.failure_stops_node() {
-                    failed.cancel();
-                }
+        tokio::spawn(self.owned(kind, name, future).map(drop))
+    }
+
+    /// Does work to its end, also when the caller goes away; none when it panicked.
+    ///
+    /// It runs in the caller's own task, and gets one for itself only when this future is dropped half-way.
+    pub fn to_the_end<F>(
+        &self,
+        kind: TaskKind,
+        name: &'static str,
+        work: F,
+    ) -> impl Future<Output = Option<F::Output>> + Send + use<F>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        ToTheEnd(Some(Box::pin(self.owned(kind, name, work))))
+    }
+
+    /// Work as its owner knows it: counted, for the request that gave it, and with a panic reported.
+    fn owned<F: Future>(
+        &self,
+        kind: TaskKind,
+        name: &'static str,
+        work: F,
+    ) -> impl Future<Output = Option<F::Output>> + use<F> {
+        let tasks = self.clone();
+        let report = move |panic: Box<dyn Any + Send>| {
+            tracing::error!(task = name, ?kind, error = threads::message(&*panic), "task panicked");
+            if kind.failure_stops_node() {
+                tasks.fail();
             }
-        }))
+        };
+        // Futures of requests have kilobytes, and would be copied into each of these wrappers.
+        let work = AssertUnwindSafe(Box::pin(work)).catch_unwind().map(|ended| ended.map_err(report).ok());
+        self.0.tracker.track_future(correlation::carry(work))
     }
 
     /// Keeps a worker at work: one that panics is begun anew, after a pause. What it needs must lie outside of it. When it
@@ -118,9 +144,9 @@ impl Tasks {
             let mut panics = 0;
             loop {
                 let begun = tokio::time::Instant::now();
-                let work = AbortOnDrop(Some(tokio::spawn(tasks.tracker.track_future(begin()))));
+                let work = AbortOnDrop(Some(tokio::spawn(tasks.0.tracker.track_future(begin()))));
                 let Err(error) = work.join().await else { return };
-                if !error.is_panic() || tasks.cancel.is_cancelled() {
+                if !error.is_panic() || tasks.0.cancel.is_cancelled() {
                     return;
                 }
                 panics = if begun.elapsed() >= STEADY { 1 } else { panics + 1 };
@@ -128,7 +154,7 @@ impl Tasks {
                 if panics >= PANICS_MAX {
                     return tasks.fail();
                 }
-                tasks.restarts.fetch_add(1, Ordering::Relaxed);
+                tasks.0.restarts.fetch_add(1, Ordering::Relaxed);
                 tokio::select! {
                     () = tasks.cancelled() => return,
                     () = tokio::time::sleep(first_pause * (1 << (panics - 1))) => {}
@@ -139,7 +165,7 @@ impl Tasks {
 
     /// Workers that panicked and began anew, since start.
     pub fn restarts(&self) -> u64 {
-        self.restarts.load(Ordering::Relaxed)
+        self.0.restarts.load(Ordering::Relaxed)
     }
 
     /// Spawns a fallible task; an error is logged once, here, and stops the node where the kind says so.
@@ -148,7 +174,7 @@ impl Tasks {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display,
     {
-        let failed = self.failed.clone();
+        let failed = self.0.failed.clone();
         self.spawn(kind, name, async move {
             if let Err(error) = future.await {
                 tracing::error!(task = name, ?kind, error = %error, "task failed");
@@ -161,33 +187,57 @@ impl Tasks {
 
     /// The token that ends everything here.
     pub fn token(&self) -> CancellationToken {
-        self.cancel.clone()
+        self.0.cancel.clone()
     }
 
     /// Resolves once shutdown began.
     pub async fn cancelled(&self) {
-        self.cancel.cancelled().await;
+        self.0.cancel.cancelled().await;
     }
 
     /// Resolves when a task whose failure stops the node has failed.
     pub async fn failed(&self) {
-        self.failed.cancelled().await;
+        self.0.failed.cancelled().await;
     }
 
     /// Marks the node as failed, for errors found outside a task.
     pub fn fail(&self) {
-        self.failed.cancel();
+        self.0.failed.cancel();
     }
 
     /// Begins shutdown.
     pub fn cancel(&self) {
-        self.cancel.cancel();
+        self.0.cancel.cancel();
     }
 
     /// Waits for every task, at most `limit`; false when some were still running.
     pub async fn drain(&self, limit: Duration) -> bool {
-        self.tracker.close();
-        tokio::time::timeout(limit, self.tracker.wait()).await.is_ok()
+        self.0.tracker.close();
+        tokio::time::timeout(limit, self.0.tracker.wait()).await.is_ok()
+    }
+}
+
+/// Work that goes on in a task of its own when it is dropped before its end.
+struct ToTheEnd<T: Send + 'static>(Option<BoxFuture<'static, T>>);
+
+impl<T: Send + 'static> Future for ToTheEnd<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        let ended = ready!(self.0.as_mut().expect("nobody polls what has ended").poll_unpin(context));
+        self.0 = None;
+        Poll::Ready(ended)
+    }
+}
+
+impl<T: Send + 'static> Drop for ToTheEnd<T> {
+    fn drop(&mut self) {
+        // Without a runtime the process is ending.
+        if let Some(rest) = self.0.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            drop(runtime.spawn(rest));
+        }
     }
 }
 
@@ -232,12 +282,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn work_comes_to_its_end_when_its_caller_is_gone() {
+        let (tasks, id) = (Tasks::new(), correlation::new_id());
+        let ((go_on, held), (told, asked)) = (tokio::sync::oneshot::channel(), tokio::sync::oneshot::channel());
+        let work = async { told.send((held.await, correlation::current())).expect("somebody asks") };
+        let caller = async { tasks.to_the_end(TaskKind::Request, "request", work).now_or_never() };
+        assert_eq!(correlation::scope(id.clone(), caller).await, None);
+        assert!(!tasks.drain(Duration::ZERO).await, "its owner waits for it");
+        go_on.send(7).expect("it is still there");
+        assert_eq!(asked.await.expect("an answer"), (Ok(7), Some(id)));
+        assert!(tasks.drain(LIMIT).await);
+        assert_eq!(tasks.to_the_end(TaskKind::Request, "request", async { 7 }).await, Some(7));
+        assert_eq!(tasks.to_the_end(TaskKind::Request, "request", async { panic!("boom") }).await, None::<()>);
+    }
+
+    #[tokio::test]
     async fn a_failing_door_or_worker_stops_the_node_and_a_failing_transfer_does_not() {
         let tasks = Tasks::new();
         tasks.spawn_fallible(TaskKind::Transfer, "transfer", async { Err::<(), _>("boom") });
         tasks.spawn(TaskKind::Request, "request", async { panic!("boom") });
         assert!(tasks.drain(LIMIT).await);
-        assert!(!tasks.failed.is_cancelled());
+        assert!(!tasks.0.failed.is_cancelled());
         for kind in [TaskKind::Door, TaskKind::Raft, TaskKind::Worker] {
             let tasks = Tasks::new();
             tasks.spawn(kind, "lasting", async { panic!("boom") });
@@ -257,7 +322,7 @@ mod tests {
         let few = work.clone();
         let ended = tasks.keep_with("worker", move || few(2), Duration::from_millis(1));
         assert!(tokio::time::timeout(LIMIT, ended).await.is_ok());
-        assert_eq!((runs.load(Ordering::Relaxed), tasks.restarts(), tasks.failed.is_cancelled()), (3, 2, false));
+        assert_eq!((runs.load(Ordering::Relaxed), tasks.restarts(), tasks.0.failed.is_cancelled()), (3, 2, false));
 
         tasks.keep_with("hopeless", move || work(u64::MAX), Duration::from_millis(1));
         assert!(tokio::time::timeout(LIMIT, tasks.failed()).await.is_ok(), "the node stops");

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use axum::body::Body;
 use domain::limits::{REQUEST_HEAD_BYTES_MAX, STREAMS_MAX};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use http::{Method, Request, Response, Version, header};
 use http_body::Body as _;
 use hyper::body::Incoming;
@@ -28,6 +30,7 @@ use crate::http::limits::Limits;
 use crate::http::only_encrypted;
 use crate::http::places::Place;
 use crate::http::routes::Routes;
+use crate::http::shown::about;
 
 /// Longest time for a request's head, idle time before it included.
 const HEAD_MAX: Duration = Duration::from_mins(2);
@@ -147,9 +150,10 @@ impl Served {
             let has_no_body = request.method() == Method::HEAD && request.version() == Version::HTTP_2;
             let mut request = request.map(Body::new);
             let asker = Asker::of(remote, is_encrypted, request.headers(), &limits.settings().trusted_proxies);
-            let (id, header) = (asker.id.clone(), asker.header());
+            let header = asker.header();
+            let current = correlation::Request { id: asker.id.clone(), about: Some(about(&request)) };
             request.extensions_mut().insert(asker);
-            let (open, answered) = (begin(), correlation::scope(id, routes.answer(request)));
+            let (open, answered) = (begin(), correlation::scope(current, routes.answer(request)));
             async move {
                 let mut response: Response<Body> = answered.await;
                 if let Some(header) = header {
@@ -172,9 +176,13 @@ impl Served {
         idle: impl Future<Output = ()>,
         rest: impl Future<Output = ()>,
     ) {
+        // With a waker of its own: else each request would look at all of these again, some of which all connections share.
+        let mut over = FuturesUnordered::from_iter([async {
+            tokio::select! { () = self.told(place) => {}, () = idle => {} }
+        }]);
         let served = tokio::select! {
             served = serving.as_mut() => served,
-            () = async { tokio::select! { () = self.told(place) => {}, () = idle => {} } } => {
+            _ = over.next() => {
                 end(serving.as_mut());
                 tokio::select! {
                     served = serving => served,

@@ -109,7 +109,7 @@ impl StateFile {
 
     /// A read transaction on what is applied.
     pub(crate) fn read(&self) -> Result<Snapshot, kv::ledger::Error> {
-        self.ledger().read()
+        self.ledger.read().unwrap_or_else(PoisonError::into_inner).read()
     }
 
     /// A view of what is applied.

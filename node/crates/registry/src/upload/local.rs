@@ -80,17 +80,11 @@ impl Local {
     }
 
     /// Runs a step to its end even when the client that asked for it goes away.
-    pub(super) async fn to_the_end<T, F>(&self, name: &'static str, step: F) -> Option<T>
+    pub(super) fn to_the_end<F>(&self, name: &'static str, step: F) -> impl Future<Output = Option<F::Output>> + use<F>
     where
-        T: Send + 'static,
-        F: Future<Output = T> + Send + 'static,
+        F: Future<Output: Send> + Send + 'static,
     {
-        let (done, result) = tokio::sync::oneshot::channel();
-        self.tasks.spawn(TaskKind::Request, name, async move {
-            // Nobody may be left to hear the answer, which is why this runs here.
-            let _ = done.send(step.await);
-        });
-        result.await.ok()
+        self.tasks.to_the_end(TaskKind::Request, name, step)
     }
 
     async fn turn(&self, id: SessionId, kind: Kind, wait_max: Duration) -> Result<Turn, Error> {
