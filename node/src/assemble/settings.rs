@@ -17,6 +17,7 @@ pub(super) fn blobs_config(own: &Config, cluster: ClusterId) -> blobs::Config {
     config.bucket = own.bucket();
     config.bucket_cached = storage.bucket_cached;
     config.index_cache_bytes = storage.index_cache_bytes.0;
+    config.hot_bytes_max = usize::try_from(storage.hot_bytes.0).unwrap_or(usize::MAX);
     config.passing_bytes_max = storage.cache_bytes.0;
     config.uploads_open_max = usize::try_from(own.upload.open_max.0).unwrap_or(usize::MAX);
     config.reserve = own.reserve();

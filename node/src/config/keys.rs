@@ -210,6 +210,9 @@ sections! {
         /// What may stay here of blobs that clients pulled and that a placement keeps elsewhere, none of them larger than a
         /// quarter of it. It makes room when the disk is full. 0: nothing.
         cache_bytes: ByteSize = Set("\"10GiB\"");
+        /// Memory for bytes that several clients pull within seconds: they are read and checked once for all. It is given back when
+        /// nobody asks any more. 0: none.
+        hot_bytes: ByteSize = Set("\"128MiB\"");
         /// Cache of the node's own index (inventory, sessions).
         index_cache_bytes: ByteSize = Set("\"4MiB\"");
         /// How fast copies are read again to find those that decayed, when the disk has nothing better to do.

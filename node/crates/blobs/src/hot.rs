@@ -1,22 +1,25 @@
 //! Groups that were read and checked a moment ago, for those who ask for the same again: a crowd that pulls one image reads and hashes
 //! it about once.
 //!
-//! A group stays when it is asked for again before so much else was read that it would have had to go. What passes by in larger circles
+//! Who comes while a group is being read waits for that. It stays then, or when it is asked for again before so much else was read that it would have had to go. What passes by in larger circles
 //! drives out nothing, and its memory is used again while the processor still has it. Nothing stays for long, so that damage on the disk
 //! is met soon, and damage of memory is served to few.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use domain::CopyId;
 use runtime::clock::{self, Instant};
+use runtime::threads::{beat, beat_before};
 
 /// Smaller ones are read as fast. Unit: bytes.
 const BYTES_MIN: usize = 32 * 1024;
 /// How long a group stays after it was read.
 const KEPT: Duration = Duration::from_secs(5);
+/// So long a thread that waits for another's read does not stand still. Where the disk hangs the other one does.
+const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Names of groups that are remembered.
 const NAMES: usize = 4096;
 
@@ -39,6 +42,30 @@ struct State {
     read: u64,
     /// Names of groups, and what had been read when they were.
     names: Vec<(u64, u64)>,
+    /// Reads under way, by their first group; each says when it is over.
+    reading: HashMap<Key, Arc<OnceLock<()>>>,
+}
+
+/// A read that others wait for, until this is dropped.
+pub(crate) struct Turn<'a> {
+    hot: &'a Hot,
+    key: Key,
+    over: Arc<OnceLock<()>>,
+}
+
+impl Turn<'_> {
+    /// Whether somebody wants the same.
+    fn is_waited_for(&self) -> bool {
+        // Beside this one and that in the table.
+        Arc::strong_count(&self.over) > 2
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.hot.state().reading.remove(&self.key);
+        self.over.get_or_init(|| ());
+    }
 }
 
 /// Groups in memory.
@@ -93,9 +120,31 @@ impl Hot {
         Some(group.bytes.clone())
     }
 
-    /// Whether a group that is being read is to stay.
-    pub(crate) fn wants(&self, copy: CopyId, index: u64, length: usize) -> bool {
-        if length < BYTES_MIN || length > self.bytes_max / 4 {
+    fn fits(&self, length: usize) -> bool {
+        (BYTES_MIN..=self.bytes_max / 4).contains(&length)
+    }
+
+    /// Begins a read from a group of that length on. Where somebody else is at it: waits for that, and gives none. Blocks.
+    ///
+    /// Nobody waits twice, so readers of what fails, or does not stay, do not form a line.
+    pub(crate) fn turn(&self, copy: CopyId, index: u64, length: usize) -> Option<Turn<'_>> {
+        if !self.fits(length) {
+            return None;
+        }
+        let (mut state, key) = (self.state(), (copy, index));
+        let Some(other) = state.reading.get(&key).cloned() else {
+            return Some(Turn { hot: self, key, over: Arc::clone(state.reading.entry(key).or_default()) });
+        };
+        drop(state);
+        beat_before(WAIT_MAX);
+        other.wait();
+        beat();
+        None
+    }
+
+    /// Whether a group that was just read, in that turn if in any, is to stay.
+    pub(crate) fn wants(&self, copy: CopyId, index: u64, length: usize, turn: Option<&Turn<'_>>) -> bool {
+        if !self.fits(length) {
             return false;
         }
         let (mut state, name) = (self.state(), name(&(copy, index)));
@@ -103,7 +152,13 @@ impl Hot {
         state.read += length as u64;
         let (place, read) = (usize::try_from(name >> 1).unwrap_or(0) % NAMES, state.read);
         let (before, at) = std::mem::replace(&mut state.names[place], (name, read));
-        before == name && read - at <= self.bytes_max as u64
+        before == name && read - at <= self.bytes_max as u64 || turn.is_some_and(Turn::is_waited_for)
+    }
+
+    /// How many wait for reads of others.
+    #[cfg(test)]
+    pub(crate) fn waiting(&self) -> usize {
+        self.state().reading.values().map(|over| Arc::strong_count(over) - 2).sum()
     }
 
     /// Gives back the memory of groups whose time is over.
@@ -139,11 +194,17 @@ mod tests {
         let hot = Hot::new(4 * BYTES_MIN);
         let (copy, other) = (CopyId([1; 16]), CopyId([2; 16]));
         let bytes = Bytes::from(vec![7; BYTES_MIN]);
-        assert!(!hot.wants(copy, 0, BYTES_MIN) && hot.wants(copy, 0, BYTES_MIN));
-        assert!(!hot.wants(copy, 1, BYTES_MIN - 1) && !hot.wants(copy, 1, BYTES_MIN - 1), "it is as fast without");
-        assert!(!hot.wants(copy, 1, 4 * BYTES_MIN) && !hot.wants(copy, 1, 4 * BYTES_MIN), "it would be alone here");
+        assert!(!hot.wants(copy, 0, BYTES_MIN, None) && hot.wants(copy, 0, BYTES_MIN, None));
+        assert!(
+            !hot.wants(copy, 1, BYTES_MIN - 1, None) && !hot.wants(copy, 1, BYTES_MIN - 1, None),
+            "it is as fast without"
+        );
+        assert!(
+            !hot.wants(copy, 1, 4 * BYTES_MIN, None) && !hot.wants(copy, 1, 4 * BYTES_MIN, None),
+            "it would be alone here"
+        );
         // Four others are read before it comes again: it would have gone.
-        assert!((2..7).all(|index| !hot.wants(copy, index, BYTES_MIN)) && !hot.wants(copy, 2, BYTES_MIN));
+        assert!((2..7).all(|index| !hot.wants(copy, index, BYTES_MIN, None)) && !hot.wants(copy, 2, BYTES_MIN, None));
         for index in 0..4 {
             hot.keep(copy, index, bytes.clone());
         }
@@ -157,6 +218,6 @@ mod tests {
         hot.clear();
         let state = hot.state();
         assert_eq!((state.filled, state.groups.len()), (0, 0));
-        assert!(Hot::new(0).get(copy, 0).is_none() && !Hot::new(0).wants(copy, 0, BYTES_MIN));
+        assert!(Hot::new(0).get(copy, 0).is_none() && !Hot::new(0).wants(copy, 0, BYTES_MIN, None));
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::near::{Near, values_behind};
 use crate::disk::{Backend, Source, is_unreadable, look_twice};
 use crate::hash::{Groups, VALUE_BYTES, group_count, group_range};
-use crate::hot::Hot;
+use crate::hot::{Hot, Turn};
 use crate::memory::{Block, Buffers, counted};
 use crate::model::{ReadError, Stored};
 use crate::store::Store;
@@ -120,13 +120,7 @@ impl OpenCopy {
         wanted: &Range<u64>,
         share: OwnedSemaphorePermit,
     ) -> Result<Vec<Bytes>, ReadError> {
-        let stretch = self.stretch(wanted);
-        let (mut fetched, mut pieces, mut at) = (Fetched::new(stretch.end, Some(share)), Vec::new(), wanted.start);
-        while at < wanted.end.min(stretch.end) {
-            pieces.extend(self.pieces_of(&(at..wanted.end), &mut fetched)?);
-            at = self.group_at(at).end;
-        }
-        Ok(pieces)
+        self.pieces_until(wanted, self.stretch(wanted).end, Some(share))
     }
 
     /// What the group of its first byte has of a range, checked, in pieces that count in a budget by their `share` of
@@ -136,47 +130,71 @@ impl OpenCopy {
         wanted: &Range<u64>,
         share: Option<OwnedSemaphorePermit>,
     ) -> Result<Vec<Bytes>, ReadError> {
-        self.pieces_of(wanted, &mut Fetched::new(0, share))
+        self.pieces_until(wanted, self.group_at(wanted.start).end, share)
     }
 
-    fn pieces_of(&self, wanted: &Range<u64>, fetched: &mut Fetched) -> Result<Vec<Bytes>, ReadError> {
+    /// The group that holds a byte, if it is in memory.
+    pub(crate) fn in_memory(&self, at: u64) -> Option<Bytes> {
+        self.hot.as_ref().and_then(|(hot, copy)| hot.get(*copy, at / GROUP_BYTES as u64))
+    }
+
+    /// Reads groups up to the one that ends at `until`.
+    fn pieces_until(
+        &self,
+        wanted: &Range<u64>,
+        until: u64,
+        share: Option<OwnedSemaphorePermit>,
+    ) -> Result<Vec<Bytes>, ReadError> {
+        let (mut fetched, mut pieces, mut at) = (Fetched::new(until, share), Vec::new(), wanted.start);
+        // Only what lies in one piece can stay.
+        let length = length_of(&self.group_at(at));
+        let shared = self.hot.as_ref().filter(|_| length <= self.buffers.block_bytes());
+        let turn = shared.and_then(|(hot, copy)| hot.turn(*copy, at / GROUP_BYTES as u64, length));
+        while at < wanted.end.min(until) {
+            pieces.extend(self.pieces_of(&(at..wanted.end), &mut fetched, turn.as_ref())?);
+            at = self.group_at(at).end;
+        }
+        Ok(pieces)
+    }
+
+    fn pieces_of(
+        &self,
+        wanted: &Range<u64>,
+        fetched: &mut Fetched,
+        turn: Option<&Turn<'_>>,
+    ) -> Result<Vec<Bytes>, ReadError> {
         let group = self.group_at(wanted.start);
-        let index = wanted.start / GROUP_BYTES as u64;
-        if let Some((hot, copy)) = &self.hot
-            && let Some(whole) = hot.get(*copy, index)
-        {
+        let (index, length) = (wanted.start / GROUP_BYTES as u64, length_of(&group));
+        if let Some(whole) = self.in_memory(wanted.start) {
             return Ok(vec![part_of(&whole, &group, wanted, fetched.share_of(&group))]);
         }
+        let stays = || self.hot.as_ref().filter(|(hot, copy)| hot.wants(*copy, index, length, turn));
         if let Some((whole, share)) = self.fetched(index, &group, fetched)? {
-            if let Some((hot, copy)) = self.hot.as_ref().filter(|(hot, copy)| hot.wants(*copy, index, whole.len())) {
+            if let Some((hot, copy)) = stays() {
                 // A view would keep all that came with it.
                 hot.keep(*copy, index, Bytes::copy_from_slice(&whole));
             }
             return Ok(vec![part_of(&whole, &group, wanted, share)]);
         }
         let (mut share, step) = (fetched.share_of(&group), self.buffers.block_bytes());
-        let length = usize::try_from(group.end - group.start).unwrap_or(GROUP_BYTES);
-        // Only what lies in one piece.
-        let stays = self.hot.as_ref().filter(|(hot, copy)| step >= length && hot.wants(*copy, index, length));
-        let mut held = if stays.is_some() { share.take() } else { None };
         let mut blocks = Vec::with_capacity(GROUP_BYTES / step);
         for at in group.clone().step_by(step) {
-            let length = usize::try_from(group.end - at).unwrap_or(GROUP_BYTES).min(step);
-            let mut block = self.buffers.take_for(length);
-            block.count(share.as_mut().and_then(|share| share.split(length)));
-            blocks.push((at, length, block));
+            let length = length_of(&(at..group.end)).min(step);
+            blocks.push((at, length, self.buffers.take_for(length)));
         }
         if look_twice(&*self.source, &group, || self.fill(index, &mut blocks))?.is_none() {
             return Err(self.damaged(index));
         }
-        if let Some((hot, copy)) = stays
+        if blocks.len() == 1
+            && let Some((hot, copy)) = stays()
             && let Some((_, _, block)) = blocks.pop()
         {
             let whole = block.freeze();
             hot.keep(*copy, index, whole.clone());
-            return Ok(vec![part_of(&whole, &group, wanted, held.take())]);
+            return Ok(vec![part_of(&whole, &group, wanted, share)]);
         }
-        let pieces = blocks.into_iter().filter_map(|(at, length, block)| {
+        let pieces = blocks.into_iter().filter_map(|(at, length, mut block)| {
+            block.count(share.as_mut().and_then(|share| share.split(length)));
             let cut = |edge: u64| usize::try_from(edge.saturating_sub(at)).unwrap_or(length).min(length);
             let piece = cut(wanted.start)..cut(wanted.end);
             (!piece.is_empty()).then(|| block.freeze().slice(piece))
@@ -304,6 +322,11 @@ pub(super) fn part_of(
     share.map_or_else(|| part.clone(), |share| counted(part.clone(), share))
 }
 
+/// Of a group, or of a part of one. Unit: bytes.
+fn length_of(part: &Range<u64>) -> usize {
+    usize::try_from(part.end - part.start).unwrap_or(GROUP_BYTES)
+}
+
 fn other_length(stored: Stored, length: u64) -> ReadError {
     ReadError::Damaged { detail: format!("`{}` has {length} bytes, not {}", stored.digest, stored.size) }
 }
@@ -360,7 +383,7 @@ fn no_groups(store: &Store, stored: Stored) -> ReadError {
 #[cfg(test)]
 mod tests {
     use std::io;
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
     use super::*;
     use crate::hash::GroupHasher;
@@ -411,5 +434,51 @@ mod tests {
                 assert!(read.unwrap().concat() == bytes[group.start as usize..group.end as usize]);
             }
         }
+    }
+
+    /// A file that counts its reads, and answers the first only when a crowd has come.
+    struct Slow {
+        bytes: Vec<u8>,
+        read: Arc<AtomicUsize>,
+        hot: Arc<Hot>,
+    }
+
+    const CROWD: usize = 16;
+
+    impl Source for Slow {
+        fn read_exact_at(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
+            let began = runtime::clock::now();
+            while at == 0 && self.hot.waiting() < CROWD - 1 && began.elapsed().as_secs() < 10 {
+                std::thread::yield_now();
+            }
+            self.read.fetch_add(bytes.len(), Ordering::Relaxed);
+            bytes.copy_from_slice(&self.bytes[at as usize..][..bytes.len()]);
+            Ok(())
+        }
+
+        fn forget(&self, _range: &Range<u64>) {}
+    }
+
+    #[test]
+    fn a_crowd_reads_a_group_once() {
+        let bytes: Vec<u8> = (0..GROUP_BYTES).map(|at| (at / 3) as u8).collect();
+        let mut hasher = GroupHasher::new();
+        hasher.update(&bytes);
+        let (hot, read) = (Arc::new(Hot::new(8 * GROUP_BYTES)), Arc::new(AtomicUsize::new(0)));
+        let copy = OpenCopy {
+            source: Box::new(Slow { bytes: bytes.clone(), read: Arc::clone(&read), hot: Arc::clone(&hot) }),
+            groups: hasher.finish().1,
+            digest: Digest::Sha256([1; 32]),
+            buffers: Buffers::of(GROUP_BYTES),
+            ahead: (1, 1),
+            hot: Some((hot, CopyId([1; 16]))),
+            near: None,
+        };
+        std::thread::scope(|crowd| {
+            for _ in 0..CROWD {
+                crowd.spawn(|| assert!(copy.pieces(&(0..GROUP_BYTES as u64), None).unwrap().concat() == bytes));
+            }
+        });
+        assert_eq!(read.load(Ordering::Relaxed), GROUP_BYTES);
     }
 }

@@ -199,6 +199,13 @@ impl Reader {
 
     /// Makes the next group ready, or a slice of it, and begins to read ahead.
     async fn load(&mut self) -> Result<(), ReadError> {
+        if self.ahead.is_empty()
+            && let Some(whole) = self.copy.in_memory(self.wanted.start)
+            && let Some(share) = self.budget.take(whole.len() as u64)
+        {
+            self.take(vec![part_of(&whole, &self.copy.group_at(self.wanted.start), &self.wanted, Some(share))]);
+            return Ok(());
+        }
         let reading = match self.ahead.pop_front() {
             Some(reading) => reading,
             None => self.begin().await?,
@@ -214,6 +221,10 @@ impl Reader {
         self.wanted.start += self.ready.iter().map(|piece| piece.len() as u64).sum::<u64>();
         self.begun = self.begun.max(self.wanted.start);
         while self.ahead.len() < self.copy.ahead() && self.begun < self.wanted.end && self.budget.is_ample() {
+            if self.ahead.is_empty() && self.copy.in_memory(self.begun).is_some() {
+                // No thread is needed for that.
+                break;
+            }
             let stretch = self.copy.stretch(&(self.begun..self.wanted.end));
             let Some(share) = self.budget.take(stretch.end - stretch.start) else { break };
             let (copy, wanted) = (Arc::clone(&self.copy), self.begun..self.wanted.end);
