@@ -137,7 +137,7 @@ async fn pump<E: BodyFault>(
     let sharing = uploads.blocks.begin();
     let (sha256, groups) = hash.map(|hash| (hash.sha256, hash.groups)).unzip();
     let file = Arc::clone(&ahead.file);
-    let writer = Writer::new(&uploads.store, &file, ahead.written, groups);
+    let writer = Writer::new(&uploads.store, &uploads.large, (&file, ahead.written), groups);
     let threads = &uploads.store.threads;
     let mut lanes = Lanes {
         hashing: Lane::new(sha256, &uploads.store.hash_gate, threads),

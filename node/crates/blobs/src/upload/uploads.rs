@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::batch::UploadBlocks;
 use super::table::Sessions;
+use super::writer::Large;
 use crate::store::{Config, OpenError, Store};
 
 /// The uploads of a store.
@@ -13,6 +14,7 @@ pub(crate) struct Uploads {
     pub(crate) sessions: Sessions,
     /// Bounds what they have in memory.
     pub(crate) blocks: UploadBlocks,
+    pub(crate) large: Arc<Large>,
     /// Cluster time as last told. Unit: milliseconds.
     pub(crate) clock_ms: AtomicU64,
 }
@@ -27,6 +29,7 @@ impl Uploads {
             store: Arc::clone(store),
             sessions: sessions.map_err(failed)?,
             blocks: UploadBlocks::new(config.upload_bytes_max, Arc::clone(&store.blocks)),
+            large: Arc::new(Large::new(config.bucket.is_some())),
             clock_ms: AtomicU64::new(0),
         })
     }

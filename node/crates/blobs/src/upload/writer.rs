@@ -3,6 +3,9 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::disk::Refused;
 use crate::hash::GroupHasher;
@@ -11,6 +14,47 @@ use crate::store::Store;
 
 /// Parts written by one call (`IOV_MAX` of Linux).
 const PARTS_MAX: usize = 1024;
+/// From here on an upload counts as large. Unit: bytes.
+const LARGE_BYTES: u64 = 16 * 1024 * 1024;
+/// `RWF_DONTCACHE` of Linux 6.14: what is written leaves the page cache once it is on the disk.
+const UNCACHED: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);
+
+/// What large uploads know of each other.
+#[derive(Debug)]
+pub(crate) struct Large {
+    running: AtomicUsize,
+    /// What is written is read again at once, or the file system knows no other way than through the page cache.
+    is_cached: AtomicBool,
+}
+
+impl Large {
+    /// `is_read_again`: all bytes go on to a bucket.
+    pub(crate) fn new(is_read_again: bool) -> Self {
+        Large { running: AtomicUsize::new(0), is_cached: AtomicBool::new(is_read_again) }
+    }
+
+    /// Several of them would fill the page cache faster than it is emptied, and wait for that. The bytes of one alone stay, for other
+    /// regions ask for them next.
+    fn writes_past_the_cache(&self) -> bool {
+        self.running.load(Ordering::Relaxed) > 1 && !self.is_cached.load(Ordering::Relaxed)
+    }
+}
+
+/// An upload that is large by now, and still arrives.
+struct Running(Arc<Large>);
+
+impl Running {
+    fn begin(large: &Arc<Large>) -> Self {
+        large.running.fetch_add(1, Ordering::Relaxed);
+        Running(Arc::clone(large))
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.running.fetch_sub(1, Ordering::Relaxed);
+    }
+}
 
 /// State of the writing lane.
 pub(super) struct Writer {
@@ -18,11 +62,19 @@ pub(super) struct Writer {
     file: Arc<File>,
     at: u64,
     groups: Option<GroupHasher>,
+    large: Arc<Large>,
+    running: Option<Running>,
 }
 
 impl Writer {
-    pub(super) fn new(store: &Arc<Store>, file: &Arc<File>, at: u64, groups: Option<GroupHasher>) -> Self {
-        Writer { store: Arc::clone(store), file: Arc::clone(file), at, groups }
+    pub(super) fn new(
+        store: &Arc<Store>,
+        large: &Arc<Large>,
+        (file, at): (&Arc<File>, u64),
+        groups: Option<GroupHasher>,
+    ) -> Self {
+        let (store, file, large) = (Arc::clone(store), Arc::clone(file), Arc::clone(large));
+        Writer { store, file, at, groups, large, running: None }
     }
 
     pub(super) fn into_groups(self) -> Option<GroupHasher> {
@@ -33,7 +85,10 @@ impl Writer {
     pub(super) fn write(&mut self, parts: &[Block]) -> Result<(), Refused> {
         let bytes = total(parts);
         self.store.disk.admit(bytes)?;
-        write_all_at(&self.file, parts, self.at)?;
+        if self.at >= LARGE_BYTES && self.running.is_none() {
+            self.running = Some(Running::begin(&self.large));
+        }
+        write_all_at(&self.file, parts, self.at, &self.large)?;
         self.at += bytes;
         if let Some(groups) = &mut self.groups {
             parts.iter().for_each(|part| groups.update(part.as_ref()));
@@ -47,21 +102,58 @@ pub(super) fn total(parts: &[Block]) -> u64 {
 }
 
 /// Writes the parts one after the other in as few calls as can be: pages that span two parts are filled once. Blocks.
-fn write_all_at(file: &File, parts: &[Block], mut at: u64) -> io::Result<()> {
+fn write_all_at(file: &File, parts: &[Block], mut at: u64, large: &Large) -> io::Result<()> {
     for chunk in parts.chunks(PARTS_MAX) {
         let mut slices: Vec<IoSlice<'_>> = chunk.iter().map(|part| IoSlice::new(part.as_ref())).collect();
         let mut left = slices.as_mut_slice();
         while !left.is_empty() {
-            match rustix::io::pwritev(file, left, at) {
+            let is_uncached = large.writes_past_the_cache();
+            let flags = if is_uncached { UNCACHED } else { ReadWriteFlags::empty() };
+            match rustix::io::pwritev2(file, left, at, flags) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(written) => {
                     at += written as u64;
                     IoSlice::advance_slices(&mut left, written);
                 }
-                Err(rustix::io::Errno::INTR) => {}
+                Err(Errno::INTR) => {}
+                Err(Errno::OPNOTSUPP | Errno::INVAL | Errno::NOSYS) if is_uncached => {
+                    large.is_cached.store(true, Ordering::Relaxed);
+                }
                 Err(error) => return Err(error.into()),
             }
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use super::*;
+    use crate::memory::Buffers;
+
+    #[test]
+    fn several_large_uploads_write_past_the_cache_where_that_can_be() {
+        let (file, large) = (tempfile::tempfile().unwrap(), Arc::new(Large::new(false)));
+        let buffers = Buffers::of(10);
+        let parts: Vec<Block> = [b"first part".as_slice(), b"the next"]
+            .into_iter()
+            .map(|part| {
+                let mut block = buffers.take();
+                block.add(&mut bytes::Bytes::copy_from_slice(part));
+                block
+            })
+            .collect();
+        let alone = Running::begin(&large);
+        assert!(!large.writes_past_the_cache());
+        let other = Running::begin(&large);
+        assert!(large.writes_past_the_cache());
+        write_all_at(&file, &parts, 3, &large).unwrap();
+        let mut read = [0; 18];
+        file.read_exact_at(&mut read, 3).unwrap();
+        assert_eq!(&read, b"first partthe next");
+        drop((alone, other));
+        assert!(!large.writes_past_the_cache());
+    }
 }
