@@ -61,24 +61,23 @@ pub(crate) async fn begin(
 ) -> Result<Ingest, UploadError> {
     let store = &transfers.store;
     let claim = transfers.claim(&digest).ok_or(UploadError::Busy { offset: 0 })?;
-    let proved = store.work(move |_| Groups::prove(size, &root, values)).await?;
-    let detail = || format!("group values of `{digest}` do not merge to its root");
-    let groups = proved.ok_or_else(|| UploadError::Storage { detail: detail() })?;
-    let opening = groups.clone();
-    let opened = store.blocking(move |store| {
+    // In one step, for each costs a small blob more than its bytes do.
+    let opened = store.work(move |store| {
+        let detail = || format!("group values of `{digest}` do not merge to its root");
+        let groups = Groups::prove(size, &root, values).ok_or_else(|| UploadError::Storage { detail: detail() })?;
         let path = store.layout.fetch(&digest);
         // What passed through earlier need not come again.
         if if_there(fs::metadata(&path))?.is_none() {
             store.passing.take_out(&digest, &path)?;
         }
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        let kept = verified_groups(&file, &opening)?;
-        file.set_len(group_range(size, kept).start.min(size))?;
-        Ok((file, kept))
+        let kept = verified_groups(&file, &groups)?;
+        let written = group_range(size, kept).start.min(size);
+        file.set_len(written)?;
+        store.disk.admit(size - written)?;
+        Ok::<_, UploadError>((groups, file, kept, written))
     });
-    let (file, kept) = opened.await?;
-    let written = group_range(size, kept).start.min(size);
-    store.admit(size - written).await?;
+    let (groups, file, kept, written) = opened.await??;
     let fresh = Lane::new(hash::context(digest.algorithm()), &store.hash_gate, &store.threads);
     let staged = Arc::new(Staged {
         threads: store.threads.clone(),
@@ -133,28 +132,22 @@ impl Ingest {
     /// # Errors
     /// `Damaged` when the bytes are not the next group, or none is left; `Storage` when the disk failed or is full.
     pub async fn write_group(&mut self, bytes: Bytes) -> Result<(), ReadError> {
-        self.store.admit(bytes.len() as u64).await.map_err(storage)?;
         let (staged, index, parts) = (Arc::clone(&self.staged), self.next, bytes.clone());
         let length = bytes.len() as u64;
-        let fits = self.store.blocking(move |_| {
+        let fits = self.store.blocking(move |store| {
+            if let Err(refused) = store.disk.admit(length) {
+                return Ok(Err(refused));
+            }
             if !staged.groups.verify(index, &parts) {
-                return Ok(false);
+                return Ok(Ok(false));
             }
             let range = group_range(staged.groups.size(), index);
             staged.file.write_all_at(&parts, range.start)?;
-            Ok(true)
+            Ok(Ok(true))
         });
-        match fits.await {
-            Ok(true) => {}
-            Ok(false) => {
-                return Err(ReadError::Damaged {
-                    detail: format!("group {index} of `{}` has other bytes", self.digest),
-                });
-            }
-            Err(error) => {
-                self.broken = true;
-                return Err(storage(error.into()));
-            }
+        let fits = fits.await.inspect_err(|_| self.broken = true).map_err(|error| storage(error.into()))?;
+        if !fits.map_err(storage)? {
+            return Err(ReadError::Damaged { detail: format!("group {index} of `{}` has other bytes", self.digest) });
         }
         if let Some(hashing) = &mut self.hashing {
             let pushed = hashing.push(move |context| {
