@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::Arc;
 use std::time::Duration;
 
 use dns::Over;
-use runtime::{TaskKind, Tasks};
+use runtime::{TaskKind, Tasks, clock};
+use rustix::net::{RecvFlags, recvfrom};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -15,10 +15,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::Names;
 
-/// Threads that answer datagrams. They block: a query costs two system calls, and waits for no task that serves a blob.
-const WORKERS: usize = 2;
-/// How soon they notice that the node stops.
+/// How soon the thread that answers datagrams notices that the node stops.
 const BLOCK_MAX: Duration = Duration::from_millis(100);
+/// While queries follow each other more closely than this, they are left to gather for so long: waking a thread costs more than an
+/// answer, and takes the processor from one that serves a blob. A socket keeps some hundreds of them.
+const GATHER: Duration = Duration::from_micros(500);
 /// Longest question that is read. Unit: bytes.
 const QUESTION_BYTES_MAX: usize = 4096;
 /// Connections at once; one more ends the oldest, so that idle ones lock nobody out (RFC 7766 §6.2.3).
@@ -31,7 +32,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The sockets of the door.
 pub(crate) struct Sockets {
-    datagrams: Arc<UdpSocket>,
+    datagrams: UdpSocket,
     connections: TcpListener,
 }
 
@@ -43,7 +44,7 @@ impl Sockets {
         datagrams.set_write_timeout(Some(BLOCK_MAX))?;
         // Port 0 takes a free one, the same for both.
         let connections = crate::http::listen::bind(datagrams.local_addr()?)?;
-        Ok(Sockets { datagrams: Arc::new(datagrams), connections })
+        Ok(Sockets { datagrams, connections })
     }
 
     /// Answers until the end.
@@ -51,24 +52,34 @@ impl Sockets {
         if let Ok(address) = self.datagrams.local_addr() {
             tracing::info!(%address, "questions for the registry's name are answered");
         }
-        for _ in 0..WORKERS {
-            let (socket, names, ended) = (Arc::clone(&self.datagrams), names.clone(), tasks.token().child_token());
-            tasks.spawn_fallible(TaskKind::Door, "dns over udp", async move {
-                let _with_its_task = ended.clone().drop_guard();
-                tokio::task::spawn_blocking(move || datagrams(&socket, &names, &ended)).await
-            });
-        }
+        let (socket, own, ended) = (self.datagrams, names.clone(), tasks.token().child_token());
+        // On a thread that blocks: a query costs two system calls, and waits for no task that serves a blob.
+        tasks.spawn_fallible(TaskKind::Door, "dns over udp", async move {
+            let _with_its_task = ended.clone().drop_guard();
+            tokio::task::spawn_blocking(move || datagrams(&socket, &own, &ended)).await
+        });
         tasks.spawn(TaskKind::Door, "dns over tcp", connections(self.connections, names.clone(), tasks.clone()));
     }
 }
 
 fn datagrams(socket: &UdpSocket, names: &Names, ended: &CancellationToken) {
     let (mut packet, mut buffer) = ([0; QUESTION_BYTES_MAX], Vec::new());
+    let (mut last, mut is_busy) = (clock::now(), false);
     while !ended.is_cancelled() {
-        let Ok((length, client)) = socket.recv_from(&mut packet) else {
+        let flags = if is_busy { RecvFlags::DONTWAIT } else { RecvFlags::empty() };
+        let came = recvfrom(socket, &mut packet[..], flags).ok();
+        let Some((length, client)) =
+            came.and_then(|(length, _, from)| Some((length, SocketAddr::try_from(from?).ok()?)))
+        else {
             // Nobody asked, or somebody did not wait for an earlier answer.
+            is_busy &= last.elapsed() < GATHER;
+            if is_busy {
+                std::thread::sleep(GATHER);
+            }
             continue;
         };
+        let now = clock::now();
+        is_busy |= now - std::mem::replace(&mut last, now) < GATHER;
         let said = names.answer(&packet[..length], client.ip(), Over::Udp, buffer);
         if !said.packet.is_empty()
             && let Err(error) = socket.send_to(&said.packet, client)
