@@ -5,6 +5,7 @@
 //! the next durable one. Every call blocks: callers choose the thread.
 
 mod build;
+mod overlay;
 mod read;
 #[cfg(feature = "simulated")]
 pub mod simulated;
@@ -20,9 +21,11 @@ use redb::{Builder as RedbBuilder, Database, ReadableDatabase, TableDefinition};
 use rustix::fs::SeekFrom;
 
 pub use build::Builder;
+pub use overlay::Change;
 pub use read::{Entry, Scan, Snapshot};
 use read::{Newest, Shown};
-pub use write::{Table, Write};
+use write::Gate;
+pub use write::{Table, Write, Writer};
 
 use crate::guard::guarded;
 
@@ -120,10 +123,55 @@ impl Watchers {
 /// An open ledger file. Cheap to clone.
 #[derive(Clone)]
 pub struct Ledger {
-    database: Arc<Database>,
-    tables: Arc<[&'static str]>,
+    open: Arc<Open>,
     watchers: Watchers,
-    newest: Arc<Newest>,
+}
+
+/// What all clones of a ledger share.
+struct Open {
+    newest: Newest,
+    database: Arc<Database>,
+    tables: Box<[&'static str]>,
+    gate: Gate,
+}
+
+impl Open {
+    fn known(&self, name: &str) -> Result<&'static str, Error> {
+        let known = self.tables.iter().copied().find(|known| *known == name);
+        known.ok_or_else(|| Error::NoTable { name: name.to_owned() })
+    }
+
+    fn shown(&self) -> Result<Arc<Shown>, Error> {
+        self.newest.or_open(|| {
+            let transaction = self.database.begin_read().map_err(fail)?;
+            let open = |name: &&'static str| Ok((*name, transaction.open_table(definition(name)).map_err(fail)?));
+            let tables = self.tables.iter().map(open).collect::<Result<Vec<_>, Error>>()?;
+            Ok(Shown::new(tables, Arc::clone(&self.database)))
+        })
+    }
+
+    /// Leaves all to the file, for who has the ledger alone.
+    fn settle(&mut self) -> Result<(), Error> {
+        let overlay = self.newest.overlay();
+        if !overlay.rows().is_empty() {
+            let mut transaction = self.database.begin_write().map_err(fail)?;
+            write::take_in(&transaction, &overlay, &Watchers::default())?;
+            transaction.set_quick_repair(true);
+            transaction.commit().map_err(fail)?;
+        }
+        self.newest.set(None);
+        Ok(())
+    }
+}
+
+/// A ledger that is closed keeps all its commits, as far as its disk lets it.
+impl Drop for Open {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            // They were not promised to be durable.
+            let _settled = guarded(|| self.settle());
+        }
+    }
 }
 
 impl Ledger {
@@ -168,11 +216,12 @@ impl Ledger {
     }
 
     fn prepare(database: Database, tables: &[&'static str]) -> Result<Self, Error> {
-        let database = Arc::new(database);
-        let ledger = Ledger { database, tables: tables.into(), watchers: Watchers::default(), newest: Arc::default() };
+        let (database, newest, gate) = (Arc::new(database), Newest::default(), Gate::default());
+        let open = Arc::new(Open { newest, database, tables: tables.into(), gate });
+        let ledger = Ledger { open, watchers: Watchers::default() };
         // Opening what exists already must not cost a sync at every start.
         let complete = {
-            let transaction = ledger.database.begin_read().map_err(fail)?;
+            let transaction = ledger.open.database.begin_read().map_err(fail)?;
             tables.iter().all(|name| transaction.open_table(definition(name)).is_ok())
         };
         if !complete {
@@ -200,20 +249,25 @@ impl Ledger {
 
     /// Begins the write transaction; waits while another one is open. Dropped without `commit` it changes nothing.
     pub fn write(&self) -> Result<Write, Error> {
-        let transaction = self.database.begin_write().map_err(fail)?;
-        Ok(Write::new(transaction, Arc::clone(&self.tables), self.watchers.clone(), Arc::clone(&self.newest)))
+        self.writer().begin()
+    }
+
+    /// Waits until nobody else writes.
+    pub fn writer(&self) -> Writer {
+        Writer::new(Arc::clone(&self.open), self.watchers.clone())
     }
 
     /// A snapshot of the last commit, shared by all who read before the next one. It pins the pages it shows, so it must not
     /// live long.
     pub fn read(&self) -> Result<Snapshot, Error> {
-        let open = || {
-            let transaction = self.database.begin_read().map_err(fail)?;
-            let open = |name: &&'static str| Ok((*name, transaction.open_table(definition(name)).map_err(fail)?));
-            let tables = self.tables.iter().map(open).collect::<Result<Vec<_>, Error>>()?;
-            Ok(Shown::new(tables, Arc::clone(&self.database)))
-        };
-        Ok(Snapshot::new(self.newest.or_open(open)?, self.watchers.clone()))
+        Ok(Snapshot::new(self.open.shown()?, self.watchers.clone()))
+    }
+
+    /// The file with all commits, where nobody else has a part in it.
+    fn alone(&mut self) -> Result<&mut Database, Error> {
+        let open = Arc::get_mut(&mut self.open).ok_or(Error::InUse)?;
+        open.settle()?;
+        Arc::get_mut(&mut open.database).ok_or(Error::InUse)
     }
 
     /// Makes every commit so far durable, with one sync.
@@ -226,18 +280,14 @@ impl Ledger {
     pub fn compact(&mut self, path: &Path) -> Result<(u64, u64), Error> {
         let length = || std::fs::metadata(path).map(|metadata| metadata.len()).map_err(fail);
         let before = length()?;
-        self.newest.forget();
-        let database = Arc::get_mut(&mut self.database).ok_or(Error::InUse)?;
-        database.compact().map_err(fail)?;
+        self.alone()?.compact().map_err(fail)?;
         Ok((before, length()?))
     }
 
     /// Reads the whole file and compares every page with its checksum. `Corrupt` where one differs, also when the library could go
     /// back to an older commit; `InUse` while another clone or a snapshot is held. Slow: for files that somebody suspects.
     pub fn check(&mut self) -> Result<(), Error> {
-        self.newest.forget();
-        let database = Arc::get_mut(&mut self.database).ok_or(Error::InUse)?;
-        if database.check_integrity().map_err(fail)? {
+        if self.alone()?.check_integrity().map_err(fail)? {
             return Ok(());
         }
         Err(Error::Corrupt { detail: "some of its pages are not what was written".to_owned() })
@@ -245,7 +295,7 @@ impl Ledger {
 
     /// Names of the tables the ledger was opened with.
     pub fn tables(&self) -> &[&'static str] {
-        &self.tables
+        &self.open.tables
     }
 }
 

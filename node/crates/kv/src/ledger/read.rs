@@ -1,10 +1,12 @@
 //! Snapshots and scans.
 
+use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use redb::{Database, ReadOnlyTable};
 
+use super::overlay::Overlay;
 use super::{Bounds, Error, Watchers, fail, prefix_end};
 
 /// A key with its value.
@@ -22,22 +24,34 @@ pub struct Snapshot {
 
 /// What everybody shares who reads between two commits: opening it takes as long as reading some rows.
 pub(super) struct Shown {
-    tables: Tables,
+    file: Arc<File>,
+    pub(super) overlay: Overlay,
     number: OnceLock<u64>,
+}
+
+/// The tables as one commit of the library left them.
+struct File {
+    tables: Tables,
     // The file stays open while it is read; last, so that the tables go first.
     _database: Arc<Database>,
 }
 
 impl Shown {
     pub(super) fn new(tables: Tables, database: Arc<Database>) -> Self {
-        Shown { tables, number: OnceLock::new(), _database: database }
+        let file = Arc::new(File { tables, _database: database });
+        Shown { file, overlay: Overlay::default(), number: OnceLock::new() }
+    }
+
+    /// The same file under another overlay.
+    pub(super) fn under(&self, overlay: Overlay) -> Self {
+        Shown { file: Arc::clone(&self.file), overlay, number: OnceLock::new() }
     }
 }
 
-/// The newest state that was read, until the next commit.
+/// The newest state that was read, until the next commit; and the only place of an overlay.
 ///
-/// It is opened under the lock: whoever reads later never sees an older state than those before. The writer lets go of it
-/// before anybody hears of the commit.
+/// It is opened under the lock: whoever reads later never sees an older state than those before. The writer lets go of it,
+/// or puts the next one there, before anybody hears of the commit.
 #[derive(Default)]
 pub(super) struct Newest(Mutex<Option<Arc<Shown>>>);
 
@@ -56,8 +70,14 @@ impl Newest {
         Ok(shown)
     }
 
-    pub(super) fn forget(&self) {
-        let old = self.lock().take();
+    /// What is not in the file yet.
+    pub(super) fn overlay(&self) -> Overlay {
+        self.lock().as_ref().map(|shown| shown.overlay.clone()).unwrap_or_default()
+    }
+
+    /// None: the file has everything.
+    pub(super) fn set(&self, shown: Option<Shown>) {
+        let old = std::mem::replace(&mut *self.lock(), shown.map(Arc::new));
         // Closing it is not done under the lock.
         drop(old);
     }
@@ -77,14 +97,18 @@ impl Snapshot {
     }
 
     fn table(&self, name: &str) -> Result<&OpenTable, Error> {
-        let found = self.shown.tables.iter().find(|(known, _)| *known == name);
+        let found = self.shown.file.tables.iter().find(|(known, _)| *known == name);
         found.map(|(_, table)| table).ok_or_else(|| Error::NoTable { name: name.to_owned() })
     }
 
     /// The value under a key.
     pub fn get(&self, table: &str, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        let table = self.table(table)?;
-        let found = self.watchers.read(|| Ok(table.get(key).map_err(fail)?.map(|guard| guard.value().to_vec())));
+        let found = match (self.shown.overlay.get(table, key), self.table(table)?) {
+            (Some(value), _) => Ok(value.clone()),
+            (None, table) => {
+                self.watchers.read(|| Ok(table.get(key).map_err(fail)?.map(|guard| guard.value().to_vec())))
+            }
+        };
         self.watchers.step();
         found
     }
@@ -92,11 +116,12 @@ impl Snapshot {
     /// Entries within bounds, in key order; `.rev()` walks downwards. Reads lazily.
     pub fn scan(&self, table: &str, bounds: Bounds<'_>) -> Result<Scan, Error> {
         if is_empty(&bounds) {
-            return Ok(Scan { inner: None, watchers: Watchers::default() });
+            return Ok(Scan::default());
         }
-        let table = self.table(table)?;
-        let inner = self.watchers.read(|| table.range::<&[u8]>(bounds).map_err(fail))?;
-        Ok(Scan { inner: Some(inner), watchers: self.watchers.clone() })
+        let (open, overlay) = (self.table(table)?, self.shown.overlay.clone());
+        let inner = self.watchers.read(|| open.range::<&[u8]>(bounds).map_err(fail))?;
+        let changed = overlay.within(table, bounds);
+        Ok(Scan { inner: Some(inner), ends: [None, None], overlay, changed, watchers: self.watchers.clone() })
     }
 
     /// Entries whose keys begin with `prefix`.
@@ -127,9 +152,21 @@ type Range = redb::Range<'static, &'static [u8], &'static [u8]>;
 type Guard = redb::AccessGuard<'static, &'static [u8]>;
 
 /// A walk over a snapshot, from both ends. It ends with the first error.
+#[derive(Default)]
 pub struct Scan {
     inner: Option<Range>,
+    /// Rows of the file that were read and not given yet, by [`End`].
+    ends: [Option<Entry>; 2],
+    overlay: Overlay,
+    /// Its rows that are still to come.
+    changed: std::ops::Range<usize>,
     watchers: Watchers,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Low,
+    High,
 }
 
 fn entry(item: Result<(Guard, Guard), redb::StorageError>) -> Result<Entry, Error> {
@@ -138,17 +175,36 @@ fn entry(item: Result<(Guard, Guard), redb::StorageError>) -> Result<Entry, Erro
 }
 
 impl Scan {
-    fn walk(
-        &mut self,
-        next: impl FnOnce(&mut Range) -> Option<Result<(Guard, Guard), redb::StorageError>>,
-    ) -> Option<Result<Entry, Error>> {
-        let inner = self.inner.as_mut()?;
-        let found = self.watchers.read(|| next(inner).map(entry).transpose());
-        if found.is_err() {
-            self.inner = None;
+    /// The next row of the file from one end.
+    fn stored(&mut self, end: End) -> Result<Option<Entry>, Error> {
+        if let Some(read) = self.ends[end as usize].take() {
+            return Ok(Some(read));
         }
-        self.watchers.step();
-        found.transpose()
+        let Some(inner) = self.inner.as_mut() else { return Ok(None) };
+        let next = || if end == End::Low { inner.next() } else { inner.next_back() }.map(entry).transpose();
+        let found = self.watchers.read(next)?;
+        // The last one may wait at the other end.
+        Ok(found.or_else(|| self.ends[1 - end as usize].take()))
+    }
+
+    fn walk(&mut self, end: End) -> Option<Result<Entry, Error>> {
+        loop {
+            let stored = self.stored(end).inspect_err(|_| (self.inner, self.ends, self.changed) = Default::default());
+            self.watchers.step();
+            let at = if end == End::Low { self.changed.clone().next() } else { self.changed.clone().next_back() };
+            let (Ok(row), Some(at)) = (&stored, at) else { return stored.transpose() };
+            let (key, value) = &*self.overlay.rows()[at];
+            let order = |(other, _): &Entry| if end == End::Low { other.cmp(key) } else { key.cmp(other) };
+            match row.as_ref().map(order) {
+                Some(Ordering::Less) => return stored.transpose(),
+                Some(Ordering::Greater) => self.ends[end as usize] = stored.ok().flatten(),
+                Some(Ordering::Equal) | None => {}
+            }
+            self.changed = if end == End::Low { at + 1..self.changed.end } else { self.changed.start..at };
+            if let Some(value) = value {
+                return Some(Ok((key.clone(), value.clone())));
+            }
+        }
     }
 }
 
@@ -156,12 +212,12 @@ impl Iterator for Scan {
     type Item = Result<Entry, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.walk(Range::next)
+        self.walk(End::Low)
     }
 }
 
 impl DoubleEndedIterator for Scan {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.walk(Range::next_back)
+        self.walk(End::High)
     }
 }

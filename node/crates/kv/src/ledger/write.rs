@@ -1,35 +1,93 @@
-//! The write transaction.
+//! The one writer, and its transaction.
 
-use std::sync::Arc;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use redb::{Durability, ReadableTable, WriteTransaction};
 
-use super::read::{Newest, is_empty};
-use super::{Bounds, Entry, Error, Sync, Watchers, definition, fail};
+use super::overlay::{Change, Overlay};
+use super::read::is_empty;
+use super::{Bounds, Entry, Error, Open, Sync, Watchers, definition, fail};
+
+/// Whether somebody is the writer.
+#[derive(Default)]
+pub(super) struct Gate {
+    is_taken: Mutex<bool>,
+    is_free: Condvar,
+}
+
+/// The right to change a ledger: nothing changes below whoever has it. Given back when dropped.
+pub struct Writer {
+    open: Arc<Open>,
+    watchers: Watchers,
+}
+
+impl Writer {
+    pub(super) fn new(open: Arc<Open>, watchers: Watchers) -> Self {
+        let is_taken = open.gate.is_taken.lock().unwrap_or_else(PoisonError::into_inner);
+        *open.gate.is_free.wait_while(is_taken, |is_taken| *is_taken).unwrap_or_else(PoisonError::into_inner) = true;
+        Writer { open, watchers }
+    }
+
+    /// Makes changes of one table, which are in key order, all at once. They are visible from now on, and durable if `sync` says so.
+    /// Where they need not be, this costs far less than a [`Write`].
+    pub fn commit(self, table: &str, changes: Vec<Change>, sync: Sync) -> Result<(), Error> {
+        let (table, shown) = (self.open.known(table)?, self.open.shown()?);
+        if !shown.overlay.rows().is_empty() && shown.overlay.table() != table {
+            let write = self.begin()?;
+            take_in(&write.transaction, &Overlay::default().with(table, changes), &write.writer.watchers)?;
+            return write.commit(sync);
+        }
+        let overlay = shown.overlay.with(table, changes);
+        if sync == Sync::Durable || overlay.is_full() {
+            return self.begin_with(&overlay)?.commit(sync);
+        }
+        self.open.newest.set(Some(shown.under(overlay)));
+        Ok(())
+    }
+
+    pub(super) fn begin(self) -> Result<Write, Error> {
+        let overlay = self.open.newest.overlay();
+        self.begin_with(&overlay)
+    }
+
+    fn begin_with(self, overlay: &Overlay) -> Result<Write, Error> {
+        let transaction = self.open.database.begin_write().map_err(fail)?;
+        take_in(&transaction, overlay, &self.watchers)?;
+        Ok(Write { transaction, writer: self })
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        *self.open.gate.is_taken.lock().unwrap_or_else(PoisonError::into_inner) = false;
+        self.open.gate.is_free.notify_one();
+    }
+}
+
+/// Writes the rows of an overlay.
+pub(super) fn take_in(transaction: &WriteTransaction, overlay: &Overlay, watchers: &Watchers) -> Result<(), Error> {
+    if overlay.rows().is_empty() {
+        return Ok(());
+    }
+    let mut table = Table { inner: transaction.open_table(definition(overlay.table())).map_err(fail)?, watchers };
+    overlay.rows().iter().try_for_each(|row| match &**row {
+        (key, Some(value)) => table.put(key, value),
+        (key, None) => table.delete(key).map(drop),
+    })
+}
 
 /// The one open write transaction of a ledger. Dropped without [`Write::commit`] it changes nothing.
 pub struct Write {
     transaction: WriteTransaction,
-    tables: Arc<[&'static str]>,
-    watchers: Watchers,
-    newest: Arc<Newest>,
+    // Last, so that the transaction has ended when the next writer comes.
+    writer: Writer,
 }
 
 impl Write {
-    pub(super) fn new(
-        transaction: WriteTransaction,
-        tables: Arc<[&'static str]>,
-        watchers: Watchers,
-        newest: Arc<Newest>,
-    ) -> Self {
-        Write { transaction, tables, watchers, newest }
-    }
-
     /// Opens a table for reading and writing. A table can be open once at a time.
     pub fn table(&self, name: &str) -> Result<Table<'_>, Error> {
-        let known = self.tables.iter().find(|known| **known == name);
-        let name = known.ok_or_else(|| Error::NoTable { name: name.to_owned() })?;
-        Ok(Table { inner: self.transaction.open_table(definition(name)).map_err(fail)?, watchers: &self.watchers })
+        let inner = self.transaction.open_table(definition(self.writer.open.known(name)?)).map_err(fail)?;
+        Ok(Table { inner, watchers: &self.writer.watchers })
     }
 
     /// Ends the transaction; what it wrote is visible from now on, and durable if `sync` says so.
@@ -40,8 +98,11 @@ impl Write {
             Sync::Durable => self.transaction.set_quick_repair(true),
         }
         let committed = self.transaction.commit().map_err(fail);
-        // Also when it failed: how much of it is visible then is not known.
-        self.newest.forget();
+        // When it failed, how much of it the file shows is not known; but what was seen before must not go.
+        let newest = &self.writer.open.newest;
+        if committed.is_ok() || newest.overlay().rows().is_empty() {
+            newest.set(None);
+        }
         committed
     }
 }

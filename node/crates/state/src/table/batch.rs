@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use domain::{RegionId, Revision, StoreId};
-use kv::ledger::{Entry, Ledger, Snapshot, Sync, Write};
+use kv::ledger::{Entry, Ledger, Snapshot, Sync, Writer};
 
 use super::hash::{self, Sum};
 use super::places::HashRow;
@@ -88,7 +88,7 @@ struct Slot {
 
 /// Entries being applied. Dropped without [`Batch::commit`] it changes nothing.
 pub struct Batch {
-    write: Write,
+    writer: Writer,
     base: Snapshot,
     slots: BTreeMap<Vec<u8>, Slot>,
     dirty: Vec<Vec<u8>>,
@@ -105,11 +105,11 @@ impl Batch {
     /// Begins; waits for the ledger's writer.
     pub fn begin(ledger: &Ledger) -> Result<Self, Error> {
         // The writer first: what the snapshot shows cannot change from then on.
-        let write = ledger.write()?;
+        let writer = ledger.writer();
         let base = ledger.read()?;
         let row: HashRow = base.row(&space::single(Space::Hash))?.unwrap_or_default();
         Ok(Batch {
-            write,
+            writer,
             base,
             slots: BTreeMap::new(),
             dirty: Vec::new(),
@@ -141,19 +141,9 @@ impl Batch {
     pub fn commit(mut self, sync: Sync) -> Result<Touched, Error> {
         self.settle();
         let row = HashRow { hash: self.sum.to_bytes(), recorded: std::mem::take(&mut self.recorded) };
-        {
-            let mut table = self.write.table(TABLE)?;
-            for (key, slot) in &self.slots {
-                match &slot.value {
-                    Some(value) => table.put(key, value)?,
-                    None => {
-                        table.delete(key)?;
-                    }
-                }
-            }
-            table.put(&space::single(Space::Hash), &row.encode())?;
-        }
-        self.write.commit(sync)?;
+        self.slots.insert(space::single(Space::Hash), Slot { value: Some(row.encode()), summed: None, dirty: false });
+        let changes = self.slots.into_iter().map(|(key, slot)| (key, slot.value));
+        self.writer.commit(TABLE, changes.collect(), sync)?;
         Ok(self.touched)
     }
 
