@@ -80,7 +80,7 @@ pub(crate) enum WebhookVerb {
         #[arg(value_name = "EVENT")]
         events: Vec<Position>,
     },
-    /// Forget the events that are parked; they stay in the feed
+    /// Forget gaps, and events that are parked or to be sent once more; those stay in the feed
     Discard(Named),
     /// Go on from another revision: an earlier one sends events again, a later one skips them
     Replay {

@@ -66,6 +66,7 @@ pub(crate) struct Hook {
     pub(crate) behind: u64,
     pub(crate) delivered: u64,
     pub(crate) failed: u64,
+    pub(crate) gaps: u64,
     pub(crate) parked: Vec<String>,
     #[serde(skip)]
     pub(crate) attempts: Vec<Attempt>,
@@ -108,7 +109,8 @@ pub(crate) fn names(kinds: &[Kind]) -> Vec<String> {
 }
 
 fn hook(wire: Webhook) -> Hook {
-    let Webhook { name, receiver, settings, state, owner, cursor, behind, delivered, failed, parked, attempts } = wire;
+    let Webhook { name, receiver, settings, state, owner, cursor, behind, delivered, failed, gaps, parked, attempts } =
+        wire;
     let WebhookSettings { format, kinds, prefix, tags, region, timeout_ms, threshold, backoff_ms } =
         settings.unwrap_or_default();
     let settings = Settings { format, kinds, prefix, tags, region, timeout_ms, threshold, backoff_ms };
@@ -120,7 +122,7 @@ fn hook(wire: Webhook) -> Hook {
         result,
     };
     let attempts = attempts.into_iter().map(attempt).collect();
-    Hook { name, receiver, settings, state, owner, cursor, behind, delivered, failed, parked, attempts }
+    Hook { name, receiver, settings, state, owner, cursor, behind, delivered, failed, gaps, parked, attempts }
 }
 
 impl Endpoints {

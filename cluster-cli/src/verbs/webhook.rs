@@ -23,7 +23,7 @@ pub(crate) async fn run(verb: WebhookVerb) -> Result<(), Failure> {
         WebhookVerb::Add(options) => (options.hook.clone(), add(*options)?, "is set"),
         WebhookVerb::Ping(hook) => (hook, Wish::Ping, ""),
         WebhookVerb::Redeliver { hook, events } => (hook, Wish::Redeliver(events), "sends them once more"),
-        WebhookVerb::Discard(hook) => (hook, Wish::Discard, "has no parked events"),
+        WebhookVerb::Discard(hook) => (hook, Wish::Discard, "has no parked events and no gaps"),
         WebhookVerb::Replay { hook, from } => (hook, Wish::Replay(from), "goes on from there"),
         WebhookVerb::Pause(hook) => (hook, Wish::Pause(true), "is paused"),
         WebhookVerb::Resume(hook) => (hook, Wish::Pause(false), "goes on"),
@@ -119,10 +119,11 @@ async fn list(asking: Asking) -> Result<(), Failure> {
         };
         let texts =
             [&hook.name, &hook.receiver, &hook.settings.format, &hook.owner].map(|text| Cell::toned(text, Tone::Plain));
-        let numbers = [hook.behind, hook.delivered, hook.parked.len() as u64].map(units::thousands).map(Cell::number);
+        let numbers =
+            [hook.behind, hook.delivered, hook.parked.len() as u64, hook.gaps].map(units::thousands).map(Cell::number);
         texts.into_iter().chain([state]).chain(numbers).collect()
     };
-    let heading = ["NAME", "RECEIVER", "FORMAT", "SENT FROM", "STATE", "BEHIND", "DELIVERED", "PARKED"];
+    let heading = ["NAME", "RECEIVER", "FORMAT", "SENT FROM", "STATE", "BEHIND", "DELIVERED", "PARKED", "GAPS"];
     say_part!("{}", table::render(&heading, &hooks.iter().map(row).collect::<Vec<_>>(), show::colour()));
     Ok(())
 }

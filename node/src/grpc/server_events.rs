@@ -194,6 +194,7 @@ fn webhook(view: &View, standing: Standing) -> Result<Webhook, view::Error> {
         behind,
         delivered: deliveries.progress.delivered,
         failed: deliveries.progress.failed,
+        gaps: deliveries.progress.gaps,
         parked: deliveries.progress.parked.iter().map(ToString::to_string).collect(),
         attempts: deliveries.attempts.into_iter().map(attempt).collect(),
     })
@@ -209,6 +210,9 @@ pub(super) fn remarks(rooms: &Rooms) -> Vec<String> {
             own.failure().map(|answer| format!("webhook {name} fails ({answer}); events behind: {}", own.behind)),
         );
         remarks.extend((parked > 0).then(|| format!("webhook {name} has parked events: {parked}")));
+        let gaps = own.deliveries.progress.gaps;
+        remarks
+            .extend((gaps > 0).then(|| format!("webhook {name} missed events that were no longer kept; gaps: {gaps}")));
     }
     for one in all.iter().filter(|one| one.behind > 0 && rooms.metadata.quorum().is_leader) {
         if one.hook.subscription.region.is_some_and(|region| is_silent(rooms, region)) {

@@ -77,6 +77,7 @@ metrics! {
     DURABILITY_SECONDS Histogram "longshore_durability_wait_seconds" "Seconds that manifest puts waited for their blobs to be durable in enough regions";
     WEBHOOK_BEHIND Gauge "longshore_webhook_behind_events" "Events after the cursor of a webhook, be they for it or not, by webhook";
     WEBHOOK_PARKED Gauge "longshore_webhook_parked_events" "Events that a receiver fails on and that wait for an operator, by webhook";
+    WEBHOOK_GAPS Gauge "longshore_webhook_gaps" "How often events were gone before a webhook had sent them, since its last discard, by webhook";
     WEBHOOK_DELIVERED Counter "longshore_webhook_delivered_events" "Events that a receiver took from any region, by webhook";
     WEBHOOK_FAILED Counter "longshore_webhook_failed_attempts" "Requests to a receiver that failed in any region, by webhook";
     UPLOADS Gauge "longshore_uploads" "Upload sessions open here";

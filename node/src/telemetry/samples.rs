@@ -98,7 +98,7 @@ fn of_metadata(rooms: &Rooms) -> Vec<(Metric, Value)> {
     ]
 }
 
-fn of_webhooks(rooms: &Rooms) -> [(Metric, Value); 4] {
+fn of_webhooks(rooms: &Rooms) -> [(Metric, Value); 5] {
     let all = rooms.metadata.local().and_then(|view| Standing::all(&view)).unwrap_or_default();
     let each = |number: fn(&Standing) -> u64| {
         Value::Each("webhook", all.iter().map(|one| (one.name.clone(), Number::Whole(number(one)))).collect())
@@ -106,6 +106,7 @@ fn of_webhooks(rooms: &Rooms) -> [(Metric, Value); 4] {
     [
         (names::WEBHOOK_BEHIND, each(|one| one.behind)),
         (names::WEBHOOK_PARKED, each(|one| one.deliveries.progress.parked.len() as u64)),
+        (names::WEBHOOK_GAPS, each(|one| one.deliveries.progress.gaps)),
         (names::WEBHOOK_DELIVERED, each(|one| one.deliveries.progress.delivered)),
         (names::WEBHOOK_FAILED, each(|one| one.deliveries.progress.failed)),
     ]

@@ -30,10 +30,14 @@ impl Answer {
         matches!(self.0, 400 | 413 | 422)
     }
 
-    /// Whether any other event would have failed as well.
+    /// Whether the receiver says that it has too much to do.
+    pub(crate) fn is_busy(self) -> bool {
+        matches!(self.0, 429 | 503)
+    }
+
+    /// Whether any other event would have failed as well, as far as this answer says.
     pub(crate) fn is_outage(self) -> bool {
-        [Answer::UNREACHABLE, Answer::FORBIDDEN, Answer::UNUSABLE, Answer::GONE].contains(&self)
-            || matches!(self.0, 429 | 503)
+        [Answer::UNREACHABLE, Answer::FORBIDDEN, Answer::UNUSABLE, Answer::GONE].contains(&self) || self.is_busy()
     }
 }
 

@@ -54,7 +54,7 @@ fn run(
 #[test]
 fn an_outage_of_days_parks_nothing_loses_nothing_and_takes_no_more_memory() {
     let (rows, days) = (events(5_000, 3), 3 * 86_400);
-    for answer in [Answer::UNREACHABLE, Answer(500), Answer(401)] {
+    for answer in [Answer::UNREACHABLE, Answer(500), Answer(401), Answer(503)] {
         let mut queue = Queue::new(PATIENCE, Progress::default(), Vec::new());
         run(&mut queue, &rows, 0..days, |_| answer);
         let progress = queue.progress();
@@ -81,6 +81,69 @@ fn a_poisonous_event_is_parked_and_the_rest_goes_on_in_order() {
         });
         assert_eq!(taken, (1..=20).filter(|revision| *revision != 7).collect::<Vec<_>>());
         assert_eq!((queue.progress().cursor, queue.progress().parked), (at(20), vec![at(7)]));
+    }
+}
+
+#[test]
+fn an_event_that_a_receiver_is_always_too_busy_for_holds_up_nobody_and_is_not_given_up() {
+    let others: Vec<u64> = (1..=3_000).filter(|revision| *revision != 7).collect();
+    for (repositories, batch_max, busy, ping) in [(3, 1, 503, 200), (1, 100, 429, 200), (3, 100, 503, 400)] {
+        let (rows, patience) = (events(3_000, repositories), Patience { batch_max, ..PATIENCE });
+        let mut queue = Queue::new(patience, Progress::default(), Vec::new());
+        let answer = |sent: &[u64]| {
+            Answer(if sent.is_empty() {
+                ping
+            } else if sent.contains(&7) {
+                busy
+            } else {
+                200
+            })
+        };
+        let mut taken = run(&mut queue, &rows, 0..900, answer);
+        assert!((0..repositories).all(|lane| taken.iter().filter(|one| *one % repositories == lane).is_sorted()));
+        taken.sort_unstable();
+        assert_eq!(taken, others);
+        let progress = queue.progress();
+        assert_eq!((progress.cursor, &progress.parked, &progress.again), (at(3_000), &vec![at(7)], &vec![at(7)]));
+
+        // Another owner tries it on, and no operator is needed.
+        let (rows, mut queue) = (events(3_100, repositories), Queue::new(patience, progress, vec![rows[6].clone()]));
+        assert_eq!(run(&mut queue, &rows, 0..10, answer).len(), 100);
+        assert_eq!(run(&mut queue, &rows, 10..300, |_| OK), [7]);
+        assert_eq!((queue.progress().parked, queue.progress().again), (vec![], vec![]));
+    }
+}
+
+#[test]
+fn a_receiver_that_sheds_load_gets_everything_and_in_order() {
+    // It takes one request in so many seconds, a ping too, and may say when.
+    for (every_s, says_when, repositories) in [(2, false, 1), (64, false, 1), (300, false, 5), (300, true, 5)] {
+        let (rows, mut queue) = (events(60, repositories), Queue::new(PATIENCE, Progress::default(), Vec::new()));
+        let (mut taken, mut free_ms) = (Vec::new(), 0);
+        fill(&mut queue, &rows);
+        for now_ms in (0..every_s * 200).map(|second| second * 1_000) {
+            while let Some(flight) = queue.next(now_ms) {
+                let parked = if now_ms < free_ms {
+                    queue.land(&flight, Answer(429), if says_when { free_ms - now_ms } else { 0 }, now_ms)
+                } else {
+                    free_ms = now_ms + every_s * 1_000;
+                    taken.extend(revisions(&flight));
+                    queue.land(&flight, OK, 0, now_ms)
+                };
+                assert_eq!(parked, None, "one in {every_s} s");
+            }
+        }
+        assert_eq!(taken.len(), rows.len(), "one in {every_s} s");
+        assert!((0..repositories).all(|lane| taken.iter().filter(|one| *one % repositories == lane).is_sorted()));
+    }
+}
+
+#[test]
+fn a_gap_is_counted_whether_the_receiver_takes_it_or_not() {
+    for answer in [OK, Answer(400)] {
+        let mut queue = Queue::new(PATIENCE, Progress::default(), Vec::new());
+        run(&mut queue, &[Notice::Gap { after: at(0), through: at(5), incarnation: 1 }], 0..60, |_| answer);
+        assert_eq!((queue.progress().cursor, queue.progress().gaps), (at(5), 1));
     }
 }
 

@@ -8,8 +8,18 @@ pub struct Bad(pub &'static str);
 
 /// A value of the state file.
 pub trait Row: Sized {
-    /// Version byte written, and the only one read at this format level.
+    /// Version byte of the fields that [`Row::read`] reads.
     const VERSION: u8 = 1;
+
+    /// Version byte of this value: a later one only where it has something that the first cannot hold.
+    fn version(&self) -> u8 {
+        Self::VERSION
+    }
+
+    /// Reads the fields of a later version.
+    fn read_later(_version: u8, _from: &mut Reader<'_>) -> Result<Self, Bad> {
+        Err(UNKNOWN_VERSION)
+    }
 
     /// Writes the fields.
     fn write(&self, to: &mut Writer);
@@ -20,7 +30,7 @@ pub trait Row: Sized {
     /// The whole value.
     fn encode(&self) -> Vec<u8> {
         let mut writer = Writer(Vec::with_capacity(64));
-        writer.u8(Self::VERSION);
+        writer.u8(self.version());
         self.write(&mut writer);
         writer.0
     }
@@ -28,13 +38,15 @@ pub trait Row: Sized {
     /// Reads a whole value.
     fn decode(value: &[u8]) -> Result<Self, Bad> {
         let mut reader = Reader(value);
-        if reader.u8()? != Self::VERSION {
-            return Err(Bad("version byte is not known"));
-        }
-        let row = Self::read(&mut reader)?;
+        let version = reader.u8()?;
+        let row =
+            if version == Self::VERSION { Self::read(&mut reader) } else { Self::read_later(version, &mut reader) }?;
         if reader.0.is_empty() { Ok(row) } else { Err(Bad("bytes follow the last field")) }
     }
 }
+
+/// A value of another release, or none at all.
+pub(crate) const UNKNOWN_VERSION: Bad = Bad("version byte is not known");
 
 /// Appends fields.
 pub struct Writer(Vec<u8>);

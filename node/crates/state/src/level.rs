@@ -5,7 +5,7 @@
 //! `docs/storage-format.md`.
 
 /// Newest format level that this release understands.
-pub const FORMAT_LEVEL: u32 = 8;
+pub const FORMAT_LEVEL: u32 = 9;
 
 /// The level that brought placements, witnesses, and regions that hand over what they alone hold before they leave.
 pub(crate) const PLACEMENT_LEVEL: u32 = 3;
@@ -31,7 +31,10 @@ pub const DNS_LEVEL: u32 = 8;
 /// The level that brought events and webhooks.
 pub const EVENTS_LEVEL: u32 = 8;
 
-/// How many events are kept from that level on, unless somebody says otherwise.
+/// The level that counts the gaps of a webhook, and lets an operator take back what was to be sent again.
+pub const GAPS_LEVEL: u32 = 9;
+
+/// How many events are kept, unless somebody says otherwise.
 pub(crate) const EVENTS_KEPT: u64 = 1_000_000;
 
 /// For how long. Unit: milliseconds of cluster time.
@@ -200,7 +203,7 @@ pub(crate) fn rules(level: u32) -> Option<&'static Rules> {
         // What came before the sixth were commands, and rows that only they make.
         1..PEOPLE_LEVEL => Some(&LEVEL_1),
         PEOPLE_LEVEL..=SHARING_LEVEL => Some(&LEVEL_6),
-        DNS_LEVEL => Some(&LEVEL_8),
+        DNS_LEVEL..=GAPS_LEVEL => Some(&LEVEL_8),
         _ => None,
     }
 }

@@ -181,7 +181,13 @@ impl Courier {
     /// What the state should hear of now.
     pub(super) fn report(&self) -> Option<Report> {
         let is_due = !self.attempts.is_empty() || self.reported_at.elapsed() >= PASSED_EVERY;
-        let progress = is_due.then(|| self.queue.progress()).filter(|progress| *progress != self.reported)?;
+        let mut progress = is_due.then(|| self.queue.progress())?;
+        if self.shared.metadata.format_level() < state::GAPS_LEVEL {
+            progress.gaps = 0;
+        }
+        if progress == self.reported {
+            return None;
+        }
         let deliveries = Deliveries { progress, attempts: self.attempts.iter().copied().collect() };
         Some(Report { name: self.shared.name.clone(), fence: self.fence, deliveries })
     }

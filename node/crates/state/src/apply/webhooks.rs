@@ -8,6 +8,7 @@ use domain::event::{Kinds, Position};
 
 use super::{Entry, Stop, at_most, names};
 use crate::command::{HookChange, Report};
+use crate::level::GAPS_LEVEL;
 use crate::outcome::{Counted, Invalid};
 use crate::rows::{Deliveries, Egress, Subscription, Webhook};
 use crate::table::Error;
@@ -33,6 +34,7 @@ impl Entry<'_> {
         let before: Option<Webhook> = self.state.row(&webhook_key(name))?;
         let mut deliveries: Deliveries = self.state.row(&deliveries_key(name))?.unwrap_or_default();
         let (progress, newest) = (&mut deliveries.progress, event_log(self.state)?.newest);
+        let takes_back = self.meta.format_level >= GAPS_LEVEL;
         let hook = match (change, before) {
             (HookChange::Set { subscription, replaces }, before) => {
                 if before.as_ref().map(|hook| hook.changed) != *replaces {
@@ -60,6 +62,9 @@ impl Entry<'_> {
                 progress.cursor = Position::before(*from).min(newest);
                 progress.done.clear();
                 progress.parked.retain(|position| *position <= progress.cursor);
+                if takes_back {
+                    progress.again.retain(|position| progress.parked.contains(position));
+                }
                 hook
             }
             (HookChange::Redeliver(named), Some(hook)) => {
@@ -72,6 +77,10 @@ impl Entry<'_> {
             }
             (HookChange::Discard, Some(hook)) => {
                 progress.parked.clear();
+                if takes_back {
+                    progress.again.clear();
+                    progress.gaps = 0;
+                }
                 hook
             }
         };

@@ -47,7 +47,7 @@ pub enum HookChange {
     Replay(Revision),
     /// It sends these events once more; without any, those that are parked.
     Redeliver(Vec<Position>),
-    /// It forgets the events that are parked.
+    /// It forgets the events that are parked; since format level 9 also those to be sent once more, and its gaps.
     Discard,
 }
 

@@ -1,8 +1,9 @@
 //! Which commands a cluster takes at its format level, and while its states differ.
 
-use super::{Command, SetPolicy, Trust};
+use super::{Command, Events, SetPolicy, Trust};
 use crate::level::{
-    AUDIT_LEVEL, DNS_LEVEL, EVENTS_LEVEL, PEOPLE_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SHARING_LEVEL, TRUST_LEVEL,
+    AUDIT_LEVEL, DNS_LEVEL, EVENTS_LEVEL, GAPS_LEVEL, PEOPLE_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SHARING_LEVEL,
+    TRUST_LEVEL,
 };
 use crate::rows::Grant;
 
@@ -20,6 +21,9 @@ impl Command {
             ) => AUDIT_LEVEL,
             Command::OpenStore { bucket: Some(_), .. } => SHARING_LEVEL,
             Command::Dns(_) | Command::SetCertificate(_) => DNS_LEVEL,
+            Command::Events(Events::Report(reports)) if reports.iter().any(|one| one.deliveries.progress.gaps > 0) => {
+                GAPS_LEVEL
+            }
             Command::Events(_) => EVENTS_LEVEL,
             Command::Trust(Trust::Appoint { .. } | Trust::LogIn { .. }) => PEOPLE_LEVEL,
             // Releases before it do not know the action, and would grant the rest.

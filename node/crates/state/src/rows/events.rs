@@ -155,12 +155,14 @@ pub struct Progress {
     pub done: Vec<Position>,
     /// Events that the receiver fails on while it takes others.
     pub parked: Vec<Position>,
-    /// Events that an operator wants sent once more.
+    /// Events that are sent once more: an operator wants it, or they are parked for a receiver that was only busy.
     pub again: Vec<Position>,
     /// Events that the receiver took, ever.
     pub delivered: u64,
     /// Attempts that failed, ever.
     pub failed: u64,
+    /// How often events were gone before they were sent, since an operator discarded that.
+    pub gaps: u64,
 }
 
 /// One request to a receiver.

@@ -214,8 +214,21 @@ impl Row for Webhook {
 }
 
 impl Row for Deliveries {
+    fn version(&self) -> u8 {
+        if self.progress.gaps > 0 { 2 } else { 1 }
+    }
+
+    fn read_later(version: u8, from: &mut Reader<'_>) -> Result<Self, Bad> {
+        if version != 2 {
+            return Err(crate::codec::UNKNOWN_VERSION);
+        }
+        let mut row = Self::read(from)?;
+        row.progress.gaps = from.u64()?;
+        Ok(row)
+    }
+
     fn write(&self, to: &mut Writer) {
-        let Deliveries { progress: Progress { cursor, done, parked, again, delivered, failed }, attempts } = self;
+        let Deliveries { progress: Progress { cursor, done, parked, again, delivered, failed, gaps }, attempts } = self;
         write_position(to, cursor);
         for positions in [done, parked, again] {
             to.list(positions, write_position);
@@ -228,6 +241,9 @@ impl Row for Deliveries {
             to.u32(*took_ms);
             to.u32(*result);
         });
+        if *gaps > 0 {
+            to.u64(*gaps);
+        }
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, Bad> {
@@ -238,6 +254,7 @@ impl Row for Deliveries {
             again: from.list(read_position)?,
             delivered: from.u64()?,
             failed: from.u64()?,
+            gaps: 0,
         };
         let attempts = from.list(|from| {
             Ok(Attempt {

@@ -136,7 +136,7 @@ fn read_hook(kind: HookKind) -> Result<HookChange, Error> {
 }
 
 fn report(Report { name, fence, deliveries: Deliveries { progress, attempts } }: Report) -> log::HookReport {
-    let Progress { cursor, done, parked, again, delivered, failed } = progress;
+    let Progress { cursor, done, parked, again, delivered, failed, gaps } = progress;
     let [done, parked, again] = [done, parked, again].map(|all| all.into_iter().map(position).collect());
     let attempt = |Attempt { position: event, at_ms, took_ms, result }| log::HookAttempt {
         event: Some(position(event)),
@@ -145,16 +145,17 @@ fn report(Report { name, fence, deliveries: Deliveries { progress, attempts } }:
         result,
     };
     let (cursor, attempts) = (Some(position(cursor)), attempts.into_iter().map(attempt).collect());
-    log::HookReport { name, fence: fence.0, cursor, done, parked, again, delivered, failed, attempts }
+    log::HookReport { name, fence: fence.0, cursor, done, parked, again, delivered, failed, gaps, attempts }
 }
 
 fn read_report(message: log::HookReport) -> Result<Report, Error> {
-    let log::HookReport { name, fence, cursor, done, parked, again, delivered, failed, attempts } = message;
+    let log::HookReport { name, fence, cursor, done, parked, again, delivered, failed, gaps, attempts } = message;
     let [done, parked, again] = [done, parked, again].map(|all| all.into_iter().map(read_position).collect());
     let attempt = |log::HookAttempt { event, at_ms, took_ms, result }| {
         Ok(Attempt { position: read_position(some(event, "event")?), at_ms, took_ms, result })
     };
-    let progress = Progress { cursor: read_position(some(cursor, "cursor")?), done, parked, again, delivered, failed };
+    let progress =
+        Progress { cursor: read_position(some(cursor, "cursor")?), done, parked, again, delivered, failed, gaps };
     let attempts = attempts.into_iter().map(attempt).collect::<Result<_, Error>>()?;
     Ok(Report { name, fence: Revision(fence), deliveries: Deliveries { progress, attempts } })
 }

@@ -21,7 +21,7 @@ fn subscription() -> Subscription {
 
 fn deliveries() -> Deliveries {
     let [done, parked, again] = [10, 11, 12].map(|revision| vec![at(revision)]);
-    let progress = Progress { cursor: at(9), done, parked, again, delivered: 7, failed: 3 };
+    let progress = Progress { cursor: at(9), done, parked, again, delivered: 7, failed: 3, gaps: 0 };
     Deliveries { progress, attempts: vec![Attempt { position: at(10), at_ms: 1_000, took_ms: 5, result: 204 }] }
 }
 
@@ -101,9 +101,19 @@ fn certificate() -> String {
         + &row("certificate", &single(Space::Certificate), set)
 }
 
+fn gaps() -> String {
+    let mut deliveries = deliveries();
+    deliveries.progress.gaps = 2;
+    let change =
+        Events::Report(vec![Report { name: "ci".to_owned(), fence: Revision(8), deliveries: deliveries.clone() }]);
+    assert_eq!(read_events(events(&change)).unwrap(), change);
+    format!("report-gaps {}\n", encode_hex(&events(&change).encode_to_vec()))
+        + &row("deliveries-gaps", &deliveries_key("ci"), deliveries)
+}
+
 /// A line of `events_golden.txt` never changes; new lines may be added.
 #[test]
 fn golden_bytes_of_commands_and_rows_are_kept() {
-    let lines = commands() + &rows() + &certificate();
+    let lines = commands() + &rows() + &certificate() + &gaps();
     assert_eq!(lines, include_str!("events_golden.txt"), "\n{lines}");
 }

@@ -322,6 +322,7 @@ impl Author {
             9 | 10 => {
                 let mut deliveries = view.deliveries(&name).unwrap();
                 deliveries.progress.parked = vec![std::mem::replace(&mut deliveries.progress.cursor, newest)];
+                deliveries.progress.gaps += u64::from(view.meta().unwrap().unwrap().format_level >= crate::GAPS_LEVEL);
                 return Events::Report(vec![Report {
                     name,
                     fence: hook.map_or(Revision(1), |hook| hook.fence),

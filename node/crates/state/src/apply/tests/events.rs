@@ -3,9 +3,9 @@
 use domain::event::{Format, Kind, Kinds, Position};
 use domain::{NodeId, RegionId, Revision};
 
-use super::world::{World, child, digest, mint, put, repo, tag};
+use super::world::{World, child, digest, mint, policy, put, repo, tag};
 use crate::command::{Arrival, Command, Events, HeldCopy, HookChange, ManifestChild, Report};
-use crate::outcome::Invalid;
+use crate::outcome::{Invalid, Refusal};
 use crate::rows::{Deliveries, Event, Progress, RegionState, Subscription};
 use crate::view::{Presence, View};
 
@@ -161,6 +161,56 @@ fn only_the_newest_claim_moves_a_cursor() {
     assert_eq!(cursor_after(&mut world, new), Position::before(Revision(1)), "a report under way undoes no replay");
     world.done(hook(HookChange::Remove));
     assert_eq!(world.view().event_log().unwrap().recorded(), Kinds::USUAL);
+}
+
+#[test]
+fn what_was_to_be_sent_again_can_be_taken_back_and_gaps_are_counted_since_level_9() {
+    let mut world = World::born_at(8);
+    world.open(1, 1, 1);
+    world.stored(put("r", 100, &[], &["t"]));
+    let event = world.view().event_log().unwrap().newest;
+    world.done(hook(HookChange::Set { subscription: Box::new(subscription()), replaces: None }));
+    let progress = |world: &World| world.view().deliveries("ci").unwrap().progress;
+    let again_after = |world: &mut World, change| {
+        world.done(hook(HookChange::Redeliver(vec![event])));
+        world.done(hook(change));
+        progress(world).again.len()
+    };
+    let changes = || [HookChange::Discard, HookChange::Replay(Revision(99))];
+    let gaps = |world: &World| {
+        let progress = Progress { gaps: 2, parked: vec![event], again: vec![event], ..progress(world) };
+        let (fence, attempts) = (world.view().webhook("ci").unwrap().unwrap().fence, Vec::new());
+        let deliveries = Deliveries { progress, attempts };
+        Command::Events(Events::Report(vec![Report { name: "ci".to_owned(), fence, deliveries }]))
+    };
+    assert_eq!(changes().map(|change| again_after(&mut world, change)), [1, 1]);
+    assert_eq!(world.refused(gaps(&world)), Refusal::Level { needed: 9, in_force: 8 });
+    world.done(Command::RaiseFormat { level: 9 });
+    assert_eq!(changes().map(|change| again_after(&mut world, change)), [0, 0]);
+    world.done(gaps(&world));
+    world.done(hook(HookChange::Replay(Revision(99))));
+    assert_eq!((progress(&world).gaps, progress(&world).again), (2, vec![event]), "what stays parked is tried on");
+    world.done(hook(HookChange::Discard));
+    assert_eq!(progress(&world), Progress { cursor: event, ..Progress::default() });
+}
+
+#[test]
+fn what_operators_do_is_told_and_so_are_blobs_where_that_is_asked_for() {
+    let (mut world, region) = (World::three(), RegionId(3));
+    world.record("r", 1, 1);
+    let kinds = Some(Kinds::USUAL.or(Kinds::of(&[Kind::BlobDeleted])));
+    world.done(Command::Events(Events::Keep { events_max: None, age_ms_max: None, kinds }));
+    for (command, expected) in [
+        (Command::UnlinkBlob { repository: repo("r"), digest: digest(1) }, &["blob-deleted"][..]),
+        (Command::SetPolicy(policy("team")), &["policy-changed team"]),
+        (Command::SetCordoned { region, cordoned: true }, &["region-cordoned c"]),
+        (Command::SetCordoned { region, cordoned: true }, &[]),
+        (Command::SetCordoned { region, cordoned: false }, &["region-uncordoned c"]),
+        (Command::RemoveRegion { region, force: true }, &["region-left c"]),
+    ] {
+        world.done(command);
+        assert_eq!(told(&world), expected);
+    }
 }
 
 #[test]

@@ -27,7 +27,8 @@ const TRUSTING: Recorded = (4..=4, include_bytes!("recorded-4.log"), include_str
 const AUDITED: Recorded = (5..=5, include_bytes!("recorded-5.log"), include_str!("recorded-5.txt"));
 const PEOPLED: Recorded = (6..=6, include_bytes!("recorded-6.log"), include_str!("recorded-6.txt"));
 const SHARING: Recorded = (7..=7, include_bytes!("recorded-7.log"), include_str!("recorded-7.txt"));
-const NEWEST: Recorded = (8..=FORMAT_LEVEL, include_bytes!("recorded-8.log"), include_str!("recorded-8.txt"));
+const TELLING: Recorded = (8..=8, include_bytes!("recorded-8.log"), include_str!("recorded-8.txt"));
+const NEWEST: Recorded = (9..=FORMAT_LEVEL, include_bytes!("recorded-9.log"), include_str!("recorded-9.txt"));
 
 /// Length and bytes of each proposal.
 fn read_log(mut raw: Bytes) -> Vec<Proposal> {
@@ -86,11 +87,11 @@ fn a_recorded_log_comes_to_the_same_state_for_ever() {
     if std::env::var_os("LONGSHORE_RECORD").is_some() {
         let log = super::random::recording();
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/apply/tests");
-        std::fs::write(folder.join("recorded-8.log"), write_log(&log)).unwrap();
-        std::fs::write(folder.join("recorded-8.txt"), hashes(&log, NEWEST.0)).unwrap();
+        std::fs::write(folder.join("recorded-9.log"), write_log(&log)).unwrap();
+        std::fs::write(folder.join("recorded-9.txt"), hashes(&log, NEWEST.0)).unwrap();
         return;
     }
-    for (levels, log, expected) in [OLDER, OLD, TRUSTING, AUDITED, PEOPLED, SHARING, NEWEST] {
+    for (levels, log, expected) in [OLDER, OLD, TRUSTING, AUDITED, PEOPLED, SHARING, TELLING, NEWEST] {
         let now = hashes(&read_log(Bytes::from_static(log)), levels);
         assert_eq!(
             now, expected,
