@@ -392,7 +392,8 @@ fn failed() -> ExitCode {
     ExitCode::from(START_AGAIN)
 }
 
-/// Says that the node is not ready, and answers on until those who look at that send nobody here any more. Then lets other
+/// Says that the node is not ready, and answers on until those who look at that, and resolvers, send nobody here any more.
+/// Then lets other
 /// regions fetch what only this one holds, closes the clients' door and lets their requests end, and what these have left here
 /// be fetched too. Then it hands leadership on, ends the rooms, and Raft after a durable commit.
 async fn drain(house: &House, work: &Work) {
@@ -400,10 +401,17 @@ async fn drain(house: &House, work: &Work) {
     let lame_duck = Duration::from_millis(house.config().shutdown.lame_duck_ms.0);
     let mut handover_left = Duration::from_millis(house.config().shutdown.handover_ms_max.0);
     house.phase().drain();
+    let remembered = house.names().remembered().min(Duration::from_millis(house.config().shutdown.resolvers_ms_max.0));
+    if remembered > lame_duck {
+        tracing::info!(
+            wait_ms = remembered.as_millis(),
+            "clients are served until resolvers have forgotten this region"
+        );
+    }
     // Nobody was sent to a node without rooms.
     if house.phase().get().rooms().is_some() {
         work.unless_failed(async {
-            tokio::time::sleep(lame_duck).await;
+            tokio::time::sleep(lame_duck.max(remembered)).await;
             handover_left = house.await_handover(handover_left).await;
         })
         .await;

@@ -41,6 +41,7 @@ pub fn base(http: SocketAddr, peer: SocketAddr, data: &Path, profile: &str) -> S
     settings.set("raft.profile", quoted(profile));
     // Most tests end their regions one after the other, and nobody asks for their blobs again.
     settings.set("shutdown.lame_duck_ms", "0");
+    settings.set("shutdown.resolvers_ms_max", "0");
     settings.set("shutdown.handover_ms_max", "0");
     settings.set("log.format", "\"json\"");
     settings

@@ -293,8 +293,11 @@ sections! {
     /// Stopping.
     Shutdown in shutdown {
         /// How long after SIGTERM or SIGINT requests are answered on while /readyz is 503 already: the time in which a balancer
-        /// or the DNS notices. 0: none.
+        /// notices. 0: none.
         lame_duck_ms: Millis = Set("5000");
+        /// Where the nodes answer for the registry's name, that time lasts until resolvers have forgotten this region (the TTL
+        /// and 3 s), but no longer than this.
+        resolvers_ms_max: Millis = Set("35000");
         /// Longest wait for running requests after SIGTERM or SIGINT.
         drain_ms_max: Millis = Set("8000");
         /// Longest wait for other regions to fetch blobs that only this one holds. 0: none.

@@ -19,6 +19,7 @@ pub const KEYS: &[&str] = &[
     "log.level",
     "log.access",
     "shutdown.lame_duck_ms",
+    "shutdown.resolvers_ms_max",
     "shutdown.drain_ms_max",
     "shutdown.handover_ms_max",
 ];

@@ -5,8 +5,10 @@
 
 mod countries;
 mod door;
+mod fitness;
 pub(crate) mod keys;
 mod network;
+mod probe;
 mod round_trips;
 #[cfg(target_os = "linux")]
 mod tcp_info;
@@ -33,6 +35,7 @@ use state::view::Error;
 use tokio::sync::Notify;
 
 pub(crate) use self::door::Sockets;
+pub(crate) use self::fitness::Obstacle;
 use self::round_trips::{Report, Reports};
 use crate::certificate::Certificate;
 use crate::phase::{PhaseCell, Rooms};
@@ -85,34 +88,15 @@ struct Inner {
     countries: Switch<Arc<Atlas>>,
     reports: Reports,
     health: Mutex<Health>,
+    /// Which regions serve pulls at least, as this node alone sees it.
+    pulls: Mutex<Health>,
+    /// When this region was last known to be named.
+    named_at: Switch<Option<Instant>>,
     /// The view has all that the state had at this revision.
     revision: Switch<Revision>,
     /// What this node alone saw last.
     seen: Mutex<BTreeMap<RegionId, Seen>>,
     answered: Family<Answered, Counter>,
-}
-
-/// Why nobody is sent to a region.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Obstacle {
-    NoAddress,
-    NotReady,
-    Cordoned,
-    Leaving,
-    Unwell,
-}
-
-impl Obstacle {
-    /// For operators.
-    pub(crate) fn words(self) -> &'static str {
-        match self {
-            Obstacle::NoAddress => "its node names no address in dns.addresses",
-            Obstacle::NotReady => "it is not ready",
-            Obstacle::Cordoned => "it is cordoned",
-            Obstacle::Leaving => "it leaves",
-            Obstacle::Unwell => "it takes no pushes, has no valid certificate, or is not reached",
-        }
-    }
 }
 
 /// What is answered, and what is in the way of the regions that are not.
@@ -141,6 +125,8 @@ impl Names {
             countries: Switch::new(Arc::default()),
             reports: Reports::default(),
             health: Mutex::default(),
+            pulls: Mutex::default(),
+            named_at: Switch::new(None),
             revision: Switch::new(Revision(0)),
             seen: Mutex::default(),
             answered: Family::default(),
@@ -222,8 +208,28 @@ impl Names {
         if is_well && self.0.certificate.as_ref().is_none_or(Certificate::is_valid) { Seen::Well } else { Seen::Unwell }
     }
 
-    fn serves_pulls(&self) -> bool {
+    /// Whether a client that comes here can pull.
+    pub(crate) fn serves_pulls(&self) -> bool {
         Facts::gather(&self.0.phase.get()).readiness(Purpose::Pull).ready
+            && self.0.certificate.as_ref().is_none_or(Certificate::is_valid)
+    }
+
+    /// For how long resolvers may still send clients here, once this node says that it leaves. Not at all where they have no
+    /// other region to go to.
+    pub(crate) fn remembered(&self) -> Duration {
+        let Some(rooms) = self.0.phase.get().rooms() else { return Duration::ZERO };
+        let Ok(Shown { zone: Some(zone), regions }) = self.shown(&rooms) else { return Duration::ZERO };
+        let here = rooms.metadata.identity().region;
+        let has_others = regions.iter().any(|(row, reach, _)| row.id != here && !reach.registry.is_empty());
+        self.note_named(here);
+        let ago = self.0.named_at.get().filter(|_| has_others).map(|at| at.elapsed());
+        ago.map_or(Duration::ZERO, |ago| fitness::remembered(zone.served.ttl_s, 2 * LOOK_EVERY, ago))
+    }
+
+    fn note_named(&self, here: RegionId) {
+        if self.view().is_some_and(|view| view.is_fit(here)) {
+            self.0.named_at.set(Some(clock::now()));
+        }
     }
 
     /// Everything that is said of the name, and of each region.
@@ -269,20 +275,17 @@ impl Names {
         let mapped = state.dns_networks()?.into_iter().filter(|(_, to)| regions.iter().any(|(row, ..)| row.id == *to));
         let mapped: Vec<Block> = mapped.map(|(network, to)| Block::of(network, dns::Origin::Mapped(to))).collect();
         let here = rooms.metadata.identity().region;
-        // Where all are unwell this node may be cut off from them: whoever reaches it is best served here, if it can serve. Else
-        // those are left that nobody took out on purpose.
-        let is_any_fit = regions.iter().any(|(.., obstacle)| obstacle.is_none());
-        let serves_pulls = self.serves_pulls()
-            && regions.iter().any(|(row, _, obstacle)| row.id == here && *obstacle == Some(Obstacle::Unwell));
-        let is_left =
-            |id: RegionId, obstacle| !is_any_fit && obstacle == Some(Obstacle::Unwell) && (id == here) == serves_pulls;
-        let regions = regions.into_iter().map(|(row, reach, obstacle)| Region {
+        let named = {
+            let pulls = self.0.pulls.lock().unwrap_or_else(PoisonError::into_inner);
+            fitness::named(&Vec::from_iter(regions.iter().map(|(row, _, obstacle)| (*obstacle, pulls.is_well(row.id)))))
+        };
+        let regions = regions.into_iter().zip(named).map(|((row, reach, _), fit)| Region {
             id: row.id,
             name: row.name,
             place: Some(row.place).filter(|place| *place != Place::default()),
             addresses: reach.registry,
             servers: reach.servers,
-            fit: obstacle.is_none() || is_left(row.id, obstacle),
+            fit,
         });
         let (regions, countries, reports): (Vec<_>, _, _) =
             (regions.collect(), self.0.countries.get(), self.0.reports.all());
@@ -303,6 +306,7 @@ impl Names {
         }
         match rooms.metadata.local().and_then(|before| Ok((before.revision(), self.make(rooms)?))) {
             Ok((revision, view)) => {
+                self.note_named(rooms.metadata.identity().region);
                 self.0.view.set(view.map(Arc::new));
                 self.0.revision.set(revision);
             }
@@ -354,32 +358,21 @@ impl Names {
 
     /// Looks at the other regions, together with the other nodes that answer for the name.
     async fn look_around(self, rooms: Arc<Rooms>, tasks: Tasks) {
-        let mut served_pulls = None;
         loop {
             let next = clock::now() + LOOK_EVERY;
             let looks = tokio::select! {
-                looks = network::look(&rooms, self.own()) => looks,
+                looks = network::look(&rooms, self.own(), self.serves_pulls()) => looks,
                 () = tasks.cancelled() => return,
             };
             *self.0.seen.lock().unwrap_or_else(PoisonError::into_inner) = looks.own;
-            let is_changed = {
-                let now_ms = clock::elapsed_ms(self.0.began);
-                let mut health = self.0.health.lock().unwrap_or_else(PoisonError::into_inner);
-                health.retain(&looks.together.keys().copied().collect::<Vec<_>>());
-                let noted = looks.together.iter().filter(|(region, seen)| {
-                    let is_changed = health.note(**region, **seen, now_ms);
-                    if is_changed {
-                        tracing::info!(region_id = %region, ?seen, "clients are sent elsewhere, or there again");
-                    }
-                    is_changed
-                });
-                noted.count() > 0
-            };
-            let serves_pulls = self.serves_pulls();
-            if served_pulls.replace(serves_pulls) != Some(serves_pulls)
-                || is_changed
-                || self.0.lacks_key.load(Ordering::Relaxed)
-            {
+            let now_ms = clock::elapsed_ms(self.0.began);
+            let serve_otherwise = !note(&self.0.pulls, &looks.pulls, now_ms).is_empty();
+            let is_first = !self.has_looked();
+            let changed = note(&self.0.health, &looks.together, now_ms);
+            for (region, seen) in &changed {
+                tracing::info!(region_id = %region, ?seen, "clients are sent elsewhere, or there again");
+            }
+            if is_first || serve_otherwise || !changed.is_empty() || self.0.lacks_key.load(Ordering::Relaxed) {
                 self.0.stale.notify_one();
             }
             tokio::select! {
@@ -427,6 +420,16 @@ impl Names {
             }
         }
     }
+}
+
+/// Takes a look into account; gives the regions that stand otherwise now.
+fn note(health: &Mutex<Health>, look: &BTreeMap<RegionId, Seen>, now_ms: u64) -> Vec<(RegionId, Seen)> {
+    let mut health = health.lock().unwrap_or_else(PoisonError::into_inner);
+    health.retain(&look.keys().copied().collect::<Vec<_>>());
+    look.iter()
+        .map(|(region, seen)| (*region, *seen))
+        .filter(|(region, seen)| health.note(*region, *seen, now_ms))
+        .collect()
 }
 
 fn defence(settings: &Settings, secret: &[u8]) -> Defence {

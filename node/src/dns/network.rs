@@ -1,7 +1,7 @@
 //! Looks at the other regions: each node is asked how it is, and what it sees, and the door of its registry is tried.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use consensus::ChannelClass;
@@ -10,15 +10,17 @@ use domain::{NodeId, RegionId};
 use futures_util::future::join_all;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{LookAroundRequest, LookAroundResponse};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::probe;
 use super::round_trips::{Report, Reports};
 use crate::phase::Rooms;
 
-/// How long a node may take to answer, and its registry to take a connection.
+/// How long a node may take to answer.
 const LOOK_MAX: Duration = Duration::from_millis(1500);
-/// How long it may take to send its round trips, half a megabyte at most.
+/// And its registry after that: up to four round trips, half way round the earth.
+const PROBE_MAX: Duration = Duration::from_secs(2);
+/// How long a node may take to send its round trips, half a megabyte at most.
 const REPORT_MAX: Duration = Duration::from_secs(20);
 
 /// What was seen.
@@ -27,34 +29,36 @@ pub(super) struct Looks {
     pub(super) own: BTreeMap<RegionId, Seen>,
     /// By all nodes that can be heard and that look.
     pub(super) together: BTreeMap<RegionId, Seen>,
+    /// By this node, if pulls are enough.
+    pub(super) pulls: BTreeMap<RegionId, Seen>,
 }
 
 /// A node as it is looked at.
 struct Target {
     node: NodeId,
     region: RegionId,
-    /// Of its registry's door.
-    registry: Option<SocketAddr>,
+    /// Where clients are sent, under which name.
+    addresses: Vec<IpAddr>,
+    name: Option<String>,
+    /// Its public URL when it joined.
+    url: String,
 }
 
-/// The port of a registry's URL.
-fn port(url: &str) -> Option<u16> {
-    let (scheme, rest) = url.split_once("://")?;
-    let bracket = rest.rfind(']').unwrap_or(0);
-    match rest[bracket..].rsplit_once(':') {
-        Some((_, port)) => port.parse().ok(),
-        None => Some(if scheme == "http" { 80 } else { 443 }),
-    }
+/// What was seen of a node.
+struct Look {
+    seen: Seen,
+    serves_pulls: bool,
+    /// The regions that it finds unwell, if that counts.
+    unwell: Option<Vec<u32>>,
 }
 
 fn targets(rooms: &Rooms) -> Result<Vec<Target>, state::view::Error> {
     let (view, own) = (rooms.metadata.local()?, rooms.metadata.identity().node);
-    let mut targets = Vec::new();
+    let (mut targets, name) = (Vec::new(), view.dns_zone()?.map(|zone| zone.served.name));
     for node in view.nodes()?.into_iter().filter(|node| !node.removed && node.id != own) {
         let Some(region) = view.region(node.region)? else { continue };
-        let address = view.dns_region(region.id)?.registry.first().copied();
-        let registry = address.zip(port(&region.public_url)).map(SocketAddr::from);
-        targets.push(Target { node: node.id, region: region.id, registry });
+        let (addresses, name) = (view.dns_region(region.id)?.registry, name.clone());
+        targets.push(Target { node: node.id, region: region.id, addresses, name, url: region.public_url });
     }
     Ok(targets)
 }
@@ -66,30 +70,29 @@ async fn ask(rooms: &Rooms, node: NodeId, request: LookAroundRequest, within: Du
     asked.ok()?.ok().map(tonic::Response::into_inner)
 }
 
-/// How a node is, and what it says of others if that counts.
-async fn look_at(rooms: &Rooms, target: &Target) -> (Seen, Option<Vec<u32>>) {
-    let connects = async {
-        match target.registry {
-            Some(address) => matches!(timeout(LOOK_MAX, TcpStream::connect(address)).await, Ok(Ok(_))),
-            None => true,
-        }
-    };
-    let (said, is_reached) = tokio::join!(ask(rooms, target.node, LookAroundRequest::default(), LOOK_MAX), connects);
-    let seen = match &said {
-        Some(said) if said.is_leaving => Seen::Leaving,
-        Some(said) if said.is_well && is_reached => Seen::Well,
-        Some(_) | None => Seen::Unwell,
-    };
-    (seen, said.filter(|said| said.looks).map(|said| said.unwell))
+async fn look_at(rooms: &Rooms, Target { node, addresses, name, url, .. }: &Target) -> Look {
+    let said = ask(rooms, *node, LookAroundRequest::default(), LOOK_MAX).await.unwrap_or_default();
+    // Scheme and port may have changed since it joined; older releases do not say so.
+    let url = if said.public_url.is_empty() { url } else { &said.public_url };
+    let serves_pulls =
+        (said.is_well || said.serves_pulls) && probe::answers(url, name.as_deref(), addresses, PROBE_MAX).await;
+    let seen = if said.is_leaving { Seen::Leaving } else { seen_if(said.is_well && serves_pulls) };
+    Look { seen, serves_pulls, unwell: said.looks.then_some(said.unwell) }
 }
 
-/// Looks once. `itself` is how this node is.
-pub(super) async fn look(rooms: &Rooms, itself: Seen) -> Looks {
+fn seen_if(is_well: bool) -> Seen {
+    if is_well { Seen::Well } else { Seen::Unwell }
+}
+
+/// Looks once. `itself` and `serves_pulls` say how this node is.
+pub(super) async fn look(rooms: &Rooms, itself: Seen, serves_pulls: bool) -> Looks {
     let here = rooms.metadata.identity().region;
     let targets = targets(rooms).unwrap_or_default();
     let looked = join_all(targets.iter().map(|target| look_at(rooms, target))).await;
     let mut own = BTreeMap::from([(here, itself)]);
-    for (target, (seen, _)) in targets.iter().zip(&looked) {
+    let mut pulls = BTreeMap::from([(here, serves_pulls)]);
+    for (target, Look { seen, serves_pulls, .. }) in targets.iter().zip(&looked) {
+        *pulls.entry(target.region).or_default() |= serves_pulls;
         // A node that takes the place of another one is not well before it has.
         let known = own.entry(target.region).or_insert(*seen);
         *known = if *known == Seen::Unwell { *seen } else { *known };
@@ -97,14 +100,15 @@ pub(super) async fn look(rooms: &Rooms, itself: Seen) -> Looks {
     let together = own.iter().map(|(region, seen)| {
         let others = targets.iter().zip(&looked).filter(|(target, _)| target.region != *region);
         let told = others
-            .filter_map(|(_, (_, unwell))| unwell.as_ref())
+            .filter_map(|(_, look)| look.unwell.as_ref())
             .map(|unwell| if unwell.contains(&region.0) { Seen::Unwell } else { Seen::Well });
         // A region knows best that it is not well, but only others know whether it can be reached.
         let all: Vec<Seen> =
             if *region == here && *seen != Seen::Well { vec![*seen] } else { told.chain([*seen]).collect() };
         (*region, Seen::together(&all))
     });
-    Looks { together: together.collect(), own }
+    let pulls = pulls.into_iter().map(|(region, serves)| (region, seen_if(serves))).collect();
+    Looks { together: together.collect(), own, pulls }
 }
 
 /// Fetches what other regions measured since they were asked last; whether there was something. Apart from the looks, so that
@@ -125,23 +129,4 @@ pub(super) async fn fetch_reports(rooms: &Rooms, reports: &Reports) -> bool {
         }
     });
     join_all(fetched).await.iter().any(Option::is_some)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::port;
-
-    #[test]
-    fn a_url_has_a_port_also_where_it_names_none() {
-        for (url, expected) in [
-            ("https://registry.example.com", Some(443)),
-            ("http://registry.example.com", Some(80)),
-            ("https://registry.example.com:8443", Some(8443)),
-            ("https://[2001:db8::1]", Some(443)),
-            ("http://[2001:db8::1]:5000", Some(5000)),
-            ("registry.example.com", None),
-        ] {
-            assert_eq!(port(url), expected, "{url}");
-        }
-    }
 }

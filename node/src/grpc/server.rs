@@ -236,7 +236,7 @@ impl Admin for AdminService {
     }
 
     async fn look_around(&self, request: Request<LookAroundRequest>) -> Result<Response<LookAroundResponse>, Status> {
-        Ok(Response::new(server_dns::look_around(self.0.names(), request.get_ref())))
+        Ok(Response::new(server_dns::look_around(self.0.names(), self.0.config().public_url(), request.get_ref())))
     }
 
     async fn set_policy(&self, request: Request<SetPolicyRequest>) -> Result<Response<SetPolicyResponse>, Status> {

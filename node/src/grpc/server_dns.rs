@@ -20,7 +20,7 @@ use crate::dns::{Names, Obstacle, Shown, keys};
 use crate::phase::Rooms;
 
 /// How this node is, and which regions it finds unwell.
-pub(super) fn look_around(names: &Names, request: &LookAroundRequest) -> LookAroundResponse {
+pub(super) fn look_around(names: &Names, public_url: String, request: &LookAroundRequest) -> LookAroundResponse {
     let own = names.own();
     LookAroundResponse {
         revision: names.revision().0,
@@ -28,6 +28,8 @@ pub(super) fn look_around(names: &Names, request: &LookAroundRequest) -> LookAro
         is_leaving: own == Seen::Leaving,
         unwell: names.unwell().into_iter().map(|region| region.0).collect(),
         looks: names.looks(),
+        serves_pulls: names.serves_pulls(),
+        public_url,
         round_trips: request.round_trips_unless.and_then(|known| round_trips(names, known)),
     }
 }

@@ -21,18 +21,22 @@ pub(crate) fn server(cluster: &Cluster, region: usize) -> SocketAddr {
     SocketAddr::new(address(region), cluster.regions[0].operator.port())
 }
 
+fn settings(cluster: &Cluster, index: usize) -> Vec<(&'static str, String)> {
+    let port = cluster.regions[index].http.port();
+    vec![
+        ("http.listen", quoted(format!("0.0.0.0:{port}"))),
+        ("http.plain", "true".to_owned()),
+        ("http.public_url", quoted(format!("http://127.0.0.1:{port}"))),
+        ("dns.listen", quoted(server(cluster, index))),
+        ("dns.addresses", format!("[{}]", quoted(address(index)))),
+    ]
+}
+
 /// Three regions; `more` gives further settings for each.
 pub(crate) async fn start(options: Options, more: impl Fn(&Cluster, usize) -> Vec<(&'static str, String)>) -> Cluster {
     let mut cluster = Cluster::unborn(3, options).await;
     for index in 0..3 {
-        let port = cluster.regions[index].http.port();
-        let mut settings = vec![
-            ("http.listen", quoted(format!("0.0.0.0:{port}"))),
-            ("http.plain", "true".to_owned()),
-            ("http.public_url", quoted(format!("http://127.0.0.1:{port}"))),
-            ("dns.listen", quoted(server(&cluster, index))),
-            ("dns.addresses", format!("[{}]", quoted(address(index)))),
-        ];
+        let mut settings = settings(&cluster, index);
         let more = more(&cluster, index);
         settings.retain(|(key, _)| more.iter().all(|(other, _)| other != key));
         settings.extend(more);
@@ -90,7 +94,9 @@ async fn await_left_out(cluster: &Cluster, regions: &[usize], client: IpAddr, ou
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_are_sent_where_it_is_near_and_well() {
     let allowed = vec!["cannot be reached", "unreachable", "no answer", "cannot be fetched", "is not reached"];
-    let mut cluster = start(Options { allowed, ..Options::default() }, |_, _| Vec::new()).await;
+    let waits =
+        |_: &Cluster, index| Vec::from_iter((index == 1).then(|| ("shutdown.resolvers_ms_max", "600000".to_owned())));
+    let mut cluster = start(Options { allowed, ..Options::default() }, waits).await;
     let client = IpAddr::from([10, 81, 3, 4]);
     cli(&cluster, 0, &["dns", "set", NAME, "--ttl", "5s"]);
     cli(&cluster, 1, &["dns", "map", "tokyo", "10.81.0.0/16"]);
@@ -140,8 +146,20 @@ async fn clients_are_sent_where_it_is_near_and_well() {
     let why = json(&cluster, &["dns", "why", "10.81.3.4", "--json"]);
     assert_eq!((&why["rule"], &why["network"]), (&"mapping".into(), &"10.81.3.0/24".into()), "{why}");
     cluster.restart(1);
-    await_answer(&cluster, &[0, 2], client, 1).await;
+    await_answer(&cluster, &[0, 1, 2], client, 1).await;
+    serves_on_while_it_stops(&mut cluster, client).await;
     cluster.finish().await;
+}
+
+/// Virginia is left out when it is to stop, and serves those whose resolvers still know it.
+async fn serves_on_while_it_stops(cluster: &mut Cluster, client: IpAddr) {
+    cli(cluster, 1, &["dns", "set", NAME, "--ttl", "10m"]);
+    cluster.regions[1].process().terminate();
+    await_left_out(cluster, &[0, 1, 2], client, 1).await;
+    let registry = Client::new(format!("{}:{}", address(1), cluster.regions[1].http.port()));
+    let answer = registry.send(Ask::new(http::Method::GET, "/v2/")).await.expect("it answers");
+    assert_eq!((answer.status, answer.header("connection")), (http::StatusCode::OK, "close"));
+    cluster.kill(1);
 }
 
 /// A region that the others do not reach is left out by them; whoever reaches nobody else is served by itself.
@@ -165,6 +183,32 @@ async fn a_region_that_is_cut_off_is_named_by_itself_alone() {
     .await;
     mesh.heal(2);
     await_answer(&cluster, &[0, 1], client, 2).await;
+    cluster.finish().await;
+}
+
+/// No disk has room, so no region is well: all are named as before, but for one that is dead.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn where_no_region_takes_pushes_clients_still_pull_from_the_nearest() {
+    let allowed = vec!["cannot be reached", "unreachable", "no answer", "is not reached", "reserve"];
+    let mut cluster = start(Options { allowed, ..Options::default() }, |_, _| Vec::new()).await;
+    let client = IpAddr::from([10, 81, 3, 4]);
+    cli(&cluster, 0, &["dns", "set", NAME]);
+    cli(&cluster, 0, &["dns", "map", "tokyo", "10.81.0.0/16"]);
+    cli(&cluster, 0, &["cordon", "paris"]);
+    for region in 1..3 {
+        cluster.stop(region).await;
+        let full = ("storage.reserve_bytes", quoted("1000000GiB"));
+        cluster.configure(region, &[settings(&cluster, region), vec![full]].concat());
+        cluster.restart(region);
+    }
+    wait::until("no region to be well", PATIENCE, || async {
+        let page = String::from_utf8_lossy(&run(&cluster, 1, &["dns", "show"]).stdout).into_owned();
+        if page.matches("it takes no pushes").count() == 2 { Ok(()) } else { Err(page) }
+    })
+    .await;
+    await_answer(&cluster, &[0, 1, 2], client, 2).await;
+    cluster.kill(2);
+    await_answer(&cluster, &[0, 1], client, 1).await;
     cluster.finish().await;
 }
 

@@ -136,6 +136,11 @@ impl View {
         }
     }
 
+    /// Whether clients are sent to a region because it is fit.
+    pub fn is_fit(&self, id: RegionId) -> bool {
+        self.regions.iter().any(|region| region.id == id && region.fit)
+    }
+
     fn place_of(&self, id: RegionId) -> Option<Place> {
         self.regions.iter().find(|region| region.id == id)?.place
     }

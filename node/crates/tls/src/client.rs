@@ -4,9 +4,11 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
@@ -74,11 +76,21 @@ impl Client {
         Client::of(roots, protocol)
     }
 
+    /// Believes anybody, and so keeps nothing secret: only for asking whether somebody answers at all.
+    pub fn credulous(protocol: Protocol) -> Result<Client, TrustError> {
+        let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+        let anybody = Arc::new(Anybody(provider().signature_verification_algorithms));
+        Ok(Client::with(builder.dangerous().with_custom_certificate_verifier(anybody).with_no_client_auth(), protocol))
+    }
+
     fn of(roots: RootCertStore, protocol: Protocol) -> Result<Client, TrustError> {
         let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-        let mut config = builder.with_root_certificates(roots).with_no_client_auth();
+        Ok(Client::with(builder.with_root_certificates(roots).with_no_client_auth(), protocol))
+    }
+
+    fn with(mut config: ClientConfig, protocol: Protocol) -> Client {
         config.alpn_protocols = vec![protocol.name().to_vec()];
-        Ok(Client(TlsConnector::from(Arc::new(config))))
+        Client(TlsConnector::from(Arc::new(config)))
     }
 
     /// The client's part of the handshake with `host`, a name or an address without its port. Give it a deadline.
@@ -91,6 +103,45 @@ impl Client {
         let name = ServerName::try_from(bare.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         self.0.connect(name, stream).await
+    }
+}
+
+/// Takes any certificate whose key the server holds.
+#[derive(Debug)]
+struct Anybody(WebPkiSupportedAlgorithms);
+
+impl ServerCertVerifier for Anybody {
+    fn verify_server_cert(
+        &self,
+        _own: &CertificateDer<'_>,
+        _others: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signed, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signed, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
     }
 }
 
@@ -149,6 +200,8 @@ mod tests {
         server.show(&old_pair);
         let client = trusting(&old, Protocol::Http1);
         assert!(met(&client, &server, "old.example.com").await.expect_err("it is over").contains("Expired"));
+        let credulous = Client::credulous(Protocol::Http1).expect("a client");
+        assert_eq!(met(&credulous, &server, "a.example.com").await, Ok(Protocol::Http1));
     }
 
     #[test]

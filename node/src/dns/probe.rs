@@ -1,0 +1,87 @@
+//! Asks the registry of a region as a client would: at each address that is answered for it, on a new connection, through
+//! whatever stands before its door.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http::header::CONNECTION;
+use http::{Request, StatusCode, Uri};
+use tls::{Client, Protocol, Web};
+
+/// A node need not know the authority that clients believe; whether its own certificate is valid each region says itself.
+static CLIENT: LazyLock<Option<Client>> = LazyLock::new(|| Client::credulous(Protocol::Http1).ok());
+
+/// What is asked of a region with this public URL, and at which port. Clients come under the registry's `name`.
+fn question(url: &str, name: Option<&str>) -> Option<(Uri, u16)> {
+    let url: Uri = url.parse().ok()?;
+    let (scheme, host) = (url.scheme_str()?, name.or(url.host())?);
+    let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+    let usual = if scheme == "http" { 80 } else { 443 };
+    Some((format!("{scheme}://{host}{port}/healthz").parse().ok()?, url.port_u16().unwrap_or(usual)))
+}
+
+/// Whether it answers there; none where this machine has no way to such an address.
+async fn answers_at(uri: &Uri, address: SocketAddr, within: Duration) -> Option<bool> {
+    let web = Web::only_to(CLIENT.clone(), move || Box::pin(async move { Ok(vec![address]) }));
+    let request = Request::get(uri).header(CONNECTION, "close").body(String::new()).ok()?;
+    match tokio::time::timeout(within, web.ask(request)).await {
+        Ok(Ok(response)) => Some(response.status() == StatusCode::OK),
+        Ok(Err(error)) => match error.cause().downcast_ref().map(io::Error::kind) {
+            Some(ErrorKind::NetworkUnreachable | ErrorKind::AddrNotAvailable) => None,
+            _ => Some(false),
+        },
+        Err(_) => Some(false),
+    }
+}
+
+/// Whether it answers at all addresses that can be tried from here, and these are some. A node without IPv6 says nothing of those.
+pub(super) async fn answers(url: &str, name: Option<&str>, addresses: &[IpAddr], within: Duration) -> bool {
+    let Some((uri, port)) = question(url, name).filter(|_| !addresses.is_empty()) else { return true };
+    let all = join_all(addresses.iter().map(|address| answers_at(&uri, (*address, port).into(), within))).await;
+    all.contains(&Some(true)) && !all.contains(&Some(false))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_url_has_a_port_also_where_it_names_none() {
+        for (url, name, asked, port) in [
+            ("https://paris.example.com", Some("example.com"), "https://example.com/healthz", 443),
+            ("http://paris.example.com", None, "http://paris.example.com/healthz", 80),
+            ("https://[2001:db8::1]", None, "https://[2001:db8::1]/healthz", 443),
+            ("http://[2001:db8::1]:5000", Some("example.com"), "http://example.com:5000/healthz", 5000),
+        ] {
+            assert_eq!(question(url, name), Some((asked.parse().unwrap(), port)), "{url}");
+        }
+        assert_eq!(question("registry.example.com", None), None);
+    }
+
+    #[tokio::test]
+    async fn a_door_that_only_takes_connections_is_not_well_and_every_address_counts() {
+        let door = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", door.local_addr().unwrap());
+        let [open, closed] = [1, 2].map(|last| IpAddr::from([127, 0, 0, last]));
+        for (says, addresses, expected) in [
+            ("HTTP/1.1 200 OK\r\n\r\n", &[open][..], true),
+            ("HTTP/1.1 200 OK\r\n\r\n", &[open, closed], false),
+            ("HTTP/1.1 502 Bad Gateway\r\n\r\n", &[open], false),
+            ("", &[open], false),
+        ] {
+            let serves = async {
+                let (mut stream, _) = door.accept().await.unwrap();
+                assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
+                stream.write_all(says.as_bytes()).await.unwrap();
+            };
+            let (is_well, ()) = tokio::join!(answers(&url, None, addresses, Duration::from_mins(1)), serves);
+            assert_eq!(is_well, expected, "{says:?} at {addresses:?}");
+        }
+    }
+}
