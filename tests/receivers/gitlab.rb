@@ -16,7 +16,9 @@ class Receiver < Grape::API
     end
   end
   post do
-    params[:events].each { |event| puts "#{event[:action]} #{event[:target].fetch(:tag, 'manifest')}" }
+    params[:events].each do |event|
+      puts [event[:action], *%i[repository tag digest].map { |field| event[:target].fetch(field, '-') }].join(' ')
+    end
     status 200
     {}
   end

@@ -29,10 +29,24 @@ use crate::content::Random;
 pub enum Does {
     /// It answers with this status; a redirect leads to `/elsewhere`.
     Answer(u16),
+    /// It answers 200, and keeps no note of the request.
+    Forget,
     /// It never answers.
     Hang,
     /// It closes the connection.
     Reset,
+}
+
+impl Does {
+    /// Three times in ten 500, a hang or a reset.
+    pub fn by_chance(random: &mut Random) -> Does {
+        match random.below(10) {
+            0 => Does::Answer(500),
+            1 => Does::Hang,
+            2 => Does::Reset,
+            _ => Does::Answer(200),
+        }
+    }
 }
 
 /// A request.
@@ -96,6 +110,7 @@ impl Shared {
                     .body(String::new())
                     .expect("a status"))
             }
+            Does::Forget => Ok(Response::new(String::new())),
             Does::Hang => std::future::pending().await,
             Does::Reset => Err("reset".to_owned()),
         }
@@ -164,12 +179,7 @@ impl Receiver {
     /// From now on it answers 500, hangs or resets three times in ten.
     pub fn misbehave(&self, seed: u64) {
         let mut random = Random::new(seed);
-        self.behave(move |_| match random.below(10) {
-            0 => Does::Answer(500),
-            1 => Does::Hang,
-            2 => Does::Reset,
-            _ => Does::Answer(200),
-        });
+        self.behave(move |_| Does::by_chance(&mut random));
     }
 
     /// The requests to a path that it answered with a success, in order.

@@ -2,18 +2,22 @@
 //! by itself.
 
 use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 
 use http::{Method, StatusCode};
 use serde_json::Value;
 use tests::client::{self, Ask, Open};
 use tests::cluster::{Cluster, Options, PATIENCE};
+use tests::content::sha256;
 use tests::image::{Image, Manifest};
 use tests::metrics::metric;
 use tests::operator::Operator;
 use tests::receiver::Does;
-use tests::registry::Registry;
-use tests::{scale, wait};
+use tests::registry::{Registry, patiently};
+use tests::{binaries, scale, wait};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 async fn get(registry: &Registry, path: &str) -> Value {
     let answer = registry.expect(Ask::new(Method::GET, path), StatusCode::OK).await.expect("an answer");
@@ -33,6 +37,23 @@ async fn read_until(stream: &mut Open, words: &str) -> String {
         said.push_str(&String::from_utf8_lossy(&piece.expect("it ends cleanly")));
     }
     said
+}
+
+/// `events --follow` prints what there is, and then what happens.
+async fn follow(operator: &Operator, put_v5: impl Future<Output = ()>) {
+    let mut cli = tokio::process::Command::from(binaries::cli());
+    cli.args("events --follow --from 1 --kind tag-moved --prefix team --json --endpoint".split(' ')).arg(&operator.0);
+    let mut cli = cli.stdout(Stdio::piped()).kill_on_drop(true).spawn().expect("it runs");
+    let mut lines = BufReader::new(cli.stdout.take().expect("a pipe")).lines();
+    let mut has = async |tag: &str| {
+        let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.expect("in time").expect("read");
+        assert_eq!(serde_json::from_str::<Value>(&line.expect("a line")).expect("JSON")["tag"], tag);
+    };
+    for tag in ["v1", "v2", "v3", "v4"] {
+        has(tag).await;
+    }
+    put_v5.await;
+    has("v5").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,6 +107,7 @@ async fn a_reader_goes_on_in_any_region_and_sees_only_what_it_may_pull() {
     operator.run("robot remove reader").await;
     put("team/app", "v4").await;
     assert!(!read_until(&mut resumed, "\"v4\"").await.contains("data: "), "it ends with its reader's rights");
+    follow(&operator, put("team/app", "v5")).await;
     // A node that stops does not wait for it.
     let _open = cluster.at(0).open(stream).await.expect("a stream");
     cluster.finish().await;
@@ -96,6 +118,22 @@ async fn await_remark(operator: &Operator, words: &str) {
         operator.attempt("status").await.and_then(|said| if said.contains(words) { Ok(()) } else { Err(said) })
     };
     wait::until(words, PATIENCE, look).await;
+}
+
+/// Whether a file of a store has the bytes of a digest.
+fn lies_in(store: &Path, digest: &str) -> bool {
+    let mut files = std::fs::read_dir(store.join(&digest["sha256:".len()..][..3])).into_iter().flatten().flatten();
+    files.any(|file| std::fs::read(file.path()).is_ok_and(|bytes| sha256(&bytes) == digest))
+}
+
+/// Under its number as tag; every other one below an index.
+async fn push_numbered(registry: &Registry, number: usize, image: &Image) {
+    registry.push_image_patiently("app", &image.manifest.digest, image, PATIENCE).await.expect("pushed");
+    let (tag, index) = (number.to_string(), Manifest::index(&[&image.manifest]));
+    let tagged = if number.is_multiple_of(2) { &index } else { &image.manifest };
+    patiently(tokio::time::Instant::now() + PATIENCE, || registry.put_manifest("app", &tag, tagged))
+        .await
+        .expect("put");
 }
 
 /// Waits until tokyo, which is cut off, needs a snapshot.
@@ -125,11 +163,8 @@ async fn a_region_that_is_ready_has_the_image_also_after_a_cut_a_snapshot_and_a_
     receiver.behave(move |request| {
         let ((images, ready, early), event) = (&own, request.json()["data"].take());
         let number: usize = event["tag"].as_str().and_then(|tag| tag.parse().ok()).expect("a number");
-        for hex in images[number].blobs.iter().map(|blob| blob.digest().replace("sha256:", "")) {
-            let mut files = std::fs::read_dir(store.join(&hex[..3])).into_iter().flatten().flatten();
-            if event["region"] != "tokyo" || !files.any(|file| file.file_name().to_string_lossy().starts_with(&hex)) {
-                early.lock().expect("whole").push(event.clone());
-            }
+        if event["region"] != "tokyo" || !images[number].blobs.iter().all(|blob| lies_in(&store, &blob.digest())) {
+            early.lock().expect("whole").push(event.clone());
         }
         ready.lock().expect("whole").insert(number);
         Does::Answer(200)
@@ -145,11 +180,7 @@ async fn a_region_that_is_ready_has_the_image_also_after_a_cut_a_snapshot_and_a_
     };
     let push = async |cluster: &Cluster, numbers: std::ops::Range<usize>| {
         for number in numbers {
-            cluster
-                .at(0)
-                .push_image_patiently("app", &number.to_string(), &images[number], PATIENCE)
-                .await
-                .expect("pushed");
+            push_numbered(&cluster.at(0), number, &images[number]).await;
         }
     };
     // It knows the tags long before it has their bytes.
@@ -175,7 +206,8 @@ async fn a_region_that_is_ready_has_the_image_also_after_a_cut_a_snapshot_and_a_
     all_ready(count).await;
     cluster.cut(2);
     for (number, image) in images.iter().enumerate() {
-        cluster.at(2).pull_image("app", &number.to_string(), image).await.expect("it needs nobody else");
+        cluster.at(2).manifest("app", &number.to_string()).await.expect("it knows the tag");
+        cluster.at(2).pull_image("app", &image.manifest.digest, image).await.expect("it needs nobody else");
     }
     cluster.heal(2);
     cluster.finish().await;

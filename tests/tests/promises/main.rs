@@ -35,4 +35,5 @@ mod show15_index_lost;
 mod show16_broken_links;
 mod show17_recover;
 mod show18_keeping;
+mod webhook_outage;
 mod webhooks;

@@ -49,9 +49,10 @@ async fn every_push_is_told_while_owners_are_killed_and_the_receiver_misbehaves(
     let (seed, pushes) = (scale::seed("webhooks"), scale::scaled(300, 10_000));
     let (mut cluster, operator, receiver) = start(3, Options::default()).await;
     receiver.misbehave(seed);
-    // The threshold is beyond all bad luck: nothing here is poison.
-    let how = "--kind tag-moved --timeout 200ms --backoff 100ms --threshold 50";
+    // One event in six million fails so often in a row that it is taken for poison.
+    let how = "--kind tag-moved --timeout 200ms --backoff 100ms";
     operator.run(&format!("webhook add all {}/all {how}", receiver.url)).await;
+    operator.run(&format!("webhook add bound {}/bound {how} --region tokyo", receiver.url)).await;
     let (registry, done) = (&cluster.rotating(), &AtomicU64::new(0));
     let write = |writer| async move {
         // A hundred a second together.
@@ -72,9 +73,9 @@ async fn every_push_is_told_while_owners_are_killed_and_the_receiver_misbehaves(
             let is_due =
                 || async { (done.load(Ordering::Relaxed) >= round * every).then_some(()).ok_or_else(String::new) };
             wait::until("more pushes", PATIENCE, is_due).await;
-            let leader = cluster.leader().await;
-            cluster.kill(leader);
-            cluster.restart(leader);
+            let owners = BTreeSet::from([cluster.leader().await, 2]);
+            owners.iter().for_each(|owner| cluster.kill(*owner));
+            owners.iter().for_each(|owner| cluster.restart(*owner));
             cluster.await_ready().await;
         }
     };
@@ -87,27 +88,59 @@ async fn every_push_is_told_while_owners_are_killed_and_the_receiver_misbehaves(
         [done.load(Ordering::Relaxed); 2],
         "one event for each push"
     );
-    let twice = receiver::compare(&receiver.events("/all"), &events).expect("all came, and in order");
-    println!("{} pushes, {twice} told twice", events.len());
+    let twice = ["/all", "/bound"].map(|path| receiver::compare(&receiver.events(path), &events).expect(path));
+    println!("{} pushes; told twice by the leader and by tokyo: {twice:?}", events.len());
+    // A small run has ten times the kills for each push. A full one needs a machine that keeps the pace.
+    assert!(pushes < 3_000 || twice.iter().all(|twice| twice * 50 <= events.len()), "more than 2 % came twice");
     cluster.assert_same_state(PATIENCE).await;
+
+    // The leader sends for a region that has left.
+    cluster.kill(2);
+    cluster.await_pushable(&cluster.regions[0]).await;
+    wait::until("tokyo to be taken out", PATIENCE, || operator.attempt("leave tokyo --force --yes")).await;
+    let (registry, manifest) = (cluster.at(0), Manifest::bare(1, 100));
+    patiently(Instant::now() + PATIENCE, || registry.put_manifest("late", "late", &manifest)).await.expect("put");
+    delivered(&operator).await;
+    assert!(field(&receiver.events("/bound"), "tag").contains(&"late".to_owned()));
     cluster.finish().await;
 }
 
-/// What the formats of other registries made of a push, a mount, and the deletions of a tag and a manifest.
+/// A value with every text that is not empty as "text", and every whole number as 0.
+fn shape(value: &Value) -> Value {
+    match value {
+        Value::Object(fields) => fields.iter().map(|(name, field)| (name.clone(), shape(field))).collect(),
+        Value::String(text) if !text.is_empty() => "text".into(),
+        Value::Number(number) if number.is_u64() => 0.into(),
+        other => other.clone(),
+    }
+}
+
+/// What the formats of other registries made of a push, a mount, and the deletions of a tag and a manifest. Names and types of
+/// ACR's fields: "Azure Container Registry webhook reference", the push and the deletion of an image.
 fn check_foreign_formats(receiver: &Receiver, manifest: &Manifest) {
     let (digest, size) = (&manifest.digest, manifest.body.len());
     let mut pushed = json!({ "mediaType": MANIFEST, "size": size, "length": size, "digest": digest, "repository": "team/app", "tag": "v1" });
     let deleted = json!({ "mediaType": MANIFEST, "digest": digest, "repository": "team/app" });
     let acr: Vec<_> = receiver.taken("/acr").iter().map(Received::json).collect();
     assert_eq!(field(&acr, "action"), ["push", "delete"]);
-    assert_eq!([&acr[0]["target"], &acr[1]["target"]], [&pushed, &deleted]);
+    let arrived: Vec<_> = receiver.taken("/acr-here").iter().map(Received::json).collect();
+    assert_eq!(field(&arrived, "action"), ["push", "delete"]);
+    for said in [&acr, &arrived] {
+        let (text, request) = ("text", json!({ "id": "text", "host": "text", "method": "text", "useragent": "text" }));
+        let targets = [
+            json!({ "mediaType": text, "size": 0, "digest": text, "length": 0, "repository": text, "tag": text }),
+            json!({ "mediaType": text, "digest": text, "repository": text }),
+        ];
+        let documented = targets.map(
+            |target| json!({ "id": text, "timestamp": text, "action": text, "target": target, "request": request }),
+        );
+        assert_eq!([shape(&said[0]), shape(&said[1])], documented);
+        assert_eq!([&said[0]["target"], &said[1]["target"]], [&pushed, &deleted]);
+        assert_eq!([&said[0]["request"]["method"], &said[1]["request"]["method"]], ["PUT", "DELETE"]);
+        assert!(field(said, "timestamp").iter().all(|time| time.find('T') == Some(10) && time.ends_with('Z')));
+    }
     let ids = field(&acr, "id");
     assert!(ids[0] != ids[1] && ids[0].split('-').map(str::len).eq([8, 4, 4, 4, 12]), "UUIDs: {ids:?}");
-    let keys = |object: &Value| object.as_object().expect("an object").keys().cloned().collect::<Vec<_>>().join(" ");
-    assert_eq!(
-        [keys(&acr[0]), keys(&acr[1]["request"])],
-        ["action id request target timestamp", "host id method useragent"]
-    );
     let requests = receiver.taken("/gitlab");
     assert_eq!(requests[0].header("content-type"), "application/vnd.docker.distribution.events.v1+json");
     assert_eq!(requests[0].header("authorization"), "a-header-secret");
@@ -138,6 +171,7 @@ async fn each_format_says_it_in_its_own_words_signed_and_no_secret_lies_in_clear
         ("none", "--prefix tea"),
         ("gitlab", "--preset gitlab --header Authorization:a-header-secret"),
         ("acr", "--preset acr"),
+        ("acr-here", "--preset acr --region paris"),
         ("mounts", "--format docker-v2 --kind blob-mounted"),
     ] {
         operator.run(&add(name, how)).await;
@@ -146,6 +180,8 @@ async fn each_format_says_it_in_its_own_words_signed_and_no_secret_lies_in_clear
     registry.push_image("team/app", "v1", &image).await.expect("pushed");
     let mount = format!("/v2/other/blobs/uploads/?mount={}&from=team/app", image.blobs[1].digest());
     registry.expect(Ask::new(Method::POST, mount), StatusCode::CREATED).await.expect("mounted");
+    let has_arrived = || async { receiver.taken("/acr-here").pop().ok_or_else(String::new) };
+    wait::until("the image to arrive", PATIENCE, has_arrived).await;
     for reference in ["v1", &image.manifest.digest] {
         let delete = Ask::new(Method::DELETE, format!("/v2/team/app/manifests/{reference}"));
         registry.expect(delete, StatusCode::ACCEPTED).await.expect("deleted");
@@ -171,7 +207,7 @@ async fn each_format_says_it_in_its_own_words_signed_and_no_secret_lies_in_clear
     operator.run("rotate-keys").await;
     wait::until("all secrets to be sealed with the new key", PATIENCE, || async {
         let sealed = operator.json("audit --actor system --action webhook.set").await?.len();
-        if sealed == 7 { Ok(()) } else { Err(format!("{sealed} are")) }
+        if sealed == 8 { Ok(()) } else { Err(format!("{sealed} are")) }
     })
     .await;
     assert_eq!(signers().await, [false, true]);
@@ -237,12 +273,60 @@ async fn poison_is_parked_a_gap_is_exact_and_an_operator_can_send_anything_again
     assert_eq!(field(&rest, "tag"), ["c", "f"], "what it had in hand is not lost");
     let [c, e] = [3, 5].map(|number| vec![format!("{}/1", before[number]["revision"])]);
     assert_eq!((field(&gaps, "after"), field(&gaps, "through")), (c, e));
+    assert_eq!(metric(&cluster.regions[0], "longshore_webhook_gaps{webhook=\"ci\"}").await, Ok(1));
+    assert!(operator.run("status").await.contains("webhook ci missed events"));
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_pauses_moves_and_unburdens_a_webhook_and_an_event_that_gets_503_comes_by_itself() {
+    let (cluster, operator, receiver) = start(1, Options::default()).await;
+    let add = |path| format!("webhook add ci {}/{path} --kind tag-moved --threshold 2 --backoff 10ms", receiver.url);
+    let has = async |expected: &str, parked: usize| {
+        let look = || async {
+            operator.has_delivered().await?;
+            let (tags, hook) = (field(&receiver.events("/new"), "tag"), &operator.json("webhook list").await?[0]);
+            let is_so = tags.join(" ") == expected && hook["parked"].as_array().map(Vec::len) == Some(parked);
+            if is_so { Ok(()) } else { Err(format!("{tags:?} {hook}")) }
+        };
+        wait::until(expected, PATIENCE, look).await;
+    };
+    let refuse = |tag: &'static str, status| {
+        receiver.behave(move |request| Does::Answer(if request.json()["data"]["tag"] == tag { status } else { 200 }));
+    };
+    let secret = secret(&operator, &add("old")).await;
+    operator.run("webhook pause ci").await;
+    tag(&cluster, "a").await;
+    operator.attempt(&add("new")).await.expect_err("there is one of that name");
+    operator.run(&format!("{} --replace", add("new"))).await;
+    assert_eq!(operator.json("webhook list").await.expect("a list")[0]["state"], "paused");
+    assert_eq!(receiver.connections(), 0);
+    operator.run("webhook resume ci").await;
+    has("a", 0).await;
+    assert!(receiver.taken("/new")[0].is_signed_by(&secret), "it keeps its place and its secret");
+
+    refuse("busy", 503);
+    for name in ["busy", "b"] {
+        tag(&cluster, name).await;
+    }
+    has("a b", 1).await;
+    refuse("poison", 400);
+    has("a b busy", 0).await;
+    tag(&cluster, "poison").await;
+    has("a b busy", 1).await;
+    // It is asked for again, and now the receiver cannot be told from one that is down.
+    receiver.behave(|request| Does::Answer(if request.json()["data"]["tag"] == "c" { 200 } else { 503 }));
+    operator.run("webhook redeliver ci").await;
+    tag(&cluster, "c").await;
+    operator.run("webhook discard ci").await;
+    has("a b busy c", 0).await;
     cluster.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_url_leads_where_webhooks_may_not_send() {
-    let (cluster, operator, receiver) = start(1, Options::default()).await;
+    let settings = vec![("dns.addresses", "[\"192.0.2.7\"]".to_owned())];
+    let (cluster, operator, receiver) = start(1, Options { settings, ..Options::default() }).await;
     let port = receiver.port;
     // A name that was good when it was set, and is no longer when it is dialled.
     operator.run("webhook allow --network ::1").await;
@@ -273,7 +357,11 @@ async fn no_url_leads_where_webhooks_may_not_send() {
     operator.run(&format!("webhook allow --network 127.0.0.0/8 --network ::1 --port {}", peer.port())).await;
     fails_with("HTTP 307").await;
     assert!(receiver.taken("/elsewhere").is_empty(), "a redirect is not followed");
-    let refused = operator.attempt(&format!("webhook add evil http://{peer}/")).await.expect_err("a peer door");
-    assert!(refused.contains("a node of this cluster"), "{refused}");
+    let is_known = || async { operator.run("dns show").await.find("192.0.2.7").ok_or_else(String::new) };
+    wait::until("the node to say where its registry is", PATIENCE, is_known).await;
+    for url in [&format!("http://{peer}/"), "https://192.0.2.7:8443/"] {
+        let refused = operator.attempt(&format!("webhook add evil {url}")).await.expect_err("a node");
+        assert!(refused.contains("a node of this cluster"), "{refused}");
+    }
     cluster.finish().await;
 }

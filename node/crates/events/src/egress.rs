@@ -95,7 +95,7 @@ impl Target {
         Ok(Target { origin: format!("{scheme}://{authority}"), is_encrypted: scheme == "https", uri, host, port })
     }
 
-    /// Its addresses now, if all of them are allowed; else the error holds a [`Forbidden`]. `nodes`: `host:port` of each peer door.
+    /// Its addresses now, if all of them are allowed; else the error holds a [`Forbidden`]. `nodes`: `host:port` of each door of a node.
     pub(crate) async fn resolve(&self, egress: &Egress, nodes: &[String]) -> io::Result<Vec<SocketAddr>> {
         let found: Vec<_> = tokio::net::lookup_host((self.host.as_str(), self.port)).await?.collect();
         let lookups = nodes.iter().map(|node| tokio::time::timeout(LOOKUP_MAX, tokio::net::lookup_host(node)));

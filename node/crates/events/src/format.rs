@@ -166,7 +166,9 @@ fn acr(registry: &Registry, id: &str, event: &Event) -> Value {
         "tag": tag.as_ref().map(ToString::to_string),
     }));
     let (_, host) = registry.reach(region_of(event));
-    let request = json!({ "id": event.cause.request, "host": host, "method": method, "useragent": "" });
+    // What the cluster does by itself has no request: receivers get the event's id, for they expect one.
+    let request = if event.cause.request.is_empty() { &uuid(id) } else { &event.cause.request };
+    let request = json!({ "id": request, "host": host, "method": method, "useragent": "longshore" });
     json!({ "id": uuid(id), "timestamp": timestamp(event.cause.at_ms), "action": action, "target": target, "request": request })
 }
 

@@ -2,6 +2,7 @@
 //! and of the answer only the status counts.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use credentials::WebhookKey;
@@ -60,11 +61,21 @@ pub(crate) fn registry(metadata: &consensus::Handle, view: &View) -> Result<Regi
 }
 
 /// The addresses of a target, judged by the rules and the nodes of this moment.
-pub(crate) async fn resolve(metadata: consensus::Handle, target: Target) -> io::Result<Vec<std::net::SocketAddr>> {
-    let known = metadata.local().and_then(|view| Ok((view.egress()?, view.nodes()?)));
+pub(crate) async fn resolve(metadata: consensus::Handle, target: Target) -> io::Result<Vec<SocketAddr>> {
+    let known = metadata.local().and_then(|view| Ok((view.egress()?, doors(&view)?)));
     let (egress, nodes) = known.map_err(io::Error::other)?;
-    let nodes: Vec<_> = nodes.into_iter().filter(|node| !node.removed).map(|node| node.peer_address).collect();
     target.resolve(&egress, &nodes).await
+}
+
+/// `host:port` of each peer door, and the addresses of registries and name servers, whose ports the rows do not know.
+fn doors(view: &View) -> Result<Vec<String>, view::Error> {
+    let mut doors = Vec::new();
+    for node in view.nodes()?.into_iter().filter(|node| !node.removed) {
+        let reach = view.dns_region(node.region)?;
+        doors.extend(reach.registry.into_iter().chain(reach.servers).map(|ip| SocketAddr::new(ip, 0).to_string()));
+        doors.push(node.peer_address);
+    }
+    Ok(doors)
 }
 
 fn header_map(pairs: &[(String, String)]) -> Result<HeaderMap, String> {
