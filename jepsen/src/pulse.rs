@@ -12,7 +12,7 @@ use crate::tool;
 use crate::world::{PATIENCE, Region, World};
 
 /// Repository of these writes.
-const REPOSITORY: &str = "pulse";
+pub(crate) const REPOSITORY: &str = "pulse";
 /// A manifest of nearly the largest size there may be. Unit: bytes.
 const LARGE: usize = 3_500_000;
 /// A layer that takes longer to reach another region than the one that took it lives on. Unit: bytes.

@@ -31,7 +31,7 @@ use self::uploads::Uploader;
 
 pub(crate) use self::disks::look_at_disks;
 pub(crate) use self::hooks::Hooks;
-pub(crate) use self::keeping::{LAST, MANIFESTS};
+pub(crate) use self::keeping::{LAST, MANIFESTS, TAGGED};
 pub(crate) use self::last::final_reads;
 pub(crate) use self::loose::GRACE;
 pub(crate) use self::rounds::stock as stock_of;

@@ -1,26 +1,125 @@
-//! Every acknowledged push has its event and no refused one has; every event reaches every webhook, in its repository's order.
+//! Every acknowledged change of a tag has its event, and no event is without a request that may have caused it; every event
+//! reaches every webhook, in its repository's order.
 
 use std::collections::BTreeSet;
 
-use tests::receiver::compare;
+use ::tests::history::{Outcome, Request};
+use ::tests::receiver::compare;
+use serde_json::Value;
 
-use crate::workload::{Came, Told};
+use crate::pulse;
+use crate::workload::{Came, Kept, TAGGED, Told};
+
+/// Stands for a tag or a digest that a request does not name.
+const ANY: &str = "";
+const MOVED: &str = "tag-moved";
+const DELETED: &str = "tag-deleted";
+
+/// Kind, repository, tag and digest.
+type Change<'a> = [&'a str; 4];
+
+fn change(event: &Value) -> Change<'_> {
+    ["kind", "repository", "tag", "digest"].map(|field| event[field].as_str().unwrap_or("?"))
+}
+
+/// What a change is found under, whatever a request leaves open.
+fn spellings([kind, repository, tag, digest]: Change<'_>) -> [Change<'_>; 3] {
+    [[kind, repository, tag, digest], [kind, repository, ANY, digest], [kind, repository, tag, ANY]]
+}
+
+/// What was asked for and may have been done, and whether it certainly has an event.
+fn causes(told: &Told) -> Vec<(Change<'_>, bool)> {
+    let mut causes = Vec::new();
+    for push in &told.pushes {
+        for (kind, asked) in [(MOVED, Some(&push.put)), (DELETED, push.deletion.as_ref())] {
+            let asked = asked.filter(|asked| asked.came != Came::Not);
+            causes.extend(
+                asked.map(|asked| ([kind, &*push.repository, &*push.tag, &*push.digest], asked.came == Came::Done)),
+            );
+        }
+    }
+    for keeping in told.keeping.iter().filter(|keeping| keeping.asked.came != Came::Not) {
+        if let Kept::Moved(tag) = &keeping.step {
+            // The retention may take any of them.
+            causes.extend([
+                ([MOVED, TAGGED, tag, ANY], keeping.asked.came == Came::Done),
+                ([DELETED, TAGGED, tag, ANY], false),
+            ]);
+        }
+    }
+    for event in told.rounds.iter().flat_map(|round| &round.events) {
+        let is_done = match &event.outcome {
+            Outcome::Answered(answer) if answer.status < 300 => true,
+            Outcome::Answered(_) | Outcome::Refused => continue,
+            Outcome::Unknown => false,
+        };
+        match &event.request {
+            // A put that moves nothing follows one that did.
+            Request::PutManifest(put) => {
+                causes.extend(put.tags.iter().map(|tag| ([MOVED, &*put.repository, &**tag, &*put.digest], is_done)));
+            }
+            Request::DeleteTag { repository, tag } => causes.push(([DELETED, repository, tag, ANY], is_done)),
+            // It may have had no tag.
+            Request::DeleteManifest { repository, digest } => causes.push(([DELETED, repository, ANY, digest], false)),
+            _ => {}
+        }
+    }
+    causes
+}
 
 /// How many events came twice; errors: the first counter-example, in words.
 pub(super) fn check(told: &Told) -> Result<usize, String> {
-    let moves = told.events.iter().filter(|event| event["kind"] == "tag-moved");
-    let moves: BTreeSet<_> =
-        moves.map(|event| ["repository", "tag", "digest"].map(|field| event[field].as_str())).collect();
-    for push in &told.pushes {
-        let image = format!("{}:{}", push.repository, push.tag);
-        match (push.put.came, moves.contains(&[&*push.repository, &*push.tag, &*push.digest].map(Some))) {
-            (Came::Done, false) => return Err(format!("{image} was acknowledged, and has no event.")),
-            (Came::Not, true) => return Err(format!("{image} was refused, and has an event.")),
-            _ => {}
-        }
+    // Nobody read the feed.
+    if told.hooks.is_empty() {
+        return Ok(0);
+    }
+    let (causes, changes) = (causes(told), BTreeSet::from_iter(told.events.iter().map(change).flat_map(spellings)));
+    if let Some((change, _)) = causes.iter().find(|(change, is_done)| *is_done && !changes.contains(change)) {
+        return Err(format!("{} was acknowledged, and has no event.", change.join(" ").trim_end()));
+    }
+    let causes = BTreeSet::from_iter(causes.into_iter().map(|(change, _)| change));
+    // What the harness writes to measure recoveries is not written down.
+    let mut of_clients = told.events.iter().filter(|event| event["repository"] != pulse::REPOSITORY);
+    if let Some(event) = of_clients.find(|event| !spellings(change(event)).iter().any(|one| causes.contains(one))) {
+        return Err(format!("No request that may have been done is a cause of {event}."));
     }
     told.hooks
         .iter()
         .map(|(name, taken)| compare(taken, &told.events).map_err(|why| format!("Webhook {name}: {why}.")))
         .sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use ::tests::history::{Answer, Condition, Event, Put, Said};
+    use serde_json::json;
+
+    use super::*;
+    use crate::workload::Round;
+
+    /// One request that came to this, and a feed that a webhook brought whole.
+    fn holds(request: &Request, status: Option<u16>, feed: &[(&str, &str)]) -> bool {
+        let answer =
+            |status| Outcome::Answered(Answer { status, revision: None, is_stale: false, said: Said::Nothing });
+        let (request, outcome) = (request.clone(), status.map_or(Outcome::Unknown, answer));
+        let events = vec![Event { client: 0, door: 0, start: 0, end: 1, node: 1, request, outcome }];
+        let rounds = vec![Round { prefix: String::new(), seed: 0, events }];
+        let event = |(kind, digest): &(&str, &str)| json!({ "id": "c/7/1", "kind": kind, "repository": "app", "tag": "t", "digest": digest });
+        let events: Vec<_> = feed.iter().map(event).collect();
+        check(&Told { rounds, hooks: vec![("ci".to_owned(), events.clone())], events, ..Told::default() }).is_ok()
+    }
+
+    #[test]
+    fn an_event_needs_a_cause_and_what_was_acknowledged_an_event() {
+        let (repository, tags) = ("app".into(), vec!["t".into()]);
+        let put = Request::PutManifest(Put { repository, digest: "a".into(), tags, condition: Condition::Always });
+        assert!(holds(&put, Some(201), &[(MOVED, "a")]) && !holds(&put, Some(201), &[]));
+        assert!(holds(&put, None, &[(MOVED, "a")]) && holds(&put, None, &[]));
+        assert!(!holds(&put, Some(412), &[(MOVED, "a")]), "it was refused");
+        assert!(!holds(&put, None, &[(MOVED, "b")]) && !holds(&put, None, &[(DELETED, "a")]), "nobody asked for that");
+        let delete = Request::DeleteTag { repository: "app".into(), tag: "t".into() };
+        assert!(holds(&delete, Some(202), &[(DELETED, "a")]) && !holds(&delete, Some(202), &[]));
+        let delete = Request::DeleteManifest { repository: "app".into(), digest: "a".into() };
+        assert!(holds(&delete, Some(202), &[(DELETED, "a")]) && !holds(&delete, Some(202), &[(DELETED, "b")]));
+    }
 }

@@ -1,10 +1,13 @@
-//! Webhooks to a receiver that fails three times in ten: one sent by whoever leads, and one by each region.
+//! Webhooks to a receiver that fails three times in ten, and is gone now and then: one sent by whoever leads, and one by each region.
 
 use std::net::IpAddr;
+use std::ops::Range;
 use std::time::Duration;
 
+use tests::content::Random;
 use tests::operator::Operator;
 use tests::receiver::{Does, Receiver};
+use tokio::time::Instant;
 
 use super::Door;
 use super::told::Told;
@@ -13,6 +16,9 @@ use crate::tool;
 const KINDS: &str = "--kind tag-moved,tag-deleted";
 /// Its threshold is beyond all bad luck: nothing here is poison.
 const HOW: &str = "--timeout 300ms --backoff 100ms --threshold 100";
+/// In which seconds of so many the receiver takes nothing.
+const OUTAGE_S: Range<u64> = 12..20;
+const OUTAGE_EVERY_S: u64 = 30;
 /// How long what is left may take in the end.
 const PATIENCE: Duration = Duration::from_secs(90);
 
@@ -27,7 +33,11 @@ impl Hooks {
     /// Adds the webhooks, before any fault. Every region reaches `address`, whatever happens between them.
     pub(crate) async fn add(doors: &[Door], address: IpAddr, seed: u64) -> Result<Hooks, String> {
         let (receiver, operator) = (Receiver::plain(address).await, Operator(doors[0].peer.clone()));
-        receiver.misbehave(seed);
+        let (mut random, began) = (Random::new(seed), Instant::now());
+        receiver.behave(move |request| match (request.at - began).as_secs() % OUTAGE_EVERY_S {
+            second if OUTAGE_S.contains(&second) => Does::Reset,
+            _ => Does::by_chance(&mut random),
+        });
         operator.attempt(&format!("webhook allow --plain --network {address} --port {}", receiver.port)).await?;
         let bound = doors.iter().map(|door| (door.region.clone(), format!(" --region {}", door.region)));
         let mut names = Vec::new();

@@ -14,7 +14,8 @@ use super::Door;
 use super::hand::{Hand, Reply};
 use super::told::{Keeping, Kept, Named, Remains};
 
-const TAGGED: &str = "keeping/tags";
+/// The repository with a retention.
+pub(crate) const TAGGED: &str = "keeping/tags";
 const COUNTED: &str = "keeping/counted";
 /// The newest so many tags stay, of so many.
 pub(crate) const LAST: u32 = 4;
