@@ -17,12 +17,14 @@ import time
 import traceback
 from pathlib import Path
 
+import dns.edns
 import dns.flags
 import dns.message
 import dns.name
 import dns.rcode
 
 import world
+from engine import failover, one_name
 from speed import speed
 from world import NAME, ORACLE, PARENT, PARIS, REGIONS, RESOLVER, TOKYO, VIRGINIA
 from world import addresses, all_well, ask, cli, resolver, run, start, until
@@ -105,8 +107,15 @@ def exchange(server, raw):
         return reader.read(int.from_bytes(reader.read(2), "big"))
 
 
+def datagram(server, raw):
+    with socket.socket(type=socket.SOCK_DGRAM) as own:
+        own.settimeout(10)
+        own.sendto(raw, (server, 53))
+        return own.recv(4096)
+
+
 def gdnsd():
-    """Odd packets get the code, the AA flag and the OPT record that gdnsd gives them."""
+    """Odd packets get the code, the AA flag, the OPT record and the echo of the subnet that gdnsd gives them."""
     os.makedirs("gdnsd/zones")
     folder = os.path.abspath("gdnsd")
     Path("gdnsd/config").write_text(f"options => {{ listen => {ORACLE}, run_dir => {folder}/run, state_dir => {folder}/state }}")
@@ -114,14 +123,17 @@ def gdnsd():
     start("gdnsd", "gdnsd", "-c", folder, "start")
     until("gdnsd", lambda: addresses(ORACLE))
 
-    def told(server, raw):
-        message = dns.message.from_wire(exchange(server, raw))
-        return dns.rcode.to_text(message.rcode()), bool(message.flags & dns.flags.AA), message.edns
+    def told(server, raw, over):
+        message = dns.message.from_wire(over(server, raw))
+        # The scope is each server's own.
+        subnets = [(one.address, one.srclen) for one in message.options if one.otype == dns.edns.ECS]
+        return dns.rcode.to_text(message.rcode()), bool(message.flags & dns.flags.AA), message.edns, subnets
 
-    both = {what: (told(PARIS, raw), told(ORACLE, raw)) for what, raw in ODD.items()}
+    ways = {"TCP": exchange, "UDP": datagram}
+    both = {(what, way): (told(PARIS, raw, ways[way]), told(ORACLE, raw, ways[way])) for what, raw in ODD.items() for way in ways}
     different = {what: pair for what, pair in both.items() if pair[0] != pair[1]}
     assert not different, different
-    return f"{len(ODD)} packets answered alike"
+    return f"{len(ODD)} packets answered alike, over TCP and UDP"
 
 
 def mutations():
@@ -251,9 +263,9 @@ def push():
     return f"a cordon arrives in {took:.1f} s, a frozen region in {frozen:.1f} s"
 
 
-def copy(source, destination, within_s=3):
+def copy(source, destination):
     plain = ["--src-tls-verify=false", "--dest-tls-verify=false"]
-    return run("skopeo", "--insecure-policy", f"--command-timeout={within_s}s", "copy", *plain, source, destination)
+    return run("skopeo", "--insecure-policy", "--command-timeout=60s", "copy", *plain, source, destination)
 
 
 def new_image():
@@ -276,46 +288,23 @@ def flapping():
                 return
 
     cli("dns", "set", NAME, "--ttl", "1s", "--issuer", "ca.example.com")
+    world.reconfigure("log.access = true")
     flipping = threading.Thread(target=flip)
     flipping.start()
     try:
         with resolver():
             for number in range(count):
-                copy(new_image(), f"docker://{NAME}:5000/checks/flapping:{number}", 60)
+                copy(new_image(), f"docker://{NAME}:5000/checks/flapping/{number}:v1")
                 seen += addresses(RESOLVER)
     finally:
         done.set()
         flipping.join()
+        world.reconfigure("")
     assert set(seen) == set(REGIONS.values()), seen
-    return f"{count} pushes, {len(list(itertools.groupby(seen))) - 1} changes of the answer, no failure"
-
-
-def failover():
-    """The nearest region is cordoned, killed or frozen, and skopeo pulls by the name through Unbound."""
-    image = f"docker://{NAME}:5000/checks/dns:one"
-    is_out = lambda: all(addresses(node, client="192.0.2.0") in ([PARIS], [VIRGINIA]) for node in [PARIS, VIRGINIA])
-    cli("dns", "map", "tokyo", "192.0.2.0/24")
-    all_well()
-    began = time.monotonic()
-    cli("cordon", "tokyo")
-    until("the cordon", is_out)
-    figures = [f"cordon {time.monotonic() - began:.2f} s"]
-    cli("uncordon", "tokyo")
-    for ttl, how in [("30s", signal.SIGKILL), ("5s", signal.SIGKILL), ("5s", signal.SIGSTOP)]:
-        cli("dns", "set", NAME, "--ttl", ttl, "--issuer", "ca.example.com")
-        all_well()
-        cli("transfer-leader", "tokyo")
-        with resolver():
-            until("a push", lambda: copy(new_image(), image))
-            assert addresses(RESOLVER) == [TOKYO]
-            world.nodes["tokyo"].send_signal(how)
-            out = until("the region to be left out", is_out)
-            pulled = out + until("a pull", lambda: copy(image, "dir:pulled"))
-        figures.append(f"{how.name} of the leader at TTL {ttl}: out {out:.1f} s, pull {pulled:.1f} s")
-        world.nodes["tokyo"].kill()
-        world.nodes["tokyo"].wait()
-        world.start_node("tokyo")
-    return "; ".join(figures)
+    met = [set(re.findall(r"/v2/checks/flapping/(\d+)/", Path(f"{region}.log").read_text())) for region in REGIONS]
+    split = sum(sum(str(number) in pushes for pushes in met) > 1 for number in range(count))
+    assert split, "no push met two regions"
+    return f"{count} pushes, {split} through several regions, {len(list(itertools.groupby(seen))) - 1} changes of the answer, no failure"
 
 
 def certificate():
@@ -332,12 +321,9 @@ def certificate():
         run("openssl", "ca", *options.split(), *files.split(), "-enddate", end)
 
     issue(60)
-    config = Path("tokyo.toml")
-    config.write_text(config.read_text().replace("plain = true", 'certificate = "tokyo.crt", key = "tokyo.key"'))
+    world.configure("tokyo", door='certificate = "tokyo.crt", key = "tokyo.key"')
     cli("dns", "map", "tokyo", "192.0.2.0/24")
-    world.nodes["tokyo"].kill()
-    world.nodes["tokyo"].wait()
-    world.start_node("tokyo")
+    world.restart_node("tokyo")
     until("it to be named", lambda: addresses(TOKYO) == [TOKYO])
     until("it to be left out", lambda: all(addresses(node) == [PARIS] for node in REGIONS.values()))
     issue(3600)
@@ -347,7 +333,9 @@ def certificate():
 
 
 def main():
-    checks = [rfc8906, gdnsd, mutations, dnsviz, validation, subnets, round_trips, push, flapping, failover, certificate]
+    checks = [rfc8906, gdnsd, mutations, dnsviz, validation, subnets, round_trips, push, flapping, failover]
+    # These leave the doors encrypted.
+    checks += [certificate, one_name]
     checks = {one.__name__: one for one in checks}
     chosen, failed = [(checks | {"speed": speed})[name] for name in sys.argv[1:] or checks], False
     world.begin()

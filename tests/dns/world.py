@@ -79,6 +79,32 @@ def start_node(region):
     nodes[region] = start(region, "longshore-node", "--config", f"{region}.toml")
 
 
+def restart_node(region):
+    nodes[region].kill()
+    nodes[region].wait()
+    start_node(region)
+
+
+def configure(region, port=5000, door="plain = true", more=""):
+    address = REGIONS[region]
+    Path(f"{region}.toml").write_text(f"""
+        http = {{ listen = "{address}:{port}", {door} }}
+        peer.listen = "{address}:7000"
+        operator.listen = "127.0.0.1:0"
+        storage = {{ data = "{os.getcwd()}/{region}", reserve_bytes = "64MiB" }}
+        region.place = "{PLACES[region]}"
+        raft.profile = "lan"
+        dns = {{ listen = "{address}:53", addresses = ["{address}"], countries = "countries.csv", answers_max = 100000 }}
+        {more}
+    """)
+
+
+def reconfigure(more):
+    for region in REGIONS:
+        configure(region, more=more)
+        cli("node", "reload", "--node", f"{REGIONS[region]}:7000")
+
+
 def begin():
     assert os.getpid() == 1, "start it with tests/dns/run"
     os.chdir(tempfile.mkdtemp(prefix="longshore-dns-"))
@@ -89,17 +115,11 @@ def begin():
         run("ip", "address", "add", address, "dev", "lo")
     Path("resolv.conf").write_text(f"nameserver {RESOLVER}\n")
     run("mount", "--bind", "resolv.conf", "/etc/resolv.conf")
+    # Docker's engine looks there for a containerd, and leaves files.
+    run("mount", "-t", "tmpfs", "none", "/run")
     Path("countries.csv").write_text("10.0.0.0/8,FR\n")
     for region, address in REGIONS.items():
-        Path(f"{region}.toml").write_text(f"""
-            http = {{ listen = "{address}:5000", plain = true }}
-            peer.listen = "{address}:7000"
-            operator.listen = "127.0.0.1:0"
-            storage = {{ data = "{os.getcwd()}/{region}", reserve_bytes = "64MiB" }}
-            region.place = "{PLACES[region]}"
-            raft.profile = "lan"
-            dns = {{ listen = "{address}:53", addresses = ["{address}"], countries = "countries.csv", answers_max = 100000 }}
-        """)
+        configure(region)
         start_node(region)
         node = ["--node", f"{address}:7000", "--region", region]
         if address == PARIS:

@@ -345,6 +345,31 @@ proptest! {
     }
 }
 
+/// An option of EDNS: a client subnet or a cookie that is right or nearly so, or any other.
+fn dns_option() -> impl Strategy<Value = Vec<u8>> {
+    let subnet = (1..=2_u8, 0..=40_u8, any::<u128>()).prop_map(|(family, source, bits)| {
+        let address = (bits & !(u128::MAX >> source)).to_be_bytes();
+        (8, [&[0, family, source, 0], &address[..source.div_ceil(8).into()]].concat())
+    });
+    let bytes = || prop::collection::vec(any::<u8>(), 0..42);
+    prop_oneof![3 => subnet, 1 => (Just(10), bytes()), 1 => (7..12_u8, bytes())]
+        .prop_map(|(code, value)| [&[0, code, 0, value.len() as u8], &value[..]].concat())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(5_000))]
+
+    #[test]
+    fn options_of_a_dns_query_are_judged(options in prop::collection::vec(dns_option(), 1..3), flip in any::<Option<(Index, u8)>>()) {
+        let mut options = options.concat();
+        if let Some((at, bit)) = flip {
+            *at.get_mut(&mut options) ^= 1 << (bit % 8);
+        }
+        let head = b"\0\x07\0\0\0\x01\0\0\0\0\0\x01\x08registry\x07example\x03com\0\0\x01\0\x01\0\0\x29\x04\xd0\0\0\0\0\0";
+        fuzz::dns_query::check(&[&head[..], &[options.len() as u8], &options].concat());
+    }
+}
+
 #[test]
 fn the_number_of_children_is_bounded() {
     let descriptor = |at: usize| format!("{{\"digest\":\"sha256:{at:064x}\",\"size\":{at}}}");

@@ -1,4 +1,4 @@
-//! A packet for the name server. The oracle is a second decoder (RFC 1035 §4.1), which reads query and response.
+//! A packet for the name server. The oracle is a second decoder (RFC 1035 §4.1; options by RFC 6891, 7871 and 7873), which reads query and response.
 
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
@@ -15,6 +15,8 @@ const FORMERR: u16 = 1;
 const A: u16 = 1;
 const IN: u16 = 1;
 const OPT: u16 = 41;
+const SUBNET: u16 = 8;
+const COOKIE: u16 = 10;
 
 static VIEW: LazyLock<View> = LazyLock::new(|| {
     let region = |number: u8, name| Region {
@@ -39,12 +41,15 @@ static VIEW: LazyLock<View> = LazyLock::new(|| {
         .expect("a zone")
 });
 
-/// A question, or the head of a record. The name is uncompressed, in its own case.
+/// A question, or a record. The name is uncompressed, in its own case.
 #[derive(Debug, PartialEq, Eq)]
 struct Entry {
     name: Vec<u8>,
     kind: u16,
     class: u16,
+    /// Of a record: its TTL, and its data.
+    ttl: Vec<u8>,
+    data: Vec<u8>,
 }
 
 struct Message {
@@ -85,8 +90,10 @@ fn decode(packet: &[u8]) -> Option<Message> {
     for (section, entries) in sections.iter_mut().enumerate() {
         for _ in 0..number(packet, 4 + 2 * section)? {
             let (name, end) = name(packet, at)?;
-            entries.push(Entry { name, kind: number(packet, end)?, class: number(packet, end + 2)? });
             at = if section == 0 { end + 4 } else { end + 10 + usize::from(number(packet, end + 8)?) };
+            let [ttl, data] =
+                [end + 4..at.min(end + 8), end + 10..at].map(|part| packet.get(part).unwrap_or(&[]).to_vec());
+            entries.push(Entry { name, kind: number(packet, end)?, class: number(packet, end + 2)?, ttl, data });
         }
     }
     let ([questions, answers, _, additional], flags) = (sections, number(packet, 2)?);
@@ -97,6 +104,51 @@ impl Message {
     fn opt(&self) -> Option<&Entry> {
         self.additional.iter().find(|entry| entry.kind == OPT)
     }
+}
+
+/// Codes and values of the options in an OPT record.
+fn options(mut data: &[u8]) -> Option<Vec<(u16, &[u8])>> {
+    let mut options = Vec::new();
+    while !data.is_empty() {
+        let end = 4 + usize::from(number(data, 2)?);
+        options.push((number(data, 0)?, data.get(4..end)?));
+        data = &data[end..];
+    }
+    Some(options)
+}
+
+fn values<'a>(options: &[(u16, &'a [u8])], code: u16) -> Vec<&'a [u8]> {
+    options.iter().filter(|(other, _)| *other == code).map(|(_, value)| *value).collect()
+}
+
+/// Bit by bit: there are just enough bytes for the prefix, and nothing is set behind it.
+fn is_subnet(value: &[u8]) -> bool {
+    let &[0, family @ 1..=2, source, 0, ref address @ ..] = value else { return false };
+    let bits: Vec<bool> = address.iter().flat_map(|byte| (0..8).rev().map(move |bit| byte >> bit & 1 == 1)).collect();
+    let fits = source <= if family == 1 { 32 } else { 128 };
+    fits && bits.get(source.into()..).is_some_and(|rest| rest.len() < 8 && !rest.contains(&true))
+}
+
+/// A query with one question is refused exactly if its options are wrong; else its subnet and its cookie come back.
+fn check_options(query: &Message, response: &Message) {
+    let ([asked], Some(said)) = (&query.additional[..], response.opt()) else { return };
+    if asked.name != [0] || asked.ttl[1] != 0 || query.flags & OPCODE != 0 {
+        return;
+    }
+    let is_cookie = |value: &&[u8]| value.len() == 8 || (16..=40).contains(&value.len());
+    let known = options(&asked.data).map(|all| [SUBNET, COOKIE].map(|code| values(&all, code)));
+    let known = known.filter(|[subnets, cookies]| {
+        subnets.len() < 2
+            && cookies.len() < 2
+            && subnets.iter().all(|one| is_subnet(one))
+            && cookies.iter().all(is_cookie)
+    });
+    assert_eq!(response.flags & RCODE == FORMERR, known.is_none(), "wrong options are refused, and only they");
+    let (said, [subnets, cookies]) = (options(&said.data).expect("options can be read"), known.unwrap_or_default());
+    let unscoped = |value: &[u8]| [&value[..3], &[0], &value[4..]].concat();
+    assert_eq!(Vec::from_iter(values(&said, SUBNET).into_iter().map(unscoped)), subnets, "the subnet comes back");
+    let of_client = |all: Vec<&[u8]>| Vec::from_iter(all.iter().map(|value| value[..8].to_vec()));
+    assert_eq!(of_client(values(&said, COOKIE)), of_client(cookies), "the client's cookie comes back");
 }
 
 /// Every query gets a response that can be read, that fits, and that is about what was asked; nothing else gets any.
@@ -120,6 +172,7 @@ pub fn check(packet: &[u8]) {
     assert_eq!(response.opt().is_some(), query.opt().is_some(), "EDNS is answered in kind");
     let [question] = &query.questions[..] else { return assert_eq!(response.answers, []) };
     assert_eq!(response.questions, query.questions);
+    check_options(&query, &response);
     assert!(response.answers.iter().all(|answer| answer.name.eq_ignore_ascii_case(&question.name)));
     if query.flags & OPCODE == 0 && query.opt().is_none() {
         assert_ne!(response.flags & RCODE, FORMERR, "a plain query is understood");

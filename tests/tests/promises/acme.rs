@@ -7,13 +7,17 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use http::Method;
 use serde_json::json;
 use tests::client::{Ask, Client};
 use tests::cluster::{Cluster, Options, PATIENCE, consecutive_ports};
+use tests::content::{Content, sha256};
+use tests::image::Blob;
 use tests::operator::Operator;
 use tests::resolver::{Kind, ask};
 use tests::{certificate, scale, skip, wait};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
@@ -61,11 +65,61 @@ impl Pebble {
     }
 }
 
-/// The certificate that a door shows, if these roots vouch for it under that name.
-async fn handshake(door: SocketAddr, name: &str, roots: &str) -> Result<Vec<u8>, String> {
+type Stream = tls::ClientStream<TcpStream>;
+
+/// A connection to a door, if these roots vouch for it under that name.
+async fn connect(door: SocketAddr, name: &str, roots: &str) -> Result<Stream, String> {
     let client = tls::Client::trusting(roots.as_bytes(), tls::Protocol::Http1).expect("roots");
-    let stream = async { client.connect(name, TcpStream::connect(door).await?).await }.await;
-    Ok(stream.map_err(|error| error.to_string())?.get_ref().1.peer_certificates().expect("a chain")[0].to_vec())
+    async { client.connect(name, TcpStream::connect(door).await?).await }.await.map_err(|error| error.to_string())
+}
+
+/// The certificate that it shows.
+async fn handshake(door: SocketAddr, name: &str, roots: &str) -> Result<Vec<u8>, String> {
+    Ok(connect(door, name, roots).await?.get_ref().1.peer_certificates().expect("a chain")[0].to_vec())
+}
+
+/// Asks on a new connection, and gives that when the body of a 200 is next.
+async fn get(door: SocketAddr, path: &str, roots: &str) -> Stream {
+    let mut stream = connect(door, NAME, roots).await.expect("no handshake fails");
+    stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: {NAME}\r\n\r\n").as_bytes()).await.expect("asked");
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(stream.read_u8().await.expect("an answer").into());
+    }
+    assert!(head.starts_with("HTTP/1.1 200"), "{head}");
+    stream
+}
+
+/// Each command brings a new certificate while clients come, and a download that is larger than any buffer goes on through it.
+async fn renew_under_load(cluster: &Cluster, commands: [&str; 3], roots: &str, seen: &mut BTreeSet<Vec<u8>>) {
+    let (operator, is_over) = (Operator(cluster.regions[0].endpoint()), &AtomicBool::new(false));
+    let blob = Blob::Generated(Content::new(1, 16 << 20));
+    cluster.at(0).push_blob("app", &blob).await.expect("pushed");
+    let client = |_| async move {
+        let mut requests = 0;
+        while !is_over.load(Ordering::Relaxed) {
+            get(cluster.regions[requests % 3].http, "/v2/app/tags/list", roots).await;
+            requests += 1;
+            wait::breath().await;
+        }
+        requests
+    };
+    let (requests, ()) = tokio::join!(join_all((0..scale::scaled(2, 100).min(16)).map(client)), async {
+        for command in commands {
+            let mut download = get(cluster.regions[0].http, &format!("/v2/app/blobs/{}", blob.digest()), roots).await;
+            operator.run(command).await;
+            await_new(cluster, NAME, roots, seen).await;
+            let mut bytes = vec![0; 16 << 20];
+            download.read_exact(&mut bytes).await.expect("the download goes on");
+            assert_eq!(sha256(&bytes), blob.digest());
+        }
+        is_over.store(true, Ordering::Relaxed);
+    });
+    println!(
+        "{} certificates; {} handshakes and requests during the last three",
+        seen.len(),
+        requests.iter().sum::<usize>()
+    );
 }
 
 /// Waits until all regions show one certificate that none has shown before.
@@ -145,24 +199,8 @@ async fn every_region_shows_what_the_cluster_was_given_or_has_ordered() {
     }
 
     // Another key of the cluster, another authority, and then time itself bring new ones, and no client notices.
-    let (brief, is_over) = (Pebble::start(&cluster, 45).await, AtomicBool::new(false));
+    let brief = Pebble::start(&cluster, 45).await;
     let roots = format!("{}\n{}", pebble.root, brief.root);
-    let clients = async {
-        let mut handshakes = 0;
-        while !is_over.load(Ordering::Relaxed) {
-            handshake(cluster.regions[handshakes % 3].http, NAME, &roots).await.expect("no handshake fails");
-            handshakes += 1;
-            wait::breath().await;
-        }
-        handshakes
-    };
-    let (handshakes, ()) = tokio::join!(clients, async {
-        for command in ["rotate-keys", &brief.set, "cert show"] {
-            operator.run(command).await;
-            await_new(&cluster, NAME, &roots, &mut seen).await;
-        }
-        is_over.store(true, Ordering::Relaxed);
-    });
-    println!("{} certificates; {handshakes} handshakes during the last three", seen.len());
+    renew_under_load(&cluster, ["rotate-keys", &brief.set, "cert show"], &roots, &mut seen).await;
     cluster.finish().await;
 }

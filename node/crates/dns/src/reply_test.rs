@@ -475,29 +475,5 @@ proptest! {
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 1_000, failure_persistence: None, ..ProptestConfig::default() })]
-
-    /// Whoever a resolver may give an answer to, by its scope, would have got the same: 100,000 pairs, in one /16 that three
-    /// atlases cut up.
-    #[test]
-    fn a_scope_is_true(
-        layers in prop::collection::vec(prop::collection::vec((any::<u16>(), 17u8..=26, 1u32..=2), 0..10), 3),
-        pairs in prop::collection::vec(any::<(u16, u16)>(), 100),
-    ) {
-        let address = |low: u16| std::net::Ipv4Addr::from_bits(0x0a51_0000 | u32::from(low));
-        let block = |&(low, length, region): &(u16, u8, u32)| {
-            Block::of(Network::around(address(low).into(), length).unwrap(), Origin::Mapped(RegionId(region)))
-        };
-        let atlas = |layer: &Vec<_>| Arc::new(Atlas::new(&layer.iter().map(block).collect::<Vec<_>>()));
-        let view = View::new(zone(), regions(), &layers.iter().map(atlas).collect::<Vec<_>>(), RegionId(1)).unwrap();
-        for (one, other) in pairs {
-            let told = Question::with(8, &subnet(1, 32, &address(one).octets())).ask(&view);
-            // The packet ends with the option: scope, address.
-            let scope = told.0.packet[told.0.packet.len() - 5];
-            let rest = u16::MAX.checked_shr(scope.saturating_sub(16).into()).unwrap_or(0);
-            let chosen = |low| view.choose(number(address(low).into())).origin;
-            assert_eq!(chosen(one), chosen(one & !rest | other & rest));
-        }
-    }
-}
+#[path = "scope_test.rs"]
+mod scopes;
