@@ -19,6 +19,7 @@ use http::{Method, Response, header};
 use registry::{AsOf, Consistency};
 use runtime::clock::{self, Instant};
 use serde_json::json;
+use state::rows::Event;
 use state::rows::Fact;
 use state::view::Freshness;
 
@@ -118,7 +119,9 @@ impl Reader {
                 && event.fact.kind == Kind::BlobMounted
                 && !client.sees(&access, RepositoryName::parse(&event.fact.name).ok().as_ref())
             {
-                event.fact.name.clear();
+                let mut shown = Event::clone(event);
+                shown.fact.name.clear();
+                *notice = shown.into();
             }
         }
         Ok(page)

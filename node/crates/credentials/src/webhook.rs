@@ -23,6 +23,9 @@ impl WebhookKey {
 
     /// One signature of `webhook-signature`. Unit of `at_s`: seconds since the Unix epoch.
     pub fn sign(&self, id: &str, at_s: u64, body: &str) -> String {
-        format!("v1,{}", STANDARD.encode(hmac::sign(&self.0, format!("{id}.{at_s}.{body}").as_bytes())))
+        let mut signed = hmac::Context::with_key(&self.0);
+        signed.update(format!("{id}.{at_s}.").as_bytes());
+        signed.update(body.as_bytes());
+        format!("v1,{}", STANDARD.encode(signed.sign()))
     }
 }

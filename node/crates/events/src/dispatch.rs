@@ -27,6 +27,10 @@ use crate::{rows, secrets, sender};
 const IDLE: Duration = Duration::from_millis(200);
 /// Shortest time between two reports. What was delivered within it comes twice when its owner dies.
 const REPORT_EVERY: Duration = Duration::from_millis(100);
+/// For each webhook that was just given events to send in batches, the next read waits so much longer: fewer, fuller requests.
+const GATHER_EACH: Duration = Duration::from_millis(5);
+/// With it half of all events still leave within 50 ms.
+const GATHER_MAX: Duration = Duration::from_millis(50);
 /// Events in one read.
 const PAGE: usize = 250;
 
@@ -57,6 +61,8 @@ struct Dispatcher {
     proposed_at: Instant,
     /// The rows may have events that a courier has room for.
     has_news: bool,
+    /// For how long news gather before they are read, beyond the usual pace.
+    gather: Duration,
     /// Secrets may be sealed with a key that was replaced.
     checks_seals: bool,
 }
@@ -73,6 +79,7 @@ pub(crate) async fn run(metadata: consensus::Handle) {
         proposals: JoinSet::new(),
         proposed_at: clock::now(),
         has_news: false,
+        gather: Duration::ZERO,
         checks_seals: false,
     };
     let mut turned_at = clock::now();
@@ -84,7 +91,7 @@ pub(crate) async fn run(metadata: consensus::Handle) {
             Ok(()) = applied.changed(), if !own.has_news && !own.couriers.is_empty() => own.has_news = true,
             Some(landed) = own.requests.join_next() => own.land(landed.expect("a request does not panic")),
             Some(ended) = own.proposals.join_next() => own.settle(ended.expect("a proposal does not panic")),
-            () = tokio::time::sleep_until(turned_at + if is_busy { rows::PACE } else { IDLE }), if has_hooks => {
+            () = tokio::time::sleep_until(turned_at + if is_busy { rows::PACE + own.gather } else { IDLE }), if has_hooks => {
                 turned_at = clock::now();
                 if let Err(error) = own.turn().await {
                     tracing::debug!(%error, "webhooks wait for the state");
@@ -120,6 +127,7 @@ impl Dispatcher {
                 courier.follow(is_own, hook, bound, &known.registry);
             }
         }
+        self.gather = Duration::ZERO;
         if std::mem::take(&mut self.has_news) {
             self.read().await?;
         }
@@ -164,8 +172,11 @@ impl Dispatcher {
             if let Some(page) = courier.wants().and_then(|after| pages.get(&after)) {
                 courier.offer(page);
                 self.has_news |= page.len() == PAGE;
+                self.gather += GATHER_EACH * u32::from(courier.has_batches());
             }
         }
+        // Who is behind does not wait.
+        self.gather = self.gather.min(if self.has_news { Duration::ZERO } else { GATHER_MAX });
         Ok(())
     }
 

@@ -1,5 +1,7 @@
 //! Which events a webhook sends, and how each format writes them. Plain functions.
 
+use std::borrow::Cow;
+
 use domain::ClusterId;
 use domain::calendar::timestamp;
 use domain::event::{Format, Kind};
@@ -9,6 +11,8 @@ use state::rows::{Cause, Event, Fact, Subscription};
 use crate::notice::{Notice, compact};
 
 const JSON: &str = "application/json";
+const CLOUD_EVENT: &str = "application/cloudevents+json";
+const CLOUD_EVENTS: &str = "application/cloudevents-batch+json";
 /// Events in one request of the batched format.
 const BATCH_MAX: usize = 100;
 
@@ -40,7 +44,11 @@ pub(crate) struct Message {
 
 impl Message {
     fn new(id: String, content_type: &str, body: &Value) -> Message {
-        Message { id, headers: vec![("content-type".to_owned(), content_type.to_owned())], body: body.to_string() }
+        Message::of_text(id, content_type, body.to_string())
+    }
+
+    fn of_text(id: String, content_type: &str, body: String) -> Message {
+        Message { id, headers: vec![("content-type".to_owned(), content_type.to_owned())], body }
     }
 }
 
@@ -62,18 +70,18 @@ pub(crate) fn is_for(subscription: &Subscription, bound: Option<&str>, notice: &
 /// The request for some notices: one, or up to [`batch_max`].
 pub(crate) fn message(format: Format, registry: &Registry, first: &Notice, more: &[Notice]) -> Message {
     let id = first.id(registry.cluster);
-    let data = |notice: &Notice| notice.to_json(registry.cluster);
     match (format, first) {
         (Format::DockerV1 | Format::DockerV2, Notice::Event(event)) => {
             Message::new(id.clone(), docker_type(format), &json!({ "events": [docker(registry, &id, event)] }))
         }
         (Format::Acr, Notice::Event(event)) => Message::new(id.clone(), JSON, &acr(registry, &id, event)),
+        (Format::CloudEvents, _) => Message::of_text(id, CLOUD_EVENT, cloud_text(registry, first).into_owned()),
         (Format::CloudEventsBatch, _) => {
-            let all = std::iter::once(first).chain(more).map(|notice| cloud_event(registry, data(notice)));
+            let all: Vec<_> = std::iter::once(first).chain(more).map(|notice| cloud_text(registry, notice)).collect();
             let id = more.last().map_or(id.clone(), |last| format!("{id}-{}", last.position()));
-            Message::new(id, "application/cloudevents-batch+json", &all.collect())
+            Message::of_text(id, CLOUD_EVENTS, ["[", &all.join(","), "]"].concat())
         }
-        _ => wrap(format, registry, id, data(first)),
+        _ => wrap(format, registry, id, first.to_json(registry.cluster)),
     }
 }
 
@@ -97,10 +105,8 @@ fn wrap(format: Format, registry: &Registry, id: String, data: Value) -> Message
             });
             Message::new(id, JSON, &compact(said))
         }
-        Format::CloudEvents => Message::new(id, "application/cloudevents+json", &cloud_event(registry, data)),
-        Format::CloudEventsBatch => {
-            Message::new(id, "application/cloudevents-batch+json", &json!([cloud_event(registry, data)]))
-        }
+        Format::CloudEvents => Message::new(id, CLOUD_EVENT, &cloud_event(registry, data)),
+        Format::CloudEventsBatch => Message::new(id, CLOUD_EVENTS, &json!([cloud_event(registry, data)])),
         Format::CloudEventsBinary => {
             let mut message = Message::new(id, JSON, &data);
             let event = cloud_event(registry, data);
@@ -110,6 +116,14 @@ fn wrap(format: Format, registry: &Registry, id: String, data: Value) -> Message
                 .extend(["specversion", "id", "source", "type", "subject", "time"].into_iter().filter_map(header));
             message
         }
+    }
+}
+
+fn cloud_text<'a>(registry: &Registry, notice: &'a Notice) -> Cow<'a, str> {
+    let write = || cloud_event(registry, notice.to_json(registry.cluster)).to_string();
+    match notice {
+        Notice::Event(event) => event.cloud_event.get_or_init(write).into(),
+        Notice::Gap { .. } => write().into(),
     }
 }
 

@@ -26,5 +26,5 @@ mod sender;
 pub use answer::Answer;
 pub use feed::{Feed, FeedError, Page, Start};
 pub use handle::{Error, Handle, NewWebhook, Standing};
-pub use notice::Notice;
+pub use notice::{Notice, SharedEvent};
 pub use sender::Reply;

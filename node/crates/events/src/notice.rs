@@ -1,5 +1,8 @@
 //! What a reader is told: an event, or that some are no longer kept.
 
+use std::ops::Deref;
+use std::sync::{Arc, OnceLock};
+
 use domain::ClusterId;
 use domain::calendar::timestamp;
 use domain::event::{Kind, Position};
@@ -7,11 +10,11 @@ use serde_json::{Value, json};
 use state::rows::{Cause, Event, Fact};
 use state::view::{self, View};
 
-/// An event or a gap.
+/// An event or a gap. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// Something happened.
-    Event(Box<Event>),
+    Event(Arc<SharedEvent>),
     /// The reader is too far behind: exactly the events between these two are no longer kept.
     Gap {
         /// The last that it has had.
@@ -21,6 +24,28 @@ pub enum Notice {
         /// Incarnation of the cluster that says so.
         incarnation: u32,
     },
+}
+
+/// An event as all webhooks have it that read it together.
+#[derive(Debug, PartialEq, Eq)]
+pub struct SharedEvent {
+    event: Event,
+    /// Its text as a CloudEvent, written by the first that sends it.
+    pub(crate) cloud_event: OnceLock<String>,
+}
+
+impl Deref for SharedEvent {
+    type Target = Event;
+
+    fn deref(&self) -> &Event {
+        &self.event
+    }
+}
+
+impl From<Event> for Notice {
+    fn from(event: Event) -> Self {
+        Notice::Event(Arc::new(SharedEvent { event, cloud_event: OnceLock::new() }))
+    }
 }
 
 /// The id of what stands at a position: the same in every region, and never that of another event.
@@ -45,7 +70,7 @@ impl Notice {
             notices.push(Notice::Gap { after, through: log.dropped, incarnation });
         }
         if after < log.newest {
-            notices.extend(view.events(after, limit - notices.len())?.into_iter().map(Box::new).map(Notice::Event));
+            notices.extend(view.events(after, limit - notices.len())?.into_iter().map(Notice::from));
         }
         Ok(notices)
     }

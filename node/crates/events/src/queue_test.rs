@@ -17,7 +17,7 @@ fn events(count: u64, repositories: u64) -> Vec<Notice> {
     let one = |revision| {
         let repository = RepositoryName::parse(&format!("r{}", revision % repositories)).unwrap();
         let fact = Fact::of(Kind::TagMoved, &repository, &Digest::Sha256([0; 32]));
-        Notice::Event(Box::new(Event { position: at(revision), cause: Cause::default(), fact }))
+        Notice::from(Event { position: at(revision), cause: Cause::default(), fact })
     };
     (1..=count).map(one).collect()
 }

@@ -119,6 +119,11 @@ impl Courier {
         self.may_send && !(self.queue.is_idle() && self.attempts.is_empty())
     }
 
+    /// Whether it has events to send, of which a request takes many.
+    pub(super) fn has_batches(&self) -> bool {
+        format::batch_max(self.shared.subscription.format) > 1 && !self.queue.is_idle()
+    }
+
     pub(super) fn wants(&self) -> Option<Position> {
         self.queue.wants().filter(|_| self.may_send)
     }
