@@ -4,6 +4,7 @@
 //! entries of a batch change (counters) is written and hashed once. The batch holds the ledger's only writer from its
 //! beginning, so nothing can change below it. Memory is bounded by what the caller puts in (64 entries or 8 MiB).
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -19,6 +20,9 @@ use crate::codec::Row;
 
 /// Hashes kept of the last ticks, so that a tick proposed before its predecessor was applied still finds its own.
 const RECORDED_MAX: usize = 4;
+
+/// Rows of a space that are kept from one entry to the next.
+const LISTED_MAX: usize = 32;
 
 /// Spaces that say what the cluster is made of, and what it promises.
 const CLUSTER: &[Space] = &[
@@ -91,6 +95,8 @@ pub struct Batch {
     writer: Writer,
     base: Snapshot,
     slots: BTreeMap<Vec<u8>, Slot>,
+    /// Whole spaces of few rows, as they are now: each entry asks for the regions, the stores and the like several times.
+    listed: RefCell<BTreeMap<u8, Vec<Entry>>>,
     dirty: Vec<Vec<u8>>,
     sum: Sum,
     recorded: Vec<(Revision, [u8; 32])>,
@@ -112,6 +118,7 @@ impl Batch {
             writer,
             base,
             slots: BTreeMap::new(),
+            listed: RefCell::default(),
             dirty: Vec::new(),
             sum: Sum::from_bytes(row.hash),
             recorded: row.recorded,
@@ -191,6 +198,7 @@ impl Batch {
 
     fn note(&mut self, key: &[u8]) -> Result<(), Error> {
         let Some(&space) = key.first() else { return Ok(()) };
+        self.listed.get_mut().remove(&space);
         if space == Space::Wanted as u8 {
             let region = parts(key, 1)?.u32().map_err(super::read::bad(key))?;
             self.touched.wanted.insert(RegionId(region));
@@ -266,12 +274,23 @@ impl Read for Batch {
         if crossed {
             return self.base.entries(lower, upper, direction, limit);
         }
+        let whole = match (lower, upper, direction) {
+            (Bound::Included(&[space]), Bound::Excluded(&[next]), Direction::Up) if next - 1 == space => Some(space),
+            _ => None,
+        };
+        if let Some(rows) = whole.and_then(|space| self.listed.borrow().get(&space).cloned()) {
+            return Ok(rows.into_iter().take(limit).collect());
+        }
         let scan = self.base.scan(TABLE, (lower, upper))?;
         let slots = self.slots.range::<[u8], _>((lower, upper)).map(|(key, slot)| (key, slot.value.as_ref()));
-        match direction {
-            Direction::Up => merge(scan, slots, limit, |a, b| a < b),
-            Direction::Down => merge(scan.rev(), slots.rev(), limit, |a, b| a > b),
+        let rows = match direction {
+            Direction::Up => merge(scan, slots, limit, |a, b| a < b)?,
+            Direction::Down => merge(scan.rev(), slots.rev(), limit, |a, b| a > b)?,
+        };
+        if let Some(space) = whole.filter(|_| rows.len() < limit.min(LISTED_MAX)) {
+            self.listed.borrow_mut().insert(space, rows.clone());
         }
+        Ok(rows)
     }
 }
 
