@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use domain::planted::{Mistake, makes};
 use runtime::threads::{answered, beat_before};
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 /// What a disk writes at least that works. Unit: bytes a second.
 const BYTES_PER_SECOND_MIN: u64 = 8 * 1024 * 1024;
@@ -18,6 +19,15 @@ pub(crate) fn make_directory(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
         other => other,
     }
+}
+
+/// Has the directories that are made in this one, and so their files, spread over the whole disk, as `chattr +T` does.
+///
+/// ext4 without a journal passes by every inode of a group that was deleted lately when it looks for a free one: with all blobs in
+/// few groups, pushes were slow for minutes after a collection. Other file systems have no such wish, and need none.
+pub(crate) fn spread_below(directory: &Path) {
+    let spread = |opened: File| Ok(ioctl_setflags(&opened, ioctl_getflags(&opened)? | IFlags::TOPDIR)?);
+    let _wished = File::open(directory).and_then(spread);
 }
 
 /// Writes a file, whatever was there, and syncs it.

@@ -27,7 +27,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use domain::digest::{decode_hex, encode_hex};
 use domain::{Algorithm, CopyId, Digest};
 
-use super::files::{make_directory, sync_directory};
+use super::files::{make_directory, spread_below, sync_directory};
 use crate::model::{Cached, SessionKey};
 
 /// Suffix of the file with group values.
@@ -73,11 +73,13 @@ pub(crate) struct Layout {
     root: PathBuf,
     /// Prefix directories whose own name this process knows to be durable.
     durable: Arc<Mutex<BTreeSet<(Algorithm, u16)>>>,
+    /// Held while some are made; has the algorithms whose directories from before this process are among them.
+    making: Arc<Mutex<BTreeSet<Algorithm>>>,
 }
 
 impl Layout {
     pub(crate) fn new(root: &Path) -> Self {
-        Layout { root: root.to_path_buf(), durable: Arc::default() }
+        Layout { root: root.to_path_buf(), durable: Arc::default(), making: Arc::default() }
     }
 
     pub(crate) fn root(&self) -> &Path {
@@ -154,18 +156,26 @@ impl Layout {
         if self.durable().contains(&(algorithm, prefix)) {
             return Ok(());
         }
-        // Not held through the sync: several may make one directory at once, and none relies on it before a sync. One sync is for all
-        // that are there, and for some that will be asked for soon.
+        // One at a time: a new store's first pushes come together, and would all make the same directories.
+        let mut listed = self.making.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.durable().contains(&(algorithm, prefix)) {
+            return Ok(());
+        }
+        // One sync is for all that are there, and for some that will be asked for soon.
         let first = prefix / MADE_AT_ONCE * MADE_AT_ONCE;
         let mut there: Vec<u16> = (first..first + MADE_AT_ONCE).collect();
+        let parent = self.data().join(algorithm.name());
+        spread_below(&parent);
         for prefix in &there {
             make_directory(&self.prefix(algorithm, *prefix))?;
         }
-        let parent = self.data().join(algorithm.name());
-        for entry in fs::read_dir(&parent)? {
-            there.extend(entry?.file_name().to_str().and_then(parse_prefix));
+        if !listed.contains(&algorithm) {
+            for entry in fs::read_dir(&parent)? {
+                there.extend(entry?.file_name().to_str().and_then(parse_prefix));
+            }
         }
         sync_directory(&parent)?;
+        listed.insert(algorithm);
         self.durable().extend(there.into_iter().map(|prefix| (algorithm, prefix)));
         Ok(())
     }

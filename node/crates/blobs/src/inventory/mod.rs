@@ -101,24 +101,25 @@ impl Index {
 
     /// Notes a copy that lies under its final key now. Blocks, and never fails: a cache that does is given up.
     pub(crate) fn added(&self, digest: Digest, copy: CopyId, size: u64) {
-        self.change(digest, copy, |cache, key| cache.put(key, &rows::value(size)));
+        self.change(digest, copy, Some(size));
     }
 
     /// Notes that a copy is gone. Blocks, and never fails.
     pub(crate) fn removed(&self, digest: Digest, copy: CopyId) {
-        self.change(digest, copy, Cache::delete);
+        self.change(digest, copy, None);
     }
 
-    fn change(&self, digest: Digest, copy: CopyId, work: impl FnOnce(&Cache, &[u8]) -> Result<(), kv::cache::Error>) {
+    /// `size`: none for a copy that is gone.
+    fn change(&self, digest: Digest, copy: CopyId, size: Option<u64>) {
         let key = rows::key(&digest, copy);
         let mut state = self.state();
         let State { cache, sketched, .. } = &mut *state;
         let changed = cache.as_ref().map(|cache| {
             let mut sketched = sketched.as_mut().filter(|sketched| sketched.covers(&digest));
             let before = if sketched.is_some() { rows::has(cache, &digest)? } else { false };
-            work(cache, &key)?;
+            size.map_or_else(|| cache.delete(&key), |size| cache.put(&key, &rows::value(size)))?;
             if let Some(sketched) = &mut sketched {
-                let after = rows::has(cache, &digest)?;
+                let after = size.is_some() || rows::has(cache, &digest)?;
                 if before != after {
                     sketched.sketch.change(element(&digest), after);
                 }
