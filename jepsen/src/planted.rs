@@ -85,6 +85,7 @@ fn place(mistake: Mistake) -> Option<Place> {
         Mistake::KnowByName => ("rights", &[Kind::Replace]),
         Mistake::TrustAnswer => ("buckets", &[Kind::Silent(Fault::LostComplete)]),
         Mistake::TrustLists => ("buckets", &[Kind::Silent(Fault::NoLists)]),
+        Mistake::TrustTags => ("buckets", &[Kind::Store(Fault::FlippedIn)]),
         Mistake::DeleteEarly => ("buckets", &[Kind::Late]),
         Mistake::CountReaders => ("shared-bucket", &[Kind::Emptied]),
         Mistake::ForgetOutbox | Mistake::AdvanceEarly => ("hooks", &[Kind::Kill]),

@@ -153,6 +153,9 @@ pub enum StoreVerb {
         /// Take over what came since, and make the other place the store
         #[arg(long)]
         finish: bool,
+        /// Finish also where some blobs cannot be read: they stay behind
+        #[arg(long, requires = "finish")]
+        leave_unreadable: bool,
     },
 }
 

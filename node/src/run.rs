@@ -61,10 +61,10 @@ pub fn main(arguments: Arguments) -> ExitCode {
             Ok(loaded) => store::check(&loaded.config),
             Err(code) => code,
         },
-        Some(Verb::Store(StoreVerb::Move { file, to, finish })) => {
+        Some(Verb::Store(StoreVerb::Move { file, to, finish, leave_unreadable })) => {
             let to = ConfigFile { config: to, ..file.clone() };
             match load(&file).and_then(|from| Ok((from, load(&to)?))) {
-                Ok((from, to)) => store::relocate(&from.config, &to.config, finish),
+                Ok((from, to)) => store::relocate(&from.config, &to.config, finish, leave_unreadable),
                 Err(code) => code,
             }
         }

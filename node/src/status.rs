@@ -45,8 +45,10 @@ pub struct Facts {
     pub store_open: bool,
     /// Blob storage is down to its reserve.
     pub disk_full: bool,
-    /// Why the bucket of the blobs could not be used when it was asked last.
+    /// Why the bucket of the blobs could not be read when it was asked last.
     pub bucket_away: Option<String>,
+    /// Why it takes nothing.
+    pub bucket_refuses: Option<String>,
     /// So many copies are missing or bad at once that no more are given up before the operator confirms it.
     pub confirm_loss: bool,
     /// Blobs that are damaged here and that no other region holds.
@@ -109,6 +111,7 @@ impl Facts {
             store_open: false,
             disk_full: false,
             bucket_away: None,
+            bucket_refuses: None,
             confirm_loss: false,
             suspects: Vec::new(),
             state_damaged: false,
@@ -142,7 +145,7 @@ impl Facts {
         facts.state_damaged = rooms.metadata.is_state_damaged();
         let space = rooms.blobs.space();
         facts.disk_full = space.free <= space.reserve;
-        facts.bucket_away = rooms.blobs.trouble();
+        (facts.bucket_away, facts.bucket_refuses) = (rooms.blobs.trouble(), rooms.blobs.refusal());
         let progress = rooms.replication.progress();
         (facts.confirm_loss, facts.suspects) = (progress.confirm_loss, progress.suspects);
         facts
@@ -279,6 +282,9 @@ impl Facts {
         if let Some(why) = &self.bucket_away {
             list.push(format!("no uploads, and pulls of blobs come from other regions: {why}"));
         }
+        if let Some(why) = self.bucket_refuses.as_ref().filter(|why| self.bucket_away.as_ref() != Some(why)) {
+            list.push(format!("no uploads: {why}"));
+        }
         list
     }
 }
@@ -312,6 +318,7 @@ mod tests {
             store_open: true,
             disk_full: false,
             bucket_away: None,
+            bucket_refuses: None,
             confirm_loss: false,
             suspects: Vec::new(),
             state_damaged: false,

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use blobs::{Moved, Place, Progress};
+use blobs::{Checked, Finish, Moved, Place, Progress};
 use consensus::birth;
 use runtime::clock;
 
@@ -20,23 +20,26 @@ pub(crate) fn check(config: &Config) -> ExitCode {
         ));
         return ExitCode::SUCCESS;
     };
-    let found = match blobs::check_bucket(&bucket) {
+    let Checked { capabilities, guard, changes } = match blobs::check_bucket(&bucket, &config.blobs_directory()) {
         Ok(found) => found,
         Err(error) => return fail(&error.to_string(), "correct the keys of [storage] that begin with bucket"),
     };
     let mut is_fit = true;
-    for blobs::Capability { name, found, is_required } in found {
-        let (mark, what) = match found {
+    for capability in &capabilities {
+        let (mark, what) = match &capability.found {
             Ok(what) => ("yes", what),
-            Err(why) if is_required => {
+            Err(why) if capability.is_required() => {
                 is_fit = false;
                 ("NO", why)
             }
-            Err(why) => ("no", why),
+            Err(why) if capability.is_known => ("no", why),
+            Err(why) => ("?", why),
         };
-        say(&format!("{name:18} {mark:4} {what}\n"));
+        say(&format!("{:21} {mark:4} {what}\n", capability.name));
     }
+    changes.iter().for_each(|change| say(&format!("changed since the node looked: {change}\n")));
     if is_fit {
+        say(&format!("what is sent there is known to be right, for {guard}\n"));
         say(&format!("{} can keep this region's blobs\n", bucket.url));
         return ExitCode::SUCCESS;
     }
@@ -47,7 +50,12 @@ pub(crate) fn check(config: &Config) -> ExitCode {
 const TELL_EVERY: Duration = Duration::from_secs(2);
 
 /// Takes the blobs over to where another configuration has them.
-pub(crate) fn relocate(from: &Config, to: &Config, finish: bool) -> ExitCode {
+pub(crate) fn relocate(from: &Config, to: &Config, finish: bool, leave_unreadable: bool) -> ExitCode {
+    let how = match (finish, leave_unreadable) {
+        (false, _) => Finish::No,
+        (true, false) => Finish::Whole,
+        (true, true) => Finish::Anyway,
+    };
     let next = "what was taken over stays; run it again once that is mended";
     if from.storage.data != to.storage.data {
         let what = "storage.data differs between the two: identity, log and metadata stay where they are";
@@ -68,17 +76,21 @@ pub(crate) fn relocate(from: &Config, to: &Config, finish: bool) -> ExitCode {
             eprintln!("{}", progress(moved, began.elapsed()));
         }
     };
-    let moved = match blobs::move_store(&place(from), &place(to), region, finish, &tell) {
+    let moved = match blobs::move_store(&place(from), &place(to), region, how, &tell) {
         Ok(moved) => moved,
         Err(error) => return fail(&error.to_string(), next),
     };
-    let Moved { progress: Progress { blobs, bytes, before, .. }, damaged, unreadable } = moved;
+    let Moved { progress: Progress { blobs, bytes, before, .. }, damaged, unreadable, is_finished } = moved;
     say(&format!("{blobs} blobs with {} MB were taken over, {before} were there already\n", bytes / 1_000_000));
     for (digests, what) in [
-        (damaged, "other bytes than it must, as before; the node finds that out, and other regions give it again"),
-        (unreadable, "bytes that cannot be read: it stays behind, and other regions give it again if they have it"),
+        (&damaged, "other bytes than it must, as before; the node finds that out, and other regions give it again"),
+        (&unreadable, "bytes that cannot be read: it stays behind, and other regions give it again if they have it"),
     ] {
         digests.iter().for_each(|digest| say(&format!("{digest} has {what}\n")));
+    }
+    if finish && !is_finished {
+        let what = format!("{} blobs cannot be read, so the old place is the store still", unreadable.len());
+        return fail(&what, "run it again; to go on without them, add --leave-unreadable");
     }
     let old = match (from.bucket(), from.blobs_directory()) {
         (Some(bucket), _) => bucket.url,
@@ -87,7 +99,7 @@ pub(crate) fn relocate(from: &Config, to: &Config, finish: bool) -> ExitCode {
     say(&if finish {
         format!(
             "the other place is the blob store now\nnext: start the node with the new configuration; what lies in {old} can be deleted \
-             once it serves\n"
+             once `cluster-cli sync` finds nothing missing there\n"
         )
     } else {
         "the node still has its blobs where they were\nnext: stop it, and run the same with --finish: that takes over what came since\n"

@@ -145,9 +145,13 @@ impl Handle {
         self.store.threads.still_for()
     }
 
-    /// Why the store's bucket could not be used when it was asked last; it is asked every 30 s at least. None for a disk.
+    /// Why the store's bucket could not be read when it was asked last; it is asked every 30 s at least. None for a disk.
     pub fn trouble(&self) -> Option<String> {
         self.store.backend.trouble()
+    }
+    /// Why it took nothing when it was sent something last. None for a disk.
+    pub fn refusal(&self) -> Option<String> {
+        self.store.bucket.as_ref()?.refusal()
     }
 
     /// Compares the inventory with the disk and corrects it; returns the corrections. Also done once at every start.
@@ -157,6 +161,10 @@ impl Handle {
     /// Whether [`Handle::inventory`] answers from its cache; until then it walks the directories.
     pub fn inventory_is_cached(&self) -> bool {
         self.store.index.is_ready()
+    }
+    /// Whether a client can wait for [`Handle::inventory`]: it lists no bucket.
+    pub fn inventory_is_near(&self) -> bool {
+        self.store.bucket.is_none() || self.inventory_is_cached()
     }
 
     /// Opens a session. Its record is durable with its first acknowledged byte, not before.
@@ -260,8 +268,12 @@ impl Handle {
     ) -> Option<ByteStream<ReadError>> {
         read::read_passing(&self.store, &self.reads.clients, (digest, size, root), range).await
     }
-    /// An address by which a client can read a copy itself, for so long; none where it lies on a disk, or cannot be read now.
+    /// An address by which a client can read a copy itself, for so long; none where it lies on a disk, is kept as damaged, or cannot be
+    /// read now.
     pub async fn address(&self, stored: Stored, valid: Duration) -> Option<String> {
+        if self.store.suspects.has(stored.digest, stored.copy) {
+            return None;
+        }
         let asked = self.store.blocking(move |store| Ok(store.backend_of(&stored)?.address(&stored, valid)));
         asked.await.ok().flatten()
     }

@@ -1,4 +1,5 @@
-//! The background life of a store: open the inventory cache, compare it with the disk, sweep staging, close.
+//! The background life of a store: open the inventory cache, compare it with the disk, sweep staging, close; and see what
+//! its bucket can do.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,6 +10,7 @@ use domain::CopyId;
 use runtime::threads::beat_before;
 use runtime::{TaskKind, Tasks};
 
+use crate::bucket::{Bucket, BucketConfig};
 use crate::store::{Config, Store};
 use crate::transfer::Transfers;
 use crate::upload;
@@ -21,8 +23,19 @@ const PAGE: usize = 2_000;
 const SWEEP_EVERY: Duration = Duration::from_secs(60 * 60);
 /// How often it is seen to that no leftovers stand between the disk and its reserve.
 const CLEAR_EVERY: Duration = Duration::from_secs(30);
+/// How often a bucket that failed is tried.
+const TRY_EVERY: Duration = Duration::from_secs(2);
+/// Longest pause before its server is examined again, where that came to no good end. The first one is `TRY_EVERY`.
+const EXAMINE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) fn spawn(transfers: &Arc<Transfers>, config: &Config, tasks: &Tasks) {
+    if let Some((bucket, config)) = transfers.store.bucket.clone().zip(config.bucket.clone()) {
+        let (store, stop) = (Arc::clone(&transfers.store), tasks.token());
+        tasks.spawn(TaskKind::Worker, "bucket watch", async move {
+            let watching = async { tokio::join!(examine(&store, &bucket, &config), try_again(&store, &bucket)) };
+            stop.run_until_cancelled(watching).await;
+        });
+    }
     let (transfers, store, stop) = (Arc::clone(transfers), Arc::clone(&transfers.store), tasks.token());
     let cache = kv::cache::Config { directory: config.index.clone(), cache_bytes: config.index_cache_bytes };
     tasks.spawn(TaskKind::Worker, "blob inventory", async move {
@@ -42,7 +55,7 @@ pub(crate) fn spawn(transfers: &Arc<Transfers>, config: &Config, tasks: &Tasks) 
             }
             report(store.blocking(|store| store.quarantine.clear().and(store.disk.keep_reserve())).await);
             store.hot.clear();
-            // A bucket that nobody asks is asked, so that it is known whether it answers.
+            // A bucket that nobody asks is asked, so that it is known whether it answers, and is the same store still.
             report(store.blocking(|store| store.backend.identity().map(drop)).await);
             if runtime::clock::now() >= sweeps {
                 sweeps = runtime::clock::now() + SWEEP_EVERY;
@@ -56,6 +69,30 @@ pub(crate) fn spawn(transfers: &Arc<Transfers>, config: &Config, tasks: &Tasks) 
         }
         report(store.work(|store| store.index.close()).await);
     });
+}
+
+/// Finds out what the server of a bucket can do by now. Nobody waits for it: pulls are served while a bucket is away.
+async fn examine(store: &Arc<Store>, bucket: &Bucket, config: &BucketConfig) {
+    let mut pause = TRY_EVERY;
+    loop {
+        let (bucket, config) = (bucket.clone(), config.clone());
+        match store.blocking(move |store| bucket.examine(&config, &store.layout, store.identity.store)).await {
+            Ok(true) => return,
+            Ok(false) => {}
+            Err(error) => tracing::warn!(%error, "it is not known what the server of the bucket can do"),
+        }
+        tokio::time::sleep(pause).await;
+        pause = EXAMINE_PAUSE_MAX.min(pause * 2);
+    }
+}
+
+async fn try_again(store: &Arc<Store>, bucket: &Bucket) {
+    loop {
+        tokio::time::sleep(TRY_EVERY).await;
+        let bucket = bucket.clone();
+        // What comes of it the status says.
+        drop(store.blocking(move |_| bucket.try_again()).await);
+    }
 }
 
 /// Which of these copies the inventory has, and which uploads that were closed may still make. Those are looked at first: one that ends

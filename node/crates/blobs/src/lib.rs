@@ -38,10 +38,10 @@ mod syncs;
 mod transfer;
 mod upload;
 
-pub use bucket::{BucketConfig, Capability, check_bucket, format as format_bucket};
+pub use bucket::{BucketConfig, Capability, Checked, check_bucket, format as format_bucket};
 pub use disk::Reserve;
 pub use disk::format::{FormatError, format, give_up, identify};
 pub use handle::Handle;
 pub use hash::{Groups, group_count};
-pub use moving::{Moved, Place, Progress, move_store};
+pub use moving::{Finish, Moved, Place, Progress, move_store};
 pub use store::{Config, OpenError};

@@ -1,7 +1,7 @@
 //! Moving a store to another place: another disk, a bucket, or from there back. The store keeps its id and copies keep theirs, so that
 //! no other region notices.
 //!
-//! Copies are taken over while the node runs, and hashed on their way; what came or went since follows while it stands still. A file or
+//! Copies are taken over while the node runs, hashed on their way and read back; what came or went since follows while it stands still. A file or
 //! object `MOVING` with the store's id marks a place that is being filled. At the end the old place is made none before the `STORE` file
 //! of the new one is written: at no moment could a node run on both, and a run that was broken off there goes on.
 
@@ -21,7 +21,7 @@ use crate::disk::{
     ALGORITHMS, Backend, Disk, Identity, Layout, Local, Reserve, if_there, make_directory, parse_identity,
     read_identity, sync_directory, write_synced,
 };
-use copying::{Counts, Mover};
+use copying::{Counts, Mover, clear_doubts};
 
 /// Marks a directory that is being filled.
 const MOVING: &str = "MOVING";
@@ -37,6 +37,17 @@ pub struct Place {
     pub bucket: Option<BucketConfig>,
     /// What stays free on the disk of the directory.
     pub reserve: Reserve,
+}
+
+/// Whether the other place is to be the store afterwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Finish {
+    /// Not yet: the node may run.
+    No,
+    /// If it has every blob.
+    Whole,
+    /// Also without the blobs that cannot be read.
+    Anyway,
 }
 
 /// How far a move is.
@@ -63,6 +74,8 @@ pub struct Moved {
     pub damaged: Vec<Digest>,
     /// Blobs that the old place does not give any more: they stayed behind.
     pub unreadable: Vec<Digest>,
+    /// The other place is the store now.
+    pub is_finished: bool,
 }
 
 fn other(what: String) -> io::Error {
@@ -70,18 +83,19 @@ fn other(what: String) -> io::Error {
 }
 
 /// Takes the copies of a region's store over to another place, and tells how far it is after each prefix. Those that are there stay; run
-/// again it goes on. With `finish` the node must stand still: then the other place is the store, and the old one is not.
+/// again it goes on. To finish it the node must stand still: then the other place is the store, and the old one is not.
 ///
 /// Errors: in words; what was taken over stays. Blocks; not on a thread of an async runtime.
 pub fn move_store(
     from: &Place,
     to: &Place,
     region: RegionId,
-    finish: bool,
+    how: Finish,
     tell: &(dyn Fn(Progress) + Sync),
 ) -> io::Result<Moved> {
     let to = &if is_same(&from.root, &to.root)? { Place { root: from.root.clone(), ..to.clone() } } else { to.clone() };
     let (old, own) = Old::find(from)?;
+    let finish = how != Finish::No;
     let stand = |root: &Path| if finish { lock(root) } else { Ok(None) };
     let _stands = (stand(&from.root)?, if to.root == from.root { None } else { stand(&to.root)? });
     let new = Identity { region: to.bucket.as_ref().map(|_| region), ..own };
@@ -95,8 +109,8 @@ pub fn move_store(
             let _alone = only(&File::open(&staging)?, "another run fills that place just now")?;
             let files = (from.bucket.is_none() && to.bucket.is_some()).then(|| Layout::new(&from.root));
             let disk = Disk::new(to.root.clone(), to.reserve);
-            let mover = Mover { old: backend, new: target, files, staging, disk, finish, counts: Counts::default() };
-            moved = mover.run(tell)?;
+            let (bucket, counts) = (bucket.clone(), Counts::default());
+            moved = Mover { old: backend, new: target, bucket, files, staging, disk, finish, counts }.run(tell)?;
         }
         None if !is_half_done(from, to, own, bucket.as_ref())? => {
             return Err(other(
@@ -110,22 +124,29 @@ pub fn move_store(
         }
         None => {}
     }
-    if finish {
-        if let Some(bucket) = &bucket {
-            bucket.become_store(new)?;
-        }
-        if let Some(bucket) = &old.bucket {
-            bucket.retire()?;
-        }
-        if to.root != from.root {
-            if_there(fs::rename(Layout::new(&from.root).store_file(), from.root.join(LEFT)))?;
-            sync_directory(&from.root)?;
-        }
-        write_store(&Layout::new(&to.root), new)?;
-        bucket.map_or(Ok(()), |bucket| bucket.unmark())?;
-        if_there(fs::remove_file(to.root.join(MOVING)))?;
+    if !finish || (how == Finish::Whole && !moved.unreadable.is_empty()) {
+        return Ok(moved);
     }
-    Ok(moved)
+    if let Some(bucket) = &old.bucket {
+        bucket.retire()?;
+    }
+    if to.root != from.root {
+        if_there(fs::rename(Layout::new(&from.root).store_file(), from.root.join(LEFT)))?;
+        sync_directory(&from.root)?;
+    }
+    let layout = Layout::new(&to.root);
+    // It tells of another server: the node finds out at its start what this one can do.
+    if_there(fs::remove_file(layout.capabilities()))?;
+    sync_directory(&to.root)?;
+    // Not before the old one is none: one directory may fit both buckets.
+    if let Some(bucket) = &bucket {
+        bucket.become_store(new)?;
+    }
+    write_store(&layout, new)?;
+    bucket.map_or(Ok(()), |bucket| bucket.unmark())?;
+    if_there(fs::remove_file(to.root.join(MOVING)))?;
+    clear_doubts(&layout.staging())?;
+    Ok(Moved { is_finished: true, ..moved })
 }
 
 /// Whether a move whose old place is none any more did not come to its end: later the new place may have been left for another.
@@ -221,8 +242,8 @@ fn fill(
     } else if bucket.is_none() && old.is_none() {
         return Err(other(format!("the blobs lie in `{}` already", to.root.display())));
     }
-    let Some(bucket) = bucket else { return Ok(Arc::new(Local::new(&layout)?)) };
-    bucket.fill(own)?;
+    let Some((bucket, config)) = bucket.zip(to.bucket.as_ref()) else { return Ok(Arc::new(Local::new(&layout)?)) };
+    bucket.fill(config, own)?;
     if let Some(old) = old
         && old.has_within(bucket)?
     {
@@ -307,21 +328,22 @@ mod tests {
         fs::write(&damaged, vec![3; 5_000]).unwrap();
         let relocate = |to: &Place, finish| move_store(&from, to, region, finish, &|_| {});
 
-        let moved = relocate(&to, false).unwrap();
+        let moved = relocate(&to, Finish::No).unwrap();
         let Progress { prefixes, prefixes_all, blobs, before, .. } = moved.progress;
         assert_eq!((blobs, before, prefixes), (5, 0, prefixes_all));
         assert_eq!((moved.damaged, moved.unreadable), (vec![digest], vec![]));
         expected.insert((digest, copy, 5_000));
         assert_eq!(read_identity(&Layout::new(&to.root)).unwrap(), None, "the old one is the store still");
         // What changed since.
-        let gone = *expected.iter().next().unwrap();
+        let gone = *expected.iter().find(|found| found.0 != digest).unwrap();
         old.delete(&gone.0, gone.1).unwrap();
         expected.remove(&gone);
         expected.insert(put(&old, 77, 10));
         let running = lock(&from.root).unwrap();
-        assert!(relocate(&to, true).unwrap_err().to_string().contains("stop it first"));
+        assert!(relocate(&to, Finish::Whole).unwrap_err().to_string().contains("stop it first"));
         drop(running);
-        assert_eq!(relocate(&to, true).unwrap().progress.blobs, 1);
+        let moved = relocate(&to, Finish::Whole).unwrap();
+        assert_eq!((moved.progress.blobs, moved.damaged), (2, vec![digest]), "damage is named again");
         let new = Local::new(&Layout::new(&to.root)).unwrap();
         assert_eq!(all(&new), expected);
         assert_eq!(read_identity(&Layout::new(&to.root)).unwrap().map(|found| found.store), Some(store));
@@ -330,11 +352,39 @@ mod tests {
             assert_eq!(values.is_ok_and(|values| values.len() == 96), size == 2_100_000, "{size}");
         }
         let late = put(&new, 78, 11);
-        assert!(relocate(&to, true).unwrap_err().to_string().contains("already"));
+        assert!(relocate(&to, Finish::Whole).unwrap_err().to_string().contains("already"));
         // What was broken off at its end comes to it, and changes nothing that came since.
         fs::write(to.root.join(MOVING), store.to_string()).unwrap();
-        assert_eq!(relocate(&to, true).unwrap(), Moved::default());
-        assert!(all(&new).contains(&late) && relocate(&to, false).is_err());
+        assert_eq!(relocate(&to, Finish::Whole).unwrap(), Moved { is_finished: true, ..Moved::default() });
+        assert!(all(&new).contains(&late) && relocate(&to, Finish::No).is_err());
+    }
+
+    #[test]
+    fn what_was_read_wrongly_is_taken_over_again_and_nothing_stays_behind_unasked() {
+        let folder = tempfile::tempdir().unwrap();
+        let place = |name: &str| Place { root: folder.path().join(name), bucket: None, reserve: Reserve::Bytes(0) };
+        let (from, to) = (place("old"), place("new"));
+        format(&from.root, ClusterId([7; 16]), false).unwrap();
+        let layout = Layout::new(&from.root);
+        let old = Local::new(&layout).unwrap();
+        let (digest, copy, size) = put(&old, 2_100_000, 1);
+        let right = fs::read(layout.blob(&digest, copy)).unwrap();
+        let relocate = |finish| move_store(&from, &to, RegionId(1), finish, &|_| {});
+        fs::write(layout.blob(&digest, copy), vec![3; size as usize]).unwrap();
+        assert_eq!(relocate(Finish::No).unwrap().damaged, [digest]);
+        fs::write(layout.blob(&digest, copy), &right).unwrap();
+        assert_eq!(relocate(Finish::No).unwrap().damaged, []);
+        assert!(fs::read(Layout::new(&to.root).blob(&digest, copy)).unwrap() == right);
+        assert_eq!(relocate(Finish::No).unwrap().progress.before, 1, "once it is right it stays");
+
+        // It is listed, and cannot be opened.
+        let (digest, copy, _) = put(&old, 10, 2);
+        fs::remove_file(layout.blob(&digest, copy)).unwrap();
+        std::os::unix::fs::symlink("nowhere", layout.blob(&digest, copy)).unwrap();
+        let moved = relocate(Finish::Whole).unwrap();
+        assert_eq!((moved.unreadable, moved.is_finished), (vec![digest], false));
+        assert!(read_identity(&layout).unwrap().is_some(), "the old one is the store still");
+        assert!(relocate(Finish::Anyway).unwrap().is_finished);
     }
 
     #[test]
@@ -350,7 +400,7 @@ mod tests {
         for (name, why) in
             [("old", "already"), ("other/../old/", "already"), ("other", "is blob store"), ("files", "not empty")]
         {
-            let refused = move_store(&from, &place(name), RegionId(1), false, &|_| {}).unwrap_err().to_string();
+            let refused = move_store(&from, &place(name), RegionId(1), Finish::No, &|_| {}).unwrap_err().to_string();
             assert!(refused.contains(why), "{name}: {refused}");
         }
     }

@@ -122,6 +122,8 @@ pub(crate) struct Store {
     pub(crate) layout: Layout,
     /// Where its copies lie.
     pub(crate) backend: Arc<dyn Backend>,
+    /// The same, where that is a bucket.
+    pub(crate) bucket: Option<Bucket>,
     pub(crate) disk: Arc<Disk>,
     pub(crate) quarantine: Arc<Quarantine>,
     pub(crate) passing: Arc<Passing>,
@@ -162,6 +164,18 @@ const PASSING: usize = 32;
 /// Write jobs at once; they wait for the disk more than they compute.
 const WRITES: usize = 8;
 
+fn open_bucket(config: &BucketConfig, layout: &Layout, identity: Identity) -> io::Result<Bucket> {
+    let bucket = Bucket::connect(config)?.expecting(identity);
+    match bucket.look() {
+        Ok(()) => {}
+        Err(Unsure::Other(what)) => return Err(io::Error::other(what)),
+        // It will answer later: until then a region has the blobs of others to serve.
+        Err(Unsure::Unanswered(error)) => tracing::warn!(%error, "the bucket cannot be asked whose it is"),
+    }
+    bucket.recall(layout, identity.store)?;
+    bucket.noting(&layout.staging())
+}
+
 impl Store {
     /// Checks the root and takes the lock. Blocks; scans `suspect/` only.
     pub(crate) fn open(config: &Config, tasks: Tasks, threads: Threads) -> Result<Self, OpenError> {
@@ -181,18 +195,10 @@ impl Store {
             Err(TryLockError::Error(error)) => return Err(failed(error.to_string())),
         }
         clear_mark(&root).map_err(|error| failed(error.to_string()))?;
-        let backend: Arc<dyn Backend> = match &config.bucket {
-            Some(bucket) => {
-                let bucket = Bucket::connect(bucket).map_err(|error| failed(error.to_string()))?.expecting(identity);
-                match bucket.look() {
-                    Ok(()) => {}
-                    Err(Unsure::Other(what)) => return Err(failed(what)),
-                    // It will answer later: until then a region has the blobs of others to serve.
-                    Err(Unsure::Unanswered(error)) => tracing::warn!(%error, "the bucket cannot be asked whose it is"),
-                }
-                let bucket = bucket.noting(&layout.staging());
-                Arc::new(bucket.map_err(|error| failed(error.to_string()))?)
-            }
+        let bucket = config.bucket.as_ref().map(|bucket| open_bucket(bucket, &layout, identity)).transpose();
+        let bucket = bucket.map_err(|error| failed(error.to_string()))?;
+        let backend: Arc<dyn Backend> = match &bucket {
+            Some(bucket) => Arc::new(bucket.clone()),
             None if identity.region.is_some() => {
                 return Err(failed("its blobs lie in a bucket: name that in storage.bucket".to_owned()));
             }
@@ -211,6 +217,7 @@ impl Store {
             threads,
             index: Arc::new(Index::new(Arc::clone(&backend))),
             backend,
+            bucket,
             layout,
             groups: ProvedGroups::default(),
             hot: Arc::new(Hot::new(config.hot_bytes_max)),

@@ -129,6 +129,8 @@ mistakes! {
     DeleteEarly,
     /// Whether a blob has come to a bucket is asked of a listing, while its client waits.
     TrustLists,
+    /// An answer with an entity tag counts as proof that the right bytes have come to a bucket.
+    TrustTags,
 }
 
 impl fmt::Display for Mistake {

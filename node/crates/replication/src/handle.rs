@@ -176,11 +176,12 @@ impl Handle {
     }
 
     /// Where a client can read a blob itself, for a while: in this region's bucket, and only while the copies there are read again
-    /// from time to time, for nobody checks what is read past us.
+    /// from time to time, for nobody checks what is read past us. A copy that came since was checked when it came (decision 0040).
     pub async fn address(&self, digest: Digest) -> Option<String> {
         let Rooms { ports, health, fetcher, .. } = self.rooms.as_ref();
         let is_read = ports.config.scrub_bandwidth.is_some();
-        if !is_read || !self.scrub().is_recent(clock::wall_ms(), ports.config.scrub_every_ms) {
+        // While nothing is given up, copies that were found bad stay in the rows.
+        if !is_read || health.is_stopped() || !self.scrub().is_recent(clock::wall_ms(), ports.config.scrub_every_ms) {
             return None;
         }
         // Not what lies beside: when that was read again its own region knows.

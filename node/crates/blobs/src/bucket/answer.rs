@@ -38,8 +38,24 @@ pub(super) fn is_of_disk(error: &Error) -> bool {
     matches!(error, Error::Generic { store: DISK, .. })
 }
 
+/// What stands for a store where the words are ours.
+const WORDS: &str = "words";
+
+/// A failure that is told as it stands here.
+pub(super) fn in_words(what: String) -> Error {
+    Error::Generic { store: WORDS, source: what.into() }
+}
+
+/// Whether a store that works says so.
+pub(super) fn is_answer(error: &Error) -> bool {
+    matches!(error, Error::NotFound { .. } | Error::AlreadyExists { .. } | Error::Precondition { .. })
+}
+
 /// What the store itself said, without what the library says around it.
 pub(super) fn detail(error: &Error) -> String {
+    if let Error::Generic { store: WORDS, source } = error {
+        return source.to_string();
+    }
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {
         cause = inner;

@@ -6,10 +6,13 @@ use domain::{ClusterId, RegionId};
 use object_store::ObjectStore as _;
 use object_store::memory::InMemory;
 
+use super::abilities::Abilities;
 use super::*;
 use crate::disk::format::format as format_disk;
 use crate::disk::{Layout, Local, prefix_number};
 use crate::hash::GroupHasher;
+use crate::model::SessionKey;
+use crate::store::{Config, Store};
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 const REGION: RegionId = RegionId(1);
@@ -72,6 +75,9 @@ fn keeps_its_promises(backend: &dyn Backend, staging: &FsPath) {
         assert!(backend.list(Algorithm::Sha256, number, Some(&never)).unwrap().contains(&(digest, copy, size)));
         all.push(placed);
     }
+    let prefixes: Vec<u16> = all.iter().map(|placed| prefix_number(&placed.digest)).collect();
+    let each: Vec<_> = prefixes.iter().map(|prefix| backend.list(Algorithm::Sha256, *prefix, None).unwrap()).collect();
+    assert_eq!(backend.list_each(Algorithm::Sha256, &prefixes, &never).unwrap(), each);
     // Values whose copy never came go, unless somebody is about to bring it.
     let (_, orphan, values) = content(mib + 2, 99);
     let PlacedBlob { digest, copy, .. } = orphan;
@@ -175,11 +181,11 @@ fn each_region_has_its_own_part_of_a_shared_bucket_and_reads_the_others() {
     let bucket = || Bucket::of(objects.clone(), "registry").unwrap();
     let (one, two, three) = (RegionId(1), RegionId(2), RegionId(3));
     let top = claim::claim(&bucket(), CLUSTER, (one, None), true).unwrap();
-    let share = |region, is_shared| claim::share(&bucket(), top, (CLUSTER, region), is_shared);
+    let share = |region, is_shared| claim::share(&bucket(), top, (CLUSTER, region), is_shared, true);
     assert_eq!(share(one, true).unwrap(), top, "a machine that comes anew goes on with what its region had");
     let refused = share(two, false).unwrap_err().to_string();
     assert!(refused.contains("region 1 of this cluster") && refused.contains("storage.bucket_shared"), "{refused}");
-    let foreign = claim::share(&bucket(), top, (ClusterId([8; 16]), one), true).unwrap_err().to_string();
+    let foreign = claim::share(&bucket(), top, (ClusterId([8; 16]), one), true, true).unwrap_err().to_string();
     assert!(foreign.contains("another cluster"), "{foreign}");
     let second = share(two, true).unwrap();
     assert_eq!((second.region, second.bucket), (Some(two), Some(top.store)));
@@ -215,7 +221,7 @@ fn what_a_crash_left_goes(bucket: &Bucket, staging: &FsPath) {
     let (before, copy) = (noting(), runtime::random::copy_id());
     before.send_more(copy, &Arc::new(File::open(&path).unwrap()), 40 * 1024 * 1024);
     let key = bucket.names.large_bytes(copy);
-    let begun = || bucket.wait(bucket.begun.of(&key)).unwrap().len();
+    let begun = || bucket.wait(bucket.begun.of(&key)).unwrap().unwrap().len();
     let is_begun = |_| {
         std::thread::sleep(std::time::Duration::from_millis(10));
         begun() > 0
@@ -233,7 +239,7 @@ fn what_a_crash_left_goes(bucket: &Bucket, staging: &FsPath) {
     fs::write(&path, &bytes).unwrap();
     after.take_in(&path, &placed).unwrap();
     after.tidy(&|left| Ok((nothing(), left.clone()))).unwrap();
-    assert!(bucket.wait(bucket.begun.of(&twice)).unwrap().is_empty());
+    assert!(bucket.wait(bucket.begun.of(&twice)).unwrap().unwrap().is_empty());
     // What became a copy stays one.
     fs::write(staging.join(format!("sending-{}", placed.copy)), b"").unwrap();
     let after = noting();
@@ -262,6 +268,83 @@ fn nothing_is_changed_in_a_bucket_of_somebody_else() {
     assert!(path.exists());
     let right = Bucket::of(objects, "own").unwrap().expecting(own);
     right.take_in(&path, &placed).unwrap();
+}
+
+#[test]
+fn a_bucket_that_becomes_somebody_elses_is_left_alone() {
+    let bucket = Bucket::of(Arc::new(InMemory::new()), "").unwrap();
+    let own = claim::claim(&bucket, CLUSTER, (REGION, None), true).unwrap();
+    let (bucket, other) = (bucket.expecting(own), Identity { store: runtime::random::store_id(), ..own });
+    let (_, placed, _) = content(10, 1);
+    bucket.delete(&placed.digest, placed.copy).unwrap();
+    bucket.become_store(other).unwrap();
+    assert_eq!(bucket.identity().unwrap(), Some(other));
+    assert!(bucket.delete(&placed.digest, placed.copy).is_err());
+    assert!(bucket.refusal().unwrap().contains(&other.store.to_string()));
+}
+
+#[test]
+fn a_copy_stays_that_no_listing_has_yet() {
+    let (bucket, staging) = (Bucket::of(Arc::new(InMemory::new()), "").unwrap(), staging());
+    let started = || bucket.clone().noting(staging.path()).unwrap();
+    let path = staging.path().join("staged");
+    let [named, unnamed] = [1, 2].map(|seed| {
+        let (bytes, placed, _) = content(SINGLE_BYTES_MAX as usize + 1, seed);
+        fs::write(&path, bytes).unwrap();
+        started().take_in(&path, &placed).unwrap();
+        placed
+    });
+    bucket.remove(&bucket.names.large(&unnamed.digest, unnamed.copy, unnamed.size)).unwrap();
+    started().tidy(&|_| Ok(Default::default())).unwrap();
+    let bytes = |placed: PlacedBlob| bucket.size_of(&bucket.names.large_bytes(placed.copy)).unwrap();
+    assert_eq!((bytes(named), bytes(unnamed)), (Some(named.size), None));
+    assert!(lock_left(&started()).is_empty());
+}
+
+#[test]
+fn a_closing_request_that_comes_again_does_not_rely_on_what_the_first_one_left() {
+    let directory = staging();
+    let config = Config::new(directory.path().join("blobs"), CLUSTER, directory.path().join("index"));
+    format_disk(&config.root, CLUSTER, false).unwrap();
+    let mut store = Store::open(&config, runtime::Tasks::new(), Threads::new("test", 1)).unwrap();
+    let bucket = Bucket::of(Arc::new(InMemory::new()), "").unwrap();
+    store.backend = Arc::new(bucket.clone());
+    let ((bytes, placed, _), session) = (content(10, 1), SessionKey([3; 16]));
+    let key = bucket.names.blob(&placed.digest, placed.copy);
+    bucket.put(&key, vec![9; 10].into()).unwrap();
+    fs::write(store.layout.upload(session), &bytes).unwrap();
+    assert!(crate::upload::settle_placed(&store, session, &placed).unwrap());
+    assert_eq!(bucket.part_of(&key, 0..10).unwrap(), bytes);
+}
+
+/// Bytes that are damaged on their way make no copy, and those that are staged stay.
+fn takes_no_flipped_bit(config: &BucketConfig, guard: Guard) {
+    let (witness, staging) = (Arc::<Witness>::default(), staging());
+    let (bucket, path) = (Bucket::connect_by(config, Some(witness.clone())).unwrap(), staging.path().join("staged"));
+    bucket.modes().guard = guard;
+    for size in [10, SINGLE_BYTES_MAX as usize + 1] {
+        let (bytes, placed, _) = content(size, 4);
+        fs::write(&path, &bytes).unwrap();
+        let sending = Bucket { gates: Arc::default(), ..bucket.clone() };
+        let refused = witness.flipping(|| sending.take_in(&path, &placed)).unwrap_err();
+        assert!(crate::disk::is_away(&refused) && path.exists(), "{guard:?}, {size}: {refused}");
+        bucket.take_in(&path, &placed).unwrap();
+        let key = bucket.names.bytes(&placed.digest, placed.copy, placed.size);
+        assert!(bucket.part_of(&key, 0..placed.size).unwrap() == bytes);
+        bucket.delete(&placed.digest, placed.copy).unwrap();
+    }
+}
+
+/// Wherever it ends; and nothing is wrong with the bucket for that.
+fn a_short_object_is_damaged(bucket: &Bucket) {
+    for (length, at) in [(5, 0), (5, 5), (0, 0)] {
+        let (_, placed, _) = content(10, 6);
+        Backend::put(bucket, &placed, vec![1; length].into()).unwrap();
+        let read = bucket.open(&stored(&placed)).unwrap().0.fetch(&(at..10)).map_err(ReadError::from);
+        assert!(matches!(read, Err(ReadError::Damaged { .. })), "{length} bytes from {at} on: {read:?}");
+        assert_eq!(bucket.trouble(), None);
+        bucket.delete(&placed.digest, placed.copy).unwrap();
+    }
 }
 
 fn lock_left(bucket: &Bucket) -> BTreeSet<CopyId> {
@@ -327,11 +410,27 @@ fn a_server_keeps_its_promises() {
     let url = format!("{}/{}", config.url.trim_end_matches('/'), runtime::random::store_id());
     let config = BucketConfig { url, ..config };
     let bucket = Bucket::connect(&config).unwrap();
+    let Checked { capabilities, guard, .. } = check_bucket(&config, directory.path()).unwrap();
+    for Capability { name, found, is_known, .. } in &capabilities {
+        println!("{name}: {found:?}{}", if *is_known { "" } else { " (not known)" });
+    }
+    println!("{guard}");
+    assert_eq!(check::refusal(&capabilities), None);
+    let abilities = Abilities::default().with(&capabilities);
+    for guard in BTreeSet::from([Guard::ReadBack, abilities.guard()]) {
+        takes_no_flipped_bit(&config, guard);
+    }
+    a_short_object_is_damaged(&bucket);
+    bucket.modes().guard = abilities.guard();
     keeps_its_promises(&bucket, staging().path());
     let left: Vec<_> = bucket.wait(bucket.objects.list(Some(&bucket.names.all())).try_collect()).unwrap();
     assert!(left.is_empty(), "{left:?}");
-    let first = claim::claim(&bucket, CLUSTER, (REGION, None), true).unwrap();
-    assert_eq!(claim::claim(&bucket, CLUSTER, (REGION, None), true).unwrap(), first);
+    let first = claim::claim(&bucket, CLUSTER, (REGION, None), abilities.makes_once()).unwrap();
+    assert_eq!(claim::claim(&bucket, CLUSTER, (REGION, None), abilities.makes_once()).unwrap(), first);
+    // A machine that comes anew to a bucket tries it too.
+    let root = directory.path().join("blobs");
+    assert_eq!(format(&root, &config, CLUSTER, REGION).unwrap(), first.own());
+    assert!(fs::read_to_string(Layout::new(&root).capabilities()).unwrap().contains("\nparts = yes\n"));
     let staging = staging();
     sends_ahead(&bucket.clone().noting(staging.path()).unwrap(), staging.path());
     // Others forget it by themselves.
@@ -356,5 +455,5 @@ fn a_store_is_quoted_without_what_surrounds_its_words() {
     let answer =
         "403: <?xml version=\"1.0\"?><Error><Code>SlowDown</Code><Message>Please reduce\nyour rate.</Message></Error>";
     let error = Error::Generic { store: "S3", source: answer.into() };
-    assert_eq!(detail(&error), "the object store says: SlowDown: Please reduceyour rate.");
+    assert_eq!(answer::detail(&error), "the object store says: SlowDown: Please reduceyour rate.");
 }

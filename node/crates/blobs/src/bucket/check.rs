@@ -1,28 +1,62 @@
-//! What a store of others can do, found out by trying it. Source: what thirteen servers were seen to do, docs/stores.md.
+//! What a store of others can do, found out by trying it, and what follows from that. Source: what thirteen servers were seen to do,
+//! docs/stores.md.
 
-use std::io::{self, Write as _};
-use std::time::Duration;
+use std::io;
 
-use bytes::Bytes;
-use domain::{CopyId, Digest};
-use futures_util::TryStreamExt as _;
-use futures_util::future::join_all;
-use object_store::{Error, ObjectStore as _, PutMode, PutPayload};
-use runtime::clock;
+use super::BucketConfig;
+use super::driver::Guard;
+use super::names::Names;
+use super::trial::Trial;
 
-use super::{Bucket, BucketConfig, fault};
-use crate::disk::{Source as _, prefix_number};
+pub(super) const CHECKSUM: [&str; 2] = ["checksum", "checksum of parts"];
+pub(super) const SIGNATURE: [&str; 2] = ["signed hash", "signed hash of parts"];
+pub(super) const ONCE: &str = "create once";
+/// How often what much depends on is tried: its bytes may have been damaged on their way.
+const TRIES: usize = 3;
 
-/// What is sent in parts: two of them. Unit: bytes.
-const LARGE_BYTES: usize = 17 * 1024 * 1024 + 5;
-/// Who tries to make one object at once.
-const RACERS: usize = 8;
-const ROUNDS: u32 = 10;
-const ONCE: &str = "create once";
-/// How long those who come at once wait for their answers: without them the cluster decides, so a birth does not wait a minute for it.
-const RACE_MAX: Duration = Duration::from_secs(10);
-/// What is put has this digest, which nothing has.
-pub(super) const TRIED: Digest = Digest::Sha256([0; 32]);
+/// How much is tried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Depth {
+    /// What takes a few small requests.
+    Cheap,
+    Whole,
+}
+
+/// What depends on a capability.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Weight {
+    /// Without it nothing can be kept there.
+    Required,
+    /// How bytes are guarded on their way.
+    Guard,
+    /// Nothing that a node does from day to day.
+    Told,
+}
+
+type Row = (&'static str, Weight, Depth, fn(&Trial) -> io::Result<String>);
+
+const ROWS: [Row; 20] = [
+    ("read after write", Weight::Required, Depth::Cheap, Trial::read_after_write),
+    ("ranges", Weight::Required, Depth::Cheap, Trial::ranges),
+    ("listing", Weight::Required, Depth::Cheap, Trial::listing),
+    ("deletion", Weight::Required, Depth::Cheap, Trial::deletion),
+    ("parts", Weight::Required, Depth::Whole, Trial::parts),
+    (CHECKSUM[0], Weight::Guard, Depth::Cheap, |trial| trial.guards_objects(Guard::Checksum)),
+    (CHECKSUM[1], Weight::Guard, Depth::Whole, |trial| trial.guards_parts(Guard::Checksum)),
+    (SIGNATURE[0], Weight::Guard, Depth::Cheap, |trial| trial.guards_objects(Guard::Signature)),
+    (SIGNATURE[1], Weight::Guard, Depth::Whole, |trial| trial.guards_parts(Guard::Signature)),
+    (ONCE, Weight::Told, Depth::Whole, Trial::created_once),
+    ("open uploads", Weight::Told, Depth::Cheap, Trial::open_uploads),
+    ("lifecycle", Weight::Told, Depth::Whole, Trial::lifecycle),
+    ("clock", Weight::Told, Depth::Cheap, Trial::clock),
+    ("suffix ranges", Weight::Told, Depth::Whole, Trial::suffixes),
+    ("listing in order", Weight::Told, Depth::Whole, Trial::order),
+    ("update", Weight::Told, Depth::Whole, Trial::updated),
+    ("small parts", Weight::Told, Depth::Whole, Trial::small_parts),
+    ("unequal parts", Weight::Told, Depth::Whole, Trial::unequal_parts),
+    ("complete twice", Weight::Told, Depth::Whole, Trial::completed_twice),
+    ("round trip", Weight::Told, Depth::Whole, Trial::round_trips),
+];
 
 /// Something that a store can do, or cannot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,168 +65,56 @@ pub struct Capability {
     pub name: &'static str,
     /// What came of it; an error says what was wrong.
     pub found: Result<String, String>,
-    /// Without it nothing can be kept there.
-    pub is_required: bool,
+    /// The server said so. Else it was away, or busy, or let nobody in, and may well be able to.
+    pub is_known: bool,
+    pub(super) weight: Weight,
 }
 
-/// Tries a bucket, below its prefix, and leaves nothing there. Blocks, on whatever thread.
-pub fn check_bucket(config: &BucketConfig) -> io::Result<Vec<Capability>> {
-    super::alone(config, |bucket| Ok(check(bucket)))
+impl Capability {
+    /// Whether nothing can be kept there without it.
+    pub fn is_required(&self) -> bool {
+        self.weight == Weight::Required
+    }
 }
 
-/// Whether an object can be made that nobody else makes at the same time.
-pub(super) fn makes_once(capabilities: &[Capability]) -> bool {
-    capabilities.iter().any(|capability| capability.name == ONCE && capability.found.is_ok())
+/// The names of those that a node has to know of.
+pub(super) fn weighty() -> impl Iterator<Item = &'static str> {
+    ROWS.iter().filter(|(_, weight, ..)| *weight != Weight::Told).map(|(name, ..)| *name)
 }
 
-/// What is wrong with a store that cannot be used.
-pub(super) fn refusal(capabilities: &[Capability]) -> Option<String> {
-    let missing = capabilities.iter().filter(|capability| capability.is_required);
+/// What is wrong with a store that cannot be used, by name and reason.
+pub(super) fn refusal<'a>(capabilities: impl IntoIterator<Item = &'a Capability>) -> Option<String> {
+    let missing = capabilities.into_iter().filter(|capability| capability.is_required());
     let missing = missing.filter_map(|capability| Some((capability.name, capability.found.as_ref().err()?)));
     let missing: Vec<String> = missing.map(|(name, why)| format!("{name}: {why}")).collect();
-    (!missing.is_empty()).then(|| missing.join("; "))
+    (!missing.is_empty()).then(|| format!("the object store cannot do what is needed: {}", missing.join("; ")))
 }
 
-pub(super) fn check(bucket: &Bucket) -> Vec<Capability> {
-    let trial = Trial { bucket, digest: TRIED, copy: runtime::random::copy_id() };
-    let first = Capability { name: "put, get, ranges", found: trial.small().map_err(words), is_required: true };
-    if first.found.is_err() {
-        // Whoever cannot be reached, or lets nobody in, says the same to everything.
-        return vec![first];
-    }
-    let mut found = vec![
-        first,
-        Capability { name: "listing", found: trial.listed().map_err(words), is_required: true },
-        Capability { name: "delete, again too", found: trial.deleted().map_err(words), is_required: true },
-        Capability { name: "parts", found: trial.parts().map_err(words), is_required: true },
-        Capability { name: ONCE, found: trial.created_once().map_err(words), is_required: false },
-    ];
-    let speed = trial.round_trips().map_err(words);
-    found.push(Capability { name: "round trip", found: speed, is_required: false });
-    found
+/// What came of a check.
+pub(super) struct Findings {
+    pub(super) capabilities: Vec<Capability>,
+    /// Nothing of it is left in the bucket.
+    pub(super) is_cleared: bool,
 }
 
-fn words(error: io::Error) -> String {
-    error.to_string()
-}
-
-/// Objects that nobody else has.
-struct Trial<'a> {
-    bucket: &'a Bucket,
-    digest: Digest,
-    copy: CopyId,
-}
-
-fn differs(what: &str) -> io::Error {
-    io::Error::other(what.to_owned())
-}
-
-impl Trial<'_> {
-    fn key(&self) -> object_store::path::Path {
-        self.bucket.names.blob(&self.digest, self.copy)
-    }
-
-    fn small(&self) -> io::Result<String> {
-        let key = self.key();
-        self.bucket.put(&key, Bytes::from_static(b"what was put"))?;
-        let object = super::Object::new(self.bucket.clone(), key.clone());
-        let mut middle = [0; 3];
-        object.read_exact_at(&mut middle, 5)?;
-        if &middle != b"was" {
-            return Err(differs("a range of an object has other bytes than it"));
+/// Tries a bucket with objects of these names, and removes all that has such a name. Blocks.
+pub(super) fn check(config: &BucketConfig, names: Names, depth: Depth) -> io::Result<Findings> {
+    let (trial, mut capabilities) = (Trial::new(config, names)?, Vec::new());
+    for (name, weight, _, attempt) in ROWS.into_iter().filter(|row| row.2 <= depth) {
+        let mut found = attempt(&trial);
+        for _ in 1..if weight == Weight::Told { 1 } else { TRIES } {
+            // Nobody waits thrice for a server that is away. One that has refused a flipped bit may only have hung up.
+            if found.as_ref().is_err_and(|error| weight == Weight::Guard || trial.is_telling(error)) {
+                found = attempt(&trial);
+            }
         }
-        self.bucket.put(&key, Bytes::from_static(b"another"))?;
-        match self.bucket.size_of(&key)? {
-            Some(7) => Ok("at once, and as it was put".to_owned()),
-            _ => Err(differs("an object is not what was put last")),
+        let is_known = found.as_ref().err().is_none_or(|error| trial.is_telling(error));
+        capabilities.push(Capability { name, found: found.map_err(|error| error.to_string()), is_known, weight });
+        if !is_known && weight == Weight::Required {
+            // Whoever cannot be reached, or lets nobody in, says the same to everything.
+            break;
         }
     }
-
-    fn listed(&self) -> io::Result<String> {
-        // Not the whole store: it may have millions.
-        let below = self.bucket.names.prefix(self.digest.algorithm(), prefix_number(&self.digest));
-        let found: Vec<_> = self.bucket.wait(self.bucket.objects.list(Some(&below)).try_collect()).map_err(fault)?;
-        if found.iter().any(|found| found.location == self.key() && found.size == 7) {
-            Ok("at once".to_owned())
-        } else {
-            Err(differs("an object that was put is not listed"))
-        }
-    }
-
-    fn deleted(&self) -> io::Result<String> {
-        self.bucket.remove(&self.key())?;
-        self.bucket.remove(&self.key())?;
-        match self.bucket.size_of(&self.key())? {
-            None => Ok("gone at once".to_owned()),
-            Some(_) => Err(differs("an object is there after it was deleted")),
-        }
-    }
-
-    fn parts(&self) -> io::Result<String> {
-        let (key, mut file) = (self.bucket.names.large_bytes(self.copy), tempfile()?);
-        let bytes: Vec<u8> = (0..LARGE_BYTES).map(|at| (at / 11) as u8).collect();
-        file.write_all(&bytes)?;
-        let began = clock::now();
-        self.bucket.put_large(&file, self.copy, LARGE_BYTES as u64)?;
-        let sent = began.elapsed();
-        let (object, mut read) = (super::Object::new(self.bucket.clone(), key.clone()), vec![0; LARGE_BYTES]);
-        let began = clock::now();
-        let got = object.read_exact_at(&mut read, 0);
-        let got =
-            got.and_then(|()| if read == bytes { Ok(()) } else { Err(differs("parts were put together wrongly")) });
-        let fetched = began.elapsed();
-        self.bucket.remove(&key)?;
-        got?;
-        Ok(format!("sent at {}, fetched at {}", rate(sent), rate(fetched)))
-    }
-
-    fn created_once(&self) -> io::Result<String> {
-        let key = self.key();
-        let races = (0..RACERS).map(|_| {
-            let race = self.bucket.objects.put_opts(&key, PutPayload::from_static(b"mine"), PutMode::Create.into());
-            tokio::time::timeout(RACE_MAX, race)
-        });
-        let came = self.bucket.wait(async { Ok::<_, Error>(join_all(races).await) }).map_err(fault)?;
-        self.bucket.remove(&key)?;
-        let late = |_| differs("one of those that came at once got no answer; the cluster decides whose a store is");
-        let came = came.into_iter().collect::<Result<Vec<_>, _>>().map_err(late)?;
-        match came.iter().filter(|came| came.is_ok()).count() {
-            1 => Ok(format!("one of {RACERS} that came at once")),
-            0 => Err(differs("not known to this server; the cluster decides whose a store is")),
-            won => Err(differs(&format!(
-                "{won} of {RACERS} were told that they did; the cluster decides whose a store is"
-            ))),
-        }
-    }
-
-    fn round_trips(&self) -> io::Result<String> {
-        let (key, began) = (self.key(), clock::now());
-        for _ in 0..ROUNDS {
-            self.bucket.put(&key, Bytes::from_static(b"x"))?;
-        }
-        let put = began.elapsed() / ROUNDS;
-        let began = clock::now();
-        for _ in 0..ROUNDS {
-            self.bucket.size_of(&key)?;
-        }
-        let looked = began.elapsed() / ROUNDS;
-        self.bucket.remove(&key)?;
-        Ok(format!("{:.1} ms to put a byte, {:.1} ms to look", ms(put), ms(looked)))
-    }
-}
-
-fn ms(time: Duration) -> f64 {
-    time.as_secs_f64() * 1000.0
-}
-
-fn rate(time: Duration) -> String {
-    format!("{:.0} MB/s", LARGE_BYTES as f64 / 1e6 / time.as_secs_f64().max(1e-6))
-}
-
-/// A file without a name.
-fn tempfile() -> io::Result<std::fs::File> {
-    let path = std::env::temp_dir().join(format!("longshore-check-{}", runtime::random::copy_id()));
-    let file = std::fs::File::options().read(true).write(true).create_new(true).open(&path)?;
-    std::fs::remove_file(path)?;
-    Ok(file)
+    let is_reached = capabilities.first().is_some_and(|first| first.is_known);
+    Ok(Findings { capabilities, is_cleared: is_reached && trial.clear().is_ok() })
 }

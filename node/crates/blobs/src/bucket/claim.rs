@@ -3,6 +3,7 @@
 use std::future::ready;
 use std::io;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,11 +11,11 @@ use domain::{ClusterId, OwnStore, RegionId, StoreId};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use object_store::path::Path as Key;
 use object_store::{Error, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, PutMode, PutPayload};
+use runtime::clock;
 
-use super::check::{Capability, TRIED, check, makes_once, refusal};
 use super::{Bucket, BucketConfig, alone, fault};
 use crate::disk::format::{FormatError, format_as};
-use crate::disk::{Identity, identity_text, if_there, parse_identity};
+use crate::disk::{Away, Identity, Layout, identity_text, if_there, parse_identity};
 use crate::model::Section;
 
 /// After that the last of those that claim a bucket at once has written, where the server takes all of them.
@@ -22,16 +23,7 @@ const SETTLED: Duration = Duration::from_secs(2);
 
 /// The bytes of a small object, if it is there.
 fn text_of(bucket: &Bucket, key: &Key) -> io::Result<Option<Bytes>> {
-    if_there(bucket.wait(async { bucket.objects.get(key).await?.bytes().await }).map_err(fault))
-}
-
-/// What the bucket's server can do; an error where that is too little.
-fn fit(bucket: &Bucket) -> io::Result<Vec<Capability>> {
-    let found = check(bucket);
-    match refusal(&found) {
-        Some(why) => Err(io::Error::other(format!("its server cannot do what is needed: {why}"))),
-        None => Ok(found),
-    }
+    if_there(bucket.wait_to_read(async { bucket.objects.get(key).await?.bytes().await }).map_err(fault))
 }
 
 /// What the bucket says that it is.
@@ -40,11 +32,84 @@ pub(super) fn read(bucket: &Bucket) -> io::Result<Option<Identity>> {
     Ok(found.and_then(|text| parse_identity(std::str::from_utf8(&text).ok()?)))
 }
 
+/// Why it is not known whether a bucket is the store that it has to be.
+pub(crate) enum Unsure {
+    /// It is another one, or none; in words.
+    Other(String),
+    /// It did not say.
+    Unanswered(io::Error),
+}
+
+impl Bucket {
+    /// What it says that it is. Where that is not what it has to be, nothing is changed there from now on.
+    pub(super) fn whose(&self) -> io::Result<Option<Identity>> {
+        let mut found = read(self)?;
+        let Some(expected) = self.expected else { return Ok(found) };
+        if found != Some(expected) {
+            // It may have been damaged on its way.
+            found = read(self)?;
+        }
+        self.is_sure.store(found == Some(expected), Ordering::Relaxed);
+        if let Some(other) = otherness(expected, found) {
+            self.gates.writes.fail(other, clock::now());
+        }
+        Ok(found)
+    }
+
+    /// Whether it is the store that it has to be. It is asked unless it said so when it was asked last.
+    pub(crate) fn look(&self) -> Result<(), Unsure> {
+        let Some(expected) = self.expected.filter(|_| !self.is_sure.load(Ordering::Relaxed)) else { return Ok(()) };
+        otherness(expected, self.whose().map_err(Unsure::Unanswered)?).map_or(Ok(()), |what| Err(Unsure::Other(what)))
+    }
+
+    pub(super) fn sure(&self) -> io::Result<()> {
+        self.look().map_err(|unsure| match unsure {
+            Unsure::Other(what) => io::Error::other(Away(what)),
+            Unsure::Unanswered(error) => error,
+        })
+    }
+
+    /// Why it took nothing when it was sent something last.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        let unfit = self.modes().unfit.clone();
+        unfit.or_else(|| self.gates.writes.detail())
+    }
+
+    /// Finds out whether what was wrong is over: clients are sent elsewhere meanwhile, so none of them will.
+    pub(crate) fn try_again(&self) -> io::Result<()> {
+        let Some(own) = self.expected else { return Ok(()) };
+        if self.gates.reads.detail().is_some() {
+            self.whose()?;
+        }
+        if self.gates.writes.detail().is_some() {
+            self.sure()?;
+            let key = self.names.tried(own.store).key("again");
+            self.put(&key, Bytes::from_static(b"again"))?;
+            self.remove(&key)?;
+        }
+        Ok(())
+    }
+}
+
+/// What is wrong with what a bucket says that it is.
+fn otherness(expected: Identity, found: Option<Identity>) -> Option<String> {
+    let store = expected.store;
+    match found {
+        Some(found) if found == expected => None,
+        Some(Identity { store: found, .. }) => {
+            Some(format!("the bucket is blob store {found}, and this directory was made for {store}"))
+        }
+        None => Some(format!(
+            "the bucket has no readable STORE object, and has to be blob store {store}: is it the right one, and its prefix?"
+        )),
+    }
+}
+
 /// Makes a bucket the blob store of a region of `cluster`, with `root` for what lies on this machine of it.
 ///
 /// One that is its store already stays what it is, with its blobs; so a region that lost its machine goes on with them. In one that
 /// belongs to another region it gets a part of its own, if that was asked for. Whose a bucket is stands in it, and no listing decides
-/// anything. Blocks, on whatever thread.
+/// anything. Its server is tried first, and what it can do is kept. Blocks, on whatever thread.
 pub fn format(
     root: &Path,
     config: &BucketConfig,
@@ -53,14 +118,17 @@ pub fn format(
 ) -> Result<OwnStore, FormatError> {
     let failed = |why: String| FormatError::Bucket { url: config.url.clone(), why };
     let is_shared = config.shared;
-    let claimed = alone(config, move |bucket| {
-        let top = match read(bucket)? {
-            Some(found) => found,
-            None => claim(bucket, cluster, (region, None), makes_once(&fit(bucket)?))?,
-        };
-        share(bucket, top, (cluster, region), is_shared)
+    let claimed = alone(config, move |bucket, config| {
+        let abilities = bucket.fit(config)?;
+        bucket.modes().guard = abilities.guard();
+        let top = claim(bucket, cluster, (region, None), abilities.makes_once())?;
+        Ok((share(bucket, top, (cluster, region), is_shared, abilities.makes_once())?, abilities))
     });
-    format_as(root, claimed.map_err(|error| failed(error.to_string()))?)
+    let (identity, abilities) = claimed.map_err(|error| failed(error.to_string()))?;
+    let own = format_as(root, identity)?;
+    let kept = abilities.keep(&Layout::new(root), identity.store);
+    kept.map_err(|source| FormatError::Storage { root: root.to_path_buf(), source })?;
+    Ok(own)
 }
 
 /// The store of a region in a bucket whose top is this one.
@@ -69,6 +137,7 @@ pub(super) fn share(
     top: Identity,
     (cluster, region): (ClusterId, RegionId),
     is_shared: bool,
+    once: bool,
 ) -> io::Result<Identity> {
     if top.cluster != cluster {
         return Err(io::Error::other(format!("it is store {} of another cluster, {}", top.store, top.cluster)));
@@ -78,9 +147,8 @@ pub(super) fn share(
             "region {owner} of this cluster keeps its blobs there: name another prefix, or set `storage.bucket_shared = true` if \
              both are to keep theirs in one bucket, which then count as one copy"
         ))),
-        // Nobody else comes for this one.
         Some(owner) if owner != region => {
-            claim(&bucket.part(Section::Of(region)), cluster, (region, Some(top.store)), true)
+            claim(&bucket.part(Section::Of(region)), cluster, (region, Some(top.store)), once)
         }
         _ => Ok(top),
     }
@@ -103,11 +171,15 @@ pub(super) fn claim(
     must_be_free(bucket, &key)?;
     let own = Identity { store: runtime::random::store_id(), cluster, region: Some(region), bucket: top };
     let text = || PutPayload::from(identity_text(own).into_bytes());
-    let made = bucket.wait(bucket.objects.put_opts(&key, text(), PutMode::Create.into()));
-    match made {
+    let objects = bucket.writer().objects;
+    match bucket.wait(objects.put_opts(&key, text(), PutMode::Create.into())) {
         Ok(_) | Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => {}
-        // Not all know conditions. Whoever comes at the same time finds out below, or when the cluster opens the store.
-        Err(_) => drop(bucket.wait(bucket.objects.put(&key, text())).map_err(fault)?),
+        // The answer may be lost, or somebody else may have come meanwhile.
+        Err(_) if read(bucket)?.is_some() => {}
+        // To write without the condition would be to write over whoever comes just now, and relies on it.
+        Err(error) if once => return Err(fault(error)),
+        // Not all know conditions. Whoever comes at the same time finds out below.
+        Err(_) => drop(bucket.wait(objects.put(&key, text())).map_err(fault)?),
     }
     if !once {
         std::thread::sleep(SETTLED);
@@ -120,8 +192,8 @@ fn must_be_free(bucket: &Bucket, but: &Key) -> io::Result<()> {
     let below = bucket.names.all();
     let below = (!below.as_ref().is_empty()).then_some(&below);
     // What was tried may have come after it was deleted.
-    let tried = TRIED.hex();
-    let is_other = |found: &ObjectMeta| ready(found.location != *but && !found.location.as_ref().contains(&tried));
+    let tried = bucket.names.trials();
+    let is_other = |found: &ObjectMeta| ready(found.location != *but && !found.location.prefix_matches(&tried));
     match bucket.wait(bucket.objects.list(below).try_filter(is_other).try_next()).map_err(fault)? {
         Some(ObjectMeta { location, .. }) => {
             Err(io::Error::other(format!("there is `{location}`, and no readable STORE object: name another prefix")))
@@ -152,7 +224,7 @@ impl Bucket {
     }
 
     /// Begins to take over the copies of a store, or goes on.
-    pub(crate) fn fill(&self, own: Identity) -> io::Result<()> {
+    pub(crate) fn fill(&self, config: &BucketConfig, own: Identity) -> io::Result<()> {
         if self.is_filling(own)? {
             return Ok(());
         }
@@ -160,7 +232,7 @@ impl Bucket {
             return Err(io::Error::other(format!("the bucket is blob store {store}: name another prefix")));
         }
         must_be_free(self, &self.names.store())?;
-        fit(self)?;
+        self.fit(config)?;
         self.put(&self.names.moving(), own.store.to_string().into())
     }
 

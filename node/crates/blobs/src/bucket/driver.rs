@@ -9,9 +9,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Method;
+use http::{Method, StatusCode};
 use http_body_util::BodyExt as _;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
@@ -23,6 +23,9 @@ use object_store::signer::{SignedUrlOptions, Signer};
 use object_store::{BackoffConfig, ClientOptions, MultipartId, ObjectStore, RetryConfig, StaticCredentialProvider};
 use tls::{Client, Protocol, Web};
 
+use super::keys::{Fields, Keys};
+use super::witness::Witness;
+
 /// Longest that one request takes, with its repetitions.
 pub(super) const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// Longest that a request is repeated.
@@ -30,9 +33,25 @@ const RETRY_MAX: Duration = Duration::from_secs(15);
 /// How often.
 const RETRIES_MAX: usize = 5;
 
+/// How it is known that an object has the bytes that were sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Guard {
+    /// The server compares a CRC of them, which costs next to nothing.
+    Checksum,
+    /// It compares the SHA-256 that the signature covers.
+    Signature,
+    /// It compares nothing: they are read back.
+    #[default]
+    ReadBack,
+}
+
+/// The same bucket, with something in each request that its server may compare.
+pub(super) type Guarded = BTreeMap<Guard, Arc<dyn Driver>>;
+
 /// A bucket that can be asked.
 pub(super) struct Reached {
     pub(super) objects: Arc<dyn Driver>,
+    pub(super) guarded: Guarded,
     /// What its keys begin with.
     pub(super) prefix: String,
     pub(super) begun: Begun,
@@ -46,23 +65,38 @@ pub(super) struct Reached {
 pub(super) struct Begun(Option<(Arc<dyn Signer>, Connector)>);
 
 impl Begun {
-    /// Those of a key.
-    pub(super) async fn of(&self, key: &Path) -> object_store::Result<Vec<MultipartId>> {
-        let Some((signer, connector)) = &self.0 else { return Ok(Vec::new()) };
+    /// Those of a key; none where they cannot be listed.
+    pub(super) async fn of(&self, key: &Path) -> object_store::Result<Option<Vec<MultipartId>>> {
+        let listing = self.ask(&[("uploads", ""), ("prefix", key.as_ref())]).await?;
+        Ok(listing.map(|listing| uploads_of(&listing, key.as_ref())))
+    }
+
+    /// Whether the bucket has a rule that ends them; none where its rules cannot be read.
+    pub(super) async fn expire(&self) -> object_store::Result<Option<bool>> {
+        Ok(self.ask(&[("lifecycle", "")]).await?.map(|rules| rules.contains("<AbortIncompleteMultipartUpload>")))
+    }
+
+    /// Asks the bucket itself; none where this server, or these keys, never get an answer to that.
+    async fn ask(&self, query: &[(&str, &str)]) -> object_store::Result<Option<String>> {
+        let Some((signer, connector)) = &self.0 else { return Ok(None) };
         let failed = |source| object_store::Error::Generic { store: "S3", source };
-        let options = SignedUrlOptions::new().with_query([("uploads", ""), ("prefix", key.as_ref())]);
+        let options = SignedUrlOptions::new().with_query(query.iter().copied());
         let url = signer.signed_url_opts(Method::GET, &Path::default(), REQUEST_MAX, &options).await?;
         let request = HttpRequest::new(HttpRequestBody::empty());
         let (mut head, body) = request.into_parts();
         head.uri = url.as_str().parse().map_err(|error: http::uri::InvalidUri| failed(error.into()))?;
-        let asked = connector.clone().ask(HttpRequest::from_parts(head, body)).await;
+        let asked = connector.call(HttpRequest::from_parts(head, body)).await;
         let (head, body) = asked.map_err(|error| failed(error.into()))?.into_parts();
         let text = body.bytes().await.map_err(|error| failed(error.into()))?;
-        let text = String::from_utf8_lossy(&text);
-        if !head.status.is_success() {
-            return Err(failed(format!("uploads cannot be listed: {} {text}", head.status).into()));
+        let text = String::from_utf8_lossy(&text).into_owned();
+        match head.status {
+            // It has none of what was asked for.
+            status if status.is_success() || status == StatusCode::NOT_FOUND => Ok(Some(text)),
+            StatusCode::NOT_IMPLEMENTED | StatusCode::METHOD_NOT_ALLOWED => Ok(None),
+            // Keys that are revoked, and clocks that are wrong, have other codes.
+            StatusCode::FORBIDDEN if text.contains("<Code>AccessDenied</Code>") => Ok(None),
+            status => Err(failed(format!("{status} {text}").into())),
         }
-        Ok(uploads_of(&text, key.as_ref()))
     }
 }
 
@@ -105,26 +139,34 @@ pub struct BucketConfig {
 impl BucketConfig {
     /// Whether it can be understood. Errors: what is wrong, in words. Blocking; asks nobody.
     pub fn check(&self) -> Result<(), String> {
-        connect(self).map(drop)
+        connect(self, None).map(drop)
     }
 }
 
 /// The objects of a bucket, and the prefix that they lie below. Errors: what is wrong with what was given, in words. Blocking; asks
 /// nobody.
-pub(super) fn connect(config: &BucketConfig) -> Result<Reached, String> {
+pub(super) fn connect(config: &BucketConfig, witness: Option<Arc<Witness>>) -> Result<Reached, String> {
     let BucketConfig { url, endpoint, region: _, credentials, authorities, shared: _ } = config;
     let (scheme, rest) = url.split_once("://").ok_or_else(|| format!("`{url}` is no URL of a bucket"))?;
     let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     if name.is_empty() {
         return Err(format!("`{url}` names no bucket"));
     }
-    let connector = Connector::new(authorities.as_ref())?;
-    let mut begun = Begun::default();
+    let connector = Connector::new(authorities.as_ref(), witness)?;
+    let (mut begun, mut guarded) = (Begun::default(), Guarded::new());
     let words = |error: object_store::Error| error.to_string();
     let is_plain = endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
     let (objects, signer): (Arc<dyn Driver>, Arc<dyn Signer>) = match scheme {
         "s3" => {
-            let objects = Arc::new(s3(config, name, connector.clone())?);
+            let builder = s3(config, name, connector.clone())?;
+            let objects = Arc::new(builder.clone().build().map_err(words)?);
+            let builder = builder.with_credentials(Arc::clone(objects.credentials()));
+            for (guard, builder) in [
+                (Guard::Checksum, builder.clone().with_checksum_algorithm(Checksum::CRC64NVME)),
+                (Guard::Signature, builder.with_unsigned_payload(false)),
+            ] {
+                guarded.insert(guard, Arc::new(builder.build().map_err(words)?));
+            }
             begun = Begun(Some((objects.clone(), connector)));
             (objects.clone(), objects)
         }
@@ -158,26 +200,25 @@ pub(super) fn connect(config: &BucketConfig) -> Result<Reached, String> {
                 builder = builder.with_endpoint(endpoint.clone());
             }
             if let Some(file) = credentials {
-                let given = Fields::read(file)?;
-                builder = builder.with_account(given.get("account")?).with_access_key(given.get("key")?);
+                builder = builder.with_account(Fields::read(file)?.get("account")?);
+                builder = builder.with_credentials(Keys::read(file, Fields::of_azure)?);
             }
             let objects = Arc::new(builder.build().map_err(words)?);
             (objects.clone(), objects)
         }
         other => return Err(format!("`{other}://` is no bucket that is known here: s3, gs and az are")),
     };
-    Ok(Reached { objects, prefix: prefix.to_owned(), begun, signer })
+    Ok(Reached { objects, guarded, prefix: prefix.to_owned(), begun, signer })
 }
 
-fn s3(config: &BucketConfig, name: &str, connector: Connector) -> Result<AmazonS3, String> {
+fn s3(config: &BucketConfig, name: &str, connector: Connector) -> Result<AmazonS3Builder, String> {
     let is_plain = config.endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
     let mut builder = AmazonS3Builder::from_env()
         .with_bucket_name(name)
         .with_http_connector(connector)
         .with_retry(retries())
         .with_allow_http(is_plain)
-        // An encrypted connection proves what it carries; else a second hash of everything does.
-        .with_unsigned_payload(!is_plain);
+        .with_unsigned_payload(true);
     if let Some(endpoint) = &config.endpoint {
         builder = builder.with_endpoint(endpoint);
     }
@@ -185,14 +226,9 @@ fn s3(config: &BucketConfig, name: &str, connector: Connector) -> Result<AmazonS
         builder = builder.with_region(region);
     }
     if let Some(file) = &config.credentials {
-        let given = Fields::read(file)?;
-        builder = builder.with_access_key_id(given.get("aws_access_key_id")?);
-        builder = builder.with_secret_access_key(given.get("aws_secret_access_key")?);
-        if let Ok(token) = given.get("aws_session_token") {
-            builder = builder.with_token(token);
-        }
+        builder = builder.with_credentials(Keys::read(file, Fields::of_s3)?);
     }
-    builder.build().map_err(|error| error.to_string())
+    Ok(builder)
 }
 
 fn retries() -> RetryConfig {
@@ -204,29 +240,9 @@ fn retries() -> RetryConfig {
     RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_MAX }
 }
 
-/// Lines `name = value` of a file; others count for nothing.
-struct Fields {
-    file: String,
-    fields: BTreeMap<String, String>,
-}
-
-impl Fields {
-    fn read(file: &PathBuf) -> Result<Fields, String> {
-        let shown = file.display().to_string();
-        let text = fs::read_to_string(file).map_err(|error| format!("{shown}: {error}"))?;
-        let lines = text.lines().filter_map(|line| line.split_once('='));
-        let fields = lines.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect();
-        Ok(Fields { file: shown, fields })
-    }
-
-    fn get(&self, name: &str) -> Result<String, String> {
-        self.fields.get(name).cloned().ok_or_else(|| format!("{} has no line `{name} = …`", self.file))
-    }
-}
-
 /// Carries requests over this project's own connections.
 #[derive(Clone)]
-struct Connector(Web<HttpRequestBody>);
+struct Connector(Web<HttpRequestBody>, Option<Arc<Witness>>);
 
 impl fmt::Debug for Connector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -235,7 +251,7 @@ impl fmt::Debug for Connector {
 }
 
 impl Connector {
-    fn new(authorities: Option<&PathBuf>) -> Result<Connector, String> {
+    fn new(authorities: Option<&PathBuf>, witness: Option<Arc<Witness>>) -> Result<Connector, String> {
         let client = match authorities {
             Some(file) => {
                 let pem = fs::read(file).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -244,7 +260,7 @@ impl Connector {
             // A machine without a list can still reach what is not encrypted.
             None => Client::system(Protocol::Http1).ok(),
         };
-        Ok(Connector(Web::new(client)))
+        Ok(Connector(Web::new(client), witness))
     }
 
     async fn ask(self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -282,7 +298,10 @@ impl HttpService for Connector {
         'service: 'answer,
         Self: 'answer,
     {
-        Box::pin(self.clone().ask(request))
+        match &self.1 {
+            Some(witness) => Box::pin(witness.pass_on(request, |request| self.clone().ask(request))),
+            None => Box::pin(self.clone().ask(request)),
+        }
     }
 }
 

@@ -7,36 +7,50 @@
 //! data/<algorithm>/<3 hex>/<hex>-<copy id>.groups   group values, above 1 MiB
 //! data/<algorithm>/<3 hex>/<hex>-<copy id>.<bytes>  stands for a larger blob; written last, and empty
 //! large/<3 hex of the copy id>/<copy id>            its bytes
+//! tried/<id>/                                       objects of a check, while it runs
 //! shared/<region>/                                  the same of another region that keeps its blobs here
 //! ```
 //!
 //! The bytes of a large blob have a name of their own, for they may be sent while nobody knows their digest yet. Nothing is ever
-//! copied or renamed, entity tags say nothing, and nothing is decided by a listing that a name can decide.
+//! copied or renamed, entity tags say nothing, and no listing decides that the bytes of a blob go.
 //!
 //! ```text
-//! answer      what its answers mean
-//! check       what its server can do
 //! claim       whose store it is
+//! abilities   what its server was seen to do, and how it is used for that
+//! check       what is tried with a server
+//! trial       how each thing is tried
 //! sending     what is sent in parts
+//! arrival     whether the right bytes have come
 //! object      a copy that is read
-//! names       keys
+//! gate        who may ask while it fails
+//! answer      what its answers mean
+//! names       keys of objects
 //! driver      how a bucket is reached
+//! keys        who this is to it
+//! witness     what a trial sees of requests
 //! ```
 
+mod abilities;
 mod answer;
+mod arrival;
 mod check;
 mod claim;
 mod driver;
+mod gate;
+mod keys;
 mod names;
 mod object;
 mod sending;
+mod trial;
+mod witness;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::future::Future;
 use std::io;
+use std::ops::Range;
 use std::path::Path as FsPath;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -44,37 +58,37 @@ use bytes::Bytes;
 use domain::planted::{Mistake, makes};
 use domain::{Algorithm, CopyId, Digest};
 use futures_util::TryStreamExt as _;
+use futures_util::future::try_join_all;
 use http::Method;
 use object_store::path::Path;
 use object_store::signer::Signer;
-use object_store::{Error, ObjectStoreExt as _, PutPayload};
+use object_store::{Error, ObjectStoreExt as _};
 use runtime::Threads;
-use runtime::clock::{self, Instant};
 use runtime::threads::{answered, beat_before};
 use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 
-use crate::disk::{Away, Backend, Found, Identity, Pinned, Settled, Source, if_there, parse_prefix};
+use crate::disk::{Backend, Found, Identity, Pinned, Settled, Source, if_there, parse_prefix, prefix_number};
 use crate::model::{PlacedBlob, ReadError, Section, Stored};
-use answer::{detail, fault, is_of_disk, of_disk, refused};
-pub use check::{Capability, check_bucket};
+pub use abilities::{Checked, check_bucket};
+use answer::{fault, is_answer};
+pub use check::Capability;
+pub(crate) use claim::Unsure;
 pub use claim::format;
 pub use driver::BucketConfig;
-use driver::{Begun, Driver, REQUEST_MAX, Reached};
+use driver::{Begun, Driver, Guard, Guarded, REQUEST_MAX, Reached};
+use gate::{Gates, SIGN_MAX};
 use names::{Entry, Names, SINGLE_BYTES_MAX};
 use object::Object;
 use sending::Sendings;
+use witness::Witness;
 
 /// What is sent at once, all uploads together. Unit: MiB.
 const SENT_MIB_MAX: u32 = 48;
 /// Parts that are sent or given up at once, with those that wait for memory.
 const THREADS_MAX: usize = 64;
-/// Longest that a reader waits for a group: other regions may have it.
-const READ_MAX: Duration = Duration::from_secs(10);
-/// How often one of them tries a bucket that is away.
-const TRY_EVERY: Duration = Duration::from_secs(1);
-/// How long that one waits for a sign of it.
-const SIGN_MAX: Duration = Duration::from_secs(1);
+/// Prefixes that are listed at once.
+const LISTS_AT_ONCE: usize = 8;
 /// Threads that carry bytes and encrypt them.
 const WORKERS: usize = 2;
 /// Questions that a reader has on their way.
@@ -86,6 +100,8 @@ const GROUPS_AT_ONCE: u64 = 4;
 #[derive(Clone)]
 pub(crate) struct Bucket {
     objects: Arc<dyn Driver>,
+    guarded: Arc<Guarded>,
+    modes: Arc<Mutex<Modes>>,
     signer: Option<Arc<dyn Signer>>,
     names: Names,
     runtime: Arc<Own>,
@@ -96,27 +112,18 @@ pub(crate) struct Bucket {
     begun: Begun,
     /// What a process before this one began to send, and did not come to the end of.
     left: Arc<Mutex<BTreeSet<CopyId>>>,
-    /// What was wrong with the last answer.
-    trouble: Arc<Mutex<Option<Trouble>>>,
+    gates: Arc<Gates>,
     /// Which store it has to be, and whether it said so.
     expected: Option<Identity>,
     is_sure: Arc<AtomicBool>,
 }
 
-/// Why it is not known whether a bucket is the store that it has to be.
-pub(crate) enum Unsure {
-    /// It is another one, or none; in words.
-    Other(String),
-    /// It did not say.
-    Unanswered(io::Error),
-}
-
-/// Why a bucket cannot be used.
-#[derive(Clone, Debug)]
-struct Trouble {
-    detail: String,
-    /// When a reader tried last whether that is over.
-    tried: Instant,
+/// How its server is used.
+#[derive(Default)]
+struct Modes {
+    guard: Guard,
+    /// Why it is sent nothing.
+    unfit: Option<String>,
 }
 
 /// What is asked of a bucket runs here, and ends when nobody waits for it any more: not when the rest of the process ends.
@@ -145,13 +152,20 @@ impl Drop for Own {
 impl Bucket {
     /// Nothing is asked yet.
     pub(crate) fn connect(config: &BucketConfig) -> io::Result<Bucket> {
-        let Reached { objects, prefix, begun, signer } = driver::connect(config).map_err(io::Error::other)?;
-        Ok(Bucket { begun, signer: Some(signer), ..Bucket::of(objects, &prefix)? })
+        Bucket::connect_by(config, None)
+    }
+
+    fn connect_by(config: &BucketConfig, witness: Option<Arc<Witness>>) -> io::Result<Bucket> {
+        let reached = driver::connect(config, witness).map_err(io::Error::other)?;
+        let Reached { objects, guarded, prefix, begun, signer } = reached;
+        Ok(Bucket { guarded: Arc::new(guarded), begun, signer: Some(signer), ..Bucket::of(objects, &prefix)? })
     }
 
     fn of(objects: Arc<dyn Driver>, prefix: &str) -> io::Result<Bucket> {
         Ok(Bucket {
             objects,
+            guarded: Arc::default(),
+            modes: Arc::default(),
             signer: None,
             names: Names::below(prefix),
             runtime: Arc::new(Own::start()?),
@@ -160,7 +174,7 @@ impl Bucket {
             sendings: Arc::default(),
             begun: Begun::default(),
             left: Arc::default(),
-            trouble: Arc::default(),
+            gates: Arc::default(),
             expected: None,
             is_sure: Arc::default(),
         })
@@ -171,31 +185,6 @@ impl Bucket {
         let region = identity.region.filter(|_| identity.bucket.is_some());
         let names = self.names.of(region.map_or(Section::Top, Section::Of));
         Bucket { names, expected: Some(identity), ..self }
-    }
-
-    /// Whether it is the store that it has to be. It is asked until it has said so once.
-    pub(crate) fn look(&self) -> Result<(), Unsure> {
-        let Some(expected) = self.expected.filter(|_| !self.is_sure.load(Ordering::Relaxed)) else { return Ok(()) };
-        let store = expected.store;
-        match claim::read(self).map_err(Unsure::Unanswered)? {
-            Some(found) if found == expected => {
-                self.is_sure.store(true, Ordering::Relaxed);
-                Ok(())
-            }
-            Some(Identity { store: found, .. }) => {
-                Err(Unsure::Other(format!("the bucket is blob store {found}, and this directory was made for {store}")))
-            }
-            None => Err(Unsure::Other(format!(
-                "the bucket has no readable STORE object, and has to be blob store {store}: is it the right one, and its prefix?"
-            ))),
-        }
-    }
-
-    fn sure(&self) -> io::Result<()> {
-        self.look().map_err(|unsure| match unsure {
-            Unsure::Other(what) => io::Error::other(Away(what)),
-            Unsure::Unanswered(error) => error,
-        })
     }
 
     /// A store in the same bucket.
@@ -214,49 +203,31 @@ impl Bucket {
     fn wait<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         beat_before(REQUEST_MAX);
         let result = self.runtime.block_on(work);
-        if result.as_ref().is_err_and(is_of_disk) {
-            return result;
-        }
-        let trouble = match &result {
-            Ok(_) | Err(Error::NotFound { .. } | Error::AlreadyExists { .. } | Error::Precondition { .. }) => None,
-            Err(error) => Some(detail(error)),
-        };
-        if trouble.is_none() {
+        if result.as_ref().err().is_none_or(is_answer) {
             answered();
         }
-        *self.trouble() = trouble.map(|detail| Trouble { detail, tried: clock::now() });
         result
     }
 
-    fn trouble(&self) -> MutexGuard<'_, Option<Trouble>> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+    fn modes(&self) -> MutexGuard<'_, Modes> {
+        self.modes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As [`Bucket::wait`], for readers, who can go elsewhere: soon, and at once while it is known to be away. One a second tries it.
-    fn wait_to_read<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        let failed = |detail: String| Error::Generic { store: "bucket", source: detail.into() };
-        let mut was_away = false;
-        if let Some(trouble) = &mut *self.trouble() {
-            if trouble.tried.elapsed() < TRY_EVERY {
-                return Err(failed(trouble.detail.clone()));
-            }
-            trouble.tried = clock::now();
-            was_away = true;
-        }
-        self.wait(async {
-            let late = |_| failed("no answer in time".to_owned());
-            if was_away {
-                match tokio::time::timeout(SIGN_MAX, self.objects.head(&self.names.store())).await.map_err(late)? {
-                    Ok(_) | Err(Error::NotFound { .. }) => {}
-                    Err(error) => return Err(error),
+    /// What an object has of a range: less, or nothing, where it ends early.
+    fn part_of(&self, key: &Path, range: Range<u64>) -> io::Result<Bytes> {
+        let read = self.wait_to_read(async {
+            match self.objects.get_range(key, range.clone()).await {
+                // Servers say it in ways of their own that an object ends before a range. That is no trouble of the bucket's.
+                Err(error) if !is_answer(&error) => {
+                    match tokio::time::timeout(SIGN_MAX, self.objects.head(key)).await {
+                        Ok(Ok(found)) if found.size <= range.start => Ok(Bytes::new()),
+                        _ => Err(error),
+                    }
                 }
+                read => read,
             }
-            tokio::time::timeout(READ_MAX, work).await.map_err(late)?
-        })
-    }
-
-    fn put(&self, key: &Path, bytes: Bytes) -> io::Result<()> {
-        self.wait(self.objects.put(key, PutPayload::from(bytes))).map(drop).map_err(refused)
+        });
+        read.map_err(fault)
     }
 
     fn size_of(&self, key: &Path) -> io::Result<Option<u64>> {
@@ -268,10 +239,9 @@ impl Bucket {
         if_there(self.wait(self.objects.delete(key)).map_err(fault)).map(drop)
     }
 
-    /// What lies below a key that ends with its prefix, in order.
-    fn entries(&self, algorithm: Algorithm, prefix: u16) -> io::Result<Vec<(Entry, u64)>> {
-        let below = self.names.prefix(algorithm, prefix);
-        let found: Vec<_> = self.wait(self.objects.list(Some(&below)).try_collect()).map_err(fault)?;
+    /// What lies below a key that ends with its prefix.
+    async fn entries(&self, algorithm: Algorithm, prefix: u16) -> Result<Vec<(Entry, u64)>, Error> {
+        let found: Vec<_> = self.objects.list(Some(&self.names.prefix(algorithm, prefix))).try_collect().await?;
         let entry = |found: object_store::ObjectMeta| {
             let entry = Entry::parse(algorithm, found.location.filename()?)?;
             Some((entry, found.size))
@@ -279,9 +249,33 @@ impl Bucket {
         Ok(found.into_iter().filter_map(entry).collect())
     }
 
+    /// The copies among the entries of a prefix; see [`Backend::list`].
+    fn copies(&self, entries: Vec<(Entry, u64)>, pinned: Option<Pinned<'_>>) -> io::Result<Vec<Found>> {
+        let (mut found, mut values) = (Vec::new(), Vec::new());
+        for (entry, bytes) in entries {
+            match entry {
+                Entry::Blob(digest, copy) => found.push((digest, copy, bytes)),
+                Entry::Large(digest, copy, size) => found.push((digest, copy, size)),
+                Entry::Groups(digest, copy) => values.push((digest, copy)),
+            }
+        }
+        found.sort_unstable();
+        for (digest, copy) in values {
+            let is_orphan = found.binary_search_by(|(d, c, _)| (*d, *c).cmp(&(digest, copy))).is_err();
+            // A copy may have come since the listing began.
+            if is_orphan
+                && pinned.is_some_and(|pinned| !pinned(digest, copy))
+                && self.length(&digest, copy, None)?.is_none()
+            {
+                self.remove(&self.names.groups(&digest, copy))?;
+            }
+        }
+        Ok(found)
+    }
+
     /// How many bytes a large copy has whose size nobody told.
     fn large_size(&self, digest: &Digest, copy: CopyId) -> io::Result<Option<u64>> {
-        let entries = self.entries(digest.algorithm(), crate::disk::prefix_number(digest))?;
+        let entries = self.wait(self.entries(digest.algorithm(), prefix_number(digest))).map_err(fault)?;
         let of = |(entry, _): &(Entry, u64)| match entry {
             Entry::Large(other, id, size) => (other == digest && *id == copy).then_some(*size),
             Entry::Blob(..) | Entry::Groups(..) => None,
@@ -293,16 +287,16 @@ impl Bucket {
 /// Does something with a bucket on a thread of its own: the caller's may belong to a runtime, which must not wait for itself.
 fn alone<T: Send + 'static>(
     config: &BucketConfig,
-    work: impl FnOnce(&Bucket) -> io::Result<T> + Send + 'static,
+    work: impl FnOnce(&Bucket, &BucketConfig) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let config = config.clone();
-    let thread = std::thread::spawn(move || work(&Bucket::connect(&config)?));
+    let thread = std::thread::spawn(move || work(&Bucket::connect(&config)?, &config));
     thread.join().unwrap_or_else(|_| Err(io::Error::other("a panic")))
 }
 
 impl Backend for Bucket {
     fn identity(&self) -> io::Result<Option<Identity>> {
-        claim::read(self)
+        self.whose()
     }
 
     /// Asks nothing: who reads finds out.
@@ -330,7 +324,7 @@ impl Backend for Bucket {
     }
 
     fn values(&self, digest: &Digest, copy: CopyId, bytes_max: u64) -> Result<Bytes, ReadError> {
-        Ok(self.wait_to_read(self.objects.get_range(&self.names.groups(digest, copy), 0..bytes_max)).map_err(fault)?)
+        Ok(self.part_of(&self.names.groups(digest, copy), 0..bytes_max)?)
     }
 
     fn add_values(&self, digest: &Digest, copy: CopyId, values: &Bytes) -> io::Result<()> {
@@ -354,11 +348,10 @@ impl Backend for Bucket {
             self.put(&self.names.blob(&digest, copy), bytes.into())?;
         } else {
             self.put_large(&file, copy, size)?;
-            self.put(&self.names.large(&digest, copy, size), Bytes::new()).inspect_err(|_| self.leave(copy))?;
-            self.came(copy);
+            self.name_large(placed)?;
         }
         if makes(Mistake::TrustLists) {
-            self.entries(digest.algorithm(), crate::disk::prefix_number(&digest))?;
+            self.large_size(&digest, copy)?;
         }
         if_there(fs::remove_file(staged)).map(drop)
     }
@@ -366,6 +359,10 @@ impl Backend for Bucket {
     fn put(&self, placed: &PlacedBlob, bytes: Bytes) -> io::Result<()> {
         self.sure()?;
         Bucket::put(self, &self.names.blob(&placed.digest, placed.copy), bytes)
+    }
+
+    fn has_come(&self, staged: &FsPath, placed: &PlacedBlob) -> io::Result<bool> {
+        self.is_as_staged(staged, placed)
     }
 
     fn settle(&self, _digest: &Digest) -> io::Result<()> {
@@ -394,26 +391,17 @@ impl Backend for Bucket {
 
     fn list(&self, algorithm: Algorithm, prefix: u16, pinned: Option<Pinned<'_>>) -> io::Result<Vec<Found>> {
         self.sure()?;
-        let (mut found, mut values) = (Vec::new(), Vec::new());
-        for (entry, bytes) in self.entries(algorithm, prefix)? {
-            match entry {
-                Entry::Blob(digest, copy) => found.push((digest, copy, bytes)),
-                Entry::Large(digest, copy, size) => found.push((digest, copy, size)),
-                Entry::Groups(digest, copy) => values.push((digest, copy)),
-            }
-        }
-        found.sort_unstable();
-        for (digest, copy) in values {
-            let is_orphan = found.binary_search_by(|(d, c, _)| (*d, *c).cmp(&(digest, copy))).is_err();
-            // A copy may have come since the listing began.
-            if is_orphan
-                && pinned.is_some_and(|pinned| !pinned(digest, copy))
-                && self.length(&digest, copy, None)?.is_none()
-            {
-                self.remove(&self.names.groups(&digest, copy))?;
-            }
-        }
-        Ok(found)
+        self.copies(self.wait(self.entries(algorithm, prefix)).map_err(fault)?, pinned)
+    }
+
+    fn list_each(&self, algorithm: Algorithm, prefixes: &[u16], pinned: Pinned<'_>) -> io::Result<Vec<Vec<Found>>> {
+        self.sure()?;
+        let listed = self.wait(try_join_all(prefixes.iter().map(|prefix| self.entries(algorithm, *prefix))));
+        listed.map_err(fault)?.into_iter().map(|entries| self.copies(entries, Some(pinned))).collect()
+    }
+
+    fn lists_at_once(&self) -> usize {
+        LISTS_AT_ONCE
     }
 
     fn prefixes(&self, algorithm: Algorithm) -> io::Result<Option<BTreeSet<u16>>> {
@@ -458,7 +446,7 @@ impl Backend for Bucket {
     }
 
     fn trouble(&self) -> Option<String> {
-        Bucket::trouble(self).as_ref().map(|trouble| trouble.detail.clone())
+        self.gates.reads.detail()
     }
 
     fn questions_ahead(&self) -> usize {

@@ -1,6 +1,6 @@
 //! Keys of objects. See the drawing above `Bucket`; they are permanent.
 
-use domain::{Algorithm, CopyId, Digest};
+use domain::{Algorithm, CopyId, Digest, StoreId};
 use object_store::path::Path;
 
 use crate::disk::{Named, blob_key, groups_key, parse_data};
@@ -62,7 +62,7 @@ impl Names {
         Names { prefix, top }
     }
 
-    fn key(&self, name: &str) -> Path {
+    pub(super) fn key(&self, name: &str) -> Path {
         Path::from(format!("{}{name}", self.prefix))
     }
 
@@ -78,6 +78,16 @@ impl Names {
     /// What the stores of other regions lie below.
     pub(super) fn parts(&self) -> Path {
         self.key("shared")
+    }
+
+    /// What lies there while it is tried what the server can do.
+    pub(super) fn trials(&self) -> Path {
+        self.key("tried")
+    }
+
+    /// Those of one who tries that.
+    pub(super) fn tried(&self, by: StoreId) -> Names {
+        Names::below(&format!("{}tried/{by}", self.prefix))
     }
 
     /// What everything of the store lies below.

@@ -4,10 +4,9 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
-use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
 
-use super::{Bucket, fault};
+use super::Bucket;
 use crate::disk::Source;
 
 /// The bytes of a copy.
@@ -23,12 +22,11 @@ impl Object {
 
     fn get(&self, range: Range<u64>) -> io::Result<Bytes> {
         let length = range.end - range.start;
-        let bytes = self.bucket.wait_to_read(self.bucket.objects.get_range(&self.key, range)).map_err(fault)?;
+        let bytes = self.bucket.part_of(&self.key, range)?;
         if bytes.len() as u64 == length {
             return Ok(bytes);
         }
-        // Some servers answer with the whole object, or with what there is of it.
-        Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the object store gave another range than was asked for"))
+        Err(io::Error::new(io::ErrorKind::UnexpectedEof, "an object in the bucket ends early"))
     }
 }
 

@@ -5,6 +5,7 @@
 //!
 //! What is sent lies on this machine until it is a copy. So nothing of an upload is remembered but that it was begun: a note beside
 //! what is staged, with the name of its copy. After a crash all parts are sent again, and what the notes name goes.
+//! Before the object is put that makes it a copy, the note says which one that is: bytes go only where that object is not there.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File};
@@ -13,8 +14,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use domain::CopyId;
+use bytes::Bytes;
 use domain::planted::{Mistake, makes};
+use domain::{CopyId, Digest};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::multipart::PartId;
 use object_store::path::Path;
@@ -22,9 +24,12 @@ use object_store::{Error, MultipartId, PutPayload};
 use runtime::threads::{Running, answered, beat_before};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::Bucket;
+use super::answer::{fault, of_disk, refused};
+use super::arrival::{Writer, must_be_right};
 use super::driver::REQUEST_MAX;
-use super::{Bucket, fault, of_disk, refused};
-use crate::disk::{Settled, if_there, sync_directory};
+use crate::disk::{Settled, if_there, sync_directory, sync_written};
+use crate::model::PlacedBlob;
 
 const MIB: u64 = 1024 * 1024;
 /// Length of a part. Unit: bytes.
@@ -46,6 +51,7 @@ type Part = Running<Result<PartId, Error>>;
 /// A blob that is on its way.
 pub(super) struct Sending {
     key: Path,
+    writer: Writer,
     id: Mutex<Option<MultipartId>>,
     /// The first parts, by number, of those that were begun before all had arrived.
     parts: Mutex<BTreeMap<u64, Part>>,
@@ -74,6 +80,17 @@ impl Sendings {
         Some(self.notes.as_ref()?.join(format!("{NOTE}{copy}")))
     }
 
+    /// Opens the note of a copy, which is made if there is none. What it says stays.
+    fn open_note(&self, copy: CopyId) -> io::Result<Option<File>> {
+        self.note(copy).map(|note| File::options().write(true).create(true).truncate(false).open(note)).transpose()
+    }
+
+    /// What the note of a copy says: nothing, or the digest and the size that it was about to get.
+    fn read_note(&self, copy: CopyId) -> io::Result<String> {
+        let bytes = self.note(copy).map(|note| if_there(fs::read(note))).transpose()?.flatten();
+        Ok(String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
+    }
+
     pub(super) fn has(&self, copy: CopyId) -> bool {
         lock(&self.table).contains_key(&copy)
     }
@@ -99,7 +116,8 @@ impl Bucket {
     }
 
     fn sending(&self, copy: CopyId) -> Arc<Sending> {
-        let new = || Sending { key: self.names.large_bytes(copy), id: Mutex::default(), parts: Mutex::default() };
+        let (key, writer) = (self.names.large_bytes(copy), self.writer());
+        let new = || Sending { key, writer, id: Mutex::default(), parts: Mutex::default() };
         lock(&self.sendings.table).entry(copy).or_insert_with(|| Arc::new(new())).clone()
     }
 
@@ -118,8 +136,8 @@ impl Bucket {
             let (bucket, sending, file) = (self.clone(), Arc::clone(&sending), Arc::clone(file));
             let sent = self.threads.start(move || {
                 let id = bucket.begin(copy, &sending)?;
-                let part = bucket.send_part(&file, &sending.key, &id, (number, PART_BYTES), PART_BYTES);
-                bucket.wait(part)
+                let part = bucket.send_part(&file, &sending, &id, (number, PART_BYTES), PART_BYTES);
+                bucket.wait_to_write(part)
             });
             parts.insert(number, sent);
         }
@@ -152,13 +170,35 @@ impl Bucket {
         self.leave(copy);
     }
 
-    /// A copy is there. Its upload may have been begun twice, where the first answer was lost: what is still open is ended later.
-    pub(super) fn came(&self, copy: CopyId) {
+    /// Makes the bytes of a large blob a copy, by the object that stands for it.
+    pub(super) fn name_large(&self, placed: &PlacedBlob) -> io::Result<()> {
+        let PlacedBlob { digest, size, copy, .. } = *placed;
+        let named = self.sendings.open_note(copy).and_then(|note| {
+            if let Some(note) = note {
+                note.write_all_at(format!("{digest} {size}\n").as_bytes(), 0)?;
+                sync_written(&note, 0)?;
+            }
+            self.put(&self.names.large(&digest, copy, size), Bytes::new())
+        });
+        named.inspect_err(|_| self.leave(copy))?;
+        // Its upload may have been begun twice, before a crash or where an answer was lost: what is still open is ended later.
         lock(&self.sendings.came).insert(copy);
+        Ok(())
+    }
+
+    /// Whether bytes that were sent may be those of a copy. No listing is asked: it may lag.
+    fn may_be_named(&self, copy: CopyId) -> io::Result<bool> {
+        let note = self.sendings.read_note(copy)?;
+        let parse = |(digest, size): (&str, &str)| Some((Digest::parse(digest).ok()?, size.parse().ok()?));
+        match note.strip_suffix('\n').and_then(|line| line.split_once(' ')).and_then(parse) {
+            Some((digest, size)) => Ok(self.size_of(&self.names.large(&digest, copy, size))?.is_some()),
+            // Of one that cannot be read nothing is known.
+            None => Ok(!note.is_empty()),
+        }
     }
 
     /// There is nothing of a copy to tidy up.
-    pub(super) fn forget(&self, copy: CopyId) {
+    fn forget(&self, copy: CopyId) {
         if let Some(note) = self.sendings.note(copy)
             && let Err(error) = if_there(fs::remove_file(note))
         {
@@ -173,18 +213,17 @@ impl Bucket {
         if let Some(id) = &*known {
             return Ok(id.clone());
         }
-        if let Some(note) = self.sendings.note(copy) {
-            let noted = fs::write(&note, b"").and_then(|()| note.parent().map_or(Ok(()), sync_directory));
-            noted.map_err(of_disk)?;
+        if let Some(notes) = &self.sendings.notes {
+            self.sendings.open_note(copy).and_then(|_| sync_directory(notes)).map_err(of_disk)?;
         }
-        let id = self.wait(self.objects.create_multipart(&sending.key))?;
+        let id = self.wait_to_write(sending.writer.objects.create_multipart(&sending.key))?;
         Ok(known.insert(id).clone())
     }
 
     async fn send_part(
         &self,
         file: &File,
-        key: &Path,
+        sending: &Sending,
         id: &MultipartId,
         (number, full): (u64, u64),
         length: u64,
@@ -194,18 +233,14 @@ impl Bucket {
         file.read_exact_at(&mut part, number * full).map_err(of_disk)?;
         beat_before(REQUEST_MAX);
         let number = usize::try_from(number).unwrap_or(usize::MAX);
-        let sent = self.objects.put_part(key, id, number, PutPayload::from(part)).await?;
+        let sent = sending.writer.objects.put_part(&sending.key, id, number, PutPayload::from(part)).await?;
         answered();
         Ok(sent)
     }
 
     /// Makes a file the bytes of a large copy. What was sent before is not sent again; what is left when it fails is looked after later.
     pub(super) fn put_large(&self, file: &File, copy: CopyId, size: u64) -> io::Result<()> {
-        // Sent before a crash, and to be sent once more: what was begun then is ended first.
-        if lock(&self.left).contains(&copy) {
-            self.end_begun(&self.names.large_bytes(copy))?;
-            lock(&self.left).remove(&copy);
-        }
+        lock(&self.left).remove(&copy);
         let sending = self.sending(copy);
         let sent = self.put_parts(file, copy, &sending, size);
         lock(&self.sendings.table).remove(&copy);
@@ -229,33 +264,38 @@ impl Bucket {
             }
         }
         let key = &sending.key;
-        self.wait(async {
+        self.wait_to_write(async {
             let (known, id) = (&known, &id);
             let parts = stream::iter(0..size.div_ceil(full)).map(async |number| match known.get(&number) {
                 Some(part) => Ok(part.clone()),
                 None => {
                     let length = full.min(size - number * full);
-                    self.send_part(file, key, id, (number, full), length).await
+                    self.send_part(file, sending, id, (number, full), length).await
                 }
             });
             let parts: Vec<PartId> = parts.buffered(AT_ONCE).try_collect().await?;
-            let Err(error) = self.objects.complete_multipart(key, id, parts).await else { return Ok(()) };
-            // The answer may be lost, or be that to the same question asked again.
-            match object_store::ObjectStoreExt::head(&*self.objects, key).await {
-                Ok(found) if found.size == size && !makes(Mistake::TrustAnswer) => Ok(()),
-                _ => Err(error),
+            match sending.writer.objects.complete_multipart(key, id, parts).await {
+                Ok(answer) if sending.writer.proves(&answer) => return Ok(()),
+                Ok(_) => {}
+                // The answer may be lost, or be that to the same question asked again.
+                Err(error) => match object_store::ObjectStoreExt::head(&*self.objects, key).await {
+                    Ok(found) if found.size == size && !makes(Mistake::TrustAnswer) => {}
+                    _ => return Err(error),
+                },
             }
+            must_be_right(self.read_back(key, file, size).await?)
         })
     }
 
     /// Bytes that are no copy are looked after later.
-    pub(super) fn leave(&self, copy: CopyId) {
+    fn leave(&self, copy: CopyId) {
         lock(&self.left).insert(copy);
     }
 
-    /// Ends uploads to a key whose ids nobody knows any more.
-    fn end_begun(&self, key: &Path) -> io::Result<()> {
-        for id in self.wait(self.begun.of(key)).map_err(refused)? {
+    /// Ends uploads of a copy whose ids nobody knows any more, where they can be listed.
+    pub(crate) fn end_begun(&self, copy: CopyId) -> io::Result<()> {
+        let key = &self.names.large_bytes(copy);
+        for id in self.wait(self.begun.of(key)).map_err(refused)?.unwrap_or_default() {
             if_there(self.wait(self.objects.abort_multipart(key, &id)).map_err(fault))?;
         }
         Ok(())
@@ -266,7 +306,7 @@ impl Bucket {
     pub(super) fn remove_left(&self, settled: Settled<'_>) -> io::Result<()> {
         let came = lock(&self.sendings.came).clone();
         for copy in came {
-            self.end_begun(&self.names.large_bytes(copy))?;
+            self.end_begun(copy)?;
             self.forget(copy);
             lock(&self.sendings.came).remove(&copy);
         }
@@ -276,10 +316,9 @@ impl Bucket {
         }
         let (copies, open) = settled(&left)?;
         for copy in left.into_iter().filter(|copy| !open.contains(copy)) {
-            let key = self.names.large_bytes(copy);
-            self.end_begun(&key)?;
-            if !copies.contains(&copy) {
-                self.remove(&key)?;
+            self.end_begun(copy)?;
+            if !copies.contains(&copy) && !self.may_be_named(copy)? {
+                self.remove(&self.names.large_bytes(copy))?;
             }
             self.forget(copy);
             lock(&self.left).remove(&copy);

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use domain::Blake3Root;
+
 use crate::disk::Source;
 use crate::hash::GroupHasher;
 use crate::model::{ReadError, Stored};
@@ -30,11 +32,26 @@ pub(crate) async fn scrub<F: Future<Output = ()> + Send>(
     if length != size {
         return Err(damaged());
     }
+    // What a bucket gives may have been damaged on its way.
+    for _ in 0..2 {
+        if root_of(store, &file, size, &mut turn).await? == root {
+            return Ok(());
+        }
+    }
+    Err(damaged())
+}
+
+async fn root_of<F: Future<Output = ()> + Send>(
+    store: &Arc<Store>,
+    file: &Arc<dyn Source>,
+    size: u64,
+    turn: &mut (impl FnMut(u64) -> F + Send),
+) -> Result<Blake3Root, ReadError> {
     let mut hasher = GroupHasher::new();
     while hasher.size() < size {
         let end = size.min(hasher.size() + STEP_BYTES);
         turn(end - hasher.size()).await;
-        let file = Arc::clone(&file);
+        let file = Arc::clone(file);
         let gate = Arc::clone(&store.rehash_gate).acquire_owned().await.map_err(std::io::Error::other)?;
         let step = store.blocking(move |_| {
             let _turn = gate;
@@ -51,5 +68,37 @@ pub(crate) async fn scrub<F: Future<Output = ()> + Send>(
         });
         hasher = step.await?;
     }
-    if hasher.finish().0 == root { Ok(()) } else { Err(damaged()) }
+    Ok(hasher.finish().0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use domain::{ClusterId, CopyId, Digest};
+
+    use super::*;
+    use crate::disk::format::format;
+    use crate::store::Config;
+
+    #[tokio::test]
+    async fn what_was_read_wrongly_once_is_not_damaged() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = Config::new(directory.path().join("blobs"), ClusterId([7; 16]), directory.path().join("index"));
+        format(&config.root, config.cluster, false).unwrap();
+        let store = Arc::new(Store::open(&config, runtime::Tasks::new(), runtime::Threads::new("test", 2)).unwrap());
+        let (digest, copy, root) =
+            (Digest::Sha256([1; 32]), CopyId([2; 16]), Blake3Root(*blake3::hash(b"right").as_bytes()));
+        store.layout.make_prefix(&digest).unwrap();
+        for (second, is_whole) in [("right", true), ("wrong", false)] {
+            let (path, mut looks) = (store.layout.blob(&digest, copy), ["wrong", second].into_iter());
+            fs::write(&path, "wrong").unwrap();
+            let turn = |_| {
+                fs::write(&path, looks.next().unwrap()).unwrap();
+                std::future::ready(())
+            };
+            let read = scrub(&store, Stored { digest, copy, size: 5, root, beside: None }, turn).await;
+            assert_eq!(read.is_ok(), is_whole, "{read:?}");
+        }
+    }
 }

@@ -52,6 +52,11 @@ pub(crate) trait Backend: Send + Sync {
     /// Makes bytes a copy, durably; they fit one request. When it fails nothing counts on what there may be of it.
     fn put(&self, placed: &PlacedBlob, bytes: Bytes) -> io::Result<()>;
 
+    /// Whether a copy that is there has the bytes that were staged for it: who took it in may have failed before that was known.
+    fn has_come(&self, _staged: &Path, _placed: &PlacedBlob) -> io::Result<bool> {
+        Ok(true)
+    }
+
     /// Makes durable that a copy is there, which another process may have taken in and not have come to the end of it.
     fn settle(&self, digest: &Digest) -> io::Result<()>;
 
@@ -63,6 +68,16 @@ pub(crate) trait Backend: Send + Sync {
 
     /// The copies of one prefix, in key order. With `pinned`, group values whose copy is gone are removed.
     fn list(&self, algorithm: Algorithm, prefix: u16, pinned: Option<Pinned<'_>>) -> io::Result<Vec<Found>>;
+
+    /// As [`Backend::list`] for each of some prefixes, at most [`Backend::lists_at_once`].
+    fn list_each(&self, algorithm: Algorithm, prefixes: &[u16], pinned: Pinned<'_>) -> io::Result<Vec<Vec<Found>>> {
+        prefixes.iter().map(|prefix| self.list(algorithm, *prefix, Some(pinned))).collect()
+    }
+
+    /// How many prefixes are listed at once: more where each takes long to be answered.
+    fn lists_at_once(&self) -> usize {
+        1
+    }
 
     /// The prefixes that have anything, where asking for that costs less than looking at each.
     fn prefixes(&self, _algorithm: Algorithm) -> io::Result<Option<BTreeSet<u16>>> {
@@ -95,7 +110,7 @@ pub(crate) trait Backend: Send + Sync {
         None
     }
 
-    /// Why it could not be used when it was asked last.
+    /// Why it could not be read when it was asked last.
     fn trouble(&self) -> Option<String> {
         None
     }

@@ -53,6 +53,7 @@ impl From<io::Error> for ReadError {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             ErrorKind::NotFound => ReadError::Missing,
+            ErrorKind::UnexpectedEof => ReadError::Damaged { detail: error.to_string() },
             _ if is_unreadable(&error) => ReadError::Unreadable { detail: error.to_string() },
             _ => ReadError::Storage { detail: error.to_string() },
         }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! STORE                                      id and cluster
+//! CAPABILITIES                               what the server of its bucket was seen to do
 //! SCRUB                                      how far the copies were read again
 //! OPENED                                     uploads that no byte came for
 //! staging/<session uuid>                     bytes of an upload
@@ -86,6 +87,10 @@ impl Layout {
 
     pub(crate) fn store_file(&self) -> PathBuf {
         self.root.join("STORE")
+    }
+
+    pub(crate) fn capabilities(&self) -> PathBuf {
+        self.root.join("CAPABILITIES")
     }
 
     pub(crate) fn scrub(&self) -> PathBuf {

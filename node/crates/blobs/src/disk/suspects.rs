@@ -45,6 +45,10 @@ impl Suspects {
         self.marked().iter().copied().collect()
     }
 
+    pub(crate) fn has(&self, digest: Digest, copy: CopyId) -> bool {
+        self.marked().contains(&(digest, copy))
+    }
+
     /// Marks a copy, durably. Blocks.
     pub(crate) fn mark(&self, digest: Digest, copy: CopyId) -> io::Result<()> {
         let known = {
@@ -64,7 +68,7 @@ impl Suspects {
 
     /// Takes a mark away, durably: the copy is whole, or gone. Blocks.
     pub(crate) fn clear(&self, digest: Digest, copy: CopyId) -> io::Result<()> {
-        if !self.marked().contains(&(digest, copy)) {
+        if !self.has(digest, copy) {
             return Ok(());
         }
         if_there(fs::remove_file(self.layout.marked(&digest, copy)))?;

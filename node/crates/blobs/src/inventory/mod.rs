@@ -28,7 +28,7 @@ const PAGE: usize = 500;
 #[derive(Debug, Default)]
 struct State {
     cache: Option<Cache>,
-    /// Rows that changed since the directory began to be listed that is being compared now.
+    /// Rows that changed since the directories began to be listed that are being compared now.
     changed: Option<BTreeSet<Vec<u8>>>,
     /// None while the cache has to be compared, or counted anew.
     sketched: Option<Sketched>,
@@ -55,7 +55,7 @@ impl Sketched {
 pub(crate) struct Index {
     backend: Arc<dyn Backend>,
     state: Mutex<State>,
-    /// One directory is compared at a time.
+    /// One comparison lists at a time.
     comparing: Mutex<()>,
     /// Every directory was compared since this process started, and every change since was noted.
     ready: AtomicBool,
@@ -141,20 +141,22 @@ impl Index {
         }
     }
 
-    /// Compares every directory with the cache and corrects it; returns the corrections. Blocks, a directory at a time.
+    /// Compares every directory with the cache and corrects it; returns the corrections. Blocks, a directory at a time, or a
+    /// few prefixes of a bucket.
     pub(crate) fn compare(&self, stop: &dyn Fn() -> bool, pinned: Pinned<'_>) -> io::Result<u64> {
         let mut corrected = 0;
         for algorithm in ALGORITHMS {
             let known = self.backend.prefixes(algorithm)?;
-            for prefix in 0..PREFIXES {
+            // One that came meanwhile is in the cache.
+            let has_any = |prefix: &u16| {
+                known.as_ref().is_none_or(|known| known.contains(prefix)) || self.has_rows(algorithm, *prefix)
+            };
+            let prefixes: Vec<u16> = (0..PREFIXES).filter(has_any).collect();
+            for some in prefixes.chunks(self.backend.lists_at_once()) {
                 if stop() {
                     return Ok(corrected);
                 }
-                // One that came meanwhile is in the cache.
-                if known.as_ref().is_some_and(|known| !known.contains(&prefix)) && !self.has_rows(algorithm, prefix) {
-                    continue;
-                }
-                corrected += self.compare_directory(algorithm, prefix, pinned)?;
+                corrected += self.compare_directories(algorithm, some, pinned)?;
             }
         }
         if self.state().cache.is_some() {
@@ -205,15 +207,16 @@ impl Index {
         state.sketched.as_ref().filter(|sketched| sketched.whole).map(|sketched| sketched.sketch.clone())
     }
 
-    fn compare_directory(&self, algorithm: Algorithm, prefix: u16, pinned: Pinned<'_>) -> io::Result<u64> {
+    fn compare_directories(&self, algorithm: Algorithm, prefixes: &[u16], pinned: Pinned<'_>) -> io::Result<u64> {
         let _turn = self.comparing.lock().unwrap_or_else(PoisonError::into_inner);
         self.state().changed = Some(BTreeSet::new());
-        let found = self.backend.list(algorithm, prefix, Some(pinned));
+        let found = self.backend.list_each(algorithm, prefixes, pinned);
         let mut state = self.state();
         let changed = state.changed.take().unwrap_or_default();
         let found = found?;
         let Some(cache) = state.cache.as_ref() else { return Ok(0) };
-        match rows::correct(cache, algorithm, prefix, &found, &changed) {
+        let correct = |(prefix, found): (&u16, Vec<Found>)| rows::correct(cache, algorithm, *prefix, &found, &changed);
+        match prefixes.iter().zip(found).map(correct).sum::<Result<u64, _>>() {
             Ok(corrected) => {
                 if corrected > 0 {
                     // The corrections are in no sketch.

@@ -1,4 +1,7 @@
 //! Copies on their way from one place to another, several at once.
+//!
+//! A copy that is listed at the new place is not taken over again, unless a note beside what is staged doubts it: it was read with other
+//! bytes than it must have, or went to a bucket and was not read back yet.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -13,9 +16,10 @@ use bytes::Bytes;
 use domain::{Algorithm, Blake3Root, CopyId, Digest};
 
 use super::{Moved, Progress, other};
+use crate::bucket::Bucket;
 use crate::disk::{
     ALGORITHMS, Backend, Disk, Found, Layout, MOVE_PREFIX, PREFIXES, Refused, Source, if_there, is_unreadable,
-    sync_written,
+    sync_directory, sync_written,
 };
 use crate::hash::{GroupHasher, VALUE_BYTES, context, finish, group_count, group_range};
 use crate::model::{PlacedBlob, ReadError, Stored};
@@ -26,6 +30,19 @@ const AT_ONCE: usize = 8;
 const TRIES: u32 = 5;
 /// Pause before the second time; it doubles.
 const PAUSE: Duration = Duration::from_millis(500);
+/// What the name of a note begins with.
+const DOUBT: &str = "doubt-";
+
+/// Removes the notes of a move that is over.
+pub(super) fn clear_doubts(staging: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(staging)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(DOUBT) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
 
 /// Counts that all workers add to.
 #[derive(Default)]
@@ -84,6 +101,7 @@ fn group(source: &dyn Source, range: &Range<u64>) -> Result<Bytes, Bad> {
         match read() {
             Ok(bytes) => return Ok(bytes),
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(Bad::Gone),
+            Err(error) if is_unreadable(&error) && tried == 1 => {}
             Err(error) if is_unreadable(&error) || error.kind() == ErrorKind::UnexpectedEof => {
                 return Err(Bad::Unreadable);
             }
@@ -97,6 +115,8 @@ fn group(source: &dyn Source, range: &Range<u64>) -> Result<Bytes, Bad> {
 pub(super) struct Mover {
     pub(super) old: Arc<dyn Backend>,
     pub(super) new: Arc<dyn Backend>,
+    /// The new place, where that is one.
+    pub(super) bucket: Option<Bucket>,
     /// Files of the old place that need not be copied on their way to a bucket.
     pub(super) files: Option<Layout>,
     pub(super) staging: PathBuf,
@@ -136,7 +156,12 @@ impl Mover {
             }
         });
         let (damaged, unreadable) = (taken(&self.counts.damaged), taken(&self.counts.unreadable));
-        taken(&failed).map_or_else(|| Ok(Moved { progress: self.counts.now(), damaged, unreadable }), Err)
+        let moved = Moved { progress: self.counts.now(), damaged, unreadable, is_finished: false };
+        taken(&failed).map_or(Ok(moved), Err)
+    }
+
+    fn doubt(&self, copy: CopyId) -> PathBuf {
+        self.staging.join(format!("{DOUBT}{copy}"))
     }
 
     /// `has_more`: there may be copies at the new place.
@@ -146,12 +171,13 @@ impl Mover {
         let there = if has_more { self.new.list(algorithm, prefix, Some(&|_, _| false))? } else { Vec::new() };
         let there: BTreeSet<(Digest, CopyId)> = there.into_iter().map(|(digest, copy, _)| (digest, copy)).collect();
         for found in &here {
-            if there.contains(&(found.0, found.1)) {
+            let is_there = there.contains(&(found.0, found.1));
+            if is_there && !self.doubt(found.1).try_exists()? {
                 self.counts.before.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
             let staged = self.staging.join(format!("{MOVE_PREFIX}{}", found.1));
-            match self.take_over(*found, &staged) {
+            match self.take_over(*found, &staged, is_there) {
                 Ok(()) => {
                     self.counts.blobs.fetch_add(1, Ordering::Relaxed);
                     self.counts.bytes.fetch_add(found.2, Ordering::Relaxed);
@@ -177,7 +203,7 @@ impl Mover {
         Ok(())
     }
 
-    fn take_over(&self, (digest, copy, size): Found, staged: &Path) -> Result<(), Bad> {
+    fn take_over(&self, (digest, copy, size): Found, staged: &Path, is_there: bool) -> Result<(), Bad> {
         let stored = Stored { digest, copy, size, root: Blake3Root([0; 32]), beside: None };
         let source = match self.old.open(&stored) {
             Ok((source, _)) => source,
@@ -206,6 +232,7 @@ impl Mover {
             sync_written(file, size)?;
         }
         let (root, groups) = hashed.groups.finish();
+        file.map_or(Ok(()), |file| read_back(&file, size, root))?;
         let values = if hashed.is_right {
             Some(groups.values().clone())
         } else {
@@ -216,10 +243,45 @@ impl Mover {
         if group_count(size) > 1
             && let Some(values) = values
         {
-            self.new.add_values(&digest, copy, &values)?;
+            if is_there {
+                self.new.replace_values(&digest, copy, &values)?;
+            } else {
+                self.new.add_values(&digest, copy, &values)?;
+            }
         }
-        Ok(self.new.take_in(staged, &PlacedBlob { digest, size, root, copy })?)
+        Ok(self.take_in(staged, &PlacedBlob { digest, size, root, copy }, hashed.is_right)?)
     }
+
+    /// Doubts a copy for as long as the new place may have other bytes than it must. A bucket reads back what it is sent.
+    fn take_in(&self, staged: &Path, placed: &PlacedBlob, is_right: bool) -> io::Result<()> {
+        let doubt = self.doubt(placed.copy);
+        if let Some(bucket) = &self.bucket
+            && doubt.try_exists()?
+        {
+            bucket.end_begun(placed.copy)?;
+        }
+        if self.bucket.is_some() || !is_right {
+            File::create(&doubt)?;
+            sync_directory(&self.staging)?;
+        }
+        self.new.take_in(staged, placed)?;
+        if is_right {
+            if_there(fs::remove_file(doubt))?;
+        }
+        Ok(())
+    }
+}
+
+/// Fails unless the disk has what was written to a file.
+fn read_back(file: &File, size: u64, root: Blake3Root) -> io::Result<()> {
+    file.forget(&(0..size));
+    let (mut groups, mut bytes) = (GroupHasher::new(), Vec::new());
+    for range in (0..group_count(size)).map(|index| group_range(size, index)) {
+        bytes.resize(usize::try_from(range.end - range.start).map_err(io::Error::other)?, 0);
+        Source::read_exact_at(file, &mut bytes, range.start)?;
+        groups.update(&bytes);
+    }
+    if groups.finish().0 == root { Ok(()) } else { Err(other("a disk gives other bytes than it was given".to_owned())) }
 }
 
 /// What a copy came to.

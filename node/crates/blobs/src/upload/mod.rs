@@ -13,5 +13,7 @@ mod writer;
 
 pub(crate) use append::{Part, append};
 pub(crate) use closing::{append_and_complete, complete};
+#[cfg(test)]
+pub(crate) use sessions::settle_placed;
 pub(crate) use sessions::{cancel, create, expire, finish, list, placed_copies, status};
 pub(crate) use uploads::Uploads;

@@ -255,11 +255,12 @@ fn replace_record(layout: &Layout, key: SessionKey, next: &Record) -> io::Result
 /// Whether placed bytes lie durably under their final key; what a crash left undone of that is done again. Blocks.
 pub(crate) fn settle_placed(store: &Store, key: SessionKey, placed: &PlacedBlob) -> io::Result<bool> {
     let PlacedBlob { digest, size, copy, .. } = *placed;
+    let staged = store.layout.upload(key);
     match store.backend.length(&digest, copy, Some(size))? {
-        Some(length) if length == size => store.backend.settle(&digest)?,
-        Some(_) => return Ok(false),
-        None => match if_there(fs::metadata(store.layout.upload(key)))? {
-            Some(metadata) if metadata.len() == size => store.backend.take_in(&store.layout.upload(key), placed)?,
+        Some(length) if length != size => return Ok(false),
+        Some(_) if store.backend.has_come(&staged, placed)? => store.backend.settle(&digest)?,
+        _ => match if_there(fs::metadata(&staged))? {
+            Some(metadata) if metadata.len() == size => store.backend.take_in(&staged, placed)?,
             // That it is nowhere proves something only where the store is there.
             _ if store.backend.identity()? == Some(store.identity) => return Ok(false),
             _ => return Err(io::Error::other(Away("the blob store does not say which one it is".to_owned()))),

@@ -241,7 +241,9 @@ impl Reader {
     /// report may not be settled. Its bytes are checked like any others.
     async fn come_here(&mut self) -> Option<Mode> {
         let before = Some((self.digest, CopyId([0; 16])));
-        let found = self.serve.ports.blobs.inventory(before, COPIES_TRIED).await.ok()?;
+        let blobs = &self.serve.ports.blobs;
+        let found =
+            if blobs.inventory_is_near() { blobs.inventory(before, COPIES_TRIED).await.ok()? } else { Vec::new() };
         for (digest, copy, _) in found {
             if digest != self.digest || self.failed_here.iter().any(|(failed, _)| *failed == copy) {
                 continue;

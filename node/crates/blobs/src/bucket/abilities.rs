@@ -1,0 +1,197 @@
+//! What the server of a bucket was seen to do, and how it is used for that. It is kept beside the `STORE` file, and looked at again
+//! at each start: servers are upgraded, replaced, and get proxies in front of them.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use domain::StoreId;
+
+use super::check::{CHECKSUM, Capability, Depth, Findings, ONCE, SIGNATURE, Weight, check, refusal, weighty};
+use super::driver::Guard;
+use super::{Bucket, BucketConfig, Modes, alone};
+use crate::disk::{Layout, if_there, read_identity, write_synced};
+
+const HEADER: &str = "longshore capabilities 1";
+
+/// Whether a server can do something, by the names of a check. What it never answered to is left out.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Abilities(BTreeMap<String, bool>);
+
+impl Abilities {
+    /// These, and what was found since.
+    pub(super) fn with(mut self, found: &[Capability]) -> Abilities {
+        let known = found.iter().filter(|found| found.is_known);
+        self.0.extend(known.map(|found| (found.name.to_owned(), found.found.is_ok())));
+        self
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.0.get(name) == Some(&true)
+    }
+
+    /// The cheapest that is proved, for objects and for parts.
+    pub(super) fn guard(&self) -> Guard {
+        let is_proved = |(_, names): &(Guard, [&str; 2])| names.iter().all(|name| self.has(name));
+        let proved = [(Guard::Checksum, CHECKSUM), (Guard::Signature, SIGNATURE)].into_iter().find(is_proved);
+        proved.map_or(Guard::ReadBack, |(guard, _)| guard)
+    }
+
+    /// Whether an object can be made that nobody else makes at the same time.
+    pub(super) fn makes_once(&self) -> bool {
+        self.has(ONCE)
+    }
+
+    /// What was found to be otherwise, in words.
+    fn changes(&self, found: &[Capability]) -> Vec<String> {
+        let is_other = |found: &&Capability| found.is_known && self.0.get(found.name) == Some(&found.found.is_err());
+        let words = |found: &Capability| match &found.found {
+            Ok(how) => format!("{} works now: {how}", found.name),
+            Err(why) => format!("{} works no more: {why}", found.name),
+        };
+        found.iter().filter(is_other).map(words).collect()
+    }
+
+    fn is_whole(&self) -> bool {
+        weighty().all(|name| self.0.contains_key(name))
+    }
+
+    fn text(&self, store: StoreId) -> String {
+        self.0.iter().fold(format!("{HEADER}\nid {store}\n"), |mut text, (name, can)| {
+            let _infallible = writeln!(text, "{name} = {}", if *can { "yes" } else { "no" });
+            text
+        })
+    }
+
+    /// Of a text that is another store's, or cannot be read, nothing is known.
+    fn parse(text: &str, store: StoreId) -> Abilities {
+        let lines = text.strip_prefix(&format!("{HEADER}\nid {store}\n")).unwrap_or_default().lines();
+        let line = |line: &str| match line.split_once(" = ")? {
+            (name, can @ ("yes" | "no")) => Some((name.to_owned(), can == "yes")),
+            _ => None,
+        };
+        Abilities(lines.filter_map(line).collect())
+    }
+
+    fn read(layout: &Layout, store: StoreId) -> io::Result<Abilities> {
+        let bytes = if_there(fs::read(layout.capabilities()))?.unwrap_or_default();
+        Ok(Abilities::parse(&String::from_utf8_lossy(&bytes), store))
+    }
+
+    /// What a crash leaves of it is found out again.
+    pub(super) fn keep(&self, layout: &Layout, store: StoreId) -> io::Result<()> {
+        write_synced(&layout.capabilities(), self.text(store).as_bytes())
+    }
+}
+
+/// What `store check` finds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Checked {
+    /// All that was tried.
+    pub capabilities: Vec<Capability>,
+    /// How it is known there that the right bytes have come, in words.
+    pub guard: &'static str,
+    /// What the node of this directory knows otherwise, in words.
+    pub changes: Vec<String>,
+}
+
+/// Tries a bucket, below its prefix, and leaves nothing there. `root`: the directory of the store, if there is one; it is not changed.
+/// Blocks, on whatever thread.
+pub fn check_bucket(config: &BucketConfig, root: &Path) -> io::Result<Checked> {
+    let capabilities = alone(config, |bucket, config| bucket.check_whole(config))?;
+    let layout = Layout::new(root);
+    // Whoever tries a bucket need not be allowed into that directory.
+    let kept = read_identity(&layout).ok().flatten().and_then(|own| Abilities::read(&layout, own.store).ok());
+    let guard = match Abilities::default().with(&capabilities).guard() {
+        Guard::Checksum => "the server compares a checksum (CRC64NVME)",
+        Guard::Signature => "the server compares a signed hash (SHA-256)",
+        Guard::ReadBack => "each object is read back and compared",
+    };
+    Ok(Checked { changes: kept.unwrap_or_default().changes(&capabilities), capabilities, guard })
+}
+
+impl Bucket {
+    fn check_whole(&self, config: &BucketConfig) -> io::Result<Vec<Capability>> {
+        Ok(check(config, self.names.tried(runtime::random::store_id()), Depth::Whole)?.capabilities)
+    }
+
+    /// What its server can do; an error where that is too little.
+    pub(super) fn fit(&self, config: &BucketConfig) -> io::Result<Abilities> {
+        let found = self.check_whole(config)?;
+        refusal(&found).map_or_else(|| Ok(Abilities::default().with(&found)), |why| Err(io::Error::other(why)))
+    }
+
+    /// Uses the server as it was seen last.
+    pub(crate) fn recall(&self, layout: &Layout, store: StoreId) -> io::Result<()> {
+        let guard = Abilities::read(layout, store)?.guard();
+        self.modes().guard = guard;
+        Ok(())
+    }
+
+    /// Tries what is cheap to try, and everything where that is not as it was; tells of changes, and uses the server as it is now. One
+    /// that cannot do what is needed is sent nothing. False: it has to be done again, for that or for want of an answer.
+    pub(crate) fn examine(&self, config: &BucketConfig, layout: &Layout, store: StoreId) -> io::Result<bool> {
+        self.sure()?;
+        // Always the same names: what a crash left goes with the next time.
+        let tried = |depth| check(config, self.names.tried(store), depth);
+        let is_answered = |found: &Findings| {
+            found.capabilities.iter().all(|capability| capability.is_known || capability.weight == Weight::Told)
+        };
+        let (kept, mut found) = (Abilities::read(layout, store)?, tried(Depth::Cheap)?);
+        let is_reached = found.capabilities.iter().all(|capability| capability.is_known || !capability.is_required());
+        if !is_reached {
+            return Ok(false);
+        }
+        if !kept.is_whole() || !kept.changes(&found.capabilities).is_empty() || self.modes().unfit.is_some() {
+            self.modes().guard = kept.clone().with(&found.capabilities).guard();
+            found = tried(Depth::Whole)?;
+        }
+        for change in kept.changes(&found.capabilities) {
+            tracing::warn!(change, "the server of the bucket is not as it was");
+        }
+        let (now, known) = (kept.clone().with(&found.capabilities), found.capabilities.iter());
+        let unfit = refusal(known.filter(|capability| capability.is_known));
+        let is_fit = unfit.is_none();
+        *self.modes() = Modes { guard: now.guard(), unfit };
+        // Of one that is unfit the old word stays, so that each start finds the change and tries everything.
+        if is_fit && now != kept {
+            now.keep(layout, store)?;
+        }
+        Ok(is_fit && is_answered(&found) && found.is_cleared)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(name: &'static str, can: bool, is_known: bool) -> Capability {
+        let found = if can { Ok("well".to_owned()) } else { Err("badly".to_owned()) };
+        Capability { name, found, is_known, weight: Weight::Guard }
+    }
+
+    #[test]
+    fn the_cheapest_guard_is_taken_that_is_proved_for_objects_and_parts() {
+        let all = [CHECKSUM, SIGNATURE].concat().into_iter().map(|name| found(name, true, true));
+        let all = Abilities::default().with(&all.collect::<Vec<_>>());
+        assert_eq!((Abilities::default().guard(), all.guard()), (Guard::ReadBack, Guard::Checksum));
+        let signed = all.clone().with(&[found(CHECKSUM[1], false, true)]);
+        assert_eq!(signed.guard(), Guard::Signature);
+        assert_eq!(signed.with(&[found(SIGNATURE[0], false, true)]).guard(), Guard::ReadBack);
+        let (away, lost) = ([found(CHECKSUM[0], false, false)], [found(CHECKSUM[0], false, true)]);
+        assert!(all.changes(&away).is_empty() && all.clone().with(&away) == all, "who is away has not changed");
+        assert_eq!(all.changes(&lost), ["checksum works no more: badly"]);
+    }
+
+    #[test]
+    fn what_is_kept_is_permanent_and_of_one_store() {
+        let store = StoreId([0xAB; 16]);
+        let kept = Abilities::default().with(&[found(CHECKSUM[0], true, true), found(ONCE, false, true)]);
+        let text = format!("longshore capabilities 1\nid {}\nchecksum = yes\ncreate once = no\n", "ab".repeat(16));
+        assert_eq!(kept.text(store), text);
+        assert_eq!(Abilities::parse(&text, store), kept);
+        assert_eq!(Abilities::parse(&text, StoreId([1; 16])), Abilities::default());
+    }
+}
