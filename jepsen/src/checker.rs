@@ -217,9 +217,10 @@ fn images<'a>(told: &Told, case: &dyn Fn() -> Case<'a>) -> Vec<Verdict> {
             "2",
             "What was acknowledged can be had in every region; what was deleted or refused cannot",
             format!(
-                "{} acknowledged images, {} lost; {} deleted, {} came back; of those with unknown outcome {} are there and {} are not",
+                "{} acknowledged images, {} lost, {} blobs read right in every region; {} deleted, {} came back; of those with unknown outcome {} are there and {} are not",
                 count(acknowledged),
                 count(images.lost),
+                count(images.blobs),
                 count(images.deleted),
                 count(images.risen),
                 count(images.recovered),

@@ -163,6 +163,7 @@ async fn phases(world: &World, pulse: &Pulse, hooks: Option<Hooks>, order: &Orde
     {
         world.diary.finding("", format!("the buckets are not as they should be: {error}"));
     }
+    world.store.iter().for_each(|store| println!("{}", store.traffic()));
     world.compare_logs().await;
     world.diary.phase("final", begin);
     Ok(told)

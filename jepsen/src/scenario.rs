@@ -265,10 +265,19 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
             Kind::Silent(Fault::LostComplete),
             Kind::Silent(Fault::NoLists),
             Kind::Late,
+            Kind::StoreKilled,
             Kind::Kill,
         ],
         has_buckets: true,
         smoke_seconds: 40,
+        ..USUAL
+    },
+    Scenario {
+        name: "flipped-bits",
+        about: "blobs lie in buckets, and one object in fifty has another bit when it arrives there, or back",
+        kinds: &[Kind::Flips],
+        clients: 24,
+        has_buckets: true,
         ..USUAL
     },
     Scenario {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::certificate;
 use crate::config::quoted;
 
 pub mod proxy;
@@ -74,6 +75,8 @@ impl Server {
         let child = Command::new(&self.program)
             .arg("server")
             .arg(self.directory.join("objects"))
+            .arg("--certs-dir")
+            .arg(self.directory.join("certificates"))
             .args(["--address", &self.address.to_string(), "--quiet"])
             .env("MINIO_ROOT_USER", USER)
             .env("MINIO_ROOT_PASSWORD", SECRET)
@@ -88,6 +91,20 @@ impl Server {
             TcpStream::connect(self.address).is_ok()
         };
         assert!((0..LOOKS_MAX).any(is_there), "the object store does not start: see its log");
+    }
+
+    /// Starts it again with a certificate; what a region has to be told then, beyond [`Server::settings`].
+    pub fn encrypt(&mut self) -> Vec<(&'static str, String)> {
+        let (folder, pair) = (self.directory.join("certificates"), certificate::shown());
+        fs::create_dir_all(&folder).expect("the test directory is writable");
+        for (name, text) in [("public.crt", &pair.certificate), ("private.key", &pair.key)] {
+            fs::write(folder.join(name), text).expect("the test directory is writable");
+        }
+        self.restart();
+        vec![
+            ("storage.bucket_endpoint", quoted(format!("https://{}", self.address))),
+            ("storage.bucket_authorities", quoted(folder.join("public.crt").display())),
+        ]
     }
 
     /// `kill -9`.

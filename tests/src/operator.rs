@@ -41,6 +41,11 @@ impl Operator {
         ended.map_err(|_| format!("the comparison has not ended after {within:?}"))?
     }
 
+    /// Has the node read the bytes of every blob again, in the background.
+    pub async fn read_again(&self) -> Result<String, String> {
+        self.attempt_at("--node", "sync --read-again").await
+    }
+
     /// Succeeds when every webhook has passed every event.
     pub async fn has_delivered(&self) -> Result<(), String> {
         let behind = self.json("webhook list").await?.into_iter().find(|hook| hook["behind"] != 0);

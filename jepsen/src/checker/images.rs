@@ -1,7 +1,7 @@
 //! What becomes of images that are pushed once: none that was acknowledged is lost, none that was deleted comes back, and all
 //! regions show the same in the end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::workload::{Came, End, Lack, Named, Push, Told};
 
@@ -12,6 +12,8 @@ use super::words;
 pub(super) struct Images {
     /// Acknowledged, never deleted, and whole in every region that was asked.
     pub(super) kept: usize,
+    /// Their blobs, each counted once: every region gave the right bytes of each.
+    pub(super) blobs: usize,
     /// Of unknown outcome, and there.
     pub(super) recovered: usize,
     /// Of unknown outcome, and not there.
@@ -65,7 +67,7 @@ pub(super) fn check(told: &Told) -> Images {
     for end in &told.ends {
         ends.entry(end.push).or_default().push(end);
     }
-    let mut images = Images::default();
+    let (mut images, mut blobs) = (Images::default(), BTreeSet::new());
     for (index, push) in told.pushes.iter().enumerate() {
         let ends = ends.get(&index).map_or(&[][..], Vec::as_slice);
         let deletion = push.deletion.as_ref().map(|deletion| deletion.came);
@@ -85,7 +87,10 @@ pub(super) fn check(told: &Told) -> Images {
                 images.risen += 1;
                 images.first_risen.get_or_insert_with(words);
             }
-            (Left::Whole, Came::Done, _) => images.kept += 1,
+            (Left::Whole, Came::Done, _) => {
+                images.kept += 1;
+                blobs.extend(&push.blobs);
+            }
             (Left::Whole, Came::Unknown, _) => images.recovered += 1,
             (Left::Nothing, Came::Done, None | Some(Came::Not)) => {
                 images.lost += 1;
@@ -96,7 +101,7 @@ pub(super) fn check(told: &Told) -> Images {
             (Left::Nothing, Came::Not, _) => {}
         }
     }
-    images
+    Images { blobs: blobs.len(), ..images }
 }
 
 fn came(came: Came) -> &'static str {

@@ -79,6 +79,10 @@ pub(crate) enum Kind {
     Silent(Fault),
     /// Whether a large blob has come to a bucket is not known, and deletions there arrive late.
     Late,
+    /// The server behind all buckets is killed, and started again.
+    StoreKilled,
+    /// From now on bits flip on the way to every bucket and back, to the end of the run.
+    Flips,
     /// The bucket that two regions share loses an image that one of them acknowledged a moment before.
     Emptied,
     /// Another fault, for so long that the name servers have to send the victim's clients elsewhere.
@@ -189,6 +193,8 @@ impl Kind {
             Kind::Silent(Fault::NoLists) => "store lists nothing",
             Kind::Silent(_) => "store does not say that it is done",
             Kind::Late => "store deletes late",
+            Kind::StoreKilled => "store killed",
+            Kind::Flips => "bits flip to and from all stores",
             Kind::Emptied => "shared bucket loses an image",
             Kind::Shunned(kind) => kind.name(),
         }
@@ -215,6 +221,8 @@ impl Kind {
             | Kind::HandOver
             | Kind::Moved
             | Kind::Vanished
+            | Kind::StoreKilled
+            | Kind::Flips
             | Kind::Emptied => Takes::All,
             Kind::Cut(_)
             | Kind::Kill
@@ -280,5 +288,8 @@ fn store_is(fault: Fault) -> &'static str {
         Fault::NoLooks => "store has no lengths",
         Fault::NoLists => "store has no lists",
         Fault::LateDeletions => "store deletes late",
+        Fault::NoRanges => "store knows no ranges",
+        Fault::NoPuts => "store takes nothing",
+        Fault::NoUploads => "store lists no uploads",
     }
 }

@@ -149,6 +149,8 @@ impl<'a> Blow<'a> {
             Kind::Store(fault) => store::ill(self, fault).await,
             Kind::Silent(fault) => store::silent(self, fault).await,
             Kind::Late => store::late(self).await,
+            Kind::StoreKilled => store::killed(self).await,
+            Kind::Flips => store::flips(self).await,
             Kind::Emptied => store::emptied(self).await,
             Kind::Shunned(kind) => names::shunned(self, *kind).await,
         }

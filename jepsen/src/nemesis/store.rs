@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use http::{Method, StatusCode};
 use tests::bucket::proxy::{Fault, Proxy};
-use tests::client::Payload;
+use tests::client::{Ask, Payload};
 use tests::content::Content;
 use tests::operator::Operator;
 use tests::registry::{Registry, Trouble, patiently};
@@ -23,12 +24,16 @@ use crate::world::{Link, PATIENCE, Region, Store};
 
 /// Of 1000 requests so many meet a fault that comes and goes.
 const SOME: u64 = 300;
+/// And so many one that stays.
+const FEW: u64 = 20;
 /// A blob that is sent in parts. Unit: bytes.
 const LARGE: u64 = 17_000_000;
 /// One of so many blows comes with such a blob.
 const LARGE_EVERY: u64 = 4;
 /// How long a node may take to notice a loss: it lists thousands of prefixes, on a server that shares the processors with everybody.
 const COMPARISON_MAX: Duration = Duration::from_secs(300);
+/// About as long as the end of its upload takes. Unit: ms.
+const CLOSING_MS: u64 = 300;
 const REPOSITORY: &str = "large";
 
 /// The store of each victim, and the way to it.
@@ -68,6 +73,19 @@ impl Upload {
         if done.is_err() && self.is_right().await.is_ok() { Ok(()) } else { done }
     }
 
+    /// Once the store is well again it is there, whatever was `told` before.
+    async fn must_come(&self, blow: &Blow<'_>, region: &Region, told: Result<(), Trouble>) {
+        // As clients do: what was refused for now is asked for again.
+        let told = if told.is_err() { self.insist().await } else { told };
+        if let Err(trouble) = told {
+            let what = format!("it does not take a large blob although its store is well again: {trouble:?}");
+            blow.world.diary.breaks("10", region.name, what);
+        } else if let Err(trouble) = self.is_right().await {
+            let what = format!("a large blob is not there that was acknowledged: {trouble:?}");
+            blow.world.diary.breaks("2", region.name, what);
+        }
+    }
+
     async fn is_right(&self) -> Result<(), Trouble> {
         let (digest, len) = (self.content.digest(), self.content.len());
         patiently(Instant::now() + PATIENCE, || self.registry.pull_blob(REPOSITORY, digest, len)).await
@@ -87,16 +105,44 @@ pub(super) async fn ill(blow: &Blow<'_>, fault: Fault) -> Struck {
     let (pushed, ()) = tokio::join!(pushing, blow.lasts());
     stores.iter().for_each(|(_, proxy, _)| proxy.heal());
     if let Some((region, upload, told)) = pushed {
-        // As clients do: what was refused for now is asked for again.
-        let told = if told.is_err() { upload.insist().await } else { told };
-        if let Err(trouble) = told {
-            let what = format!("it does not take a large blob although its store is well again: {trouble:?}");
+        upload.must_come(blow, region, told).await;
+    }
+    Ok(Installed::Yes)
+}
+
+/// The server behind all buckets is killed while a large blob comes, and is started again.
+pub(super) async fn killed(blow: &Blow<'_>) -> Struck {
+    let (region, _, store) = *stores(blow)?.first().ok_or("it has no victim")?;
+    let upload = match Upload::begin(region, blow.dice).await {
+        Ok(upload) => upload,
+        Err(why) => return Ok(Installed::Skipped(why)),
+    };
+    let killing = async {
+        tokio::time::sleep(Duration::from_millis(blow.dice % CLOSING_MS)).await;
+        store.server().kill();
+        blow.lasts().await;
+        store.start_again().await
+    };
+    let (told, started) = tokio::join!(upload.finish(), killing);
+    started?;
+    upload.must_come(blow, region, told).await;
+    // Faults that follow count on stores that work.
+    for region in &blow.world.regions {
+        let registry = Registry::at(region.http.to_string());
+        let ready = || registry.expect(Ask::new(Method::GET, "/readyz?for=push"), StatusCode::OK);
+        if let Err(trouble) = patiently(Instant::now() + PATIENCE, ready).await {
+            let what = format!("it takes no pushes although its store is back: {trouble:?}");
             blow.world.diary.breaks("10", region.name, what);
-        } else if let Err(trouble) = upload.is_right().await {
-            let what = format!("a large blob is not there that was acknowledged: {trouble:?}");
-            blow.world.diary.breaks("2", region.name, what);
         }
     }
+    Ok(Installed::Yes)
+}
+
+/// Some bits flip on every way to a store and back. Nobody heals that: the last look at every blob meets it too.
+pub(super) async fn flips(blow: &Blow<'_>) -> Struck {
+    let store = blow.world.store.as_ref().ok_or("no region has its blobs in a bucket")?;
+    store.proxies.iter().for_each(|proxy| proxy.suffer(&[(Fault::FlippedIn, FEW), (Fault::FlippedOut, FEW)]));
+    blow.lasts().await;
     Ok(Installed::Yes)
 }
 
@@ -137,7 +183,7 @@ pub(super) async fn emptied(blow: &Blow<'_>) -> Struck {
     }
     let bucket = store.objects(region.name);
     let lie_there = || {
-        let objects = store.server.objects("/data/").into_iter().filter(|object| object.starts_with(&bucket));
+        let objects = store.server().objects("/data/").into_iter().filter(|object| object.starts_with(&bucket));
         objects.filter(|object| blobs.iter().any(|blob| is_of(object, blob))).collect::<Vec<PathBuf>>()
     };
     for object in lie_there() {
@@ -187,7 +233,7 @@ pub(super) async fn late(blow: &Blow<'_>) -> Struck {
             left => Err(format!("{left} deletions are under way")),
         });
         arrived.await?;
-        let hollow = store.server.hollow();
+        let hollow = store.server().hollow();
         if !hollow.is_empty() {
             let what = format!("a blob that was acknowledged is not in its bucket any more: {hollow:?}");
             blow.world.diary.breaks("2", region.name, what);

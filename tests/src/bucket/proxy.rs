@@ -63,19 +63,46 @@ pub enum Fault {
     NoLists,
     /// Deletions arrive five seconds after the connection ended on which they were asked for.
     LateDeletions,
+    /// Whoever asks for a range is told that what comes is the whole object.
+    NoRanges,
+    /// 403: these keys may not write.
+    NoPuts,
+    /// 403: these keys may not list open uploads.
+    NoUploads,
 }
 
 /// What a request wants of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Errand {
+pub enum Errand {
+    /// Bytes of an object.
     Get,
+    /// Its length.
     Look,
+    /// A listing of objects.
     List,
+    /// A listing of open uploads.
+    Uploads,
+    /// An object or a part is sent.
     Put,
+    /// An upload in parts is begun.
     Begin,
+    /// It is completed.
     Complete,
+    /// An object is deleted.
     Delete,
+    /// Anything else.
     Other,
+}
+
+/// A moment at which requests are held, so that something can be done to their sender just then.
+#[derive(Clone, Debug)]
+pub struct Hold {
+    /// What they want.
+    pub errand: Errand,
+    /// What their key contains. Those of checks are never held.
+    pub key: String,
+    /// The store does it, and its answer is held; else it never hears of it.
+    pub is_done: bool,
 }
 
 impl Errand {
@@ -83,7 +110,8 @@ impl Errand {
         let query = uri.query().unwrap_or_default();
         let has = |name: &str| query.split('&').any(|pair| pair.split('=').next() == Some(name));
         match *method {
-            Method::GET if has("list-type") || has("uploads") => Errand::List,
+            Method::GET if has("list-type") => Errand::List,
+            Method::GET if has("uploads") => Errand::Uploads,
             Method::GET => Errand::Get,
             Method::HEAD => Errand::Look,
             Method::PUT => Errand::Put,
@@ -100,12 +128,13 @@ impl Fault {
     fn fits(self, errand: Errand) -> bool {
         match self {
             Fault::Gone | Fault::SlowDown | Fault::Revoked | Fault::Skewed | Fault::Stalled | Fault::Cut => true,
-            Fault::FlippedOut => errand == Errand::Get,
-            Fault::FlippedIn => errand == Errand::Put,
+            Fault::FlippedOut | Fault::NoRanges => errand == Errand::Get,
+            Fault::FlippedIn | Fault::NoPuts => errand == Errand::Put,
             Fault::LostBegin => errand == Errand::Begin,
             Fault::LostComplete => errand == Errand::Complete,
             Fault::NoLooks => errand == Errand::Look,
-            Fault::NoLists => errand == Errand::List,
+            Fault::NoLists => errand == Errand::List || errand == Errand::Uploads,
+            Fault::NoUploads => errand == Errand::Uploads,
             Fault::LateDeletions => errand == Errand::Delete,
         }
     }
@@ -137,6 +166,8 @@ type Ills = Vec<(Fault, u64)>;
 struct Shared {
     store: String,
     ills: watch::Sender<Ills>,
+    /// With whether a request has come there.
+    hold: watch::Sender<Option<(Hold, bool)>>,
     random: Mutex<Random>,
     callers: Callers,
     late: Mutex<JoinSet<()>>,
@@ -156,6 +187,7 @@ impl Proxy {
         let shared = Arc::new(Shared {
             store: store.to_string(),
             ills: watch::Sender::default(),
+            hold: watch::Sender::default(),
             random: Mutex::new(Random::new(seed)),
             callers: Callers::default(),
             late: Mutex::default(),
@@ -178,9 +210,20 @@ impl Proxy {
         self.shared.ills.send_replace(ills.to_vec());
     }
 
-    /// All is well again.
+    /// Holds such requests from now on.
+    pub fn hold(&self, hold: Hold) {
+        self.shared.hold.send_replace(Some((hold, false)));
+    }
+
+    /// Waits until one is held.
+    pub async fn held(&self) {
+        self.shared.hold.subscribe().wait_for(|hold| matches!(hold, Some((_, true)))).await.ok();
+    }
+
+    /// All is well again. The connections of requests that are held end.
     pub fn heal(&self) {
         self.suffer(&[]);
+        self.shared.hold.send_replace(None);
     }
 
     /// How many deletions are still to arrive.
@@ -232,7 +275,7 @@ impl Shared {
     /// What a request meets.
     fn fate(&self, errand: Errand) -> Option<Fault> {
         self.requests.fetch_add(1, Ordering::Relaxed);
-        self.lists.fetch_add(u64::from(errand == Errand::List), Ordering::Relaxed);
+        self.lists.fetch_add(u64::from(Fault::NoLists.fits(errand)), Ordering::Relaxed);
         let ills = self.ills.borrow();
         let meets = |(fault, share): &&(Fault, u64)| fault.fits(errand) && lock(&self.random).below(1000) < *share;
         let fate = ills.iter().find(meets).map(|(fault, _)| *fault);
@@ -241,8 +284,16 @@ impl Shared {
     }
 
     async fn pass_on(self: Arc<Shared>, request: Request<Incoming>) -> Result<Answered, io::Error> {
-        let dice = lock(&self.random).next();
-        let Some(fault) = self.fate(Errand::of(request.method(), request.uri())) else {
+        let (dice, errand) = (lock(&self.random).next(), Errand::of(request.method(), request.uri()));
+        let (hold, path) = (self.hold.borrow().clone(), request.uri().path());
+        if let Some((Hold { errand: held, key, is_done }, _)) = hold
+            && held == errand
+            && path.contains(&key)
+            && !path.contains("/tried/")
+        {
+            return self.keep(request, is_done).await;
+        }
+        let Some(fault) = self.fate(errand) else {
             return self.ask(request, Spoilt::Not, Spoilt::Not).await;
         };
         match fault {
@@ -253,6 +304,16 @@ impl Shared {
             Fault::Revoked => {
                 let why = "The access key does not exist in our records.";
                 refuse(request, StatusCode::FORBIDDEN, "InvalidAccessKeyId", why).await
+            }
+            Fault::NoPuts | Fault::NoUploads => {
+                refuse(request, StatusCode::FORBIDDEN, "AccessDenied", "Access Denied.").await
+            }
+            Fault::NoRanges => {
+                let mut answer = self.ask(request, Spoilt::Not, Spoilt::Not).await?;
+                if answer.headers_mut().remove(http::header::CONTENT_RANGE).is_some() {
+                    *answer.status_mut() = StatusCode::OK;
+                }
+                Ok(answer)
             }
             Fault::Skewed => {
                 let why = "The difference between the request time and the server's time is too large.";
@@ -293,6 +354,17 @@ impl Shared {
         }
         let body = Passing::new(body, &head.headers, back);
         Ok(Response::from_parts(head, Either::Left(body)))
+    }
+
+    /// Holds a request until all is well again.
+    async fn keep(&self, request: Request<Incoming>, is_done: bool) -> Result<Answered, io::Error> {
+        let mut changes = self.hold.subscribe();
+        if is_done {
+            read_out(self.ask(request, Spoilt::Not, Spoilt::Not).await?.into_body()).await;
+        }
+        self.hold.send_modify(|hold| hold.iter_mut().for_each(|(_, has_come)| *has_come = true));
+        changes.wait_for(|hold| !matches!(hold, Some((_, true)))).await.ok();
+        Err(io::Error::other("it was held"))
     }
 
     async fn delete_late(&self, request: Request<Incoming>) {
@@ -412,89 +484,5 @@ impl Body for Passing {
 }
 
 #[cfg(test)]
-mod tests {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-
-    use super::*;
-    use crate::client::{Answer, Ask, Client, Failure, Payload};
-
-    const BODY: &str = "the bytes of an object";
-
-    /// A store that gives every object the same bytes, and writes down what it was asked.
-    async fn store() -> (SocketAddr, Arc<Mutex<String>>, JoinSet<()>) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a loopback port is free");
-        let address = listener.local_addr().expect("it listens");
-        let (asked, mut tasks) = (Arc::new(Mutex::new(String::new())), JoinSet::new());
-        let heard = asked.clone();
-        tasks.spawn(async move {
-            while let Ok((mut stream, _)) = listener.accept().await {
-                let mut request = vec![0; 4096];
-                let mut read = stream.read(&mut request).await.expect("a request comes");
-                while request[..read].starts_with(b"PUT") && !request[..read].ends_with(b"object") {
-                    match stream.read(&mut request[read..]).await {
-                        Ok(more) if more > 0 => read += more,
-                        _ => break,
-                    }
-                }
-                lock(&heard).push_str(&String::from_utf8_lossy(&request[..read]));
-                let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{BODY}", BODY.len());
-                stream.write_all(answer.as_bytes()).await.ok();
-            }
-        });
-        (address, asked, tasks)
-    }
-
-    async fn ask(proxy: &Proxy, method: Method, path: &str) -> Result<Answer, Failure> {
-        let payload = if method == Method::PUT { Payload::Given(BODY.into()) } else { Payload::Empty };
-        Client::new(proxy.address().to_string()).send(Ask::new(method, path).payload(payload)).await
-    }
-
-    #[test]
-    fn requests_are_known_by_what_they_want() {
-        let errand = |method, uri: &str| Errand::of(&method, &uri.parse().expect("a path"));
-        assert_eq!(errand(Method::GET, "/b/key"), Errand::Get);
-        assert_eq!(errand(Method::GET, "/b?list-type=2&prefix=a"), Errand::List);
-        assert_eq!(errand(Method::POST, "/b/key?uploads"), Errand::Begin);
-        assert_eq!(errand(Method::POST, "/b/key?uploadId=7"), Errand::Complete);
-        assert_eq!(errand(Method::DELETE, "/b/key?uploadId=7"), Errand::Other);
-        assert_eq!([errand(Method::DELETE, "/b/key"), errand(Method::POST, "/b?delete")], [Errand::Delete; 2]);
-    }
-
-    #[tokio::test]
-    async fn each_fault_does_what_it_says_and_passes() {
-        let (store, asked, _tasks) = store().await;
-        let proxy = Proxy::listen(([127, 0, 0, 1], 0).into(), store, 7).expect("a loopback port is free");
-        let changed = |bytes: &[u8]| {
-            let bits = bytes.iter().zip(BODY.as_bytes()).map(|(left, right)| (left ^ right).count_ones()).sum::<u32>();
-            (bytes.len(), bits)
-        };
-        for (fault, method, came) in [
-            (Fault::FlippedOut, Method::GET, Some((200, Some((BODY.len(), 1))))),
-            (Fault::FlippedOut, Method::PUT, Some((200, Some((BODY.len(), 0))))),
-            (Fault::SlowDown, Method::PUT, Some((503, None))),
-            (Fault::Skewed, Method::GET, Some((403, None))),
-            (Fault::Cut, Method::GET, None),
-            (Fault::Cut, Method::PUT, None),
-            (Fault::Gone, Method::GET, None),
-        ] {
-            proxy.suffer(&[(fault, 1000)]);
-            let answer = ask(&proxy, method, "/b/key").await.ok();
-            let status = answer.as_ref().map(|answer| answer.status.as_u16());
-            assert_eq!(status, came.map(|(status, _)| status), "{fault:?}");
-            if let (Some(answer), Some((_, Some(expected)))) = (answer, came) {
-                assert_eq!(changed(&answer.body), expected, "{fault:?}");
-            }
-        }
-        lock(&asked).clear();
-        proxy.suffer(&[(Fault::LostComplete, 1000), (Fault::FlippedIn, 1000)]);
-        ask(&proxy, Method::POST, "/b/key?uploadId=7").await.expect_err("nobody hears of it");
-        assert!(lock(&asked).contains("POST /b/key?uploadId=7"), "the store did it");
-        ask(&proxy, Method::PUT, "/b/key").await.expect("the store takes it");
-        let heard = lock(&asked).clone();
-        let (_, body) = heard.rsplit_once("\r\n\r\n").expect("a head has an end");
-        assert_eq!(changed(body.as_bytes()), (BODY.len(), 1));
-        proxy.heal();
-        assert_eq!(ask(&proxy, Method::GET, "/b?list-type=2").await.expect("all is well").body, BODY);
-        assert_eq!(proxy.seen(), Seen { requests: 10, lists: 1, spoilt: 8 });
-    }
-}
+#[path = "proxy_test.rs"]
+mod tests;

@@ -2,18 +2,19 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use futures_util::{StreamExt as _, stream};
 use http::{Method, StatusCode};
+use tests::binaries::binaries;
 use tests::bucket::proxy::{Fault, Proxy};
 use tests::bucket::{Server, program};
 use tests::client::{Ask, Payload};
 use tests::cluster::{Cluster, Options, PATIENCE, consecutive_ports};
-use tests::content::{Content, Random};
+use tests::content::Content;
 use tests::image::{Blob, Image};
-use tests::registry::{Registry, Trouble, patiently};
+use tests::registry::{Trouble, patiently};
 use tests::skip::skipped;
 use tests::{scale, wait};
 
@@ -34,6 +35,26 @@ pub(crate) const ALLOWED: [&str; 8] = [
 
 pub(crate) fn hex(digest: &str) -> &str {
     digest.rsplit(':').next().unwrap_or_default()
+}
+
+/// The file that the first region is configured by.
+pub(crate) fn configuration(cluster: &Cluster) -> PathBuf {
+    cluster.regions[0].data().with_file_name("node.toml")
+}
+
+/// `longshore-node store …`, with a configuration.
+pub(crate) fn store_command(verb: &str, config: &Path, more: &[&str]) -> tokio::process::Command {
+    let mut command = Command::new(&binaries().node);
+    command.args(["store", verb, "--config"]).arg(config).args(more);
+    let mut command = tokio::process::Command::from(command);
+    command.kill_on_drop(true);
+    command
+}
+
+/// Runs it: whether it succeeded, and what it said.
+pub(crate) async fn store(verb: &str, config: &Path, more: &[&str]) -> (bool, String) {
+    let output = store_command(verb, config, more).output().await.expect("it runs");
+    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
 /// Two regions with buckets of one server, which the first one finds at `address`, and one with a disk.
@@ -107,6 +128,9 @@ async fn blobs_may_lie_in_buckets() {
 async fn goes_on_without_its_bucket(cluster: &Cluster, server: &mut Server, image: &Image) {
     server.hang(true);
     cluster.at(0).pull_image_patiently("team/app", "v1", image, PATIENCE).await.expect("nobody waits for it for long");
+    let small = Blob::Generated(Content::new(scale::seed("bucket") + 3, LAYERS[0]));
+    let refused = format!("{:?}", cluster.at(0).push_blob("team/app", &small).await.expect_err("it hangs"));
+    assert!(refused.contains("503") && refused.contains("no answer in time"), "{refused}");
     server.hang(false);
     // An upload that is under way when the bucket goes.
     let large = Content::new(scale::seed("bucket") + 2, 20_000_000);
@@ -139,75 +163,6 @@ async fn goes_on_without_its_bucket(cluster: &Cluster, server: &mut Server, imag
     for index in 1..3 {
         cluster.at(index).pull_image_patiently("team/app", "v2", &other, PATIENCE).await.expect("each region has it");
     }
-}
-
-/// Brings an upload to its end that a crash met: where it stands, or from its beginning when nobody knows it any more.
-async fn finish(owner: &Registry, location: &str, content: &Content) -> Result<(), Trouble> {
-    let status =
-        owner.send(Ask::new(Method::GET, location)).await.map_err(|failure| Trouble::NotNow(format!("{failure:?}")))?;
-    match status.status {
-        StatusCode::NO_CONTENT => {
-            let last = status.header("range").strip_prefix("0-").and_then(|last| last.parse::<u64>().ok());
-            let at = last.map_or(0, |last| if last == 0 { 0 } else { last + 1 });
-            let location = match content.slice(at..content.len()) {
-                rest if rest.is_empty() => location.to_owned(),
-                rest => owner.patch(location, at, rest).await?,
-            };
-            owner.finish(&location, content.digest(), Payload::Empty).await.map(drop)
-        }
-        StatusCode::NOT_FOUND => {
-            let location = owner.begin("team/app").await?;
-            let location = owner.patch(&location, 0, content.bytes()).await?;
-            owner.finish(&location, content.digest(), Payload::Empty).await.map(drop)
-        }
-        other => Err(Trouble::NotNow(format!("{other}"))),
-    }
-}
-
-/// A region is killed at any moment of uploads that are sent in parts. Nothing of them stays in the bucket but blobs.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn uploads_to_a_bucket_outlive_kill_9_and_leave_nothing() {
-    let Some(program) = program() else {
-        return skipped("there is no `minio` in the path, and LONGSHORE_TEST_MINIO names none");
-    };
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let server = Server::start(program, ([127, 0, 0, 1], consecutive_ports(1)).into(), directory.path(), &["only"]);
-    let mut cluster = Cluster::unborn(1, Options { allowed: ALLOWED.to_vec(), ..Options::default() }).await;
-    cluster.configure(0, &server.settings("only", ""));
-    cluster.restart(0);
-    cluster.init(0).await;
-    cluster.await_ready().await;
-    let seed = scale::seed("bucket and kill -9");
-    let mut random = Random::new(seed);
-    for round in 0..scale::scaled(6, 300) {
-        let content = Content::new(seed.wrapping_add(round), 36_000_000 + round);
-        let owner = cluster.at(0);
-        let location = owner.begin("team/app").await.expect("a healthy region opens an upload");
-        let location = owner.patch(&location, 0, content.slice(0..20_000_000)).await.expect("the bytes are taken");
-        let rest = async {
-            let location = owner.patch(&location, 20_000_000, content.slice(20_000_000..content.len())).await?;
-            owner.finish(&location, content.digest(), Payload::Empty).await
-        };
-        tokio::select! {
-            ended = rest => println!("round {round}: it was through, {}", ended.is_ok()),
-            () = tokio::time::sleep(Duration::from_millis(random.below(600))) => {}
-        }
-        cluster.kill(0);
-        cluster.restart(0);
-        let owner = cluster.at(0);
-        let deadline = tokio::time::Instant::now() + PATIENCE;
-        patiently(deadline, || finish(&owner, &location, &content)).await.expect("the upload comes to its end");
-        let pulled = || owner.pull_blob("team/app", content.digest(), content.len());
-        patiently(deadline, pulled).await.expect("the blob has the right bytes");
-    }
-    wait::until("nothing to be left of what was broken off", PATIENCE, || async {
-        match (server.uploads(), server.orphans()) {
-            (uploads, orphans) if uploads.is_empty() && orphans.is_empty() => Ok(()),
-            left => Err(format!("{left:?}")),
-        }
-    })
-    .await;
-    cluster.finish().await;
 }
 
 /// What a store does wrong, to how many of 1000 requests, and what a region says of it when it takes no push.

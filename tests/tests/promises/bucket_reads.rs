@@ -1,21 +1,22 @@
-//! What else a region can do with its bucket: keep on its disk what was read there, send clients to it, and move there.
+//! What else a region can do with its bucket: keep on its disk what was read there, and send clients to it.
 
 use std::fs;
 use std::process::Command;
 
 use http::{Method, StatusCode};
-use tests::binaries::binaries;
 use tests::bucket::{Server, program};
 use tests::client::{Ask, Client};
 use tests::cluster::{Cluster, Options, PATIENCE, consecutive_ports};
+use tests::content::Content;
 use tests::image::{Blob, Image};
+use tests::operator::Operator;
 use tests::registry::{Trouble, patiently};
 use tests::skip::skipped;
 use tests::{scale, wait};
 
-use crate::bucket::{ALLOWED, LAYERS, hex};
+use crate::bucket::{ALLOWED, LAYERS, configuration, hex, store};
 
-/// What clients read of a bucket is served without it from then on, and never with other bytes.
+/// What clients read of a bucket is served without it from then on, and never with other bytes. This one is reached by HTTPS.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_read_of_a_bucket_stays_where_that_is_wanted() {
     let Some(program) = program() else {
@@ -26,7 +27,11 @@ async fn what_was_read_of_a_bucket_stays_where_that_is_wanted() {
     let mut server = Server::start(program, address, directory.path(), &["only"]);
     let mut cluster = Cluster::unborn(1, Options { allowed: ALLOWED.to_vec(), ..Options::default() }).await;
     let cached = ("storage.bucket_cached", "true".to_owned());
-    cluster.configure(0, &[&server.settings("only", "")[..], &[cached]].concat());
+    let encrypted = server.encrypt();
+    cluster.configure(0, &[&server.settings("only", "")[..], &encrypted[..1]].concat());
+    let (is_fit, said) = store("check", &configuration(&cluster), &[]).await;
+    assert!(!is_fit && said.contains("certificate"), "nobody vouches for it: {said}");
+    cluster.configure(0, &[&server.settings("only", "")[..], &encrypted, &[cached]].concat());
     cluster.restart(0);
     cluster.init(0).await;
     cluster.await_ready().await;
@@ -96,63 +101,39 @@ async fn large_blobs_may_be_read_from_the_bucket_itself() {
     for ask in [get(small), strict, head] {
         assert_eq!(cluster.at(0).send(ask).await.expect("it answers").status, StatusCode::OK);
     }
+    none_is_sent_to_damage(&cluster, &server).await;
+    assert_eq!(cluster.at(0).send(get(large)).await.expect("it answers").status, StatusCode::TEMPORARY_REDIRECT);
     server.kill();
     let answer = cluster.at(0).send(get(large)).await.expect("it answers");
     assert_ne!(answer.status, StatusCode::TEMPORARY_REDIRECT, "nobody is sent to what does not answer");
     cluster.finish().await;
 }
 
-/// A region's only blobs go from its disk to a bucket and back: nothing is lost, and nobody has to fetch anything.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_moves_to_a_bucket_and_back() {
-    let Some(program) = program() else {
-        return skipped("there is no `minio` in the path, and LONGSHORE_TEST_MINIO names none");
-    };
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let address = ([127, 0, 0, 1], consecutive_ports(1)).into();
-    let server = Server::start(program, address, directory.path(), &["only"]);
-    let mut cluster = Cluster::start(1, Options::default()).await;
-    let seed = scale::seed("moved");
-    let images: Vec<Image> = (0..4).map(|number| Image::new(seed + number, &LAYERS)).collect();
-    let push = async |cluster: &Cluster, number: usize| {
-        let pushed = cluster.at(0).push_image("team/app", &format!("v{number}"), &images[number]).await;
-        pushed.expect("it takes a push");
-    };
-    let serves = async |cluster: &Cluster, count: usize| {
-        for (number, image) in images.iter().enumerate().take(count) {
-            let tag = format!("v{number}");
-            cluster.at(0).pull_image_patiently("team/app", &tag, image, PATIENCE).await.expect("it has its blobs");
-        }
-    };
-    push(&cluster, 0).await;
-    let file = cluster.regions[0].data().with_file_name("node.toml");
-    let (disk, bucket) = (directory.path().join("disk.toml"), directory.path().join("bucket.toml"));
-    fs::copy(&file, &disk).expect("it can be copied");
-    cluster.configure(0, &server.settings("only", "some/where"));
-    fs::copy(&file, &bucket).expect("it can be copied");
-    for (round, (from, to)) in [(&disk, &bucket), (&bucket, &disk)].into_iter().enumerate() {
-        let (from, to) = (from.display().to_string(), to.display().to_string());
-        let relocate = |more: &[&str]| {
-            let arguments = ["store", "move", "--config", &from, "--to", &to];
-            let output =
-                Command::new(&binaries().node).args([&arguments[..], more].concat()).output().expect("it runs");
-            (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
-        };
-        let (done, said) = relocate(&[]);
-        assert!(done && said.contains("--finish"), "{said}");
-        let (done, said) = relocate(&["--finish"]);
-        assert!(!done && said.contains("stop it first"), "{said}");
-        push(&cluster, round * 2 + 1).await;
-        cluster.stop(0).await;
-        let (done, said) = relocate(&["--finish"]);
-        assert!(done && said.contains(&format!("{} were there", (round * 2 + 1) * 4)), "{said}");
-        fs::copy(&to, &file).expect("it can be copied");
-        cluster.restart(0);
-        serves(&cluster, round * 2 + 2).await;
-        if round == 0 {
-            push(&cluster, 2).await;
-        }
+/// The only copies of two blobs have other bytes, and too few: both are found by reading all again, and nobody is sent to them.
+async fn none_is_sent_to_damage(cluster: &Cluster, server: &Server) {
+    let seed = scale::seed("damage in a bucket");
+    let sizes = [(1, 17_000_000), (2, 18_000_000), (3, 17_000_000)];
+    let [other, short, whole] = sizes.map(|(number, size)| Blob::Generated(Content::new(seed + number, size)));
+    for blob in [&other, &short, &whole] {
+        cluster.at(0).push_blob("team/app", blob).await.expect("a bucket takes a push");
     }
-    assert!(server.hollow().is_empty(), "{:?}", server.hollow());
-    cluster.finish().await;
+    let object = |blob: &Blob| {
+        let named = server.objects(hex(&blob.digest())).pop().expect("it is in the bucket");
+        let (_, copy) = named.file_stem().and_then(|stem| stem.to_str()?.split_once('-')).expect("it names a copy");
+        server.objects(&format!("/{copy}")).pop().expect("its bytes are there")
+    };
+    for damaged in [&other, &short].map(object) {
+        fs::remove_dir_all(&damaged).expect("it can be deleted");
+        assert!(Command::new("cp").arg("-r").arg(object(&whole)).arg(damaged).status().expect("it runs").success());
+    }
+    Operator(cluster.regions[0].endpoint()).read_again().await.expect("it reads them again");
+    for blob in [&other, &short] {
+        let digest = blob.digest();
+        wait::until("the damage to be found", PATIENCE, || async {
+            if cluster.regions[0].files(hex(&digest)).is_empty() { Err("it has no mark".to_owned()) } else { Ok(()) }
+        })
+        .await;
+        let answer = cluster.at(0).open(Ask::new(Method::GET, format!("/v2/team/app/blobs/{digest}"))).await;
+        assert_eq!(answer.expect("it answers").status, StatusCode::SERVICE_UNAVAILABLE);
+    }
 }

@@ -3,6 +3,9 @@
 mod account;
 mod acme;
 mod bucket;
+mod bucket_abilities;
+mod bucket_crashes;
+mod bucket_moves;
 mod bucket_reads;
 mod certificate;
 mod consensus;

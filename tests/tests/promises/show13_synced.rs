@@ -5,8 +5,9 @@ use std::fs;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use http::{Method, StatusCode};
+use tests::bucket::{Server, program};
 use tests::client::{Ask, Payload};
-use tests::cluster::{Cluster, Options, PATIENCE};
+use tests::cluster::{Cluster, Options, PATIENCE, consecutive_ports};
 use tests::content::{Content, PIECE, Random};
 use tests::image::{Blob, Image, Manifest};
 use tests::power::Disk;
@@ -16,6 +17,8 @@ use tests::strace::Strace;
 use tests::{scale, wait};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+
+use crate::bucket::ALLOWED;
 
 /// Paths whose sync was complete before the answer with `status` began to leave, out of a trace.
 fn synced_before(trace: &str, status: &str) -> Vec<String> {
@@ -150,11 +153,11 @@ fn noted<T>(journal: &Journal, note: impl FnOnce(&mut Acknowledged) -> T) -> T {
 }
 
 /// Pushes images and leaves an open session beside each, until it is aborted or the region is gone.
-async fn push_on(registry: Registry, seed: u64, journal: Journal) {
+async fn push_on(registry: Registry, seed: u64, layer: u64, journal: Journal) {
     for number in 0.. {
         let own = seed.wrapping_mul(7919).wrapping_add(number);
         let tag = format!("t{own}");
-        let image = Image::new(own, &[1500, PIECE + 10]);
+        let image = Image::new(own, &[1500, layer]);
         if registry.push_image("team/app", &tag, &image).await.is_err() {
             return;
         }
@@ -188,9 +191,28 @@ async fn assert_nothing_is_lost(registry: &Registry, journal: &Journal) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_power_cut_loses_nothing_that_was_acknowledged() {
+    cut_power(None, scale::scaled(3, 30)).await;
+}
+
+/// The same where the disk has only what is on its way to a bucket, and the notes of what is sent there in parts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_power_cut_loses_nothing_that_was_acknowledged_in_a_bucket() {
+    let Some(program) = program() else {
+        return skipped("there is no `minio` in the path, and LONGSHORE_TEST_MINIO names none");
+    };
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let server = Server::start(program, ([127, 0, 0, 1], consecutive_ports(1)).into(), directory.path(), &["only"]);
+    cut_power(Some(&server), scale::scaled(1, 12)).await;
+    assert!(server.hollow().is_empty(), "{:?}", server.hollow());
+}
+
+async fn cut_power(bucket: Option<&Server>, cuts: u64) {
     let seed = scale::seed("show13 power");
     let mut random = Random::new(seed);
-    let mut cluster = Cluster::unborn(1, Options::default()).await;
+    let allowed = bucket.map_or(Vec::new(), |_| ALLOWED.to_vec());
+    let mut cluster = Cluster::unborn(1, Options { allowed, ..Options::default() }).await;
+    cluster.configure(0, &bucket.map_or(Vec::new(), |server| server.settings("only", "")));
+    let layer = bucket.map_or(PIECE + 10, |_| 17_000_000);
     let image = cluster.directory().join("disk.img");
     let disk = match Disk::mount(&image, &cluster.regions[0].data(), 1024) {
         Ok(disk) => disk,
@@ -202,14 +224,14 @@ async fn a_power_cut_loses_nothing_that_was_acknowledged() {
     cluster.restart(0);
     cluster.init(0).await;
     cluster.await_ready().await;
-    for cut in 0..scale::scaled(3, 30) {
+    for cut in 0..cuts {
         let journal = Journal::default();
         let mut writers = JoinSet::new();
         for writer in 0..3 {
-            writers.spawn(push_on(cluster.at(0), seed + 10 * cut + writer, journal.clone()));
+            writers.spawn(push_on(cluster.at(0), seed + 10 * cut + writer, layer, journal.clone()));
         }
         // The cut comes after a different number of acknowledgements each time, in the midst of whatever runs then.
-        let enough = 3 + random.below(8) as usize;
+        let enough = 3 + random.below(bucket.map_or(8, |_| 3)) as usize;
         wait::until("pushes before the cut", PATIENCE, || async {
             let count = noted(&journal, |journal| journal.images.len());
             if count >= enough { Ok(()) } else { Err(format!("{count} of {enough}")) }

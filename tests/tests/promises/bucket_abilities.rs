@@ -1,0 +1,137 @@
+//! A bucket that cannot do everything: what is needed is asked for by name, and what it can do goes on.
+
+use std::fs;
+
+use futures_util::future::join_all;
+use http::{Method, StatusCode};
+use tests::bucket::proxy::{Errand, Fault, Hold, Proxy};
+use tests::bucket::{Server, program};
+use tests::client::Ask;
+use tests::cluster::{Cluster, Options, PATIENCE, consecutive_ports};
+use tests::content::Content;
+use tests::image::{Blob, Image};
+use tests::skip::skipped;
+use tests::{scale, wait};
+
+use crate::bucket::{ALLOWED, LAYERS, configuration, store};
+
+/// Requests of clients that a store must not feel.
+const ASKED: u64 = 100;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_is_used_for_what_it_can_do() {
+    let Some(program) = program() else {
+        return skipped("there is no `minio` in the path, and LONGSHORE_TEST_MINIO names none");
+    };
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let server = Server::start(program, ([127, 0, 0, 1], consecutive_ports(1)).into(), directory.path(), &["only"]);
+    let seed = scale::seed("what a store can do");
+    let proxy = Proxy::listen(([127, 0, 0, 1], 0).into(), server.address(), seed).expect("a loopback port is free");
+    let mut cluster = Cluster::unborn(1, Options { allowed: ALLOWED.to_vec(), ..Options::default() }).await;
+    cluster.configure(0, &server.settings_by(proxy.address(), "only", "some/where"));
+    cluster.restart(0);
+
+    proxy.suffer(&[(Fault::NoPuts, 1000)]);
+    let (is_fit, said) = store("check", &configuration(&cluster), &[]).await;
+    assert!(!is_fit && row(&said, "read after write").starts_with("NO") && said.contains("AccessDenied"), "{said}");
+    proxy.suffer(&[(Fault::NoRanges, 1000)]);
+    let mut admin = wait::until("the node to listen", PATIENCE, || cluster.regions[0].admin()).await;
+    let refused = admin.init(cluster.regions[0].name, Options::default().durability).await.expect_err("it is unfit");
+    assert!(refused.contains("ranges: ") && refused.contains("non-partial"), "{refused}");
+    assert!(server.objects("").is_empty(), "{:?}", server.objects(""));
+
+    // A claim whose condition got no answer is not made without it: that would write over whoever came meanwhile.
+    proxy.suffer(&[(Fault::NoUploads, 1000)]);
+    proxy.hold(Hold { errand: Errand::Put, key: "/STORE".to_owned(), is_done: false });
+    let (begun, ()) = tokio::join!(admin.init(cluster.regions[0].name, Options::default().durability), async {
+        tokio::time::timeout(PATIENCE, proxy.held()).await.expect("it claims the bucket");
+        proxy.heal();
+    });
+    let kept = cluster.regions[0].files("CAPABILITIES").first().and_then(|file| fs::read_to_string(file).ok());
+    assert!(begun.is_err() || kept.is_some_and(|kept| kept.contains("create once = no")), "it was written over");
+
+    // Keys that may not list open uploads do: what a start finds of an upload goes all the same.
+    proxy.suffer(&[(Fault::NoUploads, 1000)]);
+    cluster.init(0).await;
+    cluster.await_ready().await;
+    let image = Image::new(seed, &LAYERS);
+    cluster.at(0).push_image("team/app", "v1", &image).await.expect("a bucket takes a push");
+    cluster.stop(0).await;
+    proxy.heal();
+    let (is_fit, said) = store("check", &configuration(&cluster), &[]).await;
+    assert!(is_fit && row(&said, "checksum").starts_with("yes") && said.contains("open uploads works now"), "{said}");
+    proxy.suffer(&[(Fault::NoUploads, 1000)]);
+    cluster.restart(0);
+    wait::until("the notes of uploads to go", PATIENCE, || async {
+        let notes = cluster.regions[0].files("sending-");
+        if notes.is_empty() { Ok(()) } else { Err(format!("{notes:?}")) }
+    })
+    .await;
+
+    cluster.await_pushable(&cluster.regions[0]).await;
+    one_that_takes_nothing_is_read(&cluster, &proxy, &image).await;
+    a_start_finds_a_change(&mut cluster, &proxy).await;
+    no_pull_lists(&mut cluster, &proxy, &image).await;
+    cluster.finish().await;
+}
+
+/// What a check says of something.
+fn row<'a>(table: &'a str, name: &str) -> &'a str {
+    table.lines().find_map(|line| line.strip_prefix(&format!("{name}  "))).unwrap_or_default().trim_start()
+}
+
+async fn await_refusal(cluster: &Cluster, reason: &str) {
+    wait::until("the region to say why it takes no pushes", PATIENCE, || async {
+        let answer = cluster.at(0).send(Ask::new(Method::GET, "/readyz?for=push")).await;
+        let answer = answer.map_err(|failure| format!("{failure:?}"))?;
+        let says_it = answer.status == StatusCode::SERVICE_UNAVAILABLE && answer.text().contains(reason);
+        if says_it { Ok(()) } else { Err(answer.text().to_string()) }
+    })
+    .await;
+}
+
+/// Nobody else has the blobs. Pushes are refused without asking it each time, and it is found out without them when that is over.
+async fn one_that_takes_nothing_is_read(cluster: &Cluster, proxy: &Proxy, image: &Image) {
+    let (registry, layer) = (cluster.at(0), &image.blobs[1]);
+    let (before, began) = (proxy.seen().spoilt, tokio::time::Instant::now());
+    proxy.suffer(&[(Fault::NoPuts, 1000)]);
+    for number in 0..ASKED {
+        let blob = Blob::Generated(Content::new(number, 1000));
+        let refused = format!("{:?}", registry.push_blob("team/app", &blob).await.expect_err("it takes nothing"));
+        assert!(refused.contains("503") && refused.contains("AccessDenied"), "{refused}");
+        registry.pull_blob("team/app", &layer.digest(), layer.len()).await.expect("what it has is served");
+    }
+    let (puts, took) = (proxy.seen().spoilt - before, began.elapsed());
+    println!("{ASKED} pushes made {puts} requests in {took:?}");
+    assert!(puts <= ASKED / 5 + took.as_secs(), "a few find it out, and one a second tries it");
+    await_refusal(cluster, "AccessDenied").await;
+    proxy.heal();
+    cluster.await_pushable(&cluster.regions[0]).await;
+}
+
+async fn a_start_finds_a_change(cluster: &mut Cluster, proxy: &Proxy) {
+    cluster.stop(0).await;
+    proxy.suffer(&[(Fault::NoRanges, 1000)]);
+    cluster.restart(0);
+    await_refusal(cluster, "cannot do what is needed: ranges").await;
+    let log = fs::read_to_string(cluster.regions[0].log()).expect("it has a log");
+    assert!(log.contains("ranges works no more"), "{log}");
+    proxy.heal();
+    cluster.await_pushable(&cluster.regions[0]).await;
+}
+
+/// Pulls that fail before the inventory is there look for no other copy in a listing.
+async fn no_pull_lists(cluster: &mut Cluster, proxy: &Proxy, image: &Image) {
+    cluster.stop(0).await;
+    proxy.suffer(&[(Fault::NoLists, 1000)]);
+    cluster.restart(0);
+    cluster.await_pushable(&cluster.regions[0]).await;
+    proxy.suffer(&[(Fault::NoLists, 1000), (Fault::Revoked, 1000)]);
+    let (registry, layer, before) = (cluster.at(0), &image.blobs[1], proxy.seen().lists);
+    let digest = layer.digest();
+    let pulled = join_all((0..ASKED / 2).map(|_| registry.pull_blob("team/app", &digest, layer.len()))).await;
+    let lists = proxy.seen().lists - before;
+    // Each would make six. Some are the node's own.
+    assert!(pulled.iter().all(Result::is_err) && lists < ASKED, "{lists} listings: {pulled:?}");
+    proxy.heal();
+}

@@ -1,0 +1,133 @@
+//! A region's only blobs go from its disk to a bucket, to another one, and to another disk. Nothing is lost, whatever breaks a move off.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use tests::bucket::proxy::{Errand, Fault, Hold, Proxy};
+use tests::bucket::{Server, program};
+use tests::cluster::{Cluster, Options, PATIENCE, consecutive_ports};
+use tests::config::quoted;
+use tests::image::Image;
+use tests::power::Disk;
+use tests::scale;
+use tests::skip::skipped;
+use tokio::time::timeout;
+
+use crate::bucket::{LAYERS, configuration, store, store_command};
+
+/// A region, the images that it took, and the configurations between which its store is moved.
+struct Moving {
+    cluster: Cluster,
+    images: Vec<Image>,
+    from: PathBuf,
+    to: PathBuf,
+}
+
+impl Moving {
+    async fn push(&mut self, layers: &[u64]) {
+        let number = self.images.len();
+        let image = Image::new(scale::seed("moved") + number as u64, layers);
+        let pushed = self.cluster.at(0).push_image_patiently("team/app", &format!("v{number}"), &image, PATIENCE).await;
+        pushed.expect("it takes a push");
+        self.images.push(image);
+    }
+
+    /// The next start of the node is with these settings, too.
+    fn plan(&self, settings: &[(&str, String)]) {
+        fs::copy(configuration(&self.cluster), &self.from).expect("it can be copied");
+        self.cluster.configure(0, settings);
+        fs::copy(configuration(&self.cluster), &self.to).expect("it can be copied");
+    }
+
+    fn arguments(&self, finish: bool) -> Vec<&str> {
+        ["--to", self.to.to_str().expect("it is text")].into_iter().chain(finish.then_some("--finish")).collect()
+    }
+
+    async fn must(&self, finish: bool, succeeds: bool, says: &str) {
+        let (done, said) = store("move", &self.from, &self.arguments(finish)).await;
+        assert!(done == succeeds && said.contains(says), "{said}");
+    }
+
+    /// Kills a move when the store has done something that it asked for.
+    async fn kill(&self, finish: bool, proxy: &Proxy, key: &str) {
+        proxy.hold(Hold { errand: Errand::Put, key: key.to_owned(), is_done: true });
+        let mut command = store_command("move", &self.from, &self.arguments(finish));
+        let mut running = command.stdout(Stdio::null()).spawn().expect("it runs");
+        timeout(PATIENCE, proxy.held()).await.expect("it comes so far");
+        running.kill().await.expect("it can be killed");
+        proxy.heal();
+    }
+
+    /// A node does not start with a configuration.
+    async fn does_not_start(&self, config: &Path) {
+        let mut node = tokio::process::Command::new(&tests::binaries::binaries().node);
+        let ended = timeout(PATIENCE, node.arg("--config").arg(config).kill_on_drop(true).output()).await;
+        let output = ended.expect("no node runs there").expect("it is started");
+        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(!output.status.success() && said.contains("no readable STORE"), "{said}");
+    }
+
+    async fn serves(&mut self) {
+        self.cluster.restart(0);
+        for (number, image) in self.images.iter().enumerate() {
+            let pulled =
+                self.cluster.at(0).pull_image_patiently("team/app", &format!("v{number}"), image, PATIENCE).await;
+            pulled.expect("it has its blobs");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_moves_to_a_bucket_and_to_another_and_back() {
+    let Some(program) = program() else {
+        return skipped("there is no `minio` in the path, and LONGSHORE_TEST_MINIO names none");
+    };
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let address = ([127, 0, 0, 1], consecutive_ports(1)).into();
+    let server = Server::start(program, address, directory.path(), &["first", "second"]);
+    let proxy = Proxy::listen(([127, 0, 0, 1], 0).into(), address, 1).expect("a loopback port is free");
+    let (from, to) = (directory.path().join("from.toml"), directory.path().join("to.toml"));
+    let mut moving = Moving { cluster: Cluster::start(1, Options::default()).await, images: Vec::new(), from, to };
+    moving.push(&LAYERS).await;
+
+    // To a bucket, while the node runs: killed, and with bits that flip on the way.
+    moving.plan(&server.settings_by(proxy.address(), "first", "some/where"));
+    moving.kill(false, &proxy, "/large/").await;
+    moving.must(false, true, "--finish").await;
+    assert!(server.uploads().is_empty(), "{:?}", server.uploads());
+    moving.push(&LAYERS[..1]).await;
+    proxy.suffer(&[(Fault::FlippedIn, 1000)]);
+    moving.must(false, false, "other bytes than it was sent").await;
+    proxy.heal();
+    moving.must(true, false, "stop it first").await;
+    moving.cluster.stop(0).await;
+    moving.must(true, true, "4 were there").await;
+    moving.serves().await;
+    moving.push(&LAYERS[..2]).await;
+
+    // To another bucket, with the same directory: at no moment could a node run on both.
+    moving.plan(&server.settings("second", ""));
+    moving.cluster.stop(0).await;
+    proxy.suffer(&[(Fault::NoPuts, 1000)]);
+    moving.must(true, false, "AccessDenied").await;
+    proxy.heal();
+    moving.does_not_start(&moving.to).await;
+    moving.kill(true, &proxy, "/STORE").await;
+    moving.does_not_start(&moving.from).await;
+    moving.must(true, true, "is the blob store now").await;
+    moving.serves().await;
+
+    // To an empty disk, which loses its power at once.
+    let mounted = directory.path().join("disk");
+    let disk = Disk::mount(&directory.path().join("disk.img"), &mounted, 512).inspect_err(|reason| skipped(reason));
+    moving.plan(&[("storage.blobs", quoted(mounted.join("blobs").display()))]);
+    moving.cluster.stop(0).await;
+    moving.must(true, true, "9 blobs").await;
+    if let Ok(disk) = &disk {
+        disk.cut_power().and_then(|()| disk.unmount()).and_then(|()| disk.power_on()).expect("the power comes back");
+    }
+    moving.serves().await;
+    assert!(server.hollow().is_empty(), "{:?}", server.hollow());
+    moving.cluster.finish().await;
+}
