@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Method, StatusCode};
+use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
@@ -28,6 +29,8 @@ use super::witness::Witness;
 
 /// Longest that one request takes, with its repetitions.
 pub(super) const REQUEST_MAX: Duration = Duration::from_secs(60);
+/// Memory that is set aside for an answer on its server's word. Unit: bytes.
+const EXPECTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Longest that a request is repeated.
 const RETRY_MAX: Duration = Duration::from_secs(15);
 /// How often.
@@ -270,10 +273,16 @@ impl Connector {
                 let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted };
                 HttpError::new(kind, error)
             })?;
-            let (head, body) = answer.into_parts();
-            // No answer is longer than a group, the values of a blob, or a page of a listing.
-            let body = body.collect().await.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error))?;
-            Ok(HttpResponse::from_parts(head, body.to_bytes().into()))
+            let (head, mut body) = answer.into_parts();
+            // No answer is longer than a stretch, the values of a blob, or a page of a listing. Each piece is copied while the processor
+            // still has it, and its buffer serves for the next.
+            let announced = body.size_hint().lower().min(EXPECTED_BYTES_MAX);
+            let mut whole = Vec::with_capacity(usize::try_from(announced).unwrap_or(0));
+            while let Some(frame) = body.frame().await {
+                let frame = frame.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error))?;
+                whole.extend_from_slice(frame.data_ref().map_or(&[], |piece| piece));
+            }
+            Ok(HttpResponse::from_parts(head, whole.into()))
         };
         let late = |error| {
             tracing::warn!(%method, path, wait = ?REQUEST_MAX, "the object store did not answer a request");
