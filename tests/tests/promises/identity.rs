@@ -210,6 +210,7 @@ async fn a_node_joins_by_a_token_once_and_is_out_at_once_when_it_leaves() {
     let foreign = token.replacen(&token[5..13], "00000000", 1);
     let said = wrong(&foreign, cluster.regions[1].name, &member, &node);
     assert!(said.contains("is no member of the cluster that gave this token"), "{said}");
+    the_first_node_is_not_whoever_names_its_birth(&cluster, &token).await;
     let joined = cli("op", &["join", &member, "--node", &node, "--region", cluster.regions[1].name, "--token", &token]);
     assert!(joined.status.success(), "{}", words(&joined).1);
     let third = cluster.regions[2].peer.to_string();
@@ -244,6 +245,23 @@ async fn a_node_joins_by_a_token_once_and_is_out_at_once_when_it_leaves() {
     })
     .await;
     another_authority_follows(&mut cluster, &authority, &early).await;
+}
+
+/// The first node's birth is the id of the cluster, which every challenge names. Who says that it is theirs gets nothing into the log,
+/// and with a token for another region they do not push that node out.
+async fn the_first_node_is_not_whoever_names_its_birth(cluster: &Cluster, token: &str) {
+    let (first, thief) = (&cluster.regions[0], &cluster.regions[2]);
+    let Stolen { certificate, authority, .. } = steal(first);
+    let birth = thief.data().join("join");
+    fs::create_dir_all(thief.data()).expect("a folder");
+    fs::write(&birth, format!("{}\n", authority.name_in(&certificate).expect("a name").cluster)).expect("written");
+    let mut admin = thief.admin().await.expect("it runs");
+    for region in [cluster.regions[1].name, first.name] {
+        let said = admin.join(&first.peer.to_string(), region, None, token).await.expect_err("it is refused");
+        // The door's words; `apply` would speak of another key.
+        assert!(said.contains("it was spent"), "{said}");
+    }
+    fs::remove_file(birth).expect("removed");
 }
 
 /// Who was taken out knows the key of the authority, and that of the cluster.

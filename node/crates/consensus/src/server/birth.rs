@@ -1,7 +1,7 @@
 //! What nodes ask that do not belong to the cluster: to be minted, and whether they are out.
 
 use bytes::Bytes;
-use domain::{BirthId, InvitationId, NodeId};
+use domain::{BirthId, InvitationId, KeyId, NodeId};
 use proto::raft as pb;
 use proto::raft::birth_server::Birth;
 use state::command::Command;
@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status};
 
 use super::Service;
 use crate::keys::{Fellow, Keys};
+use crate::member::has;
 use crate::minting::{self, Minting};
 use crate::model::{Demand, Removal};
 use crate::standing;
@@ -47,10 +48,14 @@ const MINT_BYTES_MAX: usize = 4096;
 
 impl Service {
     /// Lets nothing of a stranger get into the log: an invitation that there is, or a join that goes on.
-    async fn invited(&self, invitation: Option<InvitationId>, birth: BirthId) -> Result<Option<InvitationId>, Status> {
+    async fn invited(&self, proof: &[u8], birth: BirthId, key: KeyId) -> Result<Option<InvitationId>, Status> {
+        let invitation = invitation_proved(proof, key);
         let knows = |view: &View| -> Result<bool, view::Error> {
-            let is_open = invitation.map(|id| view.invitation(id)).transpose()?.flatten().is_some();
-            Ok(is_open || view.nodes()?.iter().any(|node| !node.removed && node.birth == birth))
+            // A birth is no secret: that of the first node is the id of the cluster. `apply` takes whoever names one for its node.
+            Ok(match view.nodes()?.iter().find(|node| !node.removed && node.birth == birth) {
+                Some(node) => has(&node.certificate, key),
+                None => invitation.map(|id| view.invitation(id)).transpose()?.flatten().is_some(),
+            })
         };
         let failed = |error: &dyn std::fmt::Display| Status::unavailable(error.to_string());
         let here = self.member().local_view(Freshness::Local).map_err(|error| failed(&error))?;
@@ -96,7 +101,7 @@ impl Birth for Service {
         };
         node.certificate = proved.as_ref().map(|(_, holder)| holder.id().as_bytes().to_vec()).unwrap_or_default();
         let invitation = match &proved {
-            Some((_, holder)) => self.invited(invitation_proved(&invitation, holder.id()), birth).await?,
+            Some((_, holder)) => self.invited(&invitation, birth, holder.id()).await?,
             None => None,
         };
         let command = Command::MintNode { node, replace, format_level_max, birth, witness, invitation };
