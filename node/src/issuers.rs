@@ -195,6 +195,26 @@ impl Asking {
             }
             None => Client::system(Protocol::Http1).map_err(|error| error.to_string()),
         });
-        client.await.map_err(|error| error.to_string())?.map(Https::new)
+        // Private addresses are asked, for many issuers are in-house; only who shows a certificate for the name gets a request.
+        Ok(Https::new(client.await.map_err(|error| error.to_string())??).avoiding(events::is_never_asked))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn no_issuer_leads_to_a_metadata_service() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (file, names) = (folder.path().join("issuers.pem"), ["example.com".to_owned()]);
+        let made = tls::vouch_for_itself(&names, Duration::from_secs(1_800_000_000), 1).expect("made");
+        std::fs::write(&file, made.certificate).expect("written");
+        let asking = Asking { authorities: Some(file), https: OnceCell::new() };
+        // The harmless one first: without the defence none of the others is dialled.
+        for host in ["0.0.0.0:1", "169.254.169.254", "[::ffff:169.254.169.254]", "[fd00:ec2::254]"] {
+            let why = asking.ask(&format!("https://{host}")).await.err().unwrap_or_default();
+            assert!(why.contains("is never asked"), "{host}: {why}");
+        }
     }
 }

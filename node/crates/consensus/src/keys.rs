@@ -17,7 +17,9 @@ use domain::digest::{decode_hex_bytes, encode_hex};
 use domain::{ClusterId, Incarnation, KeyId, NodeId};
 use runtime::random;
 use state::rows;
-use tls::{Anchor, Authority, Believed, ClusterKey, Holder, Key, KeyError, NodeName, PeerClient, PeerServer, Shown};
+use tls::{
+    Anchor, Authority, Believed, ClusterKey, Holder, Key, KeyError, NodeName, PeerClient, PeerServer, Shown, Zeroizing,
+};
 
 use crate::model::SecretFiles;
 
@@ -96,13 +98,18 @@ pub(crate) type Members = BTreeMap<NodeId, Fellow>;
 /// Keys of the cluster that a node keeps: the first, and those that may still open something.
 const CLUSTER_KEYS_MAX: usize = 33;
 
-fn read_cluster_keys(raw: &[Vec<u8>]) -> Option<Vec<ClusterKey>> {
-    raw.iter().map(|raw| ClusterKey::read(raw)).collect()
+fn read_cluster_keys(raw: &[impl AsRef<[u8]>]) -> Option<Vec<ClusterKey>> {
+    raw.iter().map(|raw| ClusterKey::read(raw.as_ref())).collect()
 }
 
-fn cluster_key_line((number, key): (usize, &ClusterKey)) -> String {
+/// A line of the file with a secret in it.
+fn secret_line(name: &str, secret: &[u8]) -> Zeroizing<String> {
+    Zeroizing::new([name, " = ", &Zeroizing::new(encode_hex(secret)), "\n"].concat())
+}
+
+fn cluster_key_line((number, key): (usize, &ClusterKey)) -> Zeroizing<String> {
     let number = if number == 0 { String::new() } else { format!("-{number}") };
-    format!("cluster_key{number} = {}\n", encode_hex(key.secret()))
+    secret_line(&format!("cluster_key{number}"), key.secret())
 }
 
 fn damaged(error: impl ToString) -> io::Error {
@@ -225,7 +232,7 @@ impl Keys {
 
     /// Reads the file of a node; none when it has none. Blocking.
     pub fn read(files: &SecretFiles) -> io::Result<Option<Keys>> {
-        files.read(NAME)?.map(|text| Keys::decode(&text).map_err(damaged)).transpose()
+        files.read(NAME)?.map(|text| Keys::decode(&Zeroizing::new(text)).map_err(damaged)).transpose()
     }
 
     /// Writes the file durably. Blocking.
@@ -240,26 +247,25 @@ impl Keys {
         files.write(NAME, &self.encode(None, &self.cluster_keys()))
     }
 
-    fn encode(&self, founded: Option<&Authority>, cluster_keys: &[ClusterKey]) -> String {
+    /// The text of the file. Its parts are joined once, so that no copy of a secret stays behind in memory that was given back.
+    fn encode(&self, founded: Option<&Authority>, cluster_keys: &[ClusterKey]) -> Zeroizing<String> {
         let Inner { name, own, members, .. } = &*self.0;
         let Vouched { certificate, anchor, .. } = self.vouched();
         let NodeName { cluster, incarnation, node } = name;
-        let founded = founded.map(|authority| format!("founded = {}\n", encode_hex(&authority.secret())));
-        let body = format!(
-            "{HEADER}\ncluster = {cluster}\nincarnation = {incarnation}\nnode = {node}\nkey = {}\ncertificate = {}\n\
-             authority = {}\n{}{}{}",
-            encode_hex(&own.secret()),
-            encode_hex(&certificate),
-            encode_hex(anchor.der()),
-            cluster_keys.iter().enumerate().map(cluster_key_line).collect::<String>(),
-            founded.unwrap_or_default(),
-            members
-                .iter()
-                .map(|(node, Fellow { keys, address })| format!("member-{node} = {}@{address}\n", encode_hex(keys)))
-                .collect::<String>()
-        );
+        let (certificate, authority) = (encode_hex(&certificate), encode_hex(anchor.der()));
+        let mut parts = vec![
+            format!("{HEADER}\ncluster = {cluster}\nincarnation = {incarnation}\nnode = {node}\n").into(),
+            secret_line("key", &own.secret()),
+            format!("certificate = {certificate}\nauthority = {authority}\n").into(),
+        ];
+        parts.extend(cluster_keys.iter().enumerate().map(cluster_key_line));
+        parts.extend(founded.map(|authority| secret_line("founded", &authority.secret())));
+        for (node, Fellow { keys, address }) in members {
+            parts.push(format!("member-{node} = {}@{address}\n", encode_hex(keys)).into());
+        }
+        let body = Zeroizing::new(parts.iter().map(|part| part.as_str()).collect::<Vec<_>>().concat());
         let sum = blake3::hash(body.as_bytes());
-        format!("{body}checksum = {}\n", sum.to_hex())
+        Zeroizing::new([body.as_str(), "checksum = ", &sum.to_hex(), "\n"].concat())
     }
 
     fn decode(text: &str) -> Result<Keys, KeyError> {
@@ -270,7 +276,7 @@ impl Keys {
         }
         let fields: BTreeMap<&str, &str> = body.lines().filter_map(|line| line.split_once(" = ")).collect();
         let field = |name: &str| fields.get(name).copied().ok_or_else(wrong);
-        let bytes = |name: &str| decode_hex_bytes(field(name)?).ok_or_else(wrong);
+        let bytes = |name: &str| decode_hex_bytes(field(name)?).map(Zeroizing::new).ok_or_else(wrong);
         let name = NodeName {
             cluster: ClusterId::from_hex(field("cluster")?).ok_or_else(wrong)?,
             incarnation: Incarnation(field("incarnation")?.parse().map_err(|_| wrong())?),
@@ -291,7 +297,7 @@ impl Keys {
             Some((NodeId(name.strip_prefix("member-")?.parse().ok()?), fellow))
         };
         let members = fields.iter().filter_map(member).collect();
-        Keys::new(name, own, bytes("certificate")?, Anchor::read(&authority)?, cluster_keys, founded, members)
+        Keys::new(name, own, bytes("certificate")?.to_vec(), Anchor::read(&authority)?, cluster_keys, founded, members)
     }
 
     /// The node that these are of.
@@ -433,5 +439,17 @@ mod tests {
         let text = std::fs::read_to_string(&file).expect("read").replace("node = 1", "node = 2");
         std::fs::write(&file, text).expect("written");
         assert!(Keys::read(&files(&folder)).is_err());
+    }
+
+    #[test]
+    fn what_goes_into_the_state_holds_no_key() {
+        let keys = Keys::found(NAME_OF_ONE).expect("made");
+        let (first, later) = (keys.founded().expect("it made one"), keys.new_authority());
+        for (place, sealed) in
+            [(AUTHORITY, first.sealed_key), (AUTHORITY, later.sealed_key), (SIGNING, keys.new_signing())]
+        {
+            let secret = keys.open(place, &sealed).expect("it opens").to_vec();
+            assert!(!sealed.windows(16).any(|part| secret.windows(16).any(|own| own == part)), "{place}");
+        }
     }
 }

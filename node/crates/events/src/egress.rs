@@ -125,6 +125,11 @@ fn is_in(networks: &[&str], address: u128) -> bool {
     networks.iter().any(|text| has(text.parse().expect("the lists above are well formed"), address))
 }
 
+/// Whether an address is one that no node asks for anybody: link-local, multicast, a metadata service, or reserved.
+pub fn is_never_asked(address: IpAddr) -> bool {
+    !address.to_canonical().is_loopback() && is_in(NEVER, number(address))
+}
+
 fn judge(to: SocketAddr, egress: &Egress, nodes: &[SocketAddr]) -> Result<(), Forbidden> {
     let (address, at) = (to.ip().to_canonical(), number(to.ip()));
     let mut listed = egress.networks.iter().filter(|network| has(**network, at));

@@ -24,6 +24,7 @@ mod secrets;
 mod sender;
 
 pub use answer::Answer;
+pub use egress::is_never_asked;
 pub use feed::{Feed, FeedError, Page, Start};
 pub use handle::{Error, Handle, NewWebhook, Standing};
 pub use notice::Notice;

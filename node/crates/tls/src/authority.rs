@@ -18,6 +18,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
+use zeroize::Zeroizing;
 
 use crate::key::{Key, KeyError, failed, id_in};
 use crate::provider;
@@ -132,8 +133,8 @@ impl Authority {
     }
 
     /// Its key (PKCS#8), to be sealed.
-    pub fn secret(&self) -> Vec<u8> {
-        self.key.pair().serialize_der()
+    pub fn secret(&self) -> Zeroizing<Vec<u8>> {
+        self.key.secret()
     }
 
     /// What others believe.

@@ -4,7 +4,7 @@
 //! others: it is never followed, so that nobody is asked but who was meant.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use domain::query::escape;
@@ -24,7 +24,11 @@ const PORT: u16 = 443;
 
 /// Asks foreign servers. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Https(Client);
+pub struct Https {
+    client: Client,
+    /// Addresses that are never dialled.
+    is_avoided: fn(IpAddr) -> bool,
+}
 
 /// How much one exchange may take.
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +63,12 @@ pub enum HttpsError {
         server: String,
         /// The system's reason.
         why: io::Error,
+    },
+    /// A name with an address that is never dialled.
+    #[error("{server} has an address that is never asked")]
+    Avoided {
+        /// Who was to be asked.
+        server: String,
     },
     /// Nobody who listens there.
     #[error("{server} cannot be reached: {why}")]
@@ -113,7 +123,13 @@ pub enum HttpsError {
 impl Https {
     /// Believes whom `client` believes, which has to speak HTTP/1.1.
     pub fn new(client: Client) -> Https {
-        Https(client)
+        Https { client, is_avoided: |_| false }
+    }
+
+    /// The same, and asks no server that has such an address. The very addresses that were judged are dialled.
+    #[must_use]
+    pub fn avoiding(self, is_avoided: fn(IpAddr) -> bool) -> Https {
+        Https { is_avoided, ..self }
     }
 
     /// Fetches a document.
@@ -141,16 +157,19 @@ impl Https {
         let server = || target.server.clone();
         let found = addresses(&target.host, target.port).await;
         let found = found.map_err(|why| HttpsError::Name { server: server(), why })?;
+        if found.iter().any(|address| (self.is_avoided)(address.ip())) {
+            return Err(HttpsError::Avoided { server: server() });
+        }
         let stream = TcpStream::connect(found.as_slice()).await;
         let stream = stream.map_err(|why| HttpsError::Unreachable { server: server(), why })?;
-        self.0.connect(&target.host, stream).await.map_err(|why| match fault(&why) {
+        self.client.connect(&target.host, stream).await.map_err(|why| match fault(&why) {
             Some(Fault::Stranger) => HttpsError::Stranger { server: server(), why },
             Some(Fault::Plain) | None => HttpsError::Handshake { server: server(), why },
         })
     }
 }
 
-/// Where a name leads. The one place for rules about addresses: today an operator names the servers, who may mean any.
+/// Where a name leads.
 async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     Ok(tokio::net::lookup_host((host, port)).await?.collect())
 }

@@ -9,6 +9,7 @@ use ring::digest::{SHA256, digest};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
+use zeroize::Zeroizing;
 
 /// A private key (ECDSA on P-256) with a certificate that says no more than its public half. Cheap to clone.
 #[derive(Clone)]
@@ -69,8 +70,8 @@ impl Key {
     }
 
     /// The key as bytes (PKCS#8), to be kept where nobody else reads them.
-    pub fn secret(&self) -> Vec<u8> {
-        self.0.pair.serialize_der()
+    pub fn secret(&self) -> Zeroizing<Vec<u8>> {
+        Zeroizing::new(self.0.pair.serialize_der())
     }
 
     /// Id of its public half.

@@ -43,6 +43,7 @@ pub use protocol::Protocol;
 pub use seal::ClusterKey;
 pub use server::{Server, ServerStream};
 pub use web::{Web, WebError};
+pub use zeroize::Zeroizing;
 
 use std::sync::Arc;
 

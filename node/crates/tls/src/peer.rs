@@ -86,8 +86,7 @@ impl PeerServer {
             .with_single_cert(chain, shown.key.to_der())
             .map_err(failed)?;
         config.alpn_protocols = vec![Protocol::Http2.name().to_vec()];
-        config.send_tls13_tickets = 0;
-        config.session_storage = Arc::new(NoServerSessionStorage {});
+        (config.send_tls13_tickets, config.session_storage) = (0, Arc::new(NoServerSessionStorage {}));
         Ok(PeerServer { acceptor: TlsAcceptor::from(Arc::new(config)), authority: authority.clone() })
     }
 
@@ -429,5 +428,25 @@ mod tests {
         let client = PeerClient::new(&twin.shown, Believed::Members(vec![anchor], Vec::new())).expect("a client");
         let caller = met(&client, None, &server).await.expect("met");
         assert_eq!((caller.node, caller.claimed), (None, Some(name(1, 1))));
+    }
+
+    #[tokio::test]
+    async fn no_session_is_resumed() {
+        let authority = Authority::generate(CLUSTER);
+        let (one, two) = (node(&authority, &name(1, 1)), node(&authority, &name(1, 2)));
+        let server = PeerServer::new(&one.shown, authority.anchor()).expect("a server");
+        let mut client = PeerClient::new(&two.shown, Believed::Key(authority.anchor().key_id())).expect("a client");
+        // As one would be that was taken out, and wants to come back as who it was.
+        Arc::make_mut(&mut client.config).resumption = Resumption::default();
+        for _ in 0..2 {
+            let (near, far) = tokio::io::duplex(16 * 1024);
+            let (connected, accepted) = tokio::join!(client.connect(None, near), server.accept(far));
+            let (mut near, (mut far, _)) = (connected.expect("connected"), accepted.expect("accepted"));
+            // Tickets would come before it.
+            far.write_all(b"pong").await.and(far.flush().await).expect("written");
+            near.read_exact(&mut [0; 4]).await.expect("read");
+            let seen = near.get_ref().1;
+            assert_eq!((seen.handshake_kind(), seen.tls13_tickets_received()), (Some(rustls::HandshakeKind::Full), 0));
+        }
     }
 }
