@@ -8,7 +8,7 @@ use http::{HeaderValue, Method, StatusCode, header};
 use serde_json::json;
 
 use crate::http::Routes;
-use crate::phase::PhaseCell;
+use crate::phase::{PhaseCell, Rooms};
 use crate::status::{Facts, Purpose};
 use crate::switch::Switch;
 use crate::telemetry::Metrics;
@@ -20,7 +20,8 @@ struct Doors {
 }
 
 /// The operators' paths beside `/v2/`.
-const PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+const PATHS: [&str; 3] = ["/healthz", "/readyz", METRICS];
+const METRICS: &str = "/metrics";
 
 /// What stands at the operators' paths.
 pub fn router(phase: PhaseCell, metrics: Metrics) -> Router {
@@ -33,12 +34,19 @@ pub fn router(phase: PhaseCell, metrics: Metrics) -> Router {
         .with_state(Doors { phase, metrics })
 }
 
-/// The operators' paths beside the registry. Every answer of a node that stops ends its connection, so that the client's
+/// Whether clients have to log in, or may have to: then regions, traffic and names of webhooks are not for everybody either.
+fn asks_for_login(phase: &PhaseCell) -> bool {
+    let is_open = |rooms: &Rooms| rooms.metadata.access().is_ok_and(|access| !access.is_required);
+    phase.get().rooms().is_some_and(|rooms| !is_open(&rooms))
+}
+
+/// The operators' paths beside the registry; metrics only where nobody has to log in. Every answer of a node that stops ends its connection, so that the client's
 /// next request goes to another node.
 pub fn beside(registry: Switch<Routes>, operators: Router, phase: PhaseCell) -> Routes {
     let operators = Routes::from(operators);
     Routes::new(move |request| {
-        let is_for_operators = PATHS.contains(&request.uri().path());
+        let path = request.uri().path();
+        let is_for_operators = PATHS.contains(&path) && (path != METRICS || !asks_for_login(&phase));
         let routes = if is_for_operators { operators.clone() } else { registry.get() };
         let (answering, phase) = (routes.answer(request), phase.clone());
         async move {

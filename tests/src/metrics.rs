@@ -9,7 +9,7 @@ use crate::cluster::Region;
 
 /// The value of a metric without labels; counters by their name with `_total`.
 pub async fn metric(region: &Region, name: &str) -> Result<u64, String> {
-    let client = Client::new(region.registry());
+    let client = Client::new(region.operator.to_string());
     let ask = Ask::new(Method::GET, "/metrics").within(Duration::from_secs(10));
     let answer = client.send(ask).await.map_err(|failure| format!("{failure:?}"))?;
     value(&answer.text(), name).ok_or_else(|| format!("{} does not say {name}", region.name))

@@ -82,7 +82,7 @@ macro_rules! sections {
 }
 
 sections! {
-    /// The registry as clients see it. Also serves /metrics, /healthz and /readyz; see `operator.listen`.
+    /// The registry as clients see it. Also serves /healthz and /readyz, and /metrics while nobody has to log in; see `operator.listen`.
     Http in http {
         /// Address of the registry's HTTP door.
         listen: SocketAddr = Set("\"127.0.0.1:5000\"");

@@ -95,7 +95,7 @@ fn origin<T>(request: &Request<T>) -> Origin {
         _ => "operator".to_owned(),
     };
     let address = request.extensions().get::<Link>().and_then(|link| link.remote);
-    Origin { actor: name, address: address.map(|address| address.to_string()).unwrap_or_default() }
+    Origin { address: address.map(|address| address.to_string()).unwrap_or_default(), ..Origin::of(name) }
 }
 
 #[tonic::async_trait]

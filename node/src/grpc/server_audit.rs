@@ -148,7 +148,7 @@ pub(super) async fn show(rooms: &Rooms, request: AuditRequest) -> Result<AuditRe
 /// Puts on record what changes no row of the cluster. It is done all the same while no majority can write that down: then it stands in
 /// the log of this node alone.
 pub(super) async fn note(rooms: &Rooms, origin: Origin, action: &'static str, target: String) {
-    let Origin { actor, address } = origin.clone();
+    let Origin { actor, address, .. } = origin.clone();
     // Leadership may have moved a moment ago.
     let told = if rooms.metadata.hear_quorum().await {
         let noting = change(rooms, origin, Trust::Note { action: action.to_owned(), target: target.clone() });

@@ -6,6 +6,7 @@
 
 mod account;
 mod client;
+mod lease;
 mod passwords;
 mod tickets;
 mod token;
@@ -26,8 +27,8 @@ use state::rows::Actions;
 
 use self::passwords::{Guess, Passwords};
 use self::tickets::Ticket;
-use super::error::{Code, Failure};
-use super::{Asking, Settings, Speaker, asker};
+use super::error::{Busy, Code, Failure};
+use super::{Asking, Settings, asker};
 use crate::issuers::Issuers;
 use crate::pace::Pace;
 
@@ -50,7 +51,7 @@ pub(super) struct Guard {
     registry: Handle,
     /// Signs the ids of uploads.
     sessions: Signer,
-    passwords: Passwords,
+    passwords: Arc<Passwords>,
     issuers: Arc<Issuers>,
     /// Of users who change rights.
     pace: Pace,
@@ -69,7 +70,8 @@ pub(super) struct Reading {
 impl Reading {
     /// What a request reads that changes nothing; none for others, which are judged where they are applied.
     pub(super) fn of(method: &Method, resource: &Resource, name: Option<&RepositoryName>) -> Option<Reading> {
-        let is_one = [Method::GET, Method::HEAD].contains(method) && needs(method, resource) == Needs::In(PULL);
+        let is_one = [Method::GET, Method::HEAD].contains(method)
+            && [Needs::In(PULL), Needs::Listing].contains(&needs(method, resource));
         is_one.then(|| Reading { name: name.cloned() })
     }
 }
@@ -113,7 +115,7 @@ impl Guard {
         Guard {
             registry: registry.clone(),
             sessions: registry.signer("upload"),
-            passwords: Passwords::default(),
+            passwords: Arc::default(),
             issuers,
             pace: Pace::of_changes(),
             stale_max: settings.stale_rights_max,
@@ -154,8 +156,8 @@ impl Guard {
         }
         let access = self.registry.access()?;
         if access.is_required
-            && let Some((most, lost)) = self.stale_max.zip(self.registry.cut_off_for())
-            && lost > most
+            && let Some(most) = self.stale_max
+            && !self.registry.has_heard_within(most).await
         {
             return Err(Failure::unavailable(
                 "this region has heard of no change of rights for too long; ask another one",
@@ -171,18 +173,7 @@ impl Guard {
     /// Whether a client that was let in may still have what it asked for, by what is known now: an answer may rest on a state that came
     /// after its client was judged.
     pub(super) fn still_may(&self, client: &Client, reading: &Reading) -> Result<bool, Failure> {
-        let access = self.registry.access()?;
-        if !access.is_required {
-            return Ok(true);
-        }
-        let is_live = match client {
-            Client::Free { .. } => false,
-            Client::Nobody(_) => true,
-            Client::Known { name, generation, .. } => {
-                access.principal(name).is_some_and(|known| known.generation == *generation)
-            }
-        };
-        Ok(is_live && reading.name.as_ref().is_none_or(|name| client.may(&access, name, PULL)))
+        Ok(client.still_may(&*self.registry.access()?, reading.name.as_ref(), PULL))
     }
 
     async fn judge(
@@ -208,9 +199,7 @@ impl Guard {
             Some(client) => client,
             None => return Err(challenge("invalid_token", "the credentials are wrong, or count no longer")),
         };
-        if let (Some(name), Some(speaker)) = (client.name(), parts.extensions.get::<Speaker>()) {
-            speaker.is(name);
-        }
+        client.speaks_in(parts);
         let (actions, name) = match (needs, name) {
             // Whoever would log in is to be asked for it.
             (Needs::Knowing | Needs::Listing, _) if !parts.headers.contains_key(header::AUTHORIZATION) => {
@@ -252,7 +241,7 @@ impl Guard {
         let signer = self.registry.tokens()?;
         let Some(ticket) = Ticket::read(&signer, rest.trim(), is_under_way) else { return Ok(None) };
         let Some((name, generation)) = ticket.holder() else { return Ok(Some(Client::Nobody(Some(ticket)))) };
-        let is_live = access.principal(name).is_some_and(|principal| principal.generation == generation);
+        let is_live = access.is_current(name, generation);
         let name = name.to_owned();
         Ok(is_live.then_some(Client::Known { name, generation, ticket: Some(ticket) }))
     }
@@ -275,26 +264,27 @@ impl Guard {
         parts: &Parts,
     ) -> Result<Option<Client>, Failure> {
         let from = asker::client(&parts.extensions);
-        let federation = access.principal(&name).and_then(|known| Federation::read(&known.kept));
-        let is_right = match &federation {
-            Some(federation) if self.speaks_for(&name, federation, secret).await? => true,
+        let principal = access.principal(&name);
+        let guess = match principal.and_then(|known| Federation::read(&known.kept)) {
+            Some(federation) if self.speaks_for(&name, &federation, secret).await? => Guess::Right,
             // Who logs in so, and with what, is no answer to a guess.
-            _ => match self.passwords.check(access, &name, secret, &from).await? {
-                Guess::Right => true,
-                Guess::Known => false,
-                Guess::Wrong => {
-                    let known = access.principal(&name).map(|known| known.name.as_str());
-                    self.registry.login_failed(known, from.as_str());
-                    false
-                }
-            },
+            _ => self.passwords.check(principal, &name, secret, &from).await?,
         };
-        let generation = access.principal(&name).filter(|_| is_right).map(|principal| principal.generation);
+        if [Guess::Wrong, Guess::TooMany].contains(&guess) {
+            self.registry.login_failed(principal.map(|known| known.name.as_str()), from.as_str());
+        }
+        if guess == Guess::TooMany {
+            let message = "too many wrong passwords from this address; try again in a minute";
+            return Err(Failure::too_many(Busy::Logins, message));
+        }
+        let generation = principal.filter(|_| guess == Guess::Right).map(|principal| principal.generation);
         Ok(generation.map(|generation| Client::Known { name, generation, ticket: None }))
     }
 
     async fn speaks_for(&self, name: &str, federation: &Federation, token: &str) -> Result<bool, Failure> {
-        self.issuers.check(name, federation, &self.service, token).await.map_err(Failure::unavailable)
+        // Why stands in the log: it would tell a stranger what the node found where it asked.
+        let silent = |_| Failure::unavailable("the keys of this token's issuer cannot be had now");
+        self.issuers.check(name, federation, &self.service, token).await.map_err(silent)
     }
 
     /// 401, with where a token is had. Source: distribution's "Token Authentication Specification", RFC 6750 §3.

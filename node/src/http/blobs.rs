@@ -31,7 +31,7 @@ pub(super) async fn serve(asking: &Asking, name: RepositoryName, digest: &str) -
             headers::finish(headers::with_as_of(response, as_of, asking.registry().region()), Body::empty())
         }
         Method::HEAD => head(asking, &name, digest).await,
-        _ => get(asking, &name, digest).await,
+        _ => Ok(asking.leased_download(&name, get(asking, &name, digest).await?)),
     }
 }
 

@@ -3,6 +3,7 @@
 use axum::body::Body;
 use http::Response;
 use serde_json::json;
+use state::access::covers;
 
 use super::error::Failure;
 use super::{Asking, json_page, paging};
@@ -11,6 +12,12 @@ use super::{Asking, json_page, paging};
 pub(super) async fn list(asking: &Asking) -> Result<Response<Body>, Failure> {
     let asked = paging::after_the_page_before(&asking.query, asking.asked);
     let page = asking.registry().catalog(asking.readable()?, paging::page(&asking.query)?, asked).await?;
+    // It may have waited for a state in which its reader may less.
+    if let Some(below) = asking.readable()?
+        && !page.rows.iter().all(|name| below.iter().any(|prefix| covers(prefix, name)))
+    {
+        return Err(Failure::unavailable("rights changed while this was answered; ask again"));
+    }
     let last = page.rows.last().filter(|_| page.more);
     let link = last.map(|last| paging::link("/v2/_catalog", &asking.query, last, page.revision()));
     let body = json!({ "repositories": page.rows }).to_string().into_bytes();

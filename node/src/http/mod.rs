@@ -103,7 +103,7 @@ impl Asking {
     /// Who asks, for the history and for the last judge of their rights.
     fn origin(&self) -> Origin {
         let address = self.address.map(|address| address.to_string()).unwrap_or_default();
-        Origin { actor: self.client.actor(), address }
+        Origin { actor: self.client.actor(), address, generation: self.client.generation() }
     }
 }
 

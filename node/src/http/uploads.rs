@@ -34,7 +34,7 @@ pub(super) async fn begin(asking: &Asking, name: RepositoryName, body: RequestBo
             if chunk.is_some_and(|chunk| chunk.offset != 0) {
                 return Err(Failure::bad(Code::BlobUploadInvalid, "a blob that comes in one request begins at byte 0"));
             }
-            let closing = Closing { digest, chunk, body: some(body), actor: asking.origin().actor };
+            let closing = Closing { digest, chunk, body: some(asking, &name, body), actor: asking.origin().actor };
             let recorded = asking.registry().upload_whole(&name, asking.place.client(), closing).await?;
             created(&name, digest, recorded)
         }
@@ -53,7 +53,7 @@ pub(super) async fn serve(
     match asking.method {
         Method::PATCH => {
             let chunk = chunk(asking, &body)?;
-            let session = asking.registry().append(&name, id, chunk, Box::pin(body)).await;
+            let session = asking.registry().append(&name, id, chunk, asking.leased_upload(&name, body)).await;
             let session = session.map_err(|error| refused(error, &location(asking, &name, id)))?;
             headers::finish(session_response(asking, StatusCode::ACCEPTED, &name, &session), Body::empty())
         }
@@ -73,7 +73,7 @@ async fn close(asking: &Asking, name: &RepositoryName, id: &str, body: RequestBo
     let text = asking.query.get("digest");
     let digest = digest(text.ok_or_else(|| Failure::bad(Code::DigestInvalid, "the query names no digest"))?)?;
     let chunk = chunk(asking, &body)?;
-    let (body, has_come) = until_it_ends(some(body));
+    let (body, has_come) = until_it_ends(some(asking, name, body));
     let closing = Closing { digest, chunk, body, actor: asking.origin().actor };
     let mut closing = std::pin::pin!(asking.registry().close(name, id, closing));
     // As long as bytes come it is at work; after that it may have to wait for a commit.
@@ -133,8 +133,8 @@ fn digest(text: &str) -> Result<Digest, Failure> {
     Digest::parse(text).map_err(|error| Failure::bad(Code::DigestInvalid, error))
 }
 
-fn some(body: RequestBody) -> Option<UploadBody> {
-    if body.is_empty() { None } else { Some(Box::pin(body)) }
+fn some(asking: &Asking, name: &RepositoryName, body: RequestBody) -> Option<UploadBody> {
+    if body.is_empty() { None } else { Some(asking.leased_upload(name, body)) }
 }
 
 /// `Content-Range`, which must fit `Content-Length` where both are given.

@@ -119,6 +119,12 @@ impl Handle {
         self.member().quorum_lost_for()
     }
 
+    /// Whether a quorum was heard no longer ago than that. What was before the start does not count, for no clock that survives it is
+    /// believed: a node that has just started waits for one as through a fail-over.
+    pub async fn has_heard_within(&self, most: Duration) -> bool {
+        self.member().has_heard_within(most).await
+    }
+
     /// Local state, at once.
     pub fn local(&self) -> Result<View, view::Error> {
         self.member().local_view(Freshness::Local)

@@ -88,7 +88,7 @@ impl Proposer {
             // Nodes of an older release could not even read it.
             return Err(Refusal::Level { needed, in_force }.into());
         }
-        let upkeep = command.is_upkeep();
+        let (upkeep, generation) = (command.is_upkeep(), origin.generation);
         let proposal = self.proposal(origin, command);
         // Every attempt is the same request, so that it happens once.
         let encoded = wire::encode_proposal(&proposal);
@@ -97,6 +97,9 @@ impl Proposer {
         let (started, stopping) = (clock::now(), self.member.tasks().token());
         let mut maybe = false;
         loop {
+            if !maybe && generation.is_some_and(|generation| self.has_outlived(&proposal.actor, generation)) {
+                return Err(Refusal::Denied.into());
+            }
             let other = makes(Mistake::RepeatWrites)
                 .then(|| wire::encode_proposal(&Proposal { request: random::request_id(), ..proposal.clone() }));
             let attempt = self.attempt(other.as_ref().unwrap_or(&encoded), upkeep, started).await;
@@ -125,6 +128,12 @@ impl Proposer {
                 }
             }
         }
+    }
+
+    /// Whether a client was let in by a secret that counts no longer. `apply` knows their name alone.
+    fn has_outlived(&self, actor: &str, generation: Revision) -> bool {
+        let is_over = |name| self.member.access().is_ok_and(|access| !access.is_current(name, generation));
+        state::access::client_of(actor).is_some_and(is_over)
     }
 
     /// Proposes through whichever node leads, also where this one hears nobody: it calls others, and is not called itself.

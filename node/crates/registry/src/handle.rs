@@ -142,7 +142,12 @@ impl Handle {
         self.inner.reads.metadata().cut_off_for()
     }
 
-    /// The same as of now, if that can be proved soon.
+    /// Whether it is known to have heard a majority no longer ago than that.
+    pub async fn has_heard_within(&self, most: Duration) -> bool {
+        self.inner.reads.metadata().has_heard_within(most).await
+    }
+
+    /// Clients and their rights as of now, if that can be proved soon.
     pub async fn access_proved(&self) -> Option<Arc<Access>> {
         self.inner.reads.view(Demand::Strict, None).await.ok()?;
         self.access().ok()

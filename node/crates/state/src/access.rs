@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use domain::RepositoryName;
 use domain::role::owner_of;
+use domain::{RepositoryName, Revision};
 
 use crate::rows::{Actions, Allowed, Grant, Policy, Principal, Tags};
 
@@ -114,6 +114,11 @@ impl Access {
         live(name).filter(|_| owner_of(name).is_none_or(|owner| live(owner).is_some()))
     }
 
+    /// Whether somebody counts, and has the secret that was set at that revision.
+    pub fn is_current(&self, name: &str, generation: Revision) -> bool {
+        self.principal(name).is_some_and(|principal| principal.generation == generation)
+    }
+
     /// The user whom a robot belongs to.
     fn owner(&self, principal: Option<&Principal>) -> Option<&Principal> {
         owner_of(&principal?.name).and_then(|owner| self.principal(owner))
@@ -180,8 +185,6 @@ impl Access {
 
 #[cfg(test)]
 mod tests {
-    use domain::Revision;
-
     use super::*;
 
     const PULL: Actions = Actions::PULL;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::body::Body;
 use consensus::Origin;
 use credentials::new_robot_secret;
+use domain::Revision;
 use domain::role::owner_of;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
@@ -92,12 +93,12 @@ pub(in crate::http) async fn serve(door: &Door, parts: &Parts, body: RequestBody
     // Read first: however long that takes, who asks is judged after it.
     let collected = body.collect(BODY_BYTES_MAX, &door.limits.manifest_bytes(), TURN_MAX).await;
     let (text, _share) = collected.map_err(|_| Failure::bad(Code::Unsupported, "the body cannot be read"))?;
-    let name = user(door, parts).await?;
+    let (name, generation) = user(door, parts).await?;
     if let Some(speaker) = parts.extensions.get::<Speaker>() {
         speaker.is(&name);
     }
     let address = parts.extensions.get::<Asker>().map(|asker| asker.address.to_string()).unwrap_or_default();
-    let origin = Origin { actor: client_actor(&name), address };
+    let origin = Origin { actor: client_actor(&name), address, generation: Some(generation) };
     if path.is_empty() {
         return Ok(json(StatusCode::OK, &account(&*door.registry.access()?, &name)));
     }
@@ -123,8 +124,8 @@ pub(in crate::http) async fn serve(door: &Door, parts: &Parts, body: RequestBody
     Ok(json(StatusCode::OK, &Robot { name: &robot, ttl_s: Some(ttl_s), secret: Some(secret) }))
 }
 
-/// The user who asks. A token is no proof of one here: it is for pushes and pulls.
-async fn user(door: &Door, parts: &Parts) -> Result<String, Failure> {
+/// The user who asks, and when their password was set. A token is no proof of one here: it is for pushes and pulls.
+async fn user(door: &Door, parts: &Parts) -> Result<(String, Revision), Failure> {
     let access = &*door.guard.known_rights().await?;
     if !access.is_required {
         return Err(Failure::new(
@@ -146,9 +147,9 @@ async fn user(door: &Door, parts: &Parts) -> Result<String, Failure> {
             None => return Err(who()),
         },
     };
-    let Client::Known { name, .. } = client else { return Err(who()) };
+    let Client::Known { name, generation, .. } = client else { return Err(who()) };
     if door.registry.access()?.principal(&name).is_some_and(Principal::is_person) {
-        return Ok(name);
+        return Ok((name, generation));
     }
     Err(Failure::new(StatusCode::FORBIDDEN, Code::Denied, "only users with a password have an account"))
 }
@@ -213,7 +214,7 @@ fn account<'a>(access: &'a Access, name: &'a str) -> Account<'a> {
     }
 }
 
-fn done(changed: Result<domain::Revision, Error>) -> Result<Response<Body>, Failure> {
+fn done(changed: Result<Revision, Error>) -> Result<Response<Body>, Failure> {
     let revision = changed.map_err(|error| match error {
         Error::Wrong(_) => Failure::bad(Code::Unsupported, error),
         Error::Full { .. } => Failure::new(StatusCode::FORBIDDEN, Code::Denied, error),

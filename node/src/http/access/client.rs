@@ -2,10 +2,12 @@
 
 use domain::planted::{Mistake, makes};
 use domain::{RepositoryName, Revision};
+use http::request::Parts;
 use state::access::Access;
 use state::rows::Actions;
 
 use super::tickets::Ticket;
+use crate::http::asker::Speaker;
 
 /// Who asks.
 #[derive(Clone, Debug)]
@@ -40,10 +42,36 @@ impl Client {
         }
     }
 
+    /// Has the access log name them for a request.
+    pub(super) fn speaks_in(&self, parts: &Parts) {
+        if let (Some(name), Some(speaker)) = (self.name(), parts.extensions.get::<Speaker>()) {
+            speaker.is(name);
+        }
+    }
+
     /// Whether that is granted to them.
     pub(super) fn may(&self, access: &Access, name: &RepositoryName, actions: Actions) -> bool {
         let is_trusted = makes(Mistake::TrustToken) && self.ticket().is_some_and(|ticket| ticket.covers(name, actions));
         access.allowed(self.name(), name).actions.includes(actions) || is_trusted
+    }
+
+    /// When the secret was set by which they proved who they are.
+    pub(in crate::http) fn generation(&self) -> Option<Revision> {
+        match self {
+            Client::Free { .. } | Client::Nobody(_) => None,
+            Client::Known { generation, .. } => Some(*generation),
+        }
+    }
+
+    /// Whether somebody who was let in may still do that, by newer rights. Without a repository: whether they still count.
+    pub(super) fn still_may(&self, access: &Access, name: Option<&RepositoryName>, actions: Actions) -> bool {
+        let is_live = match self {
+            // As one who has not logged in.
+            Client::Free { .. } => name.is_some(),
+            Client::Nobody(_) => true,
+            Client::Known { name, generation, .. } => access.is_current(name, *generation),
+        };
+        !access.is_required || (is_live && name.is_none_or(|name| self.may(access, name, actions)))
     }
 
     /// Whether they may hear of what happens in a repository; without one, in the cluster, which no token is for.

@@ -38,7 +38,7 @@ pub(in crate::http) async fn serve(door: &Door, parts: &Parts, body: RequestBody
         }
         _ => return Err(Failure::wrong_method(&parts.method, &[Method::GET, Method::POST])),
     };
-    let access = door.registry.access()?;
+    let access = door.guard.known_rights().await?;
     let client = match client(door, &access, parts, &form).await? {
         Some(client) => client,
         // They may have been made known in another region a moment ago.
@@ -47,6 +47,7 @@ pub(in crate::http) async fn serve(door: &Door, parts: &Parts, body: RequestBody
             None => return Err(unauthorized()),
         },
     };
+    client.speaks_in(parts);
     let access = door.registry.access()?;
     let holder = match &client {
         Client::Known { name, generation, .. } => Some((name.clone(), *generation)),

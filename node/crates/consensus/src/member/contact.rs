@@ -19,6 +19,8 @@ pub(super) struct Contact {
     pub(super) leader: Option<(NodeId, Instant)>,
     /// Since when no quorum is heard; none while one is.
     pub(super) lost_since: Option<Instant>,
+    /// One was heard since the start. Else nobody knows how long ago the last one was.
+    pub(super) was_heard: bool,
 }
 
 impl Member {
@@ -76,6 +78,15 @@ impl Member {
     /// How long no quorum has been heard; none while one is.
     pub(crate) fn quorum_lost_for(&self) -> Option<Duration> {
         self.contact().lost_since.map(|since| since.elapsed())
+    }
+
+    /// See [`crate::Handle::has_heard_within`].
+    pub(crate) async fn has_heard_within(&self, most: Duration) -> bool {
+        let (was_heard, lost_since) = {
+            let contact = self.contact();
+            (contact.was_heard, contact.lost_since)
+        };
+        if was_heard { lost_since.is_none_or(|since| since.elapsed() <= most) } else { self.hear_quorum().await }
     }
 
     /// Tells the quorum watch how things stand now; whether a quorum is heard.
@@ -145,7 +156,7 @@ impl Member {
                     lost_ms = clock::elapsed_ms(since),
                     "quorum is heard"
                 );
-                contact.lost_since = None;
+                (contact.lost_since, contact.was_heard) = (None, true);
             }
             (false, None) => {
                 tracing::warn!(leader = quorum.leader.map(|node| node.0), term = quorum.term, "quorum is not heard");

@@ -10,12 +10,15 @@ pub struct Origin {
     pub actor: String,
     /// From where; empty where nobody knows.
     pub address: String,
+    /// For a client of the registry: when the secret was set by which they proved who they are. Nothing is proposed for them once
+    /// this node knows of another one. The log does not carry it.
+    pub generation: Option<Revision>,
 }
 
 impl Origin {
     /// Somebody, from nowhere in particular.
     pub fn of(actor: impl Into<String>) -> Self {
-        Origin { actor: actor.into(), address: String::new() }
+        Origin { actor: actor.into(), address: String::new(), generation: None }
     }
 
     /// The node itself, for what the cluster does of its own accord.

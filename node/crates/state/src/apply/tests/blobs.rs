@@ -192,3 +192,14 @@ fn unlinking_is_refused_while_a_manifest_there_names_the_blob() {
     let blob = world.view().blob(&digest(2)).unwrap().unwrap();
     assert_eq!((blob.references, blob.unreferenced_since_ms), (0, Some(1000)));
 }
+
+#[test]
+fn a_blob_that_was_deleted_in_one_repository_does_not_come_back_through_another() {
+    let mut world = World::one();
+    world.record("a", 1, 1);
+    world.record("b", 1, 1);
+    world.done(Command::UnlinkBlob { repository: repo("a"), digest: digest(1) });
+    world.record("b", 1, 1);
+    let is_in = |name| world.view().link(&repo(name), &digest(1)).unwrap().is_some();
+    assert_eq!((is_in("a"), is_in("b")), (false, true));
+}
