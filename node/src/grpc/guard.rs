@@ -19,8 +19,9 @@ use super::refusal::refuse;
 use super::roles::{Needs, may, needs};
 use crate::assemble::House;
 
-/// How often it is looked whether somebody with an open connection is out, also where no row says so.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// How often it is looked whether somebody with an open connection is out, also where no row says so: a node that was taken out counts until
+/// Raft has let go of it, and a login ends with its time.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Name of whoever runs the node, as the history of the cluster has it.
 const NEAR: &str = "local";
 
