@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+mod birth;
 pub(crate) mod cert;
 mod checks;
 pub(crate) mod dns;
@@ -14,24 +15,25 @@ mod values;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use domain::{Durability, Place, RegionName, RepositoryName, Tag, Token};
+use domain::{Durability, RegionName, RepositoryName, Tag};
 
 use crate::bench::args::Bench;
 pub(crate) use access::{
-    AccessExplain, AccessSwitch, AccessVerb, CanI, GrantRevoke, GrantSet, PrincipalRemove, Rights, RobotSecret,
-    RobotVerb, UserAdd, UserGroups, UserPasswd, UserVerb,
+    AccessExplain, AccessSwitch, AccessVerb, CanI, GrantRevoke, GrantSet, GroupMember, GroupVerb, PrincipalRemove,
+    Rights, RobotSecret, RobotVerb, UserAdd, UserGroups, UserPasswd, UserVerb,
 };
 pub(crate) use audit::Audit;
+pub(crate) use birth::{Init, Join};
 pub(crate) use checks::{Backup, Certificate, Recover, SyncNode, Verify};
 pub(crate) use dns::DnsVerb;
 pub(crate) use places::{Condition, Cordon, Image, ImageStatus, ImageVerb, PolicyExplain, Wait};
 pub(crate) use policy::{GcPreview, GcReport, GcVerb, PolicySet, PolicyShow, PolicyVerb, Quota, Retention, Sparse};
 pub(crate) use trust::{
-    By, Login, OperatorAppoint, OperatorInvite, OperatorRemove, OperatorVerb, TokenCreate, TokenRevoke, TokenVerb,
-    TrustList,
+    By, Login, OperatorAppoint, OperatorInvite, OperatorRemove, OperatorVerb, RecoverAdmin, TokenCreate, TokenRevoke,
+    TokenVerb, TrustList,
 };
 pub(crate) use values::bytes;
-use values::{durability, host_port, place, region_name, repository, tag};
+use values::{durability, host_port, region_name, repository, tag};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -107,18 +109,26 @@ pub(crate) enum Verb {
     /// CI systems and other programs that push and pull
     #[command(subcommand)]
     Robot(RobotVerb),
+    /// Users and robots that are granted something together
+    #[command(subcommand)]
+    Group(GroupVerb),
     /// Let a user, a robot, a group or everybody pull, push or delete
     Grant(GrantSet),
     /// Take back what was granted
     Revoke(GrantRevoke),
     /// Ask whether somebody may do something in a repository
     CanI(CanI),
-    /// Replace the secrets of the cluster, which somebody outside may know: its authority, its key, and what signs tokens
+    /// Show what somebody may do in a repository, and why
+    Explain(AccessExplain),
+    /// Replace the secrets that all nodes share: the authority, the cluster's key, and what signs tokens
+    #[command(after_help = trust::ROTATE_KEYS)]
     RotateKeys(AccessSwitch),
     /// Show as whom you operate a cluster
     Whoami(TrustList),
     /// Become an operator of a cluster, by a token that was given to you
     Login(Login),
+    /// Become an owner again when all keys are lost, on the machine of any node
+    RecoverAdmin(RecoverAdmin),
     /// Make a certificate for the registry's door that vouches for itself, to begin with
     Certificate(Certificate),
     /// Who did what: pushes, deletions, grants, and all that operators change
@@ -235,77 +245,6 @@ pub(crate) struct Dev {
     /// Port of the first peer door; the others follow
     #[arg(long, value_name = "PORT", default_value_t = 7001, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     pub(crate) peer_port: u16,
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Example:
-  cluster-cli init --region paris --durability majority
-
-Run it on the machine of the node. Whoever does owns the cluster from then on, with the key in ~/.config/longshore. Safe to repeat
-after a crash. A node that is a member already is left alone (exit code 4).")]
-pub(crate) struct Init {
-    /// Peer door of the node
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7001", value_parser = host_port)]
-    pub(crate) node: String,
-    /// Name of its region
-    #[arg(long, value_name = "NAME", value_parser = region_name)]
-    pub(crate) region: RegionName,
-    /// Where the region stands, in degrees. Default: region.place of the node's configuration
-    #[arg(long, value_name = "LAT,LON", value_parser = place, allow_hyphen_values = true)]
-    pub(crate) place: Option<Place>,
-    /// In how many regions a push is durable before it is acknowledged: local, majority, all or a number
-    #[arg(long, value_name = "HOW", default_value = "majority", value_parser = durability)]
-    pub(crate) durability: Durability,
-    /// Name of the first operator
-    #[arg(long, value_name = "NAME", env = "USER", default_value = "owner")]
-    pub(crate) operator: String,
-    /// Let everybody do everything in the registry, without a login
-    #[arg(long)]
-    pub(crate) open: bool,
-    #[command(flatten)]
-    pub(crate) output: Output,
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Examples:
-  cluster-cli join 10.1.0.4:7000 --region tokyo --token lsj1-…
-  cluster-cli join 10.1.0.4:7000 --region tokyo --token lsj1-… --replace 3   node 3 lost its disk
-  cluster-cli join 10.1.0.4:7000 --attach --region tokyo                     look at a join again
-
-Run it on the machine of the new node, with a token that `cluster-cli token create --join` gave. Safe to repeat after a crash. Ctrl-C leaves the view; the join goes on.")]
-pub(crate) struct Join {
-    /// Peer door of any member
-    #[arg(value_name = "MEMBER", value_parser = host_port)]
-    pub(crate) member: String,
-    /// Peer door of the new node
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7001", value_parser = host_port)]
-    pub(crate) node: String,
-    /// Name of its region
-    #[arg(long, value_name = "NAME", value_parser = region_name)]
-    pub(crate) region: RegionName,
-    /// What lets it join; needed unless the cluster has no certificates
-    #[arg(long, value_name = "TOKEN", env = "LONGSHORE_TOKEN", hide_env_values = true, value_parser = trust::join_token)]
-    pub(crate) token: Option<Token>,
-    /// Where the region stands, in degrees. Default: region.place of the node's configuration
-    #[arg(long, value_name = "LAT,LON", value_parser = place, allow_hyphen_values = true)]
-    pub(crate) place: Option<Place>,
-    /// Id of the node of that region which this one replaces; its store counts as lost
-    #[arg(long, value_name = "NODE", conflicts_with = "attach")]
-    pub(crate) replace: Option<u64>,
-    /// Replace the node though it is up
-    #[arg(long, requires = "replace")]
-    pub(crate) yes: bool,
-    /// The new region votes and keeps no blobs: a third voice for two regions
-    #[arg(long, conflicts_with_all = ["replace", "attach"])]
-    pub(crate) witness: bool,
-    /// Return as soon as the node is a member, without waiting for its region to be ready
-    #[arg(long)]
-    pub(crate) no_wait: bool,
-    /// Only watch a join that was begun before
-    #[arg(long, conflicts_with = "no_wait")]
-    pub(crate) attach: bool,
 }
 
 #[derive(Args, Clone, Debug)]

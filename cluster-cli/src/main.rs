@@ -20,8 +20,8 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use crate::args::{
-    AccessVerb, Arguments, GcVerb, ImageVerb, NodeVerb, OperatorVerb, PolicyVerb, RobotVerb, TagsVerb, TokenVerb,
-    UploadsVerb, UserVerb, Verb,
+    AccessVerb, Arguments, GcVerb, GroupVerb, ImageVerb, NodeVerb, OperatorVerb, PolicyVerb, RobotVerb, TagsVerb,
+    TokenVerb, UploadsVerb, UserVerb, Verb,
 };
 use crate::failure::{Exit, Failure};
 
@@ -62,21 +62,16 @@ async fn run(verb: Verb) -> Result<(), Failure> {
         Verb::Operator(OperatorVerb::Appoint(options)) => verbs::trust::appoint_operator(options).await,
         Verb::Operator(OperatorVerb::List(options)) => verbs::trust::list_operators(options).await,
         Verb::Operator(OperatorVerb::Remove(options)) => verbs::trust::remove_operator(options).await,
-        Verb::Access(verb) => match verb {
-            AccessVerb::Show(options) => verbs::access::show(options).await,
-            AccessVerb::Explain(options) => verbs::access::explain(options).await,
-            AccessVerb::RequireLogin(options) => verbs::access::require_login(options, true).await,
-            AccessVerb::Open(options) => verbs::access::require_login(options, false).await,
-        },
-        Verb::User(verb) => match verb {
-            UserVerb::Add(options) => verbs::access::add_user(options).await,
-            UserVerb::Passwd(options) => verbs::access::set_password(options).await,
-            UserVerb::Groups(options) => verbs::access::set_groups(options).await,
-            UserVerb::Remove(options) => verbs::access::remove(options).await,
-        },
+        Verb::Access(verb) => access(verb).await,
+        Verb::User(verb) => user(verb).await,
         Verb::Robot(RobotVerb::Create(options)) => verbs::access::give_secret(options, true).await,
         Verb::Robot(RobotVerb::Renew(options)) => verbs::access::give_secret(options, false).await,
         Verb::Robot(RobotVerb::Remove(options)) => verbs::access::remove(options).await,
+        Verb::Group(GroupVerb::List(options)) => verbs::access::list_groups(options).await,
+        Verb::Group(GroupVerb::Add(options)) => verbs::access::set_member(options, true).await,
+        Verb::Group(GroupVerb::Remove(options)) => verbs::access::set_member(options, false).await,
+        Verb::Explain(options) => verbs::access::explain(options).await,
+        Verb::RecoverAdmin(options) => verbs::trust::recover_admin(options).await,
         Verb::Grant(options) => verbs::access::grant(options).await,
         Verb::Revoke(options) => verbs::access::revoke(options).await,
         Verb::CanI(options) => verbs::access::can_i(options).await,
@@ -114,5 +109,23 @@ async fn run(verb: Verb) -> Result<(), Failure> {
         Verb::Verify(options) => verbs::verify::verify(options).await,
         Verb::TransferLeader(options) => verbs::leader::transfer(options).await,
         Verb::Bench(bench) => bench::run(bench).await,
+    }
+}
+
+async fn access(verb: AccessVerb) -> Result<(), Failure> {
+    match verb {
+        AccessVerb::Show(options) => verbs::access::show(options).await,
+        AccessVerb::Explain(options) => verbs::access::explain(options).await,
+        AccessVerb::RequireLogin(options) => verbs::access::require_login(options, true).await,
+        AccessVerb::Open(options) => verbs::access::require_login(options, false).await,
+    }
+}
+
+async fn user(verb: UserVerb) -> Result<(), Failure> {
+    match verb {
+        UserVerb::Add(options) => verbs::access::add_user(options).await,
+        UserVerb::Passwd(options) => verbs::access::set_password(options).await,
+        UserVerb::Groups(options) => verbs::access::set_groups(options).await,
+        UserVerb::Remove(options) => verbs::access::remove(options).await,
     }
 }

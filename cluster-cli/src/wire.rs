@@ -114,7 +114,7 @@ pub(crate) fn node_from_wire(answer: NodeStatusResponse) -> Node {
         profile, leader, is_leader, quorum_heard, term, applied, committed, format_level, state_hash,
         state_hash_index, store_open, disk_total_bytes, disk_free_bytes, disk_reserve_bytes, fetches,
         fetched_bytes, fetched_blobs, fetch_failures, copies_damaged, fetch_bytes_per_second,
-        confirm_loss, scrub, last_log_term, last_log_index, impaired, links, remarks,
+        confirm_loss, scrub, last_log_term, last_log_index, impaired, links, remarks, quorum_lost_ms, keys_in_clear,
     } = answer;
     let link = |WireLink { node, round_trip_us, bytes_per_second, bytes }| Link {
         node,
@@ -129,7 +129,7 @@ pub(crate) fn node_from_wire(answer: NodeStatusResponse) -> Node {
         state_hash: domain::digest::encode_hex(&state_hash), state_hash_index, store_open, disk_total_bytes,
         disk_free_bytes, disk_reserve_bytes, fetches, fetched_bytes, fetched_blobs, fetch_failures, copies_damaged,
         fetch_bytes_per_second, confirm_loss, scrub: scrub_from_wire(scrub.unwrap_or_default()), last_log_term,
-        last_log_index, impaired, links: links.into_iter().map(link).collect(), remarks,
+        last_log_index, impaired, links: links.into_iter().map(link).collect(), remarks, quorum_lost_ms, keys_in_clear,
     };
     node
 }

@@ -140,6 +140,11 @@ impl House {
         self.keys.get()
     }
 
+    /// Whether its keys are sealed on its disk.
+    pub fn seals_keys(&self) -> bool {
+        self.seals.are_set()
+    }
+
     /// The socket by which whoever runs the node operates it and its cluster.
     pub fn socket(&self) -> PathBuf {
         let config = self.config();

@@ -131,6 +131,28 @@ pub(crate) struct PrincipalRemove {
 }
 
 #[derive(Debug, Subcommand)]
+pub(crate) enum GroupVerb {
+    /// Show the groups, and who belongs to them
+    List(TrustList),
+    /// Put a user or a robot into a group; a group is there while somebody belongs to it
+    Add(GroupMember),
+    /// Take a user or a robot out of a group
+    Remove(GroupMember),
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct GroupMember {
+    /// The group, without the @ that grants write before it
+    #[arg(value_name = "GROUP")]
+    pub(crate) group: String,
+    /// The user or the robot
+    #[arg(value_name = "NAME")]
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) endpoints: EndpointList,
+}
+
+#[derive(Debug, Subcommand)]
 pub(crate) enum RobotVerb {
     /// Add a robot, such as a CI system, and print its secret
     Create(RobotSecret),

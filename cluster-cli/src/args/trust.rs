@@ -1,5 +1,7 @@
 //! Tokens, operators and logging in.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 use domain::token::Pass;
 use domain::{RegionName, Role, Token, TokenKind};
@@ -7,6 +9,13 @@ use domain::{RegionName, Role, Token, TokenKind};
 use super::access::claim;
 use super::values::{duration_ms, host_port, region_name};
 use super::{EndpointList, Output};
+
+pub(super) const ROTATE_KEYS: &str = "\
+Each node keeps its own key. So this does not shut out somebody who has a copy of a node's file `keys`: they count as that node, and are
+given the new secrets too. Replace that node, which replaces these secrets as well:
+
+  cluster-cli token create --join --region tokyo
+  cluster-cli join 10.1.0.4:7000 --region tokyo --token lsj1-… --replace 3";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenVerb {
@@ -62,6 +71,7 @@ pub(crate) struct TokenRevoke {
 #[derive(Debug, Subcommand)]
 pub(crate) enum OperatorVerb {
     /// Let somebody operate the cluster
+    #[command(visible_alias = "create")]
     Invite(OperatorInvite),
     /// Let somebody operate the cluster whenever your identity provider says who they are
     Appoint(OperatorAppoint),
@@ -141,7 +151,6 @@ pub(crate) struct OperatorRemove {
 Examples:
   cluster-cli login 10.1.0.4:7000 lso1-…
   cluster-cli login 10.1.0.4:7000                                   again, where your identity provider lets you in
-  cluster-cli operator invite ada --role own --endpoint unix:/var/lib/longshore/admin.sock   whoever lost all keys
 
 The key stays on this machine, in ~/.config/longshore (or LONGSHORE_HOME); the cluster learns its public half.")]
 pub(crate) struct Login {
@@ -151,6 +160,25 @@ pub(crate) struct Login {
     /// What `operator invite` or `operator appoint` printed. Default: how you logged in before
     #[arg(value_name = "TOKEN", value_parser = login_token)]
     pub(crate) token: Option<By>,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  sudo cluster-cli recover-admin ada --socket /var/lib/longshore/admin.sock
+  cluster-cli login 10.1.0.4:7000 lso1-…                            what ada runs then, on her own machine
+
+The socket obeys the user whom the node runs as, and root. `cluster-cli audit` shows it as an invitation by `local`. Keys that were lost
+count on: if somebody may find them, run `cluster-cli operator remove NAME` at the same socket first.")]
+pub(crate) struct RecoverAdmin {
+    /// Name of the new owner: letters, digits and . _ - @
+    #[arg(value_name = "NAME")]
+    pub(crate) name: String,
+    /// The node's socket: `admin.sock` in its data directory, unless `peer.socket` names another
+    #[arg(long, value_name = "FILE")]
+    pub(crate) socket: PathBuf,
     #[command(flatten)]
     pub(crate) output: Output,
 }

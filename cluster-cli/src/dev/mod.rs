@@ -148,6 +148,7 @@ impl Session {
                 .as_ref()
                 .and_then(|path| path.file_name())
                 .map(|file| format!("{}/{}", self.shown_data(), file.display())),
+            certificate: format!("{}/{}", self.shown_data(), certificate::CERTIFICATE),
             look: format!("cluster-cli status --watch{endpoints}"),
             logs: format!("{}/*/node.log", self.shown_data()),
         }

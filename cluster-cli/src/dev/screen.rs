@@ -26,6 +26,8 @@ pub(crate) struct Frame {
     pub(crate) last_registry: String,
     /// File of the secret to log in with; none where nobody has to.
     pub(crate) login: Option<String>,
+    /// File of the certificate that the registries show.
+    pub(crate) certificate: String,
     pub(crate) look: String,
     pub(crate) logs: String,
 }
@@ -74,7 +76,7 @@ pub(crate) fn table(lines: &[Line], cluster: Option<&Cluster>, colour: bool) -> 
 
 /// What to try, once everything is ready.
 pub(crate) fn hints(frame: &Frame, leader: Option<u32>) -> String {
-    let Frame { first_registry: first, last_registry: last, login, look, logs } = frame;
+    let Frame { first_registry: first, last_registry: last, login, certificate, look, logs } = frame;
     let mut text = String::new();
     if let Some(file) = login {
         text.push_str("Log in, once:\n");
@@ -85,6 +87,8 @@ pub(crate) fn hints(frame: &Frame, leader: Option<u32>) -> String {
     text.push_str(&format!(
         "Push to one region, pull from another:\n  docker tag alpine {first}/alpine && docker push {first}/alpine\n  docker pull {last}/alpine\n"
     ));
+    let user = login.as_ref().map(|file| format!(" -u \"{NAME}:$(cat {file})\"")).unwrap_or_default();
+    text.push_str(&format!("  curl --cacert {certificate}{user} https://{last}/v2/_catalog\n"));
     if let Some(pid) = leader {
         text.push_str(&format!("Break it:   kill -9 {pid}      then push again\n"));
     }
@@ -217,6 +221,7 @@ mod tests {
             first_registry: "127.0.0.1:5001".to_owned(),
             last_registry: "127.0.0.1:5003".to_owned(),
             login: Some("longshore-dev/login".to_owned()),
+            certificate: "longshore-dev/registry.crt".to_owned(),
             look: "cluster-cli status --watch".to_owned(),
             logs: "longshore-dev/*/node.log".to_owned(),
         }
@@ -240,6 +245,7 @@ Log in, once:
 Push to one region, pull from another:
   docker tag alpine 127.0.0.1:5001/alpine && docker push 127.0.0.1:5001/alpine
   docker pull 127.0.0.1:5003/alpine
+  curl --cacert longshore-dev/registry.crt -u \"dev:$(cat longshore-dev/login)\" https://127.0.0.1:5003/v2/_catalog
 Break it:   kill -9 41207      then push again
 Look:       cluster-cli status --watch
 Logs:       longshore-dev/*/node.log

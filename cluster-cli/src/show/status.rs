@@ -197,6 +197,10 @@ pub(crate) fn remarks(cluster: &Cluster) -> Vec<String> {
     let mut remarks = troubles(cluster);
     remarks.extend(alone(cluster));
     for node in cluster.regions.iter().filter_map(Region::node) {
+        if let Some(lost) = node.quorum_lost_ms.map(units::duration_ms) {
+            let rights = format!("it goes by the rights of revision {}", units::thousands(node.applied));
+            remarks.push(format!("{}: it has heard no majority for at least {lost}; {rights}", node.region));
+        }
         remarks.extend(node.remarks.iter().map(|remark| format!("{}: {remark}", node.region)));
     }
     remarks.extend(shared(cluster));

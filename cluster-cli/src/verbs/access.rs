@@ -1,4 +1,4 @@
-//! `access`, `user`, `robot`, `grant` and `revoke`.
+//! `access`, `user`, `robot`, `group`, `grant` and `revoke`.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Read as _};
@@ -7,8 +7,8 @@ use credentials::{Federation, hash_password, new_robot_secret};
 use serde::Serialize;
 
 use crate::args::{
-    AccessExplain, AccessSwitch, CanI, GrantRevoke, GrantSet, PrincipalRemove, Rights, RobotSecret, TrustList, UserAdd,
-    UserGroups, UserPasswd,
+    AccessExplain, AccessSwitch, CanI, GrantRevoke, GrantSet, GroupMember, PrincipalRemove, Rights, RobotSecret,
+    TrustList, UserAdd, UserGroups, UserPasswd,
 };
 use crate::failure::{Exit, Failure};
 use crate::network::{Access, Endpoints, Granted, KnownClient, PrincipalChange};
@@ -221,6 +221,41 @@ pub(crate) async fn set_groups(options: UserGroups) -> Result<(), Failure> {
     let (revision, _) = Endpoints::new(endpoints.endpoints).set_principal(&name, change).await?;
     say!("{name} belongs to {shown} as of revision {}", units::thousands(revision));
     Ok(())
+}
+
+pub(crate) async fn list_groups(options: TrustList) -> Result<(), Failure> {
+    let TrustList { endpoints, output } = options;
+    let access = Endpoints::new(endpoints.endpoints).access(None).await?;
+    let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for known in &access.principals {
+        known.groups.iter().for_each(|group| groups.entry(group).or_default().push(&known.name));
+    }
+    if output.json {
+        return print_json(&groups);
+    }
+    if groups.is_empty() {
+        say!("nobody belongs to a group");
+        return Ok(());
+    }
+    let rows: Vec<_> = groups.into_iter().map(|(group, names)| vec![group.into(), names.join(" ").into()]).collect();
+    say_part!("{}", table::render(&["GROUP", "MEMBERS"], &rows, show::colour()));
+    Ok(())
+}
+
+/// Reads somebody's groups, and sets them with this one or without it.
+pub(crate) async fn set_member(options: GroupMember, belongs: bool) -> Result<(), Failure> {
+    let GroupMember { group, name, endpoints } = options;
+    let access = Endpoints::new(endpoints.endpoints.clone()).access(None).await?;
+    let next = "run `cluster-cli access show` to see who there is";
+    let Some(KnownClient { mut groups, .. }) = access.principals.into_iter().find(|known| known.name == name) else {
+        return Err(Failure::new(Exit::Usage, format!("there is no user and no robot `{name}`"), next));
+    };
+    if !belongs && !groups.contains(&group) {
+        return Err(Failure::new(Exit::Usage, format!("{name} does not belong to `{group}`"), next));
+    }
+    groups.retain(|other| *other != group);
+    groups.extend(belongs.then_some(group));
+    set_groups(UserGroups { name, groups, endpoints }).await
 }
 
 pub(crate) async fn remove(options: PrincipalRemove) -> Result<(), Failure> {

@@ -21,6 +21,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 pub(crate) async fn init(options: Init) -> Result<(), Failure> {
     let Init { node, region, place, durability, operator, open, output } = options;
     let born = network::init(&node, region.as_str(), place, durability, &operator, !open).await?;
+    warn_of_clear_keys(&born);
     if output.json {
         return print_json(&born);
     }
@@ -35,6 +36,13 @@ pub(crate) async fn init(options: Init) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+fn warn_of_clear_keys(born: &Node) {
+    if born.keys_in_clear {
+        eprintln!("warning: the keys of this node lie in clear on its disk: whoever copies it controls the cluster");
+        eprintln!("         peer.seal_key_file or peer.seal_key_command seals them, from the node's next start on");
+    }
 }
 
 pub(crate) async fn join(options: Join) -> Result<(), Failure> {
@@ -56,6 +64,7 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
             members = Endpoints::new(vec![format!("unix:{socket}")]).quiet();
         }
         announce(&new, &members).await;
+        warn_of_clear_keys(&new);
         born = Some(new.node);
         if no_wait {
             return Ok(());

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use credentials::Federation;
-use domain::KeyId;
 use domain::token::Pass;
+use domain::{KeyId, Role};
 use serde::Serialize;
 
 use crate::args::{
-    AccessSwitch, By, Login, OperatorAppoint, OperatorInvite, OperatorRemove, TokenCreate, TokenRevoke, TrustList,
+    AccessSwitch, By, EndpointList, Login, OperatorAppoint, OperatorInvite, OperatorRemove, RecoverAdmin, TokenCreate,
+    TokenRevoke, TrustList,
 };
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, explain};
 use crate::keys::Home;
 use crate::network::{
     Appointed, Endpoints, Enrolled, KnownKey, Open, Trusted, log_in, log_in_again, log_in_by_issuer, new_secret,
@@ -88,6 +89,17 @@ pub(crate) async fn invite_operator(options: OperatorInvite) -> Result<(), Failu
     eprintln!("{name} logs in with it, once, within {}", units::duration_ms(ttl));
     eprintln!("next, on their machine: cluster-cli login NODE TOKEN");
     Ok(())
+}
+
+pub(crate) async fn recover_admin(options: RecoverAdmin) -> Result<(), Failure> {
+    const TTL_MS: u64 = 60 * 60 * 1000;
+    let RecoverAdmin { name, socket, output } = options;
+    let socket = socket.canonicalize().map_err(|error| {
+        let what = format!("{} cannot be used: {}", socket.display(), explain(&error));
+        Failure::new(Exit::Usage, what, "run it on the machine of a node that runs, as its user or as root")
+    })?;
+    let endpoints = EndpointList { endpoints: vec![format!("unix:{}", socket.display())] };
+    invite_operator(OperatorInvite { name, role: Role::Own, ttl: TTL_MS, endpoints, output }).await
 }
 
 /// How somebody who was appointed logs in, as scripts read it.
@@ -226,6 +238,7 @@ pub(crate) async fn rotate_keys(options: AccessSwitch) -> Result<(), Failure> {
     eprintln!(
         "tokens for joining that were not used yet end with that, and clients of the registry get other tokens unasked"
     );
+    eprintln!("each node keeps its own key: if a copy of its file `keys` is lost, replace that node (join --replace)");
     Ok(())
 }
 

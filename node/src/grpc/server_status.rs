@@ -44,6 +44,7 @@ pub(super) fn node(house: &House) -> NodeStatusResponse {
         registry_url: house.config().public_url(),
         peer_address: house.config().peer_address(),
         insecure: house.config().peer.insecure && house.keys().is_none(),
+        keys_in_clear: house.keys().is_some() && !house.seals_keys(),
         profile: house.profile_name().to_owned(),
         store_open: facts.store_open,
         impaired: facts.impaired(),
@@ -71,6 +72,8 @@ fn fill_metadata(status: &mut NodeStatusResponse, rooms: &Rooms) {
     status.leader = quorum.leader.map_or(0, |node| node.0);
     status.is_leader = quorum.is_leader;
     status.quorum_heard = quorum.heard;
+    let lost = rooms.metadata.cut_off_for().filter(|_| !quorum.heard);
+    status.quorum_lost_ms = lost.map(|lost| u64::try_from(lost.as_millis()).unwrap_or(u64::MAX));
     status.term = quorum.term;
     status.applied = quorum.applied.0;
     status.committed = quorum.committed.0;

@@ -112,13 +112,27 @@ fn ports() -> (u16, u16) {
     (consecutive_ports(3), consecutive_ports(3))
 }
 
+/// Encrypted, with a certificate that is verified, and logged in.
+fn the_line_for_curl_works_as_printed(said: &str) {
+    let line = said.lines().find(|line| line.starts_with("  curl --cacert ")).expect("a line for curl");
+    assert!(line.contains(" https://"), "{line}");
+    let ran = std::process::Command::new("sh").args(["-c", line]).env("no_proxy", "*").output().expect("a shell");
+    if ran.status.code() == Some(127) {
+        return tests::skip::skipped("the line that dev prints for curl: curl is not installed");
+    }
+    let listed = String::from_utf8_lossy(&ran.stdout);
+    assert_eq!(listed, r#"{"repositories":["team/app"]}"#, "{}", String::from_utf8_lossy(&ran.stderr));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dev_starts_three_regions_stops_cleanly_and_continues() {
     let seed = scale::seed("dev");
     let directory = tempfile::tempdir().expect("a temporary directory");
     let ports = ports();
     let image = Image::new(seed, &[100_000]);
+    let began = tokio::time::Instant::now();
     let mut dev = Dev::start(directory.path(), ports).await;
+    println!("dev was ready after {} ms", began.elapsed().as_millis());
     dev.region(0).push_image("team/app", "v1", &image).await.expect("pushed to the first region");
     dev.region(2).pull_image("team/app", "v1", &image).await.expect("pulled from the third at once");
     let said = dev.said();
@@ -130,6 +144,7 @@ async fn dev_starts_three_regions_stops_cleanly_and_continues() {
             && said.contains(&format!("127.0.0.1:{}", ports.0)),
         "{said}"
     );
+    the_line_for_curl_works_as_printed(&said);
     let nodes = dev.nodes();
     assert_eq!(nodes.len(), 3);
     dev.signal(Signal::TERM);

@@ -47,6 +47,11 @@ impl Seals {
         };
         Ok(Seals { newest, others: lines.map(read).collect::<Result<_, _>>()? })
     }
+
+    /// Whether what is written is sealed.
+    pub fn are_set(&self) -> bool {
+        self.newest.is_some()
+    }
 }
 
 /// The directory where they lie, and the seals.
