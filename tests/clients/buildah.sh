@@ -7,7 +7,7 @@ version "$(buildah --version | cut -d' ' -f3)"
 buildah() { command buildah --root "$SCRATCH/root" --runroot "$SCRATCH/runroot" --storage-driver vfs "$@"; }
 printf '{"default":[{"type":"insecureAcceptAnything"}]}' >"$SCRATCH/policy.json"
 export REGISTRY_AUTH_FILE=$SCRATCH/auth.json
-login buildah login --tls-verify=false -u "$LOGIN" --password-stdin "$REGISTRY"
+login buildah login -u "$LOGIN" --password-stdin "$REGISTRY"
 did "login"
 here=$REGISTRY/clients/buildah
 
@@ -20,8 +20,8 @@ build() {
   buildah config --label "made=$1" "$container"
   buildah commit --quiet --signature-policy "$SCRATCH/policy.json" --rm "$container" "$1" >/dev/null
 }
-push() { buildah push --quiet --tls-verify=false --signature-policy "$SCRATCH/policy.json" "$@"; }
-pull() { buildah pull --quiet --tls-verify=false --signature-policy "$SCRATCH/policy.json" "$@"; }
+push() { buildah push --quiet --signature-policy "$SCRATCH/policy.json" "$@"; }
+pull() { buildah pull --quiet --signature-policy "$SCRATCH/policy.json" "$@"; }
 
 build one amd64
 push one "docker://$here:gzip"
@@ -38,16 +38,21 @@ id=$(buildah inspect --type image --format '{{.FromImageID}}' two)
 buildah rmi --all --force >/dev/null
 same "the image pulled" "$(pull "$here:zstd")" "$id"
 pull "$here:gzip" >/dev/null
-container=$(buildah from --tls-verify=false --signature-policy "$SCRATCH/policy.json" "$here:docker")
+container=$(buildah from --signature-policy "$SCRATCH/policy.json" "$here:docker")
 mounted=$(buildah mount "$container")
 [ "$(stat -c %s "$mounted/payload")" = 3000000 ] || fail "the payload is not there"
 did "pull, and from a pulled image"
 
 build arm arm64
 buildah manifest create list >/dev/null
-buildah manifest add list "$here:gzip" --tls-verify=false >/dev/null
+buildah manifest add list "$here:gzip" >/dev/null
 buildah manifest add list arm >/dev/null
-buildah manifest push --quiet --all --tls-verify=false --signature-policy "$SCRATCH/policy.json" list "docker://$here:list" >/dev/null
+buildah manifest push --quiet --all --signature-policy "$SCRATCH/policy.json" list "docker://$here:list" >/dev/null
 same "the architectures" "$(raw clients/buildah list | grep -o '"architecture":"[a-z0-9]*"' | sort | paste -sd' ')" \
   '"architecture":"amd64" "architecture":"arm64"'
 did "manifest push of two architectures"
+
+buildah logout "$REGISTRY" >/dev/null
+buildah rm --all >/dev/null
+anonymous() { buildah rmi --all --force && pull "$1/clients/buildah:gzip"; }
+without_login clients/buildah anonymous

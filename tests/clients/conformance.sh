@@ -6,7 +6,7 @@ version "$(go version -m "$(command -v conformance)" 2>/dev/null | sed -n 's/^\t
 # It pushes images before what they name.
 "$CLUSTER_CLI" policy set clients/official --sparse accept --endpoint "$PEER" >/dev/null
 cd "$SCRATCH"
-export OCI_REGISTRY=$REGISTRY OCI_TLS=disabled OCI_VERSION=dev OCI_RESULTS_DIR=$SCRATCH/results
+export OCI_REGISTRY=$REGISTRY OCI_TLS=enabled OCI_VERSION=dev OCI_RESULTS_DIR=$SCRATCH/results
 export OCI_REPO1=clients/official/one OCI_REPO2=clients/official/two OCI_USERNAME=$LOGIN OCI_PASSWORD=$LOGIN_SECRET
 export OCI_API_BLOBS_DIGEST_HEADER=true OCI_API_BLOBS_UPLOAD_CANCEL=true OCI_API_MANIFESTS_DIGEST_HEADER=true
 export OCI_API_MANIFESTS_TAG_PARAM=true OCI_DATA_SPARSE=true OCI_DATA_SHA512=true

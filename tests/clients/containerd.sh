@@ -20,13 +20,13 @@ both "$SCRATCH/both"
 digest=$(digest_of "$SCRATCH/both")
 tar -C "$SCRATCH/both" -cf "$SCRATCH/both.tar" .
 ctr images import --all-platforms --digests --base-name imported "$SCRATCH/both.tar" >/dev/null
-ctr images push --plain-http --user "$LOGIN:$LOGIN_SECRET" "$here:both" "imported@$digest" >/dev/null
+ctr images push --user "$LOGIN:$LOGIN_SECRET" "$here:both" "imported@$digest" >/dev/null
 cmp <(raw clients/containerd both) "$SCRATCH/both/blobs/sha256/${digest#sha256:}"
 did "push of two architectures"
 # The tag resolves to the same digest already: nothing is to be sent.
-ctr images push --plain-http --user "$LOGIN:$LOGIN_SECRET" "$here:both" "imported@$digest" >/dev/null
+ctr images push --user "$LOGIN:$LOGIN_SECRET" "$here:both" "imported@$digest" >/dev/null
 ctr images tag "imported@$digest" "$here:again" >/dev/null
-ctr images push --plain-http --user "$LOGIN:$LOGIN_SECRET" "$here:again" >/dev/null
+ctr images push --user "$LOGIN:$LOGIN_SECRET" "$here:again" >/dev/null
 cmp <(raw clients/containerd again) <(raw clients/containerd both)
 did "push of what is there, under the same tag and another"
 
@@ -36,9 +36,12 @@ forget() {
 }
 for reference in "$here:both" "$here@$digest"; do
   forget
-  ctr images pull --plain-http --user "$LOGIN:$LOGIN_SECRET" --all-platforms --snapshotter native "$reference" >/dev/null
+  ctr images pull --user "$LOGIN:$LOGIN_SECRET" --all-platforms --snapshotter native "$reference" >/dev/null
   same "what is missing of $reference" "$(ctr images check "name==$reference" | awk 'NR > 1 { print $4 }')" "complete"
   # An index, two manifests, two configs and four layers.
   same "the content of $reference" "$(ctr content ls --quiet | wc -l)" 9
 done
 did "pull by tag and by digest"
+
+anonymous() { forget && ctr images pull --all-platforms --snapshotter native "$1/clients/containerd:both"; }
+without_login clients/containerd anonymous

@@ -9,8 +9,8 @@ here=$REGISTRY/clients/cosign
 cd "$SCRATCH" || exit
 cosign generate-key-pair >/dev/null 2>&1
 # Nothing is asked of a service elsewhere.
-sign() { cosign sign --yes --key cosign.key --tlog-upload=false --allow-http-registry "$@" >"$SCRATCH/signed" 2>&1; }
-check() { cosign "$1" --key cosign.pub --private-infrastructure --allow-http-registry "${@:2}"; }
+sign() { cosign sign --yes --key cosign.key --tlog-upload=false "$@" >"$SCRATCH/signed" 2>&1; }
+check() { cosign "$1" --key cosign.pub --private-infrastructure "${@:2}"; }
 verify() { check verify "$@" >"$SCRATCH/verified" 2>&1; }
 hex() { crane digest "$1" | cut -d: -f2; }
 
@@ -26,7 +26,7 @@ verify -a made=again "$here:one"
 mkdir -p other
 (cd other && cosign generate-key-pair >/dev/null 2>&1)
 refused "the signature of another key" "no matching signatures" \
-  cosign verify --key other/cosign.pub --private-infrastructure --allow-http-registry "$here:one"
+  cosign verify --key other/cosign.pub --private-infrastructure "$here:one"
 did "sign twice and verify, as tags"
 
 layout two amd64
@@ -45,20 +45,24 @@ verify "$here:both"
 did "sign --recursive of an index"
 
 printf '{"made":"here"}' >predicate
-cosign attest --yes --key cosign.key --tlog-upload=false --allow-http-registry --type custom --predicate predicate "$here:one" >attested 2>&1
+cosign attest --yes --key cosign.key --tlog-upload=false --type custom --predicate predicate "$here:one" >attested 2>&1
 check verify-attestation --type custom "$here:one" >verified 2>&1
-cosign attach sbom --allow-http-registry --sbom predicate "$here:one" >attached 2>&1
-cosign tree --allow-http-registry "$here:one" >tree 2>&1
+cosign attach sbom --sbom predicate "$here:one" >attached 2>&1
+cosign tree "$here:one" >tree 2>&1
 same "what the tree has" "$(grep -c '🍒' tree)" 4
 did "attest, verify-attestation, attach sbom, tree"
 
-cosign copy --allow-http-registry "$here:one" "$here-copy:one" >copied 2>&1
+cosign copy "$here:one" "$here-copy:one" >copied 2>&1
 verify "$here-copy:one"
-cosign save --allow-http-registry --dir saved "$here:one" >saved.out 2>&1
-cosign load --allow-http-registry --dir saved "$here-loaded:one" >loaded.out 2>&1
+cosign save --dir saved "$here:one" >saved.out 2>&1
+cosign load --dir saved "$here-loaded:one" >loaded.out 2>&1
 verify "$here-loaded:one"
 did "copy, save, load"
 
-cosign clean --force --allow-http-registry "$here:one" >cleaned 2>&1
+cosign clean --force "$here:one" >cleaned 2>&1
 refused "what was cleaned" "no signatures found" check verify "$here:one"
 did "clean"
+
+rm "$DOCKER_CONFIG/config.json"
+anonymous() { check verify "$1/clients/cosign-copy:one"; }
+without_login clients/cosign-copy anonymous

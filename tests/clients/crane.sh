@@ -3,7 +3,7 @@
 . "$(dirname "$0")/lib.sh"
 export DOCKER_CONFIG=$SCRATCH
 version "$(crane version)"
-login crane auth login --insecure -u "$LOGIN" --password-stdin "$REGISTRY"
+login crane auth login -u "$LOGIN" --password-stdin "$REGISTRY"
 did "auth login"
 here=$REGISTRY/clients/crane
 
@@ -64,3 +64,7 @@ crane digest "$here:mutated" >/dev/null
 crane delete "$here@$(crane digest "$here:mutated")" >/dev/null 2>&1
 refused "the tag of a manifest that was deleted" "manifest_unknown" crane digest "$here:mutated"
 did "delete of a tag and of a digest"
+
+crane auth logout "$REGISTRY" >/dev/null 2>&1
+anonymous() { crane validate --remote "$1/clients/crane:both"; }
+without_login clients/crane anonymous

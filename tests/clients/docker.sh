@@ -48,15 +48,15 @@ did "push to another repository, by mounts"
 # This engine writes its own architecture into what it imports; the list says it otherwise.
 arm=$(import "$here:arm")
 docker push --quiet "$here:arm" >/dev/null
-docker manifest create --insecure "$here:both" "$here:one" "$here:arm" >/dev/null
+docker manifest create "$here:both" "$here:one" "$here:arm" >/dev/null
 docker manifest annotate --os linux --arch arm64 "$here:both" "$here:arm"
-docker manifest push --insecure "$here:both" >/dev/null
+docker manifest push "$here:both" >/dev/null
 for image in "amd64 $id" "arm64 $arm"; do
   docker image rm --force "$id" "$arm" >/dev/null 2>&1 || true
   docker pull --quiet --platform "linux/${image% *}" "$here:both" >/dev/null
   same "the image for ${image% *}" "$(docker image inspect --format '{{.Id}}' "$here:both")" "${image#* }"
 done
-docker manifest inspect --insecure "$here:both" | grep -q '"architecture": "arm64"'
+docker manifest inspect "$here:both" | grep -q '"architecture": "arm64"'
 did "manifest create and push, and pull of either architecture"
 
 docker pull --quiet --all-tags "$here" >/dev/null
@@ -67,6 +67,11 @@ id=$(import "$here:one")
 docker push --quiet "$here:one" >/dev/null
 pulls "$here:one" "$id"
 did "push of a tag that moves"
+
+for address in $REGISTRY $REGIONS; do docker logout "$address" >/dev/null; done
+anonymous() { docker pull "$1/clients/docker-copy:one"; }
+without_login clients/docker-copy anonymous
+for address in $REGIONS; do login docker login -u "$LOGIN" --password-stdin "$address"; done
 
 # The region of the engine's choice, while another is dead.
 pid=$("$CLUSTER_CLI" status --json --endpoint "$PEER" | grep -o '"process_id": *[0-9]*' | head -n1 | tr -dc 0-9)

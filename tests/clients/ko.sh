@@ -34,3 +34,8 @@ printf 'image: ko://example.com/app\n' >app.yaml
 ko resolve --base-import-paths --platform linux/amd64 --sbom none -f app.yaml >"$SCRATCH/resolved" 2>>"$SCRATCH/ko.log"
 crane digest "$(sed -n 's/^image: //p' "$SCRATCH/resolved")" >/dev/null
 did "resolve"
+
+# All that it pulls is its base.
+rm "$DOCKER_CONFIG/config.json"
+anonymous() { KOCACHE= KO_DEFAULTBASEIMAGE=$1/clients/ko/base:one ko build --push=false --platform linux/amd64 --sbom none .; }
+without_login clients/ko/base anonymous

@@ -1,7 +1,7 @@
 # What the scripts of all clients share; each sources it first.
 #
 # From `run` they have: LOGIN and LOGIN_SECRET, who they are to the registry; REGISTRY, the balancer (host:port) that hands every request to the next region; REGIONS, the regions
-# themselves; SCRATCH, an empty directory of their own; CLUSTER_CLI, the tool, and PEER, a node it may ask.
+# themselves; SCRATCH, an empty directory of their own; CLUSTER_CLI, the tool, and PEER, a node it may ask; SSL_CERT_FILE, the certificate that all of them show.
 # They leave in SCRATCH: `version`, what the client says that it is, and `did`, a line for each thing that held.
 set -euo pipefail
 
@@ -131,12 +131,28 @@ digest_of() { grep -o 'sha256:[0-9a-f]*' "$1/index.json" | head -n1; }
 raw() { ask "$1/manifests/$2"; }
 
 # ask PATH: GET below /v2/, from the balancer
-ask() { curl -fsS -u "$LOGIN:$LOGIN_SECRET" "http://$REGISTRY/v2/$1"; }
+ask() { curl -fsS -u "$LOGIN:$LOGIN_SECRET" "https://$REGISTRY/v2/$1"; }
 
 # asks_for_login REGION
-asks_for_login() { [ "$(curl -sS -o /dev/null -w '%{http_code}' "http://$1/v2/")" = 401 ]; }
+asks_for_login() { [ "$(curl -sS -o /dev/null -w '%{http_code}' "https://$1/v2/")" = 401 ]; }
 
 # login COMMAND...: runs a client's login, which reads the secret from its standard input
 login() {
   printf '%s' "$LOGIN_SECRET" | "$@" >"$SCRATCH/login" 2>&1 || fail "no login: $(cat "$SCRATCH/login")"
+}
+
+# without_login REPOSITORY COMMAND...: a client that is logged out is refused, and pulls once everybody may. The command is given a host
+# last: the balancer, then a region itself.
+without_login() {
+  local repository=$1 region
+  shift
+  [ -n "$OPEN" ] || refused "a pull without a login" "unauthorized|denied|authentication required|authorization failed" "$@" "$REGISTRY"
+  "$CLUSTER_CLI" grant '*' pull "$repository" --endpoint "$PEER" >/dev/null
+  for region in $REGIONS; do
+    wait_for 30 "$region lets everybody pull" curl -fsS "https://$region/v2/$repository/tags/list"
+  done
+  for region in "$REGISTRY" "${REGISTRY%:*}:${region#*:}"; do
+    "$@" "$region" >"$SCRATCH/anonymous" 2>&1 || fail "no pull without a login: $(cat "$SCRATCH/anonymous")"
+  done
+  did "without a login: refused, and a pull once everybody may"
 }

@@ -8,11 +8,11 @@ podman() {
 }
 printf '{"default":[{"type":"insecureAcceptAnything"}]}' >"$SCRATCH/policy.json"
 export REGISTRY_AUTH_FILE=$SCRATCH/auth.json
-login podman login --tls-verify=false -u "$LOGIN" --password-stdin "$REGISTRY"
+login podman login -u "$LOGIN" --password-stdin "$REGISTRY"
 did "login"
 here=$REGISTRY/clients/podman
-push() { podman push --quiet --tls-verify=false --signature-policy "$SCRATCH/policy.json" "$@"; }
-pull() { podman pull --quiet --tls-verify=false --signature-policy "$SCRATCH/policy.json" "$@"; }
+push() { podman push --quiet --signature-policy "$SCRATCH/policy.json" "$@"; }
+pull() { podman pull --quiet --signature-policy "$SCRATCH/policy.json" "$@"; }
 
 # import NAME
 import() {
@@ -39,5 +39,9 @@ pull "$here:gzip" >/dev/null
 pull "$here:docker" >/dev/null
 did "pull by tag and by digest"
 
-same "the tags" "$(podman search --tls-verify=false --list-tags "$here" | awk 'NR > 1 { print $2 }' | paste -sd' ')" "docker gzip zstd"
+same "the tags" "$(podman search --list-tags "$here" | awk 'NR > 1 { print $2 }' | paste -sd' ')" "docker gzip zstd"
 did "search --list-tags"
+
+podman logout "$REGISTRY" >/dev/null
+anonymous() { podman rmi --all --force && pull "$1/clients/podman:gzip"; }
+without_login clients/podman anonymous

@@ -3,7 +3,6 @@
 . "$(dirname "$0")/lib.sh"
 export HOME=$SCRATCH REGCTL_CONFIG=$SCRATCH/config.json DOCKER_CONFIG=$SCRATCH
 version "$(regctl version --format '{{.VCSTag}}')"
-regctl registry set --tls disabled "$REGISTRY" 2>/dev/null
 login regctl registry login --user "$LOGIN" --pass-stdin "$REGISTRY"
 did "registry login"
 here=$REGISTRY/clients/regctl
@@ -68,3 +67,7 @@ regctl manifest head "$here:both" >/dev/null
 regctl manifest delete "$here@$(regctl image digest "$here:modified")"
 refused "the manifest that was deleted" "not found" regctl manifest head "$here:modified"
 did "tag delete, manifest delete"
+
+regctl registry logout "$REGISTRY"
+anonymous() { regctl image export "$1/clients/regctl:both" "$SCRATCH/exported.tar"; }
+without_login clients/regctl anonymous

@@ -18,10 +18,11 @@ use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use tls::Protocol;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::client::{Ask, Client};
+use crate::client::{Ask, BothWays, Client};
 
 /// Pause between two questions for a region's health, and how long one may take.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
@@ -40,8 +41,26 @@ pub struct Balancer {
 /// Who is told of every request that has got the head of its answer: the region that gave it, and what it was.
 pub type Witness = Box<dyn Fn(&str, &Method, &Uri, StatusCode) + Send + Sync>;
 
+/// How a balancer speaks TLS, to clients and to regions alike.
+pub struct Encrypted {
+    server: tls::Server,
+    client: tls::Client,
+}
+
+impl Encrypted {
+    /// It shows the certificate (PEM) that the regions show, and believes no other.
+    pub fn by(certificate: &str, key: &str) -> Encrypted {
+        let pair = tls::Pair::parse(certificate, key).expect("a certificate and its key");
+        Encrypted {
+            server: tls::Server::new(&pair, &[Protocol::Http1]).expect("a server"),
+            client: tls::Client::trusting(certificate.as_bytes(), Protocol::Http1).expect("a client"),
+        }
+    }
+}
+
 /// What its connections share.
 struct Shared {
+    encrypted: Option<Encrypted>,
     regions: Vec<String>,
     /// Which of them are given requests.
     healthy: Vec<AtomicBool>,
@@ -57,30 +76,41 @@ pub(crate) struct Callers(Mutex<JoinSet<()>>);
 impl Balancer {
     /// Listens on a free loopback port before `regions` (`host:port` of their registries).
     pub async fn listen(regions: Vec<String>) -> Balancer {
-        Balancer::listen_on(0, regions, None).await
+        Balancer::begin(0, regions, None, None).await.0
     }
 
     /// The same, and asks each region every 200 ms whether it takes pushes; those that do not get no requests.
     pub async fn listen_to_the_healthy(regions: Vec<String>) -> Balancer {
-        let (mut balancer, shared) = Balancer::begin(0, regions, None).await;
+        let (mut balancer, shared) = Balancer::begin(0, regions, None, None).await;
         for region in 0..shared.regions.len() {
             balancer.tasks.spawn(watch(shared.clone(), region));
         }
         balancer
     }
 
-    /// Listens on this loopback port (0: a free one), and tells `witness` of every request.
-    pub async fn listen_on(port: u16, regions: Vec<String>, witness: Option<Witness>) -> Balancer {
-        Balancer::begin(port, regions, witness).await.0
+    /// Listens on this loopback port (0: a free one), speaks TLS and nothing else, and tells `witness` of every request.
+    pub async fn listen_on(port: u16, regions: Vec<String>, witness: Witness, encrypted: Encrypted) -> Balancer {
+        Balancer::begin(port, regions, Some(witness), Some(encrypted)).await.0
     }
 
-    async fn begin(port: u16, regions: Vec<String>, witness: Option<Witness>) -> (Balancer, Arc<Shared>) {
+    async fn begin(
+        port: u16,
+        regions: Vec<String>,
+        witness: Option<Witness>,
+        encrypted: Option<Encrypted>,
+    ) -> (Balancer, Arc<Shared>) {
         assert!(!regions.is_empty(), "a balancer stands before something");
         let listener = TcpListener::bind(("127.0.0.1", port)).await.expect("the loopback port is free");
         let address = listener.local_addr().expect("it listens");
         let healthy = regions.iter().map(|_| AtomicBool::new(true)).collect();
-        let shared =
-            Arc::new(Shared { regions, healthy, turn: AtomicUsize::new(0), witness, callers: Callers::default() });
+        let shared = Arc::new(Shared {
+            encrypted,
+            regions,
+            healthy,
+            turn: AtomicUsize::new(0),
+            witness,
+            callers: Callers::default(),
+        });
         let mut tasks = JoinSet::new();
         let own = shared.clone();
         tasks.spawn(async move {
@@ -117,6 +147,13 @@ async fn watch(shared: Arc<Shared>, region: usize) {
 
 async fn serve(shared: Arc<Shared>, stream: TcpStream) {
     stream.set_nodelay(true).ok();
+    let stream: Box<dyn BothWays> = match &shared.encrypted {
+        Some(Encrypted { server, .. }) => {
+            let Ok((stream, _)) = server.accept(stream).await else { return };
+            Box::new(stream)
+        }
+        None => Box::new(stream),
+    };
     let service = service_fn(move |request| {
         let shared = shared.clone();
         async move { Ok::<_, Infallible>(shared.pass_on(request).await) }
@@ -138,7 +175,8 @@ impl Shared {
     async fn pass_on(&self, request: Request<Incoming>) -> Answered {
         let region = self.next();
         let (method, uri) = (request.method().clone(), request.uri().clone());
-        let asked = self.callers.ask(region, request).await.map(|answer| answer.map(Either::Left));
+        let client = self.encrypted.as_ref().map(|encrypted| &encrypted.client);
+        let asked = self.callers.ask_by(region, client, request).await.map(|answer| answer.map(Either::Left));
         let mut answer = asked.unwrap_or_else(|why| {
             let mut answer = Response::new(Either::Right(Full::from(format!("{region}: {why}"))));
             *answer.status_mut() = StatusCode::BAD_GATEWAY;
@@ -155,7 +193,20 @@ impl Shared {
 
 impl Callers {
     /// Passes a request on to `host:port`, but for what belongs to a connection.
-    pub(crate) async fn ask<B>(&self, address: &str, mut request: Request<B>) -> Result<Response<Incoming>, String>
+    pub(crate) async fn ask<B>(&self, address: &str, request: Request<B>) -> Result<Response<Incoming>, String>
+    where
+        B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + Unpin + 'static,
+    {
+        self.ask_by(address, None, request).await
+    }
+
+    /// The same; with a `client` over TLS.
+    async fn ask_by<B>(
+        &self,
+        address: &str,
+        client: Option<&tls::Client>,
+        mut request: Request<B>,
+    ) -> Result<Response<Incoming>, String>
     where
         B: Body + Send + Unpin + 'static,
         B::Data: Send,
@@ -163,6 +214,12 @@ impl Callers {
     {
         let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
         stream.set_nodelay(true).map_err(|error| error.to_string())?;
+        let stream: Box<dyn BothWays> = match client.zip(address.rsplit_once(':')) {
+            Some((client, (host, _))) => {
+                Box::new(client.connect(host, stream).await.map_err(|error| error.to_string())?)
+            }
+            None => Box::new(stream),
+        };
         let (mut sender, driver) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
         {

@@ -1,5 +1,7 @@
 //! A raw HTTP/1 client with honest outcomes: what was answered, what was certainly not sent, what may have happened.
 
+mod tokens;
+
 use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
@@ -23,6 +25,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
+pub use self::tokens::{bearer, parameter};
 use crate::certificate;
 use crate::content::{Content, Sha256};
 
@@ -257,6 +260,8 @@ pub struct Client {
     encrypted: Option<Protocol>,
     /// What every request shows, if anything.
     authorization: Option<String>,
+    /// Where it shows that for tokens instead.
+    tokens: Option<tokens::Tokens>,
     idle: Idle,
     drivers: Arc<Mutex<JoinSet<()>>>,
 }
@@ -275,7 +280,7 @@ impl Client {
             Some((login, address)) => (Some(basic(login)), address.to_owned()),
             None => (None, address),
         };
-        Client { address, encrypted, authorization, idle: Arc::default(), drivers: Arc::default() }
+        Client { address, encrypted, authorization, tokens: None, idle: Arc::default(), drivers: Arc::default() }
     }
 
     /// A client of the same address, with connections of its own.
@@ -299,8 +304,12 @@ impl Client {
 
     /// Sends and gives the answer as soon as its head is there.
     pub async fn open(&self, ask: Ask) -> Result<Open, Failure> {
-        let body = Sending::from(ask.payload.clone());
-        self.open_with(ask, body).await
+        let send = |shown| self.open_with(ask.clone(), Sending::from(ask.payload.clone()), shown);
+        let first = send(self.shown(&ask.path).await?).await?;
+        match self.demanded(&first).await? {
+            Some(token) => send(Some(token)).await,
+            None => Ok(first),
+        }
     }
 
     /// Sends a body piece by piece, as the caller makes it, in chunked coding.
@@ -309,10 +318,11 @@ impl Client {
         ask: Ask,
         pieces: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Result<Open, Failure> {
-        self.open_with(ask, Sending::streamed(pieces)).await
+        let shown = self.shown(&ask.path).await?;
+        self.open_with(ask, Sending::streamed(pieces), shown).await
     }
 
-    async fn open_with(&self, ask: Ask, body: Sending) -> Result<Open, Failure> {
+    async fn open_with(&self, ask: Ask, body: Sending, shown: Option<String>) -> Result<Open, Failure> {
         let has_body_usually = [Method::POST, Method::PUT, Method::PATCH].contains(&ask.method);
         let target = match self.encrypted {
             Some(Protocol::Http2) => format!("https://{}{}", self.address, ask.path),
@@ -326,7 +336,7 @@ impl Client {
         if self.encrypted != Some(Protocol::Http2) {
             headers.insert(HOST, HeaderValue::from_str(&self.address).expect("an address is a header value"));
         }
-        if let Some(value) = &self.authorization {
+        if let Some(value) = &shown {
             headers.insert(AUTHORIZATION, HeaderValue::from_str(value).expect("text in base64"));
         }
         for (name, value) in &ask.headers {

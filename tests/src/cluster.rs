@@ -132,8 +132,16 @@ impl Cluster {
         let secret = run(&["robot", "create", "tests"]);
         run(&["grant", "tests", "all", ""]);
         run(&["access", "require-login"]);
-        for region in &mut self.regions {
-            region.login = Some(format!("tests:{secret}"));
+        self.regions.iter_mut().for_each(|region| region.login = Some(format!("tests:{secret}")));
+        for region in self.regions.iter().filter(|region| region.is_running()) {
+            let client = Client::new(region.registry()).with_tokens();
+            let ask = || crate::client::Ask::new(http::Method::GET, "/v2/");
+            wait::until("a region to give tokens, and to ask for them", PATIENCE, || async {
+                let answers = (client.send(ask()).await, client.logged_out().send(ask()).await);
+                let is_so = matches!(&answers, (Ok(with), Ok(without)) if with.status == 200 && without.status == 401);
+                if is_so { Ok(()) } else { Err(format!("{answers:?}")) }
+            })
+            .await;
         }
     }
 

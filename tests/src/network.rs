@@ -172,6 +172,24 @@ impl Admin {
         }
     }
 
+    /// Gives a robot another secret, of which that is kept; gives the revision.
+    pub async fn renew_robot(&mut self, name: &str, kept: &str) -> Result<u64, String> {
+        let request = SetPrincipalRequest { name: name.to_owned(), kept: kept.to_owned(), ..Default::default() };
+        Ok(self
+            .client
+            .set_principal(timed(request, BIRTH))
+            .await
+            .map_err(|status| words(&status))?
+            .into_inner()
+            .revision)
+    }
+
+    /// Has the cluster replace its authority, its key, and what signs tokens.
+    pub async fn rotate_keys(&mut self) -> Result<(), String> {
+        let request = timed(proto::admin::RenewSecretsRequest {}, BIRTH);
+        self.client.renew_secrets(request).await.map(drop).map_err(|status| words(&status))
+    }
+
     /// Lets somebody do everything below a prefix, or nothing; gives the revision.
     pub async fn grant(&mut self, prefix: &str, grantee: &str, is_given: bool) -> Result<u64, String> {
         let actions = Some(Actions { pull: is_given, push: is_given, delete: is_given, ..Actions::default() });

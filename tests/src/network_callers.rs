@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{ClusterStatusRequest, NodeStatusRequest, ShowTrustRequest};
 use proto::blobs::CheckRequest;
@@ -12,6 +15,7 @@ use proto::raft::{MintRequest, PingRequest, ProposeRequest};
 use tls::{Anchor, Believed, NodeName, PeerClient, Shown};
 pub use tonic::Code;
 use tonic::Status;
+use tonic::codegen::Service as _;
 use tonic::transport::{Channel, Endpoint};
 
 /// How long a question may take.
@@ -58,6 +62,18 @@ impl Caller {
         ]
     }
 
+    /// Holds a request to `method` open, whose body never comes, until the other end answers or closes the connection.
+    pub async fn hold(mut self, method: &str) {
+        let never = futures_util::stream::pending::<Result<Frame<Bytes>, Status>>();
+        let request = http::Request::post(method).header("content-type", "application/grpc");
+        let request = request.body(tonic::body::Body::new(StreamBody::new(never))).expect("a request");
+        std::future::poll_fn(|context| self.0.poll_ready(context)).await.expect("it is connected");
+        if self.0.call(request).await.is_err_and(|error| format!("{error:?}").contains("TimeoutExpired")) {
+            // This end gave up, not the other one.
+            std::future::pending().await
+        }
+    }
+
     /// What they get who would join and say nothing of themselves.
     pub async fn mint(&self) -> Code {
         code(BirthClient::new(self.0.clone()).mint(MintRequest::default()).await)
@@ -66,6 +82,11 @@ impl Caller {
     /// What they get who propose nothing that there is.
     pub async fn propose(&self) -> Code {
         code(MetadataClient::new(self.0.clone()).propose(ProposeRequest::default()).await)
+    }
+
+    /// Whether the other end knows them, as a node or as an operator.
+    pub async fn is_known(&self) -> bool {
+        AdminClient::new(self.0.clone()).node_status(NodeStatusRequest {}).await.is_ok()
     }
 
     /// What they get who ask how the cluster does.

@@ -1,22 +1,24 @@
-//! `balancer PORT LOG REGION...`: the balancer of the tests as a program, for clients that are programs too.
+//! `balancer PORT LOG CERTIFICATE KEY REGION...`: the balancer of the tests as a program, for clients that are programs too.
 //!
 //! It listens on the loopback port, hands every request to the next region, and appends a line to the log for each:
-//! region, method, path and query, status. It runs until it is ended.
+//! region, method, path and query, status. It speaks TLS both ways, with the certificate that the regions show, and runs until it
+//! is ended.
 
 use std::fs::File;
 use std::io::Write;
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 
-use tests::balancer::Balancer;
+use tests::balancer::{Balancer, Encrypted};
 
-const USAGE: &str = "usage: balancer PORT LOG HOST:PORT...";
+const USAGE: &str = "usage: balancer PORT LOG CERTIFICATE KEY HOST:PORT...";
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let port = arguments.next().and_then(|port| port.parse().ok());
-    let (Some(port), Some(log), regions @ [_, ..]) = (port, arguments.next(), &arguments.collect::<Vec<_>>()[..])
+    let (Some(port), Some(log), [certificate, key, regions @ ..]) =
+        (port, arguments.next(), &arguments.collect::<Vec<_>>()[..])
     else {
         eprintln!("{USAGE}");
         return ExitCode::from(64);
@@ -33,7 +35,12 @@ async fn main() -> ExitCode {
         let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
         file.write_all(line.as_bytes()).expect("the log takes a line");
     };
-    let balancer = Balancer::listen_on(port, regions.to_vec(), Some(Box::new(witness))).await;
+    let (Ok(chain), Ok(secret)) = (std::fs::read_to_string(certificate), std::fs::read_to_string(key)) else {
+        eprintln!("error: {certificate} or {key} cannot be read");
+        return ExitCode::from(74);
+    };
+    let encrypted = Encrypted::by(&chain, &secret);
+    let balancer = Balancer::listen_on(port, regions.to_vec(), Box::new(witness), encrypted).await;
     println!("{}", balancer.address());
     std::future::pending().await
 }

@@ -12,6 +12,7 @@ mod errors;
 mod faults;
 mod limits;
 mod lists;
+mod logins;
 mod manifests;
 mod mounts;
 mod ranges;
@@ -51,13 +52,19 @@ fn common() -> Vec<Row> {
     .concat()
 }
 
-/// Regions that wait for proof, however busy the machine is, before an answer is marked as one that may be stale.
-fn strict() -> Options {
-    let settings = ["reads.strict_wait_ms_max", "reads.failover_wait_ms_max"].map(|key| (key, "\"30s\"".to_owned()));
-    Options { profile: "wan", settings: settings.to_vec(), ..Options::default() }
+/// Those, and the rows of a registry that asks for a login.
+fn with_login() -> Vec<Row> {
+    [common(), logins::rows()].concat()
 }
 
-/// Clients log in there.
+/// Regions that wait for proof, however busy the machine is, before an answer is marked as one that may be stale. Clients show
+/// tokens there.
+fn strict() -> Options {
+    let settings = ["reads.strict_wait_ms_max", "reads.failover_wait_ms_max"].map(|key| (key, "\"30s\"".to_owned()));
+    Options { profile: "wan", settings: settings.to_vec(), login: true, ..Options::default() }
+}
+
+/// Clients show name and secret with each request there.
 fn https() -> Options {
     Options { door: Door::Https, login: true, ..Options::default() }
 }
@@ -78,9 +85,9 @@ struct World {
 
 const WORLDS: [World; 7] = [
     World { name: "one_region", regions: 1, options: Options::default, rows: common, one_by_one: false },
-    World { name: "https", regions: 1, options: https, rows: common, one_by_one: false },
+    World { name: "https", regions: 1, options: https, rows: with_login, one_by_one: false },
     World { name: "http2", regions: 1, options: http2, rows: common, one_by_one: false },
-    World { name: "three_regions", regions: 3, options: strict, rows: common, one_by_one: false },
+    World { name: "three_regions", regions: 3, options: strict, rows: with_login, one_by_one: false },
     World { name: "small_limits", regions: 1, options: limits::options, rows: limits::rows, one_by_one: true },
     World { name: "restarts", regions: 3, options: restarts::options, rows: restarts::rows, one_by_one: true },
     World { name: "broken_links", regions: 3, options: faults::options, rows: faults::all, one_by_one: true },

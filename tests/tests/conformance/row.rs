@@ -83,11 +83,20 @@ pub(crate) struct At {
 impl At {
     /// For the row `name`.
     pub(crate) async fn new(cluster: Shared, name: &str) -> At {
-        let addresses: Vec<String> = cluster.read().await.regions.iter().map(Region::registry).collect();
+        let (addresses, doors, login) = {
+            let regions = &cluster.read().await.regions;
+            let addresses: Vec<String> = regions.iter().map(Region::registry).collect();
+            (addresses, regions.iter().map(|region| region.http.to_string()).collect(), regions[0].login.clone())
+        };
+        if addresses.len() == 1 {
+            return At::before(cluster, addresses[0].clone(), name);
+        }
         // Of its own, so that the regions' turns are the same with every run, whatever other rows do meanwhile.
-        let balancer = if addresses.len() > 1 { Some(Balancer::listen(addresses.clone()).await) } else { None };
-        let address = balancer.as_ref().map_or_else(|| addresses[0].clone(), Balancer::address);
-        At { _balancer: balancer, addresses, ..At::before(cluster, address, name) }
+        let balancer = Balancer::listen(doors).await;
+        let at = At::before(cluster, balancer.address(), name);
+        // One region is shown the secret each time. Of several, one gives a token and the next one is shown it.
+        let with_tokens = |login| Client::new(format!("{login}@{}", balancer.address())).with_tokens();
+        At { registry: login.map_or(at.registry, with_tokens), _balancer: Some(balancer), addresses, ..at }
     }
 
     /// For the row `name` at whatever stands before the cluster. It knows no region by itself.
