@@ -392,8 +392,9 @@ fn allowed(told: &Told, case: Case) -> Verdict {
         "15",
         "Nothing is pushed or pulled without a right that was live in the state that did it",
         format!(
-            "{} changes of rights, {} uses and {} refusals",
+            "{} changes of rights, {} new secrets, {} uses and {} refusals",
             count(found.changes),
+            count(found.renewals),
             count(found.used),
             count(found.refused)
         ),

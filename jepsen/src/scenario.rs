@@ -120,10 +120,18 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "rights",
-        about: "clients have to log in, and their rights change, while regions are replaced, leave, and are cut off",
+        about: "clients have to log in, and their rights and secrets change, while keys roll and regions are replaced, leave, and are cut off",
         regions: 4,
         settings: SHORT_LOG,
-        kinds: &[Kind::Replace, Kind::Leave, Kind::Kill, Kind::Pause, Kind::Cut(Cut::Apart), Kind::Transfer],
+        kinds: &[
+            Kind::Replace,
+            Kind::Leave,
+            Kind::Kill,
+            Kind::Pause,
+            Kind::Cut(Cut::Apart),
+            Kind::Transfer,
+            Kind::Rotate,
+        ],
         clients: 0,
         smoke_seconds: 40,
         ..USUAL
@@ -222,7 +230,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "clocks",
-        about: "wall clocks jump by a year, leaders change, nodes are paused",
+        about: "wall clocks jump by ten years, leaders change, nodes are paused",
         kinds: &[Kind::Clock, Kind::Pause, Kind::Transfer],
         ..USUAL
     },

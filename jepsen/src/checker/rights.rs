@@ -1,4 +1,7 @@
-//! Nothing is done without a right that was live in the state that did it.
+//! Nothing is done without a right that was live in the state that did it, and nothing is read by a secret that this state had replaced.
+//!
+//! Secrets of writes are not judged: the log names a writer and not their secret, so a region that has not heard of a new one yet still
+//! proposes for the old one.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +13,7 @@ use super::words;
 #[derive(Debug, Default)]
 pub(super) struct Rights {
     pub(super) changes: usize,
+    pub(super) renewals: usize,
     pub(super) used: usize,
     pub(super) refused: usize,
     /// The first use without a right, in words.
@@ -25,16 +29,26 @@ pub(super) fn check(told: &Told) -> Rights {
     let mut changes: BTreeMap<u64, BTreeMap<u64, Change>> = BTreeMap::new();
     // From the first change on whose outcome nobody knows a name proves nothing.
     let mut spoiled: BTreeMap<u64, u64> = BTreeMap::new();
-    for Right { name, asked, used } in &told.rights {
-        let Used::Changed { is_given, revision } = used else { continue };
-        if asked.came == Came::Done {
-            found.changes += 1;
-            changes.entry(*name).or_default().insert(*revision, (*is_given, asked.begin));
-        } else {
-            spoiled.entry(*name).or_insert(asked.begin);
+    // The revision at which each secret of each name was set.
+    let mut renewed: BTreeMap<(u64, u64), u64> = BTreeMap::new();
+    for Right { name, secret, asked, used } in &told.rights {
+        match used {
+            Used::Changed { .. } | Used::Renewed(_) if asked.came != Came::Done => {
+                spoiled.entry(*name).or_insert(asked.begin);
+            }
+            Used::Changed { is_given, revision } => {
+                found.changes += 1;
+                changes.entry(*name).or_default().insert(*revision, (*is_given, asked.begin));
+            }
+            Used::Renewed(revision) => {
+                renewed.insert((*name, *secret), *revision);
+            }
+            Used::Wrote(_) | Used::Read(_) | Used::Refused | Used::Nothing => {}
         }
     }
-    for Right { name, asked, used } in &told.rights {
+    found.renewals = renewed.len();
+    for Right { name, secret, asked, used } in &told.rights {
+        let was_replaced = |revision: u64| renewed.get(&(*name, secret + 1)).is_some_and(|at| *at <= revision);
         let known = changes.get(name);
         let was_given = |revision: u64| {
             known.and_then(|known| known.range(..=revision).next_back()).is_some_and(|(_, (is_given, _))| *is_given)
@@ -48,12 +62,13 @@ pub(super) fn check(told: &Told) -> Rights {
         }
         let (what, revision, is_right) = match used {
             Used::Wrote(revision) => ("pushed", *revision, was_given(*revision)),
+            Used::Read(revision) if was_replaced(*revision) => ("pulled by an old secret", *revision, false),
             Used::Read(revision) => ("pulled", *revision, was_given(*revision) || is_given_later(*revision)),
             Used::Refused => {
                 found.refused += 1;
                 continue;
             }
-            Used::Changed { .. } | Used::Nothing => continue,
+            Used::Changed { .. } | Used::Renewed(_) | Used::Nothing => continue,
         };
         found.used += 1;
         if !is_right && found.broken.is_none() {
@@ -72,7 +87,7 @@ mod tests {
     use crate::workload::Asked;
 
     fn right(at: u64, came: Came, used: Used) -> Right {
-        Right { name: 1, asked: Asked { begin: at, end: at + 5, door: 0, came }, used }
+        Right { name: 1, secret: 0, asked: Asked { begin: at, end: at + 5, door: 0, came }, used }
     }
 
     fn broken(rights: Vec<Right>) -> bool {
@@ -92,5 +107,14 @@ mod tests {
         assert!(broken(again(204, Used::Wrote(25))), "a write is judged where it is applied");
         let unknown = right(150, Came::Unknown, Used::Changed { is_given: true, revision: 0 });
         assert!(!broken([with(Used::Wrote(25)), vec![unknown]].concat()), "it may have been done");
+    }
+
+    #[test]
+    fn a_secret_reads_until_the_next_one_is_set() {
+        let given = right(0, Came::Done, Used::Changed { is_given: true, revision: 10 });
+        let renewed = Right { secret: 1, ..right(100, Came::Done, Used::Renewed(20)) };
+        let read = |secret, revision| Right { secret, ..right(200, Came::Done, Used::Read(revision)) };
+        let is_broken = |secret, revision| broken(vec![given.clone(), renewed.clone(), read(secret, revision)]);
+        assert_eq!([is_broken(0, 19), is_broken(0, 20), is_broken(1, 20)], [false, true, false]);
     }
 }

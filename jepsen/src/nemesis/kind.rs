@@ -22,7 +22,7 @@ pub(crate) enum Kind {
     Roll,
     /// Processor time for a twentieth of what a node would take.
     Starve,
-    /// The wall clock is a year off.
+    /// The wall clock is ten years off.
     Clock,
     /// What was not synced is lost, on both disks at the same moment.
     PowerLoss,
@@ -50,6 +50,8 @@ pub(crate) enum Kind {
     Leave,
     /// Another region is to lead.
     Transfer,
+    /// The authority, the key of the cluster and what signs tokens are replaced.
+    Rotate,
     /// A region acknowledges a push, and is lost with all its disks a moment later; as many others with it as the push must
     /// survive.
     Destroy,
@@ -174,6 +176,7 @@ impl Kind {
             Kind::Replace => "region replaced",
             Kind::Leave => "region leaves and joins",
             Kind::Transfer => "leadership transferred",
+            Kind::Rotate => "keys rotated",
             Kind::Destroy => "destroyed after a push",
             Kind::Needed => "asked to leave while it is needed",
             Kind::Unanimous => "cut off from unanimous writes",
@@ -197,7 +200,9 @@ impl Kind {
     /// Whom it takes out of the quorum.
     pub(crate) fn takes(self) -> Takes {
         match self {
-            Kind::Weather(_) | Kind::Clock | Kind::BitRot | Kind::LostFiles | Kind::Transfer => Takes::Nobody,
+            Kind::Weather(_) | Kind::Clock | Kind::BitRot | Kind::LostFiles | Kind::Transfer | Kind::Rotate => {
+                Takes::Nobody
+            }
             Kind::Destroy => Takes::Most,
             Kind::Cut(Cut::Ring | Cut::Bridge)
             | Kind::Roll

@@ -97,3 +97,16 @@ pub(super) async fn transfer(blow: &Blow<'_>) -> Struck {
         Err(_) => Installed::Unknown("no answer".to_owned()),
     })
 }
+
+/// The secrets of the cluster are replaced, whatever else goes on.
+pub(super) async fn rotate(blow: &Blow<'_>) -> Struck {
+    let Some(leader) = blow.world.leader().await else {
+        return Ok(Installed::Skipped("nobody leads".to_owned()));
+    };
+    let asked = async { blow.world.regions[leader].door().await?.rotate_keys().await };
+    Ok(match timeout(PATIENCE, asked).await {
+        Ok(Ok(())) => Installed::Yes,
+        Ok(Err(error)) => Installed::Unknown(error),
+        Err(_) => Installed::Unknown("no answer".to_owned()),
+    })
+}

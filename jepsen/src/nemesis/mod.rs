@@ -135,6 +135,7 @@ impl<'a> Blow<'a> {
             Kind::Replace => members::replace(self).await,
             Kind::Leave => members::leave(self).await,
             Kind::Transfer => members::transfer(self).await,
+            Kind::Rotate => members::rotate(self).await,
             Kind::Destroy => members::destroy(self).await,
             Kind::Needed => trials::needed(self).await,
             Kind::Unanimous => trials::unanimous(self).await,

@@ -8,7 +8,7 @@ use crate::tool;
 use crate::world::{Node, PATIENCE, Region, World};
 
 /// How far a wrong clock is off. Unit: s.
-const CLOCK_OFF_S: i64 = 365 * 24 * 3600;
+const CLOCK_OFF_S: i64 = 10 * 365 * 24 * 3600;
 
 /// `kill -9`; they stay down while it lasts.
 pub(super) async fn kill(blow: &Blow<'_>) -> Struck {

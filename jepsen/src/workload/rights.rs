@@ -1,4 +1,4 @@
-//! Rights that are given and taken back, and somebody who tries all the time whether they have them.
+//! Rights that are given and taken back, secrets that are replaced, and somebody who tries all the time whether they have them.
 
 use std::time::Duration;
 
@@ -20,7 +20,16 @@ const OPEN: [&str; 5] = ["pulse", "moving", "unanimous", "alone", "placed"];
 const TRYING: usize = 6;
 /// Longest rest between two changes. Unit: ms.
 const REST_MS_MAX: u64 = 150;
-const SECRET: &str = "a secret of the harness";
+/// One change in so many is another secret.
+const RENEWED_ONE_IN: u64 = 8;
+
+/// A robot's secrets, one after the other.
+fn secret(number: u64) -> String {
+    format!("secret {number} of the harness")
+}
+
+/// The name that is in use, and the number of its newest secret.
+type Current = Option<(Name, u64)>;
 
 /// A name with rights of its own. One whose change has an unknown outcome is given up: it may come at any time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,7 +64,7 @@ async fn insist(doors: &[Door], hand: &Hand, need: Need) -> bool {
             let done = match &need {
                 Need::Open(prefix) => admin.grant(prefix, "*", true).await,
                 Need::Login => admin.require_login().await,
-                Need::Robot(name) => admin.set_robot(&name.robot(), &sha256(SECRET.as_bytes())).await,
+                Need::Robot(name) => admin.set_robot(&name.robot(), &sha256(secret(0).as_bytes())).await,
             };
             if done.is_ok() {
                 return true;
@@ -86,21 +95,27 @@ pub(super) async fn run(doors: Vec<Door>, hands: Vec<Hand>, mut random: Random) 
         if !insist(&doors, &hand, Need::Robot(name)).await {
             break;
         }
-        current.send_replace(Some(name));
-        let mut is_given = false;
+        let (mut is_given, mut newest) = (false, 0);
         loop {
-            is_given = !is_given;
+            current.send_replace(Some((name, newest)));
+            let is_renewed = random.below(RENEWED_ONE_IN) == 0;
+            is_given ^= !is_renewed;
+            newest += u64::from(is_renewed);
             let door = usize::try_from(random.below(doors.len() as u64)).unwrap_or(0);
             let begin = hand.clock.now();
             let changed = async {
                 let mut admin = Admin::connect(&doors[door].peer).await?;
+                if is_renewed {
+                    return admin.renew_robot(&name.robot(), &sha256(secret(newest).as_bytes())).await;
+                }
                 admin.grant(&format!("rights-{}", name.0), &name.robot(), is_given).await
             };
             let changed = changed.await;
             let came = if changed.is_ok() { Came::Done } else { Came::Unknown };
             let asked = Asked { begin, end: hand.clock.now(), door, came };
-            let used = Used::Changed { is_given, revision: changed.unwrap_or_default() };
-            rights.push(Right { name: name.0, asked, used });
+            let revision = changed.unwrap_or_default();
+            let used = if is_renewed { Used::Renewed(revision) } else { Used::Changed { is_given, revision } };
+            rights.push(Right { name: name.0, secret: newest, asked, used });
             if came == Came::Unknown || hand.is_over() {
                 break;
             }
@@ -122,17 +137,20 @@ async fn token(hand: &Hand, name: Name, login: &str) -> Option<String> {
     Some(format!("Bearer {}", body["token"].as_str()?))
 }
 
-/// Pushes and pulls under whatever name it is, through all doors, with a secret or with a token.
-async fn use_them(hands: Vec<Hand>, mut current: watch::Receiver<Option<Name>>, mut random: Random) -> Vec<Right> {
+/// Pushes and pulls under whatever name it is, through all doors, with a secret or with a token. Tokens are kept for a while,
+/// and so are often of a secret before.
+async fn use_them(hands: Vec<Hand>, mut current: watch::Receiver<Current>, mut random: Random) -> Vec<Right> {
     let mut rights = Vec::new();
-    let mut kept: Option<(Name, String)> = None;
+    let mut kept: Option<(Name, u64, String)> = None;
     while !hands[0].is_over() {
-        let Ok(Some(name)) = current.wait_for(Option::is_some).await.map(|name| *name) else { break };
+        let Ok(Some((name, newest))) = current.wait_for(Option::is_some).await.map(|name| *name) else { break };
         let hand = &hands[usize::try_from(random.below(hands.len() as u64)).unwrap_or(0)];
-        let mut login = basic(&format!("{}:{SECRET}", name.robot()));
-        match random.below(20) {
-            0 => kept = token(hand, name, &login).await.map(|token| (name, token)),
-            1..=12 => login = kept.iter().find(|(of, _)| *of == name).map_or(login, |(_, token)| token.clone()),
+        let by_secret = |number| (number, basic(&format!("{}:{}", name.robot(), secret(number))));
+        let (mut shown, mut login) = by_secret(newest);
+        match (random.below(20), &kept) {
+            (0 | 1, _) => kept = token(hand, name, &login).await.map(|token| (name, newest, token)),
+            (2..=12, Some((of, number, token))) if *of == name => (shown, login) = (*number, token.clone()),
+            (13, _) => (shown, login) = by_secret(newest.saturating_sub(1)),
             _ => {}
         }
         let path = |reference: &str| format!("/v2/{}/manifests/{reference}", name.repository());
@@ -144,7 +162,7 @@ async fn use_them(hands: Vec<Hand>, mut current: watch::Receiver<Option<Name>>, 
             (hand.ask(Ask::new(Method::GET, path("latest")).header("authorization", login)).await, false)
         };
         let used = used(&reply, is_write);
-        rights.push(Right { name: name.0, asked: reply.asked, used });
+        rights.push(Right { name: name.0, secret: shown, asked: reply.asked, used });
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     rights

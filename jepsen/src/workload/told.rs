@@ -247,6 +247,9 @@ pub(crate) struct Remains {
 pub(crate) struct Right {
     /// Who: each name has rights of its own.
     pub(crate) name: u64,
+    /// Which of its secrets was set, or shown, itself or by a token. They are counted from 0.
+    #[serde(default)]
+    pub(crate) secret: u64,
     /// When, where, and what came of it.
     pub(crate) asked: Asked,
     /// What it was.
@@ -264,6 +267,8 @@ pub(crate) enum Used {
         /// 0 when nobody knows.
         revision: u64,
     },
+    /// Its secret was replaced, at a revision; 0 when nobody knows.
+    Renewed(u64),
     /// Something was pushed, at a revision.
     Wrote(u64),
     /// Something was pulled, as of a revision.
