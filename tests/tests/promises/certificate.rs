@@ -32,6 +32,7 @@ async fn an_encrypted_door() {
     let address = cluster.regions[0].http.to_string();
     let silent = silent_ones(&address).await;
     plain_text_is_answered_and_goes_nowhere(&address).await;
+    no_request_hides_in_another(&cluster).await;
     floods_end_their_connection(&cluster, &address).await;
     a_new_certificate_costs_nobody_a_request(&cluster).await;
     silent.join_all().await;
@@ -62,6 +63,30 @@ async fn plain_text_is_answered_and_goes_nowhere(address: &str) {
         assert!(answer.text().contains("https://"), "{}", answer.text());
         assert_eq!(answer.header("connection"), "close");
     }
+}
+
+/// What a proxy in front may read as one request is never answered as two, and over HTTP/2 a request has one host.
+async fn no_request_hides_in_another(cluster: &Cluster) {
+    let hidden = "0\r\n\r\nGET /v2/ HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
+    for lines in [
+        "Host: b\r\nTransfer-Encoding: chunked",
+        "Transfer-Encoding: gzip, chunked",
+        "Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked",
+        "Transfer-Encoding : chunked",
+        "Content-Length: 5\r\nContent-Length: 60",
+    ] {
+        let mut stream = Client::new(cluster.regions[0].registry()).raw().await.expect("a handshake");
+        let sent = format!("POST /v2/team/app/blobs/uploads/ HTTP/1.1\r\nHost: a\r\n{lines}\r\n\r\n{hidden}");
+        stream.write_all(sent.as_bytes()).await.and(stream.flush().await).expect("sent");
+        let mut told = Vec::new();
+        tokio::time::timeout(ENDS_WITHIN, stream.read_to_end(&mut told)).await.expect("it ends").ok();
+        let told = String::from_utf8_lossy(&told);
+        let is_refused = told.starts_with("HTTP/1.1 400 ") || told.starts_with("HTTP/1.1 501 ");
+        assert!(is_refused && !told.contains("200 OK"), "{lines}: {told}");
+    }
+    let http2 = Client::new(format!("h2://{}", cluster.regions[0].http));
+    let answer = http2.send(Ask::new(Method::GET, "/v2/").header("host", "other.example.com")).await;
+    assert_eq!(answer.expect("an answer").status, StatusCode::BAD_REQUEST);
 }
 
 /// The bytes of each of its steps.

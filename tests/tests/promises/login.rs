@@ -10,13 +10,13 @@ use tests::binaries;
 use tests::client::{self, Answer, Ask, Payload};
 use tests::cluster::{Cluster, Options, PATIENCE};
 use tests::image::{Blob, Image};
-use tests::registry::Registry;
+use tests::registry::{Registry, with_digest};
 use tests::{scale, wait};
 use tokio::time::Instant;
 
-const PASSWORD: &str = "a password: with a colon";
+pub(crate) const PASSWORD: &str = "a password: with a colon";
 
-fn run(cluster: &Cluster, arguments: &[&str], input: &str) -> Output {
+pub(crate) fn run(cluster: &Cluster, arguments: &[&str], input: &str) -> Output {
     let mut command = binaries::cli();
     command.args(arguments).args(["--endpoint", &cluster.regions[0].endpoint()]);
     let mut child =
@@ -25,18 +25,18 @@ fn run(cluster: &Cluster, arguments: &[&str], input: &str) -> Output {
     child.wait_with_output().expect("it ends")
 }
 
-fn cli(cluster: &Cluster, arguments: &[&str]) -> String {
+pub(crate) fn cli(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = run(cluster, arguments, PASSWORD);
     let said = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     assert!(output.status.success(), "{arguments:?}: {said} {}", String::from_utf8_lossy(&output.stderr));
     said
 }
 
-fn basic(name: &str, secret: &str) -> String {
+pub(crate) fn basic(name: &str, secret: &str) -> String {
     client::basic(&format!("{name}:{secret}"))
 }
 
-fn get(path: impl Into<String>) -> Ask {
+pub(crate) fn get(path: impl Into<String>) -> Ask {
     Ask::new(Method::GET, path)
 }
 
@@ -69,6 +69,20 @@ fn bearer(answer: &Answer) -> String {
     format!("Bearer {}", body["token"].as_str().expect("a token"))
 }
 
+/// A token for all of these scopes, of whoever has this login; without one, of nobody.
+pub(crate) async fn token(registry: &Registry, login: Option<&str>, scopes: &[&str]) -> String {
+    let ask = get(format!("/token?scope={}", scopes.join("&scope=")));
+    let ask = login.map_or(ask.clone(), |login| ask.header("authorization", login));
+    bearer(&registry.expect(ask, StatusCode::OK).await.expect("a token"))
+}
+
+/// All that a client sees of an answer, but for its time.
+pub(crate) async fn seen(registry: &Registry, ask: Ask) -> (StatusCode, http::HeaderMap, bytes::Bytes) {
+    let mut answer = registry.send(ask.header("x-request-id", "the-same-one")).await.expect("an answer");
+    answer.headers.remove("date");
+    (answer.status, answer.headers, answer.body)
+}
+
 /// Every kind of request to a repository; none of them changes anything that is there.
 fn requests(repository: &str, image: &Image) -> Vec<(&'static str, Ask)> {
     let blob = image.blobs[0].digest();
@@ -95,20 +109,57 @@ fn requests(repository: &str, image: &Image) -> Vec<(&'static str, Ask)> {
     ]
 }
 
+/// Repositories that are asked for.
+const REPOSITORIES: [&str; 5] = ["team/app", "public/app", "hidden/app", "hidden/none", "team2/none"];
+/// What is asked for beside them.
+const BESIDE: [&str; 5] = ["/v2/", "/v2/_catalog", "/v2/_events", "/token", "/account"];
+
+/// Somebody who asks: whose rights they have, what they show, and what they get at each of [`BESIDE`].
+type Asker = (&'static str, String, [u16; 5]);
+
+/// Every kind of client, by every way to say who they are.
+async fn askers(cluster: &Cluster, owner: &str, robot_of_ada: &str) -> Vec<Asker> {
+    let scopes = REPOSITORIES.map(|name| format!("repository:{name}:*"));
+    let scopes: Vec<&str> = scopes.iter().map(String::as_str).chain(["registry:catalog:*"]).collect();
+    let (user, robot, by_token) = ([200; 5], [200, 200, 200, 200, 403], [200, 200, 200, 401, 401]);
+    let mut all = vec![
+        ("nobody", String::new(), [401, 401, 401, 200, 401]),
+        ("nobody", token(&cluster.at(0), None, &scopes).await, by_token),
+        ("wrong", basic("owner", "lsr1-0000"), [401; 5]),
+        ("wrong", "Bearer eyJhbGciOiJub25lIn0.eyJzdWIiOiJhZGEifQ.".to_owned(), [401; 5]),
+    ];
+    for (name, login, beside) in [
+        ("eve", basic("eve", PASSWORD), user),
+        ("ada", basic("ada", PASSWORD), user),
+        // It was granted everything, and may what she may.
+        ("ada", basic("ada+ci", robot_of_ada), robot),
+        ("owner", owner.to_owned(), robot),
+    ] {
+        all.push((name, token(&cluster.at(0), Some(&login), &scopes).await, by_token));
+        all.push((name, login, beside));
+    }
+    all
+}
+
 /// Who may do what where, as the door answers: `401` and `403` by who asks, and nothing else for what is missing.
-async fn every_request_has_its_right(cluster: &Cluster, image: &Image, who: &[(&str, &str)]) {
+async fn every_request_has_its_right(cluster: &Cluster, image: &Image, who: &[Asker]) {
     let may = |name: &str, right: &str, repository: &str| match name {
         "ada" => right != "delete" && repository.starts_with("team/") || repository == "public/app" && right == "pull",
         "owner" => true,
         _ => repository == "public/app" && right == "pull",
     };
     let mut judged = 0;
-    for (index, (name, authorization)) in who.iter().enumerate() {
+    for (index, (name, authorization, beside)) in who.iter().enumerate() {
         let registry = cluster.at(index % 2);
-        let registry = if authorization.is_empty() { registry } else { registry.showing(*authorization) };
-        for repository in ["team/app", "public/app", "hidden/app", "hidden/none", "team2/none"] {
+        let registry = if authorization.is_empty() { registry } else { registry.showing(authorization) };
+        for (path, expected) in BESIDE.iter().zip(beside) {
+            let answer = registry.send(get(*path)).await.expect("an answer");
+            assert_eq!(answer.status, *expected, "{name} ({index}): {path}: {}", answer.text());
+            judged += 1;
+        }
+        for repository in REPOSITORIES {
             for (right, ask) in requests(repository, image) {
-                let what = format!("{name}: {} {}", ask.method, ask.path);
+                let what = format!("{name} ({index}): {} {}", ask.method, ask.path);
                 let answer = registry.send(ask).await.expect("an answer");
                 let refused = match *name {
                     "nobody" | "wrong" => StatusCode::UNAUTHORIZED,
@@ -130,19 +181,14 @@ async fn every_request_has_its_right(cluster: &Cluster, image: &Image, who: &[(&
 
 /// What one may not see and what is not there are answered alike.
 async fn nothing_is_told_of_what_is_hidden(cluster: &Cluster, image: &Image, authorization: &str) {
-    let registry = cluster.at(1).showing(authorization);
-    let asks = requests("hidden/app", image).into_iter().zip(requests("hidden/none", image));
+    let (registry, nobody) = (cluster.at(1).showing(authorization), cluster.at(1));
+    let asks = requests("hidden/app", image).into_iter().zip(requests("hidden/not", image));
     for ((_, hidden), (_, missing)) in asks {
         let what = format!("{} {}", hidden.method, hidden.path);
-        let [hidden, missing] = [hidden, missing].map(|ask| registry.send(ask.header("x-request-id", "the-same-one")));
-        let (hidden, missing) = (hidden.await, missing.await);
-        let (hidden, missing) = (hidden.expect("an answer"), missing.expect("an answer"));
-        let seen = |answer: &Answer| {
-            let mut headers = answer.headers.clone();
-            headers.remove("date");
-            (answer.status, headers, answer.body.clone())
-        };
-        assert_eq!(seen(&hidden), seen(&missing), "{what}");
+        assert_eq!(seen(&registry, hidden.clone()).await, seen(&registry, missing.clone()).await, "{what}");
+        // A challenge repeats the name that was asked for.
+        let hidden = format!("{:?}", seen(&nobody, hidden).await).replace("hidden/app", "hidden/not");
+        assert_eq!(hidden, format!("{:?}", seen(&nobody, missing).await), "{what}");
     }
     let listed = registry.expect(get("/v2/_catalog"), StatusCode::OK).await.expect("a list").text();
     assert_eq!(listed, r#"{"repositories":["public/app","team/app"]}"#);
@@ -223,8 +269,9 @@ async fn uploads_and_blobs_are_not_for_whoever_knows_them(cluster: &Cluster, ima
     let ada = cluster.rotating().showing(basic("ada", PASSWORD));
     let ben = cluster.rotating().showing(ben);
     let location = ada.begin("team/app").await.expect("an upload");
-    for method in [Method::GET, Method::PATCH, Method::DELETE] {
-        let answer = ben.send(Ask::new(method.clone(), &location)).await.expect("an answer");
+    let closing = with_digest(&location, &Blob::Given("".into()).digest());
+    for method in [Method::GET, Method::PATCH, Method::PUT, Method::DELETE] {
+        let answer = ben.send(Ask::new(method.clone(), &closing)).await.expect("an answer");
         assert_eq!(
             (answer.status, answer.code()),
             (StatusCode::NOT_FOUND, "BLOB_UPLOAD_UNKNOWN".to_owned()),
@@ -384,6 +431,8 @@ async fn clients_may_what_was_granted_to_them_in_every_region() {
     let releases = cli(&cluster, &["robot", "create", "releases"]);
     cli(&cluster, &["grant", "@dev", "push", "team"]);
     cli(&cluster, &["grant", "owner", "all", ""]);
+    let robot_of_ada = cli(&cluster, &["robot", "create", "ada+ci"]);
+    cli(&cluster, &["grant", "ada+ci", "all", ""]);
     cli(&cluster, &["grant", "releases", "push", "team/app", "--tags", "v*"]);
     cli(&cluster, &["grant", "*", "pull", "public"]);
     cli(&cluster, &["access", "require-login"]);
@@ -397,16 +446,9 @@ async fn clients_may_what_was_granted_to_them_in_every_region() {
     })
     .await;
 
-    let [ada, ben, eve] = ["ada", "ben", "eve"].map(|name| basic(name, PASSWORD));
+    let [ada, ben] = ["ada", "ben"].map(|name| basic(name, PASSWORD));
     let owner = basic("owner", &owner);
-    let who = [
-        ("nobody", ""),
-        ("wrong", &basic("owner", "lsr1-0000")),
-        ("wrong", "Bearer eyJhbGciOiJub25lIn0.eyJzdWIiOiJhZGEifQ."),
-        ("eve", &eve),
-        ("ada", &ada),
-        ("owner", &owner),
-    ];
+    let who = askers(&cluster, &owner, &robot_of_ada).await;
     every_request_has_its_right(&cluster, &image, &who).await;
     nothing_is_told_of_what_is_hidden(&cluster, &image, &ada).await;
     tokens_are_good_in_every_region(&cluster, &image).await;
@@ -449,7 +491,8 @@ async fn clients_may_what_was_granted_to_them_in_every_region() {
 /// A region that is cut off cannot hear that a right was taken back: it serves for as long as its operator said.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rights_that_nobody_confirms_end_after_the_time_that_was_set() {
-    let settings = vec![("http.stale_rights_ms_max", "\"3s\"".to_owned())];
+    let settings =
+        vec![("http.stale_rights_ms_max", "\"3s\"".to_owned()), ("reads.failover_wait_ms_max", "\"1s\"".to_owned())];
     let mut cluster = Cluster::start(2, Options { login: true, settings, ..Options::default() }).await;
     let image = Image::new(scale::seed("stale rights"), &[10_000]);
     cluster.at(0).push_image("team/app", "v1", &image).await.expect("pushed");
@@ -462,6 +505,17 @@ async fn rights_that_nobody_confirms_end_after_the_time_that_was_set() {
         if is_over { Ok(()) } else { Err(format!("{} {}", answer.status, answer.text())) }
     })
     .await;
+    // Its next start does not make them new.
+    cluster.stop(0).await;
+    cluster.restart(0);
+    for path in ["/v2/team/app/manifests/v1", "/token"] {
+        wait::until("the region to refuse at once", PATIENCE, || async {
+            let answer = cluster.at(0).send(get(path)).await.map_err(|why| format!("{why:?}"))?;
+            assert_ne!(answer.status, StatusCode::OK, "{path}");
+            if answer.text().contains("no change of rights") { Ok(()) } else { Err(answer.text()) }
+        })
+        .await;
+    }
     cluster.restart(1);
     cluster.at(0).pull_image_patiently("team/app", "v1", &image, PATIENCE).await.expect("they are confirmed again");
     cluster.finish().await;

@@ -2,6 +2,7 @@
 
 mod account;
 mod acme;
+mod attacks;
 mod bucket;
 mod bucket_reads;
 mod certificate;
@@ -16,6 +17,7 @@ mod issuer;
 mod login;
 mod regional_dns;
 mod removed_node;
+mod revocation;
 mod sealed;
 mod shared_bucket;
 mod show01_push_pull_kill;
