@@ -2,6 +2,7 @@
 
 mod account;
 mod acme;
+mod attacks;
 mod bucket;
 mod bucket_abilities;
 mod bucket_crashes;
@@ -19,6 +20,7 @@ mod issuer;
 mod login;
 mod regional_dns;
 mod removed_node;
+mod revocation;
 mod sealed;
 mod shared_bucket;
 mod show01_push_pull_kill;
