@@ -37,7 +37,7 @@ proptest! {
         layers in prop::collection::vec(prop::collection::vec((any::<(bool, bool)>(), turn(), 1..=64_u8), 0..20), 3),
         pairs in prop::collection::vec((any::<bool>(), turn(), turn()), 100),
     ) {
-        let atlas = |(rule, layer): (usize, &Vec<((bool, bool), u128, u8)>)| {
+        let atlas = |(rule, layer): (usize, &Vec<_>)| {
             let block = |&((is_v4, is_far), turn, length): &((bool, bool), u128, u8)| {
                 let (region, place) = if is_far { (RegionId(2), TOKYO) } else { (RegionId(1), PARIS) };
                 let origin = [Origin::Mapped(region), Origin::Measured(region), Origin::Country(place)][rule];
