@@ -6,11 +6,12 @@ use std::fs;
 use std::future::Future;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::{Method, StatusCode};
-use http_body::Body as _;
+use http_body::Body;
 use http_body_util::BodyExt as _;
 use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
@@ -26,11 +27,12 @@ use tls::{Client, Protocol, Web};
 
 use super::keys::{Fields, Keys};
 use super::witness::Witness;
+use crate::memory::Buffers;
 
 /// Longest that one request takes, with its repetitions.
 pub(super) const REQUEST_MAX: Duration = Duration::from_secs(60);
-/// Memory that is set aside for an answer on its server's word. Unit: bytes.
-const EXPECTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// Memory of what is sent to buckets and of what comes from them: taken anew each time, twice as much of it lay around.
+pub(super) static STRETCHES: LazyLock<Arc<Buffers>> = LazyLock::new(|| Buffers::of(4 * 1024 * 1024));
 /// Longest that a request is repeated.
 const RETRY_MAX: Duration = Duration::from_secs(15);
 /// How often.
@@ -273,15 +275,8 @@ impl Connector {
                 let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted };
                 HttpError::new(kind, error)
             })?;
-            let (head, mut body) = answer.into_parts();
-            // No answer is longer than a stretch, the values of a blob, or a page of a listing. Each piece is copied while the processor
-            // still has it, and its buffer serves for the next.
-            let announced = body.size_hint().lower().min(EXPECTED_BYTES_MAX);
-            let mut whole = Vec::with_capacity(usize::try_from(announced).unwrap_or(0));
-            while let Some(frame) = body.frame().await {
-                let frame = frame.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error))?;
-                whole.extend_from_slice(frame.data_ref().map_or(&[], |piece| piece));
-            }
+            let (head, body) = answer.into_parts();
+            let whole = whole(body).await.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error))?;
             Ok(HttpResponse::from_parts(head, whole.into()))
         };
         let late = |error| {
@@ -290,6 +285,20 @@ impl Connector {
         };
         tokio::time::timeout(REQUEST_MAX, exchange).await.map_err(late)?
     }
+}
+
+/// All of an answer. None is longer than a stretch, the values of a blob, or a page of a listing.
+async fn whole<B: Body<Data = Bytes> + Unpin>(mut body: B) -> Result<Bytes, B::Error> {
+    let length = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
+    let Some(length) = length.filter(|length| *length <= STRETCHES.block_bytes()) else {
+        return Ok(body.collect().await?.to_bytes());
+    };
+    let mut block = STRETCHES.take_for(length);
+    // Each piece is copied while the processor still has it, and its buffer serves for the next.
+    while let Some(frame) = body.frame().await {
+        block.add(&mut frame?.into_data().unwrap_or_default());
+    }
+    Ok(block.freeze())
 }
 
 impl HttpConnector for Connector {

@@ -92,7 +92,7 @@ const LISTS_AT_ONCE: usize = 8;
 /// Threads that carry bytes and encrypt them.
 const WORKERS: usize = 2;
 /// Questions that a reader has on their way.
-const QUESTIONS_AHEAD: usize = 2;
+const QUESTIONS_AHEAD: usize = 4;
 /// Groups that one of them asks for. MinIO works about half as long for a group that comes with three others.
 const GROUPS_AT_ONCE: u64 = 4;
 

@@ -27,7 +27,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::Bucket;
 use super::answer::{fault, of_disk, refused};
 use super::arrival::{Writer, must_be_right};
-use super::driver::REQUEST_MAX;
+use super::driver::{REQUEST_MAX, STRETCHES};
 use crate::disk::{Settled, if_there, sync_directory, sync_written};
 use crate::model::PlacedBlob;
 
@@ -229,11 +229,18 @@ impl Bucket {
         length: u64,
     ) -> Result<PartId, Error> {
         let _room = self.room(length).await;
-        let mut part = vec![0; usize::try_from(length).unwrap_or(usize::MAX)];
-        file.read_exact_at(&mut part, number * full).map_err(of_disk)?;
+        let (range, step) = (number * full..number * full + length, STRETCHES.block_bytes());
+        let read = |at: u64| {
+            let length = usize::try_from(range.end - at).unwrap_or(step).min(step);
+            let mut block = STRETCHES.take_for(length);
+            block.fill(length, |bytes| file.read_exact_at(bytes, at)).map(|()| block.freeze())
+        };
+        let part: PutPayload = range.clone().step_by(step).map(read).collect::<io::Result<_>>().map_err(of_disk)?;
+        // Seldom read again: its pages serve for what still arrives.
+        crate::disk::Source::forget(file, &range);
         beat_before(REQUEST_MAX);
         let number = usize::try_from(number).unwrap_or(usize::MAX);
-        let sent = sending.writer.objects.put_part(&sending.key, id, number, PutPayload::from(part)).await?;
+        let sent = sending.writer.objects.put_part(&sending.key, id, number, part).await?;
         answered();
         Ok(sent)
     }
