@@ -175,6 +175,14 @@ impl Handle {
         known.ok_or_else(|| ReadFault::Unavailable(self.inner.reads.here(why)))
     }
 
+    /// The same, waited for: the secret comes a moment after a cluster's birth, and after a node was taken out.
+    pub async fn tokens_within(&self, limit: Duration) -> Result<Signer, ReadFault> {
+        let mut changes = self.inner.reads.metadata().watch(Watched::Cluster);
+        let came = async { while self.tokens().is_err() && changes.changed().await.is_ok() {} };
+        let _late = tokio::time::timeout(limit, came).await;
+        self.tokens()
+    }
+
     /// Signs for a purpose, the same in every region.
     pub fn signer(&self, purpose: &str) -> Signer {
         self.inner.reads.metadata().signer(purpose)

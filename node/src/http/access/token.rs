@@ -22,6 +22,8 @@ use crate::http::error::{Code, Failure};
 const FORM_BYTES_MAX: usize = 64 * 1024;
 /// Longest wait for its share of the door's memory.
 const TURN_MAX: Duration = Duration::from_secs(10);
+/// Longest wait for the secret that signs: clients take a 503 from here as final.
+const SECRET_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Scopes that are looked at, and most bytes of what a token says of repositories: it has to fit in a header.
 const SCOPES_MAX: usize = 100;
 const GRANTED_BYTES_MAX: usize = 5000;
@@ -48,12 +50,13 @@ pub(in crate::http) async fn serve(door: &Door, parts: &Parts, body: RequestBody
         },
     };
     client.speaks_in(parts);
+    let signer = door.registry.tokens_within(SECRET_WAIT_MAX).await?;
     let access = door.registry.access()?;
     let holder = match &client {
         Client::Known { name, generation, .. } => Some((name.clone(), *generation)),
         Client::Free { .. } | Client::Nobody(_) => None,
     };
-    let token = Ticket::new(holder, granted(&access, &client, &form)).write(&door.registry.tokens()?);
+    let token = Ticket::new(holder, granted(&access, &client, &form)).write(&signer);
     let body = json!({ "token": token, "access_token": token, "expires_in": LIFE.as_secs() }).to_string();
     let mut response = Response::new(Body::from(body.clone()));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
