@@ -57,11 +57,15 @@ fn with_login() -> Vec<Row> {
     [common(), logins::rows()].concat()
 }
 
-/// Regions that wait for proof, however busy the machine is, before an answer is marked as one that may be stale. Clients show
-/// tokens there.
+/// Regions that wait for proof, however busy the machine is, before an answer is marked as one that may be stale.
 fn strict() -> Options {
     let settings = ["reads.strict_wait_ms_max", "reads.failover_wait_ms_max"].map(|key| (key, "\"30s\"".to_owned()));
-    Options { profile: "wan", settings: settings.to_vec(), login: true, ..Options::default() }
+    Options { profile: "wan", settings: settings.to_vec(), ..Options::default() }
+}
+
+/// Clients show tokens there.
+fn with_tokens() -> Options {
+    Options { login: true, ..strict() }
 }
 
 /// Clients show name and secret with each request there.
@@ -87,7 +91,7 @@ const WORLDS: [World; 7] = [
     World { name: "one_region", regions: 1, options: Options::default, rows: common, one_by_one: false },
     World { name: "https", regions: 1, options: https, rows: with_login, one_by_one: false },
     World { name: "http2", regions: 1, options: http2, rows: common, one_by_one: false },
-    World { name: "three_regions", regions: 3, options: strict, rows: with_login, one_by_one: false },
+    World { name: "three_regions", regions: 3, options: with_tokens, rows: with_login, one_by_one: false },
     World { name: "small_limits", regions: 1, options: limits::options, rows: limits::rows, one_by_one: true },
     World { name: "restarts", regions: 3, options: restarts::options, rows: restarts::rows, one_by_one: true },
     World { name: "broken_links", regions: 3, options: faults::options, rows: faults::all, one_by_one: true },

@@ -1,18 +1,20 @@
 //! Nodes of two releases in one cluster, and nodes that are born more than once.
 
 use consensus::{Config, Handle, ProposeError, birth};
-use domain::NodeId;
+use domain::{NodeId, Revision};
 use runtime::Tasks;
-use state::command::Events;
+use state::command::{Events, Report};
 use state::outcome::Refusal;
+use state::rows::{Deliveries, Progress};
 use state::{Command, FORMAT_LEVEL};
 
 use super::support::{TestNode, cluster, cluster_with, new_node, origin, until};
 use super::{put, same_state, write};
 
-/// What only the newest level can say: how many events are kept.
+/// What only the newest level can say: that a webhook has met a gap.
 fn newest() -> Command {
-    Command::Events(Events::Keep { events_max: Some(1_000), age_ms_max: None, kinds: None })
+    let deliveries = Deliveries { progress: Progress { gaps: 1, ..Progress::default() }, attempts: Vec::new() };
+    Command::Events(Events::Report(vec![Report { name: "hook".to_owned(), fence: Revision(1), deliveries }]))
 }
 
 fn level_in_force(node: &TestNode) -> u32 {
