@@ -65,14 +65,21 @@ pub(super) struct Guard {
 pub(super) struct Reading {
     /// The repository; none for what belongs to none.
     name: Option<RepositoryName>,
+    /// The rights by which its client was let in.
+    rights: Arc<Access>,
 }
 
 impl Reading {
     /// What a request reads that changes nothing; none for others, which are judged where they are applied.
-    pub(super) fn of(method: &Method, resource: &Resource, name: Option<&RepositoryName>) -> Option<Reading> {
+    pub(super) fn of(
+        method: &Method,
+        resource: &Resource,
+        name: Option<&RepositoryName>,
+        rights: Arc<Access>,
+    ) -> Option<Reading> {
         let is_one = [Method::GET, Method::HEAD].contains(method)
             && [Needs::In(PULL), Needs::Listing].contains(&needs(method, resource));
-        is_one.then(|| Reading { name: name.cloned() })
+        is_one.then(|| Reading { name: name.cloned(), rights })
     }
 }
 
@@ -123,25 +130,27 @@ impl Guard {
         }
     }
 
-    /// Who sent a request, if they may. `name` is the repository, where its path has one that can be.
+    /// Who sent a request, if they may, and by which rights. `name` is the repository, where its path has one that can be.
     pub(super) async fn admit(
         &self,
         parts: &Parts,
         resource: &Resource,
         name: Option<&RepositoryName>,
-    ) -> Result<Client, Failure> {
+    ) -> Result<(Client, Arc<Access>), Failure> {
         let access = self.known_rights().await?;
         if !access.is_required {
-            return Ok(self.free());
+            return Ok((self.free(), access));
         }
         match self.judge(&access, parts, resource, name).await {
-            Ok(client) => Ok(client),
+            Ok(client) => Ok((client, access)),
             // That is how each login begins, and no proof is worth a round trip between regions, or a wait without a quorum: whoever
             // comes back with credentials is judged anew.
             Err(refused) if !parts.headers.contains_key(header::AUTHORIZATION) => Err(refused),
             Err(refused) => match self.registry.access_proved().await {
                 // Nothing is newer: the answer stands.
-                Some(newer) if !Arc::ptr_eq(&newer, &access) => self.judge(&newer, parts, resource, name).await,
+                Some(newer) if !Arc::ptr_eq(&newer, &access) => {
+                    Ok((self.judge(&newer, parts, resource, name).await?, newer))
+                }
                 _ => Err(refused),
             },
         }
@@ -173,7 +182,8 @@ impl Guard {
     /// Whether a client that was let in may still have what it asked for, by what is known now: an answer may rest on a state that came
     /// after its client was judged.
     pub(super) fn still_may(&self, client: &Client, reading: &Reading) -> Result<bool, Failure> {
-        Ok(client.still_may(&*self.registry.access()?, reading.name.as_ref(), PULL))
+        let access = self.registry.access()?;
+        Ok(Arc::ptr_eq(&access, &reading.rights) || client.still_may(&access, reading.name.as_ref(), PULL))
     }
 
     async fn judge(
@@ -187,12 +197,12 @@ impl Guard {
             return Ok(self.free());
         }
         let needs = needs(&parts.method, resource);
-        let scope = match (needs, name) {
+        let scope = || match (needs, name) {
             (Needs::In(actions), Some(name)) => format!("repository:{name}:{}", words(actions)),
             (Needs::Listing, _) => "registry:catalog:*".to_owned(),
             _ => String::new(),
         };
-        let challenge = |error: &str, message: &str| self.challenge(&origin(parts), &scope, error, message);
+        let challenge = |error: &str, message: &str| self.challenge(&origin(parts), &scope(), error, message);
         // An upload goes on for as long as it takes: its client cannot get another token in the middle of a body.
         let is_under_way = matches!(resource, Resource::Upload(_));
         let client = match self.identify(access, parts, is_under_way).await? {
@@ -221,7 +231,7 @@ impl Guard {
         match (is_granted, client.name()) {
             (true, _) if is_asked_for => Ok(client),
             (true, _) => {
-                let scope = source.map_or_else(|| scope.clone(), |from| scope_of_mount(name, &from));
+                let scope = source.map_or_else(scope, |from| scope_of_mount(name, &from));
                 Err(self.challenge(&origin(parts), &scope, "insufficient_scope", "the token is not for this"))
             }
             (false, None) => Err(challenge("", "nobody may do that without a login")),

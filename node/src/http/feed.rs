@@ -105,7 +105,7 @@ impl Reader {
             FeedError::Id(_) => bad(error),
             FeedError::Read(_) => Failure::unavailable(error),
         })?;
-        let client = self.door.guard.admit(&self.parts, &Resource::Catalog, None).await?;
+        let (client, _) = self.door.guard.admit(&self.parts, &Resource::Catalog, None).await?;
         let access = self.door.registry.access()?;
         let is_shown = |fact: &Fact| {
             (self.kinds.is_empty() || self.kinds.contains(&fact.kind))

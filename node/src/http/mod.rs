@@ -244,8 +244,8 @@ async fn answer(
         Some(name) => RepositoryName::parse(&name).map_err(|error| Failure::bad(Code::NameInvalid, error)),
         None => Err(Failure::not_found(parts.uri.path())),
     };
-    let client = Box::pin(door.guard.admit(&parts, &resource, name.as_ref().ok())).await?;
-    let reading = access::Reading::of(&parts.method, &resource, name.as_ref().ok());
+    let (client, rights) = Box::pin(door.guard.admit(&parts, &resource, name.as_ref().ok())).await?;
+    let reading = access::Reading::of(&parts.method, &resource, name.as_ref().ok(), rights);
     let asking = Asking {
         address: parts.extensions.get::<Asker>().map(|asker| asker.address),
         origin: if client.is_free() { String::new() } else { access::origin(&parts) },

@@ -1,6 +1,7 @@
 //! What somebody may do in a repository: the union of all that was granted to them, to their groups and to everybody, for the
 //! repository and for all prefixes of its name. What nobody granted is refused.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use domain::role::owner_of;
@@ -47,11 +48,12 @@ pub fn is_grantee(text: &str) -> bool {
 }
 
 /// By which names somebody is granted something.
-pub(crate) fn grantees(principal: Option<&Principal>) -> Vec<String> {
+pub(crate) fn grantees(principal: Option<&Principal>) -> Vec<Cow<'_, str>> {
     let own = principal.into_iter().flat_map(|principal| {
-        std::iter::once(principal.name.clone()).chain(principal.groups.iter().map(|group| format!("{GROUP}{group}")))
+        let groups = principal.groups.iter().map(|group| format!("{GROUP}{group}").into());
+        std::iter::once(principal.name.as_str().into()).chain(groups)
     });
-    own.chain([EVERYBODY.to_owned()]).collect()
+    own.chain([EVERYBODY.into()]).collect()
 }
 
 /// The union of what `grant` finds for each prefix of a repository and each name of somebody. For a robot of a user that is never more
@@ -71,7 +73,7 @@ pub(crate) fn allowed<E>(
 
 fn granted<E>(
     repository: &RepositoryName,
-    grantees: &[String],
+    grantees: &[Cow<'_, str>],
     grant: impl Fn(&str, &str) -> Result<Option<Grant>, E>,
 ) -> Result<Allowed, E> {
     let mut all = Actions::NONE;
@@ -168,7 +170,7 @@ impl Access {
     fn below(&self, principal: Option<&Principal>, needed: Actions) -> BTreeSet<String> {
         let grantees = grantees(principal);
         let may = |rows: &BTreeMap<String, Grant>| {
-            grantees.iter().any(|grantee| rows.get(grantee).is_some_and(|grant| grant.actions.includes(needed)))
+            grantees.iter().any(|grantee| rows.get(&**grantee).is_some_and(|grant| grant.actions.includes(needed)))
         };
         self.grants.iter().filter(|(_, rows)| may(rows)).map(|(prefix, _)| prefix.clone()).collect()
     }

@@ -34,7 +34,8 @@ pub fn vouch_for_itself(names: &[String], now: Duration, days: u32) -> Result<Ma
     parameters.is_ca = IsCa::ExplicitNoCa;
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    let key = KeyPair::generate().map_err(failed)?;
+    // As all other keys here. The library would take P-384, whose signature costs each handshake many times as much.
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let certificate = parameters.self_signed(&key).map_err(failed)?;
     Ok(Made { certificate: certificate.pem(), key: key.serialize_pem() })
 }
