@@ -68,4 +68,13 @@ def speed():
     for name in ["node", "Knot DNS"]:
         kept = statistics.median(pulls_beside_queries(*servers[name][1:]) / pulls() for _ in range(ROUNDS))
         told.append(f"pulls beside 10,000 queries a second to {name}: {kept:.2f}")
-    return "; ".join(told)
+    # As in a data centre, where the link is used up before the processors are.
+    for words in [
+        "qdisc add dev lo root handle 1: htb",
+        "class add dev lo parent 1: classid 1:1 htb rate 10gbit burst 8m cburst 8m quantum 65536",
+        "filter add dev lo parent 1: protocol ip u32 match ip sport 5000 0xffff flowid 1:1",
+    ]:
+        run("tc", *words.split())
+    kept = statistics.median(pulls_beside_queries(PARIS, NAME) / pulls() for _ in range(ROUNDS))
+    run("tc", "qdisc", "delete", "dev", "lo", "root")
+    return "; ".join([*told, f"to the node, with pulls over 10 Gbit/s: {kept:.2f}"])
