@@ -49,6 +49,8 @@ const READ_SUFFIX: &str = ".read";
 pub(crate) const PREFIXES: u16 = 4096;
 /// Those that are made with one sync.
 const MADE_AT_ONCE: u16 = 64;
+/// Those of them that are made one by one before that: a store with few blobs does not pay for directories that stay empty.
+const MADE_SINGLY: usize = 8;
 
 /// What a name below `staging/` is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,7 +170,9 @@ impl Layout {
         }
         // One sync is for all that are there, and for some that will be asked for soon.
         let first = prefix / MADE_AT_ONCE * MADE_AT_ONCE;
-        let mut there: Vec<u16> = (first..first + MADE_AT_ONCE).collect();
+        let is_busy =
+            self.durable().range((algorithm, first)..(algorithm, first + MADE_AT_ONCE)).count() >= MADE_SINGLY;
+        let mut there: Vec<u16> = if is_busy { (first..first + MADE_AT_ONCE).collect() } else { vec![prefix] };
         let parent = self.data().join(algorithm.name());
         spread_below(&parent);
         for prefix in &there {
@@ -343,6 +347,26 @@ mod tests {
         assert_eq!(parse_data(Algorithm::Sha256, &format!("{name}.groups")), Named::Groups(digest, copy));
         assert_eq!(parse_data(Algorithm::Sha512, &name), Named::Foreign);
         assert_eq!(parse_data(Algorithm::Sha256, &name.to_uppercase()), Named::Foreign);
+    }
+
+    #[test]
+    fn few_blobs_make_few_directories_and_many_make_few_syncs() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(root.path());
+        let parent = layout.data().join("sha256");
+        fs::create_dir_all(&parent).unwrap();
+        let make = |prefixes: std::ops::Range<u16>| {
+            let before = crate::disk::SYNCED.get();
+            for prefix in prefixes {
+                let mut raw = [0; 32];
+                raw[..2].copy_from_slice(&(prefix << 4).to_be_bytes());
+                layout.make_prefix(&Digest::Sha256(raw)).unwrap();
+            }
+            (fs::read_dir(&parent).unwrap().count(), crate::disk::SYNCED.get() - before)
+        };
+        assert_eq!(make(0..8), (8, 8));
+        assert_eq!(make(0..64), (64, 1));
+        assert_eq!(make(4095..4096), (65, 1));
     }
 
     #[test]
