@@ -73,11 +73,12 @@ async fn a_state_with_a_page_that_cannot_be_read_is_replaced_too() {
     nodes[damaged].config.state_cache_bytes = 0;
     nodes[damaged].start().await;
     same_state(&nodes).await;
-    spoil_bodies(&nodes[damaged].config.data.join("state.redb"));
     let handle = nodes[damaged].handle().clone();
     let view = handle.view(Demand::Local, None).await.unwrap();
     let name = RepositoryName::parse("team/api").unwrap();
-    let tag = view.tag(&name, &Tag::parse("latest").unwrap()).unwrap().expect("its row is in another page");
+    let tag = view.tag(&name, &Tag::parse("latest").unwrap()).unwrap().expect("it was put");
+    // Only now: the tag may share its page with a manifest.
+    spoil_bodies(&nodes[damaged].config.data.join("state.redb"));
     let refused = view.manifest_body(&name, &tag.digest).expect_err("its page cannot be read").to_string();
     assert!(refused.contains("damaged"), "{refused}");
     drop(view);
