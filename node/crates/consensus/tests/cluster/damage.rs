@@ -45,11 +45,11 @@ async fn a_damaged_state_is_found_and_that_of_another_node_takes_its_place() {
     same_state(&nodes).await;
 }
 
-/// Gives the pages that hold manifests a kind that the library does not know.
-fn spoil_bodies(path: &Path) {
+/// Gives the pages that hold so many bytes of a manifest a kind that the library does not know.
+fn spoil_bodies(path: &Path, least: usize) {
     let file = std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
     let bytes = std::fs::read(path).unwrap();
-    let has_body = |page: &[u8]| page.windows(64).any(|window| window == [b'x'; 64]);
+    let has_body = |page: &[u8]| page.split(|byte| *byte != b'x').any(|run| run.len() >= least);
     let pages: Vec<usize> = (1..bytes.len() / 4096).filter(|at| has_body(&bytes[at * 4096..][..4096])).collect();
     assert!(!pages.is_empty(), "manifests lie somewhere");
     for at in pages {
@@ -61,10 +61,12 @@ fn spoil_bodies(path: &Path) {
 /// The library panics on a page of no known kind: that is damage like a row that is another one, and who reads it gets an error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_with_a_page_that_cannot_be_read_is_replaced_too() {
+    const LONGEST: usize = 3500;
     let root = tempfile::tempdir().unwrap();
     let mut nodes = cluster(root.path(), 3).await;
     for number in 0..10 {
-        write(&nodes[0], put(number, "latest", 3000)).await;
+        let (tag, bytes) = if number == 5 { ("longest", LONGEST) } else { ("latest", 3000) };
+        write(&nodes[0], put(number, tag, bytes)).await;
     }
     same_state(&nodes).await;
     let damaged = (leader(&nodes).await + 1) % 3;
@@ -73,12 +75,12 @@ async fn a_state_with_a_page_that_cannot_be_read_is_replaced_too() {
     nodes[damaged].config.state_cache_bytes = 0;
     nodes[damaged].start().await;
     same_state(&nodes).await;
+    // Between other manifests it has its page to itself. The outer ones may share theirs with rows that applying needs.
+    spoil_bodies(&nodes[damaged].config.data.join("state.redb"), LONGEST);
     let handle = nodes[damaged].handle().clone();
     let view = handle.view(Demand::Local, None).await.unwrap();
     let name = RepositoryName::parse("team/api").unwrap();
-    let tag = view.tag(&name, &Tag::parse("latest").unwrap()).unwrap().expect("it was put");
-    // Only now: the tag may share its page with a manifest.
-    spoil_bodies(&nodes[damaged].config.data.join("state.redb"));
+    let tag = view.tag(&name, &Tag::parse("longest").unwrap()).unwrap().expect("its row is in another page");
     let refused = view.manifest_body(&name, &tag.digest).expect_err("its page cannot be read").to_string();
     assert!(refused.contains("damaged"), "{refused}");
     drop(view);
@@ -219,7 +221,7 @@ async fn after_a_panic_over_its_files_a_node_checks_them_first() {
 
     nodes[damaged].stop().await;
     std::fs::write(data.join("suspected"), b"").unwrap();
-    spoil_bodies(&data.join("state.redb"));
+    spoil_bodies(&data.join("state.redb"), 64);
     nodes[damaged].start().await;
     assert!(data.join("damaged/state.redb").exists(), "another node's is in its place");
     same_state(&nodes).await;
@@ -231,7 +233,7 @@ async fn after_a_panic_over_its_files_a_node_checks_them_first() {
     same_state(&nodes).await;
     nodes[damaged].stop().await;
     std::fs::write(data.join("suspected"), b"").unwrap();
-    spoil_bodies(&data.join("raft.redb"));
+    spoil_bodies(&data.join("raft.redb"), 64);
     let config = nodes[damaged].config.clone();
     let refused = consensus::Handle::open(config, Some(nodes[damaged].store().into()), runtime::Tasks::new()).await;
     let refused = refused.map(drop).expect_err("its promises are in that file").to_string();
