@@ -24,8 +24,8 @@ pub use build::Builder;
 pub use overlay::Change;
 pub use read::{Entry, Scan, Snapshot};
 use read::{Newest, Shown};
-use write::Gate;
-pub use write::{Table, Write, Writer};
+use write::Gates;
+pub use write::{Flush, Table, Write, Writer};
 
 use crate::guard::guarded;
 
@@ -132,7 +132,7 @@ struct Open {
     newest: Newest,
     database: Arc<Database>,
     tables: Box<[&'static str]>,
-    gate: Gate,
+    gates: Gates,
 }
 
 impl Open {
@@ -142,12 +142,15 @@ impl Open {
     }
 
     fn shown(&self) -> Result<Arc<Shown>, Error> {
-        self.newest.or_open(|| {
-            let transaction = self.database.begin_read().map_err(fail)?;
-            let open = |name: &&'static str| Ok((*name, transaction.open_table(definition(name)).map_err(fail)?));
-            let tables = self.tables.iter().map(open).collect::<Result<Vec<_>, Error>>()?;
-            Ok(Shown::new(tables, Arc::clone(&self.database)))
-        })
+        self.newest.or_open(|| self.file())
+    }
+
+    /// What the file has now.
+    fn file(&self) -> Result<Shown, Error> {
+        let transaction = self.database.begin_read().map_err(fail)?;
+        let open = |name: &&'static str| Ok((*name, transaction.open_table(definition(name)).map_err(fail)?));
+        let tables = self.tables.iter().map(open).collect::<Result<Vec<_>, Error>>()?;
+        Ok(Shown::new(tables, Arc::clone(&self.database)))
     }
 
     /// Leaves all to the file, for who has the ledger alone.
@@ -216,8 +219,8 @@ impl Ledger {
     }
 
     fn prepare(database: Database, tables: &[&'static str]) -> Result<Self, Error> {
-        let (database, newest, gate) = (Arc::new(database), Newest::default(), Gate::default());
-        let open = Arc::new(Open { newest, database, tables: tables.into(), gate });
+        let (database, newest, gates) = (Arc::new(database), Newest::default(), Gates::default());
+        let open = Arc::new(Open { newest, database, tables: tables.into(), gates });
         let ledger = Ledger { open, watchers: Watchers::default() };
         // Opening what exists already must not cost a sync at every start.
         let complete = {
@@ -270,9 +273,19 @@ impl Ledger {
         Arc::get_mut(&mut open.database).ok_or(Error::InUse)
     }
 
-    /// Makes every commit so far durable, with one sync.
+    /// Whether so many commits have gathered in memory that they should be flushed before a writer has to do that. Does not block.
+    pub fn is_flush_due(&self) -> bool {
+        self.open.newest.overlay().is_due()
+    }
+
+    /// Begins to write down every commit so far; waits until nobody else writes to the file.
+    pub fn flush(&self) -> Flush {
+        Flush::new(Arc::clone(&self.open), self.watchers.clone())
+    }
+
+    /// Makes every commit so far durable.
     pub fn sync(&self) -> Result<(), Error> {
-        self.write()?.commit(Sync::Durable)
+        self.flush().commit(Sync::Durable)
     }
 
     /// Gives the room that is free inside the file back to the disk; the bytes of the file before and after. It takes as

@@ -10,7 +10,7 @@ use domain::planted::{Mistake, makes};
 use domain::{NodeId, RegionId, Revision, StoreId};
 use kv::ledger::{Ledger, Snapshot, Sync};
 use openraft::EntryPayload;
-use runtime::{Tasks, Threads};
+use runtime::{Tasks, Threads, clock};
 use state::codec::Row;
 use state::view::{self, Freshness, View};
 use state::{Batch, Divergence, TABLE, Touched};
@@ -51,8 +51,10 @@ pub(crate) struct StateFile {
     /// Format level in force as of what is applied; 0 before the cluster is born.
     format_level: AtomicU32,
     threads: Threads,
-    /// Of those who change the state, or make it durable.
+    /// Of those who change the state.
     pulse: Arc<Pulse>,
+    /// Of those who write it down. That entries are applied meanwhile says nothing of their disk.
+    flushing: Arc<Pulse>,
 }
 
 impl StateFile {
@@ -94,6 +96,7 @@ impl StateFile {
             format_level,
             threads: Threads::new("raft-state", THREADS_MAX),
             pulse: Arc::default(),
+            flushing: Arc::default(),
         })
     }
 
@@ -309,11 +312,18 @@ impl StateFile {
         if before == 0 {
             return Ok(());
         }
-        let working = self.pulse.begin();
-        self.ledger().sync().map_err(storage)?;
-        drop(working);
+        self.flush(Sync::Durable)?;
         self.dirty.send_modify(|dirty| *dirty = dirty.saturating_sub(before));
         Ok(())
+    }
+
+    /// Writes what is applied into the file, while more is applied. Blocking.
+    fn flush(&self, sync: Sync) -> io::Result<()> {
+        // Whoever applies may be waiting for this.
+        let pulses = [self.pulse.clone(), self.flushing.clone()];
+        let flush = self.ledger().watched(move || pulses.iter().for_each(|pulse| pulse.step())).flush();
+        let _working = self.flushing.begin();
+        flush.commit(sync).map_err(storage)
     }
 
     /// Replaces the state file by a received one. Blocking.
@@ -328,7 +338,7 @@ impl StateFile {
 
     /// For how long the disk has not answered to those who apply, or make durable what is applied; nothing while nobody does.
     pub(crate) fn still_for(&self) -> Duration {
-        self.pulse.still_for()
+        self.pulse.still_for().max(self.flushing.still_for())
     }
 
     /// Whether a durable commit failed. A failed sync is never tried again: the next start falls back to what is durable
@@ -337,21 +347,32 @@ impl StateFile {
         self.failed.load(Ordering::Acquire)
     }
 
-    /// Commits durably after a second or 16 MiB, never when clean, until shutdown (ground.md §4) or until a commit fails.
+    /// Commits durably after a second or 16 MiB, never when clean, until shutdown (ground.md §4) or until a commit fails. In between it
+    /// writes down the rows that gather, so that whoever applies need not.
     pub(crate) async fn run_commits(self: Arc<Self>, room: Arc<Room>, tasks: Tasks) {
         let token = tasks.token();
-        let mut dirty = self.dirty.subscribe();
-        loop {
+        let (mut dirty, mut sync_at) = (self.dirty.subscribe(), None);
+        while !token.is_cancelled() {
             tokio::select! {
                 changed = dirty.wait_for(|dirty| *dirty > 0) => if changed.is_err() { return },
                 () = token.cancelled() => break,
             }
-            tokio::select! {
-                () = tokio::time::sleep(Duration::from_secs(1)) => {}
-                changed = dirty.wait_for(|dirty| *dirty >= DIRTY_BYTES_MAX) => if changed.is_err() { return },
-                () = token.cancelled() => break,
+            let until = *sync_at.get_or_insert_with(|| clock::now() + Duration::from_secs(1));
+            let is_much = |dirty: &u64| *dirty >= DIRTY_BYTES_MAX;
+            while !is_much(&dirty.borrow_and_update()) && !self.ledger().is_flush_due() {
+                tokio::select! {
+                    () = tokio::time::sleep_until(until) => break,
+                    changed = dirty.changed() => if changed.is_err() { return },
+                    () = token.cancelled() => break,
+                }
             }
-            match self.sync_with_room(&room).await {
+            let written = if clock::now() >= until || is_much(&dirty.borrow()) {
+                sync_at = None;
+                self.sync_with_room(&room).await
+            } else {
+                self.with_room(&room, |file| file.flush(Sync::Visible)).await
+            };
+            match written {
                 Ok(true) => {}
                 Ok(false) => tokio::select! {
                     () = tokio::time::sleep(Duration::from_secs(1)) => {}
@@ -371,9 +392,13 @@ impl StateFile {
 
     /// Makes what is applied durable, unless the disk is full; whether it did. The log has what is applied.
     pub(crate) async fn sync_with_room(self: &Arc<Self>, room: &Arc<Room>) -> io::Result<bool> {
+        self.with_room(room, Self::sync).await
+    }
+
+    async fn with_room(self: &Arc<Self>, room: &Arc<Room>, write: fn(&Self) -> io::Result<()>) -> io::Result<bool> {
         let (file, room) = (self.clone(), room.clone());
-        let sync = move || if room.look() { Ok(false) } else { file.sync().map(|()| true) };
-        self.threads.start(sync).await.map_err(storage)?
+        let write = move || if room.look() { Ok(false) } else { write(&file).map(|()| true) };
+        self.threads.start(write).await.map_err(storage)?
     }
 
     pub(crate) async fn sync_off_thread(self: &Arc<Self>) -> io::Result<()> {

@@ -128,6 +128,20 @@ fn each_row_that_is_read_to_apply_an_entry_is_a_sign_of_life() {
     drop(working);
 }
 
+#[test]
+fn entries_that_are_applied_do_not_hide_a_flush_that_hangs() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = recorded(folder.path(), "state.redb", 5);
+    let (_flush, _hanging) = (file.ledger().flush(), file.flushing.begin());
+    while file.still_for() < Duration::from_millis(5) {
+        std::thread::yield_now();
+    }
+    let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, 6);
+    file.apply(&[Entry { log_id, payload: EntryPayload::Blank }]).unwrap();
+    assert_eq!(file.next_index().unwrap(), 7);
+    assert!(file.still_for() >= Duration::from_millis(5));
+}
+
 /// Writes the first node's rows, and the membership that lets it join, as `leader` wrote that at `index`.
 fn joined(file: &StateFile, leader: u64, index: u64) {
     let node = NewNode {

@@ -3,17 +3,20 @@
 //! A commit of the library copies and checksums every page on the way to each row, however few rows there are. So small commits that
 //! need not be durable gather here, and go into the file together.
 
+use std::collections::BTreeSet;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use super::Bounds;
 
-/// Rows that gather at most. More would make the commit that writes them a pause that clients notice.
+/// Rows that gather until they are due to be written.
 const ROWS_MAX: usize = 2048;
 /// Deletions among them: whoever looks for the first row of a queue passes them one by one.
 const DELETED_MAX: usize = 128;
 /// Unit: bytes.
 const BYTES_MAX: usize = 1024 * 1024;
+/// So many times as much may gather while it is being written; then the writer waits for that.
+const OVERDUE: usize = 4;
 
 /// A key with its new value; none where it is deleted.
 pub type Change = (Vec<u8>, Option<Vec<u8>>);
@@ -65,9 +68,27 @@ impl Overlay {
         Overlay { table, rows: rows.into(), deleted, bytes }
     }
 
+    /// What is left of it once an earlier one is in the file.
+    pub(super) fn without(&self, written: &Overlay) -> Overlay {
+        // By who they are, and not by their bytes: a row that was changed since is another one.
+        let written: BTreeSet<_> = written.rows.iter().map(Arc::as_ptr).collect();
+        let rows: Arc<[_]> = self.rows.iter().filter(|row| !written.contains(&Arc::as_ptr(row))).cloned().collect();
+        let deleted = rows.iter().filter(|row| row.1.is_none()).count();
+        Overlay { table: self.table, deleted, bytes: rows.iter().map(|row| bytes_of(row)).sum(), rows }
+    }
+
+    fn exceeds(&self, times: usize) -> bool {
+        self.rows.len() > times * ROWS_MAX || self.deleted > times * DELETED_MAX || self.bytes > times * BYTES_MAX
+    }
+
     /// Whether it is time to write it.
+    pub(super) fn is_due(&self) -> bool {
+        self.exceeds(1)
+    }
+
+    /// Whether nothing more may gather.
     pub(super) fn is_full(&self) -> bool {
-        self.rows.len() > ROWS_MAX || self.deleted > DELETED_MAX || self.bytes > BYTES_MAX
+        self.exceeds(OVERDUE)
     }
 
     /// What became of a key; none where the file knows.
@@ -142,6 +163,7 @@ mod tests {
         ) {
             let ledger = Ledger::in_memory(TABLES).unwrap();
             let (mut models, mut before) = ([Model::new(), Model::new()], Vec::new());
+            let mut flush: Option<crate::ledger::Flush> = None;
             for (how, changes) in commits {
                 let at = usize::from(how == 0);
                 let changes: Vec<Change> = changes.into_iter().map(|(key, value)| (key, value.map(Vec::from))).collect();
@@ -151,10 +173,16 @@ mod tests {
                         None => models[at].remove(&key),
                     };
                 }
+                // Whatever needs the file would wait for it.
+                if how < 5 || ledger.open.newest.overlay().table() == TABLES[1] {
+                    flush.take().map(|flush| flush.commit(Sync::Visible)).transpose().unwrap();
+                }
                 ledger.writer().commit(TABLES[at], changes, if how == 1 { Sync::Durable } else { Sync::Visible }).unwrap();
                 match how {
                     2 => ledger.sync().unwrap(),
                     3 => ledger.write().unwrap().table("rows").unwrap().put(&[1], b"never committed").unwrap(),
+                    4 | 5 if flush.is_none() => flush = Some(ledger.flush()),
+                    6 => drop(flush.take().map(|flush| flush.commit(Sync::Durable)).transpose().unwrap()),
                     _ => {}
                 }
                 before.push((ledger.read().unwrap(), models.clone()));
@@ -166,10 +194,61 @@ mod tests {
     }
 
     #[test]
+    fn commits_go_on_while_those_before_them_are_written() {
+        let ledger = Ledger::in_memory(TABLES).unwrap();
+        let commit = |changes| ledger.writer().commit("rows", changes, Sync::Visible).unwrap();
+        commit((0..=ROWS_MAX as u32).map(|number| (number.to_be_bytes().into(), Some(vec![7]))).collect());
+        assert!(ledger.is_flush_due());
+        let flush = ledger.flush();
+        let (changed, deleted) = (vec![0, 0, 0, 1], vec![0, 0, 0, 2]);
+        commit(vec![(changed.clone(), Some(vec![8])), (deleted.clone(), None)]);
+        flush.commit(Sync::Durable).unwrap();
+        assert_eq!(ledger.open.newest.overlay().rows().len(), 2);
+        let seen = ledger.read().unwrap();
+        assert_eq!([changed, deleted].map(|key| seen.get("rows", &key).unwrap()), [Some(vec![8]), None]);
+        assert_eq!(seen.scan_all("rows").unwrap().count(), ROWS_MAX);
+    }
+
+    /// Each commit raises a counter and adds a row of that number, so that any mix of two states shows.
+    #[test]
+    fn readers_see_whole_commits_in_order_whoever_writes_them_down() {
+        const COMMITS: u32 = 3000;
+        let ledger = Ledger::in_memory(TABLES).unwrap();
+        let count = || {
+            let seen = ledger.read().unwrap();
+            let number = |raw: Vec<u8>| u32::from_be_bytes(raw.try_into().unwrap());
+            let counted = seen.get("rows", &[]).unwrap().map_or(0, number);
+            let last = seen.scan_all("rows").unwrap().next_back().map_or(0, |row| number(row.unwrap().0));
+            assert_eq!(counted, last);
+            counted
+        };
+        std::thread::scope(|threads| {
+            let writing = threads.spawn(|| {
+                for number in 1..=COMMITS {
+                    let raw = number.to_be_bytes().to_vec();
+                    let sync = if number % 50 == 0 { Sync::Durable } else { Sync::Visible };
+                    ledger
+                        .writer()
+                        .commit("rows", vec![(vec![], Some(raw.clone())), (raw, Some(vec![]))], sync)
+                        .unwrap();
+                    assert_eq!(count(), number);
+                }
+            });
+            let mut before = 0;
+            while !writing.is_finished() {
+                ledger.flush().commit(Sync::Visible).unwrap();
+                let now = count();
+                assert!(std::mem::replace(&mut before, now) <= now);
+            }
+        });
+        assert_eq!(ledger.read().unwrap().scan_all("rows").unwrap().count(), COMMITS as usize + 1);
+    }
+
+    #[test]
     fn what_gathers_is_bounded_and_in_the_file_once_it_is_closed() {
         let folder = tempfile::tempdir().unwrap();
         let open = || Ledger::open(&folder.path().join("ledger"), 1 << 20, TABLES).unwrap();
-        let (ledger, count) = (open(), ROWS_MAX as u32 + 100);
+        let (ledger, count) = (open(), (OVERDUE * ROWS_MAX) as u32 + 100);
         for number in 0..count {
             ledger.writer().commit("rows", vec![(number.to_be_bytes().into(), Some(vec![7]))], Sync::Visible).unwrap();
         }

@@ -1,6 +1,6 @@
-//! The one writer, and its transaction.
+//! The one writer, its transaction, and the flush that works beside it.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use redb::{Durability, ReadableTable, WriteTransaction};
 
@@ -8,37 +8,74 @@ use super::overlay::{Change, Overlay};
 use super::read::is_empty;
 use super::{Bounds, Entry, Error, Open, Sync, Watchers, definition, fail};
 
-/// Whether somebody is the writer.
+/// Whether somebody has a right that one has at a time.
 #[derive(Default)]
-pub(super) struct Gate {
+struct Gate {
     is_taken: Mutex<bool>,
     is_free: Condvar,
+}
+
+/// Whose turn it is. They are taken in this order.
+#[derive(Default)]
+pub(super) struct Gates {
+    /// To change rows.
+    writer: Arc<Gate>,
+    /// To write to the file, until readers are shown what was written.
+    file: Arc<Gate>,
+    /// To make the next overlay of the newest one.
+    overlay: Mutex<()>,
+}
+
+impl Gates {
+    fn overlay(&self) -> MutexGuard<'_, ()> {
+        self.overlay.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Given back when dropped.
+struct Turn(Arc<Gate>);
+
+impl Turn {
+    fn wait(gate: &Arc<Gate>) -> Turn {
+        let is_taken = gate.is_taken.lock().unwrap_or_else(PoisonError::into_inner);
+        *gate.is_free.wait_while(is_taken, |is_taken| *is_taken).unwrap_or_else(PoisonError::into_inner) = true;
+        Turn(Arc::clone(gate))
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        *self.0.is_taken.lock().unwrap_or_else(PoisonError::into_inner) = false;
+        self.0.is_free.notify_one();
+    }
 }
 
 /// The right to change a ledger: nothing changes below whoever has it. Given back when dropped.
 pub struct Writer {
     open: Arc<Open>,
     watchers: Watchers,
+    _turn: Turn,
 }
 
 impl Writer {
     pub(super) fn new(open: Arc<Open>, watchers: Watchers) -> Self {
-        let is_taken = open.gate.is_taken.lock().unwrap_or_else(PoisonError::into_inner);
-        *open.gate.is_free.wait_while(is_taken, |is_taken| *is_taken).unwrap_or_else(PoisonError::into_inner) = true;
-        Writer { open, watchers }
+        Writer { _turn: Turn::wait(&open.gates.writer), open, watchers }
     }
 
     /// Makes changes of one table, which are in key order, all at once. They are visible from now on, and durable if `sync` says so.
     /// Where they need not be, this costs far less than a [`Write`].
     pub fn commit(self, table: &str, changes: Vec<Change>, sync: Sync) -> Result<(), Error> {
+        let making = self.open.gates.overlay();
         let (table, shown) = (self.open.known(table)?, self.open.shown()?);
         if !shown.overlay.rows().is_empty() && shown.overlay.table() != table {
+            drop(making);
             let write = self.begin()?;
             take_in(&write.transaction, &Overlay::default().with(table, changes), &write.writer.watchers)?;
             return write.commit(sync);
         }
         let overlay = shown.overlay.with(table, changes);
         if sync == Sync::Durable || overlay.is_full() {
+            drop(making);
             return self.begin_with(&overlay)?.commit(sync);
         }
         self.open.newest.set(Some(shown.under(overlay)));
@@ -51,17 +88,47 @@ impl Writer {
     }
 
     fn begin_with(self, overlay: &Overlay) -> Result<Write, Error> {
+        // What a flush writes of the overlay meanwhile is written once more, as it is now.
+        let turn = Turn::wait(&self.open.gates.file);
         let transaction = self.open.database.begin_write().map_err(fail)?;
         take_in(&transaction, overlay, &self.watchers)?;
-        Ok(Write { transaction, writer: self })
+        Ok(Write { transaction, _turn: turn, writer: self })
     }
 }
 
-impl Drop for Writer {
-    fn drop(&mut self) {
-        *self.open.gate.is_taken.lock().unwrap_or_else(PoisonError::into_inner) = false;
-        self.open.gate.is_free.notify_one();
+/// Commits that are visible, on their way into the file. The writer goes on meanwhile, for as long as it needs no file.
+pub struct Flush {
+    open: Arc<Open>,
+    watchers: Watchers,
+    overlay: Overlay,
+    _turn: Turn,
+}
+
+impl Flush {
+    pub(super) fn new(open: Arc<Open>, watchers: Watchers) -> Self {
+        let turn = Turn::wait(&open.gates.file);
+        Flush { overlay: open.newest.overlay(), open, watchers, _turn: turn }
     }
+
+    /// Writes all that was committed before this began, durably if `sync` says so. Readers see the same rows whatever comes of it.
+    pub fn commit(self, sync: Sync) -> Result<(), Error> {
+        let transaction = self.open.database.begin_write().map_err(fail)?;
+        take_in(&transaction, &self.overlay, &self.watchers)?;
+        commit(transaction, sync)?;
+        let file = self.open.file()?;
+        let _making = self.open.gates.overlay();
+        self.open.newest.set(Some(file.under(self.open.newest.overlay().without(&self.overlay))));
+        Ok(())
+    }
+}
+
+fn commit(mut transaction: WriteTransaction, sync: Sync) -> Result<(), Error> {
+    match sync {
+        Sync::Visible => transaction.set_durability(Durability::None).map_err(fail)?,
+        // Quick-repair saves the allocator state with the commit, so that a start after a crash scans nothing.
+        Sync::Durable => transaction.set_quick_repair(true),
+    }
+    transaction.commit().map_err(fail)
 }
 
 /// Writes the rows of an overlay.
@@ -79,7 +146,8 @@ pub(super) fn take_in(transaction: &WriteTransaction, overlay: &Overlay, watcher
 /// The one open write transaction of a ledger. Dropped without [`Write::commit`] it changes nothing.
 pub struct Write {
     transaction: WriteTransaction,
-    // Last, so that the transaction has ended when the next writer comes.
+    // Last, so that the transaction has ended when the next one comes.
+    _turn: Turn,
     writer: Writer,
 }
 
@@ -91,13 +159,8 @@ impl Write {
     }
 
     /// Ends the transaction; what it wrote is visible from now on, and durable if `sync` says so.
-    pub fn commit(mut self, sync: Sync) -> Result<(), Error> {
-        match sync {
-            Sync::Visible => self.transaction.set_durability(Durability::None).map_err(fail)?,
-            // Quick-repair saves the allocator state with the commit, so that a start after a crash scans nothing.
-            Sync::Durable => self.transaction.set_quick_repair(true),
-        }
-        let committed = self.transaction.commit().map_err(fail);
+    pub fn commit(self, sync: Sync) -> Result<(), Error> {
+        let committed = commit(self.transaction, sync);
         // When it failed, how much of it the file shows is not known; but what was seen before must not go.
         let newest = &self.writer.open.newest;
         if committed.is_ok() || newest.overlay().rows().is_empty() {
