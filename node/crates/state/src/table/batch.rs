@@ -24,6 +24,10 @@ const RECORDED_MAX: usize = 4;
 /// Rows of a space that are kept from one entry to the next.
 const LISTED_MAX: usize = 32;
 
+/// Rows that are kept as they were read, and the longest of them. Unit: bytes.
+const SEEN_MAX: usize = 1024;
+const SEEN_BYTES_MAX: usize = 512;
+
 /// Spaces that say what the cluster is made of, and what it promises.
 const CLUSTER: &[Space] = &[
     Space::Regions,
@@ -97,6 +101,8 @@ pub struct Batch {
     slots: BTreeMap<Vec<u8>, Slot>,
     /// Whole spaces of few rows, as they are now: each entry asks for the regions, the stores and the like several times.
     listed: RefCell<BTreeMap<u8, Vec<Entry>>>,
+    /// Small rows as the snapshot has them: most are read again, by the next entry or when they are changed.
+    seen: RefCell<BTreeMap<Vec<u8>, Option<Vec<u8>>>>,
     dirty: Vec<Vec<u8>>,
     sum: Sum,
     recorded: Vec<(Revision, [u8; 32])>,
@@ -119,6 +125,7 @@ impl Batch {
             base,
             slots: BTreeMap::new(),
             listed: RefCell::default(),
+            seen: RefCell::default(),
             dirty: Vec::new(),
             sum: Sum::from_bytes(row.hash),
             recorded: row.recorded,
@@ -183,7 +190,7 @@ impl Batch {
                 self.dirty.push(key.clone());
             }
         } else {
-            let before = self.base.value(&key)?;
+            let before = self.seen.get_mut().remove(&key).map_or_else(|| self.base.value(&key), Ok)?;
             if before == value {
                 return Ok(());
             }
@@ -254,10 +261,15 @@ impl Batch {
 
 impl Read for Batch {
     fn value(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        match self.slots.get(key) {
-            Some(slot) => Ok(slot.value.clone()),
-            None => self.base.value(key),
+        let mut seen = self.seen.borrow_mut();
+        if let Some(value) = self.slots.get(key).map(|slot| &slot.value).or_else(|| seen.get(key)) {
+            return Ok(value.clone());
         }
+        let value = self.base.value(key)?;
+        if seen.len() < SEEN_MAX && value.as_ref().is_none_or(|value| value.len() <= SEEN_BYTES_MAX) {
+            seen.insert(key.to_vec(), value.clone());
+        }
+        Ok(value)
     }
 
     fn entries(
