@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::bucket::{ALLOWED, hex};
 
-/// The first chunk has the first part, and some more. Unit: bytes.
+/// The first chunk has the first parts, and some more. Unit: bytes.
 const FIRST: u64 = 18_000_000;
 /// With the second one. Unit: bytes.
 const SIZE: u64 = 21_000_000;
@@ -36,7 +36,7 @@ enum Point {
     BeforeBegin,
     /// It has begun one, and the region does not know its id.
     AfterBegin,
-    /// It has the first part, and the region does not know that.
+    /// It has a part, and the region does not know that.
     AfterPart,
     /// Half of the second chunk has come.
     InSecondChunk,

@@ -18,14 +18,36 @@ const KEPT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Blocks of one size that are free.
 #[derive(Debug)]
 pub(crate) struct Buffers {
-    free: Mutex<Vec<Box<[u8]>>>,
+    free: Mutex<Free>,
     /// Of a block. Unit: bytes.
     bytes: usize,
+    /// Free blocks that are kept.
+    kept_max: usize,
+}
+
+#[derive(Debug, Default)]
+struct Free {
+    blocks: Vec<Box<[u8]>>,
+    /// The fewest that there were since [`Buffers::shed`].
+    unneeded: usize,
 }
 
 impl Buffers {
     pub(crate) fn of(bytes: usize) -> Arc<Self> {
-        Arc::new(Buffers { free: Mutex::default(), bytes })
+        Buffers::keeping(bytes, KEPT_BYTES_MAX)
+    }
+
+    /// Of which another amount is kept. Unit: bytes.
+    pub(crate) fn keeping(bytes: usize, kept_bytes_max: usize) -> Arc<Self> {
+        Arc::new(Buffers { free: Mutex::default(), bytes, kept_max: kept_bytes_max / bytes })
+    }
+
+    /// Lets go of the blocks that nobody has needed since the last call.
+    pub(crate) fn shed(&self) {
+        let mut free = self.free();
+        let needed = free.blocks.len() - free.unneeded;
+        free.blocks.truncate(needed);
+        free.unneeded = needed;
     }
 
     /// Of a block. Unit: bytes.
@@ -33,13 +55,16 @@ impl Buffers {
         self.bytes
     }
 
-    fn free(&self) -> MutexGuard<'_, Vec<Box<[u8]>>> {
+    fn free(&self) -> MutexGuard<'_, Free> {
         self.free.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// An empty block.
     pub(crate) fn take(self: &Arc<Self>) -> Block {
-        let kept = self.free().pop();
+        let mut free = self.free();
+        let kept = free.blocks.pop();
+        free.unneeded = free.unneeded.min(free.blocks.len());
+        drop(free);
         let bytes = kept.unwrap_or_else(|| vec![0; self.bytes].into_boxed_slice());
         Block { bytes, filled: 0, share: None, home: Some(Arc::clone(self)) }
     }
@@ -121,8 +146,24 @@ impl Drop for Block {
     fn drop(&mut self) {
         let Some(home) = self.home.take() else { return };
         let mut free = home.free();
-        if free.len() < KEPT_BYTES_MAX / home.bytes {
-            free.push(std::mem::take(&mut self.bytes));
+        if free.blocks.len() < home.kept_max {
+            free.blocks.push(std::mem::take(&mut self.bytes));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_are_kept_up_to_a_bound_and_while_they_are_needed() {
+        let buffers = Buffers::keeping(10, 30);
+        let kept_after = |taken: usize| {
+            drop((0..taken).map(|_| buffers.take()).collect::<Vec<_>>());
+            buffers.shed();
+            buffers.free().blocks.len()
+        };
+        assert_eq!([5, 3, 1, 0].map(kept_after), [3, 3, 1, 0]);
     }
 }

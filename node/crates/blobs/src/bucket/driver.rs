@@ -31,8 +31,10 @@ use crate::memory::Buffers;
 
 /// Longest that one request takes, with its repetitions.
 pub(super) const REQUEST_MAX: Duration = Duration::from_secs(60);
-/// Memory of what is sent to buckets and of what comes from them: taken anew each time, twice as much of it lay around.
-pub(super) static STRETCHES: LazyLock<Arc<Buffers>> = LazyLock::new(|| Buffers::of(4 * 1024 * 1024));
+/// Memory of what is sent to buckets and of what comes from them. All that may be on its way is kept: taken anew each time, twice as much
+/// of it lay around.
+pub(super) static STRETCHES: LazyLock<Arc<Buffers>> =
+    LazyLock::new(|| Buffers::keeping(4 << 20, (super::SENT_MIB_MAX as usize) << 20));
 /// Longest that a request is repeated.
 const RETRY_MAX: Duration = Duration::from_secs(15);
 /// How often.

@@ -431,6 +431,7 @@ impl Backend for Bucket {
     }
 
     fn tidy(&self, settled: Settled<'_>) -> io::Result<()> {
+        driver::STRETCHES.shed();
         self.sure()?;
         self.remove_left(settled)
     }

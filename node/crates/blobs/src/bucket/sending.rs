@@ -28,12 +28,13 @@ use super::Bucket;
 use super::answer::{fault, of_disk, refused};
 use super::arrival::{Writer, must_be_right};
 use super::driver::{REQUEST_MAX, STRETCHES};
+use super::names::SINGLE_BYTES_MAX;
 use crate::disk::{Settled, if_there, sync_directory, sync_written};
 use crate::model::PlacedBlob;
 
 const MIB: u64 = 1024 * 1024;
 /// Length of a part. Unit: bytes.
-const PART_BYTES: u64 = 16 * MIB;
+const PART_BYTES: u64 = 8 * MIB;
 /// Parts that an object may have.
 const PARTS_MAX: u64 = 10_000;
 /// Parts of one blob that are sent at once.
@@ -125,7 +126,8 @@ impl Bucket {
     pub(super) fn send_parts(&self, copy: CopyId, file: &Arc<File>, written: u64) {
         // The last part is sent when it is known to be that.
         let whole = written.saturating_sub(1) / PART_BYTES;
-        if whole == 0 {
+        if written <= SINGLE_BYTES_MAX || whole >= PARTS_MAX {
+            // It may need no parts, or needs longer ones.
             return;
         }
         let sending = self.sending(copy);
@@ -343,7 +345,7 @@ mod tests {
         assert_eq!(part_bytes(17 * MIB), PART_BYTES);
         assert_eq!(part_bytes(PARTS_MAX * PART_BYTES), PART_BYTES);
         let size = PARTS_MAX * PART_BYTES + 1;
-        assert_eq!(part_bytes(size), 17 * MIB);
+        assert_eq!(part_bytes(size), 9 * MIB);
         assert!(size.div_ceil(part_bytes(size)) <= PARTS_MAX);
     }
 }
