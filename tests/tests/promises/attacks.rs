@@ -209,17 +209,20 @@ async fn what_was_taken_away_stays_away() {
 
     // A list that waits for a later state is judged by that one.
     let next = cluster.regions[0].status().await.expect("it answers").applied + 3;
-    let (reader, waiting) = (cluster.at(0).showing(&ada), get("/v2/_catalog"));
+    let reader = cluster.at(0).showing(&ada);
+    let waiting = |path| reader.send(get(path).header("longshore-min-revision", next.to_string()));
     let revoking = async {
         let waiters = || metric(&cluster.regions[0], r#"longshore_http_places_taken{pool="waiters"}"#);
         // On a slow machine it may have given up before.
-        wait::look(Duration::from_secs(5), || async { (waiters().await? > 0).then_some(()).ok_or_else(String::new) })
+        wait::look(Duration::from_secs(5), || async { (waiters().await? > 1).then_some(()).ok_or_else(String::new) })
             .await
             .ok();
         let mut admin = cluster.regions[0].admin().await.expect("it runs");
         while admin.grant("team", "@dev", false).await.expect("taken back") < next {}
     };
-    let listed = tokio::join!(reader.send(waiting.header("longshore-min-revision", next.to_string())), revoking).0;
+    let (listed, tags, ()) = tokio::join!(waiting("/v2/_catalog"), waiting("/v2/team/app/tags/list"), revoking);
+    let tags = tags.expect("an answer");
+    assert!(!tags.status.is_success(), "{}", tags.text());
     let listed = listed.expect("an answer").text();
     assert!(!listed.contains("team/app"), "{listed}");
 
