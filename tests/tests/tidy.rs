@@ -96,6 +96,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("rustls-native-certs", &["tls"]),
     ("sled", &["kv"]),
     ("tappers", &["jepsen"]),
+    ("thread-priority", &["runtime"]),
     ("tokio-rustls", &["tls"]),
     ("toml", &["node", "tests"]),
     ("tonic", &["proto", "consensus", "replication", "registry", "node", "cluster-cli", "tests"]),

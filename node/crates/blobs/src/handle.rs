@@ -62,7 +62,7 @@ impl Handle {
     /// with the disk in the background, by a task of `tasks` that also writes it down when they are cancelled.
     pub async fn open(config: Config, tasks: Tasks) -> Result<Self, OpenError> {
         let (root, opening, owner) = (config.root.clone(), config.clone(), tasks.clone());
-        let threads = Threads::new("blob disk", THREADS_MAX);
+        let threads = Threads::batched("blob disk", THREADS_MAX);
         let pool = threads.clone();
         let opened = threads.start(move || {
             let store = Arc::new(Store::open(&opening, owner, pool)?);

@@ -102,6 +102,24 @@ pub fn alone(name: &str, work: impl Future<Output = ()> + Send + 'static) -> std
     std::thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
 }
 
+/// Where an operator has said how this process is scheduled, that stays.
+fn interrupt_nobody() {
+    #[cfg(target_os = "linux")]
+    {
+        use thread_priority::NormalThreadSchedulePolicy::{Batch, Other};
+        use thread_priority::ThreadSchedulePolicy::Normal;
+        use thread_priority::{
+            ThreadPriority, set_thread_priority_and_policy, thread_native_id, thread_schedule_policy,
+        };
+
+        if rustix::process::getpriority_process(None) == Ok(0) && thread_schedule_policy() == Ok(Normal(Other)) {
+            // Niceness 0. A sandbox may refuse it, which only costs time.
+            let _wished =
+                set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Os(<_>::default()), Normal(Batch));
+        }
+    }
+}
+
 /// A point between two steps of blocking work at which a machine may stop. Only a simulation spends time on it.
 pub async fn between_steps() {
     #[cfg(feature = "simulated")]
@@ -138,6 +156,8 @@ impl State {
 struct Pool {
     name: &'static str,
     threads_max: usize,
+    /// What each thread does first.
+    prepare: fn(),
     state: Mutex<State>,
     /// When what all of them wait for answered last.
     answered: Arc<Pulse>,
@@ -199,7 +219,18 @@ pub(crate) fn message(panic: &(dyn Any + Send)) -> String {
 impl Threads {
     /// A pool of at most `threads_max` threads, which are started when they are needed and named `name`.
     pub fn new(name: &'static str, threads_max: usize) -> Self {
-        Threads { pool: Arc::new(Pool { name, threads_max, state: Mutex::default(), answered: Arc::default() }) }
+        Threads::prepared(name, threads_max, || {})
+    }
+
+    /// The same, for many short waits at once: a thread that is woken while all processors are busy waits until one is free, and does
+    /// not interrupt who runs there. Its share of them is the same. Source: `SCHED_BATCH` in sched(7).
+    pub fn batched(name: &'static str, threads_max: usize) -> Self {
+        Threads::prepared(name, threads_max, interrupt_nobody)
+    }
+
+    fn prepared(name: &'static str, threads_max: usize, prepare: fn()) -> Self {
+        let (state, answered) = Default::default();
+        Threads { pool: Arc::new(Pool { name, threads_max, prepare, state, answered }) }
     }
 
     /// Starts work, or lets it wait for a thread; first come, first served.
@@ -274,6 +305,7 @@ impl Pool {
 
     /// The life of a thread.
     fn run(&self, pulse: &Arc<Pulse>) {
+        (self.prepare)();
         PULSE.set(Some(Arc::clone(pulse)));
         ANSWERED.set(Some(Arc::clone(&self.answered)));
         let me = std::thread::current();
@@ -381,6 +413,25 @@ mod tests {
         }
         drop(orders);
         assert_eq!(sum.await.unwrap(), 5050);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn batched_threads_keep_their_share_and_what_an_operator_has_said() {
+        // Niceness and policy: proc_pid_stat(5).
+        let scheduled = || {
+            let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+            let fields: Vec<_> = stat.rsplit(") ").next().unwrap().split(' ').collect();
+            [16, 38].map(|at| fields[at].parse::<i32>().unwrap())
+        };
+        let expected = if scheduled() == [0, 0] { [0, 3] } else { scheduled() };
+        assert_eq!(Threads::batched("test", 1).start(scheduled).await.unwrap(), expected);
+        let nice = Threads::new("test", 1).start(move || {
+            rustix::process::setpriority_process(None, 19).unwrap();
+            (scheduled(), Threads::batched("test", 1).start(scheduled))
+        });
+        let (said, started) = nice.await.unwrap();
+        assert_eq!(started.await.unwrap(), said);
     }
 
     #[tokio::test]
