@@ -47,7 +47,9 @@ fn field(events: &[Value], name: &str) -> Vec<String> {
 async fn every_push_is_told_while_owners_are_killed_and_the_receiver_misbehaves() {
     const WRITERS: u64 = 50;
     let (seed, pushes) = (scale::seed("webhooks"), scale::scaled(300, 10_000));
-    let (mut cluster, operator, receiver) = start(3, Options::default()).await;
+    // The cluster may be stopped while it still renews the keys that tokyo knew.
+    let options = Options { allowed: vec!["are not replaced yet"], ..Options::default() };
+    let (mut cluster, operator, receiver) = start(3, options).await;
     receiver.misbehave(seed);
     // One event in six million fails so often in a row that it is taken for poison.
     let how = "--kind tag-moved --timeout 200ms --backoff 100ms";
