@@ -47,9 +47,7 @@ fn field(events: &[Value], name: &str) -> Vec<String> {
 async fn every_push_is_told_while_owners_are_killed_and_the_receiver_misbehaves() {
     const WRITERS: u64 = 50;
     let (seed, pushes) = (scale::seed("webhooks"), scale::scaled(300, 10_000));
-    // The cluster may be stopped while it still renews the keys that tokyo knew.
-    let options = Options { allowed: vec!["are not replaced yet"], ..Options::default() };
-    let (mut cluster, operator, receiver) = start(3, options).await;
+    let (mut cluster, operator, receiver) = start(3, Options::default()).await;
     receiver.misbehave(seed);
     // One event in six million fails so often in a row that it is taken for poison.
     let how = "--kind tag-moved --timeout 200ms --backoff 100ms";
@@ -104,6 +102,12 @@ async fn every_push_is_told_while_owners_are_killed_and_the_receiver_misbehaves(
     patiently(Instant::now() + PATIENCE, || registry.put_manifest("late", "late", &manifest)).await.expect("put");
     delivered(&operator).await;
     assert!(field(&receiver.events("/bound"), "tag").contains(&"late".to_owned()));
+    // A leader whose peers stop in the middle of that would warn of it.
+    wait::until("the keys that tokyo knew to be replaced", PATIENCE, || async {
+        let replaced = operator.json("audit --actor system --action authority.replace").await?;
+        if replaced.is_empty() { Err("they are not".to_owned()) } else { Ok(()) }
+    })
+    .await;
     cluster.finish().await;
 }
 
