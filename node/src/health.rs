@@ -7,7 +7,7 @@ use axum::routing::get;
 use http::{HeaderValue, Method, StatusCode, header};
 use serde_json::json;
 
-use crate::http::Routes;
+use crate::http::{RETRY_AFTER_S, Routes};
 use crate::phase::{PhaseCell, Rooms};
 use crate::status::{Facts, Purpose};
 use crate::switch::Switch;
@@ -72,8 +72,11 @@ async fn readyz(State(doors): State<Doors>, RawQuery(query): RawQuery) -> Respon
     let rooms = phase.rooms();
     let region = rooms.as_ref().map(|rooms| rooms.metadata.identity().region_name.as_str());
     let body = json!({ "ready": readiness.ready, "region": region, "impaired": readiness.impaired });
-    let status = if readiness.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, [(header::CONTENT_TYPE, "application/json")], format!("{body}\n")).into_response()
+    let told = ([(header::CONTENT_TYPE, "application/json")], format!("{body}\n"));
+    if readiness.ready {
+        return told.into_response();
+    }
+    (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, RETRY_AFTER_S)], told).into_response()
 }
 
 async fn show_metrics(State(doors): State<Doors>) -> Response {

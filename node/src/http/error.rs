@@ -110,7 +110,7 @@ pub(super) struct Failure {
 }
 
 /// Seconds after which a client that was told to come back should.
-const RETRY_AFTER_S: u16 = 2;
+pub(crate) const RETRY_AFTER_S: u16 = 2;
 /// The same, where bytes have to travel first.
 const RETRY_AFTER_BYTES_S: u16 = 5;
 

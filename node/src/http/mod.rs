@@ -60,7 +60,7 @@ pub(crate) use shown::shown;
 
 use body::RequestBody;
 pub(crate) use body::{Watch, Watched};
-pub(crate) use error::Busy;
+pub(crate) use error::{Busy, RETRY_AFTER_S};
 use error::{Code, Failure};
 use pools::{Place, Pool};
 

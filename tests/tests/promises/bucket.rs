@@ -154,6 +154,7 @@ async fn goes_on_without_its_bucket(cluster: &Cluster, server: &mut Server, imag
         "{}",
         answer.text()
     );
+    assert_eq!(answer.header("retry-after"), "2", "as with every 503");
     server.restart();
     let deadline = tokio::time::Instant::now() + PATIENCE;
     let closing = || owner.finish(&location, large.digest(), Payload::Empty);
