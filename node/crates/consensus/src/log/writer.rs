@@ -23,6 +23,8 @@ use crate::raft::wire;
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Entries removed by one purge step, so that a purge never holds up appends for long.
 const PURGE_STEP: usize = 256;
+/// After a commit of so many entries the writer lets other threads go first, once (decision 0042).
+const BUSY_ENTRIES: usize = 8;
 /// Orders that wait for the writer at once.
 pub(crate) const QUEUE: usize = 1024;
 
@@ -129,6 +131,7 @@ impl SharedState {
 /// Runs until every sender is gone.
 pub(crate) async fn run(ledger: Ledger, shared: Arc<Shared>, room: Arc<Room>, mut orders: mpsc::Receiver<Order>) {
     let mut purging: Option<LogId> = None;
+    let mut is_busy = false;
     loop {
         let mut batch = Vec::new();
         if purging.is_none() {
@@ -137,6 +140,10 @@ pub(crate) async fn run(ledger: Ledger, shared: Arc<Shared>, room: Arc<Room>, mu
                 None => return,
             }
         }
+        if is_busy {
+            // Who waits for a processor is likely to bring entries for the same commit. Where nobody does this takes no time.
+            std::thread::yield_now();
+        }
         let mut bytes = batch.iter().map(weight).sum::<usize>();
         while bytes < limits::BATCH_BYTES_MAX
             && let Ok(order) = orders.try_recv()
@@ -144,6 +151,7 @@ pub(crate) async fn run(ledger: Ledger, shared: Arc<Shared>, room: Arc<Room>, mu
             bytes += weight(&order);
             batch.push(order);
         }
+        is_busy = batch.iter().map(entries_of).sum::<usize>() >= BUSY_ENTRIES;
         between_steps().await;
         let working = shared.pulse.begin();
         while room.look() {
@@ -167,6 +175,10 @@ pub(crate) async fn run(ledger: Ledger, shared: Arc<Shared>, room: Arc<Room>, mu
             return;
         }
     }
+}
+
+fn entries_of(order: &Order) -> usize {
+    if let Order::Append { entries, .. } = order { entries.len() } else { 0 }
 }
 
 fn weight(order: &Order) -> usize {
