@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use consensus::{Origin, Profile, birth};
 use domain::{Durability, Place, RegionName};
+use futures_util::{Stream, TryStreamExt as _};
 use node::http::Settings;
 use runtime::{TaskKind, Tasks};
 use state::command::{Command, NewNode, SetPolicy};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_stream::wrappers::TcpListenerStream;
 
@@ -189,6 +190,16 @@ fn new_node(name: &str, door: SocketAddr, peer: SocketAddr) -> NewNode {
     }
 }
 
+/// Connections from their first byte on, as the node's own door takes them. A peer that stops while it dials never sends one, and a server
+/// that ends would wait for it for ever.
+fn speaking(listener: TcpListener) -> impl Stream<Item = std::io::Result<TcpStream>> {
+    let spoken = async |stream: TcpStream| {
+        let _first = stream.peek(&mut [0]).await;
+        Ok(stream)
+    };
+    TcpListenerStream::new(listener).map_ok(spoken).try_buffer_unordered(64)
+}
+
 fn no_issuers(tasks: &Tasks) -> Arc<node::issuers::Issuers> {
     Arc::new(node::issuers::Issuers::new(None, tasks.clone()))
 }
@@ -263,7 +274,7 @@ async fn node(root: &Path, name: &str, member: Option<SocketAddr>, manner: Manne
     let stop = tasks.token();
     tasks.spawn(TaskKind::Door, "peer door", async move {
         let server = tonic::transport::Server::builder().add_routes(routes);
-        server.serve_with_incoming_shutdown(TcpListenerStream::new(peers), stop.cancelled_owned()).await.unwrap();
+        server.serve_with_incoming_shutdown(speaking(peers), stop.cancelled_owned()).await.unwrap();
     });
     let limits = node::http::Limits::new(settings);
     let routes = node::http::routes(

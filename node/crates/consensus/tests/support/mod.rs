@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use consensus::{Config, Handle, Opened, Origin, Profile};
 use domain::{Durability, NodeId, Place, RegionName, StoreId};
+use futures_util::{Stream, TryStreamExt as _};
 use kv::ledger::Ledger;
 use runtime::{TaskKind, Tasks};
 use state::command::NewNode;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio_stream::wrappers::TcpListenerStream;
 
 /// Longest wait of a test for something that must happen.
@@ -104,8 +105,7 @@ impl TestNode {
         let stop = tasks.token();
         tasks.spawn(TaskKind::Door, "peer-door", async move {
             let server = tonic::transport::Server::builder().add_routes(routes.routes());
-            let incoming = TcpListenerStream::new(listener);
-            server.serve_with_incoming_shutdown(incoming, stop.cancelled()).await.unwrap();
+            server.serve_with_incoming_shutdown(speaking(listener), stop.cancelled()).await.unwrap();
         });
         self.running = Some((handle, tasks));
     }
@@ -232,4 +232,14 @@ pub(crate) async fn leader(nodes: &[TestNode]) -> usize {
     })
     .await;
     found.expect("found above")
+}
+
+/// Connections from their first byte on, as the node's own door takes them. A peer that stops while it dials never sends one, and a server
+/// that ends would wait for it for ever.
+fn speaking(listener: TcpListener) -> impl Stream<Item = std::io::Result<TcpStream>> {
+    let spoken = async |stream: TcpStream| {
+        let _first = stream.peek(&mut [0]).await;
+        Ok(stream)
+    };
+    TcpListenerStream::new(listener).map_ok(spoken).try_buffer_unordered(64)
 }
