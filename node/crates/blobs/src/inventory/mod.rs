@@ -23,8 +23,6 @@ use crate::sketch::{Sketch, element};
 const SKETCH_CELLS: usize = 2_048;
 /// Rows counted before others have their turn.
 const PAGE: usize = 500;
-/// Changes that gather while nobody looks. One alone costs three times as much: the processor has forgotten the cache since the last.
-const NOTED_MAX: usize = 256;
 
 /// What the lock of an inventory protects; it is held for as long as the cache takes, and never for the disk.
 #[derive(Debug, Default)]
@@ -34,12 +32,7 @@ struct State {
     changed: Option<BTreeSet<Vec<u8>>>,
     /// None while the cache has to be compared, or counted anew.
     sketched: Option<Sketched>,
-    /// Changes that are in none of the above yet, the oldest first. Whoever looks enters them before.
-    noted: Vec<Change>,
 }
-
-/// A copy, and its size; none when it is gone.
-type Change = (Digest, CopyId, Option<u64>);
 
 /// A sketch of the digests in the cache. It is made by pages, and kept up to date with every change behind them.
 #[derive(Debug)]
@@ -73,11 +66,8 @@ impl Index {
         Index { backend, state: Mutex::default(), comparing: Mutex::default(), ready: AtomicBool::new(false) }
     }
 
-    /// With all changes up to now.
     fn state(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        self.enter_noted(&mut state);
-        state
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Opens the cache, whatever state it is in. Blocks.
@@ -111,33 +101,18 @@ impl Index {
 
     /// Notes a copy that lies under its final key now. Blocks, and never fails: a cache that does is given up.
     pub(crate) fn added(&self, digest: Digest, copy: CopyId, size: u64) {
-        self.note((digest, copy, Some(size)));
+        self.change(digest, copy, Some(size));
     }
 
     /// Notes that a copy is gone. Blocks, and never fails.
     pub(crate) fn removed(&self, digest: Digest, copy: CopyId) {
-        self.note((digest, copy, None));
+        self.change(digest, copy, None);
     }
 
-    fn note(&self, change: Change) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.noted.push(change);
-        if state.noted.len() >= NOTED_MAX {
-            self.enter_noted(&mut state);
-        }
-    }
-
-    fn enter_noted(&self, state: &mut State) {
-        let mut noted = std::mem::take(&mut state.noted);
-        // Neighbours share pages. Changes of one blob keep their order.
-        noted.sort_by_key(|(digest, ..)| *digest);
-        for change in noted {
-            self.enter(state, change);
-        }
-    }
-
-    fn enter(&self, state: &mut State, (digest, copy, size): Change) {
+    /// `size`: none for a copy that is gone.
+    fn change(&self, digest: Digest, copy: CopyId, size: Option<u64>) {
         let key = rows::key(&digest, copy);
+        let mut state = self.state();
         let State { cache, sketched, .. } = &mut *state;
         let changed = cache.as_ref().map(|cache| {
             let mut sketched = sketched.as_mut().filter(|sketched| sketched.covers(&digest));
@@ -155,7 +130,7 @@ impl Index {
         if let Some(changed) = &mut state.changed {
             changed.insert(key);
         }
-        self.give_up(state, failed);
+        self.give_up(&mut state, failed);
     }
 
     /// A cache that failed once is not asked again.
@@ -297,30 +272,6 @@ mod tests {
         let mut raw = [0; 32];
         raw[31] = last;
         Digest::Sha256(raw)
-    }
-
-    #[test]
-    fn few_changes_gather_and_the_last_of_each_copy_counts() {
-        let directory = tempfile::tempdir().unwrap();
-        let root = directory.path().join("blobs");
-        format(&root, domain::ClusterId([7; 16]), false).unwrap();
-        let index = Index::new(Arc::new(Local::new(&Layout::new(&root)).unwrap()));
-        index.open(&Config { directory: directory.path().join("index"), cache_bytes: 1 << 20 });
-        index.compare(&|| false, &|_, _| false).unwrap();
-        let copy = CopyId([1; 16]);
-        for size in 0..NOTED_MAX as u64 {
-            for last in [3, 2, 1] {
-                index.removed(digest(last), copy);
-                index.added(digest(last), copy, size);
-            }
-            index.removed(digest(2), copy);
-            assert!(index.state.lock().unwrap().noted.len() < NOTED_MAX);
-        }
-        index.added(digest(0), copy, 7);
-        let size = NOTED_MAX as u64 - 1;
-        let expected = [(digest(0), copy, 7), (digest(1), copy, size), (digest(3), copy, size)];
-        assert_eq!(index.page(None, 10).unwrap(), expected);
-        index.close();
     }
 
     #[test]
