@@ -38,6 +38,8 @@ pub fn base(http: SocketAddr, peer: SocketAddr, data: &Path, profile: &str) -> S
     settings.set("storage.data", format!("{:?}", data.display().to_string()));
     // Test machines may have little room; the reserve is a matter of its own test.
     settings.set("storage.reserve_bytes", "\"64MiB\"");
+    // Thousands of directories take longer to make and to remove than most tests do.
+    settings.set("storage.prefixes_ms_max", "0");
     settings.set("raft.profile", quoted(profile));
     // Most tests end their regions one after the other, and nobody asks for their blobs again.
     settings.set("shutdown.lame_duck_ms", "0");

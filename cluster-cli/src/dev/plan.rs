@@ -118,7 +118,7 @@ impl RegionPlan {
         let _infallible = write!(
             text,
             "[http]\nlisten = \"{}\"\ncertificate = {certificate}\nkey = {key}\nplain = true\n\n[operator]\nlisten = \"127.0.0.1:0\"\n\n[peer]\nlisten = \"{}\"\n\n[region]\nplace = \"{}\"\n\n\
-             [storage]\ndata = {data}\nblobs = {blobs}\n\n[raft]\nprofile = \"{profile}\"\n\n[shutdown]\nlame_duck_ms = 0\nhandover_ms_max = 0\n",
+             [storage]\ndata = {data}\nblobs = {blobs}\nprefixes_ms_max = 0\n\n[raft]\nprofile = \"{profile}\"\n\n[shutdown]\nlame_duck_ms = 0\nhandover_ms_max = 0\n",
             self.registry(),
             self.peer(),
             self.place,
@@ -192,6 +192,7 @@ place = \"38.95,-77.45\"
 [storage]
 data = \"longshore-dev/virginia/data\"
 blobs = \"longshore-dev/virginia/blobs\"
+prefixes_ms_max = 0
 
 [raft]
 profile = \"wan\"

@@ -75,10 +75,13 @@ pub(super) fn registry_config(own: &Config) -> registry::Config {
 /// What gives a cluster's blob store its id; one that is there is kept.
 pub(crate) fn format_store(config: &Config) -> birth::FormatStore {
     let (root, bucket) = (config.blobs_directory(), config.bucket());
+    let ahead = Duration::from_millis(config.storage.prefixes_ms_max.0);
     Box::new(move |cluster, region| {
         let formatted = match &bucket {
             Some(bucket) => blobs::format_bucket(&root, bucket, cluster, region),
-            None => blobs::format(&root, cluster, false).map(OwnStore::from),
+            None => {
+                blobs::format(&root, cluster, false).inspect(|_| blobs::make_prefixes(&root, ahead)).map(OwnStore::from)
+            }
         };
         formatted.map_err(|error| error.to_string())
     })
@@ -149,6 +152,18 @@ fn http_settings(config: &Config) -> http::Settings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_birth_makes_the_directories_of_blobs_as_far_as_it_has_time() {
+        let made_within = |time: &str| {
+            let directory = tempfile::tempdir().expect("a temporary directory");
+            let text = format!("[storage]\ndata = {:?}\nprefixes_ms_max = {time:?}", directory.path());
+            let config = Config::parse("node.toml", &text, &[], false, false).expect("a configuration").config;
+            format_store(&config)(ClusterId([1; 16]), domain::RegionId(1)).expect("a store");
+            std::fs::read_dir(config.blobs_directory().join("data/sha256")).expect("it is there").count()
+        };
+        assert_eq!([made_within("0s"), made_within("1h")], [0, 4096]);
+    }
 
     #[test]
     fn the_door_has_the_limits_of_the_configuration() {

@@ -213,6 +213,9 @@ sections! {
         /// Memory for bytes that several clients pull within seconds: they are read and checked once for all. It is given back when
         /// nobody asks any more. 0: none.
         hot_bytes: ByteSize = Set("\"128MiB\"");
+        /// How long `init` and `join` may take to make the 4,096 directories of a new store on a disk, which its first pushes would
+        /// otherwise make. 0: none are made, for regions that are soon thrown away.
+        prefixes_ms_max: Millis = Set("\"2s\"");
         /// Cache of the node's own index (inventory, sessions).
         index_cache_bytes: ByteSize = Set("\"4MiB\"");
         /// How fast copies are read again to find those that decayed, when the disk has nothing better to do.

@@ -40,7 +40,7 @@ mod upload;
 
 pub use bucket::{BucketConfig, Capability, Checked, check_bucket, format as format_bucket};
 pub use disk::Reserve;
-pub use disk::format::{FormatError, format, give_up, identify};
+pub use disk::format::{FormatError, format, give_up, identify, make_prefixes};
 pub use handle::Handle;
 pub use hash::{Groups, group_count};
 pub use moving::{Finish, Moved, Place, Progress, move_store};

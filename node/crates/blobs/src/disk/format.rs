@@ -1,19 +1,23 @@
 //! Making a store, and telling whose it is.
 //!
-//! The `STORE` file comes last: where it is, the directories were made and synced (prefixes follow with their first blob). While a format runs a `FORMATTING`
+//! The `STORE` file comes last: where it is, the directories were made and synced (but for prefixes, which may be missing). While a format runs a `FORMATTING`
 //! file stands in the root, so that an interrupted one is taken up again and a root with someone's files is not.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use domain::{ClusterId, OwnStore, StoreId};
+use runtime::clock;
 
 use super::files::{if_there, make_directory, sync_directory, write_synced};
 use super::identity::{Identity, identity_text, read_identity};
 use super::layout::{ALGORITHMS, Layout};
 
 const FORMATTING: &str = "FORMATTING";
+/// On a disk with less room no directories are made ahead: they take 16 MiB. Unit: bytes.
+const ROOMY_BYTES_MIN: u64 = 1 << 30;
 
 /// Why a root could not be formatted.
 #[derive(Debug, thiserror::Error)]
@@ -100,6 +104,21 @@ pub fn format(root: &Path, cluster: ClusterId, replace: bool) -> Result<StoreId,
     let identity = Identity::of_disk(runtime::random::store_id(), cluster);
     lay_out(&layout, identity).map_err(failed)?;
     Ok(identity.store)
+}
+
+/// Makes the directories that the blobs of a formatted store will lie in, so that its first pushes need not (decision 0007).
+///
+/// It begins none after `within`, and none on a disk with little room. A store works without them: one that is missing is made with
+/// its first blob, so a failure is only logged. Blocks.
+pub fn make_prefixes(root: &Path, within: Duration) {
+    let is_roomy = |disk: rustix::fs::StatVfs| disk.f_bavail.saturating_mul(disk.f_frsize) >= ROOMY_BYTES_MIN;
+    if within.is_zero() || !rustix::fs::statvfs(root).is_ok_and(is_roomy) {
+        return;
+    }
+    let began = clock::now();
+    if let Err(error) = Layout::new(root).make_prefixes(|| clock::now().duration_since(began) < within) {
+        tracing::warn!(root = %root.display(), %error, "the directories of the blob store cannot be made ahead");
+    }
 }
 
 /// Makes `root` the directory of a store that lies elsewhere; one that is that already stays as it is. Blocks.

@@ -16,8 +16,8 @@
 //! cache/<algorithm>-<hex>.read               the same of a blob that lies in a bucket, with holes where nobody read it
 //! ```
 //!
-//! Prefix directories are made when a blob needs one, 64 at a time: made at format, all 8,192 of them, they cost seconds on slow disks
-//! and were mostly empty; made one by one each costs a sync. Before a name is put into one, this process has synced its parent.
+//! Prefix directories of SHA-256 are made ahead as far as a new store has time for it; any other when a blob needs one, 64 at a time, for
+//! one by one each costs a sync (decision 0007). Before a name is put into one, this process has synced its parent.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -155,6 +155,16 @@ impl Layout {
 
     pub(crate) fn prefix_of(&self, digest: &Digest) -> PathBuf {
         self.prefix(digest.algorithm(), prefix_number(digest))
+    }
+
+    /// Makes prefix directories of SHA-256 that no blob needs yet, while `goes_on` says so, with one sync. Blocks.
+    pub(crate) fn make_prefixes(&self, mut goes_on: impl FnMut() -> bool) -> io::Result<()> {
+        let parent = self.data().join(Algorithm::Sha256.name());
+        spread_below(&parent);
+        for prefix in (0..PREFIXES).take_while(|_| goes_on()) {
+            make_directory(&self.prefix(Algorithm::Sha256, prefix))?;
+        }
+        sync_directory(&parent)
     }
 
     /// Makes the prefix directory of a digest, durably. Blocks.
@@ -349,24 +359,41 @@ mod tests {
         assert_eq!(parse_data(Algorithm::Sha256, &name.to_uppercase()), Named::Foreign);
     }
 
-    #[test]
-    fn few_blobs_make_few_directories_and_many_make_few_syncs() {
+    fn empty() -> (tempfile::TempDir, Layout) {
         let root = tempfile::tempdir().unwrap();
         let layout = Layout::new(root.path());
-        let parent = layout.data().join("sha256");
-        fs::create_dir_all(&parent).unwrap();
-        let make = |prefixes: std::ops::Range<u16>| {
-            let before = crate::disk::SYNCED.get();
-            for prefix in prefixes {
-                let mut raw = [0; 32];
-                raw[..2].copy_from_slice(&(prefix << 4).to_be_bytes());
-                layout.make_prefix(&Digest::Sha256(raw)).unwrap();
-            }
-            (fs::read_dir(&parent).unwrap().count(), crate::disk::SYNCED.get() - before)
-        };
-        assert_eq!(make(0..8), (8, 8));
-        assert_eq!(make(0..64), (64, 1));
-        assert_eq!(make(4095..4096), (65, 1));
+        fs::create_dir_all(layout.data().join("sha256")).unwrap();
+        (root, layout)
+    }
+
+    /// The directories that there are after a blob came for each of these prefixes, and the syncs that took.
+    fn needed(layout: &Layout, prefixes: std::ops::Range<u16>) -> (usize, usize) {
+        let before = crate::disk::SYNCED.get();
+        for prefix in prefixes {
+            let mut raw = [0; 32];
+            raw[..2].copy_from_slice(&(prefix << 4).to_be_bytes());
+            layout.make_prefix(&Digest::Sha256(raw)).unwrap();
+        }
+        (fs::read_dir(layout.data().join("sha256")).unwrap().count(), crate::disk::SYNCED.get() - before)
+    }
+
+    #[test]
+    fn few_blobs_make_few_directories_and_many_make_few_syncs() {
+        let (_root, layout) = empty();
+        assert_eq!(needed(&layout, 0..8), (8, 8));
+        assert_eq!(needed(&layout, 0..64), (64, 1));
+        assert_eq!(needed(&layout, 4095..4096), (65, 1));
+    }
+
+    #[test]
+    fn directories_made_ahead_cost_a_process_one_sync_and_the_rest_come_with_their_blobs() {
+        let (root, layout) = empty();
+        let mut time = 0..100;
+        layout.make_prefixes(|| time.next().is_some()).unwrap();
+        let layout = Layout::new(root.path());
+        // Whoever made them may have died before the sync.
+        assert_eq!(needed(&layout, 0..100), (100, 1));
+        assert_eq!(needed(&layout, 100..128), (128, 1));
     }
 
     #[test]
