@@ -1,14 +1,13 @@
 //! Syncs of a file behind its writer: a large one is synced in steps, so that little is left at its end, and whoever syncs a
 //! small one meanwhile waits for one step of it at most.
 
-use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
 use runtime::Threads;
 use runtime::threads::Running;
 
-use crate::disk::sync_written;
+use crate::disk::{OpenFile, sync_written};
 
 /// A file is synced in the background every so often. Unit: bytes.
 const SYNC_BYTES: u64 = 32 * 1024 * 1024;
@@ -16,13 +15,13 @@ const SYNC_BYTES: u64 = 32 * 1024 * 1024;
 /// The syncs of a file, one at a time.
 pub(crate) struct Syncs {
     threads: Threads,
-    file: Arc<File>,
+    file: Arc<OpenFile>,
     unsynced: u64,
     running: Option<Running<io::Result<()>>>,
 }
 
 impl Syncs {
-    pub(crate) fn new(threads: &Threads, file: &Arc<File>) -> Self {
+    pub(crate) fn new(threads: &Threads, file: &Arc<OpenFile>) -> Self {
         Syncs { threads: threads.clone(), file: Arc::clone(file), unsynced: 0, running: None }
     }
 
@@ -77,7 +76,7 @@ mod tests {
     #[tokio::test]
     async fn a_writer_that_keeps_pace_leaves_no_more_than_two_steps_unsynced() {
         let threads = Threads::new("test", 1);
-        let file = Arc::new(tempfile::tempfile().unwrap());
+        let file = Arc::new(tempfile::tempfile().unwrap().into());
         let mut syncs = Syncs::new(&threads, &file);
         let (release, held) = std::sync::mpsc::channel::<()>();
         let hanging = threads.start(move || held.recv().is_err());

@@ -134,7 +134,7 @@ fn sends_ahead(bucket: &Bucket, staging: &FsPath) {
     let PlacedBlob { copy, size, .. } = placed;
     let path = staging.join("staged");
     fs::write(&path, &bytes).unwrap();
-    let file = Arc::new(File::open(&path).unwrap());
+    let file = Arc::new(File::open(&path).unwrap().into());
     for given_up in [true, false] {
         // An id is never used again.
         let copy = if given_up { runtime::random::copy_id() } else { copy };
@@ -219,7 +219,7 @@ fn what_a_crash_left_goes(bucket: &Bucket, staging: &FsPath) {
     let path = staging.join("crashed");
     fs::write(&path, vec![7; 40 * 1024 * 1024]).unwrap();
     let (before, copy) = (noting(), runtime::random::copy_id());
-    before.send_more(copy, &Arc::new(File::open(&path).unwrap()), 40 * 1024 * 1024);
+    before.send_more(copy, &Arc::new(File::open(&path).unwrap().into()), 40 * 1024 * 1024);
     let key = bucket.names.large_bytes(copy);
     let begun = || bucket.wait(bucket.begun.of(&key)).unwrap().unwrap().len();
     let is_begun = |_| {

@@ -68,7 +68,7 @@ use runtime::threads::{answered, beat_before};
 use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 
-use crate::disk::{Backend, Found, Identity, Pinned, Settled, Source, if_there, parse_prefix, prefix_number};
+use crate::disk::{Backend, Found, Identity, OpenFile, Pinned, Settled, Source, if_there, parse_prefix, prefix_number};
 use crate::model::{PlacedBlob, ReadError, Section, Stored};
 pub use abilities::{Checked, check_bucket};
 use answer::{fault, is_answer};
@@ -339,7 +339,7 @@ impl Backend for Bucket {
     fn take_in(&self, staged: &FsPath, placed: &PlacedBlob) -> io::Result<()> {
         let PlacedBlob { digest, size, copy, .. } = *placed;
         self.sure()?;
-        let file = File::open(staged)?;
+        let file = OpenFile::from(File::open(staged)?);
         if size <= SINGLE_BYTES_MAX {
             beat_before(REQUEST_MAX);
             let _room = self.runtime.block_on(self.room(size));
@@ -418,7 +418,7 @@ impl Backend for Bucket {
         Ok(Arc::new(self.part(section)))
     }
 
-    fn send_more(&self, copy: CopyId, staged: &Arc<File>, written: u64) {
+    fn send_more(&self, copy: CopyId, staged: &Arc<OpenFile>, written: u64) {
         self.send_parts(copy, staged, written);
     }
 

@@ -29,7 +29,7 @@ use super::answer::{fault, of_disk, refused};
 use super::arrival::{Writer, must_be_right};
 use super::driver::{REQUEST_MAX, STRETCHES};
 use super::names::SINGLE_BYTES_MAX;
-use crate::disk::{Settled, if_there, sync_directory, sync_written};
+use crate::disk::{OpenFile, Settled, if_there, sync_directory, sync_written};
 use crate::model::PlacedBlob;
 
 const MIB: u64 = 1024 * 1024;
@@ -123,7 +123,7 @@ impl Bucket {
     }
 
     /// Begins to send what of a copy to come is in its file by now, `written` bytes.
-    pub(super) fn send_parts(&self, copy: CopyId, file: &Arc<File>, written: u64) {
+    pub(super) fn send_parts(&self, copy: CopyId, file: &Arc<OpenFile>, written: u64) {
         // The last part is sent when it is known to be that.
         let whole = written.saturating_sub(1) / PART_BYTES;
         if written <= SINGLE_BYTES_MAX || whole >= PARTS_MAX {

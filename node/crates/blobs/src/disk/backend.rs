@@ -1,7 +1,6 @@
 //! Where the copies of a store lie: files on a disk, or objects in a bucket. Everything here blocks.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -11,6 +10,7 @@ use bytes::Bytes;
 use domain::{Algorithm, CopyId, Digest};
 
 use super::identity::Identity;
+use super::open_file::OpenFile;
 use super::source::Source;
 use crate::model::{PlacedBlob, ReadError, Section, Stored};
 
@@ -85,7 +85,7 @@ pub(crate) trait Backend: Send + Sync {
     }
 
     /// Begins to send what is staged of a copy to come, `written` bytes by now, where that takes time.
-    fn send_more(&self, _copy: CopyId, _staged: &Arc<File>, _written: u64) {}
+    fn send_more(&self, _copy: CopyId, _staged: &Arc<OpenFile>, _written: u64) {}
 
     /// Another store of the same bucket, to read there.
     fn beside(&self, _section: Section) -> io::Result<Arc<dyn Backend>> {

@@ -19,6 +19,7 @@ use super::faults::is_unreadable;
 use super::files::{if_there, sync_directory, write_new};
 use super::identity::{Identity, read_identity};
 use super::layout::{Layout, Named, blob_key, groups_key, parse_data, prefix_number};
+use super::open_file::OpenFile;
 use super::source::Source;
 use crate::model::{PlacedBlob, ReadError, Stored};
 
@@ -57,7 +58,7 @@ impl Backend for Local {
     fn open(&self, stored: &Stored) -> Result<(Box<dyn Source>, u64), ReadError> {
         let found = wait(self.files.get(&Path::from(blob_key(&stored.digest, stored.copy))))?;
         match found.payload {
-            GetResultPayload::File(file, _) => Ok((Box::new(file), found.meta.size)),
+            GetResultPayload::File(file, _) => Ok((OpenFile::source(file, found.meta.size), found.meta.size)),
             GetResultPayload::Stream(_) => Err(ReadError::Storage { detail: "the store gave no file".to_owned() }),
         }
     }

@@ -9,6 +9,7 @@ pub(crate) mod format;
 mod identity;
 mod layout;
 mod local;
+mod open_file;
 mod passing;
 mod quarantine;
 mod source;
@@ -26,6 +27,7 @@ pub(crate) use layout::{
     parse_staged, prefix_number,
 };
 pub(crate) use local::Local;
+pub(crate) use open_file::OpenFile;
 pub(crate) use passing::Passing;
 pub(crate) use quarantine::Quarantine;
 pub(crate) use source::{Source, look_twice};

@@ -11,7 +11,7 @@ use domain::{Blake3Root, CopyId, Digest};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::near::{Near, values_behind};
-use crate::disk::{Backend, Source, is_unreadable, look_twice};
+use crate::disk::{Backend, OpenFile, Source, is_unreadable, look_twice};
 use crate::hash::{Groups, VALUE_BYTES, group_count, group_range};
 use crate::hot::{Hot, Turn};
 use crate::memory::{Block, Buffers, counted};
@@ -76,7 +76,7 @@ impl OpenCopy {
             let Some(file) = store.passing.open(&digest)? else { return Ok(None) };
             if let Some(groups) = values_behind(&file, size, &root)? {
                 return Ok(Some(OpenCopy {
-                    source: Box::new(file),
+                    source: OpenFile::source(file, size),
                     groups,
                     digest,
                     buffers,

@@ -13,14 +13,14 @@ use bytes::Bytes;
 use domain::Blake3Root;
 use rustix::fs::{SeekFrom, seek};
 
-use crate::disk::{Disk, Passing, Source};
+use crate::disk::{Disk, OpenFile, Passing, Source};
 use crate::hash::{Groups, VALUE_BYTES, group_count};
 use crate::model::{Space, Stored};
 use crate::store::Store;
 
 /// What is on the disk of a blob in a bucket.
 pub(super) struct Near {
-    file: File,
+    file: OpenFile,
     /// Unit: bytes.
     size: u64,
     passing: Arc<Passing>,
@@ -37,7 +37,7 @@ impl Near {
             return None;
         }
         let failed = |error: &io::Error| tracing::debug!(digest = %stored.digest, %error, "nothing stays of a blob");
-        let file = store.passing.near(&stored.digest, length).inspect_err(failed).ok()?;
+        let file = store.passing.near(&stored.digest, length).inspect_err(failed).ok()?.into();
         Some(Near { file, size, passing: Arc::clone(&store.passing), disk: Arc::clone(&store.disk) })
     }
 
@@ -59,7 +59,7 @@ impl Near {
     }
 
     fn is_hole(&self, at: u64) -> bool {
-        !matches!(seek(&self.file, SeekFrom::Data(at)), Ok(next) if next <= at)
+        !matches!(seek(&*self.file, SeekFrom::Data(at)), Ok(next) if next <= at)
     }
 
     /// Bytes of a group that nobody has checked; none where nobody read it. Blocks.

@@ -81,7 +81,7 @@ pub(crate) async fn begin(
     let fresh = Lane::new(hash::context(digest.algorithm()), &store.hash_gate, &store.threads);
     let staged = Arc::new(Staged {
         threads: store.threads.clone(),
-        file: Arc::new(file),
+        file: Arc::new(file.into()),
         groups,
         written: AtomicU64::new(written),
     });

@@ -1,8 +1,6 @@
 //! The staging file of a transfer, and reading behind its writer.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,7 +9,7 @@ use domain::ByteRange;
 use runtime::Threads;
 use runtime::threads::Running;
 
-use crate::disk::look_twice;
+use crate::disk::{OpenFile, Source, look_twice};
 use crate::hash::{Groups, group_range};
 use crate::model::ReadError;
 
@@ -19,7 +17,7 @@ use crate::model::ReadError;
 #[derive(Debug)]
 pub(super) struct Staged {
     pub(super) threads: Threads,
-    pub(super) file: Arc<File>,
+    pub(super) file: Arc<OpenFile>,
     pub(super) groups: Groups,
     pub(super) written: AtomicU64,
 }

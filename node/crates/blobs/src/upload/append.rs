@@ -1,6 +1,5 @@
 //! Appending a request body to an upload: body → batches → one lane hashes, one lane writes → sync → record.
 
-use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
@@ -16,7 +15,7 @@ use super::sessions;
 use super::table::{Held, Live};
 use super::uploads::Uploads;
 use super::writer::{Writer, total};
-use crate::disk::{Refused, is_shortage};
+use crate::disk::{OpenFile, Refused, is_shortage};
 use crate::hash::{GroupMark, HashState};
 use crate::lane::Lane;
 use crate::model::{BodyFault, ByteStream, SessionKey, UploadError};
@@ -94,7 +93,7 @@ pub(super) fn expect(live: &Live, offset: Option<u64>) -> Result<u64, UploadErro
 /// A body whose every byte is on the disk, and of which the record does not know yet.
 pub(crate) struct Received {
     pub(crate) held: Held,
-    pub(crate) file: Arc<File>,
+    pub(crate) file: Arc<OpenFile>,
     pub(crate) bytes: u64,
     /// Hashes of everything, with the body.
     pub(crate) hash: Option<HashState>,
@@ -204,7 +203,7 @@ struct Lanes {
 struct Ahead {
     store: Arc<Store>,
     copy: CopyId,
-    file: Arc<File>,
+    file: Arc<OpenFile>,
     written: u64,
 }
 

@@ -5,7 +5,6 @@
 //! session is next used. Bytes that come with the closing request are first recorded by the record that names the copy:
 //! until then they are not acknowledged, and a failure takes them back.
 
-use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
@@ -19,7 +18,7 @@ use super::small::{self, Gathered};
 use super::table::Held;
 use super::uploads::Uploads;
 use crate::copies::{rehash, write_groups};
-use crate::disk::Source;
+use crate::disk::{OpenFile, Source};
 use crate::hash::{self, Groups, HashState};
 use crate::model::{BodyFault, PlacedBlob, SessionKey, UploadError};
 use crate::pins::Pin;
@@ -89,7 +88,7 @@ enum Made {
 /// it fails.
 async fn copy_of(
     uploads: &Arc<Uploads>,
-    file: &Arc<File>,
+    file: &Arc<OpenFile>,
     size: u64,
     hash: Option<&HashState>,
     (sent, expected): (CopyId, Digest),
@@ -167,7 +166,7 @@ type Hashed = (Digest, (domain::Blake3Root, Groups));
 /// The digest as hashed in passing, else by reading staging once.
 async fn digest_of(
     uploads: &Arc<Uploads>,
-    file: &Arc<File>,
+    file: &Arc<OpenFile>,
     size: u64,
     hash: Option<&HashState>,
     algorithm: Algorithm,

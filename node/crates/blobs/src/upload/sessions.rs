@@ -16,7 +16,7 @@ use runtime::threads::answered;
 use super::record::Record;
 use super::table::{Crowd, Held, Live, Session, Slot};
 use super::uploads::Uploads;
-use crate::disk::{Away, Layout, Leftovers, Staged, if_there, is_shortage, parse_staged, sync_directory};
+use crate::disk::{Away, Layout, Leftovers, OpenFile, Staged, if_there, is_shortage, parse_staged, sync_directory};
 use crate::hash::HashState;
 use crate::model::{OpenUpload, PlacedBlob, SessionKey, SessionStatus, UploadError};
 use crate::store::Store;
@@ -192,7 +192,7 @@ fn open_staged(layout: &Layout, key: SessionKey, offset: u64) -> io::Result<Opti
 }
 
 /// Opens the staging file of a session to go on where its record stands; `None` when the session is lost.
-pub(super) async fn reopen(uploads: &Uploads, held: &mut Held) -> Result<Option<File>, UploadError> {
+pub(super) async fn reopen(uploads: &Uploads, held: &mut Held) -> Result<Option<OpenFile>, UploadError> {
     let key = held.session.key;
     let live = held.live()?;
     if let Some(place) = live.opened.clone() {
@@ -211,7 +211,7 @@ pub(super) async fn reopen(uploads: &Uploads, held: &mut Held) -> Result<Option<
         replace(uploads, key, live, again).await?;
     }
     let offset = live.record.offset;
-    Ok(uploads.store.blocking(move |store| open_staged(&store.layout, key, offset)).await?)
+    Ok(uploads.store.blocking(move |store| open_staged(&store.layout, key, offset)).await?.map(OpenFile::from))
 }
 
 /// Makes the files of a session that bytes come for. Blocks.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use rustix::io::{Errno, ReadWriteFlags};
 
-use crate::disk::Refused;
+use crate::disk::{OpenFile, Refused};
 use crate::hash::GroupHasher;
 use crate::memory::Block;
 use crate::store::Store;
@@ -59,7 +59,7 @@ impl Drop for Running {
 /// State of the writing lane.
 pub(super) struct Writer {
     store: Arc<Store>,
-    file: Arc<File>,
+    file: Arc<OpenFile>,
     at: u64,
     groups: Option<GroupHasher>,
     large: Arc<Large>,
@@ -70,7 +70,7 @@ impl Writer {
     pub(super) fn new(
         store: &Arc<Store>,
         large: &Arc<Large>,
-        (file, at): (&Arc<File>, u64),
+        (file, at): (&Arc<OpenFile>, u64),
         groups: Option<GroupHasher>,
     ) -> Self {
         let (store, file, large) = (Arc::clone(store), Arc::clone(file), Arc::clone(large));
