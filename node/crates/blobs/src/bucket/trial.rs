@@ -33,8 +33,9 @@ const PART_BYTES_MIN: usize = 5 * 1024 * 1024;
 const COPY: CopyId = CopyId([0; 16]);
 /// Who tries to make one object at once.
 const RACERS: usize = 8;
-/// How long those wait for their answers: a birth does not wait a minute for what it can do without.
-const RACE_MAX: Duration = Duration::from_secs(10);
+/// How long those wait for their answers: a birth does not wait a minute for what it can do without. SeaweedFS lets one in every
+/// two seconds or so, and one that was given up may still make its object after all was cleared.
+const RACE_MAX: Duration = Duration::from_secs(20);
 /// How often a listing is asked for that lacks something, and the pause between.
 const LISTINGS: u32 = 5;
 const LISTING_PAUSE: Duration = Duration::from_millis(250);
