@@ -81,7 +81,10 @@ async fn handshake(door: SocketAddr, name: &str, roots: &str) -> Result<Vec<u8>,
 /// Asks on a new connection, and gives that when the body of a 200 is next.
 async fn get(door: SocketAddr, path: &str, roots: &str) -> Stream {
     let mut stream = connect(door, NAME, roots).await.expect("no handshake fails");
-    stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: {NAME}\r\n\r\n").as_bytes()).await.expect("asked");
+    stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: {NAME}\r\n\r\n").as_bytes()).await.expect("written");
+    // TLS keeps what the socket did not take at once, and reading does not send it. A socket takes nothing from a task whose
+    // budget is spent, as by a download beside this.
+    stream.flush().await.expect("asked");
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         head.push(stream.read_u8().await.expect("an answer").into());
