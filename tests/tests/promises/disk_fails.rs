@@ -299,8 +299,12 @@ async fn a_disk_without_any_room_serves_pulls_after_a_start_too_and_takes_writes
     std::fs::remove_file(&ballast).expect("the ballast can be removed");
     cluster.await_pushable(&cluster.regions[0]).await;
     registry.push_image("team/app", "last", &image).await.expect("writes go on");
-    let pulled = registry.pull_image("team/app", "v1", &image).await.expect("it was acknowledged");
-    assert!(!pulled.is_stale, "it is a full member again");
+    // The mark goes with the next probe of reads (design §5), which may come a heartbeat after the first write.
+    wait::until("the region to be a full member again", PATIENCE, || async {
+        let pulled = registry.pull_image("team/app", "v1", &image).await.expect("it was acknowledged");
+        if pulled.is_stale { Err("pulls are still marked stale".to_owned()) } else { Ok(()) }
+    })
+    .await;
 
     // Killed before the state has them for good: they are applied anew, with no room to write them to.
     let last: Vec<Manifest> = (31..=45).map(|number| Manifest::bare(seed + number, 200_000)).collect();
