@@ -342,7 +342,7 @@ pub(crate) fn groups_of(store: &Store, stored: Stored) -> Result<Groups, ReadErr
     let expected = group_count(stored.size).saturating_mul(VALUE_BYTES as u64);
     let values = store.backend_of(&stored)?.values(&stored.digest, stored.copy, expected);
     if let Err(error @ ReadError::Storage { .. }) = &values
-        && store.backend.trouble().is_some()
+        && store.bucket.is_some()
     {
         return Err(error.clone());
     }
