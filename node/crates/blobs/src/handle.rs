@@ -271,7 +271,7 @@ impl Handle {
     /// An address by which a client can read a copy itself, for so long; none where it lies on a disk, is kept as damaged, or cannot be
     /// read now.
     pub async fn address(&self, stored: Stored, valid: Duration) -> Option<String> {
-        if self.store.suspects.has(stored.digest, stored.copy) {
+        if self.store.suspects.may_have(stored.digest, stored.copy) {
             return None;
         }
         let asked = self.store.blocking(move |store| Ok(store.backend_of(&stored)?.address(&stored, valid)));
@@ -417,8 +417,8 @@ impl Handle {
     /// or when [`Handle::rebuild_groups`] finds it whole. False when the copy is being removed; again is fine, and cheap.
     ///
     /// # Errors
-    /// `Missing` when there is no file to keep; `Storage` when the mark could not be written, the copy is kept all the
-    /// same.
+    /// `Missing` when there is no file to keep; `Storage` when the mark could not be written: the copy is kept all the
+    /// same, and is marked until a restart; the next call tries again.
     pub async fn suspect(&self, digest: Digest, copy: CopyId) -> Result<bool, ReadError> {
         copies::suspect(&self.store, digest, copy).await
     }

@@ -225,6 +225,22 @@ async fn a_suspect_copy_is_kept_and_serves_what_is_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_mark_counts_before_it_is_written_and_is_tried_again() {
+    let room = Room::new().await;
+    let (placed, _) = room.push(&content(100, 14)).await;
+    let (marked, in_the_way) = ([(placed.digest, placed.copy)], room.root().join("suspect"));
+    fs::write(&in_the_way, "").unwrap();
+    let failed = room.handle.suspect(placed.digest, placed.copy).await;
+    assert!(matches!(failed, Err(ReadError::Storage { .. })), "{failed:?}");
+    assert_eq!(room.handle.suspects(), marked);
+    fs::remove_file(in_the_way).unwrap();
+    assert!(room.handle.suspect(placed.digest, placed.copy).await.unwrap());
+    room.handle.suspect(placed.digest, CopyId([1; 16])).await.expect_err("what is not there keeps no mark");
+    assert_eq!(room.handle.suspects(), marked);
+    assert_eq!(room.reopen().await.handle.suspects(), marked);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn chunks_are_large_and_no_byte_is_copied_together() {
     let room = Room::new().await;
     let bytes = content(5 * MIB, 9);

@@ -67,10 +67,15 @@ pub(crate) async fn quarantine(store: &Arc<Store>, digest: Digest, copy: CopyId)
 pub(crate) async fn suspect(store: &Arc<Store>, digest: Digest, copy: CopyId) -> Result<bool, ReadError> {
     // A copy that is being removed gets no mark that would outlive it.
     let Some(pin) = store.pins.pin(digest, copy) else { return Ok(false) };
+    // Before anything is waited for: from now on no client is sent to it.
+    store.suspects.mark(digest, copy);
     let marked = store.blocking(move |store| {
         let _pin = pin;
-        store.backend.length(&digest, copy, None)?.ok_or(io::ErrorKind::NotFound)?;
-        store.suspects.mark(digest, copy)?;
+        let written = store.backend.length(&digest, copy, None).and_then(|length| match length {
+            Some(_) => store.suspects.persist(digest, copy),
+            None => store.suspects.clear(digest, copy).and(Err(io::ErrorKind::NotFound.into())),
+        });
+        written.inspect_err(|_| store.suspects.unwritten(digest, copy))?;
         Ok(true)
     });
     Ok(marked.await?)

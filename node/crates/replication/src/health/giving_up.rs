@@ -153,7 +153,9 @@ impl Health {
                 %digest, %copy,
                 "copy is damaged and the last one: it serves what is whole of it; push the blob again to heal it"
             ),
-            Err(error) => error!(%digest, %copy, error = %error, "last copy is damaged, and could not be marked"),
+            Err(error) => {
+                error!(%digest, %copy, error = %error, "last copy is damaged, and its mark could not be written")
+            }
         }
     }
 
