@@ -83,15 +83,13 @@ async fn writes_overlap_and_reads_of_followers_are_proved_over_long_round_trips(
     println!("64 writers: {rate:.0} writes/s, {gain:.1} times one writer");
     assert!(gain >= 8.0, "64 writers are only {gain:.1} times as fast as one: writes do not overlap");
 
-    // Without the lease every read takes a whole round trip more than is needed. A busy machine adds a part of one to many.
-    for (place, registry, needed) in [("the leader", &near, 0.0), ("a follower", &far, 1.0)] {
+    let read = async |registry: &Registry| {
         let read = times(writes, async |_| drop(registry.manifest("wide/app", "v1").await.expect("the tag is there")));
-        let read = read.await;
-        let fastest = *read.iter().min().expect("some were made");
-        let [fastest, usual] = [fastest, median(read)].map(|time| time.div_duration_f64(ROUND_TRIP));
-        println!("a GET of a tag at {place}: {usual:.3} round trips, the fastest {fastest:.3}");
-        assert!(fastest < needed + 0.5 && usual < needed + 1.0, "a strict read waits for more than the leader's lease");
-    }
+        median(read.await).as_secs_f64() / ROUND_TRIP.as_secs_f64()
+    };
+    let (at_leader, at_follower) = (read(&near).await, read(&far).await);
+    println!("a GET of a tag: {at_leader:.3} round trips at the leader, {at_follower:.2} at a follower");
+    assert!(at_leader < 0.5 && at_follower < 1.5, "a strict read waits for more than the leader's lease");
 
     let path = format!("/v2/wide/app/blobs/{}", image.blobs[1].digest());
     let head = async |_| {
