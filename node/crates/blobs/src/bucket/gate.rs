@@ -197,6 +197,17 @@ mod tests {
     }
 
     #[test]
+    fn a_writer_who_has_not_read_opens_nothing() {
+        let bucket = Bucket::of(Arc::new(InMemory::new()), "").unwrap();
+        let written = bucket.wait_to_write(async {
+            bucket.gates.reads.fail("away".to_owned(), clock::now());
+            Ok(())
+        });
+        written.unwrap();
+        assert_eq!(bucket.gates.reads.detail().as_deref(), Some("away"));
+    }
+
+    #[test]
     fn a_closed_gate_lets_one_pass_a_second() {
         let (gate, began) = (Gate::default(), clock::now());
         for _ in 0..WRITES_FAILED_MAX {
