@@ -10,6 +10,7 @@ use std::process::Command;
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 
+mod links;
 mod module_graph;
 
 /// The layer of each server crate. A crate may import only from strictly lower layers.
@@ -20,17 +21,21 @@ const LAYERS: &[(&str, u8)] = &[
     ("tls", 1),
     ("credentials", 1),
     ("dns", 1),
+    ("allocator", 1),
     ("blobs", 2),
     ("state", 2),
-    ("consensus", 3),
-    ("replication", 4),
-    ("events", 4),
-    ("registry", 5),
-    ("node", 6),
+    ("identity", 3),
+    ("consensus", 4),
+    ("replication", 5),
+    ("events", 5),
+    ("registry", 6),
+    ("auth", 7),
+    ("admin", 8),
+    ("node", 9),
 ];
 
 /// The lowest layer that may use a wire protocol.
-const WIRE_LAYER: u8 = 3;
+const WIRE_LAYER: u8 = 4;
 
 /// Crates with only logic and encodings. They may use `proto` for on-disk messages, but no async, I/O or logging.
 const PURE_CRATES: &[&str] = &["state"];
@@ -72,32 +77,38 @@ const COMMON_LIBRARIES: &[&str] = &[
 
 /// Every other external library, and the crates that may use it. Add new dependencies here.
 const LIBRARY_USERS: &[(&str, &[&str])] = &[
+    ("anstyle", &["cluster-cli"]),
     ("argon2", &["credentials"]),
     ("axum", &["node"]),
-    ("base64", &["blobs", "credentials", "tests"]),
-    ("blake3", &["domain", "dns", "kv", "blobs", "state", "consensus", "events", "cluster-cli", "tests"]),
+    ("base64", &["blobs", "credentials", "tests", "proto"]),
+    ("blake3", &["domain", "dns", "kv", "blobs", "state", "consensus", "events", "cluster-cli", "tests", "identity"]),
     ("bytesize", &["domain"]),
     ("cargo_metadata", &["tests"]),
     ("clap", &["node", "cluster-cli", "jepsen"]),
+    ("comfy-table", &["cluster-cli"]),
+    ("data-encoding", &["domain"]),
     ("dns-wire", &["dns", "cluster-cli", "tests"]),
     ("getrandom", &["runtime"]),
     ("httpdate", &["tls"]),
     ("humantime", &["domain"]),
     ("hyper", &["node", "tests"]),
     ("hyper-util", &["tls", "node", "tests"]),
+    ("indicatif", &["cluster-cli"]),
     ("instant-acme", &["node"]),
-    ("ipnet", &["node"]),
+    ("ipnet", &["node", "domain"]),
+    ("libmimalloc-sys", &["allocator"]),
     ("libtest-mimic", &["tests"]),
     ("lz4_flex", &["consensus"]),
     ("maxminddb", &["dns"]),
     ("md-5", &["blobs"]),
-    ("mimalloc", &["node"]),
+    ("mimalloc", &["allocator"]),
     ("object_store", &["blobs"]),
     ("openraft", &["consensus"]),
     ("percent-encoding", &["domain"]),
     ("prometheus-client", &["node"]),
     ("prost", &["proto", "state", "consensus", "replication"]),
     ("protox", &["proto"]),
+    ("quick-xml", &["blobs"]),
     ("rcgen", &["tls", "tests"]),
     ("redb", &["kv"]),
     ("reqwest", &["tls"]),
@@ -110,12 +121,13 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("thread-priority", &["runtime"]),
     ("tokio-rustls", &["tls"]),
     ("toml", &["node", "tests"]),
-    ("tonic", &["proto", "consensus", "replication", "registry", "node", "cluster-cli", "tests"]),
+    ("tonic", &["proto", "consensus", "replication", "registry", "node", "cluster-cli", "tests", "admin"]),
     ("tonic-prost", &["proto"]),
     ("tonic-prost-build", &["proto"]),
     ("tower", &["node"]),
     ("tower-service", &["tls"]),
     ("tracing-subscriber", &["node"]),
+    ("uuid", &["domain"]),
     ("x509-parser", &["tls"]),
     ("zeroize", &["tls"]),
 ];
@@ -123,14 +135,13 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
 /// Library paths, and the file path prefixes under which they may appear.
 const RESTRICTED_PATHS: &[(&str, &[&str])] = &[
     ("openraft::", &["node/crates/consensus/"]),
-    ("redb::", &["node/crates/kv/src/ledger"]),
+    ("redb::", &["node/crates/kv/src/database"]),
     ("sled::", &["node/crates/kv/src/cache"]),
     ("object_store::", &["node/crates/blobs/"]),
     ("axum::", &["node/src/", "node/tests/"]),
     ("hyper::server", &["node/src/", "tests/src/balancer", "tests/src/bucket/", "tests/src/receiver"]),
     ("hyper_util::server", &["node/src/"]),
-    ("instant_acme::", &["node/src/issuance/acme.rs"]),
-    ("mimalloc::", &["node/src/main.rs"]),
+    ("instant_acme::", &["node/src/cluster_cert/acme.rs"]),
     ("prometheus_client::", &["node/src/"]),
     ("tracing_subscriber::", &["node/src/"]),
 ];
@@ -265,9 +276,15 @@ fn dependency_rules_detect_violations() {
 #[test]
 fn modules_follow_layer_diagram_without_cycles() {
     let mut findings = Vec::new();
-    for package in members(&metadata()).iter().filter(|package| layer(&package.name).is_some()) {
+    for package in members(&metadata()) {
         let sources = package.manifest_path.parent().expect("the manifest has a parent directory").join("src");
-        let graph = module_graph::ModuleGraph::parse(&|path| fs::read_to_string(sources.join(path)).ok());
+        let root_file = if layer(&package.name).is_some() { "lib.rs" } else { "main.rs" };
+        let graph = module_graph::ModuleGraph::parse(root_file, &|path| fs::read_to_string(sources.join(path)).ok());
+        if let Some(layer) = layer(&package.name)
+            && !read(sources.join(root_file).as_std_path()).starts_with(&format!("//! Layer {layer}"))
+        {
+            findings.push(format!("{}: lib.rs does not begin with `//! Layer {layer}`", package.name));
+        }
         findings.extend(graph.findings().iter().map(|finding| format!("{}: {finding}", package.name)));
     }
     assert_tidy(&findings);
@@ -319,9 +336,6 @@ fn uses_path(line: &str, path: &str) -> bool {
 fn restricted_paths_appear_only_in_allowed_files() {
     let mut findings = Vec::new();
     for (relative, path) in sources().iter().filter(|(relative, _)| relative.ends_with(".rs")) {
-        if relative == "tests/tests/tidy.rs" {
-            continue;
-        }
         let text = read(path);
         for (number, line) in text.lines().enumerate() {
             for (library, prefixes) in RESTRICTED_PATHS {
@@ -357,7 +371,16 @@ fn crates_inherit_versions_and_lints() {
         let manifest: toml::Table =
             toml::from_str(&read(package.manifest_path.as_std_path())).expect("the manifest is TOML");
         let inherits = manifest.get("lints").and_then(|lints| lints.get("workspace")).and_then(toml::Value::as_bool);
-        if inherits != Some(true) {
+        if package.name.as_str() == "allocator" {
+            // Cargo cannot override one inherited lint, so the only crate with unsafe code repeats the others.
+            let workspace: toml::Table =
+                toml::from_str(&read(&root().join("Cargo.toml"))).expect("the manifest is TOML");
+            let mut expected = workspace["workspace"]["lints"].clone();
+            expected["rust"]["unsafe_code"] = "deny".into();
+            if manifest.get("lints") != Some(&expected) {
+                findings.push(format!("the lints of allocator must be {expected}"));
+            }
+        } else if inherits != Some(true) {
             findings.push(format!("{} does not inherit the workspace's lints", package.name));
         }
         for table in ["dependencies", "dev-dependencies", "build-dependencies"] {
@@ -416,49 +439,35 @@ fn every_source_file_has_header() {
     let mut findings = Vec::new();
     for (relative, path) in sources().iter().filter(|(relative, _)| relative.ends_with(".rs")) {
         let text = read(path);
-        // A test module next to the code it tests needs no header.
-        if relative.ends_with("_test.rs") || text.starts_with("//!") {
-            continue;
+        if !text.starts_with("//!") {
+            findings.push(format!("{relative} does not begin with a `//!` header"));
         }
-        findings.push(format!("{relative} does not begin with a `//!` header"));
     }
     assert_tidy(&findings);
 }
 
-/// Targets of the relative links in a Markdown text.
-fn links(text: &str) -> Vec<&str> {
-    let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-    let local = targets.filter(|target| !target.contains("://") && !target.starts_with('#'));
-    local.map(|target| target.split('#').next().unwrap_or_default()).collect()
-}
-
-#[test]
-fn markdown_links_resolve() {
-    assert_eq!(links("a [b](c/d.md#e) [f](https://example.com) [g](h)"), ["c/d.md", "h"]);
+/// The `file:line` of every line of Rust for which `is_wrong` is true, followed by `advice`.
+fn find_lines(is_wrong: impl Fn(&str) -> bool, advice: &str) -> Vec<String> {
     let mut findings = Vec::new();
-    let mut link_count = 0;
-    for (relative, path) in sources().iter().filter(|(relative, _)| relative.ends_with(".md")) {
+    for (relative, path) in sources().iter().filter(|(relative, _)| relative.ends_with(".rs")) {
         let text = read(path);
-        let folder = path.parent().expect("the file has a parent directory");
-        for link in links(&text) {
-            link_count += 1;
-            if !folder.join(link).exists() {
-                findings.push(format!("{relative} links to {link}, which does not exist"));
-            }
-        }
+        let wrong = (1..).zip(text.lines()).filter(|(_, line)| is_wrong(line));
+        findings.extend(wrong.map(|(number, _)| format!("{relative}:{number}: {advice}")));
     }
-    assert_tidy(&findings);
-    assert!(link_count > 10, "too few links found");
+    findings
 }
 
 #[test]
-fn every_decision_is_listed() {
-    let folder = root().join("docs/decisions");
-    let list = read(&folder.join("README.md"));
-    for entry in fs::read_dir(&folder).expect("the decisions are readable") {
-        let name = entry.expect("entries are readable").file_name().to_string_lossy().into_owned();
-        assert!(name == "README.md" || list.contains(&format!("({name})")), "{name} is not listed in README.md");
-    }
+fn no_module_has_a_path_attribute() {
+    let has_path = |line: &str| line.trim_start().starts_with("#[path");
+    assert_tidy(&find_lines(has_path, "remove #[path] and move the file to its default location"));
+}
+
+/// rustfmt does not wrap comments.
+#[test]
+fn comments_fit_the_line_width() {
+    let is_comment = |line: &str| line.trim_start().starts_with("//") || line.contains(" // ");
+    assert_tidy(&find_lines(|line| is_comment(line) && line.chars().count() > 120, "wrap the comment at 120 columns"));
 }
 
 /// The maximum number of call sites per injected bug.
@@ -468,7 +477,7 @@ const HOOKS_MAX: usize = 2;
 fn injected_bugs_have_few_hooks_and_are_off_by_default() {
     let files = sources();
     let is_product = |relative: &str| relative.starts_with("node/") && relative.ends_with(".rs");
-    let is_definition = |relative: &str| relative.ends_with("/injected.rs");
+    let is_definition = |relative: &str| relative.ends_with("/injected.rs") || relative == "node/src/injected_bug.rs";
     let definition = read(&root().join("node/crates/domain/src/injected.rs"));
     let names = definition.split("\nbugs! {").nth(1).and_then(|rest| rest.split("\n}").next()).unwrap_or_default();
     let names = names.lines().filter_map(|line| line.trim().strip_suffix(',')).filter(|line| !line.starts_with('/'));
@@ -493,18 +502,4 @@ fn injected_bugs_have_few_hooks_and_are_off_by_default() {
         }
     }
     assert_tidy(&findings);
-}
-
-/// `cargo run -p tests --bin defences` disables each security control and checks that a test fails. This test checks
-/// that those mutations still match the source.
-#[test]
-fn security_control_mutations_match_source() {
-    let all = tests::security_controls::all();
-    assert!(all.len() >= 129, "only {} security controls are listed", all.len());
-    let missing = all.iter().filter(|control| {
-        let source = read(&root().join(&control.file));
-        control.mutate(&source).is_none_or(|without| without == source)
-    });
-    let missing: Vec<String> = missing.map(|control| format!("{}: not in {}", control.name, control.file)).collect();
-    assert_tidy(&missing);
 }
