@@ -78,7 +78,11 @@ async fn verify(member: &Member, should_continue: impl FnMut(usize) -> bool + Se
     };
     let (outcome, reason) = classify(verification.await);
     if outcome != VerifyOutcome::Corrupt {
-        tracing::debug!(elapsed_ms = clock::elapsed_ms(started), outcome = ?outcome, "state verification found no corruption");
+        tracing::debug!(
+            elapsed_ms = clock::elapsed_ms(started),
+            outcome = ?outcome,
+            "state verification found no corruption"
+        );
         return if file.install_count() == installed { outcome } else { VerifyOutcome::Unknown };
     }
     // After a storage failure, the restart verifies again. The state may also have been replaced in the meantime.
@@ -146,7 +150,7 @@ pub(crate) async fn run(member: Member) {
 async fn repair_from_peers(member: &Member) {
     let me = member.identity().node;
     // Try the leader last, because it is the busiest.
-    let mut others: Vec<NodeId> = member.voters().into_iter().filter(|node| *node != me).collect();
+    let mut others: Vec<NodeId> = member.membership().voters().into_iter().filter(|node| *node != me).collect();
     others.sort_by_key(|node| Some(*node) == member.raft_leader());
     for node in others {
         let Some(client) = client::connect(member.peers(), node, ChannelClass::Raft) else { continue };

@@ -17,7 +17,7 @@ use runtime::{Backoff, Tasks, ThreadPool, clock};
 
 use super::Error;
 use super::files::{open_state, state_path};
-use super::identity::IdentityFile;
+use super::identity_file::IdentityFile;
 use crate::log;
 use crate::model::{ChannelClass, Config};
 use crate::network::client::connect;
@@ -81,9 +81,9 @@ pub(super) async fn replace_from_peers(context: &FetchContext<'_>, tasks: &Tasks
     let details: String = failures.iter().map(|(node, reason)| format!("; node {node}: {reason}")).collect();
     Err(Error::Unavailable {
         detail: format!(
-            "{} is corrupt ({corruption}), and no peer could supply its state{details}; start another region's node and try \
-             again, or empty the data directory and rejoin with `cluster-cli join --replace {} MEMBER --region NAME \
-             --token TOKEN`",
+            "{} is corrupt ({corruption}), and no peer could supply its state{details}; start another region's node \
+             and try again, or empty the data directory and rejoin with `cluster-cli join --replace {} MEMBER --region \
+             NAME --token TOKEN`",
             path.display(),
             identity.node
         ),

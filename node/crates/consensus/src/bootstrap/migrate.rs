@@ -15,7 +15,7 @@ use runtime::ThreadPool;
 use state::level::MIGRATED_INCARNATION;
 
 use super::Error;
-use super::identity::{self, IdentityFile};
+use super::identity_file::{self, IdentityFile};
 use crate::log::{self, layout};
 use crate::state_machine::{self, LOCAL_TABLE, write_identity_header};
 
@@ -48,8 +48,9 @@ pub(super) async fn run(
         // Frees the space. If this fails, the next attempt does it.
         prepare_directories(data).ok();
         let detail = format!(
-            "cannot migrate {}: {reason}. The old data is unchanged. The migration needs free space for a copy of {STATE} and \
-             {LOG}. If they cannot be read, empty the data directory and run `cluster-cli join --replace {} MEMBER --region NAME --token TOKEN`",
+            "cannot migrate {}: {reason}. The old data is unchanged. The migration needs free space for a copy of \
+             {STATE} and {LOG}. If they cannot be read, empty the data directory and run `cluster-cli join --replace \
+             {} MEMBER --region NAME --token TOKEN`",
             data.display(),
             new.node
         );
@@ -77,8 +78,8 @@ fn stage(data: &Path, new: &IdentityFile, [log, state]: &mut [Database; 2]) -> R
     }
     write_identity_header(&target.finish()?, &new.identity_header())?;
 
-    identity::write_synced(&data.join(BACKUP), IDENTITY, &fs::read_to_string(data.join(IDENTITY))?)?;
-    Ok(identity::write(&staging, new)?)
+    identity_file::write_synced(&data.join(BACKUP), IDENTITY, &fs::read_to_string(data.join(IDENTITY))?)?;
+    Ok(identity_file::write(&staging, new)?)
 }
 
 /// Discards an earlier attempt, and returns the empty staging directory.

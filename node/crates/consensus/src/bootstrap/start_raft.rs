@@ -10,7 +10,7 @@ use openraft::storage::RaftLogStorage;
 use state::view::Freshness;
 
 use super::files::storage_error;
-use super::identity::IdentityFile;
+use super::identity_file::IdentityFile;
 use super::{Error, replay};
 use crate::log::{EntryFetcher, LogRepair, LogStore, PeerEntry, set_vote_lease_duration};
 use crate::model::{ChannelClass, Config, FreeSpace, Timing};
@@ -90,7 +90,12 @@ fn entry_fetcher(peers: Peers, me: NodeId) -> EntryFetcher {
                 match tokio::time::timeout(ENTRY_FETCH_TIMEOUT, calls::fetch_entry(client?, index)).await {
                     Ok(Ok(found)) => found.map(|(entry, is_committed)| PeerEntry { entry, is_committed }),
                     other => {
-                        tracing::debug!(peer = %node, log_index = index, response = ?other, "failed to fetch log entry from peer");
+                        tracing::debug!(
+                            peer = %node,
+                            log_index = index,
+                            response = ?other,
+                            "failed to fetch log entry from peer"
+                        );
                         None
                     }
                 }

@@ -11,7 +11,7 @@ use openraft::impls::BasicNode;
 
 use super::action::Action;
 use crate::member::Member;
-use crate::model::Reachability;
+use crate::model::{Reachability, format_nodes};
 
 /// Applies a membership change. Does nothing for actions that are state machine commands.
 pub(super) async fn perform(member: &Member, action: Action) -> Result<(), String> {
@@ -23,7 +23,10 @@ pub(super) async fn perform(member: &Member, action: Action) -> Result<(), Strin
         }
         Action::Promote(voters) => {
             if let Err(unreachable) = poll_members(member).await?.check_change(&voters) {
-                tracing::info!(unreachable = ?unreachable, "promotion deferred: a majority of the voters would be unreachable");
+                tracing::info!(
+                    unreachable = format_nodes(&unreachable),
+                    "promotion deferred: a majority of the voters would be unreachable"
+                );
                 return Ok(());
             }
             let voters: BTreeSet<u64> = voters.into_iter().map(|node| node.0).collect();
@@ -37,7 +40,7 @@ pub(super) async fn perform(member: &Member, action: Action) -> Result<(), Strin
             }
             if nodes.contains(&member.identity().node) {
                 // A removed node must not lead. The next leader performs the change.
-                member.start_transfer(None).await;
+                member.transfer().start(None).await;
                 return Ok(());
             }
             let ids: BTreeSet<u64> = nodes.iter().map(|node| node.0).collect();
@@ -73,7 +76,7 @@ pub(super) async fn perform(member: &Member, action: Action) -> Result<(), Strin
 /// Checks reachability right before a change. Nodes may have failed since it was requested, even while the leader's
 /// lease is valid.
 async fn poll_members(member: &Member) -> Result<Reachability, String> {
-    member.poll_members().await.ok_or_else(|| "this node is no longer the leader".to_owned())
+    member.leader_check().poll_members().await.ok_or_else(|| "this node is no longer the leader".to_owned())
 }
 
 async fn with_timeout<T, E: Display>(
