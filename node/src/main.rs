@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
+use allocator::MiMalloc;
 use clap::Parser;
-use mimalloc::MiMalloc;
 
 /// mimalloc suits this workload, in which state and log pages are often freed by a different thread than the one that
 /// allocated them.
@@ -11,5 +11,6 @@ use mimalloc::MiMalloc;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
+    allocator::configure();
     node::run::main(node::arguments::Arguments::parse())
 }

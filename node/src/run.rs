@@ -24,7 +24,7 @@ use crate::grpc::connections::{self, Acceptor, Connections};
 use crate::output::{fail, print};
 use crate::server::{Server, consensus_config};
 use crate::telemetry::{self, Logs};
-use crate::{fd_limit, file_modes, health, http, log_dump, memory, recover, seal, store};
+use crate::{fd_limit, file_modes, health, http, log_dump, recover, seal, store};
 
 const MIB: u32 = 1024 * 1024;
 const METRICS_CONNECTIONS_MAX: usize = 64;
@@ -45,61 +45,47 @@ pub fn main(arguments: Arguments) -> ExitCode {
     file_modes::set_umask();
     match arguments.command {
         None => run(&arguments.run),
-        Some(NodeCommand::Config(ConfigCommand::Example)) => {
-            print(&config::render_example());
-            ExitCode::SUCCESS
-        }
-        Some(NodeCommand::Config(ConfigCommand::Check(file))) => match check(&file) {
-            Ok(_) => {
-                print(&format!("{} is valid\n", file.config.display()));
-                ExitCode::SUCCESS
-            }
-            Err(code) => code,
-        },
-        Some(NodeCommand::Store(StoreCommand::Check(file))) => match load(&file) {
-            Ok(loaded) => store::check(&loaded.config),
-            Err(code) => code,
-        },
-        Some(NodeCommand::Store(StoreCommand::Move { file, to, finish, leave_unreadable })) => {
-            let to = ConfigFile { config: to, ..file.clone() };
-            match load(&file).and_then(|from| Ok((from, load(&to)?))) {
-                Ok((from, to)) => store::relocate(&from.config, &to.config, finish, leave_unreadable),
-                Err(code) => code,
-            }
-        }
-        Some(NodeCommand::Store(StoreCommand::Format { file, replace })) => match load(&file) {
-            Ok(loaded) => store::format(&loaded.config, replace),
-            Err(code) => code,
-        },
-        Some(NodeCommand::Compact(file)) => match load(&file) {
-            Ok(loaded) => compact(&loaded.config),
-            Err(code) => code,
-        },
-        Some(NodeCommand::Recover { file, yes }) => run_offline(&file, yes, RECOVER_WARNING, recover::recover),
-        Some(NodeCommand::Reset { file, yes }) => run_offline(&file, yes, RESET_WARNING, recover::reset),
-        Some(NodeCommand::Restore { backup, region, keys, file }) => {
-            run_offline(&file, true, "", |config| recover::restore(config, &backup, &region, &keys))
-        }
-        Some(NodeCommand::Log { file, from }) => match load(&file) {
-            Ok(loaded) => match log_dump::print(&consensus_config(&loaded.config, SealKeys::default()), Revision(from))
-            {
-                Ok(()) => ExitCode::SUCCESS,
-                Err(reason) => fail(&reason, "stop the node first, and pass its configuration with --config"),
-            },
-            Err(code) => code,
-        },
+        Some(command) => run_command(command).unwrap_or_else(|code| code),
     }
 }
 
-fn load(file: &ConfigFile) -> Result<LoadedConfig, ExitCode> {
+/// Runs a maintenance command. Returns `Err` if its configuration is invalid.
+fn run_command(command: NodeCommand) -> Result<ExitCode, ExitCode> {
+    Ok(match command {
+        NodeCommand::Config(ConfigCommand::Example) => {
+            print(&config::render_example());
+            ExitCode::SUCCESS
+        }
+        NodeCommand::Config(ConfigCommand::Check(file)) => {
+            report(Config::check(&file.config, file.allow_unknown_config, |config| seal::read(config).map(drop)))?;
+            print(&format!("{} is valid\n", file.config.display()));
+            ExitCode::SUCCESS
+        }
+        NodeCommand::Store(StoreCommand::Check(file)) => store::check(&load(&file)?),
+        NodeCommand::Store(StoreCommand::Move { file, to, finish, leave_unreadable }) => {
+            store::relocate(&load(&file)?, &load(&ConfigFile { config: to, ..file })?, finish, leave_unreadable)
+        }
+        NodeCommand::Store(StoreCommand::Format { file, replace }) => store::format(&load(&file)?, replace),
+        NodeCommand::Compact(file) => compact(&load(&file)?),
+        NodeCommand::Recover { file, yes } => run_offline(&load(&file)?, yes, RECOVER_WARNING, recover::recover),
+        NodeCommand::Reset { file, yes } => run_offline(&load(&file)?, yes, RESET_WARNING, recover::reset),
+        NodeCommand::Restore { backup, region, keys, file } => {
+            run_offline(&load(&file)?, true, "", |config| recover::restore(config, &backup, &region, &keys))
+        }
+        NodeCommand::Log { file, from } => {
+            match log_dump::print(&consensus_config(&load(&file)?, SealKeys::default()), Revision(from)) {
+                Ok(()) => ExitCode::SUCCESS,
+                Err(reason) => fail(&reason, "stop the node first, and pass its configuration with --config"),
+            }
+        }
+    })
+}
+
+fn load(file: &ConfigFile) -> Result<Config, ExitCode> {
     report(Config::load(&file.config, file.allow_unknown_config))
 }
 
-fn check(file: &ConfigFile) -> Result<LoadedConfig, ExitCode> {
-    report(Config::check(&file.config, file.allow_unknown_config, |config| seal::read(config).map(drop)))
-}
-
-fn report(loaded: Result<LoadedConfig, config::ConfigErrors>) -> Result<LoadedConfig, ExitCode> {
+fn report(loaded: Result<LoadedConfig, config::ConfigErrors>) -> Result<Config, ExitCode> {
     match loaded {
         Ok(loaded) => {
             if !loaded.warnings.is_empty() {
@@ -108,7 +94,7 @@ fn report(loaded: Result<LoadedConfig, config::ConfigErrors>) -> Result<LoadedCo
                     config::format_diagnostics(&loaded.warnings)
                 );
             }
-            Ok(loaded)
+            Ok(loaded.config)
         }
         Err(errors) => {
             eprintln!("error: {errors}");
@@ -124,21 +110,17 @@ const RESET_WARNING: &str =
 
 /// Runs a command on the files of a stopped node, if `--yes` confirms it.
 fn run_offline(
-    file: &ConfigFile,
+    config: &Config,
     yes: bool,
     unconfirmed: &str,
     command: impl FnOnce(&Config) -> recover::CommandResult,
 ) -> ExitCode {
-    let loaded = match load(file) {
-        Ok(loaded) => loaded,
-        Err(code) => return code,
-    };
     if !yes {
         eprintln!("error: {unconfirmed}");
         eprintln!("next: run it again with --yes; nothing was changed");
         return ExitCode::from(2);
     }
-    match command(&loaded.config) {
+    match command(config) {
         Ok(output) => {
             print(&output);
             ExitCode::SUCCESS
@@ -161,12 +143,11 @@ fn compact(config: &Config) -> ExitCode {
 }
 
 fn run(arguments: &RunOptions) -> ExitCode {
-    memory::reexec_with_allocator_settings();
-    let loaded = match load(&arguments.file) {
-        Ok(loaded) => loaded,
+    let config = match load(&arguments.file) {
+        Ok(config) => config,
         Err(code) => return code,
     };
-    let seals = match seal::read(&loaded.config) {
+    let seals = match seal::read(&config) {
         Ok(seals) => seals,
         Err(error) => return fail(&error, seal::HINT),
     };
@@ -174,9 +155,9 @@ fn run(arguments: &RunOptions) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return fail(&format!("failed to start threads: {error}"), "check the process limits"),
     };
-    let ConfigFile { config, allow_unknown_config } = &arguments.file;
-    let source = ConfigSource { file: config.clone(), allow_unknown: *allow_unknown_config };
-    let code = runtime.block_on(serve(loaded.config, source, seals, arguments.stop_when_stdin_closes));
+    let ConfigFile { config: file, allow_unknown_config } = &arguments.file;
+    let source = ConfigSource { file: file.clone(), allow_unknown: *allow_unknown_config };
+    let code = runtime.block_on(serve(config, source, seals, arguments.stop_when_stdin_closes));
     // Blocking work that is still running, such as a hash or an fsync, must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
     telemetry::flush_logs();
@@ -202,7 +183,7 @@ async fn serve(config: Config, source: ConfigSource, seals: SealKeys, stop_when_
     let server =
         Server::new(config, source, certificate, (groups.services.clone(), groups.requests.clone()), logs, seals);
     start_listeners(&server, &groups, listeners);
-    groups.services.spawn(TaskKind::Worker, "memory", memory::purge_periodically(groups.services.token()));
+    groups.services.spawn(TaskKind::Worker, "memory", release_free_memory(groups.services.token()));
     reload_on_hangup(&server, &groups);
     let parent = watch_parent(stop_when_stdin_closes);
     let code = tokio::select! {
@@ -218,6 +199,13 @@ async fn serve(config: Config, source: ConfigSource, seals: SealKeys, stop_when_
     };
     drain(&server, &groups).await;
     code
+}
+
+async fn release_free_memory(shutdown: CancellationToken) {
+    let mut interval = tokio::time::interval(Duration::from_secs(1));
+    while shutdown.run_until_cancelled(interval.tick()).await.is_some() {
+        allocator::collect();
+    }
 }
 
 /// Records on disk a panic that occurs while accessing the log or state, so that the next start can react to it.
@@ -258,47 +246,49 @@ struct Listeners {
 impl Listeners {
     async fn bind(config: &Config) -> Result<Self, ExitCode> {
         let dns = match config.dns.listen {
-            Some(address) => Some(Sockets::bind(address).map_err(|error| report_bind_error(address, "dns", &error))?),
+            Some(address) => {
+                Some(Sockets::bind(address).map_err(|error| report_bind_error(address, "dns.listen", &error))?)
+            }
             None => None,
         };
         Ok(Listeners {
             dns,
-            http: bind(config.http.listen, "http")?,
-            peers: bind(config.peer.listen, "peer")?,
-            metrics: bind_metrics(config.operator.listen)?,
+            http: bind(config.http.listen, "http.listen")?,
+            peers: bind(config.peer.listen, "peer.listen")?,
+            metrics: bind_metrics(config.metrics.listen, config.names.as_written("metrics.listen"))?,
         })
     }
 }
 
-fn bind(address: SocketAddr, section: &str) -> Result<TcpListener, ExitCode> {
-    http::listener::bind(address).map_err(|error| report_bind_error(address, section, &error))
+fn bind(address: SocketAddr, key: &str) -> Result<TcpListener, ExitCode> {
+    http::listener::bind(address).map_err(|error| report_bind_error(address, key, &error))
 }
 
-/// Falls back to a free port if the default is taken. Configurations from the first release have no `operator.listen`,
+/// Falls back to a free port if the default is taken. Configurations from the first release have no `metrics.listen`,
 /// and several such nodes may share a machine.
-fn bind_metrics(configured: Option<SocketAddr>) -> Result<TcpListener, ExitCode> {
+fn bind_metrics(configured: Option<SocketAddr>, key: &str) -> Result<TcpListener, ExitCode> {
     let address = configured.unwrap_or(([127, 0, 0, 1], 5100).into());
     match http::listener::bind(address) {
         Err(error) if configured.is_none() && error.kind() == std::io::ErrorKind::AddrInUse => {
             tracing::warn!(
                 code = "operator_port_in_use",
                 %address,
-                "the default metrics port is in use, so a free port was chosen; set operator.listen"
+                "the default metrics port is in use, so a free port was chosen; set metrics.listen"
             );
-            bind(SocketAddr::new(address.ip(), 0), "operator")
+            bind(SocketAddr::new(address.ip(), 0), key)
         }
-        bound => bound.map_err(|error| report_bind_error(address, "operator", &error)),
+        bound => bound.map_err(|error| report_bind_error(address, key, &error)),
     }
 }
 
-fn report_bind_error(address: SocketAddr, section: &str, error: &std::io::Error) -> ExitCode {
+fn report_bind_error(address: SocketAddr, key: &str, error: &std::io::Error) -> ExitCode {
     let reason = match error.kind() {
         std::io::ErrorKind::AddrInUse => "address already in use".to_owned(),
         std::io::ErrorKind::AddrNotAvailable => "this machine has no such address".to_owned(),
         std::io::ErrorKind::PermissionDenied => "ports below 1024 require privileges".to_owned(),
         kind => kind.to_string(),
     };
-    fail(&format!("cannot listen on {address}: {reason}"), &format!("free the address, or change {section}.listen"))
+    fail(&format!("cannot listen on {address}: {reason}"), &format!("free the address, or change {key}"))
 }
 
 fn start_listeners(server: &Arc<Server>, groups: &TaskGroups, listeners: Listeners) {
@@ -332,7 +322,7 @@ fn serve_metrics(groups: &TaskGroups, metrics: TcpListener, routes: Router) {
     let limits =
         http::Limits::new(http::Settings { connections_max: METRICS_CONNECTIONS_MAX, ..http::Settings::default() });
     if let Ok(address) = metrics.local_addr() {
-        tracing::info!(%address, "operators are answered");
+        tracing::info!(%address, "metrics listener started");
     }
     let (shutdown, tasks) = (groups.peers.clone(), groups.services.clone());
     groups.services.spawn_fallible(
@@ -385,7 +375,8 @@ fn reload_on_hangup(server: &Arc<Server>, groups: &TaskGroups) {
             }
             match server.reload().await {
                 Ok(ConfigChanges { applied, after_restart }) => {
-                    tracing::info!(applied = ?applied, ?after_restart, "configuration reloaded");
+                    let (applied, after_restart) = (applied.join(","), after_restart.join(","));
+                    tracing::info!(applied, after_restart, "configuration reloaded");
                 }
                 Err(errors) => {
                     let problems = config::format_diagnostics(&errors.list);
@@ -446,14 +437,11 @@ fn report_task_failure() -> ExitCode {
 /// 4. Move open uploads to other nodes, and wait for the last pushed blobs to replicate.
 /// 5. Transfer leadership, stop the services, and stop Raft after a durable commit.
 async fn drain(server: &Server, groups: &TaskGroups) {
-    let limit = Duration::from_millis(server.config().shutdown.drain_ms_max.0);
-    let lame_duck = Duration::from_millis(server.config().shutdown.lame_duck_ms.0);
-    let mut handover_left = Duration::from_millis(server.config().shutdown.handover_ms_max.0);
+    let limit = server.config().shutdown.drain_max.0;
+    let lame_duck = server.config().shutdown.lame_duck.0;
+    let mut handover_left = server.config().shutdown.handover_max.0;
     server.phase().drain();
-    let dns_cache_time = server
-        .dns_server()
-        .resolver_cache_time()
-        .min(Duration::from_millis(server.config().shutdown.resolvers_ms_max.0));
+    let dns_cache_time = server.dns_server().resolver_cache_time().min(server.config().shutdown.resolvers_max.0);
     if dns_cache_time > lame_duck {
         tracing::info!(wait_ms = dns_cache_time.as_millis(), "delaying shutdown until cached DNS answers expire");
     }
@@ -470,7 +458,6 @@ async fn drain(server: &Server, groups: &TaskGroups) {
     if !groups.requests.drain(limit).await {
         tracing::warn!(
             code = "shutdown_requests_aborted",
-            requests = ?groups.requests,
             limit_ms = limit.as_millis(),
             "drain timed out; aborting the remaining requests"
         );
@@ -500,7 +487,7 @@ mod tests {
     #[tokio::test]
     async fn unjoined_or_failed_node_skips_shutdown_delay() {
         let groups = TaskGroups { services: Tasks::new(), requests: Tasks::new(), peers: CancellationToken::new() };
-        let text = format!("[shutdown]\nlame_duck_ms = {}", LONG.as_millis());
+        let text = format!("[shutdown]\nlame_duck = '{}ms'", LONG.as_millis());
         let config = Config::parse("node.toml", &text, &[], false, false).expect("valid config").config;
         let server = Server::new(
             config,
