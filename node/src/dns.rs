@@ -37,6 +37,7 @@ use state::rows::{self, DnsRegion, RegionState};
 use state::view::Error;
 use tokio::sync::Notify;
 
+use self::eligibility::Cause;
 pub(crate) use self::eligibility::Exclusion;
 pub(crate) use self::listener::Sockets;
 use self::round_trips::{Report, Reports};
@@ -91,6 +92,8 @@ struct Inner {
     countries: Swappable<Arc<PrefixMap>>,
     reports: Reports,
     health: Mutex<HealthTracker>,
+    /// Why regions failed the latest round of health checks.
+    causes: Swappable<BTreeMap<RegionId, Cause>>,
     /// Which regions can at least serve pulls, according to this node's own checks.
     pull_health: Mutex<HealthTracker>,
     /// When this region was last included in DNS answers.
@@ -128,6 +131,7 @@ impl DnsServer {
             countries: Swappable::new(Arc::default()),
             reports: Reports::default(),
             health: Mutex::default(),
+            causes: Swappable::new(BTreeMap::new()),
             pull_health: Mutex::default(),
             last_advertised: Swappable::new(None),
             revision: Swappable::new(Revision(0)),
@@ -201,18 +205,21 @@ impl DnsServer {
 
     /// This node is healthy if it can serve both pushes and pulls.
     pub(crate) fn local_health(&self) -> ProbeStatus {
+        network::status_of(self.local_failure())
+    }
+
+    fn local_failure(&self) -> Option<Cause> {
         if self.0.phase.is_draining() {
-            return ProbeStatus::Draining;
+            return Some(Cause::Draining);
+        }
+        if !self.0.certificate.as_ref().is_none_or(Certificate::is_valid) {
+            return Some(Cause::InvalidCertificate);
         }
         let health = HealthSnapshot::gather(&self.0.phase.get());
         let purpose = if is_active(Bug::NameWithoutQuorum) { Traffic::Pull } else { Traffic::Push };
         // Ignore the cordon here. Every node reads it from the replicated state.
         let is_healthy = HealthSnapshot { cordoned: false, ..health }.readiness(purpose).ready;
-        if is_healthy && self.0.certificate.as_ref().is_none_or(Certificate::is_valid) {
-            ProbeStatus::Healthy
-        } else {
-            ProbeStatus::Unhealthy
-        }
+        (!is_healthy).then(|| if self.serves_pulls() { Cause::NoPushes } else { Cause::NoPulls })
     }
 
     pub(crate) fn serves_pulls(&self) -> bool {
@@ -244,7 +251,7 @@ impl DnsServer {
     pub(crate) fn zone_status(&self, services: &Services) -> Result<ZoneStatus, Error> {
         let view = services.metadata.local_view()?;
         let health = self.0.health.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut regions = Vec::new();
+        let (causes, mut regions) = (self.0.causes.get(), Vec::new());
         for region in view.regions()? {
             let addresses = view.dns_region(region.id)?;
             let exclusion = if region.witness || addresses.registry.is_empty() {
@@ -256,7 +263,8 @@ impl DnsServer {
             } else if region.cordoned {
                 Some(Exclusion::Cordoned)
             } else {
-                (!health.is_healthy(region.id)).then_some(Exclusion::Unhealthy)
+                let cause = causes.get(&region.id).copied().unwrap_or(Cause::Recovering);
+                (!health.is_healthy(region.id)).then_some(Exclusion::Unhealthy(cause))
             };
             regions.push((region, addresses, exclusion));
         }
@@ -294,10 +302,13 @@ impl DnsServer {
                 regions.iter().map(|(row, _, exclusion)| (*exclusion, pulls.is_healthy(row.id))),
             ))
         };
+        for ((row, _, exclusion), is_advertised) in regions.iter().zip(&advertised) {
+            self.log_change(row, *exclusion, *is_advertised);
+        }
         let regions = regions.into_iter().zip(advertised).map(|((row, addresses, _), is_eligible)| Region {
             id: row.id,
             name: row.name,
-            location: Some(row.location).filter(|place| *place != Coordinates::default()),
+            location: Some(row.location).filter(|location| *location != Coordinates::default()),
             addresses: addresses.registry,
             name_servers: addresses.servers,
             is_eligible,
@@ -320,6 +331,19 @@ impl DnsServer {
                 );
                 Ok(None)
             }
+        }
+    }
+
+    /// Logs a region whose presence in DNS answers differs from the current view. The first view logs all regions.
+    fn log_change(&self, row: &rows::Region, exclusion: Option<Exclusion>, is_advertised: bool) {
+        if self.view().is_some_and(|view| view.is_eligible(row.id) == is_advertised) {
+            return;
+        }
+        let (region, reason) = (&row.name, exclusion.map(Exclusion::description));
+        match (is_advertised, reason) {
+            (false, _) => tracing::info!(%region, reason, "region removed from DNS answers"),
+            (true, None) => tracing::info!(%region, "region added to DNS answers"),
+            (true, Some(_)) => tracing::info!(%region, reason, "no region is healthy; using this one in DNS answers"),
         }
     }
 
@@ -404,18 +428,16 @@ impl DnsServer {
         loop {
             let next = clock::now() + HEALTH_CHECK_INTERVAL;
             let results = tokio::select! {
-                results = network::check_regions(&services, self.local_health(), self.serves_pulls()) => results,
+                results = network::check_regions(&services, self.local_failure(), self.serves_pulls()) => results,
                 () = tasks.cancelled() => return,
             };
             *self.0.last_observed.lock().unwrap_or_else(PoisonError::into_inner) = results.local;
+            self.0.causes.set(results.causes);
             let now_ms = clock::elapsed_ms(self.0.started);
-            let pull_health_changed = !record_health(&self.0.pull_health, &results.pulls, now_ms).is_empty();
+            let pull_health_changed = record_health(&self.0.pull_health, &results.pulls, now_ms);
             let is_first = !self.has_health_results();
             let changed = record_health(&self.0.health, &results.combined, now_ms);
-            for (region, observed) in &changed {
-                tracing::info!(region_id = %region, health = ?observed, "region health changed; updating DNS answers");
-            }
-            if is_first || pull_health_changed || !changed.is_empty() || self.0.lacks_key.load(Ordering::Relaxed) {
+            if is_first || pull_health_changed || changed || self.0.lacks_key.load(Ordering::Relaxed) {
                 self.0.view_outdated.notify_one();
             }
             tokio::select! {
@@ -466,19 +488,11 @@ impl DnsServer {
     }
 }
 
-/// Records a round of health checks, and returns the regions whose state changed.
-fn record_health(
-    health: &Mutex<HealthTracker>,
-    results: &BTreeMap<RegionId, ProbeStatus>,
-    now_ms: u64,
-) -> Vec<(RegionId, ProbeStatus)> {
+/// Records a round of health checks, and returns whether any region's state changed.
+fn record_health(health: &Mutex<HealthTracker>, results: &BTreeMap<RegionId, ProbeStatus>, now_ms: u64) -> bool {
     let mut health = health.lock().unwrap_or_else(PoisonError::into_inner);
     health.retain(&results.keys().copied().collect::<Vec<_>>());
-    results
-        .iter()
-        .map(|(region, observed)| (*region, *observed))
-        .filter(|(region, observed)| health.record(*region, *observed, now_ms))
-        .collect()
+    results.iter().fold(false, |changed, (region, status)| changed | health.record(*region, *status, now_ms))
 }
 
 fn new_protection(settings: &Settings, secret: &[u8]) -> ReflectionProtection {

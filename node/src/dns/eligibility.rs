@@ -10,7 +10,22 @@ pub(crate) enum Exclusion {
     NotReady,
     Cordoned,
     Leaving,
-    Unhealthy,
+    Unhealthy(Cause),
+}
+
+/// Why a region is unhealthy, according to the latest health check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    Draining,
+    Unreachable,
+    /// Known only for the local region. Other nodes see [`Cause::NoPulls`].
+    InvalidCertificate,
+    NoPulls,
+    NoPushes,
+    ProbeFailed,
+    ReportedByOthers,
+    /// The latest check passed, but the region stays excluded for a while to prevent flapping.
+    Recovering,
 }
 
 impl Exclusion {
@@ -20,7 +35,14 @@ impl Exclusion {
             Exclusion::NotReady => "not ready",
             Exclusion::Cordoned => "cordoned",
             Exclusion::Leaving => "being decommissioned",
-            Exclusion::Unhealthy => "unhealthy: unreachable, not accepting pushes, or without a valid certificate",
+            Exclusion::Unhealthy(Cause::Draining) => "shutting down",
+            Exclusion::Unhealthy(Cause::Unreachable) => "unhealthy: node unreachable",
+            Exclusion::Unhealthy(Cause::InvalidCertificate) => "unhealthy: no valid TLS certificate",
+            Exclusion::Unhealthy(Cause::NoPulls) => "unhealthy: not serving pulls",
+            Exclusion::Unhealthy(Cause::NoPushes) => "unhealthy: not accepting pushes",
+            Exclusion::Unhealthy(Cause::ProbeFailed) => "unhealthy: /healthz probe of its dns.addresses failed",
+            Exclusion::Unhealthy(Cause::ReportedByOthers) => "unhealthy: failed the other regions' health checks",
+            Exclusion::Unhealthy(Cause::Recovering) => "recovering: waiting for it to stay healthy",
         }
     }
 }
@@ -33,8 +55,8 @@ impl Exclusion {
 pub(super) fn select_advertised(regions: &[(Option<Exclusion>, bool)]) -> Vec<bool> {
     let rank = |region: &(Option<Exclusion>, bool)| match region {
         (None, _) => Some(3),
-        (Some(Exclusion::Unhealthy), true) => Some(2),
-        (Some(Exclusion::Unhealthy), false) => Some(1),
+        (Some(Exclusion::Unhealthy(_)), true) => Some(2),
+        (Some(Exclusion::Unhealthy(_)), false) => Some(1),
         (Some(_), _) => None,
     };
     let best = regions.iter().filter_map(rank).max();
@@ -54,8 +76,12 @@ mod tests {
 
     #[test]
     fn falls_back_to_least_unhealthy_regions() {
-        let (healthy, pull_only, dead, cordoned) =
-            ((None, true), (Some(Unhealthy), true), (Some(Unhealthy), false), (Some(Cordoned), true));
+        let (healthy, pull_only, dead, cordoned) = (
+            (None, true),
+            (Some(Unhealthy(Cause::NoPushes)), true),
+            (Some(Unhealthy(Cause::Unreachable)), false),
+            (Some(Cordoned), true),
+        );
         assert_eq!(select_advertised(&[healthy, pull_only, dead]), [true, false, false]);
         assert_eq!(
             select_advertised(&[pull_only, pull_only, pull_only]),

@@ -13,6 +13,7 @@ use proto::admin::admin_client::AdminClient;
 use proto::admin::{LookAroundRequest, LookAroundResponse};
 use tokio::time::timeout;
 
+use super::eligibility::Cause;
 use super::probe;
 use super::round_trips::{Report, Reports};
 use crate::phase::Services;
@@ -31,6 +32,8 @@ pub(super) struct HealthResults {
     pub(super) combined: BTreeMap<RegionId, ProbeStatus>,
     /// As observed by this node, counting a region as healthy if it serves pulls.
     pub(super) pulls: BTreeMap<RegionId, ProbeStatus>,
+    /// Why each region that is not healthy in `combined` failed.
+    pub(super) causes: BTreeMap<RegionId, Cause>,
 }
 
 /// A node to check.
@@ -45,7 +48,7 @@ struct Target {
 }
 
 struct NodeHealth {
-    health: ProbeStatus,
+    failure: Option<Cause>,
     serves_pulls: bool,
     /// The regions that the node considers unhealthy. `None` if it runs no health checks.
     unhealthy: Option<Vec<u32>>,
@@ -75,35 +78,49 @@ async fn query_node(
 }
 
 async fn check_node(services: &Services, Target { node, addresses, name, url, .. }: &Target) -> NodeHealth {
-    let response =
-        query_node(services, *node, LookAroundRequest::default(), HEALTH_RPC_TIMEOUT).await.unwrap_or_default();
+    let Some(response) = query_node(services, *node, LookAroundRequest::default(), HEALTH_RPC_TIMEOUT).await else {
+        return NodeHealth { failure: Some(Cause::Unreachable), serves_pulls: false, unhealthy: None };
+    };
     // Scheme and port may have changed since the node joined. Older releases do not report the current URL.
     let url = if response.public_url.is_empty() { url } else { &response.public_url };
     let serves_pulls = (response.is_well || response.serves_pulls)
         && probe::is_reachable(url, name.as_deref(), addresses, PROBE_TIMEOUT).await;
-    let health =
-        if response.is_leaving { ProbeStatus::Draining } else { health_from(response.is_well && serves_pulls) };
-    NodeHealth { health, serves_pulls, unhealthy: response.looks.then_some(response.unwell) }
+    let failure = diagnose(&response, serves_pulls);
+    NodeHealth { failure, serves_pulls, unhealthy: response.looks.then_some(response.unwell) }
+}
+
+fn diagnose(response: &LookAroundResponse, has_passed_probe: bool) -> Option<Cause> {
+    match response {
+        LookAroundResponse { is_leaving: true, .. } => Some(Cause::Draining),
+        LookAroundResponse { is_well: true, .. } => (!has_passed_probe).then_some(Cause::ProbeFailed),
+        LookAroundResponse { serves_pulls: true, .. } => Some(Cause::NoPushes),
+        LookAroundResponse { .. } => Some(Cause::NoPulls),
+    }
+}
+
+pub(super) fn status_of(failure: Option<Cause>) -> ProbeStatus {
+    if failure == Some(Cause::Draining) { ProbeStatus::Draining } else { health_from(failure.is_none()) }
 }
 
 fn health_from(is_healthy: bool) -> ProbeStatus {
     if is_healthy { ProbeStatus::Healthy } else { ProbeStatus::Unhealthy }
 }
 
-/// Runs one round of health checks. `local_health` and `serves_pulls` describe this node.
-pub(super) async fn check_regions(services: &Services, local_health: ProbeStatus, serves_pulls: bool) -> HealthResults {
+/// Runs one round of health checks. `failure` and `serves_pulls` describe this node.
+pub(super) async fn check_regions(services: &Services, failure: Option<Cause>, serves_pulls: bool) -> HealthResults {
     let local_region = services.metadata.identity().region;
     let targets = targets(services).unwrap_or_default();
     let results = join_all(targets.iter().map(|target| check_node(services, target))).await;
-    let mut local = BTreeMap::from([(local_region, local_health)]);
+    let mut failures = BTreeMap::from([(local_region, failure)]);
     let mut pulls = BTreeMap::from([(local_region, serves_pulls)]);
-    for (target, NodeHealth { health, serves_pulls, .. }) in targets.iter().zip(&results) {
+    for (target, NodeHealth { failure, serves_pulls, .. }) in targets.iter().zip(&results) {
         *pulls.entry(target.region).or_default() |= serves_pulls;
         // During a replacement a region has two nodes. The new one is unhealthy until it takes over, so prefer the
         // other.
-        let current = local.entry(target.region).or_insert(*health);
-        *current = if *current == ProbeStatus::Unhealthy { *health } else { *current };
+        let current = failures.entry(target.region).or_insert(*failure);
+        *current = if status_of(*current) == ProbeStatus::Unhealthy { *failure } else { *current };
     }
+    let local: BTreeMap<_, _> = failures.iter().map(|(region, failure)| (*region, status_of(*failure))).collect();
     let combined = local.iter().map(|(region, health)| {
         let others = targets.iter().zip(&results).filter(|(target, _)| target.region != *region);
         let reported = others
@@ -118,7 +135,10 @@ pub(super) async fn check_regions(services: &Services, local_health: ProbeStatus
         (*region, ProbeStatus::combine(&all))
     });
     let pulls = pulls.into_iter().map(|(region, serves)| (region, health_from(serves))).collect();
-    HealthResults { combined: combined.collect(), local, pulls }
+    let combined: BTreeMap<_, _> = combined.collect();
+    let failed = combined.iter().filter(|(_, health)| **health != ProbeStatus::Healthy);
+    let causes = failed.map(|(region, _)| (*region, failures[region].unwrap_or(Cause::ReportedByOthers))).collect();
+    HealthResults { local, combined, pulls, causes }
 }
 
 /// Fetches changed round-trip reports from other regions, and returns whether there were any. This is separate from the
@@ -144,4 +164,21 @@ pub(super) async fn fetch_reports(services: &Services, reports: &Reports) -> boo
         }
     });
     join_all(fetched).await.iter().any(Option::is_some)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_check_has_one_cause() {
+        let pull_only = LookAroundResponse { serves_pulls: true, ..LookAroundResponse::default() };
+        let healthy = LookAroundResponse { is_well: true, ..pull_only.clone() };
+        assert_eq!(diagnose(&healthy, true), None);
+        assert_eq!(diagnose(&healthy, false), Some(Cause::ProbeFailed));
+        assert_eq!(diagnose(&pull_only, true), Some(Cause::NoPushes));
+        assert_eq!(diagnose(&LookAroundResponse::default(), false), Some(Cause::NoPulls));
+        let draining = LookAroundResponse { is_leaving: true, ..pull_only };
+        assert_eq!(status_of(diagnose(&draining, true)), ProbeStatus::Draining);
+    }
 }

@@ -50,7 +50,7 @@ impl Reports {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn clients(_door: SocketAddr) -> std::io::Result<Vec<(IpAddr, u32)>> {
+fn clients(_listener: SocketAddr) -> std::io::Result<Vec<(IpAddr, u32)>> {
     Err(std::io::ErrorKind::Unsupported.into())
 }
 

@@ -142,7 +142,8 @@ mod tests {
     #[test]
     fn csv_accepts_networks_and_ranges() {
         let text = "# ours\nfrom,to,country\r\n192.0.2.0/24,FR\n\n198.51.100.3,198.51.100.9,jp\n\
-                    \"167772160\",\"167772415\",\"KR\",\"Korea, Republic of\"\n2001:db8::,2001:db8::ff,BR\n203.0.113.0/24,??\n";
+                    \"167772160\",\"167772415\",\"KR\",\"Korea, Republic of\"\n\
+                    2001:db8::,2001:db8::ff,BR\n203.0.113.0/24,??\n";
         let map = parse_geoip(text.as_bytes()).unwrap();
         let addresses = ["192.0.2.255", "198.51.100.3", "198.51.100.9", "10.0.0.7", "2001:db8::1"];
         assert_eq!(addresses.map(|address| lookup(&map, address)), ["FR", "JP", "JP", "KR", "BR"].map(country_origin));

@@ -194,7 +194,8 @@ mod tests {
             });
             // Drop duplicate ranges, whose origin would be ambiguous.
             let mut seen = HashMap::new();
-            let ranges: Vec<AddressRange> = ranges.filter(|range| seen.insert((range.first, range.last), ()).is_none()).collect();
+            let ranges: Vec<AddressRange> =
+                ranges.filter(|range| seen.insert((range.first, range.last), ()).is_none()).collect();
             let linear_search = |address: u128| {
                 let around = ranges.iter().filter(|range| (range.first..=range.last).contains(&address));
                 around.min_by_key(|range| range.last - range.first).map(|range| range.origin).unwrap_or_default()

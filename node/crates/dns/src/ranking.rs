@@ -53,11 +53,11 @@ pub(crate) fn rank_regions(origin: Origin, candidates: &[Candidate], local_regio
     let location_of =
         |id: RegionId| candidates.iter().find(|candidate| candidate.id == id).and_then(|candidate| candidate.location);
     let (preferred, from) = match origin {
-        Origin::Mapped(region) | Origin::Measured(region) => (region, location_of(region)),
+        Origin::Mapped(region) | Origin::Measured(region) => (Some(region), location_of(region)),
         Origin::Country(location) if candidates.iter().any(|candidate| candidate.location.is_some()) => {
-            (RegionId(0), Some(location))
+            (None, Some(location))
         }
-        Origin::Country(_) | Origin::Unknown => (local_region, location_of(local_region)),
+        Origin::Country(_) | Origin::Unknown => (Some(local_region), location_of(local_region)),
     };
     let distance = |candidate: &Candidate| match (from, candidate.location) {
         (Some(from), Some(location)) => distance_km(from, location).round(),
@@ -65,7 +65,7 @@ pub(crate) fn rank_regions(origin: Origin, candidates: &[Candidate], local_regio
         _ => f64::INFINITY,
     };
     let sort_key = |candidate: &Candidate| {
-        (candidate.id != preferred, distance(candidate), u64::MAX - rendezvous_hash(origin, candidate.id))
+        (Some(candidate.id) != preferred, distance(candidate), u64::MAX - rendezvous_hash(origin, candidate.id))
     };
     let mut ranked: Vec<_> = candidates.iter().map(sort_key).enumerate().collect();
     ranked.sort_by(|(_, candidate), (_, other)| candidate.partial_cmp(other).unwrap_or(Ordering::Equal));

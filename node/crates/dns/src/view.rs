@@ -109,7 +109,7 @@ impl ZoneView {
         Ok(ZoneView { records, regions, local_region, prefix_maps, default_answer })
     }
 
-    /// Selects the answer for an address encoded by [`domain::network::number`].
+    /// Selects the answer for an address encoded by [`address_bits`].
     pub(crate) fn select(&self, client: u128) -> Selection<'_> {
         let mut prefix_len = 0;
         for (map, answers) in &self.prefix_maps {

@@ -491,7 +491,8 @@ proptest! {
     /// limit.
     #[test]
     fn corrupt_query_gets_valid_response_or_none(
-        at in prop::collection::vec((any::<usize>(), any::<u8>()), 0..6), cut in any::<usize>(), is_cut in any::<bool>(),
+        at in prop::collection::vec((any::<usize>(), any::<u8>()), 0..6),
+        cut in any::<usize>(), is_cut in any::<bool>(),
     ) {
         let mut packet = TestQuery::with_option(8, &subnet(1, 24, &[203, 0, 113])).packet();
         for (at, byte) in at {

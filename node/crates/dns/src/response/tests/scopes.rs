@@ -35,7 +35,8 @@ proptest! {
     #[test]
     fn clients_in_one_scope_get_same_answer(
         base in any::<u128>(),
-        layers in prop::collection::vec(prop::collection::vec((any::<(bool, bool)>(), xor_mask(), 1..=64_u8), 0..20), 3),
+        layers in
+            prop::collection::vec(prop::collection::vec((any::<(bool, bool)>(), xor_mask(), 1..=64_u8), 0..20), 3),
         pairs in prop::collection::vec((any::<bool>(), xor_mask(), xor_mask()), 100),
     ) {
         let build_map = |(rule, layer): (usize, &Vec<_>)| {
@@ -54,7 +55,8 @@ proptest! {
             let (answer, scope) = resolve(&view, address(is_v4, first));
             let host_mask = u128::MAX.checked_shr(scope.into()).unwrap_or(0);
             let [first, second] = [first, first & !host_mask | second & host_mask].map(|bits| address(is_v4, bits));
-            assert_eq!(view.select(address_bits(first)).origin, view.select(address_bits(second)).origin, "{first}/{scope}, {second}");
+            let origin = |address| view.select(address_bits(address)).origin;
+            assert_eq!(origin(first), origin(second), "{first}/{scope}, {second}");
             assert_eq!(answer, resolve(&view, second).0, "{first}/{scope}, {second}");
         }
     }
