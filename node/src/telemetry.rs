@@ -9,8 +9,7 @@ mod samples;
 mod writer;
 
 pub use logs::Logs;
-pub use metrics::{Metrics, markdown_table};
+pub use metrics::Metrics;
 pub(crate) use names::DNS_ANSWERS;
-pub use names::{Kind, METRICS, Metric};
 pub use requests::instrument;
 pub use writer::flush as flush_logs;

@@ -49,7 +49,8 @@ impl AccessLogEntry {
         let outcome = if is_complete { "request completed" } else { "request aborted" };
         tracing::info!(
             target: super::logs::ACCESS_TARGET,
-            client, user = user.name(), request_id, method, path, status, bytes, received_bytes, elapsed_ms, agent, "{outcome}"
+            client, user = user.name(), request_id, method, path, status, bytes, received_bytes, elapsed_ms, agent,
+            "{outcome}"
         );
     }
 }

@@ -9,7 +9,7 @@ use runtime::correlation::{self, Request};
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
-use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::format::{JsonFields, Writer};
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields};
 use tracing_subscriber::layer::SubscriberExt;
@@ -44,7 +44,7 @@ impl Logs {
         let started = match config.format {
             LogFormat::Text => registry.with(base.event_format(TextLines(formatter_identity))).try_init(),
             LogFormat::Json => {
-                registry.with(base.fmt_fields(JsonFields).event_format(JsonLines(formatter_identity))).try_init()
+                registry.with(base.fmt_fields(JsonFields::new()).event_format(JsonLines(formatter_identity))).try_init()
             }
         };
         if started.is_err() {
@@ -78,22 +78,12 @@ impl Logs {
 pub(super) const ACCESS_TARGET: &str = "access";
 
 /// Silences libraries. The crate that wraps a library logs the events that matter.
-const DEFAULT_FILTER: &str = "info,access=info,openraft=off,sled=error,h2=error,hyper=error,tonic=error";
+const DEFAULT_FILTER: &str = "access=info,openraft=off,sled=error,h2=error,hyper=error,tonic=error,object_store=error";
 
+/// A directive in `level` replaces the default for the same target.
 fn filter(level: &str) -> EnvFilter {
-    EnvFilter::try_new(directives(level)).unwrap_or_else(|_| EnvFilter::new(DEFAULT_FILTER))
-}
-
-/// Appends the default filter for each library that `level` does not mention.
-fn directives(level: &str) -> String {
-    let mut directives = level.to_owned();
-    for library in DEFAULT_FILTER.split(',').skip(1) {
-        let name = library.split('=').next().unwrap_or(library);
-        if !level.split(',').any(|part| part.trim().starts_with(name)) {
-            directives = format!("{directives},{library}");
-        }
-    }
-    directives
+    EnvFilter::try_new(format!("{DEFAULT_FILTER},{level}"))
+        .unwrap_or_else(|_| EnvFilter::new(format!("{DEFAULT_FILTER},info")))
 }
 
 /// The current request's fields, except those that the event already has.
@@ -191,29 +181,12 @@ where
         for span in context.event_scope().into_iter().flat_map(|scope| scope.from_root()) {
             let extensions = span.extensions();
             let Some(recorded) = extensions.get::<FormattedFields<N>>() else { continue };
-            for part in recorded.fields.lines() {
-                if let Ok(Value::Object(part)) = serde_json::from_str(part) {
-                    fields.extend(part);
-                }
+            if let Ok(Value::Object(recorded)) = serde_json::from_str(&recorded.fields) {
+                fields.extend(recorded);
             }
         }
         event.record(&mut JsonVisitor(&mut fields));
         writeln!(line, "{}", escape_json(&Value::Object(fields).to_string()))
-    }
-}
-
-/// Stores span fields as one line of JSON per `record` call.
-struct JsonFields;
-
-impl<'writer> FormatFields<'writer> for JsonFields {
-    fn format_fields<R: tracing_subscriber::field::RecordFields>(
-        &self,
-        mut writer: Writer<'writer>,
-        fields: R,
-    ) -> fmt::Result {
-        let mut map = Map::new();
-        fields.record(&mut JsonVisitor(&mut map));
-        writeln!(writer, "{}", Value::Object(map))
     }
 }
 
@@ -308,17 +281,26 @@ mod tests {
         tracing::subscriber::with_default(subscriber, log_in_request);
         let line = String::from_utf8(sink.0.lock().unwrap().clone()).unwrap();
         let (_time, rest) = line.split_once(' ').unwrap();
-        let expected = "INFO region=tokyo node=3 request_id=r-1 method=PUT path=/v2/a/blobs/uploads/0b5c peer=virginia bytes=81264640 wait_ms=250 error=\"it broke\" \"blob fetched\"\n";
+        let expected = "INFO region=tokyo node=3 request_id=r-1 method=PUT path=/v2/a/blobs/uploads/0b5c \
+                        peer=virginia bytes=81264640 wait_ms=250 error=\"it broke\" \"blob fetched\"\n";
         assert_eq!(rest, expected);
     }
 
     #[test]
     fn libraries_are_silenced_by_default() {
-        assert_eq!(directives("info"), DEFAULT_FILTER);
-        assert!(directives("debug").contains(",openraft=off"), "openraft logs errors during a normal shutdown");
-        let named = directives("debug, openraft=info");
-        assert!(named.starts_with("debug, openraft=info,access=info,sled=error"), "{named}");
-        assert!(!named.contains("openraft=off"), "{named}");
+        let lines = |level| {
+            let sink = Sink::default();
+            let writer = sink.clone();
+            let output = layer::layer().with_writer(move || writer.clone());
+            tracing::subscriber::with_default(tracing_subscriber::registry().with(filter(level)).with(output), || {
+                tracing::info!(target: "object_store::client::retry", "retrying");
+                tracing::event!(target: "openraft::core", tracing::Level::ERROR, "logged during a normal shutdown");
+                tracing::info!(target: ACCESS_TARGET, "logged at every level");
+            });
+            String::from_utf8(sink.0.lock().unwrap().clone()).unwrap().lines().count()
+        };
+        assert_eq!(["error", "warn", "info", "debug", "trace"].map(lines), [1; 5]);
+        assert_eq!(["debug,openraft=info", "info,object_store=info"].map(lines), [2; 2]);
     }
 
     #[test]
@@ -326,7 +308,7 @@ mod tests {
         let sink = Sink::default();
         let writer = sink.clone();
         let base = layer::layer().with_writer(move || writer.clone()).with_ansi(false);
-        let base = base.fmt_fields(JsonFields).event_format(JsonLines(identity()));
+        let base = base.fmt_fields(JsonFields::new()).event_format(JsonLines(identity()));
         tracing::subscriber::with_default(tracing_subscriber::registry().with(base), log_in_request);
         let line = String::from_utf8(sink.0.lock().unwrap().clone()).unwrap();
         let mut value: Value = serde_json::from_str(&line).unwrap();

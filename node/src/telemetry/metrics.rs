@@ -11,7 +11,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use runtime::histogram::HistogramSnapshot;
 
-use super::names::{Kind, METRICS};
+use super::names::Kind;
 use super::samples::{Number, Value, samples};
 use crate::certificate::Certificate;
 use crate::http::Limits;
@@ -84,24 +84,11 @@ fn encode_number(line: MetricEncoder<'_>, kind: Kind, number: Number) -> Result<
     }
 }
 
-/// The table of metrics for the documentation.
-pub fn markdown_table() -> String {
-    let mut table = "| Metric | Kind | Meaning |\n| --- | --- | --- |\n".to_owned();
-    for metric in METRICS {
-        let (suffix, kind) = match metric.kind {
-            Kind::Counter => ("_total", "counter"),
-            Kind::Gauge => ("", "gauge"),
-            Kind::Histogram => ("", "histogram"),
-        };
-        table.push_str(&format!("| `{}{suffix}` | {kind} | {} |\n", metric.name, metric.help));
-    }
-    table
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::http::Settings;
+    use crate::telemetry::names::METRICS;
 
     #[test]
     fn unjoined_node_reports_not_ready() {
@@ -121,10 +108,21 @@ mod tests {
         assert_eq!(names.len(), METRICS.len());
     }
 
+    fn markdown_table() -> String {
+        let mut table = "| Metric | Type | Meaning |\n| --- | --- | --- |\n".to_owned();
+        for metric in METRICS {
+            let (suffix, kind) = match metric.kind {
+                Kind::Counter => ("_total", "counter"),
+                Kind::Gauge => ("", "gauge"),
+                Kind::Histogram => ("", "histogram"),
+            };
+            table.push_str(&format!("| `{}{suffix}` | {kind} | {} |\n", metric.name, metric.help));
+        }
+        table
+    }
+
     #[test]
     fn documented_metrics_are_up_to_date() {
-        let guide = include_str!("../../../docs/reference/metrics.md");
-        let table = markdown_table();
-        assert!(guide.contains(&table), "docs/reference/metrics.md should contain:\n{table}");
+        crate::config::tests::reference::assert_generated("metrics.md", &markdown_table());
     }
 }

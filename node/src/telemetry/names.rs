@@ -1,16 +1,16 @@
 //! The name, type and help text of every metric.
 
 #[derive(Clone, Copy, Debug)]
-pub struct Metric {
+pub(crate) struct Metric {
     /// For counters, the name without the `_total` suffix.
-    pub name: &'static str,
-    pub help: &'static str,
-    pub kind: Kind,
+    pub(crate) name: &'static str,
+    pub(crate) help: &'static str,
+    pub(crate) kind: Kind,
 }
 
 /// The Prometheus metric type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Gauge,
     Counter,
     Histogram,
@@ -20,7 +20,8 @@ macro_rules! metrics {
     ($($constant:ident $kind:ident $name:literal $help:literal;)+) => {
         $(pub(crate) const $constant: Metric = Metric { name: $name, help: $help, kind: Kind::$kind };)+
         /// Every metric of a node.
-        pub const METRICS: &[Metric] = &[$($constant),+];
+        #[cfg(test)]
+        pub(super) const METRICS: &[Metric] = &[$($constant),+];
     };
 }
 
@@ -29,26 +30,32 @@ metrics! {
     READY_FOR_PUSH Gauge "longshore_ready_for_push" "1 when this region accepts pushes (like /readyz?for=push)";
     QUORUM Gauge "longshore_quorum_heard" "1 when this node had contact with a quorum within the lease period";
     LEADER Gauge "longshore_leader" "1 when this node is the Raft leader";
-    DIVERGED Gauge "longshore_diverged" "1 when this node's state differs from the majority's, so it has stopped serving";
-    DIVERGED_WITHOUT_MAJORITY Gauge "longshore_undecided" "1 when the regions' states have diverged without a majority, so writes are rejected";
+    DIVERGED Gauge "longshore_diverged"
+        "1 when this node's state differs from the majority's, so it has stopped serving";
+    DIVERGED_WITHOUT_MAJORITY Gauge "longshore_undecided"
+        "1 when the regions' states have diverged without a majority, so writes are rejected";
     TERM Gauge "longshore_term" "Raft term";
     APPLIED Gauge "longshore_applied_revision" "Highest Raft log index applied on this node";
     COMMITTED Gauge "longshore_committed_revision" "Highest Raft log index that this node knows to be committed";
     LOG_BYTES Gauge "longshore_log_bytes" "Total size of the entries in the Raft log";
-    LOG_PURGED Gauge "longshore_log_purged_revision" "Highest log index removed by compaction; a peer behind it needs a snapshot";
-    STATE_CORRUPT Gauge "longshore_state_damaged" "1 while this node's state file is corrupt and has not been replaced from another region";
+    LOG_PURGED Gauge "longshore_log_purged_revision"
+        "Highest log index removed by compaction; a peer behind it needs a snapshot";
+    STATE_CORRUPT Gauge "longshore_state_damaged"
+        "1 while this node's state file is corrupt and has not been replaced from another region";
     LOG_CORRUPT Counter "longshore_log_damaged_entries" "Corrupt Raft log entries found on disk";
     SNAPSHOTS Counter "longshore_snapshots_installed" "Snapshots received and installed";
     SNAPSHOT_SENT Counter "longshore_snapshot_sent_bytes" "Snapshot bytes sent to peers";
     SNAPSHOT_RECEIVED Counter "longshore_snapshot_received_bytes" "Snapshot bytes received from peers";
-    SNAPSHOT_RESUMED Counter "longshore_snapshot_resumed_bytes" "Snapshot bytes that did not need resending when an interrupted transfer resumed";
+    SNAPSHOT_RESUMED Counter "longshore_snapshot_resumed_bytes"
+        "Snapshot bytes that did not need resending when an interrupted transfer resumed";
     COMMIT_SECONDS Histogram "longshore_commit_seconds" "Write latency on this node, from proposal to apply";
     PEER_ROUND_TRIP Gauge "longshore_peer_round_trip_seconds" "Network round-trip time to other regions, by region";
     BACKLOG_BLOBS Gauge "longshore_backlog_blobs" "Blobs waiting to be replicated to this region, excluding lost blobs";
     BACKLOG_BYTES Gauge "longshore_backlog_bytes" "Bytes waiting to be replicated to this region, excluding lost blobs";
     LOST_BLOBS Gauge "longshore_lost_blobs" "Blobs that this region needs but no region holds; push them again";
     UNDER_REPLICATED_BLOBS Gauge "longshore_alone_blobs" "Under-replicated blobs whose only replica is in this region";
-    UNDER_REPLICATED_BYTES Gauge "longshore_alone_bytes" "Total size of the under-replicated blobs whose only replica is in this region";
+    UNDER_REPLICATED_BYTES Gauge "longshore_alone_bytes"
+        "Total size of the under-replicated blobs whose only replica is in this region";
     DISK_TOTAL Gauge "longshore_blob_disk_bytes" "Size of the blob store's disk";
     DISK_FREE Gauge "longshore_blob_disk_free_bytes" "Free space on the blob store's disk";
     DISK_RESERVE Gauge "longshore_blob_disk_reserve_bytes" "Free space threshold at which uploads and fetches stop";
@@ -58,37 +65,52 @@ metrics! {
     REDIRECTS Counter "longshore_blob_redirects" "Blob reads redirected to the bucket";
     CACHE_HITS Counter "longshore_cache_hits" "Blob reads served from the pull cache";
     FETCH_SECONDS Histogram "longshore_fetch_seconds" "Duration of blob fetches from other regions";
-    LAG_SECONDS Histogram "longshore_lag_seconds" "Replication lag, from when this region was assigned a blob until it held it";
+    LAG_SECONDS Histogram "longshore_lag_seconds"
+        "Replication lag, from when this region was assigned a blob until it held it";
     PEER_FETCHED Counter "longshore_peer_fetched_bytes" "Blob bytes fetched, by source region";
-    RECLAIMABLE_BYTES Gauge "longshore_blob_disk_leftover_bytes" "Bytes that are reclaimed when the disk is full, by kind: interrupted fetches, pull cache, quarantined \
+    RECLAIMABLE_BYTES Gauge "longshore_blob_disk_leftover_bytes"
+        "Bytes that are reclaimed when the disk is full, by kind: interrupted fetches, pull cache, quarantined \
          replicas, idle uploads";
     FETCH_FAILURES Counter "longshore_fetch_failures" "Failed blob fetches";
     CORRUPT_REPLICAS Counter "longshore_damaged_copies" "Blob replicas found missing or corrupt";
-    CONFIRM_LOSS Gauge "longshore_confirm_loss" "1 while repair is paused because too many replicas are missing or corrupt (see sync --confirm-loss)";
+    CONFIRM_LOSS Gauge "longshore_confirm_loss"
+        "1 while repair is paused because too many replicas are missing or corrupt (see sync --confirm-loss)";
     SCRUB_AGE Gauge "longshore_scrub_age_seconds" "Time since the last scrub finished; 0 before the first";
-    DISKS_DIFFER Gauge "longshore_disk_differences" "Blobs that another region has and that are recorded here but missing from this store, as of the last \
+    DISKS_DIFFER Gauge "longshore_disk_differences"
+        "Blobs that another region has and that are recorded here but missing from this store, as of the last \
          anti-entropy run, by region";
-    RESTARTS Counter "longshore_worker_restarts" "Replication and garbage collection workers restarted after a panic; investigate any increase";
-    CORRUPT_SOLE_REPLICAS Gauge "longshore_damaged_last_copies" "Corrupt replicas of blobs that no other region holds; only their intact chunks are served";
-    DURABILITY_SECONDS Histogram "longshore_durability_wait_seconds" "Time that manifest pushes waited for their blobs to become durable in enough regions";
-    WEBHOOK_BEHIND Gauge "longshore_webhook_behind_events" "Events after a webhook's cursor, including those that its filter excludes, by webhook";
-    WEBHOOK_DEAD_LETTERED Gauge "longshore_webhook_parked_events" "Dead-lettered events waiting for an operator, by webhook";
-    WEBHOOK_GAPS Gauge "longshore_webhook_gaps" "Number of times that events expired before delivery, since the last discard, by webhook";
+    RESTARTS Counter "longshore_worker_restarts"
+        "Replication and garbage collection workers restarted after a panic; investigate any increase";
+    CORRUPT_SOLE_REPLICAS Gauge "longshore_damaged_last_copies"
+        "Corrupt replicas of blobs that no other region holds; only their intact chunks are served";
+    DURABILITY_SECONDS Histogram "longshore_durability_wait_seconds"
+        "Time that manifest pushes waited for their blobs to become durable in enough regions";
+    WEBHOOK_BEHIND Gauge "longshore_webhook_behind_events"
+        "Events after a webhook's cursor, including those that its filter excludes, by webhook";
+    WEBHOOK_DEAD_LETTERED Gauge "longshore_webhook_parked_events"
+        "Dead-lettered events waiting for an operator, by webhook";
+    WEBHOOK_GAPS Gauge "longshore_webhook_gaps"
+        "Number of times that events expired before delivery, since the last discard, by webhook";
     WEBHOOK_DELIVERED Counter "longshore_webhook_delivered_events" "Events delivered from any region, by webhook";
     WEBHOOK_FAILED Counter "longshore_webhook_failed_attempts" "Failed delivery attempts from any region, by webhook";
     UPLOADS Gauge "longshore_uploads" "Open upload sessions on this node";
     UPLOADS_MAX Gauge "longshore_uploads_max" "Maximum number of open upload sessions on this node";
-    CERTIFICATE_EXPIRY Gauge "longshore_certificate_not_after_seconds" "Expiry time of the registry's TLS certificate, as a Unix timestamp";
-    HTTP_PERMITS Gauge "longshore_http_places_taken" "Connection and request permits in use on the registry listener, by pool";
+    CERTIFICATE_EXPIRY Gauge "longshore_certificate_not_after_seconds"
+        "Expiry time of the registry's TLS certificate, as a Unix timestamp";
+    HTTP_PERMITS Gauge "longshore_http_places_taken"
+        "Connection and request permits in use on the registry listener, by pool";
     HTTP_PERMITS_MAX Gauge "longshore_http_places" "Connection and request limits of the registry listener, by pool";
     PROCESS_FILES Gauge "process_open_fds" "Number of open file descriptors";
     PROCESS_FILES_MAX Gauge "process_max_fds" "Maximum number of open file descriptors";
     PROCESS_MEMORY Gauge "process_resident_memory_bytes" "Resident memory size in bytes";
-    HTTP_REQUESTS Counter "longshore_http_requests" "Registry requests, by method, route and code; 499 means that the client disconnected before the response";
-    HTTP_REFUSED Counter "longshore_http_too_many_requests" "Requests rejected with 429, by cause: requests, waiters, manifests, uploads, writes, fetches, logins, \
+    HTTP_REQUESTS Counter "longshore_http_requests"
+        "Registry requests, by method, route and code; 499 means that the client disconnected before the response";
+    HTTP_REFUSED Counter "longshore_http_too_many_requests"
+        "Requests rejected with 429, by cause: requests, waiters, manifests, uploads, writes, fetches, logins, \
          replication";
     HTTP_RECEIVED Counter "longshore_http_received_bytes" "Request body bytes received by the registry";
     HTTP_SENT Counter "longshore_http_sent_bytes" "Response body bytes sent by the registry";
     DNS_ANSWERS Counter "longshore_dns_answers" "DNS responses, by code; dropped means that the query was rate limited";
-    HTTP_REQUEST_SECONDS Histogram "longshore_http_request_seconds" "Request latency until the response headers, by method and route";
+    HTTP_REQUEST_SECONDS Histogram "longshore_http_request_seconds"
+        "Request latency until the response headers, by method and route";
 }
