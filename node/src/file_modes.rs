@@ -30,7 +30,8 @@ pub(crate) fn restrict_existing(data: &Path, store: &Path) {
                 mode => fs::set_permissions(&path, Permissions::from_mode(mode & !OTHERS)),
             });
             if let Some(error) = restricted.err().filter(|error| error.kind() != ErrorKind::NotFound) {
-                tracing::warn!(code = "file_world_readable", path = %path.display(), %error, "cannot restrict access to stored data");
+                let path = path.display();
+                tracing::warn!(code = "file_world_readable", %path, %error, "cannot restrict access to stored data");
             }
         }
     }

@@ -25,22 +25,17 @@ pub(crate) async fn wait(metadata: &consensus::Handle, limit: Duration) {
     while metadata.quorum().has_quorum {
         let task_metadata = metadata.clone();
         let needed = tokio::task::spawn_blocking(move || has_unreplicated_blobs(&task_metadata)).await;
-        match needed {
-            Ok(Ok(true)) => {}
-            Ok(Ok(false)) => break,
-            Ok(Err(error)) => {
-                return tracing::warn!(
-                    code = "handover_scan_failed",
-                    %error,
-                    "failed to scan for unreplicated blobs"
+        match needed.map_err(|error| error.to_string()).and_then(|scan| scan.map_err(|error| error.to_string())) {
+            Ok(true) => {}
+            Ok(false) if has_logged => {
+                return tracing::info!(
+                    elapsed_ms = clock::elapsed_ms(started),
+                    "finished waiting for unreplicated blobs"
                 );
             }
+            Ok(false) => return,
             Err(error) => {
-                return tracing::warn!(
-                    code = "handover_scan_failed",
-                    %error,
-                    "failed to scan for unreplicated blobs"
-                );
+                return tracing::warn!(code = "handover_scan_failed", %error, "failed to scan for unreplicated blobs");
             }
         }
         let Some(remaining) = limit.checked_sub(started.elapsed()) else {
@@ -61,7 +56,10 @@ pub(crate) async fn wait(metadata: &consensus::Handle, limit: Duration) {
         }
     }
     if has_logged {
-        tracing::info!(elapsed_ms = clock::elapsed_ms(started), "finished waiting for unreplicated blobs");
+        tracing::info!(
+            elapsed_ms = clock::elapsed_ms(started),
+            "quorum lost; no longer waiting for blobs to replicate"
+        );
     }
 }
 

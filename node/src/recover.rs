@@ -34,8 +34,9 @@ pub(crate) fn restore(config: &Config, backup: &Path, region: &RegionName, keys:
     });
     let restored = restored.map_err(|error| (error.to_string(), hint))?;
     let mut text = summary(&restored)
-        + "warning: revocations since the backup are undone. Removed users, robots, operators and grants are back, and so are \
-           old passwords and deleted tags. Review `cluster-cli access show` and `cluster-cli operator list`.\n"
+        + "warning: revocations since the backup are undone. Removed users, robots, operators and grants \
+           are back, and so are old passwords and deleted tags. Review `cluster-cli access show` and \
+           `cluster-cli operator list`.\n"
         + &next_steps(&restored, config);
     if restored.has_certificates && restored.lost_secrets.is_none() {
         text += "Operators stay logged in, unless the keys were rotated after the backup. In that case:\n";
@@ -125,8 +126,8 @@ fn next_steps(recovered: &RecoveryReport, config: &Config) -> String {
         text += &login_steps(config);
     }
     if !recovered.others.is_empty() {
-        text += "Stop each other node, run `longshore-node reset --yes` with its configuration if it still has metadata, and \
-                 start it. Then rejoin it:\n";
+        text += "Stop each other node, run `longshore-node reset --yes` with its configuration if it still \
+                 has metadata, and start it. Then rejoin it:\n";
     }
     for (row, address) in &recovered.others {
         let region = row.name.as_str();

@@ -91,8 +91,8 @@ pub(crate) fn relocate(from: &Config, to: &Config, finish: bool, leave_unreadabl
         Ok(moved) => moved,
         Err(error) => return fail(&error.to_string(), hint),
     };
-    let MigrationReport { progress: MigrationProgress { blobs, bytes, skipped, .. }, corrupt, unreadable, is_finished } =
-        moved;
+    let MigrationReport { progress, corrupt, unreadable, is_finished } = moved;
+    let MigrationProgress { blobs, bytes, skipped, .. } = progress;
     print(&format!("copied {blobs} blobs ({} MB); {skipped} were already present\n", bytes / 1_000_000));
     for (digests, message) in [
         (&corrupt, "was already corrupt at the source; the node will detect this and repair it from other regions"),
@@ -176,6 +176,7 @@ fn rejoin_steps(config: &Config) -> String {
     let peer = if peer.contains('[') { format!("'{peer}'") } else { peer };
     format!(
         "next: empty {data} too, start the node, then rejoin. MEMBER is the peer address of a running member.\n\
-         {create_token}  cluster-cli join MEMBER --node {peer} --region {region} --replace {node} {auth_flag}  # on this machine\n"
+         {create_token}  cluster-cli join MEMBER --node {peer} --region {region} --replace {node} {auth_flag}  \
+         # on this machine\n"
     )
 }
