@@ -201,51 +201,10 @@ impl Cluster {
     }
 }
 
-/// Limit on the example blobs, and on the repositories, listed in a [`DecommissionReport`].
-const LISTED_MAX: usize = 20;
-
-/// The replicas that the cluster would lose by removing a region.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct DecommissionReport {
-    pub(crate) revision: u64,
-    pub(crate) copies: u64,
-    pub(crate) bytes: u64,
-    pub(crate) last_copies: u64,
-    pub(crate) last_copy_bytes: u64,
-    pub(crate) examples: Vec<(String, u64)>,
-    /// The first repositories, in name order, that reference the last replicas.
-    pub(crate) repositories: Vec<String>,
-    pub(crate) repositories_total: u64,
-    /// The decommission has started and has not finished.
-    #[serde(skip)]
-    pub(crate) in_progress: bool,
-    /// The region is removed, but its node must keep running because the quorum needs its vote.
-    #[serde(skip)]
-    pub(crate) vote_needed: bool,
-    /// Cursor for the next page of the report. Empty on the last page.
-    #[serde(skip)]
-    pub(crate) next_cursor: Vec<u8>,
+/// Abbreviates a cluster id for display.
+pub(crate) fn short_cluster_id(id: &str) -> String {
+    format!("c-{}", id.get(..6).unwrap_or(id))
 }
 
-impl DecommissionReport {
-    pub(crate) fn merge_page(&mut self, page: DecommissionReport) {
-        #[rustfmt::skip]
-        let DecommissionReport {
-            revision, copies, bytes, last_copies, last_copy_bytes, examples, repositories, repositories_total,
-            in_progress: _, vote_needed: _, next_cursor,
-        } = page;
-        self.revision = revision;
-        self.copies += copies;
-        self.bytes += bytes;
-        self.last_copies += last_copies;
-        self.last_copy_bytes += last_copy_bytes;
-        self.examples.extend(examples);
-        // Keep the largest blobs across all pages.
-        self.examples.sort_by(|left, right| (right.1, &right.0).cmp(&(left.1, &left.0)));
-        self.examples.truncate(LISTED_MAX);
-        self.repositories.extend(repositories);
-        self.repositories.truncate(LISTED_MAX);
-        self.repositories_total += repositories_total;
-        self.next_cursor = next_cursor;
-    }
-}
+#[cfg(test)]
+pub(crate) mod tests;

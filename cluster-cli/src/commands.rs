@@ -1,57 +1,203 @@
-//! Implementations of the subcommands, with one module per command group.
+//! The list of commands. Each module holds the arguments, admin API calls and output of one command group.
 
-pub(crate) mod access;
-pub(crate) mod audit;
-pub(crate) mod backup;
-pub(crate) mod cert;
-pub(crate) mod certificate;
-pub(crate) mod cordon;
-pub(crate) mod dns;
-pub(crate) mod events;
-pub(crate) mod gc;
-pub(crate) mod image;
-pub(crate) mod init_join;
-pub(crate) mod leave;
-pub(crate) mod node;
-pub(crate) mod operator;
-pub(crate) mod policy;
-pub(crate) mod recover;
-pub(crate) mod status;
-pub(crate) mod sync;
-pub(crate) mod tags;
-pub(crate) mod transfer_leader;
-pub(crate) mod uploads;
-pub(crate) mod verify;
-pub(crate) mod wait;
-pub(crate) mod webhook;
+mod access;
+mod audit;
+mod backup;
+mod bench;
+mod cert;
+mod cordon;
+mod dev;
+mod dns;
+mod events;
+mod gc;
+mod grant;
+mod group;
+mod image;
+mod init;
+mod join;
+mod leave;
+mod login;
+mod node;
+mod operator;
+mod pause;
+mod policy;
+mod recover;
+mod regions;
+mod robot;
+mod rotate_keys;
+mod status;
+mod sync;
+mod tags;
+mod token;
+mod transfer_leader;
+mod uploads;
+mod user;
+mod verify;
+mod wait;
+mod webhook;
 
-use std::fs::File;
-use std::io::Read as _;
-use std::path::Path;
+use clap::Subcommand;
 
-use domain::text::{escape_json, strip_bom};
-use serde::Serialize;
+use crate::client::Endpoints;
+use crate::failure::Failure;
+use crate::keys::ConfigDirectory;
+use crate::options::CommonArgs;
 
-use crate::failure::{Exit, Failure, describe_io_error};
-use crate::output::out::say;
-
-/// Prints `value` as one line of JSON.
-pub(crate) fn print_json<T: Serialize>(value: &T) -> Result<(), Failure> {
-    let text = serde_json::to_string(value)
-        .map_err(|error| Failure::failed(format!("cannot serialize the output as JSON: {error}"), ""))?;
-    say!("{}", escape_json(&text));
-    Ok(())
+#[derive(Debug, Subcommand)]
+pub(crate) enum CliCommand {
+    /// Run a multi-region cluster on this machine for evaluation or development
+    Dev(dev::args::Dev),
+    /// Create a new cluster on its first node
+    Init(init::Init),
+    /// Add a node to a cluster, as a new region or to replace a lost node
+    Join(join::Join),
+    /// Manage join tokens for new nodes
+    #[command(subcommand)]
+    Token(token::TokenCommand),
+    /// Manage operators (cluster administrators)
+    #[command(subcommand)]
+    Operator(operator::OperatorCommand),
+    /// Inspect registry permissions, and turn authentication on or off
+    #[command(subcommand)]
+    Access(access::AccessCommand),
+    /// Manage registry users
+    #[command(subcommand)]
+    User(user::UserCommand),
+    /// Manage robot accounts for CI and other automation
+    #[command(subcommand)]
+    Robot(robot::RobotCommand),
+    /// Manage groups of users and robots
+    #[command(subcommand)]
+    Group(group::GroupCommand),
+    /// Grant repository permissions to a user, a robot, a group or all clients
+    Grant(grant::GrantSet),
+    /// Revoke repository permissions
+    Revoke(grant::GrantRevoke),
+    /// Check whether a user or robot has a permission on a repository
+    CanI(access::CanI),
+    /// Show an account's effective permissions on a repository, and the grants that apply
+    Explain(access::AccessExplain),
+    /// Rotate the cluster CA, the cluster encryption key and the token signing key
+    #[command(after_help = rotate_keys::ROTATE_KEYS_HELP)]
+    RotateKeys(Endpoints),
+    /// Show which operator you are logged in as
+    Whoami(CommonArgs),
+    /// Log in to a cluster as an operator
+    Login(login::Login),
+    /// Regain owner access after all operator keys are lost (run on a node's machine)
+    RecoverAdmin(operator::RecoverAdmin),
+    /// Generate a self-signed TLS certificate for the registry
+    Certificate(cert::self_signed::Certificate),
+    /// Show or verify the audit log of pushes, deletions, grants and operator actions
+    Audit(Box<audit::Audit>),
+    /// Decommission a region after replicating its blobs to other regions
+    Leave(leave::Leave),
+    /// Steer client traffic away from a region, for example before maintenance
+    Cordon(cordon::Cordon),
+    /// Return a cordoned region to service
+    Uncordon(cordon::Cordon),
+    /// Manage the TLS certificate that all regions serve (ACME or your own)
+    #[command(subcommand)]
+    Cert(cert::CertCommand),
+    /// Show the event feed: pushes, deletions and completed image replication
+    Events(events::Events),
+    /// Manage webhooks
+    #[command(subcommand)]
+    Webhook(webhook::args::WebhookCommand),
+    /// Manage GeoDNS for the registry's hostname
+    #[command(subcommand)]
+    Dns(dns::args::DnsCommand),
+    /// Pause background replication to a region to save bandwidth
+    Pause(cordon::Cordon),
+    /// Resume background replication to a region
+    Resume(cordon::Cordon),
+    /// List regions
+    Regions(CommonArgs),
+    /// Show the health and replication status of all regions
+    Status(status::Status),
+    /// Manage repository policies: durability, placement, quotas, retention and immutable tags
+    #[command(subcommand)]
+    Policy(policy::args::PolicyCommand),
+    /// Inspect retention and garbage collection
+    #[command(subcommand)]
+    Gc(gc::GcCommand),
+    /// Show the replication status of an image
+    #[command(subcommand)]
+    Image(image::ImageCommand),
+    /// Wait until an image is replicated, or a region is ready or in sync
+    Wait(wait::Wait),
+    /// Show tag history and roll back tags
+    #[command(subcommand)]
+    Tags(tags::TagsCommand),
+    /// List or cancel a node's upload sessions
+    #[command(subcommand)]
+    Uploads(uploads::UploadsCommand),
+    /// Manage a single node
+    #[command(subcommand)]
+    Node(node::NodeCommand),
+    /// Run anti-entropy on a node: compare its blobs with the metadata and with other regions
+    Sync(sync::SyncNode),
+    /// Check the integrity of tags, manifests and blobs in all regions
+    Verify(verify::Verify),
+    /// Back up the cluster metadata (tags, manifests, policies, blob locations) to a file
+    Backup(backup::Backup),
+    /// Print the steps to recover from a permanent loss of quorum
+    Recover(recover::Recover),
+    /// Transfer Raft leadership to another region
+    TransferLeader(transfer_leader::TransferLeader),
+    /// Benchmark Longshore or any other OCI registry
+    #[command(subcommand)]
+    Bench(bench::args::BenchCommand),
 }
 
-/// Reads a UTF-8 file of at most 1 MiB and strips its byte order mark.
-pub(crate) fn read_text(file: &Path) -> Result<String, Failure> {
-    const BYTES_MAX: u64 = 1024 * 1024;
-    let read_error = |reason: &str| Failure::new(Exit::Usage, format!("cannot read {}: {reason}", file.display()), "");
-    let mut bytes = Vec::new();
-    let read = File::open(file).and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| read_error(&describe_io_error(&error)))? as u64 > BYTES_MAX {
-        return Err(read_error("the file is larger than 1 MiB"));
+pub(crate) async fn run(command: CliCommand) -> Result<(), Failure> {
+    match command {
+        CliCommand::Dev(options) => {
+            // Commands meant for the dev cluster must not go to the cluster of an earlier login.
+            ConfigDirectory::find()?.select_cluster(None)?;
+            dev::run(options).await
+        }
+        CliCommand::Init(options) => init::init(options).await,
+        CliCommand::Join(options) => join::join(options).await,
+        CliCommand::Token(command) => token::run(command).await,
+        CliCommand::Operator(command) => operator::run(command).await,
+        CliCommand::Access(command) => access::run(command).await,
+        CliCommand::User(command) => user::run(command).await,
+        CliCommand::Robot(command) => robot::run(command).await,
+        CliCommand::Group(command) => group::run(command).await,
+        CliCommand::Explain(options) => access::explain(options).await,
+        CliCommand::RecoverAdmin(options) => operator::recover_admin(options).await,
+        CliCommand::Grant(options) => grant::grant(options).await,
+        CliCommand::Revoke(options) => grant::revoke(options).await,
+        CliCommand::CanI(options) => access::can_i(options).await,
+        CliCommand::RotateKeys(options) => rotate_keys::rotate_keys(options).await,
+        CliCommand::Whoami(options) => login::whoami(options).await,
+        CliCommand::Login(options) => login::login(options).await,
+        CliCommand::Certificate(options) => cert::self_signed::generate(options).await,
+        CliCommand::Audit(options) => audit::audit(*options).await,
+        CliCommand::Cert(command) => cert::run(command).await,
+        CliCommand::Events(options) => events::run(options).await,
+        CliCommand::Webhook(command) => webhook::run(command).await,
+        CliCommand::Leave(options) => leave::leave(options).await,
+        CliCommand::Cordon(options) => cordon::set_cordoned(options, true).await,
+        CliCommand::Uncordon(options) => cordon::set_cordoned(options, false).await,
+        CliCommand::Dns(command) => dns::run(command).await,
+        CliCommand::Pause(options) => pause::set_paused(options, true).await,
+        CliCommand::Resume(options) => pause::set_paused(options, false).await,
+        CliCommand::Regions(options) => regions::regions(options).await,
+        CliCommand::Status(options) => status::status(options).await,
+        CliCommand::Policy(command) => policy::run(command).await,
+        CliCommand::Gc(command) => gc::run(command).await,
+        CliCommand::Image(command) => image::run(command).await,
+        CliCommand::Wait(options) => wait::wait(options).await,
+        CliCommand::Tags(command) => tags::run(command).await,
+        CliCommand::Uploads(command) => uploads::run(command).await,
+        CliCommand::Node(command) => node::run(command).await,
+        CliCommand::Sync(options) => sync::sync(options).await,
+        CliCommand::Backup(options) => backup::backup(options).await,
+        CliCommand::Recover(options) => recover::recover(options).await,
+        CliCommand::Verify(options) => verify::verify(options).await,
+        CliCommand::TransferLeader(options) => transfer_leader::transfer(options).await,
+        CliCommand::Bench(bench) => bench::run(bench).await,
     }
-    let text = str::from_utf8(&bytes).map_err(|_| read_error("the file is not UTF-8 text; save it as UTF-8"))?;
-    Ok(strip_bom(text).to_owned())
 }

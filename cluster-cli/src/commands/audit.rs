@@ -1,26 +1,78 @@
 //! `audit`: prints, follows and verifies the audit log, and sets its retention.
 
-use std::collections::HashMap;
-use std::fs::File;
-use std::io::{BufRead as _, BufReader};
-use std::path::Path;
+mod rpc;
+mod verify;
+
+use std::path::PathBuf;
 use std::time::Duration;
 
-use domain::audit::{ChainHash, INITIAL_HASH};
-use domain::digest::{decode_hex, encode_hex};
-use serde::Serialize;
+use clap::Args;
+use domain::digest::decode_hex;
 
-use crate::args::Audit;
-use crate::commands::print_json;
+use self::rpc::{AuditFilter, AuditRecord, audit_records_after, audit_records_before, set_audit_retention};
+use self::verify::{print_report, verify_cluster_log, verify_export};
+use crate::client::Endpoints;
 use crate::failure::{Exit, Failure};
-use crate::network::{AuditFilter, AuditRecord, Endpoints};
-use crate::output::out::{note, say, say_part};
+use crate::options::Output;
 use crate::output::table::{self, Cell};
-use crate::output::{self, units};
+use crate::output::{self, errln, out, outln, print_json, units};
+use crate::value_parsers::duration_ms;
 
 /// How long the node holds a request open while waiting for new records. Also the delay before a retry.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(3);
 const HEADING: [&str; 6] = ["REVISION", "TIME", "REGION", "ACTOR", "ACTION", "TARGET"];
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli audit                                           show the latest 50 records
+  cluster-cli audit --target team/api --last 500              filter by repository prefix
+  cluster-cli audit --action grant --actor ada                show what ada granted and revoked
+  cluster-cli audit --from 0 --follow --json > audit.jsonl    export continuously; resume with --from REVISION
+  cluster-cli audit --verify                                  check for missing or modified records
+  cluster-cli audit --verify --file audit.jsonl               check an exported log
+
+The records form a hash chain: each record's `link` is a hash of that record and all earlier ones. Save a link outside
+the cluster and pass it to --noted later to detect tampering with any record up to that point.")]
+pub(crate) struct Audit {
+    /// Show the latest N records
+    #[arg(long, value_name = "N", default_value_t = 50)]
+    last: usize,
+    /// Show all records after this revision, oldest first
+    #[arg(long, value_name = "REVISION", conflicts_with = "last")]
+    from: Option<u64>,
+    /// Keep running and print new records
+    #[arg(long, short)]
+    follow: bool,
+    /// Filter by operator, user or robot
+    #[arg(long, value_name = "NAME", default_value = "")]
+    actor: String,
+    /// Filter by action (such as tag.delete) or action category (such as manifest, tag or grant)
+    #[arg(long, value_name = "ACTION", default_value = "")]
+    action: String,
+    /// Filter by prefix of the target (a repository, region or other name)
+    #[arg(long, value_name = "TARGET", default_value = "")]
+    target: String,
+    /// Verify the hash chain to detect missing or modified records
+    #[arg(long, conflicts_with_all = ["follow", "actor", "action", "target", "last", "from"])]
+    verify: bool,
+    /// Verify a file exported with --json instead of the cluster's log
+    #[arg(long, value_name = "FILE", requires = "verify")]
+    file: Option<PathBuf>,
+    /// Require the chain to contain this previously saved hash (a record's `link`)
+    #[arg(long, value_name = "LINK", requires = "verify")]
+    noted: Option<String>,
+    /// Set how long records are retained (minimum: 7d)
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms, conflicts_with_all = ["follow", "verify"])]
+    keep: Option<u64>,
+    /// Set how many records are retained (minimum: 10000)
+    #[arg(long, value_name = "N", conflicts_with_all = ["follow", "verify"])]
+    keep_records: Option<u64>,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
 
 pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
     let Audit {
@@ -38,14 +90,13 @@ pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
         endpoints,
         output,
     } = options;
-    let endpoints = Endpoints::new(endpoints.endpoints);
     if keep.is_some() || keep_records.is_some() {
-        let retention = endpoints.set_audit_retention(keep_records, keep).await?;
+        let retention = set_audit_retention(&endpoints, keep_records, keep).await?;
         if output.json {
             return print_json(&retention);
         }
         let (records, age) = (units::thousands(retention.records), units::duration_ms(retention.age_ms));
-        say!(
+        outln!(
             "audit log retention set to at most {records} records and {age} at revision {}",
             units::thousands(retention.revision)
         );
@@ -73,8 +124,7 @@ pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
     }
     if after.is_none() {
         // No existing record matches the filter, so follow from the end of the log.
-        after = endpoints
-            .audit_records_before(&AuditFilter::default(), None)
+        after = audit_records_before(&endpoints, &AuditFilter::default(), None)
             .await?
             .records
             .first()
@@ -102,7 +152,7 @@ fn invalid_hash_error(text: &str) -> Failure {
 async fn fetch_latest(endpoints: &Endpoints, filter: &AuditFilter, last: usize) -> Result<Vec<AuditRecord>, Failure> {
     let (mut records, mut before) = (Vec::new(), None);
     while records.len() < last {
-        let page = endpoints.audit_records_before(filter, before).await?;
+        let page = audit_records_before(endpoints, filter, before).await?;
         records.extend(page.records);
         before = page.last_scanned;
         if !page.has_more {
@@ -125,11 +175,11 @@ async fn print_records_after(
 ) -> Result<(), Failure> {
     loop {
         let wait = if follow { LONG_POLL_TIMEOUT } else { Duration::ZERO };
-        let page = match endpoints.audit_records_after(filter, after, wait).await {
+        let page = match audit_records_after(endpoints, filter, after, wait).await {
             Ok(page) => page,
             // `--follow` keeps retrying during an outage.
             Err(failure) if follow && failure.exit == Exit::Unavailable => {
-                note!("{failure}");
+                errln!("{failure}");
                 tokio::time::sleep(LONG_POLL_TIMEOUT).await;
                 continue;
             }
@@ -152,7 +202,7 @@ fn print_records(records: &[AuditRecord], json: bool, with_heading: bool) -> Res
     let rows: Vec<_> = records.iter().map(record_row).collect();
     let text = table::render(&HEADING, &rows, output::should_use_colour());
     let text = if with_heading { text.as_str() } else { text.split_once('\n').map_or("", |(_, rows)| rows) };
-    say_part!("{text}");
+    out!("{text}");
     Ok(())
 }
 
@@ -171,188 +221,4 @@ fn record_row(record: &AuditRecord) -> Vec<Cell> {
         record.action.clone().into(),
         target.into(),
     ]
-}
-
-/// The result of verifying the audit log's hash chain.
-#[derive(Debug, Default, PartialEq, Serialize)]
-struct ChainReport {
-    records: u64,
-    first: Option<u64>,
-    last: Option<u64>,
-    /// Chain hash of the newest record. An operator can save it and pass it to a later run with `--noted`.
-    link: String,
-    /// Revisions at which the hash chain is broken.
-    broken: Vec<u64>,
-    /// Whether the chain contains the `--noted` hash. `None` if the flag was not given.
-    noted: Option<bool>,
-}
-
-/// Verifies the hash chain. Records must be added oldest first.
-struct ChainVerifier {
-    report: ChainReport,
-    link: Option<ChainHash>,
-    saved_hash: Option<ChainHash>,
-    /// Chain hashes by revision.
-    seen: HashMap<u64, String>,
-}
-
-impl ChainVerifier {
-    /// Starts the chain after `link`. If `link` is `None`, the first record is trusted without a check.
-    fn new(link: Option<ChainHash>, saved_hash: Option<ChainHash>) -> Self {
-        ChainVerifier {
-            report: ChainReport {
-                noted: saved_hash.map(|saved_hash| Some(saved_hash) == link),
-                ..ChainReport::default()
-            },
-            link,
-            saved_hash,
-            seen: HashMap::new(),
-        }
-    }
-
-    fn add_record(&mut self, record: &AuditRecord) {
-        if self.report.last.is_some_and(|last| record.revision <= last) {
-            // Overlapping exports can repeat a record. The duplicate must have the same hash.
-            if self.seen.get(&record.revision) != Some(&record.link) {
-                self.report.broken.push(record.revision);
-            }
-            return;
-        }
-        self.seen.insert(record.revision, record.link.clone());
-        let actual: Option<ChainHash> = decode_hex(&record.link);
-        let expected = self.link.map(|before| record.expected_hash(&before));
-        if expected.is_some() && expected != actual {
-            self.report.broken.push(record.revision);
-        }
-        self.report.records += 1;
-        self.report.first.get_or_insert(record.revision);
-        self.report.last = Some(record.revision);
-        if actual.is_some() && actual == self.saved_hash {
-            self.report.noted = Some(true);
-        }
-        self.link = actual;
-    }
-
-    fn finish(self, newest: Option<ChainHash>) -> ChainReport {
-        let ChainVerifier { mut report, link, .. } = self;
-        if newest.is_some() && newest != link {
-            // The newest records are missing.
-            report.broken.push(report.last.unwrap_or(0));
-        }
-        report.link = encode_hex(&link.unwrap_or(INITIAL_HASH));
-        report
-    }
-}
-
-async fn verify_cluster_log(endpoints: &Endpoints, saved_hash: Option<ChainHash>) -> Result<ChainReport, Failure> {
-    let filter = AuditFilter::default();
-    let mut page = endpoints.audit_records_after(&filter, 0, Duration::ZERO).await?;
-    let mut verifier = ChainVerifier::new(Some(page.base_hash), saved_hash);
-    loop {
-        page.records.iter().for_each(|record| verifier.add_record(record));
-        if !page.has_more {
-            return Ok(verifier.finish(Some(page.latest_hash)));
-        }
-        page = endpoints.audit_records_after(&filter, page.last_scanned.unwrap_or(0), Duration::ZERO).await?;
-    }
-}
-
-fn verify_export(file: &Path, saved_hash: Option<ChainHash>) -> Result<ChainReport, Failure> {
-    let read_error = |error: &dyn std::fmt::Display| {
-        let hint = "use an unfiltered export written by `cluster-cli audit --json`";
-        Failure::failed(format!("cannot read {}: {error}", file.display()), hint)
-    };
-    let lines = BufReader::new(File::open(file).map_err(|error| read_error(&error))?).lines();
-    let mut verifier = ChainVerifier::new(None, saved_hash);
-    for (number, line) in lines.enumerate() {
-        let line = line.map_err(|error| read_error(&error))?;
-        let record: AuditRecord =
-            serde_json::from_str(&line).map_err(|error| read_error(&format!("line {}: {error}", number + 1)))?;
-        verifier.add_record(&record);
-    }
-    Ok(verifier.finish(None))
-}
-
-fn print_report(report: &ChainReport, json: bool) -> Result<(), Failure> {
-    let ChainReport { records, first, last, link, broken, noted: saved_hash } = report;
-    if json {
-        print_json(report)?;
-    } else if let (Some(first), Some(last)) = (first, last) {
-        let (first, last) = (units::thousands(*first), units::thousands(*last));
-        say!("{}, revisions {first} to {last}", units::count(*records, "record", "records"));
-        say!("latest chain hash: {link}");
-    } else {
-        say!("the audit log is empty");
-    }
-    if !broken.is_empty() {
-        let revisions = broken.iter().take(10).map(|revision| format!("at revision {}", units::thousands(*revision)));
-        let message = "audit log verification failed: records are missing or were modified";
-        let hint = "compare the log with an earlier `cluster-cli audit --json` export or with a backup";
-        return Err(Failure::failed(message, hint).with_details(revisions.collect()));
-    }
-    if *saved_hash == Some(false) {
-        let hint = "the record may have expired; run `cluster-cli audit --from 0` to see the oldest retained records";
-        return Err(Failure::failed("no audit record has the expected chain hash", hint));
-    }
-    if !json && *records > 0 {
-        say!("audit log verified: no records are missing or modified");
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn test_records() -> Vec<AuditRecord> {
-        let mut link = INITIAL_HASH;
-        let make_record = |revision: u64| {
-            let mut record = AuditRecord {
-                revision,
-                at_ms: 1_763_757_296_000,
-                actor: "user:ada".to_owned(),
-                region: "paris".to_owned(),
-                address: "192.0.2.1".to_owned(),
-                request: String::new(),
-                action: "manifest.push".to_owned(),
-                target: "team/api@sha256:11".to_owned(),
-                details: vec![("tags".to_owned(), "v1".to_owned())],
-                link: String::new(),
-            };
-            link = record.expected_hash(&link);
-            record.link = encode_hex(&link);
-            record
-        };
-        (1..6).map(make_record).collect()
-    }
-
-    fn verify_chain(records: &[AuditRecord], saved_hash: Option<ChainHash>, newest: Option<ChainHash>) -> ChainReport {
-        let mut verifier = ChainVerifier::new(Some(INITIAL_HASH), saved_hash);
-        records.iter().for_each(|record| verifier.add_record(record));
-        verifier.finish(newest)
-    }
-
-    #[test]
-    fn detects_missing_and_modified_records() {
-        let all = test_records();
-        let link = |at: usize| decode_hex::<32>(&all[at].link);
-        let intact = verify_chain(&all, link(2), link(4));
-        assert_eq!((intact.broken.as_slice(), intact.noted, intact.records), (&[][..], Some(true), 5));
-        assert_eq!(intact.link, all[4].link);
-        let mut with_gap = all.clone();
-        with_gap.remove(1);
-        assert_eq!(verify_chain(&with_gap, link(1), link(4)).broken, [3]);
-        assert_eq!(verify_chain(&with_gap, link(1), link(4)).noted, Some(false));
-        let mut changed = all.clone();
-        changed[3].actor = "user:eve".to_owned();
-        assert_eq!(verify_chain(&changed, None, link(4)).broken, [4]);
-        assert_eq!(verify_chain(&all[..4], None, link(4)).broken, [4], "a truncated log must be detected");
-    }
-
-    #[test]
-    fn renders_record_on_one_line() {
-        let rows: Vec<_> = test_records().iter().take(1).map(record_row).collect();
-        let text = table::render(&HEADING, &rows, false);
-        assert!(text.contains("ada (192.0.2.1)  manifest.push  team/api@sha256:11  tags=v1"), "{text}");
-    }
 }

@@ -4,19 +4,46 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use clap::Args;
+use proto::admin::{BackupPart, BackupRequest};
 use serde::Serialize;
 use tls::ClusterKey;
+use tonic::Streaming;
 
-use crate::args::Backup;
-use crate::commands::{print_json, read_text};
+use crate::client::{CallOptions, Client, Endpoints};
 use crate::failure::{Exit, Failure, describe_io_error};
-use crate::network::Endpoints;
-use crate::output::out::say;
-use crate::output::units;
+use crate::options::{Output, read_text};
+use crate::output::{outln, print_json, units};
 
 /// The snapshot ends with a BLAKE3 hash of all preceding bytes.
 const TRAILER_BYTES: usize = 32;
+/// The deadline is long because the node writes a snapshot before it starts streaming.
+const START_BACKUP: CallOptions = CallOptions { deadline: Duration::from_secs(10 * 60), is_write: false };
+/// Maximum wait for the next part of the stream.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli backup /backup/longshore-$(date +%F)
+  longshore-node restore /backup/longshore-2026-12-01 --region paris --config node.toml    restore the cluster
+
+A backup contains no blobs. After a restore, each region's blobs become available again when its node rejoins.")]
+pub(crate) struct Backup {
+    /// Output file. It must not exist yet
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Include the cluster's keys, encrypted with the first line of this file (`openssl rand -hex 32`). Without them, a
+    /// restore loses webhooks, DNSSEC keys and the cluster's TLS certificate
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
 
 #[derive(Debug, Serialize)]
 struct BackupSummary {
@@ -36,23 +63,24 @@ pub(crate) async fn backup(options: Backup) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Usage, message, "choose a different file name"));
     }
     let temp_file = PathBuf::from(format!("{}.part", file.display()));
-    let summary =
-        download(&Endpoints::new(endpoints.endpoints), &file, &temp_file, key.as_ref()).await.inspect_err(|_| {
-            // A partial backup cannot be restored.
-            drop(std::fs::remove_file(&temp_file));
-        })?;
+    let summary = download(&endpoints, &file, &temp_file, key.as_ref()).await.inspect_err(|_| {
+        // A partial backup cannot be restored.
+        drop(std::fs::remove_file(&temp_file));
+    })?;
     if output.json {
         return print_json(&summary);
     }
     let BackupSummary { file, revision, is_newest, bytes, has_keys } = summary;
-    say!("backup written to {} at revision {} ({})", file.display(), units::thousands(revision), units::bytes(bytes));
+    outln!("backup written to {} at revision {} ({})", file.display(), units::thousands(revision), units::bytes(bytes));
     if has_keys {
-        say!("the backup includes the cluster's keys, encrypted; store the key file separately");
+        outln!("the backup includes the cluster's keys, encrypted; store the key file separately");
     } else {
-        say!("the backup has no keys (see --key-file): a restore loses webhooks, DNSSEC keys and the TLS certificate");
+        outln!(
+            "the backup has no keys (see --key-file): a restore loses webhooks, DNSSEC keys and the TLS certificate"
+        );
     }
     if !is_newest {
-        say!("warning: the node has no quorum, so the backup may be missing recent writes");
+        outln!("warning: the node has no quorum, so the backup may be missing recent writes");
     }
     Ok(())
 }
@@ -77,7 +105,7 @@ async fn download(
     // Remove any file left by an interrupted run, so that the new file gets mode 0600.
     drop(std::fs::remove_file(temp_file));
     let mut out = File::options().write(true).create_new(true).mode(0o600).open(temp_file).map_err(write_error)?;
-    let (mut incoming, mut cluster_keys) = (endpoints.backup(key.is_some()).await?, Vec::new());
+    let (mut incoming, mut cluster_keys) = (start_backup(endpoints, key.is_some()).await?, Vec::new());
     let mut summary: Option<BackupSummary> = None;
     let (mut hasher, mut bytes, mut tail) = (blake3::Hasher::new(), 0, Vec::new());
     while let Some(chunk) = incoming.next_part().await? {
@@ -115,4 +143,31 @@ async fn download(
     }
     out.sync_all().and_then(|()| std::fs::rename(temp_file, file)).map_err(write_error)?;
     Ok(summary)
+}
+
+pub(crate) struct BackupStream {
+    parts: Streaming<BackupPart>,
+}
+
+impl BackupStream {
+    /// Returns `None` at the end of the stream.
+    pub(crate) async fn next_part(&mut self) -> Result<Option<BackupPart>, Failure> {
+        let interrupted = |reason: &str| {
+            Failure::new(
+                Exit::Unavailable,
+                format!("the backup was interrupted: {reason}"),
+                "run the command again; no file was written",
+            )
+        };
+        match tokio::time::timeout(IDLE_TIMEOUT, self.parts.message()).await {
+            Ok(Ok(part)) => Ok(part),
+            Ok(Err(status)) => Err(interrupted(status.message())),
+            Err(_) => Err(interrupted("timed out waiting for data from the node")),
+        }
+    }
+}
+
+/// Starts a backup on the first available node.
+async fn start_backup(endpoints: &Endpoints, with_keys: bool) -> Result<BackupStream, Failure> {
+    Ok(BackupStream { parts: endpoints.call(START_BACKUP, &BackupRequest { with_keys }, Client::backup).await? })
 }

@@ -1,19 +1,70 @@
 //! `cert`: manages the TLS certificate that all regions serve, either uploaded or issued through ACME.
 
+pub(crate) mod self_signed;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::args::cert::{CertCommand, CertSet};
-use crate::commands::print_json;
+use clap::{Args, Subcommand};
+use proto::admin::set_cert_request::Source;
+use proto::admin::{AcmeAuthority, GivenCert, SetCertRequest, ShowCertRequest, ShowCertResponse};
+use serde::Serialize;
+
+use crate::client::{Client, Endpoints, READ, WRITE};
 use crate::failure::{Exit, Failure, describe_io_error};
-use crate::network::Endpoints;
-use crate::network::cert::{CertChange, CertStatus};
-use crate::output::out::say;
-use crate::output::units;
+use crate::options::CommonArgs;
+use crate::output::{outln, print_json, units};
 
 /// Polling of an ACME order. The timeout is longer than the node's own, so that the node's error is reported.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ORDER_TIMEOUT: Duration = Duration::from_mins(6);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum CertCommand {
+    /// Show the certificate and its next renewal time
+    Show(CommonArgs),
+    /// Configure ACME, or upload your own certificate
+    Set(CertSet),
+    /// Renew the ACME certificate now
+    Renew(CommonArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli cert set --acme https://acme.example.com/directory --agree-terms --contact ops@example.com
+  cluster-cli cert set --chain fullchain.pem --key key.pem
+
+Nodes with http.cluster_certificate = true serve this certificate. ACME requires the nodes to serve DNS for the
+registry's hostname: see `cluster-cli dns set`.")]
+pub(crate) struct CertSet {
+    /// ACME directory URL
+    #[arg(
+        long,
+        value_name = "URL",
+        requires = "agree_terms",
+        required_unless_present = "chain",
+        conflicts_with = "chain"
+    )]
+    acme: Option<String>,
+    /// Accept the ACME provider's terms of service
+    #[arg(long, requires = "acme")]
+    agree_terms: bool,
+    /// Contact email address for the ACME account
+    #[arg(long, value_name = "ADDRESS", requires = "acme")]
+    contact: Option<String>,
+    /// CA bundle (PEM) for the ACME server. Default: the nodes' system trust store
+    #[arg(long, value_name = "FILE", requires = "acme")]
+    ca_file: Option<PathBuf>,
+    /// Certificate chain (PEM), leaf certificate first. It is not renewed automatically
+    #[arg(long, value_name = "FILE", requires = "key")]
+    chain: Option<PathBuf>,
+    /// Private key (PEM) of the certificate
+    #[arg(long, value_name = "FILE", requires = "chain")]
+    key: Option<PathBuf>,
+    #[command(flatten)]
+    common: CommonArgs,
+}
 
 pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
     let read = |file: Option<PathBuf>| file.as_deref().map(read_pem).transpose().map(Option::unwrap_or_default);
@@ -37,12 +88,12 @@ pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
             (common, Some(CertChange::Upload { chain, key }))
         }
     };
-    let endpoints = Endpoints::new(common.endpoints.endpoints);
+    let endpoints = common.endpoints;
     let cert = match change {
-        None => endpoints.cert().await?,
+        None => fetch_cert(&endpoints).await?,
         Some(change) => {
             let is_order = !matches!(change, CertChange::Upload { .. });
-            let revision = endpoints.set_cert(change).await?;
+            let revision = set_cert(&endpoints, change).await?;
             if is_order {
                 eprintln!(
                     "ordering a certificate; the order continues after Ctrl-C (check with `cluster-cli cert show`)"
@@ -76,7 +127,7 @@ fn read_pem(file: &Path) -> Result<String, Failure> {
 /// Polls until the change made at `revision` has produced a certificate or failed.
 async fn wait_for_certificate(endpoints: Endpoints, revision: u64) -> Result<CertStatus, Failure> {
     loop {
-        match endpoints.cert().await {
+        match fetch_cert(&endpoints).await {
             Ok(cert) if cert.changed >= revision && !cert.failure.is_empty() => {
                 let hint = "the leader retries automatically; run `cluster-cli dns check` to verify the delegation";
                 return Err(Failure::failed(format!("no certificate was issued: {}", cert.failure), hint));
@@ -91,19 +142,60 @@ async fn wait_for_certificate(endpoints: Endpoints, revision: u64) -> Result<Cer
 fn print_status(cert: &CertStatus) {
     let time = |seconds: i64| units::timestamp(seconds.unsigned_abs() * 1000);
     if cert.not_after > 0 {
-        say!("certificate for {}, valid until {} UTC", cert.names.join(", "), time(cert.not_after));
+        outln!("certificate for {}, valid until {} UTC", cert.names.join(", "), time(cert.not_after));
     } else if cert.chain.is_empty() {
-        say!("the cluster has no certificate");
+        outln!("the cluster has no certificate");
     } else {
-        say!("this node lacks the key to decrypt the certificate; replace it with `cluster-cli cert set`");
+        outln!("this node lacks the key to decrypt the certificate; replace it with `cluster-cli cert set`");
     }
     match cert.renews_at {
-        _ if !cert.failure.is_empty() => say!("the last ACME order from {} failed: {}", cert.directory, cert.failure),
-        _ if cert.is_due => say!("ordering a new certificate from {}", cert.directory),
-        Some(at) => say!("automatic renewal through {} starts at {} UTC", cert.directory, time(at)),
-        None => say!("automatic renewal is off; use `cluster-cli cert set` to upload a certificate or configure ACME"),
+        _ if !cert.failure.is_empty() => outln!("the last ACME order from {} failed: {}", cert.directory, cert.failure),
+        _ if cert.is_due => outln!("ordering a new certificate from {}", cert.directory),
+        Some(at) => outln!("automatic renewal through {} starts at {} UTC", cert.directory, time(at)),
+        None => {
+            outln!("automatic renewal is off; use `cluster-cli cert set` to upload a certificate or configure ACME")
+        }
     }
     if !cert.is_shown {
-        say!("the queried node does not serve the cluster certificate; set http.cluster_certificate = true");
+        outln!("the queried node does not serve the cluster certificate; set http.cluster_certificate = true");
     }
+}
+
+/// See proto/certificate.proto for the meaning of each field.
+#[derive(Serialize)]
+pub(crate) struct CertStatus {
+    changed: u64,
+    chain: String,
+    names: Vec<String>,
+    not_after: i64,
+    renews_at: Option<i64>,
+    directory: String,
+    is_due: bool,
+    failure: String,
+    is_shown: bool,
+}
+
+pub(crate) enum CertChange {
+    Upload { chain: String, key: String },
+    Acme { directory: String, contact: String, ca_bundle: String },
+    Renew,
+}
+
+async fn fetch_cert(endpoints: &Endpoints) -> Result<CertStatus, Failure> {
+    let ShowCertResponse { changed, chain, names, not_after, renews_at, directory, is_due, failure, is_shown } =
+        endpoints.call(READ, &ShowCertRequest {}, Client::show_cert).await?;
+    Ok(CertStatus { changed, chain, names, not_after, renews_at, directory, is_due, failure, is_shown })
+}
+
+/// Uploads a certificate, configures ACME or requests a renewal. Returns the revision.
+async fn set_cert(endpoints: &Endpoints, change: CertChange) -> Result<u64, Failure> {
+    let source = match change {
+        CertChange::Upload { chain, key } => Some(Source::Given(GivenCert { chain, key })),
+        CertChange::Acme { directory, contact, ca_bundle } => {
+            Some(Source::Acme(AcmeAuthority { directory, contact, authorities: ca_bundle }))
+        }
+        CertChange::Renew => None,
+    };
+    let request = &SetCertRequest { source };
+    Ok(endpoints.call(WRITE, request, Client::set_cert).await?.revision)
 }

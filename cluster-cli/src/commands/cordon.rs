@@ -1,32 +1,44 @@
-//! `cordon` and `uncordon` control whether new clients are routed to a region. `pause` and `resume` control its
-//! background replication.
+//! `cordon` and `uncordon`: control whether new clients are routed to a region.
 
-use crate::args::Cordon;
+use clap::Args;
+use domain::RegionName;
+use proto::admin::CordonRequest;
+
+use crate::client::{Client, Endpoints, WRITE};
 use crate::failure::Failure;
-use crate::network::Endpoints;
-use crate::output::out::say;
-use crate::output::units;
+use crate::output::{outln, units};
+use crate::value_parsers::region_name;
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli cordon tokyo          before maintenance
+  cluster-cli uncordon tokyo        after maintenance
+
+A cordoned region returns 503 from /readyz, so load balancers and DNS send clients elsewhere. It also hands off Raft
+leadership. It still serves requests that reach it, replicates blobs and counts towards durability.")]
+pub(crate) struct Cordon {
+    /// Region name
+    #[arg(value_name = "REGION", value_parser = region_name)]
+    pub(crate) region: RegionName,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+}
 
 pub(crate) async fn set_cordoned(options: Cordon, cordoned: bool) -> Result<(), Failure> {
     let Cordon { region, endpoints } = options;
-    let revision = Endpoints::new(endpoints.endpoints).cordon(region.as_str(), cordoned).await?;
+    let revision = send_cordon(&endpoints, region.as_str(), cordoned).await?;
     let revision = units::thousands(revision);
     if cordoned {
-        say!("{region} is cordoned as of revision {revision}: it keeps serving, but no new clients are routed to it");
+        outln!("{region} is cordoned as of revision {revision}: it keeps serving, but no new clients are routed to it");
     } else {
-        say!("{region} is uncordoned as of revision {revision}");
+        outln!("{region} is uncordoned as of revision {revision}");
     }
     Ok(())
 }
 
-pub(crate) async fn set_paused(options: Cordon, paused: bool) -> Result<(), Failure> {
-    let Cordon { region, endpoints } = options;
-    let revision = Endpoints::new(endpoints.endpoints).pause(region.as_str(), paused).await?;
-    let revision = units::thousands(revision);
-    if paused {
-        say!("replication to {region} paused at revision {revision}; blobs that clients wait for are still fetched");
-    } else {
-        say!("replication to {region} resumed at revision {revision}");
-    }
-    Ok(())
+/// Cordons or uncordons a region and returns the revision.
+async fn send_cordon(endpoints: &Endpoints, region: &str, cordoned: bool) -> Result<u64, Failure> {
+    let request = CordonRequest { region: region.to_owned(), cordoned };
+    Ok(endpoints.call(WRITE, &request, Client::cordon).await?.revision)
 }

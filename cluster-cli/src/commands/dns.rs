@@ -1,20 +1,24 @@
 //! `dns`: configures and inspects the built-in GeoDNS server for the registry's domain name.
 
+pub(crate) mod args;
 mod check;
 mod client;
 mod export;
 mod push;
+mod rpc;
 
 use domain::text::escape;
 
-use crate::args::EndpointList;
-use crate::args::dns::{DnsCommand, DnsExplain, DnsMap, DnsRemoveKey, DnsSet, DnsShow, DnsTxt, DnsUnmap};
-use crate::commands::print_json;
+use self::args::{DnsCommand, DnsExplain, DnsMap, DnsRemoveKey, DnsSet, DnsTxt, DnsUnmap};
+use self::rpc::{
+    DnsRegionStatus, DnsStatus, RouteCandidate, RoutingExplanation, add_dns_key, dns_status, map_networks,
+    remove_dns_key, replace_txt_records, set_hostname,
+};
+use crate::client::Endpoints;
 use crate::failure::{Exit, Failure};
-use crate::network::{DnsRegionStatus, DnsStatus, Endpoints, RoutingExplanation};
-use crate::output::out::{say, say_part};
-use crate::output::table::{Cell, Style};
-use crate::output::{self, table, units};
+use crate::options::CommonArgs;
+use crate::output::table::{self, Cell, Style};
+use crate::output::{self, out, outln, print_json, units};
 
 /// TTL of the NS, glue and DS records in the parent zone.
 const DELEGATION_TTL_S: u32 = 3600;
@@ -49,41 +53,40 @@ async fn set(options: DnsSet) -> Result<(), Failure> {
         ));
     }
     let ttl_s = u32::try_from(ttl / 1000).unwrap_or(u32::MAX);
-    let endpoints = Endpoints::new(endpoints.endpoints);
-    let revision = endpoints.set_hostname(name.clone(), ttl_s, regions_per_answer, issuers).await?;
-    say!("DNS enabled for {name} at revision {}", units::thousands(revision));
-    let status = endpoints.dns_status(None).await?;
+    let revision = set_hostname(&endpoints, name.clone(), ttl_s, regions_per_answer, issuers).await?;
+    outln!("DNS enabled for {name} at revision {}", units::thousands(revision));
+    let status = dns_status(&endpoints, None).await?;
     if status.regions.iter().all(|region| region.servers.is_empty()) {
-        say!("no node has a DNS listener yet: set dns.listen and dns.addresses on the nodes and restart them");
+        outln!("no node has a DNS listener yet: set dns.listen and dns.addresses on the nodes and restart them");
     } else {
-        say!("run `cluster-cli dns delegation` to print the records for the parent zone");
+        outln!("run `cluster-cli dns delegation` to print the records for the parent zone");
     }
     Ok(())
 }
 
-async fn stop(options: EndpointList) -> Result<(), Failure> {
-    let revision = Endpoints::new(options.endpoints).set_hostname(String::new(), 0, 0, Vec::new()).await?;
-    say!("DNS disabled at revision {}", units::thousands(revision));
+async fn stop(endpoints: Endpoints) -> Result<(), Failure> {
+    let revision = set_hostname(&endpoints, String::new(), 0, 0, Vec::new()).await?;
+    outln!("DNS disabled at revision {}", units::thousands(revision));
     Ok(())
 }
 
-async fn show(options: DnsShow) -> Result<(), Failure> {
-    let status = Endpoints::new(options.endpoints.endpoints).dns_status(None).await?;
+async fn show(options: CommonArgs) -> Result<(), Failure> {
+    let status = dns_status(&options.endpoints, None).await?;
     if options.output.json {
         return print_json(&status);
     }
-    say_part!("{}", render_status(&status, output::should_use_colour()));
+    out!("{}", render_status(&status, output::should_use_colour()));
     Ok(())
 }
 
 async fn explain_routing(options: DnsExplain) -> Result<(), Failure> {
     let DnsExplain { client, endpoints, output } = options;
-    let status = Endpoints::new(endpoints.endpoints).dns_status(Some(client)).await?;
+    let status = dns_status(&endpoints, Some(client)).await?;
     let routing = status.why.clone().unwrap_or_default();
     if output.json {
         return print_json(&routing);
     }
-    say_part!("{}", render_routing(&client.to_string(), &status, &routing, output::should_use_colour()));
+    out!("{}", render_routing(&client.to_string(), &status, &routing, output::should_use_colour()));
     Ok(())
 }
 
@@ -91,8 +94,8 @@ async fn map(options: DnsMap) -> Result<(), Failure> {
     let DnsMap { region, networks, endpoints } = options;
     let count = units::count(networks.len() as u64, "network", "networks");
     let networks = networks.iter().map(ToString::to_string).collect();
-    let revision = Endpoints::new(endpoints.endpoints).map_networks(networks, region.to_string()).await?;
-    say!("{count} mapped to {region} at revision {}", units::thousands(revision));
+    let revision = map_networks(&endpoints, networks, region.to_string()).await?;
+    outln!("{count} mapped to {region} at revision {}", units::thousands(revision));
     Ok(())
 }
 
@@ -100,8 +103,8 @@ async fn unmap(options: DnsUnmap) -> Result<(), Failure> {
     let DnsUnmap { networks, endpoints } = options;
     let count = units::count(networks.len() as u64, "network", "networks");
     let networks = networks.iter().map(ToString::to_string).collect();
-    let revision = Endpoints::new(endpoints.endpoints).map_networks(networks, String::new()).await?;
-    say!(
+    let revision = map_networks(&endpoints, networks, String::new()).await?;
+    outln!(
         "{count} unmapped at revision {}; those clients are now routed to the nearest region",
         units::thousands(revision)
     );
@@ -112,28 +115,29 @@ async fn set_txt_records(options: DnsTxt) -> Result<(), Failure> {
     let DnsTxt { name, texts: txt_records, endpoints } = options;
     let count = units::count(txt_records.len() as u64, "TXT record", "TXT records");
     let relative = if name == "@" { String::new() } else { name.clone() };
-    let revision = Endpoints::new(endpoints.endpoints).set_txt_records(relative, txt_records).await?;
-    say!("{name} has {count} as of revision {}", units::thousands(revision));
+    let revision = replace_txt_records(&endpoints, relative, txt_records).await?;
+    outln!("{name} has {count} as of revision {}", units::thousands(revision));
     Ok(())
 }
 
-async fn delegation(options: DnsShow) -> Result<(), Failure> {
-    let status = Endpoints::new(options.endpoints.endpoints).dns_status(None).await?;
+async fn delegation(options: CommonArgs) -> Result<(), Failure> {
+    let status = dns_status(&options.endpoints, None).await?;
     let records = delegation_records(&status)?;
     print_records(&records, options.output.json)
 }
 
-async fn add_key(options: EndpointList) -> Result<(), Failure> {
-    let revision = Endpoints::new(options.endpoints).add_dns_key().await?;
-    say!("DNSSEC signing key added at revision {}", units::thousands(revision));
-    say!("wait an hour for cached responses to expire, then add the output of `cluster-cli dns ds` to the parent zone");
+async fn add_key(endpoints: Endpoints) -> Result<(), Failure> {
+    let revision = add_dns_key(&endpoints).await?;
+    outln!("DNSSEC signing key added at revision {}", units::thousands(revision));
+    outln!(
+        "wait an hour for cached responses to expire, then add the output of `cluster-cli dns ds` to the parent zone"
+    );
     Ok(())
 }
 
 async fn remove_key(options: DnsRemoveKey) -> Result<(), Failure> {
     let DnsRemoveKey { tag, ds_withdrawn, endpoints } = options;
-    let endpoints = Endpoints::new(endpoints.endpoints);
-    if endpoints.dns_status(None).await?.keys.iter().all(|key| key.tag != tag) {
+    if dns_status(&endpoints, None).await?.keys.iter().all(|key| key.tag != tag) {
         return Err(Failure::failed(
             format!("DNSSEC key {tag} not found"),
             "run `cluster-cli dns show` to list the keys",
@@ -147,12 +151,12 @@ async fn remove_key(options: DnsRemoveKey) -> Result<(), Failure> {
             hint,
         ));
     }
-    say!("DNSSEC key {tag} removed at revision {}", units::thousands(endpoints.remove_dns_key(tag).await?));
+    outln!("DNSSEC key {tag} removed at revision {}", units::thousands(remove_dns_key(&endpoints, tag).await?));
     Ok(())
 }
 
-async fn ds(options: DnsShow) -> Result<(), Failure> {
-    let status = Endpoints::new(options.endpoints.endpoints).dns_status(None).await?;
+async fn ds(options: CommonArgs) -> Result<(), Failure> {
+    let status = dns_status(&options.endpoints, None).await?;
     let name = zone_name(&status)?;
     let records: Vec<_> = status
         .keys
@@ -182,7 +186,7 @@ fn print_records(records: &[Record], as_json: bool) -> Result<(), Failure> {
         return print_json(&records);
     }
     for Record { name, ttl_s, kind, data } in records {
-        say!("{name}. {ttl_s} IN {kind} {data}");
+        outln!("{name}. {ttl_s} IN {kind} {data}");
     }
     Ok(())
 }
@@ -284,7 +288,7 @@ fn render_routing(client: &str, status: &DnsStatus, routing: &RoutingExplanation
     };
     let mut page = format!("{client} is routed to {}: {reason}\n", selected.join(", "));
     page += &format!("this applies to all clients in {network} that query the name server in {}\n", status.answered_by);
-    let row = |route: &crate::network::RouteCandidate| {
+    let row = |route: &RouteCandidate| {
         let region_status = status.regions.iter().find(|region| region.region == route.region);
         let state = match region_status {
             Some(region) if !region.is_answered => Cell::styled(region.obstacle.clone(), Style::Warn),
@@ -304,6 +308,7 @@ fn render_routing(client: &str, status: &DnsStatus, routing: &RoutingExplanation
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     pub(super) fn test_status() -> DnsStatus {

@@ -2,39 +2,97 @@
 
 use std::time::Duration;
 
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use domain::RepositoryName;
+use domain::event::Kind;
 use domain::text::escape;
+use proto::admin::events_request::Start;
+use proto::admin::{EventKinds, EventsRequest, EventsResponse, SetEventsRequest, SetEventsResponse, WebhookEgress};
+use serde::Serialize;
 use serde_json::Value;
 
-use crate::args::events::{EventRetention, Events};
-use crate::commands::print_json;
+use crate::client::{CallOptions, Client, Endpoints, WRITE};
 use crate::failure::{Exit, Failure};
-use crate::network::Endpoints;
-use crate::output::out::{note, say};
-use crate::output::units;
+use crate::options::Output;
+use crate::output::{errln, outln, print_json, units};
+use crate::value_parsers::{duration_ms, repository};
 
 /// How long `--follow` waits before retrying when the cluster is unavailable.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// Digests are truncated to this length: `sha256:` and 12 hex digits.
 const DIGEST_CHARS: usize = 19;
+/// How long a node holds a long-poll request while it waits for the next event.
+const LONG_POLL_MS: u32 = 3_000;
+const LONG_POLL: CallOptions = CallOptions { deadline: Duration::from_secs(10), is_write: false };
+
+pub(crate) fn kind() -> impl TypedValueParser<Value = Kind> {
+    PossibleValuesParser::new(Kind::ALL.iter().map(|kind| kind.name())).try_map(|name| name.parse::<Kind>())
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli events --follow                            stream new events
+  cluster-cli events --from 128400 --kind region-ready   show images replicated since revision 128400
+  cluster-cli events --keep 30d --keep-events 5000000    extend retention (default: 7 days, one million events)")]
+pub(crate) struct Events {
+    /// Start at this revision. Default: the oldest retained event, or the next new event with --follow
+    #[arg(long, value_name = "REVISION")]
+    from: Option<u64>,
+    /// Start after the event with this id
+    #[arg(long, value_name = "ID", conflicts_with = "from")]
+    after: Option<String>,
+    /// Keep running and print new events
+    #[arg(long, short)]
+    follow: bool,
+    /// Only show events of these kinds
+    #[arg(long = "kind", value_name = "KIND", value_delimiter = ',', value_parser = kind(), ignore_case = true)]
+    kinds: Vec<Kind>,
+    /// Only show events for repositories under this prefix
+    #[arg(long, value_parser = repository)]
+    prefix: Option<RepositoryName>,
+    #[command(flatten)]
+    keep: EventRetention,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args, Clone, Debug, Default, PartialEq)]
+#[group(multiple = true, conflicts_with_all = ["from", "after", "follow", "kinds", "prefix"])]
+pub(crate) struct EventRetention {
+    /// Set how long events are retained
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+    keep: Option<u64>,
+    /// Set how many events are retained
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    keep_events: Option<u64>,
+    /// Set the event kinds to record in addition to those that webhooks subscribe to. With no value, record only the
+    /// subscribed kinds
+    #[arg(long, value_name = "KIND", value_delimiter = ',', num_args = 0.., value_parser = kind(), ignore_case = true, hide_possible_values = true)]
+    record: Option<Vec<Kind>>,
+}
 
 pub(crate) async fn run(options: Events) -> Result<(), Failure> {
-    let endpoints = Endpoints::new(options.endpoints.endpoints.clone());
+    let endpoints = options.endpoints.clone();
     if options.keep == EventRetention::default() {
         return tokio::select! {
             result = print_events(endpoints.quiet(), &options) => result,
             _ = tokio::signal::ctrl_c(), if options.follow => Ok(()),
         };
     }
-    let rules = endpoints.set_event_retention(&options.keep).await?;
+    let rules = set_event_retention(&endpoints, &options.keep).await?;
     if options.output.json {
         return print_json(&rules);
     }
-    say!(
+    outln!(
         "event retention: at most {} events and {}",
         units::thousands(rules.events_max),
         units::duration_ms(rules.age_ms_max)
     );
-    say!(
+    outln!(
         "recorded event kinds: {}",
         if rules.recorded.is_empty() { "none".to_owned() } else { rules.recorded.join(", ") }
     );
@@ -44,23 +102,23 @@ pub(crate) async fn run(options: Events) -> Result<(), Failure> {
 async fn print_events(endpoints: Endpoints, options: &Events) -> Result<(), Failure> {
     let (mut after, mut needs_heading, mut was_stale) = (options.after.clone(), !options.output.json, false);
     loop {
-        let page = match endpoints.events(options, after.clone()).await {
+        let page = match fetch_events(&endpoints, options, after.clone()).await {
             Ok(page) => page,
             Err(failure) if options.follow && failure.exit == Exit::Unavailable => {
-                note!("{failure}");
+                errln!("{failure}");
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
             Err(failure) => return Err(failure),
         };
         if !std::mem::replace(&mut was_stale, page.stale) && page.stale {
-            note!("warning: the queried region has no quorum, so recent events may be missing");
+            errln!("warning: the queried region has no quorum, so recent events may be missing");
         }
         if std::mem::take(&mut needs_heading) {
-            say!("{}", format_columns(["EVENT", "TIME", "KIND", "ACTOR", "DETAILS"]));
+            outln!("{}", format_columns(["EVENT", "TIME", "KIND", "ACTOR", "DETAILS"]));
         }
         for event in &page.events {
-            if options.output.json { print_json(event)? } else { say!("{}", escape(&format_event(event))) }
+            if options.output.json { print_json(event)? } else { outln!("{}", escape(&format_event(event))) }
         }
         if !options.follow && !page.more {
             return Ok(());
@@ -90,4 +148,68 @@ fn format_event(event: &Value) -> String {
     let details: String = parts.into_iter().filter(|(_, value)| !value.is_empty()).flat_map(<[_; 2]>::from).collect();
     let (_, position) = text("id").split_once('/').unwrap_or_default();
     format_columns([position, &text("time").replace('T', " "), text("kind"), text("actor"), details.trim_start()])
+}
+
+pub(crate) struct EventPage {
+    events: Vec<Value>,
+    next: String,
+    more: bool,
+    stale: bool,
+}
+
+/// Event retention settings and the webhook egress allowlist.
+#[derive(Serialize)]
+pub(crate) struct EventSettings {
+    pub(crate) events_max: u64,
+    pub(crate) age_ms_max: u64,
+    pub(crate) recorded: Vec<String>,
+    pub(crate) networks: Vec<String>,
+    pub(crate) ports: Vec<u32>,
+    pub(crate) plain: bool,
+}
+
+pub(crate) fn kind_names(kinds: &[Kind]) -> Vec<String> {
+    kinds.iter().map(|kind| kind.name().to_owned()).collect()
+}
+
+/// Returns the events after the id `after`. If it is `None`, `options` selects the starting point.
+async fn fetch_events(endpoints: &Endpoints, options: &Events, after: Option<String>) -> Result<EventPage, Failure> {
+    let request = &EventsRequest {
+        // The first request must return a cursor immediately. Otherwise events could be missed if the node fails
+        // while waiting.
+        wait_ms: if options.follow && after.is_some() { LONG_POLL_MS } else { 0 },
+        start: after
+            .map(Start::After)
+            .or(options.from.map(Start::FromRevision))
+            .or(options.follow.then_some(Start::Now(true))),
+        kinds: kind_names(&options.kinds),
+        prefix: options.prefix.as_ref().map(ToString::to_string).unwrap_or_default(),
+    };
+    let EventsResponse { events, next, more, stale } = endpoints.call(LONG_POLL, request, Client::events).await?;
+    let events = events.iter().map(|text| serde_json::from_str(text)).collect::<Result<_, _>>();
+    let events =
+        events.map_err(|error| Failure::failed(format!("cannot parse an event from the node: {error}"), ""))?;
+    Ok(EventPage { events, next, more, stale })
+}
+
+/// Sets the retention limits and the event kinds to record.
+async fn set_event_retention(endpoints: &Endpoints, retention: &EventRetention) -> Result<EventSettings, Failure> {
+    let record = retention.record.as_deref().map(|kinds| EventKinds { names: kind_names(kinds) });
+    set_events(
+        endpoints,
+        &SetEventsRequest {
+            events_max: retention.keep_events,
+            age_ms_max: retention.keep,
+            record,
+            ..Default::default()
+        },
+    )
+    .await
+}
+
+pub(crate) async fn set_events(endpoints: &Endpoints, request: &SetEventsRequest) -> Result<EventSettings, Failure> {
+    let SetEventsResponse { events_max, age_ms_max, recorded, egress } =
+        endpoints.call(WRITE, request, Client::set_events).await?;
+    let WebhookEgress { networks, ports, plain } = egress.unwrap_or_default();
+    Ok(EventSettings { events_max, age_ms_max, recorded, networks, ports, plain })
 }

@@ -1,86 +1,92 @@
-//! `gc preview` shows what retention would delete. `gc report` lists what garbage collection has deleted.
+//! `gc`: runs retention and garbage collection, previews a run, and lists past deletions.
 
-use std::io::IsTerminal;
+pub(crate) mod retention;
 
-use crate::args::{GcPreview, GcReport, Retention};
-use crate::commands::print_json;
+use clap::{Args, Subcommand};
+use proto::admin::{RemovalsRequest, RemovalsResponse, Removed, RemovedKind};
+use serde::Serialize;
+
+use self::retention::{render_preview, scan_retention};
+use crate::client::{Client, Endpoints, READ};
 use crate::failure::Failure;
-use crate::network::{DeletionRecord, Endpoints, RetentionCandidates, RetentionPreview};
-use crate::output::out::{say, say_part};
-use crate::output::table::Cell;
-use crate::output::{self, table, units};
+use crate::options::Output;
+use crate::output::table::{self, Cell};
+use crate::output::{self, out, outln, print_json, units};
 
-/// Maximum number of tags, and of manifests, listed per repository in text output.
-const LISTED_MAX: usize = 20;
+#[derive(Debug, Subcommand)]
+pub(crate) enum GcCommand {
+    /// Show which tags and manifests the retention rules would delete now
+    Preview(GcPreview),
+    /// Show what retention and garbage collection deleted, newest first
+    Report(GcReport),
+}
 
-pub(crate) async fn preview(options: GcPreview) -> Result<(), Failure> {
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli gc preview                 preview all repositories
+  cluster-cli gc preview team --json
+
+Retention runs automatically at least every 10 minutes. Unreferenced blobs are deleted after their grace period.")]
+pub(crate) struct GcPreview {
+    /// Repository prefix (complete path components). Default: all repositories
+    #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
+    prefix: String,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli gc report team/api
+  cluster-cli gc report --limit 1000 --json
+
+The report covers the latest 1,000 deletion batches. You can restore a deleted tag with `cluster-cli tags rollback` as
+long as its manifest exists.")]
+pub(crate) struct GcReport {
+    /// Repository prefix (complete path components). Default: all repositories
+    #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
+    prefix: String,
+    /// Maximum number of entries to show
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(crate) async fn run(command: GcCommand) -> Result<(), Failure> {
+    match command {
+        GcCommand::Preview(options) => preview(options).await,
+        GcCommand::Report(options) => report(options).await,
+    }
+}
+
+async fn preview(options: GcPreview) -> Result<(), Failure> {
     let GcPreview { prefix, endpoints, output } = options;
-    let preview = scan_retention(&Endpoints::new(endpoints.endpoints), &prefix, None).await?;
+    let preview = scan_retention(&endpoints, &prefix, None).await?;
     if output.json {
         return print_json(&preview);
     }
-    say_part!("{}", render_preview(&preview));
+    out!("{}", render_preview(&preview));
     Ok(())
 }
 
-/// Scans repositories for expired tags and manifests. Shows progress if stderr is a terminal.
-pub(super) async fn scan_retention(
-    endpoints: &Endpoints,
-    prefix: &str,
-    retention: Option<Retention>,
-) -> Result<RetentionPreview, Failure> {
-    let show_progress = std::io::stderr().is_terminal();
-    let on_progress = |scanned| {
-        if show_progress {
-            eprint!("\rscanned {}", units::count(scanned, "repository", "repositories"));
-        }
-    };
-    let preview = endpoints.preview_retention(prefix, retention, on_progress).await;
-    if show_progress {
-        // Clear the progress line.
-        eprint!("\r\x1b[K");
-    }
-    preview
-}
-
-/// Lists what would be deleted, grouped by repository.
-pub(super) fn render_preview(preview: &RetentionPreview) -> String {
-    let sum = |count: fn(&RetentionCandidates) -> u64| preview.repositories.iter().map(count).sum::<u64>();
-    let tags = units::count(sum(|expiring| expiring.tags.len() as u64), "tag", "tags");
-    let manifests = units::count(sum(|expiring| expiring.manifests.len() as u64), "manifest", "manifests");
-    let scanned = units::count(preview.looked_at, "repository", "repositories");
-    let mut page = format!("{tags} and {manifests} would be deleted now ({scanned} scanned)\n");
-    for RetentionCandidates { repository, tags, manifests, untagged } in &preview.repositories {
-        page.push_str(&format!("\n{repository}\n"));
-        for (tag, digest, at_ms) in tags.iter().take(LISTED_MAX) {
-            page.push_str(&format!("  {tag}  {digest}  pushed {}\n", units::timestamp(*at_ms)));
-        }
-        for digest in manifests.iter().take(LISTED_MAX) {
-            page.push_str(&format!("  {digest}  untagged\n"));
-        }
-        let more = tags.len().saturating_sub(LISTED_MAX) + manifests.len().saturating_sub(LISTED_MAX);
-        if more > 0 {
-            page.push_str(&format!("  and {more} more; --json lists them\n"));
-        }
-        if *untagged > 0 {
-            let untagged = units::count(*untagged, "manifest", "manifests");
-            page.push_str(&format!("  {untagged} without a tag will be deleted after the retention period\n"));
-        }
-    }
-    page
-}
-
-pub(crate) async fn report(options: GcReport) -> Result<(), Failure> {
+async fn report(options: GcReport) -> Result<(), Failure> {
     let GcReport { prefix, limit, endpoints, output } = options;
-    let deletions = Endpoints::new(endpoints.endpoints).removals(&prefix, limit as usize).await?;
+    let deletions = fetch_deletions(&endpoints, &prefix, limit as usize).await?;
     if output.json {
         return deletions.iter().try_for_each(print_json);
     }
     if deletions.is_empty() {
-        say!("garbage collection has not deleted anything yet");
+        outln!("garbage collection has not deleted anything yet");
         return Ok(());
     }
-    say_part!("{}", deletions_table(&deletions, output::should_use_colour()));
+    out!("{}", deletions_table(&deletions, output::should_use_colour()));
     Ok(())
 }
 
@@ -99,32 +105,53 @@ fn deletions_table(deletions: &[DeletionRecord], colour: bool) -> String {
     table::render(&["REVISION", "TIME", "ITEM", "REASON", "DIGEST"], &rows, colour)
 }
 
+/// An item deleted by retention or garbage collection.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct DeletionRecord {
+    revision: u64,
+    at_ms: u64,
+    /// `tag`, `manifest`, `link` or `blob`.
+    kind: &'static str,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    repository: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    tag: String,
+    digest: String,
+    /// Size, if the item is a blob.
+    bytes: u64,
+}
+
+fn deletion_from_wire(removed: Removed) -> DeletionRecord {
+    let kind = match removed.kind() {
+        RemovedKind::Tag => "tag",
+        RemovedKind::Manifest => "manifest",
+        RemovedKind::Link => "link",
+        RemovedKind::Blob => "blob",
+        RemovedKind::Unspecified => "something newer",
+    };
+    let Removed { revision, at_ms, repository, tag, digest, kind: _, bytes } = removed;
+    DeletionRecord { revision, at_ms, kind, repository, tag, digest, bytes }
+}
+
+/// Returns up to `limit` deletions under a prefix, newest first.
+async fn fetch_deletions(endpoints: &Endpoints, prefix: &str, limit: usize) -> Result<Vec<DeletionRecord>, Failure> {
+    let mut request = RemovalsRequest { prefix: prefix.to_owned(), before: 0 };
+    let mut all = Vec::new();
+    loop {
+        let RemovalsResponse { removed, next } = endpoints.call(READ, &request, Client::removals).await?;
+        all.extend(removed.into_iter().map(deletion_from_wire));
+        if next == 0 || all.len() >= limit {
+            all.truncate(limit);
+            return Ok(all);
+        }
+        request.before = next;
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::*;
 
-    #[test]
-    fn preview_lists_expired_tags_and_manifests() {
-        let preview = RetentionPreview {
-            revision: 9,
-            looked_at: 3,
-            repositories: vec![RetentionCandidates {
-                repository: "team/api".to_owned(),
-                tags: vec![("v1".to_owned(), "sha256:ab".to_owned(), 1_763_757_296_000)],
-                manifests: vec!["sha256:cd".to_owned(); 21],
-                untagged: 1,
-            }],
-        };
-        let output = render_preview(&preview);
-        assert!(
-            output.starts_with("1 tag and 21 manifests would be deleted now (3 repositories scanned)\n"),
-            "{output}"
-        );
-        assert!(output.contains("  v1  sha256:ab  pushed 2025-11-21 20:34:56\n"), "{output}");
-        assert!(output.ends_with(
-            "  and 1 more; --json lists them\n  1 manifest without a tag will be deleted after the retention period\n"
-        ));
-    }
+    use super::*;
 
     #[test]
     fn report_lists_deletions_with_reasons() {

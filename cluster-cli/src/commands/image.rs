@@ -1,27 +1,81 @@
 //! `image status`: shows how much of an image has been replicated to each region.
 
-use crate::args::ImageStatus;
-use crate::commands::print_json;
-use crate::failure::Failure;
-use crate::network::{Endpoints, ImageReplication};
-use crate::output::out::say_part;
-use crate::output::table::{Cell, Style};
-use crate::output::{self, table, units};
+use clap::{Args, Subcommand};
+use domain::{Reference, RepositoryName};
+use proto::admin::{ImageInRegion as WireInRegion, ImageStatusRequest, ImageStatusResponse};
+use serde::Serialize;
 
-pub(crate) async fn status(options: ImageStatus) -> Result<(), Failure> {
+use crate::client::{Client, Endpoints, READ};
+use crate::failure::Failure;
+use crate::options::Output;
+use crate::output::table::{self, Cell, Style};
+use crate::output::{self, out, print_json, units};
+use crate::value_parsers::repository;
+
+/// An image reference: `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Image {
+    pub(crate) repository: RepositoryName,
+    /// Tag or digest.
+    pub(crate) reference: String,
+}
+
+impl std::fmt::Display for Image {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let separator = if self.reference.contains(':') { '@' } else { ':' };
+        write!(out, "{}{separator}{}", self.repository, self.reference)
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ImageCommand {
+    /// Show how much of an image each region stores
+    Status(ImageStatus),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli image status team/api:v1.4
+  cluster-cli image status team/api@sha256:… --json")]
+pub(crate) struct ImageStatus {
+    /// Image reference, by tag or digest
+    #[arg(value_name = "REPOSITORY:TAG", value_parser = image)]
+    image: Image,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// Parses `team/api:v1` or `team/api@sha256:…`.
+pub(crate) fn image(text: &str) -> Result<Image, String> {
+    let parts = text.split_once('@').or_else(|| text.rsplit_once(':'));
+    let (name, reference) = parts.ok_or_else(|| "expected REPOSITORY:TAG, such as team/api:v1.4".to_owned())?;
+    let reference = Reference::parse(reference).map_err(|error| error.to_string())?.to_string();
+    Ok(Image { repository: repository(name)?, reference })
+}
+
+pub(crate) async fn run(command: ImageCommand) -> Result<(), Failure> {
+    match command {
+        ImageCommand::Status(options) => status(options).await,
+    }
+}
+
+async fn status(options: ImageStatus) -> Result<(), Failure> {
     let ImageStatus { image, endpoints, output } = options;
-    let replication = Endpoints::new(endpoints.endpoints).image_replication(&image).await?;
+    let replication = image_replication(&endpoints, &image).await?;
     if output.json {
         return print_json(&replication);
     }
-    say_part!("{}", render_status(&image.to_string(), &replication, output::should_use_colour()));
+    out!("{}", render_status(&image.to_string(), &replication, output::should_use_colour()));
     Ok(())
 }
 
 fn render_status(name: &str, image: &ImageReplication, colour: bool) -> String {
     let blobs = units::count(image.blobs, "blob", "blobs");
     let mut page = format!("{name} · {:.19}… · {blobs} · {}\n\n", image.digest, units::bytes(image.bytes));
-    let row = |region: &crate::network::ImageInRegion| {
+    let row = |region: &ImageInRegion| {
         let status = match region.complete_ms {
             Some(_) => Cell::styled("complete".to_owned(), Style::Good),
             None if !region.keeps => "on demand".into(),
@@ -47,10 +101,52 @@ fn render_status(name: &str, image: &ImageReplication, colour: bool) -> String {
     page
 }
 
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct ImageReplication {
+    pub(crate) revision: u64,
+    pub(crate) digest: String,
+    /// Number of distinct blobs that the image references.
+    pub(crate) blobs: u64,
+    pub(crate) bytes: u64,
+    pub(crate) regions: Vec<ImageInRegion>,
+    /// Number of blobs with no replica in any region.
+    pub(crate) lost_blobs: u64,
+    /// Number of regions that the durability policy requires.
+    pub(crate) copies_needed: u32,
+}
+
+/// How much of an image one region stores.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct ImageInRegion {
+    pub(crate) region: String,
+    /// Whether the region is in the image's placement.
+    pub(crate) keeps: bool,
+    pub(crate) held_blobs: u64,
+    pub(crate) held_bytes: u64,
+    /// Time since the image became complete in this region. `None` while it is incomplete.
+    pub(crate) complete_ms: Option<u64>,
+}
+
+pub(crate) async fn image_replication(endpoints: &Endpoints, image: &Image) -> Result<ImageReplication, Failure> {
+    let Image { repository, reference } = image;
+    let request = ImageStatusRequest { repository: repository.to_string(), reference: reference.clone() };
+    let ImageStatusResponse { revision, digest, blobs, bytes, regions, lost_blobs, copies_needed } =
+        endpoints.call(READ, &request, Client::image_status).await?;
+    let region = |WireInRegion { region, keeps, held_blobs, held_bytes, complete_ms }| ImageInRegion {
+        region,
+        keeps,
+        held_blobs,
+        held_bytes,
+        complete_ms,
+    };
+    let regions = regions.into_iter().map(region).collect();
+    Ok(ImageReplication { revision, digest, blobs, bytes, regions, lost_blobs, copies_needed })
+}
+
 #[cfg(test)]
 mod tests {
+
     use super::*;
-    use crate::network::ImageInRegion;
 
     #[test]
     fn shows_replication_status_per_region() {

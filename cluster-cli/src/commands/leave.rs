@@ -1,37 +1,72 @@
 //! `leave`: decommissions a region. Blobs that exist only in that region are first replicated to others.
 
+mod rpc;
+
 use std::future::Future;
 use std::io::{BufRead, IsTerminal};
 use std::time::Duration;
 
-use crate::args::Leave;
-use crate::cluster::DecommissionReport;
-use crate::commands::print_json;
+use clap::Args;
+use domain::RegionName;
+
+use self::rpc::{DecommissionReport, cancel_leave, follow_leave, preview_leave, start_leave};
+use crate::client::Endpoints;
+use crate::commands::policy::rpc::{Policy, fetch_policies};
 use crate::failure::{Exit, Failure};
-use crate::network::Endpoints;
-use crate::output::out::{note, say, say_part};
-use crate::output::units;
+use crate::options::Output;
+use crate::output::{errln, out, outln, print_json, units};
+use crate::value_parsers::region_name;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli leave tokyo --dry-run     report blobs that are stored only in tokyo
+  cluster-cli leave tokyo               replicate those blobs, then remove the region
+  cluster-cli leave tokyo --cancel      cancel the decommission
+  cluster-cli leave tokyo --force       remove a destroyed region and lose blobs stored only there
+
+The region is removed once each of its blobs has a replica in another region. If no other region can take a blob, the
+region stays and the command reports the blob. After Ctrl-C, the decommission continues in the background.")]
+pub(crate) struct Leave {
+    /// Region to decommission
+    #[arg(value_name = "REGION", value_parser = region_name)]
+    region: RegionName,
+    /// Remove the region even if it holds the only replica of some blobs. Those blobs are lost
+    #[arg(long)]
+    force: bool,
+    /// Show what would happen without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Cancel a decommission in progress
+    #[arg(long, conflicts_with_all = ["force", "dry_run"])]
+    cancel: bool,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
 
 pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
     let Leave { region, force, dry_run, cancel, yes, endpoints, output } = options;
     let name = region.as_str();
-    let endpoints = Endpoints::new(endpoints.endpoints);
     if cancel {
-        let revision = endpoints.cancel_leave(name).await?;
-        say!("decommission of {name} cancelled at revision {}", units::thousands(revision));
+        let revision = cancel_leave(&endpoints, name).await?;
+        outln!("decommission of {name} cancelled at revision {}", units::thousands(revision));
         return Ok(());
     }
     let show_progress = !output.json && std::io::stderr().is_terminal();
     let print_progress = |replicas| eprint!("\r{}", scan_progress(name, replicas));
-    let impact = endpoints
-        .preview_leave(name, |replicas| {
-            if show_progress {
-                print_progress(replicas)
-            }
-        })
-        .await;
+    let impact = preview_leave(&endpoints, name, |replicas| {
+        if show_progress {
+            print_progress(replicas)
+        }
+    })
+    .await;
     if show_progress {
         // Clear the progress line.
         eprint!("\r\x1b[K");
@@ -39,16 +74,16 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
     let impact = impact?;
     for warning in placement_warnings(&endpoints, name).await? {
         if dry_run && !output.json {
-            say!("warning: {warning}");
+            outln!("warning: {warning}");
         } else {
-            note!("warning: {warning}");
+            errln!("warning: {warning}");
         }
     }
     if dry_run {
         if output.json {
             return print_json(&impact);
         }
-        say!("{}", describe_impact(name, &impact));
+        outln!("{}", describe_impact(name, &impact));
         return Ok(());
     }
     // In a script, `--force` implies `--yes`. On a terminal, the user must still confirm.
@@ -56,32 +91,35 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
     if !is_confirmed {
         confirm(name, &impact)?;
     }
-    let mut status = endpoints.leave(name, force).await?;
+    let mut status = start_leave(&endpoints, name, force).await?;
     let mut last_reported = None;
     while status.in_progress {
         if last_reported != Some(status.vote_needed) && !output.json {
-            say!(
+            outln!(
                 "{}; the decommission continues if you press Ctrl-C",
                 describe_stage(name, status.vote_needed, &impact)
             );
         }
         last_reported = Some(status.vote_needed);
-        let operation = endpoints.follow_leave(name, status.revision);
+        let operation = follow_leave(&endpoints, name, status.revision);
         let last = if show_progress { with_progress(&endpoints, name, operation).await? } else { operation.await? };
         (status.revision, status.in_progress, status.vote_needed) = (last.revision, last.in_progress, last.vote_needed);
     }
     if output.json {
         return print_json(&DecommissionReport { revision: status.revision, ..impact });
     }
-    say!("{name} removed from the cluster at revision {}; its node can be stopped", units::thousands(status.revision));
+    outln!(
+        "{name} removed from the cluster at revision {}; its node can be stopped",
+        units::thousands(status.revision)
+    );
     Ok(())
 }
 
 /// Returns a warning for each placement policy that includes the leaving region.
 async fn placement_warnings(endpoints: &Endpoints, leaving: &str) -> Result<Vec<String>, Failure> {
-    let (cluster, (policies, _)) = (endpoints.cluster().await?, endpoints.policies(None).await?);
+    let (cluster, (policies, _)) = (endpoints.cluster().await?, fetch_policies(endpoints, None).await?);
     let affected = policies.iter().filter(|policy| policy.placement.iter().any(|region| region == leaving));
-    let warning = |policy: &crate::network::Policy| {
+    let warning = |policy: &Policy| {
         let stays = |region: &&str| *region != leaving && cluster.region(region).is_some();
         let remaining: Vec<&str> = policy.placement.iter().map(String::as_str).filter(stays).collect();
         let replicas = match remaining[..] {
@@ -183,8 +221,8 @@ fn confirm(name: &str, impact: &DecommissionReport) -> Result<(), Failure> {
         let message = format!("permanently removing {name} requires confirmation, but stdin is not a terminal");
         return Err(Failure::new(Exit::Usage, message, "add --yes").with_details(vec![describe_impact(name, impact)]));
     }
-    say!("{}", describe_impact(name, impact));
-    say_part!("Permanently remove {name} from the cluster? Type the region name to confirm: ");
+    outln!("{}", describe_impact(name, impact));
+    out!("Permanently remove {name} from the cluster? Type the region name to confirm: ");
     let mut line = String::new();
     let read = std::io::stdin().lock().read_line(&mut line);
     if read.is_ok() && line.trim() == name {
@@ -195,6 +233,7 @@ fn confirm(name: &str, impact: &DecommissionReport) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     fn test_impact(last_copies: u64) -> DecommissionReport {

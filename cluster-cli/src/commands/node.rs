@@ -1,18 +1,50 @@
 //! `node reload`: makes a node reload its configuration file.
 
-use crate::args::NodeReload;
-use crate::commands::print_json;
-use crate::failure::Failure;
-use crate::network::{self, ReloadResult};
-use crate::output::out::say;
+use clap::{Args, Subcommand};
+use proto::admin::{ReloadRequest, ReloadResponse};
+use serde::Serialize;
 
-pub(crate) async fn reload(options: NodeReload) -> Result<(), Failure> {
+use crate::client::call_node;
+use crate::client::wire::optional_node_id;
+use crate::failure::Failure;
+use crate::options::Output;
+use crate::output::{outln, print_json};
+use crate::value_parsers::host_port;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// Reload a node's configuration without a restart
+    Reload(NodeReload),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Example:
+  cluster-cli node reload --node 10.1.0.4:7000
+
+Changes to the log level, access log, bandwidth and limits apply immediately. The output lists changed settings that
+need a restart. If the file is invalid, nothing changes. Sending SIGHUP to the node has the same effect.")]
+pub(crate) struct NodeReload {
+    /// Peer address of the node
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    node: String,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(crate) async fn run(command: NodeCommand) -> Result<(), Failure> {
+    match command {
+        NodeCommand::Reload(options) => reload(options).await,
+    }
+}
+
+async fn reload(options: NodeReload) -> Result<(), Failure> {
     let NodeReload { node, output } = options;
-    let result = network::reload(&node).await?;
+    let result = reload_config(&node).await?;
     if output.json {
         return print_json(&result);
     }
-    say!("{}", describe(&result));
+    outln!("{}", describe(&result));
     Ok(())
 }
 
@@ -29,8 +61,26 @@ fn describe(result: &ReloadResult) -> String {
     text
 }
 
+/// Result of a configuration reload. Settings are named `section.key`.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct ReloadResult {
+    /// `None` if the node has not joined a cluster.
+    node: Option<u64>,
+    file: String,
+    adopted: Vec<String>,
+    after_restart: Vec<String>,
+}
+
+/// Reloads a node's configuration file.
+async fn reload_config(endpoint: &str) -> Result<ReloadResult, Failure> {
+    let response = call_node(endpoint, |mut client| async move { client.reload(ReloadRequest {}).await }).await?;
+    let ReloadResponse { node, file, adopted, after_restart } = response.into_inner();
+    Ok(ReloadResult { node: optional_node_id(node), file, adopted, after_restart })
+}
+
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

@@ -1,103 +1,148 @@
-//! Credentials of operators and nodes: `operator`, `token`, `login`, `whoami`, `recover-admin` and `rotate-keys`.
+//! `operator` and `recover-admin`: manage the cluster's administrators.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::{Args, Subcommand};
 use credentials::Federation;
 use domain::token::OidcLoginToken;
 use domain::{KeyId, Role};
+use proto::admin::{AppointRequest, RemoveOperatorRequest};
 use serde::Serialize;
+use tls::token_id_from_secret;
 
-use crate::args::{
-    EndpointArgs, EndpointList, ListArgs, Login, LoginMethod, OperatorBind, OperatorInvite, OperatorRemove,
-    RecoverAdmin, TokenCreate, TokenRevoke,
-};
-use crate::commands::print_json;
+use crate::client::operators::{OidcBinding, OperatorKey, OperatorOverview, operator_overview};
+use crate::client::{Client, Endpoints, WRITE};
+use crate::commands::token::{TokenOutput, issue_token_with_address, new_secret, short_id};
 use crate::failure::{Exit, Failure, describe_io_error};
-use crate::keys::ConfigDirectory;
-use crate::network::{
-    Endpoints, LoginResult, OidcBinding, OperatorKey, OperatorOverview, PendingToken, log_in, log_in_with_oidc,
-    new_secret, renew_oidc_login,
-};
-use crate::output::out::{note, say, say_part};
-use crate::output::status::short_cluster_id;
-use crate::output::{self, table, units};
+use crate::options::{CommonArgs, Output};
+use crate::output::{self, errln, out, outln, print_json, table, units};
+use crate::value_parsers::{claim, duration_ms};
 
-/// JSON output for a new join or enrollment token.
-#[derive(Serialize)]
-struct TokenOutput {
-    token: String,
-    ttl_ms: u64,
+#[derive(Debug, Subcommand)]
+pub(crate) enum OperatorCommand {
+    /// Create an enrollment token for a new operator
+    #[command(visible_alias = "create")]
+    Invite(OperatorInvite),
+    /// Add an operator who logs in through an OIDC identity provider (SSO)
+    Appoint(OperatorBind),
+    /// List operators
+    List(CommonArgs),
+    /// Remove an operator and revoke all their keys
+    Remove(OperatorRemove),
 }
 
-pub(crate) async fn create_token(options: TokenCreate) -> Result<(), Failure> {
-    let TokenCreate { join: _, region, ttl, endpoints, output } = options;
-    let region = region.map(|region| region.to_string()).unwrap_or_default();
-    let endpoints = Endpoints::new(endpoints.endpoints);
-    let (token, member) = endpoints.create_token_with_address(None, &region, Duration::from_millis(ttl)).await?;
-    let token = token.reveal();
-    if output.json {
-        return print_json(&TokenOutput { token, ttl_ms: ttl });
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli operator invite ada --role operate
+  cluster-cli login 10.1.0.4:7000 lso1-…             ada logs in with the printed token
+
+Roles:
+  view     read-only access
+  operate  also manage policies, cordons, tags and anti-entropy runs
+  own      also manage regions, nodes and operators, and take backups")]
+pub(crate) struct OperatorInvite {
+    /// Operator name (letters, digits and . _ - @)
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Operator role: view, operate or own
+    #[arg(long, value_name = "ROLE", default_value = "view", value_parser = role)]
+    role: Role,
+    /// Time until the enrollment token expires
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration_ms)]
+    ttl: u64,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli operator appoint ada --role operate --issuer https://id.example.com --client-id longshore --claim email=ada@example.com
+  cluster-cli login 10.1.0.4:7000 lsp1-…             ada logs in with the printed token
+  cluster-cli login 10.1.0.4:7000                    later logins need no token
+
+Register cluster-cli with your OpenID Connect provider as a public client, and enable the device flow (RFC 8628).
+Choose claims that uniquely identify the operator. Each login is valid for 12 hours.")]
+pub(crate) struct OperatorBind {
+    /// Operator name (letters, digits and . _ - @)
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Operator role: view, operate or own
+    #[arg(long, value_name = "ROLE", default_value = "view", value_parser = role)]
+    role: Role,
+    /// Issuer URL of the OIDC provider
+    #[arg(long, value_name = "URL")]
+    issuer: String,
+    /// OIDC client id of cluster-cli. ID tokens must have this audience
+    #[arg(long, value_name = "ID")]
+    client_id: String,
+    /// Claim that the ID token must match exactly (repeatable)
+    #[arg(long = "claim", value_name = "NAME=VALUE", required = true, value_parser = claim)]
+    claims: Vec<(String, String)>,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct OperatorRemove {
+    /// Operator name
+    #[arg(value_name = "NAME")]
+    name: String,
+    #[command(flatten)]
+    endpoints: Endpoints,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  sudo cluster-cli recover-admin ada --socket /var/lib/longshore/admin.sock
+  cluster-cli login 10.1.0.4:7000 lso1-…             ada logs in from her own machine
+
+Run this command as root or as the user that runs the node. The audit log records it as an enrollment token created by
+`local`. Lost keys remain valid. If they could be exposed, revoke them first:
+
+  sudo cluster-cli operator remove NAME --endpoint unix:/var/lib/longshore/admin.sock")]
+pub(crate) struct RecoverAdmin {
+    /// Name of the new owner (letters, digits and . _ - @)
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Path to the node's admin socket: `peer.socket` if configured, otherwise `admin.sock` in the data directory
+    #[arg(long, value_name = "FILE")]
+    socket: PathBuf,
+    #[command(flatten)]
+    output: Output,
+}
+
+fn role(text: &str) -> Result<Role, String> {
+    Role::parse(text).ok_or_else(|| "expected view, operate or own".to_owned())
+}
+
+pub(crate) async fn run(command: OperatorCommand) -> Result<(), Failure> {
+    match command {
+        OperatorCommand::Invite(options) => invite_operator(options).await,
+        OperatorCommand::Appoint(options) => bind_oidc_operator(options).await,
+        OperatorCommand::List(options) => list_operators(options).await,
+        OperatorCommand::Remove(options) => remove_operator(options).await,
     }
-    say!("{token}");
-    let description =
-        if region.is_empty() { "join token for any region".to_owned() } else { format!("join token for {region}") };
-    note!("{description}: single use, expires in {}", units::duration_ms(ttl));
-    let region = if region.is_empty() { "REGION" } else { &region };
-    note!("next, on the new machine: cluster-cli join {member} --region {region} --token TOKEN");
-    note!("add --node HOST:PORT unless the new node listens on 127.0.0.1:7000");
-    Ok(())
 }
 
-pub(crate) async fn revoke_token(options: TokenRevoke) -> Result<(), Failure> {
-    let TokenRevoke { id, endpoints } = options;
-    let revision = Endpoints::new(endpoints.endpoints).revoke_token(&id).await?;
-    say!("token revoked at revision {}", units::thousands(revision));
-    Ok(())
-}
-
-pub(crate) async fn list_tokens(options: ListArgs) -> Result<(), Failure> {
-    let ListArgs { endpoints, output } = options;
-    let trust = Endpoints::new(endpoints.endpoints).operator_overview().await?;
-    if output.json {
-        return print_json(&trust.invitations);
-    }
-    say_part!("{}", tokens_table(&trust, output::should_use_colour()));
-    Ok(())
-}
-
-fn tokens_table(trust: &OperatorOverview, colour: bool) -> String {
-    if trust.invitations.is_empty() {
-        return "no active tokens\n".to_owned();
-    }
-    let row = |token: &PendingToken| {
-        let purpose = match (&token.role, &token.name) {
-            (Some(role), Some(name)) => format!("{name} ({role})"),
-            (None, Some(region)) => format!("a node in {region}"),
-            (_, None) => "any node".to_owned(),
-        };
-        vec![
-            short_id(&token.id).into(),
-            purpose.into(),
-            units::duration_ms(token.left_ms).into(),
-            token.by.clone().into(),
-        ]
-    };
-    let rows: Vec<_> = trust.invitations.iter().map(row).collect();
-    table::render(&["ID", "FOR", "EXPIRES IN", "CREATED BY"], &rows, colour)
-}
-
-pub(crate) async fn invite_operator(options: OperatorInvite) -> Result<(), Failure> {
+async fn invite_operator(options: OperatorInvite) -> Result<(), Failure> {
     let OperatorInvite { name, role, ttl, endpoints, output } = options;
-    let endpoints = Endpoints::new(endpoints.endpoints);
     let (token, member) =
-        endpoints.create_token_with_address(Some((&name, role)), "", Duration::from_millis(ttl)).await?;
+        issue_token_with_address(&endpoints, Some((&name, role)), "", Duration::from_millis(ttl)).await?;
     let token = token.reveal();
     if output.json {
         return print_json(&TokenOutput { token, ttl_ms: ttl });
     }
-    say!("{token}");
-    note!("enrollment token for {name}: single use, expires in {}", units::duration_ms(ttl));
-    note!("next, on their machine: cluster-cli login {member} TOKEN");
+    outln!("{token}");
+    errln!("enrollment token for {name}: single use, expires in {}", units::duration_ms(ttl));
+    errln!("next, on their machine: cluster-cli login {member} TOKEN");
     Ok(())
 }
 
@@ -112,7 +157,7 @@ pub(crate) async fn recover_admin(options: RecoverAdmin) -> Result<(), Failure> 
             "run this command on the host of a running node, as the node's user or as root",
         )
     })?;
-    let endpoints = EndpointList { endpoints: vec![format!("unix:{}", socket.display())] };
+    let endpoints = Endpoints::new(vec![format!("unix:{}", socket.display())]);
     invite_operator(OperatorInvite { name, role: Role::Own, ttl: TTL_MS, endpoints, output }).await
 }
 
@@ -122,7 +167,7 @@ struct OidcTokenOutput {
     token: String,
 }
 
-pub(crate) async fn bind_oidc_operator(options: OperatorBind) -> Result<(), Failure> {
+async fn bind_oidc_operator(options: OperatorBind) -> Result<(), Failure> {
     let OperatorBind { name, role, issuer, client_id: client, claims, endpoints, output } = options;
     let login = Federation { issuer, audience: client.clone(), claims: claims.into_iter().collect() };
     let secret = new_secret()?;
@@ -137,36 +182,30 @@ pub(crate) async fn bind_oidc_operator(options: OperatorBind) -> Result<(), Fail
             "the issuer must be a URL such as https://id.example.com/realms/staff",
         ));
     }
-    login_token.ca_key_id =
-        Endpoints::new(endpoints.endpoints).bind_oidc_operator(&login_token.name, role, &login, &secret).await?;
+    login_token.ca_key_id = send_binding(&endpoints, &login_token.name, role, &login, &secret).await?;
     let token = login_token.reveal();
     if output.json {
         return print_json(&OidcTokenOutput { token });
     }
-    say!("{token}");
-    note!(
+    outln!("{token}");
+    errln!(
         "reusable login token for {}; each login also requires authentication with {}",
         login_token.name,
         login.issuer
     );
-    note!("next, on their machine: cluster-cli login NODE TOKEN");
+    errln!("next, on their machine: cluster-cli login NODE TOKEN");
     Ok(())
 }
 
-pub(crate) async fn list_operators(options: ListArgs) -> Result<(), Failure> {
-    let ListArgs { endpoints, output } = options;
-    let trust = Endpoints::new(endpoints.endpoints).operator_overview().await?;
+async fn list_operators(options: CommonArgs) -> Result<(), Failure> {
+    let CommonArgs { endpoints, output } = options;
+    let trust = operator_overview(&endpoints).await?;
     if output.json {
         let oidc_bindings = trust.appointed.iter().map(OperatorOutput::Appointed);
         return print_json(&trust.operators.iter().map(OperatorOutput::Key).chain(oidc_bindings).collect::<Vec<_>>());
     }
-    say_part!("{}", operators_table(&trust, output::should_use_colour()));
+    out!("{}", operators_table(&trust, output::should_use_colour()));
     Ok(())
-}
-
-/// Abbreviates an id for display.
-fn short_id(id: &str) -> String {
-    id.chars().take(12).collect()
 }
 
 fn operators_table(trust: &OperatorOverview, colour: bool) -> String {
@@ -199,15 +238,14 @@ fn operators_table(trust: &OperatorOverview, colour: bool) -> String {
     text
 }
 
-pub(crate) async fn remove_operator(options: OperatorRemove) -> Result<(), Failure> {
+async fn remove_operator(options: OperatorRemove) -> Result<(), Failure> {
     let OperatorRemove { name, endpoints } = options;
-    let endpoints = Endpoints::new(endpoints.endpoints);
-    let revision = endpoints.remove_operator(&name).await?;
-    say!("operator {name} removed at revision {}", units::thousands(revision));
+    let revision = delete_operator(&endpoints, &name).await?;
+    outln!("operator {name} removed at revision {}", units::thousands(revision));
     let remaining =
-        endpoints.operator_overview().await.map(|trust| operators_added_by(&trust, &name)).unwrap_or_default();
+        operator_overview(&endpoints).await.map(|trust| operators_added_by(&trust, &name)).unwrap_or_default();
     if !remaining.is_empty() {
-        note!(
+        errln!(
             "operators added by {name} still have access: {}; to remove them: cluster-cli operator remove NAME",
             remaining.join(", ")
         );
@@ -234,67 +272,35 @@ fn operators_added_by(trust: &OperatorOverview, by: &str) -> Vec<String> {
     added
 }
 
-/// The JSON output of `whoami`.
-#[derive(Serialize)]
-struct WhoamiOutput {
-    name: String,
-    role: String,
-    key: String,
+/// Binds an OIDC identity to an operator. At login, the operator also needs `secret` to enroll their key. Returns
+/// the key id of the cluster CA.
+async fn send_binding(
+    endpoints: &Endpoints,
+    name: &str,
+    role: Role,
+    login: &Federation,
+    secret: &[u8; 32],
+) -> Result<KeyId, Failure> {
+    let token_id = token_id_from_secret(secret).as_bytes().to_vec().into();
+    let request =
+        AppointRequest { name: name.to_owned(), role: role.to_string(), kept: login.encode(), pass: token_id };
+    let ca_key = endpoints.call(WRITE, &request, Client::appoint).await?.authority;
+    let malformed = || Failure::failed("the node's response contains no valid CA key id", "");
+    KeyId::from_slice(&ca_key).ok_or_else(malformed)
 }
 
-pub(crate) async fn whoami(options: ListArgs) -> Result<(), Failure> {
-    let ListArgs { endpoints, output } = options;
-    let key = ConfigDirectory::find()?.load_or_create_key()?.id().to_string();
-    let trust = Endpoints::new(endpoints.endpoints).operator_overview().await?;
-    let operator = trust.operators.into_iter().find(|operator| operator.key == key);
-    let (name, role) = match operator {
-        Some(operator) => (operator.name, operator.role),
-        None if trust.has_certificates => ("local".to_owned(), "own".to_owned()),
-        None => ("anybody".to_owned(), "own".to_owned()),
-    };
-    if output.json {
-        return print_json(&WhoamiOutput { name, role, key });
-    }
-    say!("{name} (role: {role})");
-    Ok(())
-}
-
-pub(crate) async fn rotate_keys(options: EndpointArgs) -> Result<(), Failure> {
-    let EndpointArgs { endpoints } = options;
-    let revision = Endpoints::new(endpoints.endpoints).rotate_secrets().await?;
-    say!(
-        "key rotation requested at revision {}; the cluster's keys will be replaced within seconds",
-        units::thousands(revision)
-    );
-    note!("unused join tokens become invalid; registry clients get new tokens automatically");
-    note!("node keys are not rotated: if a node's `keys` file has leaked, replace that node (join --replace)");
-    Ok(())
-}
-
-pub(crate) async fn login(options: Login) -> Result<(), Failure> {
-    let Login { member, token, output } = options;
-    let home = ConfigDirectory::find()?;
-    let session = match token {
-        Some(LoginMethod::EnrollmentToken(token)) => log_in(&home, &member, &token).await?,
-        Some(LoginMethod::Oidc(login_token)) => log_in_with_oidc(&home, &member, &login_token).await?,
-        None => renew_oidc_login(&home, &member).await?,
-    };
-    if output.json {
-        return print_json(&session);
-    }
-    let LoginResult { name, role, cluster, left_ms } = session;
-    let remaining = left_ms
-        .map(|remaining| format!("; the session expires in {}", units::duration_ms(remaining)))
-        .unwrap_or_default();
-    say!("logged in as {name} to cluster {} (role: {role}){remaining}", short_cluster_id(&cluster));
-    say!("commands without --endpoint now use this cluster");
-    say!("next: cluster-cli status");
-    Ok(())
+/// Removes an operator and returns the revision.
+async fn delete_operator(endpoints: &Endpoints, name: &str) -> Result<u64, Failure> {
+    let request = RemoveOperatorRequest { name: name.to_owned() };
+    Ok(endpoints.call(WRITE, &request, Client::remove_operator).await?.revision)
 }
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
+    use crate::client::operators::PendingToken;
+    use crate::commands::token::tokens_table;
 
     #[test]
     fn renders_token_and_operator_tables() {

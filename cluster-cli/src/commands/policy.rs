@@ -1,21 +1,31 @@
 //! `policy`: sets, removes, shows and explains repository policies, such as durability, placement, quota and retention.
 
+pub(crate) mod args;
 mod overrides;
+mod placement;
+pub(crate) mod rpc;
 
-use std::io::IsTerminal;
-
-use crate::args::{PolicyExplain, PolicyRemove, PolicySet, PolicyShow, Quota, Retention, Sparse};
-use crate::commands::{gc, print_json};
+use self::args::{PolicyCommand, PolicyExplain, PolicyRemove, PolicySet, PolicyShow, Quota, Sparse};
+use self::placement::{PlacementQuery, render_scan, scan_blobs};
+use self::rpc::{Policy, PolicyChange, QuotaStatus, fetch_policies, remove_policy, set_policy};
+use crate::commands::gc::retention::{Retention, render_preview, scan_retention};
 use crate::failure::Failure;
-use crate::network::{Endpoints, PlacementQuery, PlacementReport, Policy, PolicyChange, QuotaStatus, RegionPlacement};
-use crate::output::out::{say, say_part};
-use crate::output::table::Cell;
-use crate::output::{self, table, units};
+use crate::output::table::{self, Cell};
+use crate::output::{self, out, outln, print_json, units};
+
+pub(crate) async fn run(command: PolicyCommand) -> Result<(), Failure> {
+    match command {
+        PolicyCommand::Set(options) => set(*options).await,
+        PolicyCommand::Remove(options) => remove(options).await,
+        PolicyCommand::Show(options) => show(options).await,
+        PolicyCommand::Explain(options) => explain(options).await,
+    }
+}
 
 /// The command-line name for an empty placement, which means all regions.
 const EVERYWHERE: &str = "everywhere";
 
-pub(crate) async fn set(options: PolicySet) -> Result<(), Failure> {
+async fn set(options: PolicySet) -> Result<(), Failure> {
     #[rustfmt::skip]
     let PolicySet {
         prefix, durability, sparse, immutable_tags, gc_grace, placement, quota, retention, recursive, dry_run, endpoints,
@@ -32,16 +42,17 @@ pub(crate) async fn set(options: PolicySet) -> Result<(), Failure> {
         retention,
     };
     let summary = describe_change(&change);
-    let endpoints = Endpoints::new(endpoints.endpoints);
     if dry_run {
         overrides::report(&endpoints, &prefix, &change, recursive).await?;
     }
     if let Some(retention) = change.retention.clone().filter(|_| dry_run) {
         let pulled = retention.pulled_ms.map(units::duration_ms);
-        say!("{} with {summary}", describe_prefix(&prefix));
-        say_part!("{}", gc::render_preview(&gc::scan_retention(&endpoints, &prefix, Some(retention)).await?));
+        outln!("{} with {summary}", describe_prefix(&prefix));
+        out!("{}", render_preview(&scan_retention(&endpoints, &prefix, Some(retention)).await?));
         if let Some(pulled) = pulled {
-            say!("pull tracking starts when this rule is set; no tag is deleted for inactivity in the first {pulled}");
+            outln!(
+                "pull tracking starts when this rule is set; no tag is deleted for inactivity in the first {pulled}"
+            );
         }
     }
     if dry_run && change.retention.is_some() && change.placement.is_none() && change.durability.is_none() {
@@ -52,17 +63,17 @@ pub(crate) async fn set(options: PolicySet) -> Result<(), Failure> {
         let request =
             PlacementQuery { prefix: prefix.clone(), recursive: true, placement: change.placement, durability };
         let scan = scan_blobs(&endpoints, &request).await?;
-        say_part!(
+        out!(
             "{}",
             render_scan(&format!("{} with {summary}", describe_prefix(&prefix)), &scan, output::should_use_colour())
         );
         return Ok(());
     }
     let changes_placement = change.placement.is_some();
-    let revision = endpoints.set_policy(&prefix, change.clone()).await?;
-    say!("{}: {summary}, as of revision {}", describe_prefix(&prefix), units::thousands(revision));
+    let revision = set_policy(&endpoints, &prefix, change.clone()).await?;
+    outln!("{}: {summary}, as of revision {}", describe_prefix(&prefix), units::thousands(revision));
     if changes_placement {
-        say!("existing blobs are moved in the background; run `cluster-cli status` to see the backlog");
+        outln!("existing blobs are moved in the background; run `cluster-cli status` to see the backlog");
     }
     if recursive {
         overrides::apply(&endpoints, &prefix, &change).await
@@ -71,33 +82,16 @@ pub(crate) async fn set(options: PolicySet) -> Result<(), Failure> {
     }
 }
 
-pub(crate) async fn remove(options: PolicyRemove) -> Result<(), Failure> {
+async fn remove(options: PolicyRemove) -> Result<(), Failure> {
     let PolicyRemove { prefix, endpoints } = options;
-    let revision = Endpoints::new(endpoints.endpoints).remove_policy(&prefix).await?;
-    say!("{}: policy removed as of revision {}", describe_prefix(&prefix), units::thousands(revision));
+    let revision = remove_policy(&endpoints, &prefix).await?;
+    outln!("{}: policy removed as of revision {}", describe_prefix(&prefix), units::thousands(revision));
     Ok(())
 }
 
-/// Counts the affected blobs per region. Shows progress if stderr is a terminal.
-async fn scan_blobs(endpoints: &Endpoints, request: &PlacementQuery) -> Result<PlacementReport, Failure> {
-    let show_progress = std::io::stderr().is_terminal();
-    let on_progress = |blobs| {
-        if show_progress {
-            eprint!("\rscanned {}", units::count(blobs, "blob", "blobs"));
-        }
-    };
-    let scan = endpoints.placement_report(request, on_progress).await;
-    if show_progress {
-        // Clear the progress line.
-        eprint!("\r\x1b[K");
-    }
-    scan
-}
-
-pub(crate) async fn explain(options: PolicyExplain) -> Result<(), Failure> {
+async fn explain(options: PolicyExplain) -> Result<(), Failure> {
     let PolicyExplain { repository, endpoints, output } = options;
-    let endpoints = Endpoints::new(endpoints.endpoints);
-    let (policies, _) = endpoints.policies(Some(&repository)).await?;
+    let (policies, _) = fetch_policies(&endpoints, Some(&repository)).await?;
     let request = PlacementQuery { prefix: repository.to_string(), ..PlacementQuery::default() };
     let scan = scan_blobs(&endpoints, &request).await?;
     if output.json {
@@ -109,38 +103,8 @@ pub(crate) async fn explain(options: PolicyExplain) -> Result<(), Failure> {
         let policy_scope = describe_prefix(&policy.prefix);
         format!("{repository} is stored in {regions}; durability {} (policy for {policy_scope})", policy.durability)
     });
-    say_part!("{}", render_scan(&title.unwrap_or_else(|| repository.to_string()), &scan, output::should_use_colour()));
+    out!("{}", render_scan(&title.unwrap_or_else(|| repository.to_string()), &scan, output::should_use_colour()));
     Ok(())
-}
-
-/// Shows how many blobs each region stores, has to fetch and has to drop.
-fn render_scan(title: &str, scan: &PlacementReport, colour: bool) -> String {
-    let all = format!("{} · {}", units::count(scan.blobs, "blob", "blobs"), units::bytes(scan.bytes));
-    let amount = |blobs: u64, bytes: u64| match blobs {
-        0 => units::DASH.to_owned(),
-        blobs => format!("{} · {}", units::thousands(blobs), units::bytes(bytes)),
-    };
-    let row = |region: &RegionPlacement| {
-        vec![
-            region.region.clone().into(),
-            if region.keeps { "replicated" } else { "on demand" }.into(),
-            Cell::number(amount(region.held_blobs, region.held_bytes)),
-            Cell::number(amount(region.copy_blobs, region.copy_bytes)),
-            Cell::number(amount(region.drop_blobs, region.drop_bytes)),
-        ]
-    };
-    let rows: Vec<_> = scan.regions.iter().map(row).collect();
-    let heading = ["REGION", "MODE", "STORED", "TO FETCH", "TO DROP"];
-    let mut page = format!("{title}\n{all}\n\n{}", table::render(&heading, &rows, colour));
-    if scan.below_blobs > 0 {
-        let blobs = units::count(scan.below_blobs, "blob", "blobs");
-        let bytes = units::bytes(scan.below_bytes);
-        page.push_str(&format!("  {blobs} ({bytes}) would be under-replicated until replication catches up\n"));
-        for image in &scan.below {
-            page.push_str(&format!("    {image}\n"));
-        }
-    }
-    page
 }
 
 fn describe_change(change: &PolicyChange) -> String {
@@ -222,17 +186,17 @@ fn retentions_table(policies: &[Policy], colour: bool) -> String {
     if rows.is_empty() { String::new() } else { format!("\n{}", table::render(&["RETENTION", ""], &rows, colour)) }
 }
 
-pub(crate) async fn show(options: PolicyShow) -> Result<(), Failure> {
+async fn show(options: PolicyShow) -> Result<(), Failure> {
     let PolicyShow { repository, endpoints, output } = options;
-    let (policies, moving_prefix) = Endpoints::new(endpoints.endpoints).policies(repository.as_ref()).await?;
+    let (policies, moving_prefix) = fetch_policies(&endpoints, repository.as_ref()).await?;
     if output.json {
         return policies.iter().try_for_each(print_json);
     }
     let colour = output::should_use_colour();
-    say_part!("{}", policies_table(&policies, colour));
-    say_part!("{}{}", quotas_table(&policies, colour), retentions_table(&policies, colour));
+    out!("{}", policies_table(&policies, colour));
+    out!("{}{}", quotas_table(&policies, colour), retentions_table(&policies, colour));
     if let Some(prefix) = moving_prefix {
-        say!("  a placement change for {} is in progress", describe_prefix(&prefix));
+        outln!("  a placement change for {} is in progress", describe_prefix(&prefix));
     }
     Ok(())
 }
@@ -263,8 +227,9 @@ fn policies_table(policies: &[Policy], colour: bool) -> String {
 
 #[cfg(test)]
 mod tests {
+
+    use super::rpc::Usage;
     use super::*;
-    use crate::network::Usage;
 
     #[test]
     fn summary_lists_every_changed_setting() {

@@ -3,19 +3,33 @@
 
 use std::time::Duration;
 
+use clap::Args;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use crate::args::Recover;
+use crate::client::connect::LOGIN_HINT;
+use crate::client::{Endpoints, node_status};
 use crate::cluster::Node;
-use crate::commands::print_json;
 use crate::failure::{Exit, Failure};
-use crate::network;
-use crate::output::out::say_part;
+use crate::options::Output;
 use crate::output::table::{self, Cell};
-use crate::output::{self, units};
+use crate::output::{self, out, print_json, units};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Example:
+  cluster-cli recover --endpoint 10.1.0.4:7000,10.2.0.4:7000
+
+List every surviving region in --endpoint. This command changes nothing. It finds the most up-to-date region and prints
+the commands to run on each machine. If a majority of the regions is reachable, no recovery is needed (exit code 4).")]
+pub(crate) struct Recover {
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
 
 /// The surviving nodes, sorted with the most recent log first.
 #[derive(Debug, Serialize)]
@@ -27,13 +41,12 @@ struct SurvivorReport {
 
 pub(crate) async fn recover(options: Recover) -> Result<(), Failure> {
     let Recover { endpoints, output } = options;
-    let responses =
-        join_all(endpoints.endpoints.iter().map(|endpoint| network::node_status(endpoint, STATUS_TIMEOUT))).await;
+    let responses = join_all(endpoints.list.iter().map(|endpoint| node_status(endpoint, STATUS_TIMEOUT))).await;
     let mut report = SurvivorReport { survivors: Vec::new(), silent: Vec::new() };
     for response in responses {
         match response {
             // Do not skip a node that requires login: it may be healthy and have the most recent log.
-            Err(failure) if failure.hint == network::LOGIN_HINT => return Err(failure),
+            Err(failure) if failure.hint == LOGIN_HINT => return Err(failure),
             Ok(node)
                 if report.survivors.iter().any(|seen| (&seen.cluster, seen.node) == (&node.cluster, node.node)) => {}
             Ok(node) if node.node > 0 => report.survivors.push(node),
@@ -46,7 +59,7 @@ pub(crate) async fn recover(options: Recover) -> Result<(), Failure> {
     if output.json {
         return print_json(&report);
     }
-    say_part!("{}", render_plan(&report, output::should_use_colour()));
+    out!("{}", render_plan(&report, output::should_use_colour()));
     Ok(())
 }
 
@@ -110,8 +123,9 @@ fn rejoin_commands(survivor: &Node) -> String {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
-    use crate::output::status::tests::node;
+    use crate::cluster::tests::node;
 
     #[test]
     fn recommends_survivor_only_without_quorum() {

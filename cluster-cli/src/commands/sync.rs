@@ -3,20 +3,47 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use clap::Args;
+use proto::admin::{ComparisonRequest, ComparisonResponse, RegionCompared, SyncRequest, SyncResponse};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::args::SyncNode;
-use crate::commands::print_json;
+use crate::client::call_node;
+use crate::client::wire::scrub_from_wire;
+use crate::cluster::ScrubProgress;
 use crate::failure::Failure;
-use crate::network::{self, RegionComparison, SyncAck, SyncReport};
-use crate::output::out::{say, say_part};
-use crate::output::table::{Cell, Style};
-use crate::output::{self, table, units};
+use crate::options::Output;
+use crate::output::table::{self, Cell, Style};
+use crate::output::{self, out, outln, print_json, units};
+use crate::value_parsers::host_port;
 
 /// The polling interval starts here and grows with the elapsed time.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli sync --node 10.2.0.4:7000                    find blobs that are missing from the node's disk
+  cluster-cli sync --node 10.2.0.4:7000 --confirm-loss     mark them as lost and re-replicate them
+  cluster-cli sync --node 10.2.0.4:7000 --read-again       also scrub all blobs, for example after a file system repair
+
+Each node runs these checks periodically and repairs missing or corrupt blobs. If more than 10 blobs and more than 1% of
+its blobs are affected within an hour, the disk is probably failing or not mounted. The node then stops marking blobs as
+lost and waits for --confirm-loss. Check the disk before you confirm. A confirmation is valid for one hour.")]
+pub(crate) struct SyncNode {
+    /// Peer address of the node
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    node: String,
+    /// Mark all of the node's missing and corrupt blobs as lost, and re-replicate them
+    #[arg(long)]
+    confirm_loss: bool,
+    /// Start a background scrub, which reads and verifies every blob on the node
+    #[arg(long)]
+    read_again: bool,
+    #[command(flatten)]
+    output: Output,
+}
 
 /// The JSON output of `sync`.
 #[derive(Serialize)]
@@ -29,17 +56,17 @@ struct SyncOutput {
 
 pub(crate) async fn sync(options: SyncNode) -> Result<(), Failure> {
     let SyncNode { node, confirm_loss, read_again, output } = options;
-    let started = network::sync(&node, confirm_loss, read_again).await?;
+    let started = start_sync(&node, confirm_loss, read_again).await?;
     if !output.json {
-        say!("{}", describe_start(&started));
+        outln!("{}", describe_start(&started));
     }
     let comparison = wait_for_comparison(&node, started.number).await?;
     if output.json {
         return print_json(&SyncOutput { begun: started, comparison });
     }
-    say_part!("{}", render_comparison(&comparison, output::should_use_colour()));
+    out!("{}", render_comparison(&comparison, output::should_use_colour()));
     if read_again {
-        say!("  scrub of all replicas started; run `cluster-cli status --verbose` to see its progress");
+        outln!("  scrub of all replicas started; run `cluster-cli status --verbose` to see its progress");
     }
     Ok(())
 }
@@ -49,7 +76,7 @@ async fn wait_for_comparison(node: &str, number: u64) -> Result<SyncReport, Fail
     let started = Instant::now();
     let show_progress = std::io::stderr().is_terminal();
     loop {
-        let comparison = network::last_sync_report(node).await?;
+        let comparison = last_sync_report(node).await?;
         if comparison.number > number {
             if show_progress {
                 eprint!("\r\x1b[K");
@@ -131,8 +158,87 @@ fn peer_row(peer: &RegionComparison) -> Vec<Cell> {
     ]
 }
 
+/// A node's acknowledgement that it has started an anti-entropy run.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct SyncAck {
+    node: u64,
+    region: String,
+    /// Whether the node was waiting for `--confirm-loss`.
+    was_asked: bool,
+    /// Whether this request confirmed the loss.
+    confirmed: bool,
+    /// Number of runs completed before this one.
+    #[serde(skip)]
+    number: u64,
+}
+
+/// Result of an anti-entropy run. `held` and `missing` count blobs.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct SyncReport {
+    #[serde(skip)]
+    number: u64,
+    held: u64,
+    missing: u64,
+    took_ms: u64,
+    confirm_loss: bool,
+    regions: Vec<RegionComparison>,
+    scrub: ScrubProgress,
+}
+
+/// Result of comparing the node's blob store with another region's.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct RegionComparison {
+    region: String,
+    /// The error, if the comparison failed.
+    failed: Option<String>,
+    only_here: u64,
+    only_there: u64,
+    missing: u64,
+    coming: u64,
+    elsewhere: u64,
+    missing_there: u64,
+    bytes: u64,
+    round_trips: u64,
+    took_ms: u64,
+    age_ms: u64,
+}
+
+/// Starts an anti-entropy run on a node. With `confirmed`, the node marks all its missing and corrupt blobs as lost.
+async fn start_sync(endpoint: &str, confirmed: bool, read_again: bool) -> Result<SyncAck, Failure> {
+    let request = SyncRequest { confirm_loss: confirmed, read_again };
+    let response = call_node(endpoint, |mut client| async move { client.sync(request).await }).await?;
+    let SyncResponse { node, region, was_asked, number } = response.into_inner();
+    Ok(SyncAck { node, region, was_asked, confirmed, number })
+}
+
+/// Returns the result of a node's latest anti-entropy run.
+async fn last_sync_report(endpoint: &str) -> Result<SyncReport, Failure> {
+    let response =
+        call_node(endpoint, |mut client| async move { client.comparison(ComparisonRequest {}).await }).await?;
+    let ComparisonResponse { number, held, missing, took_ms, regions, scrub, confirm_loss } = response.into_inner();
+    let regions = regions.into_iter().map(comparison_from_wire).collect();
+    let scrub = scrub_from_wire(scrub.unwrap_or_default());
+    Ok(SyncReport { number, held, missing, took_ms, confirm_loss, regions, scrub })
+}
+
+fn comparison_from_wire(region: RegionCompared) -> RegionComparison {
+    #[rustfmt::skip]
+    let RegionCompared {
+        region, failed, only_here, only_there, missing, coming, elsewhere, missing_there, bytes, round_trips, took_ms,
+        age_ms,
+    } = region;
+    let failed = (!failed.is_empty()).then_some(failed);
+    #[rustfmt::skip]
+    let comparison = RegionComparison {
+        region, failed, only_here, only_there, missing, coming, elsewhere, missing_there, bytes, round_trips, took_ms,
+        age_ms,
+    };
+    comparison
+}
+
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

@@ -1,30 +1,93 @@
 //! `tags history` lists the digests that a tag has pointed to. `tags rollback` restores one of them.
 
-use crate::args::{TagsHistory, TagsRollback};
-use crate::commands::print_json;
-use crate::failure::Failure;
-use crate::network::{Endpoints, RollbackResult, TagMove};
-use crate::output::out::{say, say_part};
-use crate::output::table::{Cell, Style};
-use crate::output::{self, table, units};
+use clap::{Args, Subcommand};
+use domain::{RepositoryName, Tag};
+use proto::admin::{RollbackTagRequest, RollbackTagResponse, TagHistoryRequest, TagMove as WireMove};
+use serde::Serialize;
 
-pub(crate) async fn history(options: TagsHistory) -> Result<(), Failure> {
+use crate::client::{Client, Endpoints, READ, WRITE};
+use crate::failure::Failure;
+use crate::options::Output;
+use crate::output::table::{self, Cell, Style};
+use crate::output::{self, out, outln, print_json, units};
+use crate::value_parsers::{repository, tag};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TagsCommand {
+    /// Show the manifests that a tag has pointed to, newest first
+    History(TagsHistory),
+    /// Point a tag back to an earlier manifest
+    Rollback(TagsRollback),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli tags history team/api latest
+  cluster-cli tags history team/api latest --limit 1 --json")]
+pub(crate) struct TagsHistory {
+    /// Repository name
+    #[arg(value_name = "REPOSITORY", value_parser = repository)]
+    repository: RepositoryName,
+    /// Tag name. Deleted tags also have a history
+    #[arg(value_name = "TAG", value_parser = tag)]
+    tag: Tag,
+    /// Maximum number of entries to show
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    limit: u32,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli tags rollback team/api latest                 restore the previous manifest; run again to undo
+  cluster-cli tags rollback team/api latest --to 128417     restore the tag as of revision 128417
+
+A rollback is an ordinary tag update. It fails if the tag is immutable or is updated concurrently.")]
+pub(crate) struct TagsRollback {
+    /// Repository name
+    #[arg(value_name = "REPOSITORY", value_parser = repository)]
+    repository: RepositoryName,
+    /// Tag to roll back
+    #[arg(value_name = "TAG", value_parser = tag)]
+    tag: Tag,
+    /// Restore the tag as of this revision. Default: restore its previous manifest
+    #[arg(long, value_name = "REVISION")]
+    to: Option<u64>,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(crate) async fn run(command: TagsCommand) -> Result<(), Failure> {
+    match command {
+        TagsCommand::History(options) => history(options).await,
+        TagsCommand::Rollback(options) => rollback(options).await,
+    }
+}
+
+async fn history(options: TagsHistory) -> Result<(), Failure> {
     let TagsHistory { repository, tag, limit, endpoints, output } = options;
-    let moves = Endpoints::new(endpoints.endpoints).tag_history(&repository, &tag, limit).await?;
+    let moves = tag_history(&endpoints, &repository, &tag, limit).await?;
     if output.json {
         return moves.iter().try_for_each(print_json);
     }
-    say_part!("{}", history_table(&moves, output::should_use_colour()));
+    out!("{}", history_table(&moves, output::should_use_colour()));
     Ok(())
 }
 
-pub(crate) async fn rollback(options: TagsRollback) -> Result<(), Failure> {
+async fn rollback(options: TagsRollback) -> Result<(), Failure> {
     let TagsRollback { repository, tag, to, endpoints, output } = options;
-    let result = Endpoints::new(endpoints.endpoints).tag_rollback(&repository, &tag, to).await?;
+    let result = tag_rollback(&endpoints, &repository, &tag, to).await?;
     if output.json {
         return print_json(&result);
     }
-    say!("{repository}:{tag}: {}", describe_rollback(&result));
+    outln!("{repository}:{tag}: {}", describe_rollback(&result));
     Ok(())
 }
 
@@ -52,8 +115,61 @@ fn history_table(moves: &[TagMove], colour: bool) -> String {
     table::render(&["REVISION", "TIME", "ACTOR", "REGION", "DIGEST"], &rows, colour)
 }
 
+/// One entry in a tag's history.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct TagMove {
+    revision: u64,
+    /// `None` if this entry records the tag's deletion.
+    digest: Option<String>,
+    /// Whether the manifest still exists.
+    stored: bool,
+    at_ms: u64,
+    actor: String,
+    region: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct RollbackResult {
+    revision: u64,
+    /// The digest before the rollback. `None` if the tag had been deleted.
+    from: Option<String>,
+    to: String,
+}
+
+/// Returns up to `limit` history entries, newest first.
+async fn tag_history(
+    endpoints: &Endpoints,
+    repository: &RepositoryName,
+    tag: &Tag,
+    limit: u32,
+) -> Result<Vec<TagMove>, Failure> {
+    let request = TagHistoryRequest { repository: repository.to_string(), tag: tag.to_string(), limit };
+    let from_wire = |WireMove { revision, digest, stored, at_ms, actor, region }| TagMove {
+        revision,
+        digest: (!digest.is_empty()).then_some(digest),
+        stored,
+        at_ms,
+        actor,
+        region,
+    };
+    Ok(endpoints.call(READ, &request, Client::tag_history).await?.moves.into_iter().map(from_wire).collect())
+}
+
+/// Restores a tag as of revision `to` or, if `None`, to its previous manifest.
+async fn tag_rollback(
+    endpoints: &Endpoints,
+    repository: &RepositoryName,
+    tag: &Tag,
+    to: Option<u64>,
+) -> Result<RollbackResult, Failure> {
+    let request = RollbackTagRequest { repository: repository.to_string(), tag: tag.to_string(), to };
+    let RollbackTagResponse { revision, from, to } = endpoints.call(WRITE, &request, Client::rollback_tag).await?;
+    Ok(RollbackResult { revision, from: (!from.is_empty()).then_some(from), to })
+}
+
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

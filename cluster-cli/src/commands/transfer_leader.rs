@@ -1,17 +1,34 @@
 //! `transfer-leader`: moves Raft leadership to another node.
 
-use crate::args::TransferLeader;
+use clap::Args;
+use proto::admin::TransferLeaderRequest;
+
+use crate::client::wire::optional_node_id;
+use crate::client::{Client, Endpoints, WRITE};
 use crate::failure::Failure;
-use crate::network::Endpoints;
-use crate::output::out::say;
+use crate::output::outln;
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct TransferLeader {
+    /// Region name or node id of the new leader. Default: the most up-to-date voter
+    #[arg(value_name = "REGION")]
+    to: Option<String>,
+    #[command(flatten)]
+    endpoints: Endpoints,
+}
 
 pub(crate) async fn transfer(options: TransferLeader) -> Result<(), Failure> {
     let TransferLeader { to, endpoints } = options;
-    let endpoints = Endpoints::new(endpoints.endpoints);
-    let leader = endpoints.transfer_leader(to.as_deref().unwrap_or("")).await?;
+    let leader = transfer_leader(&endpoints, to.as_deref().unwrap_or("")).await?;
     match leader {
-        Some(node) => say!("leadership transferred to node {node}"),
-        None => say!("leadership transfer started; run `cluster-cli status --verbose` to see the new leader"),
+        Some(node) => outln!("leadership transferred to node {node}"),
+        None => outln!("leadership transfer started; run `cluster-cli status --verbose` to see the new leader"),
     }
     Ok(())
+}
+
+/// Transfers leadership and returns the leader's node id afterwards, if known.
+async fn transfer_leader(endpoints: &Endpoints, to: &str) -> Result<Option<u64>, Failure> {
+    let request = TransferLeaderRequest { to: to.to_owned() };
+    Ok(optional_node_id(endpoints.call(WRITE, &request, Client::transfer_leader).await?.leader))
 }

@@ -1,28 +1,74 @@
 //! `uploads list` and `uploads cancel`: manage the unfinished upload sessions of one node.
 
-use crate::args::{UploadsCancel, UploadsList};
-use crate::commands::print_json;
-use crate::failure::{Exit, Failure};
-use crate::network::{self, UploadSession};
-use crate::output::out::{say, say_part};
-use crate::output::table::Cell;
-use crate::output::{self, table, units};
+use clap::{Args, Subcommand};
+use proto::admin::{CancelUploadsRequest, ListUploadsRequest, Upload};
+use serde::Serialize;
 
-pub(crate) async fn list(options: UploadsList) -> Result<(), Failure> {
+use crate::client::call_node;
+use crate::failure::{Exit, Failure};
+use crate::options::Output;
+use crate::output::table::{self, Cell};
+use crate::output::{self, out, outln, print_json, units};
+use crate::value_parsers::host_port;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum UploadsCommand {
+    /// List a node's upload sessions, most recently active first
+    List(UploadsList),
+    /// Cancel upload sessions and free their disk space
+    Cancel(UploadsCancel),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli uploads list --node 10.1.0.4:7000
+  cluster-cli uploads list --node 10.1.0.4:7000 --json | jq 'select(.silent_ms > 300000).uuid'")]
+pub(crate) struct UploadsList {
+    /// Peer address of the node
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    node: String,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli uploads cancel --node 10.1.0.4:7000 0b5c1f2e-8f3a-4c1d-9e57-3f1a2b4c5d6e
+
+Any request that is still writing to the upload is aborted.")]
+pub(crate) struct UploadsCancel {
+    /// Upload ids, as shown by `uploads list`
+    #[arg(value_name = "UPLOAD", required = true)]
+    uuids: Vec<String>,
+    /// Peer address of the node
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    node: String,
+}
+
+pub(crate) async fn run(command: UploadsCommand) -> Result<(), Failure> {
+    match command {
+        UploadsCommand::List(options) => list(options).await,
+        UploadsCommand::Cancel(options) => cancel(options).await,
+    }
+}
+
+async fn list(options: UploadsList) -> Result<(), Failure> {
     let UploadsList { node, output } = options;
-    let uploads = network::uploads(&node).await?;
+    let uploads = fetch_uploads(&node).await?;
     if output.json {
         return uploads.iter().try_for_each(print_json);
     }
-    say_part!("{}", uploads_table(&uploads, output::should_use_colour()));
+    out!("{}", uploads_table(&uploads, output::should_use_colour()));
     Ok(())
 }
 
-pub(crate) async fn cancel(options: UploadsCancel) -> Result<(), Failure> {
+async fn cancel(options: UploadsCancel) -> Result<(), Failure> {
     let UploadsCancel { uuids, node } = options;
     let requested = uuids.len();
-    let unknown = network::cancel_uploads(&node, uuids).await?;
-    say!("{} cancelled", units::count((requested - unknown.len().min(requested)) as u64, "upload", "uploads"));
+    let unknown = cancel_uploads(&node, uuids).await?;
+    outln!("{} cancelled", units::count((requested - unknown.len().min(requested)) as u64, "upload", "uploads"));
     if unknown.is_empty() {
         return Ok(());
     }
@@ -40,8 +86,52 @@ fn uploads_table(uploads: &[UploadSession], colour: bool) -> String {
     table::render(&["UPLOAD", "BYTES", "IDLE", "CLIENT", "REPOSITORY"], &rows, colour)
 }
 
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct UploadSession {
+    uuid: String,
+    repository: String,
+    /// Bytes persisted so far.
+    bytes: u64,
+    /// `None` if the node has restarted since the client's last request.
+    client: Option<String>,
+    silent_ms: u64,
+}
+
+/// Lists a node's upload sessions, most recently active first.
+async fn fetch_uploads(endpoint: &str) -> Result<Vec<UploadSession>, Failure> {
+    let from_wire = |Upload { uuid, repository, bytes, client, silent_ms }| UploadSession {
+        uuid,
+        repository,
+        bytes,
+        client: (!client.is_empty()).then_some(client),
+        silent_ms,
+    };
+    let (mut all, mut from) = (Vec::new(), String::new());
+    loop {
+        let request = ListUploadsRequest { from: Some(from.clone()) };
+        let page =
+            call_node(endpoint, |mut client| async move { client.list_uploads(request).await }).await?.into_inner();
+        all.extend(page.uploads.into_iter().map(from_wire));
+        if page.next <= from {
+            all.sort_by_key(|upload| upload.silent_ms);
+            return Ok(all);
+        }
+        from = page.next;
+    }
+}
+
+/// Cancels upload sessions and returns the ids that the node did not find.
+async fn cancel_uploads(endpoint: &str, uuids: Vec<String>) -> Result<Vec<String>, Failure> {
+    let request = CancelUploadsRequest { uuids };
+    Ok(call_node(endpoint, |mut client| async move { client.cancel_uploads(request).await })
+        .await?
+        .into_inner()
+        .unknown)
+}
+
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

@@ -1,29 +1,61 @@
 //! `verify`: checks the integrity of tags, manifests and blob replicas in all regions.
 
 use std::io::IsTerminal;
+use std::time::Duration;
 
-use crate::args::Verify;
-use crate::commands::print_json;
+use clap::Args;
+use proto::admin::{VerifyRequest, VerifyResponse};
+use serde::Serialize;
+
+use crate::client::{CallOptions, Client, Endpoints, READ};
 use crate::failure::{Exit, Failure};
-use crate::network::{Endpoints, IntegrityProblem, VerifyReport};
-use crate::output::out::say;
-use crate::output::units;
+use crate::options::Output;
+use crate::output::{outln, print_json, units};
+
+/// The deadline is long because the regions read every blob in a page before the node responds.
+const DEEP_VERIFY: CallOptions = CallOptions { deadline: Duration::from_secs(15 * 60), is_write: false };
+/// Maximum number of problems listed in a report.
+const PROBLEMS_MAX: usize = 1000;
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli verify                          check all repositories without reading blob contents
+  cluster-cli verify --repo team --deep       verify every byte of team and team/… in every region
+  cluster-cli verify --repair                 also repair the bad replicas that are found
+
+Exit codes: 0 no problems, 1 problems found, 3 a region did not respond.")]
+pub(crate) struct Verify {
+    /// Only check repositories under this prefix
+    #[arg(long, value_name = "PREFIX", default_value = "")]
+    repo: String,
+    /// Read and verify the contents of every replica. This can take a long time
+    #[arg(long)]
+    deep: bool,
+    /// Repair missing and corrupt replicas from other regions
+    #[arg(long)]
+    repair: bool,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
 
 pub(crate) async fn verify(options: Verify) -> Result<(), Failure> {
-    let endpoints = Endpoints::new(options.endpoints.endpoints.clone());
+    let endpoints = options.endpoints.clone();
     let show_progress = std::io::stderr().is_terminal();
     let on_progress = |partial: &VerifyReport, problems: &[IntegrityProblem]| {
         if show_progress {
             eprint!("\r\x1b[K");
         }
         if !options.output.json {
-            problems.iter().for_each(|problem| say!("{}", format_problem(problem)));
+            problems.iter().for_each(|problem| outln!("{}", format_problem(problem)));
         }
         if show_progress {
             eprint!("{}", summary(partial));
         }
     };
-    let report = endpoints.verify(&options, on_progress).await?;
+    let report = scan_integrity(&endpoints, &options, on_progress).await?;
     if show_progress {
         eprint!("\r\x1b[K");
     }
@@ -38,7 +70,7 @@ pub(crate) async fn verify(options: Verify) -> Result<(), Failure> {
     if options.output.json {
         print_json(&report)?;
     } else {
-        say!("{}", summary(&report));
+        outln!("{}", summary(&report));
     }
     check_report(&report, options.repair)
 }
@@ -82,8 +114,84 @@ fn check_report(report: &VerifyReport, repair: bool) -> Result<(), Failure> {
     Ok(())
 }
 
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct VerifyReport {
+    revision: u64,
+    repositories: u64,
+    tags: u64,
+    manifests: u64,
+    blobs: u64,
+    /// Number of blob replicas checked across all regions.
+    copies: u64,
+    broken: u64,
+    /// Up to `PROBLEMS_MAX` problems. `broken` is the total count.
+    breaks: Vec<IntegrityProblem>,
+    /// Regions that did not respond.
+    silent: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct IntegrityProblem {
+    repository: String,
+    digest: String,
+    /// The affected region. `None` if the problem affects all regions.
+    region: Option<String>,
+    what: String,
+}
+
+impl VerifyReport {
+    /// Merges a page into the report and returns that page's problems.
+    fn add_page(&mut self, page: VerifyResponse) -> Vec<IntegrityProblem> {
+        #[rustfmt::skip]
+        let VerifyResponse {
+            revision, repositories, tags, manifests, blobs, copies, broken, breaks: problems, silent: unreachable_regions, next: _,
+        } = page;
+        self.revision = revision;
+        self.repositories += repositories;
+        self.tags += tags;
+        self.manifests += manifests;
+        self.blobs += blobs;
+        self.copies += copies;
+        self.broken += broken;
+        for region in unreachable_regions {
+            if !self.silent.contains(&region) {
+                self.silent.push(region);
+            }
+        }
+        let problems = problems.into_iter().map(|problem| {
+            let proto::admin::Break { repository, digest, region, what } = problem;
+            IntegrityProblem { repository, digest, region: (!region.is_empty()).then_some(region), what }
+        });
+        let problems: Vec<IntegrityProblem> = problems.collect();
+        let remaining = PROBLEMS_MAX.saturating_sub(self.breaks.len());
+        self.breaks.extend(problems.iter().take(remaining).cloned());
+        problems
+    }
+}
+
+/// Runs an integrity check. Calls `on_progress` after each page with the report so far and that page's problems.
+async fn scan_integrity(
+    endpoints: &Endpoints,
+    options: &Verify,
+    mut on_progress: impl FnMut(&VerifyReport, &[IntegrityProblem]),
+) -> Result<VerifyReport, Failure> {
+    let Verify { repo, deep, repair, .. } = options;
+    let mut request = VerifyRequest { prefix: repo.clone(), deep: *deep, repair: *repair, ..Default::default() };
+    let mut report = VerifyReport::default();
+    loop {
+        let page = endpoints.call(if *deep { DEEP_VERIFY } else { READ }, &request, Client::verify).await?;
+        request.after = page.next.clone();
+        let problems = report.add_page(page);
+        on_progress(&report, &problems);
+        if request.after.is_empty() {
+            return Ok(report);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

@@ -2,28 +2,78 @@
 
 use std::time::Duration;
 
+use clap::Args;
+use domain::RegionName;
 use tokio::time::Instant;
 
-use crate::args::{Condition, Wait};
+use crate::client::Endpoints;
 use crate::cluster::{Cluster, RegionState};
+use crate::commands::image::{Image, ImageReplication, image, image_replication};
 use crate::failure::{Exit, Failure};
-use crate::network::{Endpoints, ImageReplication};
-use crate::output::out::say;
-use crate::output::units;
+use crate::output::{outln, units};
+use crate::value_parsers::{duration_ms, region_name};
 
 /// The polling interval starts here and grows with the elapsed time.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
+/// The value of `wait --for`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Condition {
+    /// The image is fully replicated to the given region or, if `None`, to all regions in its placement.
+    Complete(Image, Option<RegionName>),
+    /// The region is in full service.
+    Ready(RegionName),
+    /// The replication backlog is empty in the given region or, if `None`, in all regions.
+    Synced(Option<RegionName>),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli wait --for complete=team/api:v1.4@tokyo      until the image is fully replicated to tokyo
+  cluster-cli wait --for complete=team/api:v1.4            until it is in every region of its placement
+  cluster-cli wait --for ready=tokyo --timeout 2h          until tokyo is in full service
+  cluster-cli wait --for synced                            until no region has a replication backlog
+
+Exits with code 3 on timeout.")]
+pub(crate) struct Wait {
+    /// Condition to wait for: complete=REPOSITORY:TAG[@REGION], ready=REGION or synced[=REGION]
+    #[arg(long = "for", value_name = "CONDITION", value_parser = condition)]
+    condition: Condition,
+    /// Maximum time to wait
+    #[arg(long, value_name = "DURATION", default_value = "10min", value_parser = duration_ms)]
+    timeout: u64,
+    #[command(flatten)]
+    endpoints: Endpoints,
+}
+
+/// Parses `complete=team/api:v1@tokyo`, `ready=tokyo` or `synced`.
+fn condition(text: &str) -> Result<Condition, String> {
+    let (kind, rest) = text.split_once('=').map_or((text, None), |(kind, rest)| (kind, Some(rest)));
+    match (kind, rest) {
+        ("complete", Some(rest)) => match rest.rsplit_once('@') {
+            // The part after `@` is a region or a digest. Only a digest contains a colon.
+            Some((name, region)) if !region.contains(':') => {
+                Ok(Condition::Complete(image(name)?, Some(region_name(region)?)))
+            }
+            _ => image(rest).map(|image| Condition::Complete(image, None)),
+        },
+        ("ready", Some(region)) => region_name(region).map(Condition::Ready),
+        ("synced", region) => Ok(Condition::Synced(region.map(region_name).transpose()?)),
+        _ => Err("expected complete=REPOSITORY:TAG[@REGION], ready=REGION or synced[=REGION]".to_owned()),
+    }
+}
+
 pub(crate) async fn wait(options: Wait) -> Result<(), Failure> {
     let Wait { condition, timeout, endpoints } = options;
-    let endpoints = Endpoints::new(endpoints.endpoints).quiet();
+    let endpoints = endpoints.quiet();
     let started = Instant::now();
     let deadline = started + Duration::from_millis(timeout);
     loop {
         let reason = match check_condition(&endpoints, &condition).await {
             Ok(None) => {
-                say!("{}", success_message(&condition));
+                outln!("{}", success_message(&condition));
                 return Ok(());
             }
             Ok(Some(reason)) => reason,
@@ -54,7 +104,7 @@ fn success_message(condition: &Condition) -> String {
 async fn check_condition(endpoints: &Endpoints, condition: &Condition) -> Result<Option<String>, Failure> {
     match condition {
         Condition::Complete(image, region) => {
-            let status = endpoints.image_replication(image).await?;
+            let status = image_replication(endpoints, image).await?;
             check_complete(&status, region.as_ref().map(|region| region.as_str()))
         }
         Condition::Ready(region) => check_ready(&endpoints.cluster().await?, region.as_str()),
@@ -103,8 +153,9 @@ fn check_synced(cluster: &Cluster, region: Option<&str>) -> Result<Option<String
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
-    use crate::output::status::tests::cluster;
+    use crate::cluster::tests::cluster;
 
     #[test]
     fn unmet_condition_names_lagging_region() {

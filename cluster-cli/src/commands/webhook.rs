@@ -1,16 +1,21 @@
 //! `webhook`: manages webhooks, their deliveries, and the destinations they are allowed to reach.
 
+pub(crate) mod args;
+mod rpc;
+
 use domain::event::{Format, Kind, Kinds};
 use domain::text::escape;
 
-use crate::args::events::{CommonArgs, Preset, WebhookAdd, WebhookAllow, WebhookCommand, WebhookSelector};
-use crate::commands::{print_json, read_text};
+use self::args::{Preset, WebhookAdd, WebhookAllow, WebhookCommand, WebhookSelector};
+use self::rpc::{
+    DeliveryAttempt, DeliverySettings, WebhookAction, WebhookStatus, change_webhook, fetch_webhooks,
+    update_webhook_allowlist,
+};
+use crate::commands::events::kind_names;
 use crate::failure::{Exit, Failure};
-use crate::network::Endpoints;
-use crate::network::events::{DeliveryAttempt, DeliverySettings, WebhookAction, WebhookStatus, kind_names};
-use crate::output::out::{say, say_part};
+use crate::options::{CommonArgs, read_text};
 use crate::output::table::{self, Cell, Style};
-use crate::output::{self, units};
+use crate::output::{self, out, outln, print_json, units};
 
 /// Maximum number of dead-lettered events that `webhook history` lists.
 const DEAD_LETTERS_LISTED_MAX: usize = 20;
@@ -42,16 +47,16 @@ pub(crate) async fn run(command: WebhookCommand) -> Result<(), Failure> {
         }
         WebhookCommand::Remove(hook) => (hook, WebhookAction::Remove, "is removed"),
     };
-    let response = Endpoints::new(common.endpoints.endpoints).change_webhook(&name, request).await?;
+    let response = change_webhook(&common.endpoints, &name, request).await?;
     if common.output.json {
         return print_json(&response);
     }
     match response.pinged.as_str() {
-        "" => say!("webhook {name} {outcome} as of revision {}", units::thousands(response.revision)),
-        ping_result => say!("{}", escape(ping_result)),
+        "" => outln!("webhook {name} {outcome} as of revision {}", units::thousands(response.revision)),
+        ping_result => outln!("{}", escape(ping_result)),
     }
     if !response.secret.is_empty() {
-        say!("signing secret (shown only once): {}", response.secret);
+        outln!("signing secret (shown only once): {}", response.secret);
     }
     Ok(())
 }
@@ -100,15 +105,14 @@ fn build_add_request(options: WebhookAdd) -> Result<WebhookAction, Failure> {
 }
 
 async fn update_allowlist(options: WebhookAllow, forbid: bool) -> Result<(), Failure> {
-    let rules =
-        Endpoints::new(options.common.endpoints.endpoints.clone()).update_webhook_allowlist(&options, forbid).await?;
+    let rules = update_webhook_allowlist(&options.common.endpoints, &options, forbid).await?;
     if options.common.output.json {
         return print_json(&rules);
     }
     let networks: String = rules.networks.iter().map(|network| format!(", {network}")).collect();
     let ports: String = rules.ports.iter().map(|port| format!(", {port}")).collect();
     let (schemes, http_port) = if rules.plain { ("https:// and http://", "80, ") } else { ("https://", "") };
-    say!(
+    outln!(
         "allowed webhook destinations:\n  schemes: {schemes}\n  networks: public addresses{networks}\n  ports: \
          {http_port}443, 8443{ports}"
     );
@@ -116,12 +120,12 @@ async fn update_allowlist(options: WebhookAllow, forbid: bool) -> Result<(), Fai
 }
 
 async fn list(common: CommonArgs) -> Result<(), Failure> {
-    let hooks = Endpoints::new(common.endpoints.endpoints).webhooks().await?;
+    let hooks = fetch_webhooks(&common.endpoints).await?;
     if common.output.json {
         return hooks.iter().try_for_each(print_json);
     }
     if hooks.is_empty() {
-        say!("no webhooks are configured; add one with `cluster-cli webhook add NAME URL`");
+        outln!("no webhooks are configured; add one with `cluster-cli webhook add NAME URL`");
         return Ok(());
     }
     let row = |hook: &WebhookStatus| {
@@ -136,12 +140,12 @@ async fn list(common: CommonArgs) -> Result<(), Failure> {
         labels.into_iter().chain([state]).chain(numbers).collect()
     };
     let heading = ["NAME", "RECEIVER", "FORMAT", "SENT FROM", "STATE", "PENDING", "DELIVERED", "DEAD-LETTERED", "GAPS"];
-    say_part!("{}", table::render(&heading, &hooks.iter().map(row).collect::<Vec<_>>(), output::should_use_colour()));
+    out!("{}", table::render(&heading, &hooks.iter().map(row).collect::<Vec<_>>(), output::should_use_colour()));
     Ok(())
 }
 
 async fn history(WebhookSelector { name, common }: WebhookSelector) -> Result<(), Failure> {
-    let hook = Endpoints::new(common.endpoints.endpoints).webhooks().await?.into_iter().find(|hook| hook.name == name);
+    let hook = fetch_webhooks(&common.endpoints).await?.into_iter().find(|hook| hook.name == name);
     let not_found =
         || Failure::new(Exit::Usage, format!("webhook `{name}` not found"), "see `cluster-cli webhook list`");
     let WebhookStatus { attempts, parked: dead_letters, .. } = hook.ok_or_else(not_found)?;
@@ -157,11 +161,11 @@ async fn history(WebhookSelector { name, common }: WebhookSelector) -> Result<()
         ]
     };
     let rows: Vec<_> = attempts.into_iter().map(row).collect();
-    say_part!("{}", table::render(&["EVENT", "TIME", "DURATION", "RESULT"], &rows, output::should_use_colour()));
+    out!("{}", table::render(&["EVENT", "TIME", "DURATION", "RESULT"], &rows, output::should_use_colour()));
     if !dead_letters.is_empty() {
         let more = if dead_letters.len() > DEAD_LETTERS_LISTED_MAX { " …" } else { "" };
-        say!("dead-lettered: {}{more}", dead_letters[..dead_letters.len().min(DEAD_LETTERS_LISTED_MAX)].join(" "));
-        say!("run `cluster-cli webhook redeliver {name}` to retry them");
+        outln!("dead-lettered: {}{more}", dead_letters[..dead_letters.len().min(DEAD_LETTERS_LISTED_MAX)].join(" "));
+        outln!("run `cluster-cli webhook redeliver {name}` to retry them");
     }
     Ok(())
 }

@@ -3,17 +3,36 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use clap::Args;
 use dns_wire::base::iana::Rtype;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use super::client::{NameServer, Response};
+use super::client::{NameServer, Response, name_server};
+use super::rpc::{DnsStatus, current_dns_status, dns_status};
 use super::{Record, delegation_records, zone_name};
-use crate::args::dns::DnsCheck;
-use crate::commands::print_json;
+use crate::client::Endpoints;
 use crate::failure::Failure;
-use crate::network::{DnsStatus, Endpoints};
-use crate::output::out::say;
+use crate::options::Output;
+use crate::output::{outln, print_json};
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DnsCheck {
+    /// Name server of the parent zone (repeatable). Default: look them up through the resolver
+    #[arg(long = "parent", value_name = "ADDRESS", value_parser = name_server)]
+    pub(crate) parents: Vec<SocketAddr>,
+    /// Resolver used to find the parent zone's name servers if --parent is omitted. Default: the first in
+    /// /etc/resolv.conf
+    #[arg(long, value_name = "ADDRESS", value_parser = name_server)]
+    pub(crate) resolver: Option<SocketAddr>,
+    /// DNS port of the nodes
+    #[arg(long, value_name = "PORT", default_value_t = 53)]
+    pub(crate) port: u16,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
 
 /// The problems found on one server. The server passed if there are none.
 #[derive(Debug, Serialize)]
@@ -37,9 +56,9 @@ struct ExpectedZone {
     mapped_clients: Vec<(IpAddr, Vec<String>)>,
 }
 
-pub(super) async fn run(options: DnsCheck) -> Result<(), Failure> {
+pub(crate) async fn run(options: DnsCheck) -> Result<(), Failure> {
     let DnsCheck { parents, resolver, port, endpoints, output } = options;
-    let expected = &ExpectedZone::fetch(&Endpoints::new(endpoints.endpoints)).await?;
+    let expected = &ExpectedZone::fetch(&endpoints).await?;
     let parents = if parents.is_empty() { find_parents(&expected.name, resolver).await } else { Ok(parents) };
     let parent = |address| async move {
         ServerReport::new(format!("parent zone at {address}"), expected.check_parent(address).await)
@@ -64,7 +83,7 @@ pub(super) async fn run(options: DnsCheck) -> Result<(), Failure> {
         print_json(&reports)?;
     } else {
         for ServerReport { server, problems } in &reports {
-            say!("{server}: {}", if problems.is_empty() { "ok".to_owned() } else { problems.join("\n  ") });
+            outln!("{server}: {}", if problems.is_empty() { "ok".to_owned() } else { problems.join("\n  ") });
         }
     }
     if reports.iter().all(|report| report.problems.is_empty()) {
@@ -104,12 +123,12 @@ async fn find_parents(name: &str, resolver: Option<SocketAddr>) -> Result<Vec<So
 
 impl ExpectedZone {
     async fn fetch(endpoints: &Endpoints) -> Result<ExpectedZone, Failure> {
-        let status = endpoints.current_dns_status().await?;
+        let status = current_dns_status(endpoints).await?;
         let mut mapped_clients = Vec::new();
         for client in
             status.mappings.iter().filter_map(|mapping| mapping.networks.first()?.split('/').next()?.parse().ok())
         {
-            let routing = endpoints.dns_status(Some(client)).await?.why.filter(|routing| routing.rule == "mapping");
+            let routing = dns_status(endpoints, Some(client)).await?.why.filter(|routing| routing.rule == "mapping");
             mapped_clients.extend(routing.map(|routing| (client, routing.answered)));
         }
         Ok(ExpectedZone { name: zone_name(&status)?, delegation: delegation_records(&status)?, status, mapped_clients })
@@ -182,6 +201,7 @@ fn diff_referral(delegation: &[Record], referral: &Response) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

@@ -23,9 +23,15 @@ const RETRANSMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// The UDP payload size advertised through EDNS.
 const UDP_PAYLOAD_BYTES: u16 = 1232;
 
+/// Parses `IP` or `IP:PORT`. The default port is 53.
+pub(crate) fn name_server(text: &str) -> Result<SocketAddr, &'static str> {
+    let parsed = text.parse().or_else(|_| text.parse().map(|address| SocketAddr::new(address, 53)));
+    parsed.map_err(|_| "expected an IP address, such as 192.0.2.53 or 192.0.2.53:5353")
+}
+
 /// A name server's address and the options for querying it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NameServer {
+pub(crate) struct NameServer {
     pub(super) address: SocketAddr,
     pub(super) over_tcp: bool,
     /// Sets the RD flag, for queries to a recursive resolver.
@@ -34,7 +40,7 @@ pub(super) struct NameServer {
 
 /// A parsed DNS response.
 #[derive(Debug, Default)]
-pub(super) struct Response {
+pub(crate) struct Response {
     pub(super) is_authoritative: bool,
     /// Records from all sections, with names and data in lower case. SOA data is reduced to the serial, and RRSIG data
     /// to the key tag.
@@ -51,12 +57,12 @@ impl Response {
     }
 }
 
-pub(super) fn parse_name(name: &str) -> Result<Name<Vec<u8>>, String> {
+pub(crate) fn parse_name(name: &str) -> Result<Name<Vec<u8>>, String> {
     Name::vec_from_str(name).map_err(|_| format!("`{name}` is not a valid DNS name"))
 }
 
 /// Starts a message with one question and a random id.
-pub(super) fn new_message(name: &str, rtype: Rtype) -> Result<QuestionBuilder<Vec<u8>>, String> {
+pub(crate) fn new_message(name: &str, rtype: Rtype) -> Result<QuestionBuilder<Vec<u8>>, String> {
     let [high, low, ..]: [u8; 4] = generate(&SystemRandom::new()).expect("the system RNG is available").expose();
     let mut message = MessageBuilder::new_vec().question();
     message.header_mut().set_id(u16::from_be_bytes([high, low]));

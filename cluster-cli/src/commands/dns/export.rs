@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use super::rpc::{DnsStatus, current_dns_status};
 use super::{Record, print_records, zone_name};
-use crate::args::dns::DnsShow;
-use crate::commands::print_json;
 use crate::failure::{Exit, Failure};
-use crate::network::{DnsStatus, Endpoints};
+use crate::options::CommonArgs;
+use crate::output::print_json;
 
 /// Maximum length of one string in a TXT record (RFC 1035 §3.3).
 const STRING_BYTES_MAX: usize = 255;
 
-pub(super) async fn run(options: DnsShow) -> Result<(), Failure> {
-    let status = Endpoints::new(options.endpoints.endpoints).current_dns_status().await?;
+pub(crate) async fn run(options: CommonArgs) -> Result<(), Failure> {
+    let status = current_dns_status(&options.endpoints).await?;
     let as_json = options.output.json;
     let (name, mut records) = (zone_name(&status)?, address_records(&status)?);
     records.extend(
@@ -31,7 +31,7 @@ pub(super) async fn run(options: DnsShow) -> Result<(), Failure> {
 
 /// Returns A and AAAA records: the registry's name points to all healthy regions, and each region has its own
 /// subdomain. Fails if the registry's name would have no address.
-pub(super) fn address_records(status: &DnsStatus) -> Result<Vec<Record>, Failure> {
+pub(crate) fn address_records(status: &DnsStatus) -> Result<Vec<Record>, Failure> {
     let name = zone_name(status)?;
     let healthy: BTreeSet<_> =
         status.regions.iter().filter(|region| region.is_answered).flat_map(|region| &region.addresses).collect();
@@ -80,6 +80,7 @@ fn change_batch(records: &[Record]) -> Value {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

@@ -2,24 +2,50 @@
 //! is never sent to the cluster.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::Args;
 use dns_wire::base::iana::{Class, Opcode, Rcode, Rtype};
 use dns_wire::base::message_builder::AdditionalBuilder;
 use dns_wire::base::{Ttl, UnknownRecordData};
 use dns_wire::rdata::tsig::Time48;
 use dns_wire::tsig::{ClientTransaction, Key};
 
-use super::client::{NameServer, new_message, parse_name};
+use super::client::{NameServer, name_server, new_message, parse_name};
+use super::rpc::current_dns_status;
 use super::{Record, export};
-use crate::args::dns::DnsPush;
+use crate::client::Endpoints;
 use crate::failure::{Exit, Failure};
-use crate::network::Endpoints;
-use crate::output::out::{note, say};
+use crate::options::read_text;
+use crate::output::{errln, outln};
 
 /// How often `--follow` polls the cluster.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Example:
+  cluster-cli dns push --server 192.0.2.53 --zone example.com --key-file longshore.key --follow
+
+Replaces the A and AAAA records of the registry's hostname and of each region's hostname. Other records are unchanged.")]
+pub(crate) struct DnsPush {
+    /// Primary name server of the zone
+    #[arg(long, value_name = "ADDRESS", value_parser = name_server)]
+    pub(crate) server: SocketAddr,
+    /// Zone that contains the registry's hostname
+    #[arg(long, value_name = "NAME")]
+    pub(crate) zone: String,
+    /// File with the TSIG key as ALGORITHM:NAME:SECRET, such as hmac-sha256:longshore:BASE64
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key_file: PathBuf,
+    /// Keep running and publish every change
+    #[arg(long)]
+    pub(crate) follow: bool,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+}
 
 struct ExternalZone {
     name: String,
@@ -31,15 +57,14 @@ struct ExternalZone {
     owners: BTreeSet<String>,
 }
 
-pub(super) async fn run(options: DnsPush) -> Result<(), Failure> {
+pub(crate) async fn run(options: DnsPush) -> Result<(), Failure> {
     let DnsPush { server, zone, key_file, follow, endpoints } = options;
     let hint = "the key file must contain one line such as hmac-sha256:NAME:BASE64";
     let key_error = |reason: &str| Failure::new(Exit::Usage, format!("{}: {reason}", key_file.display()), hint);
-    let text = crate::commands::read_text(&key_file)?;
+    let text = read_text(&key_file)?;
     let key = parse_key(&text).ok_or_else(|| key_error("no valid TSIG key found"))?;
     let server = NameServer { address: server, over_tcp: true, recursion_desired: false };
     let mut zone = ExternalZone { name: zone, server, key, pushed: Vec::new(), owners: BTreeSet::new() };
-    let endpoints = Endpoints::new(endpoints.endpoints);
     // Fail fast on the first update, to catch a wrong key or zone. Later errors are printed once and retried.
     zone.sync(&endpoints).await?;
     if !follow {
@@ -50,7 +75,7 @@ pub(super) async fn run(options: DnsPush) -> Result<(), Failure> {
         tokio::time::sleep(POLL_INTERVAL).await;
         let error = zone.sync(&endpoints).await.err();
         if let Some(failure) = error.as_ref().filter(|_| error != last_error) {
-            note!("{failure}");
+            errln!("{failure}");
         }
         last_error = error;
     }
@@ -65,7 +90,7 @@ fn parse_key(text: &str) -> Option<Key> {
 
 impl ExternalZone {
     async fn sync(&mut self, endpoints: &Endpoints) -> Result<(), Failure> {
-        let status = endpoints.current_dns_status().await?;
+        let status = current_dns_status(endpoints).await?;
         let records = export::address_records(&status)?;
         if records != self.pushed {
             let (address, hint) = (
@@ -79,7 +104,7 @@ impl ExternalZone {
                 .filter(|region| region.is_answered)
                 .map(|region| region.region.as_str())
                 .collect();
-            say!("{address} now routes clients to {}", healthy.join(", "));
+            outln!("{address} now routes clients to {}", healthy.join(", "));
         }
         Ok(())
     }

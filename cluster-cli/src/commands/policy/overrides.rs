@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::rpc::{Policy, PolicyChange, fetch_policies, set_policy};
 use super::{describe_change, describe_prefix};
+use crate::client::Endpoints;
 use crate::failure::Failure;
-use crate::network::{Endpoints, Policy, PolicyChange};
-use crate::output::out::{note, say};
+use crate::output::{errln, outln};
 
 /// How often to check whether a placement change has finished. Only one can run at a time.
 const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,32 +44,32 @@ fn find_overrides(policies: &[Policy], prefix: &str, change: &PolicyChange) -> V
 }
 
 /// Warns about child prefixes that override `change`. With `recursive`, lists what would change for them.
-pub(super) async fn report(
+pub(crate) async fn report(
     endpoints: &Endpoints,
     prefix: &str,
     change: &PolicyChange,
     recursive: bool,
 ) -> Result<(), Failure> {
-    let overridden = find_overrides(&endpoints.policies(None).await?.0, prefix, change);
+    let overridden = find_overrides(&fetch_policies(endpoints, None).await?.0, prefix, change);
     for (child_prefix, overridden) in &overridden {
         if recursive {
-            say!("{} would also be set to: {}", describe_prefix(child_prefix), describe_change(overridden));
+            outln!("{} would also be set to: {}", describe_prefix(child_prefix), describe_change(overridden));
         } else {
-            note!("warning: {child_prefix} has its own policy and does not inherit: {}", describe_change(overridden));
+            errln!("warning: {child_prefix} has its own policy and does not inherit: {}", describe_change(overridden));
         }
     }
     if !recursive && !overridden.is_empty() {
-        note!("next: rerun with --recursive, or remove those policies with `cluster-cli policy remove PREFIX`");
+        errln!("next: rerun with --recursive, or remove those policies with `cluster-cli policy remove PREFIX`");
     }
     Ok(())
 }
 
 /// Applies `change` to every child prefix that overrides it. Safe to rerun after an interruption.
-pub(super) async fn apply(endpoints: &Endpoints, prefix: &str, change: &PolicyChange) -> Result<(), Failure> {
+pub(crate) async fn apply(endpoints: &Endpoints, prefix: &str, change: &PolicyChange) -> Result<(), Failure> {
     let mut done = BTreeSet::new();
     loop {
         // Reload each time, because changing a placement reveals which child prefixes do not inherit it.
-        let (policies, moving_prefix) = endpoints.policies(None).await?;
+        let (policies, moving_prefix) = fetch_policies(endpoints, None).await?;
         let pending = find_overrides(&policies, prefix, change)
             .into_iter()
             .find(|(child_prefix, _)| !done.contains(child_prefix));
@@ -78,8 +79,8 @@ pub(super) async fn apply(endpoints: &Endpoints, prefix: &str, change: &PolicyCh
             continue;
         }
         let summary = describe_change(&overridden);
-        endpoints.set_policy(&child_prefix, overridden).await?;
-        say!("{}: {summary}", describe_prefix(&child_prefix));
+        set_policy(endpoints, &child_prefix, overridden).await?;
+        outln!("{}: {summary}", describe_prefix(&child_prefix));
         done.insert(child_prefix);
     }
 }

@@ -1,0 +1,247 @@
+//! Client for the gRPC admin API: failover between endpoints, deadlines and error conversion.
+
+pub(crate) mod connect;
+pub(crate) mod membership;
+pub(crate) mod operators;
+pub(crate) mod wire;
+
+use std::future::Future;
+use std::time::Duration;
+
+use clap::Args;
+use proto::admin::admin_client::AdminClient;
+use proto::admin::{ClusterStatusRequest, NodeStatusRequest};
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status};
+
+use self::connect::connect;
+use self::wire::{cluster_from_wire, node_from_wire};
+use crate::cluster::{Cluster, Node};
+use crate::failure::{Exit, Failure};
+use crate::output::errln;
+use crate::value_parsers::host_port;
+
+/// Peer addresses of the cluster that `cluster-cli dev` starts. Used when no endpoint is given.
+pub(crate) const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
+
+pub(crate) type Client = AdminClient<Channel>;
+
+const WRITE_DEADLINE: Duration = Duration::from_secs(40);
+pub(crate) const READ: CallOptions = CallOptions { deadline: Duration::from_secs(5), is_write: false };
+pub(crate) const WRITE: CallOptions = CallOptions { deadline: WRITE_DEADLINE, is_write: true };
+/// gRPC metadata key under which an error carries a hint on what to do next. See proto/admin.proto.
+const HINT_METADATA_KEY: &str = "longshore-next-bin";
+
+#[derive(Clone, Copy)]
+pub(crate) struct CallOptions {
+    pub(crate) deadline: Duration,
+    /// True if the call modifies state. Such a call may have taken effect even if its connection failed.
+    pub(crate) is_write: bool,
+}
+
+/// Admin client that tries a list of nodes in order. A command supports `--endpoint` by flattening this.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Endpoints {
+    /// Peer address of any node, or unix:PATH for its admin socket. Repeat the option or use commas to add fallback
+    /// nodes. Defaults to the cluster of the last `login`, `init` or `dev`
+    #[arg(
+        id = "endpoints",
+        long = "endpoint",
+        value_name = "HOST:PORT",
+        env = "LONGSHORE_ENDPOINTS",
+        value_delimiter = ',',
+        default_value = DEFAULT_ENDPOINTS,
+        value_parser = host_port
+    )]
+    pub(crate) list: Vec<String>,
+    /// Report each failover on standard error.
+    #[arg(skip = true)]
+    verbose: bool,
+}
+
+impl Endpoints {
+    pub(crate) fn new(list: Vec<String>) -> Self {
+        Endpoints { list, verbose: true }
+    }
+
+    /// Suppresses failover messages, for commands that poll.
+    pub(crate) fn quiet(mut self) -> Self {
+        self.verbose = false;
+        self
+    }
+
+    /// Returns the cluster status from the first node that responds.
+    pub(crate) async fn cluster(&self) -> Result<Cluster, Failure> {
+        let (mut response, authenticated) =
+            self.call_with_identity(READ, &ClusterStatusRequest {}, Client::cluster_status).await?;
+        // The CA may have been rotated, or nodes may have joined, since the membership was stored.
+        if let Some(identity) = authenticated.filter(|identity| identity.cluster == response.cluster) {
+            membership::apply_report(&identity, response.believed.take()).await;
+        }
+        Ok(cluster_from_wire(response))
+    }
+
+    /// Tries each endpoint in order until one succeeds or returns an error that rules out failover.
+    pub(crate) async fn call<Q: Clone, T>(
+        &self,
+        options: CallOptions,
+        request: &Q,
+        rpc: impl AsyncFn(&mut Client, Q) -> Result<Response<T>, Status>,
+    ) -> Result<T, Failure> {
+        let (response, identity) = self.call_with_identity(options, request, rpc).await?;
+        if let Some(identity) = identity.filter(|_| options.is_write) {
+            // The write may change the membership. Refresh the stored copy so that later commands still recognize the
+            // nodes.
+            membership::refresh(&identity.endpoint).await;
+        }
+        Ok(response)
+    }
+
+    /// Runs a call with failover, and also returns the node's identity if it was authenticated.
+    async fn call_with_identity<Q: Clone, T>(
+        &self,
+        options: CallOptions,
+        request: &Q,
+        rpc: impl AsyncFn(&mut Client, Q) -> Result<Response<T>, Status>,
+    ) -> Result<(T, Option<connect::AuthenticatedNode>), Failure> {
+        let mut failures = Vec::new();
+        for (position, endpoint) in self.list.iter().enumerate() {
+            let status = match connect::connect_with_identity(endpoint).await {
+                Err(reason) => connect::unavailable_status(reason),
+                Ok((mut client, authenticated)) => {
+                    match tokio::time::timeout(options.deadline, rpc(&mut client, request.clone())).await {
+                        Ok(Ok(response)) => return Ok((response.into_inner(), authenticated)),
+                        Ok(Err(status)) if is_transport_error(&status) && !options.is_write => {
+                            Status::unavailable(CONNECTION_CLOSED)
+                        }
+                        Ok(Err(status)) => status,
+                        Err(_) => Status::deadline_exceeded(format!(
+                            "request timed out after {} s",
+                            options.deadline.as_secs()
+                        )),
+                    }
+                }
+            };
+            // Fail over only if the request definitely had no effect.
+            if status.code() != Code::Unavailable || is_transport_error(&status) {
+                return Err(endpoint_failure(endpoint, &status));
+            }
+            let next = self.list.get(position + 1);
+            if let Some(next) = next.filter(|_| self.verbose) {
+                errln!("{endpoint}: {}; trying {next}", status.message());
+            }
+            failures.push((endpoint, status));
+        }
+        // Prefer an error that carries a hint, because it is more useful than a connection failure.
+        let with_hint = failures.iter().find(|(_, status)| hint_from_status(status).is_some());
+        if let Some((endpoint, status)) = with_hint {
+            return Err(endpoint_failure(endpoint, status));
+        }
+        let lines = failures.iter().map(|(endpoint, status)| format!("{endpoint}   {}", status.message())).collect();
+        let next =
+            "start the nodes (`cluster-cli dev` for a local cluster), or pass a running node with --endpoint host:port";
+        Err(Failure::new(Exit::Unavailable, "no node is available", next).with_details(lines))
+    }
+}
+
+/// Returns the status of one node, without failover.
+pub(crate) async fn node_status(endpoint: &str, deadline: Duration) -> Result<Node, Failure> {
+    let rpc = async {
+        let mut client = connect(endpoint).await.map_err(connect::unavailable_status)?;
+        client.node_status(NodeStatusRequest {}).await
+    };
+    match tokio::time::timeout(deadline, rpc).await {
+        Ok(Ok(response)) => Ok(node_from_wire(response.into_inner())),
+        Ok(Err(status)) => Err(endpoint_failure(endpoint, &status)),
+        Err(_) => Err(endpoint_failure(
+            endpoint,
+            &Status::unavailable(format!("request timed out after {} ms", deadline.as_millis())),
+        )),
+    }
+}
+
+/// Calls one specific node, without failover.
+pub(crate) async fn call_node<T, F, R>(endpoint: &str, rpc: F) -> Result<T, Failure>
+where
+    F: FnOnce(Client) -> R,
+    R: Future<Output = Result<T, Status>>,
+{
+    call_with_deadline(endpoint, connect(endpoint).await, rpc).await
+}
+
+/// Calls an uninitialized node in plaintext, because it has no certificate yet. The node must be local unless
+/// `--insecure` is set.
+pub(crate) async fn call_uninitialized_node<T, F, R>(endpoint: &str, rpc: F) -> Result<T, Failure>
+where
+    F: FnOnce(Client) -> R,
+    R: Future<Output = Result<T, Status>>,
+{
+    if !connect::is_plaintext_allowed(endpoint) {
+        let message = format!("{endpoint} is on another machine, and the request would be sent unencrypted");
+        let hint = "run this command on the node's machine, or pass --insecure if you trust the network";
+        return Err(Failure::new(Exit::Usage, message, hint));
+    }
+    call_with_deadline(endpoint, connect::connect_plaintext(endpoint).await, rpc).await
+}
+
+async fn call_with_deadline<T, F, R>(endpoint: &str, client: Result<Client, String>, rpc: F) -> Result<T, Failure>
+where
+    F: FnOnce(Client) -> R,
+    R: Future<Output = Result<T, Status>>,
+{
+    let client = client.map_err(|reason| {
+        let start_hint = "start the node with `longshore-node --config FILE`, or pass its peer address with --node";
+        let hint =
+            hint_from_status(&connect::unavailable_status(reason.clone())).unwrap_or_else(|| start_hint.to_owned());
+        Failure::new(Exit::Unavailable, format!("cannot connect to the node at {endpoint}: {reason}"), hint)
+    })?;
+    match tokio::time::timeout(WRITE_DEADLINE, rpc(client)).await {
+        Ok(response) => response.map_err(|status| node_call_failure(endpoint, &status)),
+        Err(_) => {
+            let message = format!("the node at {endpoint} did not respond within {} s", WRITE_DEADLINE.as_secs());
+            Err(Failure::new(Exit::Unavailable, message, "run the same command again; it is safe to repeat"))
+        }
+    }
+}
+
+fn hint_from_status(status: &Status) -> Option<String> {
+    let value = status.metadata().get_bin(HINT_METADATA_KEY)?.to_bytes().ok()?;
+    String::from_utf8(value.to_vec()).ok()
+}
+
+/// Error for an endpoint that accepts the connection but uses another protocol or closes it mid-request.
+const CONNECTION_CLOSED: &str = "connection closed without a response: either the node stopped, or this is not a peer port (is it the registry \
+     port?)";
+
+/// Distinguishes a connection failure from an error that the node returned. Only the former has a source error.
+fn is_transport_error(status: &Status) -> bool {
+    std::error::Error::source(status).is_some()
+}
+
+fn node_call_failure(endpoint: &str, status: &Status) -> Failure {
+    if is_transport_error(status) { endpoint_failure(endpoint, status) } else { failure_from_status(status) }
+}
+
+pub(crate) fn endpoint_failure(endpoint: &str, status: &Status) -> Failure {
+    let mut failure = failure_from_status(status);
+    failure.message = format!("{endpoint}: {}", failure.message);
+    failure
+}
+
+pub(crate) fn failure_from_status(status: &Status) -> Failure {
+    if is_transport_error(status) {
+        return Failure::new(
+            Exit::Unavailable,
+            CONNECTION_CLOSED,
+            "check that the node is running and that you use its peer port (7001 with `cluster-cli dev`)",
+        );
+    }
+    let exit = match status.code() {
+        Code::FailedPrecondition => Exit::Refused,
+        Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted => Exit::Unavailable,
+        Code::InvalidArgument => Exit::Usage,
+        _ => Exit::Failed,
+    };
+    let message = if status.message().is_empty() { status.code().description() } else { status.message() };
+    Failure::new(exit, message, hint_from_status(status).unwrap_or_default())
+}

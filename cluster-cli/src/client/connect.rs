@@ -1,0 +1,231 @@
+//! Connects to a node over mTLS or its Unix admin socket. Falls back to plaintext TCP only if the node does not use
+//! TLS, and only for a local address or with `--insecure`.
+
+use std::future::Future;
+use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use domain::KeyId;
+use proto::admin::admin_client::AdminClient;
+use tls::PeerClient;
+use tonic::Status;
+use tonic::metadata::MetadataValue;
+use tonic::transport::{Channel, Endpoint, Error};
+
+use super::{Client, HINT_METADATA_KEY};
+use crate::failure::describe_io_error;
+use crate::keys::ConfigDirectory;
+
+const UNIX_SOCKET_PREFIX: &str = "unix:";
+const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
+
+/// Whether `--insecure` was given.
+static INSECURE: OnceLock<bool> = OnceLock::new();
+
+/// Sets, for the rest of the process, whether plaintext connections to remote nodes are allowed.
+pub(crate) fn accept_insecure(accepted: bool) {
+    // Set once, before the first connection.
+    INSECURE.get_or_init(|| accepted);
+}
+
+/// Connects to `host:port` or `unix:PATH`.
+pub(crate) async fn connect(endpoint: &str) -> Result<Client, String> {
+    connect_with_identity(endpoint).await.map(|(client, _)| client)
+}
+
+/// A node whose identity was verified in the TLS handshake.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AuthenticatedNode {
+    /// Hex-encoded cluster id.
+    pub(crate) cluster: String,
+    /// Id of the node's public key.
+    pub(crate) node: KeyId,
+    pub(crate) endpoint: String,
+}
+
+/// Connects to a node and also returns its identity, if the connection is authenticated.
+pub(crate) async fn connect_with_identity(endpoint: &str) -> Result<(Client, Option<AuthenticatedNode>), String> {
+    let unauthenticated = |client| (client, None);
+    if endpoint.starts_with(UNIX_SOCKET_PREFIX) {
+        return connect_plaintext(endpoint).await.map(unauthenticated);
+    }
+    let target = tcp_endpoint(endpoint)?;
+    let home = ConfigDirectory::find().map_err(|failure| failure.to_string())?;
+    let client = home.client().map_err(|failure| failure.to_string())?;
+    match connect_mtls(&target, &client).await {
+        Ok(admin) => {
+            let identity = client.last_verified().and_then(|peer| {
+                Some(AuthenticatedNode {
+                    cluster: home.find_cluster(&peer)?,
+                    node: peer.node,
+                    endpoint: endpoint.to_owned(),
+                })
+            });
+            Ok((admin, identity))
+        }
+        Err(ConnectError::Untrusted) => Err(UNTRUSTED_NODE.to_owned()),
+        Err(ConnectError::NotTls) if is_loopback(endpoint) || INSECURE.get() == Some(&true) => {
+            connect_plaintext(endpoint).await.map(unauthenticated)
+        }
+        Err(reason) => Err(reason.into_message()),
+    }
+}
+
+/// Connects without TLS, for example to an admin socket or an uninitialized local node.
+pub(crate) async fn connect_plaintext(endpoint: &str) -> Result<Client, String> {
+    let target = match endpoint.strip_prefix(UNIX_SOCKET_PREFIX) {
+        Some(path) => Endpoint::from_shared(format!("unix://{path}")).map_err(|_| "invalid socket path".to_owned())?,
+        None => tcp_endpoint(endpoint)?,
+    };
+    with_connect_deadline(target.connect()).await.map(admin_client).map_err(|reason| reason.into_message())
+}
+
+/// Connects over mTLS, authenticating with the key of `client`.
+pub(crate) async fn connect_mtls(target: &Endpoint, client: &PeerClient) -> Result<Client, ConnectError> {
+    with_connect_deadline(target.connect_with_connector(client.dialer(None))).await.map(admin_client)
+}
+
+fn admin_client(channel: Channel) -> Client {
+    // Pages are bounded by item count. With the longest names, some exceed gRPC's default of 4 MiB.
+    AdminClient::new(channel).max_decoding_message_size(64 * 1024 * 1024)
+}
+
+pub(crate) fn tcp_endpoint(endpoint: &str) -> Result<Endpoint, String> {
+    let target = Endpoint::from_shared(format!("http://{endpoint}"))
+        .map_err(|_| "invalid address; expected host:port".to_owned())?;
+    Ok(target.connect_timeout(CONNECT_DEADLINE).tcp_nodelay(true))
+}
+
+const UNTRUSTED_NODE: &str = "the node belongs to a cluster that you are not logged in to";
+pub(crate) const LOGIN_HINT: &str = "get a token from an owner (`cluster-cli operator invite NAME --role own`) or on a node's machine \
+                                 (`cluster-cli recover-admin NAME --socket DATA/admin.sock`), then run `cluster-cli login NODE TOKEN`";
+
+/// Converts a connection error into an `Unavailable` status. Adds the login hint if the node is untrusted.
+pub(crate) fn unavailable_status(reason: String) -> Status {
+    let is_untrusted = reason == UNTRUSTED_NODE;
+    let mut status = Status::unavailable(reason);
+    if is_untrusted {
+        status.metadata_mut().insert_bin(HINT_METADATA_KEY, MetadataValue::from_bytes(LOGIN_HINT.as_bytes()));
+    }
+    status
+}
+
+pub(crate) enum ConnectError {
+    /// The node's certificate does not belong to a cluster that this user trusts.
+    Untrusted,
+    /// The endpoint does not use TLS.
+    NotTls,
+    Other(String),
+}
+
+impl ConnectError {
+    pub(crate) fn into_message(self) -> String {
+        match self {
+            ConnectError::Untrusted => UNTRUSTED_NODE.to_owned(),
+            ConnectError::NotTls => {
+                "the endpoint does not use TLS; check that it is a peer port, or pass --insecure if the cluster runs \
+                 without mTLS"
+                    .to_owned()
+            }
+            ConnectError::Other(message) => message,
+        }
+    }
+}
+
+async fn with_connect_deadline(
+    connecting: impl Future<Output = Result<Channel, Error>>,
+) -> Result<Channel, ConnectError> {
+    match tokio::time::timeout(CONNECT_DEADLINE, connecting).await {
+        Ok(Ok(channel)) => Ok(channel),
+        Ok(Err(error)) => Err(classify_error(&error)),
+        Err(_) => Err(ConnectError::Other(format!("connection timed out after {} s", CONNECT_DEADLINE.as_secs()))),
+    }
+}
+
+/// Classifies a connection error by its root cause.
+fn classify_error(error: &(dyn std::error::Error + 'static)) -> ConnectError {
+    let mut current = error;
+    while let Some(source) = current.source() {
+        current = source;
+    }
+    let Some(io) = current.downcast_ref::<std::io::Error>() else { return ConnectError::Other(current.to_string()) };
+    match tls::classify_handshake_error(io) {
+        Some(tls::HandshakeFailure::UntrustedCertificate) => ConnectError::Untrusted,
+        Some(tls::HandshakeFailure::NotTls) => ConnectError::NotTls,
+        None => ConnectError::Other(describe_io_error(io)),
+    }
+}
+
+/// True if traffic to the endpoint stays on this machine, or if `--insecure` was given.
+pub(crate) fn is_plaintext_allowed(endpoint: &str) -> bool {
+    INSECURE.get() == Some(&true)
+        || is_local(endpoint, |endpoint| Ok(endpoint.to_socket_addrs()?.collect()), can_listen_on)
+}
+
+/// True for a Unix socket, and for a host that resolves only to loopback addresses and to this machine's own.
+fn is_local(endpoint: &str, resolve: fn(&str) -> std::io::Result<Vec<SocketAddr>>, is_own: fn(IpAddr) -> bool) -> bool {
+    let is_local_address = |address: &SocketAddr| address.ip().is_loopback() || is_own(address.ip());
+    endpoint.starts_with(UNIX_SOCKET_PREFIX)
+        || resolve(endpoint).is_ok_and(|addresses| addresses.iter().all(is_local_address))
+}
+
+/// Tests whether an address is local, since binding to another machine's address fails.
+fn can_listen_on(ip: IpAddr) -> bool {
+    TcpListener::bind((ip, 0)).is_ok()
+}
+
+/// True for `localhost` and literal loopback addresses. Does not resolve hostnames.
+fn is_loopback(endpoint: &str) -> bool {
+    let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host).trim_matches(['[', ']']);
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn plaintext_is_allowed_only_for_local_endpoints() {
+        for local in ["127.0.0.1:7001", "unix:/run/admin.sock"] {
+            assert!(is_plaintext_allowed(local), "{local}");
+        }
+        // Linux never binds a link-local address without a scope, whatever addresses this machine has.
+        for remote in ["[fe80::1]:7000", "no address"] {
+            assert!(!is_plaintext_allowed(remote), "{remote}");
+        }
+    }
+
+    /// Uses stubs, so that the test neither queries the system resolver nor listens on all interfaces.
+    #[test]
+    fn host_is_local_if_all_its_addresses_are() {
+        let resolve = |endpoint: &str| {
+            let addresses: &[&str] = match endpoint {
+                "localhost:7001" => &["127.0.0.1:7001", "[::1]:7001"],
+                "mixed.example.com:7001" => &["127.0.0.1:7001", "192.0.2.4:7001"],
+                "unknown.example.com:7001" => return Err(std::io::ErrorKind::NotFound.into()),
+                literal => &[literal],
+            };
+            Ok(addresses.iter().map(|address| address.parse().unwrap()).collect())
+        };
+        let is_own = |ip: IpAddr| ip.is_unspecified();
+        for local in ["localhost:7001", "0.0.0.0:7001"] {
+            assert!(is_local(local, resolve, is_own), "{local}");
+        }
+        for remote in ["192.0.2.4:7000", "[2001:db8::1]:7000", "mixed.example.com:7001", "unknown.example.com:7001"] {
+            assert!(!is_local(remote, resolve, is_own), "{remote}");
+        }
+        assert!(can_listen_on([127, 0, 0, 1].into()));
+    }
+
+    #[test]
+    fn only_localhost_and_loopback_ips_are_loopback() {
+        for local in ["127.0.0.1:7001", "localhost:7001", "[::1]:7001", "127.9.9.9:1"] {
+            assert!(is_loopback(local), "{local}");
+        }
+        for remote in ["10.1.0.4:7000", "localhost.example.com:7000", "[2001:db8::1]:7000", "0.0.0.0:7000"] {
+            assert!(!is_loopback(remote), "{remote}");
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Repository permissions and their command-line syntax.
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Permissions {
+    pub(crate) pull: bool,
+    pub(crate) push: bool,
+    pub(crate) delete: bool,
+    pub(crate) admin: bool,
+}
+
+pub(crate) fn parse_permissions(text: &str) -> Result<Permissions, String> {
+    let mut rights = Permissions::default();
+    for word in text.split(',') {
+        match word {
+            "pull" => rights.pull = true,
+            // Push implies pull, because a pushing client first checks which blobs exist.
+            "push" => (rights.pull, rights.push) = (true, true),
+            "delete" => rights.delete = true,
+            "all" => (rights.pull, rights.push, rights.delete) = (true, true, true),
+            "admin" => rights = Permissions { pull: true, push: true, delete: true, admin: true },
+            _ => return Err("expected a comma-separated list of pull, push, delete, all or admin".to_owned()),
+        }
+    }
+    Ok(rights)
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn permissions_parse_and_push_implies_pull() {
+        let parse = |text: &str| {
+            parse_permissions(text).map(|permissions| (permissions.pull, permissions.push, permissions.delete)).ok()
+        };
+        assert_eq!(parse("pull"), Some((true, false, false)));
+        assert_eq!(parse("push"), Some((true, true, false)));
+        assert_eq!(parse("delete,pull"), Some((true, false, true)));
+        assert_eq!(parse("all"), Some((true, true, true)));
+        assert_eq!(parse("admin"), parse("all"));
+        assert!(parse_permissions("admin").unwrap().admin && !parse_permissions("all").unwrap().admin);
+        for text in ["", "owner", "pull,", "pull push", "*"] {
+            assert_eq!(parse(text), None, "{text}");
+        }
+    }
+}

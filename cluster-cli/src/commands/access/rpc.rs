@@ -1,0 +1,133 @@
+//! Admin API calls for users, robots and grants.
+
+use domain::RepositoryName;
+use proto::admin::{
+    Actions, Grant, Groups, Principal, RemovePrincipalRequest, RequireLoginRequest, RequireLoginResponse,
+    SetPrincipalRequest, SetPrincipalResponse, ShowAccessRequest,
+};
+use serde::Serialize;
+
+use crate::client::{Client, Endpoints, READ, WRITE};
+use crate::failure::Failure;
+
+/// A user or a robot.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct AccountInfo {
+    pub(crate) name: String,
+    pub(crate) is_robot: bool,
+    /// The OIDC issuer, if the account authenticates with OIDC tokens.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) issuer: Option<String>,
+    pub(crate) groups: Vec<String>,
+    /// Time until the account expires. `None` if it never expires.
+    pub(crate) left_ms: Option<u64>,
+    pub(crate) by: String,
+}
+
+/// A grantee's permissions on a prefix or a repository.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct GrantInfo {
+    pub(crate) who: String,
+    pub(crate) prefix: String,
+    /// Any of `pull`, `push`, `delete` and `admin`.
+    pub(crate) rights: Vec<&'static str>,
+    /// Tag globs that restrict the grant. Empty means all tags.
+    pub(crate) tags: Vec<String>,
+}
+
+/// The registry's accounts and grants.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct AccessOverview {
+    /// If false, all clients have full access.
+    pub(crate) login_required: bool,
+    pub(crate) principals: Vec<AccountInfo>,
+    pub(crate) grants: Vec<GrantInfo>,
+    /// Effective permissions on the repository in the request, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) allowed: Option<GrantInfo>,
+}
+
+/// Settings for creating or updating a user or robot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PrincipalChange {
+    pub(crate) is_new: bool,
+    /// The credential in its stored form, such as a password hash. Never the plaintext secret.
+    pub(crate) stored_credential: String,
+    pub(crate) groups: Option<Vec<String>>,
+    pub(crate) ttl_ms: Option<u64>,
+}
+
+fn grant_from_wire(grant: Grant) -> GrantInfo {
+    let Grant { prefix, grantee, actions, tags } = grant;
+    let Actions { pull, push, delete, admin } = actions.unwrap_or_default();
+    let permissions = [("pull", pull), ("push", push), ("delete", delete), ("admin", admin)];
+    let permissions = permissions.into_iter().filter(|(_, is_allowed)| *is_allowed).map(|(name, _)| name).collect();
+    GrantInfo { who: grantee, prefix, rights: permissions, tags }
+}
+
+/// Turns registry authentication on or off. Returns the number of accounts and the number of grants.
+pub(crate) async fn send_require_login(endpoints: &Endpoints, required: bool) -> Result<(u64, u64), Failure> {
+    let RequireLoginResponse { principals, grants, .. } =
+        endpoints.call(WRITE, &RequireLoginRequest { required }, Client::require_login).await?;
+    Ok((principals, grants))
+}
+
+/// Creates or updates a user or robot. Returns the revision and the cluster's default OIDC audience.
+pub(crate) async fn set_principal(
+    endpoints: &Endpoints,
+    name: &str,
+    change: PrincipalChange,
+) -> Result<(u64, String), Failure> {
+    let PrincipalChange { is_new, stored_credential, groups, ttl_ms } = change;
+    let groups = groups.map(|names| Groups { names });
+    let request = SetPrincipalRequest { name: name.to_owned(), is_new, kept: stored_credential, groups, ttl_ms };
+    let SetPrincipalResponse { revision, service } = endpoints.call(WRITE, &request, Client::set_principal).await?;
+    Ok((revision, service))
+}
+
+/// Deletes a user or robot and returns the revision.
+pub(crate) async fn delete_principal(endpoints: &Endpoints, name: &str) -> Result<u64, Failure> {
+    let request = RemovePrincipalRequest { name: name.to_owned() };
+    Ok(endpoints.call(WRITE, &request, Client::remove_principal).await?.revision)
+}
+
+/// Returns one user, robot or grantee, and the grants that apply to it.
+pub(crate) async fn access_for(endpoints: &Endpoints, name: &str) -> Result<AccessOverview, Failure> {
+    read_access(endpoints, ShowAccessRequest { only: Some(name.to_owned()), ..ShowAccessRequest::default() }).await
+}
+
+/// Returns all accounts and grants. With `filter`, returns one account and its effective permissions on a
+/// repository.
+pub(crate) async fn fetch_access(
+    endpoints: &Endpoints,
+    filter: Option<(&str, &RepositoryName)>,
+) -> Result<AccessOverview, Failure> {
+    let (name, repository) = filter.map_or(("", String::new()), |(name, repository)| (name, repository.to_string()));
+    let only = filter.map(|_| name.to_owned());
+    read_access(endpoints, ShowAccessRequest { repository, name: name.to_owned(), after: None, only }).await
+}
+
+/// Fetches and merges all pages.
+async fn read_access(endpoints: &Endpoints, request: ShowAccessRequest) -> Result<AccessOverview, Failure> {
+    let fetch_page = async |after: String| {
+        let request = ShowAccessRequest { after: Some(after.clone()), ..request.clone() };
+        endpoints.call(READ, &request, Client::show_access).await
+    };
+    let mut merged = fetch_page(String::new()).await?;
+    while !merged.next.is_empty() {
+        let next_page = fetch_page(std::mem::take(&mut merged.next)).await?;
+        merged.principals.extend(next_page.principals);
+        merged.grants.extend(next_page.grants);
+        merged.next = next_page.next;
+    }
+    let account_from_wire = |Principal { name, is_robot, groups, left_ms, by, issuer }| {
+        let issuer = (!issuer.is_empty()).then_some(issuer);
+        AccountInfo { name, is_robot, issuer, groups, left_ms, by }
+    };
+    Ok(AccessOverview {
+        login_required: merged.login_required,
+        principals: merged.principals.into_iter().map(account_from_wire).collect(),
+        grants: merged.grants.into_iter().map(grant_from_wire).collect(),
+        allowed: merged.allowed.map(grant_from_wire),
+    })
+}

@@ -1,0 +1,128 @@
+//! Admin API calls for the audit log.
+
+use std::time::Duration;
+
+use domain::Revision;
+use domain::audit::{ChainHash, Record};
+use domain::digest::encode_hex;
+use proto::admin::{
+    AuditDetail, AuditRecord as WireRecord, AuditRequest, AuditResponse, KeepAuditRequest, KeepAuditResponse,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::client::{Client, Endpoints, READ, WRITE};
+use crate::failure::Failure;
+
+/// An audit record in the JSON format that `audit --json` writes and `audit --verify --file` reads.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct AuditRecord {
+    pub(crate) revision: u64,
+    pub(crate) at_ms: u64,
+    pub(crate) actor: String,
+    pub(crate) region: String,
+    pub(crate) address: String,
+    pub(crate) request: String,
+    pub(crate) action: String,
+    pub(crate) target: String,
+    /// Ordered name-value pairs.
+    pub(crate) details: Vec<(String, String)>,
+    /// Hex-encoded chain hash that covers this record and all earlier ones.
+    pub(crate) link: String,
+}
+
+impl AuditRecord {
+    /// Computes the chain hash that this record must have, given the previous record's hash.
+    pub(crate) fn expected_hash(&self, previous: &ChainHash) -> ChainHash {
+        let AuditRecord { revision, at_ms, actor, region, address, request, action, target, details, link: _ } =
+            self.clone();
+        let revision = Revision(revision);
+        Record { revision, at_ms, actor, region, address, request, action, target, details }.chain_hash(previous)
+    }
+}
+
+/// Selects audit records. An empty field matches all records.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AuditFilter {
+    pub(crate) actor: String,
+    pub(crate) action: String,
+    pub(crate) target: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct AuditPage {
+    pub(crate) records: Vec<AuditRecord>,
+    /// The last revision scanned. `None` if there were no records to scan.
+    pub(crate) last_scanned: Option<u64>,
+    /// Whether more records exist beyond `last_scanned`.
+    pub(crate) has_more: bool,
+    /// The chain hash that precedes the oldest retained record.
+    pub(crate) base_hash: ChainHash,
+    pub(crate) latest_hash: ChainHash,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct AuditRetention {
+    pub(crate) revision: u64,
+    pub(crate) records: u64,
+    pub(crate) age_ms: u64,
+}
+
+fn record_from_wire(record: WireRecord) -> AuditRecord {
+    let WireRecord { revision, at_ms, actor, region, address, request, action, target, details, link } = record;
+    let details = details.into_iter().map(|AuditDetail { name, value }| (name, value)).collect();
+    AuditRecord { revision, at_ms, actor, region, address, request, action, target, details, link: encode_hex(&link) }
+}
+
+/// Returns records after a revision, oldest first. Waits up to `wait` if there are none yet.
+pub(crate) async fn audit_records_after(
+    endpoints: &Endpoints,
+    filter: &AuditFilter,
+    after: u64,
+    wait: Duration,
+) -> Result<AuditPage, Failure> {
+    audit_page(endpoints, filter, Some(after), None, wait).await
+}
+
+/// Returns records newest first, starting at the end of the log or before the given revision.
+pub(crate) async fn audit_records_before(
+    endpoints: &Endpoints,
+    filter: &AuditFilter,
+    before: Option<u64>,
+) -> Result<AuditPage, Failure> {
+    audit_page(endpoints, filter, None, before, Duration::ZERO).await
+}
+
+async fn audit_page(
+    endpoints: &Endpoints,
+    filter: &AuditFilter,
+    after: Option<u64>,
+    before: Option<u64>,
+    wait: Duration,
+) -> Result<AuditPage, Failure> {
+    let AuditFilter { actor, action, target } = filter.clone();
+    let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+    let request = AuditRequest { after, before, actor, action, target, wait_ms };
+    let AuditResponse {
+        records, looked_at: last_scanned, more: has_more, before: base_hash, newest: latest_hash, ..
+    } = endpoints.call(READ, &request, Client::audit).await?;
+    let link = |raw: &[u8]| ChainHash::try_from(raw).unwrap_or_default();
+    let (base_hash, latest_hash) = (link(&base_hash), link(&latest_hash));
+    Ok(AuditPage {
+        records: records.into_iter().map(record_from_wire).collect(),
+        last_scanned,
+        has_more,
+        base_hash,
+        latest_hash,
+    })
+}
+
+/// Updates the given retention limits and returns the resulting settings.
+pub(crate) async fn set_audit_retention(
+    endpoints: &Endpoints,
+    records: Option<u64>,
+    age_ms: Option<u64>,
+) -> Result<AuditRetention, Failure> {
+    let KeepAuditResponse { revision, records, age_ms } =
+        endpoints.call(WRITE, &KeepAuditRequest { records, age_ms }, Client::keep_audit).await?;
+    Ok(AuditRetention { revision, records, age_ms })
+}

@@ -1,0 +1,80 @@
+//! `certificate`: generates a self-signed TLS certificate for the registry.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use clap::Args;
+use tls::{SelfSignedCertificate, generate_self_signed};
+
+use crate::failure::{Exit, Failure, describe_io_error};
+use crate::output::{errln, outln};
+
+/// Names of the files that [`write_self_signed`] creates.
+pub(crate) const CERTIFICATE_FILE: &str = "registry.crt";
+pub(crate) const KEY_FILE: &str = "registry.key";
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Example:
+  cluster-cli certificate registry.example.com paris.registry.example.com --out /etc/longshore
+
+Each client must be configured to trust the generated certificate. For a publicly trusted certificate, use a CA: see
+`cluster-cli cert set --help`.")]
+pub(crate) struct Certificate {
+    /// Hostnames and IP addresses that clients connect to
+    #[arg(value_name = "NAME", required = true)]
+    pub(crate) names: Vec<String>,
+    /// Validity period in days
+    #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=825))]
+    pub(crate) days: u32,
+    /// Output directory for the certificate and key
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    pub(crate) out: PathBuf,
+}
+
+pub(crate) async fn generate(options: Certificate) -> Result<(), Failure> {
+    let Certificate { names, days, out } = options;
+    for file in [CERTIFICATE_FILE, KEY_FILE].map(|name| out.join(name)) {
+        if file.exists() {
+            let hint = "move the file, or choose a different directory with --out";
+            return Err(Failure::new(Exit::Refused, format!("{} already exists", file.display()), hint));
+        }
+    }
+    let (certificate, key) = write_self_signed(&out, &names, days)?;
+    outln!("http.certificate = \"{}\"", certificate.display());
+    outln!("http.key = \"{}\"", key.display());
+    let name = names.first().map_or("", String::as_str);
+    errln!("the certificate is self-signed, so clients must trust {}", certificate.display());
+    errln!(
+        "for Docker, copy it to /etc/docker/certs.d/{name}/ca.crt; replace both files once a CA issues a certificate"
+    );
+    Ok(())
+}
+
+/// Writes a self-signed certificate for `names` and its key to `directory`. Returns their paths in that order.
+pub(crate) fn write_self_signed(directory: &Path, names: &[String], days: u32) -> Result<(PathBuf, PathBuf), Failure> {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let SelfSignedCertificate { certificate, key } = generate_self_signed(names, now, days).map_err(|error| {
+        let hint = "specify the host names or IP addresses that clients connect to, such as registry.example.com";
+        Failure::new(Exit::Usage, format!("cannot generate the certificate: {error}"), hint)
+    })?;
+    let files = (directory.join(CERTIFICATE_FILE), directory.join(KEY_FILE));
+    let write_files = || {
+        fs::create_dir_all(directory)?;
+        write_file(&files.1, &key, 0o600)?;
+        write_file(&files.0, &certificate, 0o644)
+    };
+    write_files().map_err(|error: io::Error| {
+        let message = format!("cannot write the certificate to {}: {}", directory.display(), describe_io_error(&error));
+        Failure::failed(message, "choose a different directory with --out")
+    })?;
+    Ok(files)
+}
+
+fn write_file(file: &Path, text: &str, mode: u32) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(file)?;
+    file.write_all(text.as_bytes())
+}

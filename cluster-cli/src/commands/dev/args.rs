@@ -1,0 +1,62 @@
+//! Arguments of `dev`.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use domain::Durability;
+
+use crate::value_parsers::durability;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Profile {
+    /// For round-trip times of a few milliseconds
+    Lan,
+    /// For round-trip times of 50 to 250 ms
+    Wan,
+}
+
+impl Profile {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Profile::Lan => "lan",
+            Profile::Wan => "wan",
+        }
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli dev                       start or resume three regions, with data in ./longshore-dev
+  cluster-cli dev --regions 5           start five regions
+  cluster-cli dev --ephemeral           delete all data on exit
+  kill -9 PID                           simulate a region outage; press Enter to restart the region")]
+pub(crate) struct Dev {
+    /// Number of regions
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=7))]
+    pub(crate) regions: u16,
+    /// Data directory
+    #[arg(long, value_name = "DIR", default_value = "longshore-dev", conflicts_with = "ephemeral")]
+    pub(crate) data: PathBuf,
+    /// Use a temporary data directory and delete it on exit
+    #[arg(long)]
+    pub(crate) ephemeral: bool,
+    /// Path to longshore-node. Default: the binary next to cluster-cli, or a fresh build under `cargo run`
+    #[arg(long, value_name = "FILE")]
+    pub(crate) node_binary: Option<PathBuf>,
+    /// Raft timing profile
+    #[arg(long, value_enum, ignore_case = true, default_value = "lan")]
+    pub(crate) profile: Profile,
+    /// Regions that must store a push before it is acknowledged: local, majority, all or a number
+    #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = durability)]
+    pub(crate) durability: Durability,
+    /// Allow anonymous pushes and pulls
+    #[arg(long)]
+    pub(crate) open: bool,
+    /// Registry port of the first region. The other regions use consecutive ports
+    #[arg(long, value_name = "PORT", default_value_t = 5001, value_parser = clap::value_parser!(u16).range(1..=65_000))]
+    pub(crate) http_port: u16,
+    /// Peer port of the first region. The other regions use consecutive ports
+    #[arg(long, value_name = "PORT", default_value_t = 7001, value_parser = clap::value_parser!(u16).range(1..=65_000))]
+    pub(crate) peer_port: u16,
+}

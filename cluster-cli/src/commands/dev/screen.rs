@@ -1,0 +1,272 @@
+//! The live dashboard of `dev`. If stdout is not a terminal, prints one line per role change instead.
+
+use std::io::IsTerminal;
+
+use super::login::USERNAME;
+use crate::cluster::{Cluster, RegionState};
+use crate::commands::status::page::{format_backlog, format_lag};
+use crate::output::table::{Cell, Style, render};
+use crate::output::units::{self, DASH};
+use crate::output::{outln, write_raw};
+
+/// A region's address and process state, for one row of the dashboard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RegionRow {
+    pub(crate) region: &'static str,
+    pub(crate) registry: String,
+    pub(crate) pid: Option<u32>,
+    /// Set once the node process has exited.
+    pub(crate) exit_reason: Option<String>,
+}
+
+/// Addresses and paths for the example commands, which are shown once all regions are ready.
+pub(crate) struct Hints {
+    pub(crate) first_registry: String,
+    pub(crate) last_registry: String,
+    /// `None` if no login is required.
+    pub(crate) password_file: Option<String>,
+    /// Path of the registry's TLS certificate.
+    pub(crate) certificate: String,
+    pub(crate) status_command: String,
+    pub(crate) logs: String,
+}
+
+/// The text of the ROLE column: the Raft role of a ready region, otherwise its state.
+fn role(line: &RegionRow, cluster: Option<&Cluster>) -> String {
+    if let Some(exit_reason) = &line.exit_reason {
+        return format!("down ({exit_reason})");
+    }
+    let Some(cluster) = cluster else { return "starting".to_owned() };
+    let Some(region) = cluster.region(line.region) else { return "not a member".to_owned() };
+    let Some(node) = region.node() else { return "starting".to_owned() };
+    let is_leader = cluster.leader == Some(node.node);
+    match region.state {
+        RegionState::Ready if is_leader => "leader".to_owned(),
+        RegionState::Ready => "voter".to_owned(),
+        other => other.as_str().to_owned(),
+    }
+}
+
+fn render_table(lines: &[RegionRow], cluster: Option<&Cluster>, colour: bool) -> String {
+    let heading = ["REGION", "REGISTRY", "PID", "ROLE", "REVISION", "BACKLOG", "LAG"];
+    let row = |line: &RegionRow| {
+        let region = cluster.and_then(|cluster| cluster.region(line.region));
+        let node = region.and_then(|region| region.node()).filter(|_| line.exit_reason.is_none());
+        let role = role(line, cluster);
+        let tone = match role.as_str() {
+            "leader" => Style::Good,
+            "voter" => Style::Plain,
+            label if label.starts_with("down") => Style::Bad,
+            _ => Style::Warn,
+        };
+        vec![
+            line.region.into(),
+            line.registry.clone().into(),
+            line.pid.map_or(DASH.to_owned(), |pid| pid.to_string()).into(),
+            Cell::styled(role, tone),
+            Cell::number(node.map_or(DASH.to_owned(), |node| units::thousands(node.applied))),
+            region.map_or(DASH.to_owned(), format_backlog).into(),
+            region.zip(cluster).map_or(DASH.to_owned(), |(region, cluster)| format_lag(region, cluster)).into(),
+        ]
+    };
+    render(&heading, &lines.iter().map(row).collect::<Vec<_>>(), colour)
+}
+
+/// Renders the example commands. `leader_pid` is used in the failover example.
+pub(crate) fn render_hints(hints: &Hints, leader_pid: Option<u32>) -> String {
+    let Hints { first_registry: first, last_registry: last, password_file, certificate, status_command, logs } = hints;
+    let mut text = String::new();
+    if let Some(file) = password_file {
+        text.push_str("Log in first:\n");
+        for registry in if first == last { vec![first] } else { vec![first, last] } {
+            text.push_str(&format!("  docker login {registry} -u {USERNAME} --password-stdin < {file}\n"));
+        }
+    }
+    text.push_str(&format!(
+        "Push to one region, pull from another:\n  docker tag alpine {first}/alpine && docker push {first}/alpine\n  docker pull {last}/alpine\n"
+    ));
+    let user = password_file.as_ref().map(|file| format!(" -u \"{USERNAME}:$(cat {file})\"")).unwrap_or_default();
+    text.push_str(&format!("  curl --cacert {certificate}{user} https://{last}/v2/_catalog\n"));
+    if let Some(pid) = leader_pid {
+        text.push_str(&format!("Failover:   kill -9 {pid}      then push again\n"));
+    }
+    text.push_str(&format!("Status:     {status_command}\nLogs:       {logs}\n"));
+    text
+}
+
+fn render_dashboard(hints: &Hints, lines: &[RegionRow], cluster: Option<&Cluster>, colour: bool) -> String {
+    let mut text = format!("\n{}\n", render_table(lines, cluster, colour));
+    let down = lines.iter().any(|line| line.exit_reason.is_some());
+    if down {
+        text.push_str("Press Enter to restart the regions that are down.\n");
+    }
+    if let Some(cluster) = cluster.filter(|cluster| !cluster.writes_ok) {
+        let reason = cluster.no_writes.as_deref().unwrap_or("a majority of the regions is unreachable");
+        text.push_str(&format!("Writes are unavailable: {reason}. Pulls still work.\n"));
+    }
+    let is_leader = |line: &&RegionRow| role(line, cluster) == "leader";
+    if lines.iter().all(|line| line.exit_reason.is_some()) {
+        return text;
+    }
+    text.push_str(&render_hints(hints, lines.iter().find(is_leader).and_then(|line| line.pid)));
+    text
+}
+
+/// Draws the dashboard on stdout.
+pub(crate) struct Screen {
+    is_terminal: bool,
+    lines_drawn: usize,
+    /// The role last printed for each region. Used only when stdout is not a terminal.
+    last_roles: Vec<String>,
+}
+
+impl Screen {
+    pub(crate) fn new() -> Self {
+        Screen { is_terminal: std::io::stdout().is_terminal(), lines_drawn: 0, last_roles: Vec::new() }
+    }
+
+    pub(crate) fn is_terminal(&self) -> bool {
+        self.is_terminal
+    }
+
+    /// Prints a line that the next redraw does not erase.
+    pub(crate) fn print_line(&mut self, line: &str) {
+        self.erase();
+        outln!("{line}");
+    }
+
+    /// Accounts for the newline that the terminal echoes when the user presses Enter.
+    pub(crate) fn record_enter(&mut self) {
+        if self.lines_drawn > 0 {
+            self.lines_drawn += 1;
+        }
+    }
+
+    /// Redraws the dashboard in place. Without a terminal, prints only the role changes.
+    pub(crate) fn draw(&mut self, hints: &Hints, lines: &[RegionRow], cluster: Option<&Cluster>) {
+        if !self.is_terminal {
+            return self.print_role_changes(lines, cluster);
+        }
+        let page = render_dashboard(hints, lines, cluster, crate::output::should_use_colour());
+        let width =
+            rustix::termios::tcgetwinsize(std::io::stdout()).map_or(200, |size| usize::from(size.ws_col.max(20)));
+        let clipped: Vec<String> = page.lines().map(|line| clip(line, width)).collect();
+        self.erase();
+        outln!("{}", clipped.join("\n"));
+        self.lines_drawn = clipped.len();
+    }
+
+    fn erase(&mut self) {
+        if self.is_terminal && self.lines_drawn > 0 {
+            write_raw(&format!("\x1b[{}A\r\x1b[J", self.lines_drawn));
+            self.lines_drawn = 0;
+        }
+    }
+
+    fn print_role_changes(&mut self, lines: &[RegionRow], cluster: Option<&Cluster>) {
+        let roles: Vec<String> = lines.iter().map(|line| role(line, cluster)).collect();
+        for (position, (line, role)) in lines.iter().zip(&roles).enumerate() {
+            if self.last_roles.get(position) != Some(role) {
+                let pid = line.pid.map_or(String::new(), |pid| format!(" pid {pid}"));
+                outln!("{} {role} · registry {}{pid}", line.region, line.registry);
+            }
+        }
+        self.last_roles = roles;
+    }
+}
+
+/// Truncates a line to `width` characters, not counting escape sequences. A wrapped line would break the redraw.
+fn clip(line: &str, width: usize) -> String {
+    let mut text = String::new();
+    let (mut visible, mut in_escape) = (0, false);
+    for c in line.chars() {
+        if c == '\x1b' {
+            in_escape = true;
+        }
+        if !in_escape {
+            if visible == width {
+                let reset = if line.contains('\x1b') { "\x1b[0m" } else { "" };
+                return text + reset;
+            }
+            visible += 1;
+        }
+        if c == 'm' {
+            in_escape = false;
+        }
+        text.push(c);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::cluster::tests::cluster;
+
+    fn lines() -> Vec<RegionRow> {
+        let line = |id: u32, region| RegionRow {
+            region,
+            registry: format!("127.0.0.1:500{id}"),
+            pid: Some(41_206 + id),
+            exit_reason: None,
+        };
+        vec![line(1, "paris"), line(2, "virginia"), line(3, "tokyo")]
+    }
+
+    fn hints() -> Hints {
+        Hints {
+            first_registry: "127.0.0.1:5001".to_owned(),
+            last_registry: "127.0.0.1:5003".to_owned(),
+            password_file: Some("longshore-dev/login".to_owned()),
+            certificate: "longshore-dev/registry.crt".to_owned(),
+            status_command: "cluster-cli status --watch".to_owned(),
+            logs: "longshore-dev/*/node.log".to_owned(),
+        }
+    }
+
+    #[test]
+    fn dashboard_shows_regions_and_example_commands() {
+        let mut cluster = cluster();
+        cluster.regions[1].backlog_blobs = 2;
+        cluster.regions[1].backlog_bytes = 61_400_000;
+        cluster.regions[1].lag_ms = 800;
+        let expected = "
+  REGION    REGISTRY        PID    ROLE    REVISION  BACKLOG      LAG
+  paris     127.0.0.1:5001  41207  leader   128,417  –            –
+  virginia  127.0.0.1:5002  41208  voter    128,417  2 · 61.4 MB  0.8 s
+  tokyo     127.0.0.1:5003  41209  voter    128,417  –            –
+
+Log in first:
+  docker login 127.0.0.1:5001 -u dev --password-stdin < longshore-dev/login
+  docker login 127.0.0.1:5003 -u dev --password-stdin < longshore-dev/login
+Push to one region, pull from another:
+  docker tag alpine 127.0.0.1:5001/alpine && docker push 127.0.0.1:5001/alpine
+  docker pull 127.0.0.1:5003/alpine
+  curl --cacert longshore-dev/registry.crt -u \"dev:$(cat longshore-dev/login)\" https://127.0.0.1:5003/v2/_catalog
+Failover:   kill -9 41207      then push again
+Status:     cluster-cli status --watch
+Logs:       longshore-dev/*/node.log
+";
+        assert_eq!(render_dashboard(&hints(), &lines(), Some(&cluster), false), expected);
+    }
+
+    #[test]
+    fn killed_region_shows_as_down_with_restart_hint() {
+        let mut lines = lines();
+        lines[0].pid = None;
+        lines[0].exit_reason = Some("killed".to_owned());
+        let page = render_dashboard(&hints(), &lines, Some(&cluster()), false);
+        assert!(page.contains("  paris     127.0.0.1:5001  –      down (killed)         –  –        –\n"), "{page}");
+        assert!(page.contains("\nPress Enter to restart the regions that are down.\n"), "{page}");
+        assert!(!page.contains("kill -9"), "the failover hint needs a running leader");
+    }
+
+    #[test]
+    fn clip_truncates_and_resets_colour() {
+        assert_eq!(clip("abcdef", 4), "abcd");
+        assert_eq!(clip("abcd", 4), "abcd");
+        assert_eq!(clip("\x1b[31mabcdef\x1b[0m", 4), "\x1b[31mabcd\x1b[0m");
+        assert_eq!(clip("\x1b[31mab\x1b[0mcd", 4), "\x1b[31mab\x1b[0mcd");
+    }
+}

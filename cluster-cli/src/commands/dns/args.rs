@@ -1,0 +1,140 @@
+//! Arguments of `dns`, which manages GeoDNS for the registry's hostname.
+
+use std::net::IpAddr;
+
+use clap::{Args, Subcommand};
+use domain::{Network, RegionName};
+
+use super::check::DnsCheck;
+use super::push::DnsPush;
+use crate::client::Endpoints;
+use crate::options::{CommonArgs, Output};
+use crate::value_parsers::{duration_ms, region_name};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DnsCommand {
+    /// Set the hostname that the nodes serve DNS for
+    Set(DnsSet),
+    /// Stop serving DNS for the registry's hostname
+    Stop(Endpoints),
+    /// Show the DNS settings and which regions receive clients
+    Show(CommonArgs),
+    /// Explain how the region for a client IP address is chosen
+    Why(DnsExplain),
+    /// Route clients in the given networks to a specific region
+    Map(DnsMap),
+    /// Remove network mappings, so that their clients use the nearest region again
+    Unmap(DnsUnmap),
+    /// Set or delete TXT records in the registry's zone
+    Text(DnsTxt),
+    /// Print the delegation records to add to the parent zone
+    Delegation(CommonArgs),
+    /// Generate a DNSSEC signing key. Adding a second key starts a rollover
+    AddKey(Endpoints),
+    /// Permanently delete a DNSSEC signing key
+    RemoveKey(DnsRemoveKey),
+    /// Print the DNSSEC DS records to add to the parent zone
+    Ds(CommonArgs),
+    /// Query the parent zone and every name server from this machine, and report problems
+    Check(DnsCheck),
+    /// Print records for an external DNS service, as zone file lines or (with --json) as a change batch for a hosted
+    /// zone
+    Export(CommonArgs),
+    /// Publish the addresses of healthy regions to an external DNS server (RFC 2136)
+    Push(DnsPush),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli dns set registry.example.com
+  cluster-cli dns set registry.example.com --ttl 5s --issuer letsencrypt.org
+
+Only nodes with dns.listen configured serve DNS. `cluster-cli dns delegation` prints the records for the parent zone.")]
+pub(crate) struct DnsSet {
+    /// Hostname of the registry
+    #[arg(value_name = "NAME")]
+    pub(crate) name: String,
+    /// TTL of address records. Resolvers may keep sending clients to a failed region for this long
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration_ms)]
+    pub(crate) ttl: u64,
+    /// Number of regions in each DNS response, nearest first. Clients rarely try more than the first
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
+    pub(crate) regions_per_answer: u32,
+    /// CA allowed to issue certificates for the hostname, published as a CAA record (repeatable). Default: any CA
+    #[arg(long = "issuer", value_name = "NAME")]
+    pub(crate) issuers: Vec<String>,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DnsRemoveKey {
+    /// Key tag, as shown by `dns show`
+    #[arg(value_name = "TAG")]
+    pub(crate) tag: u32,
+    /// Confirm that the key's DS record has been absent from the parent zone for at least that record's TTL
+    #[arg(long)]
+    pub(crate) ds_withdrawn: bool,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Example:
+  cluster-cli dns why 192.0.2.7
+
+If the client's resolver does not send EDNS Client Subnet, routing uses the resolver's address. Pass that one instead.")]
+pub(crate) struct DnsExplain {
+    /// IP address of a client or its resolver
+    #[arg(value_name = "ADDRESS")]
+    pub(crate) client: IpAddr,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Example:
+  cluster-cli dns map tokyo 10.81.0.0/16 2001:db8:81::/48
+
+The longest matching prefix wins. While the mapped region is unhealthy, its clients go to the region nearest to it.")]
+pub(crate) struct DnsMap {
+    /// Region to route the clients to
+    #[arg(value_name = "REGION", value_parser = region_name)]
+    pub(crate) region: RegionName,
+    /// Client networks in CIDR notation
+    #[arg(value_name = "NETWORK", required = true)]
+    pub(crate) networks: Vec<Network>,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DnsUnmap {
+    /// Networks, exactly as given to `dns map`
+    #[arg(value_name = "NETWORK", required = true)]
+    pub(crate) networks: Vec<Network>,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli dns text _acme-challenge gfj9Xq…      publish an ACME DNS-01 challenge
+  cluster-cli dns text _acme-challenge              delete the record
+  cluster-cli dns text @ 'site-verification=…'      set a record on the registry's hostname")]
+pub(crate) struct DnsTxt {
+    /// Record name relative to the registry's hostname, or @ for the hostname itself
+    #[arg(value_name = "NAME")]
+    pub(crate) name: String,
+    /// TXT values, which replace the existing ones. Omit to delete the records
+    #[arg(value_name = "TEXT")]
+    pub(crate) texts: Vec<String>,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+}

@@ -1,0 +1,204 @@
+//! Retention rules, and a preview of what they would delete.
+
+use std::io::IsTerminal;
+
+use proto::admin::{ExpiringRepository, Retention as WireRetention, SurveyRetentionRequest, SurveyRetentionResponse};
+use serde::Serialize;
+
+use crate::client::{Client, Endpoints, READ};
+use crate::failure::Failure;
+use crate::output::units;
+use crate::value_parsers::duration_ms;
+
+/// Maximum number of tags, and of manifests, listed per repository in text output.
+const LISTED_MAX: usize = 20;
+
+/// Rules that select the tags and manifests to keep.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct Retention {
+    /// Number of most recent tags to keep.
+    pub(crate) last: Option<u32>,
+    pub(crate) pushed_ms: Option<u64>,
+    pub(crate) pulled_ms: Option<u64>,
+    pub(crate) matching: Vec<String>,
+    /// How long unreferenced manifests are kept. `None` means forever.
+    pub(crate) untagged_ms: Option<u64>,
+}
+
+/// Parses `last=10,pushed=30d,pulled=90d,matching=v*,untagged=7d` or `none`.
+pub(crate) fn retention(text: &str) -> Result<Retention, String> {
+    let mut retention = Retention::default();
+    if text.eq_ignore_ascii_case("none") {
+        return Ok(retention);
+    }
+    for part in text.split(',').map(str::trim) {
+        let usage = "expected last=N, pushed=30d, pulled=90d, matching=GLOB, untagged=7d or none";
+        let (rule, value) = part.split_once('=').ok_or(usage)?;
+        match rule {
+            "last" => {
+                let last = value.parse().ok().filter(|last| *last > 0);
+                retention.last =
+                    Some(last.ok_or_else(|| format!("last=N requires a positive integer, got `{value}`"))?);
+            }
+            "pushed" => retention.pushed_ms = Some(duration_ms(value)?),
+            "pulled" => retention.pulled_ms = Some(duration_ms(value)?),
+            "matching" => retention.matching.push(value.to_owned()),
+            "untagged" => retention.untagged_ms = Some(duration_ms(value)?),
+            _ => return Err(usage.to_owned()),
+        }
+    }
+    let deletes_tags = retention.last.is_some() || retention.pushed_ms.is_some() || retention.pulled_ms.is_some();
+    if !retention.matching.is_empty() && !deletes_tags {
+        return Err("matching=GLOB only exempts tags from other rules; add last=N, pushed=… or pulled=…".to_owned());
+    }
+    Ok(retention)
+}
+
+/// Scans repositories for expired tags and manifests. Shows progress if stderr is a terminal.
+pub(crate) async fn scan_retention(
+    endpoints: &Endpoints,
+    prefix: &str,
+    retention: Option<Retention>,
+) -> Result<RetentionPreview, Failure> {
+    let show_progress = std::io::stderr().is_terminal();
+    let on_progress = |scanned| {
+        if show_progress {
+            eprint!("\rscanned {}", units::count(scanned, "repository", "repositories"));
+        }
+    };
+    let preview = preview_retention(endpoints, prefix, retention, on_progress).await;
+    if show_progress {
+        // Clear the progress line.
+        eprint!("\r\x1b[K");
+    }
+    preview
+}
+
+/// Lists what would be deleted, grouped by repository.
+pub(crate) fn render_preview(preview: &RetentionPreview) -> String {
+    let sum = |count: fn(&RetentionCandidates) -> u64| preview.repositories.iter().map(count).sum::<u64>();
+    let tags = units::count(sum(|expiring| expiring.tags.len() as u64), "tag", "tags");
+    let manifests = units::count(sum(|expiring| expiring.manifests.len() as u64), "manifest", "manifests");
+    let scanned = units::count(preview.looked_at, "repository", "repositories");
+    let mut page = format!("{tags} and {manifests} would be deleted now ({scanned} scanned)\n");
+    for RetentionCandidates { repository, tags, manifests, untagged } in &preview.repositories {
+        page.push_str(&format!("\n{repository}\n"));
+        for (tag, digest, at_ms) in tags.iter().take(LISTED_MAX) {
+            page.push_str(&format!("  {tag}  {digest}  pushed {}\n", units::timestamp(*at_ms)));
+        }
+        for digest in manifests.iter().take(LISTED_MAX) {
+            page.push_str(&format!("  {digest}  untagged\n"));
+        }
+        let more = tags.len().saturating_sub(LISTED_MAX) + manifests.len().saturating_sub(LISTED_MAX);
+        if more > 0 {
+            page.push_str(&format!("  and {more} more; --json lists them\n"));
+        }
+        if *untagged > 0 {
+            let untagged = units::count(*untagged, "manifest", "manifests");
+            page.push_str(&format!("  {untagged} without a tag will be deleted after the retention period\n"));
+        }
+    }
+    page
+}
+
+/// The tags and manifests that retention would delete from one repository.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct RetentionCandidates {
+    pub(crate) repository: String,
+    /// Name, digest and last update time of each tag.
+    pub(crate) tags: Vec<(String, String, u64)>,
+    /// Digests of unreferenced manifests whose retention period has expired.
+    pub(crate) manifests: Vec<String>,
+    /// Number of unreferenced manifests whose retention period would start now.
+    pub(crate) untagged: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct RetentionPreview {
+    pub(crate) revision: u64,
+    /// Number of repositories scanned.
+    pub(crate) looked_at: u64,
+    pub(crate) repositories: Vec<RetentionCandidates>,
+}
+
+pub(crate) fn retention_to_wire(retention: Retention) -> WireRetention {
+    let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms } = retention;
+    WireRetention { last, pushed_ms, pulled_ms, matching, untagged_ms }
+}
+
+fn candidates_from_wire(wire: ExpiringRepository) -> RetentionCandidates {
+    let ExpiringRepository { repository, tags, manifests, untagged } = wire;
+    let tags = tags.into_iter().map(|tag| (tag.tag, tag.digest, tag.at_ms)).collect();
+    RetentionCandidates { repository, tags, manifests, untagged }
+}
+
+/// Previews what retention would delete under a prefix. If given, `retention` overrides the current rules. Calls
+/// `on_progress` between pages with the number of repositories scanned.
+async fn preview_retention(
+    endpoints: &Endpoints,
+    prefix: &str,
+    retention: Option<Retention>,
+    on_progress: impl Fn(u64),
+) -> Result<RetentionPreview, Failure> {
+    let retention = retention.map(retention_to_wire);
+    let mut request =
+        SurveyRetentionRequest { prefix: prefix.to_owned(), below: true, retention, after: String::new() };
+    let mut preview = RetentionPreview::default();
+    loop {
+        let SurveyRetentionResponse { revision, repositories, looked_at, next } =
+            endpoints.call(READ, &request, Client::survey_retention).await?;
+        preview.revision = revision;
+        preview.looked_at += looked_at;
+        preview.repositories.extend(repositories.into_iter().map(candidates_from_wire));
+        if next.is_empty() {
+            return Ok(preview);
+        }
+        request.after = next;
+        on_progress(preview.looked_at);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn retention_parses_rules_and_rejects_invalid_input() {
+        let expected = Retention {
+            last: Some(10),
+            pushed_ms: Some(86_400_000),
+            pulled_ms: Some(3_600_000),
+            matching: vec!["v*".to_owned(), "*-lts".to_owned()],
+            untagged_ms: Some(60_000),
+        };
+        assert_eq!(retention("last=10,pushed=1d,pulled=1h,matching=v*,matching=*-lts,untagged=1min"), Ok(expected));
+        assert_eq!(retention("none"), Ok(Retention::default()));
+        for invalid in ["", "last=0", "last", "matching=v*", "pushed=soon", "age=3d"] {
+            assert!(retention(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn preview_lists_expired_tags_and_manifests() {
+        let preview = RetentionPreview {
+            revision: 9,
+            looked_at: 3,
+            repositories: vec![RetentionCandidates {
+                repository: "team/api".to_owned(),
+                tags: vec![("v1".to_owned(), "sha256:ab".to_owned(), 1_763_757_296_000)],
+                manifests: vec!["sha256:cd".to_owned(); 21],
+                untagged: 1,
+            }],
+        };
+        let output = render_preview(&preview);
+        assert!(
+            output.starts_with("1 tag and 21 manifests would be deleted now (3 repositories scanned)\n"),
+            "{output}"
+        );
+        assert!(output.contains("  v1  sha256:ab  pushed 2025-11-21 20:34:56\n"), "{output}");
+        assert!(output.ends_with(
+            "  and 1 more; --json lists them\n  1 manifest without a tag will be deleted after the retention period\n"
+        ));
+    }
+}

@@ -1,0 +1,85 @@
+//! `grant` and `revoke`: change the permissions on a repository prefix.
+
+use clap::Args;
+use proto::admin::{Actions, SetGrantRequest};
+
+use crate::client::{Client, Endpoints, WRITE};
+use crate::commands::access::permissions::{Permissions, parse_permissions};
+use crate::commands::access::rpc::access_for;
+use crate::failure::{Exit, Failure};
+use crate::output::{errln, outln, units};
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli grant ada push team/app
+  cluster-cli grant @dev pull,push,delete team
+  cluster-cli grant ci-app push team/app --tags 'v*'      allow updates only to tags that match v*
+  cluster-cli grant '*' pull public                       allow anonymous pulls
+  cluster-cli grant ada all \"\"                            allow pull, push and delete in every repository
+  cluster-cli grant ada admin team                        allow full access to team, including managing its grants
+
+The push permission includes pull. Grants are additive: one grant never removes permissions that another gives.")]
+pub(crate) struct GrantSet {
+    /// User name, robot name, @GROUP, or * for all clients including anonymous ones
+    #[arg(value_name = "GRANTEE")]
+    grantee: String,
+    /// Comma-separated list of pull, push, delete, all or admin
+    #[arg(value_name = "PERMISSIONS", value_parser = parse_permissions)]
+    rights: Permissions,
+    /// Repository prefix (complete path components), or "" for all repositories
+    #[arg(value_name = "PREFIX")]
+    prefix: String,
+    /// Only allow updating and deleting tags that match this glob (repeatable). Default: all tags
+    #[arg(long = "tags", value_name = "GLOB")]
+    tags: Vec<String>,
+    #[command(flatten)]
+    endpoints: Endpoints,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct GrantRevoke {
+    /// User name, robot name, @GROUP or *, as given to `grant`
+    #[arg(value_name = "GRANTEE")]
+    grantee: String,
+    /// Repository prefix of the grant
+    #[arg(value_name = "PREFIX")]
+    prefix: String,
+    #[command(flatten)]
+    endpoints: Endpoints,
+}
+
+pub(crate) async fn grant(options: GrantSet) -> Result<(), Failure> {
+    let GrantSet { grantee, rights: permissions, prefix, tags, endpoints } = options;
+    let revision = set_grant(&endpoints, &grantee, &prefix, permissions, tags).await?;
+    outln!("permissions granted at revision {}", units::thousands(revision));
+    Ok(())
+}
+
+pub(crate) async fn revoke(options: GrantRevoke) -> Result<(), Failure> {
+    let GrantRevoke { grantee, prefix, endpoints } = options;
+    let access = access_for(&endpoints, &grantee).await?;
+    if !access.grants.iter().any(|grant| grant.who == grantee && grant.prefix == prefix) {
+        let hint = "run `cluster-cli access show` to list the grants";
+        return Err(Failure::new(Exit::Usage, format!("{grantee} has no grant on prefix `{prefix}`"), hint));
+    }
+    let revision = set_grant(&endpoints, &grantee, &prefix, Permissions::default(), Vec::new()).await?;
+    outln!("permissions revoked at revision {}", units::thousands(revision));
+    Ok(())
+}
+
+/// Sets a grantee's permissions on a prefix. Empty permissions revoke the grant.
+pub(crate) async fn set_grant(
+    endpoints: &Endpoints,
+    grantee: &str,
+    prefix: &str,
+    permissions: Permissions,
+    tags: Vec<String>,
+) -> Result<u64, Failure> {
+    let Permissions { pull, push, delete, admin } = permissions;
+    let actions = Some(Actions { pull, push, delete, admin });
+    let request = SetGrantRequest { prefix: prefix.to_owned(), grantee: grantee.to_owned(), actions, tags };
+    let response = endpoints.call(WRITE, &request, Client::set_grant).await?;
+    response.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    Ok(response.revision)
+}

@@ -1,0 +1,150 @@
+//! `init`: creates a cluster on its first node.
+
+use clap::Args;
+use domain::{Coordinates, Durability, RegionName};
+use proto::admin::{InitRequest, InitResponse, NodeStatusRequest, Place as WireCoordinates};
+
+use crate::client::wire::node_from_wire;
+use crate::client::{READ, call_uninitialized_node, connect, membership};
+use crate::cluster::{Node, short_cluster_id};
+use crate::failure::Failure;
+use crate::keys::ConfigDirectory;
+use crate::options::Output;
+use crate::output::{errln, outln, print_json};
+use crate::value_parsers::{coordinates, durability, host_port, region_name};
+
+/// The first peer address of `cluster-cli dev`, and a node's default `peer.listen`.
+const LOCAL_NODES: [&str; 2] = ["127.0.0.1:7001", "127.0.0.1:7000"];
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Example:
+  cluster-cli init --region paris --durability majority
+
+Run this command on the node's machine. You become the cluster's owner, and your key is stored in ~/.config/longshore.
+The command is safe to repeat after a crash. If the node already belongs to a cluster, nothing changes (exit code 4).")]
+pub(crate) struct Init {
+    /// Peer address of the node. Default: the uninitialized node at 127.0.0.1:7000 or 127.0.0.1:7001
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    node: Option<String>,
+    /// Name of the node's region
+    #[arg(long, value_name = "NAME", value_parser = region_name)]
+    region: RegionName,
+    /// Latitude and longitude of the region in degrees. Default: region.place in the node's configuration
+    #[arg(long, value_name = "LAT,LON", value_parser = coordinates, allow_hyphen_values = true)]
+    place: Option<Coordinates>,
+    /// Regions that must store a push before it is acknowledged: local, majority, all or a number
+    #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = durability)]
+    durability: Durability,
+    /// Name of the first operator
+    #[arg(long, value_name = "NAME", env = "USER", default_value = "owner")]
+    operator: String,
+    /// Turn authentication off: any client can pull, push and delete
+    #[arg(long)]
+    open: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(crate) async fn init(options: Init) -> Result<(), Failure> {
+    let Init { node, region, place: location, durability, operator, open, output } = options;
+    let node = local_node(node).await;
+    // Security control: 109
+    let new_node = init_node(&node, region.as_str(), location, durability, &operator, !open).await?;
+    warn_if_keys_unencrypted(&new_node);
+    if output.json {
+        return print_json(&new_node);
+    }
+    let name = short_cluster_id(&new_node.cluster);
+    outln!("cluster {name} initialized in {region} (node {} at {node}), durability {durability}", new_node.node);
+    if new_node.insecure {
+        outln!("next: cluster-cli join {node} --node HOST:PORT --region NAME");
+    } else {
+        outln!("your key is enrolled as owner {operator}; next: cluster-cli token create --join --endpoint {node}");
+        if !open {
+            outln!("login is required for registry clients; add a user: cluster-cli user add NAME --endpoint {node}");
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn warn_if_keys_unencrypted(new_node: &Node) {
+    if new_node.keys_in_clear {
+        errln!(
+            "warning: this node's keys are stored unencrypted; a copy of its disk gives full control of the cluster"
+        );
+        errln!("         to encrypt them, set peer.seal_key_file or peer.seal_key_command and restart the node");
+    }
+}
+
+/// Returns the target of `init` or `join`: the explicit `--node`, or a node at a default local address.
+pub(crate) async fn local_node(explicit: Option<String>) -> String {
+    match explicit {
+        Some(node) => node,
+        None => find_node(LOCAL_NODES).await.to_owned(),
+    }
+}
+
+/// Returns the first uninitialized candidate. Falls back to the first that is listening, then to the last.
+async fn find_node(candidates: [&str; 2]) -> &str {
+    let mut listening = None;
+    for endpoint in candidates {
+        let Ok(mut client) = connect::connect_plaintext(endpoint).await else { continue };
+        let status = tokio::time::timeout(READ.deadline, client.node_status(NodeStatusRequest {})).await;
+        if matches!(status, Ok(Ok(status)) if status.get_ref().node == 0) {
+            return endpoint;
+        }
+        listening.get_or_insert(endpoint);
+    }
+    listening.unwrap_or(candidates[1])
+}
+
+/// Creates a cluster on an uninitialized node and stores it as the default for later commands.
+pub(crate) async fn init_node(
+    endpoint: &str,
+    region: &str,
+    coordinates: Option<Coordinates>,
+    durability: Durability,
+    operator: &str,
+    requires_login: bool,
+) -> Result<Node, Failure> {
+    let home = ConfigDirectory::find()?;
+    let request = InitRequest {
+        region: region.to_owned(),
+        place: coordinates.map(coordinates_to_wire),
+        durability: durability.to_string(),
+        operator: operator.to_owned(),
+        operator_key: home.load_or_create_key()?.id().as_bytes().to_vec().into(),
+        requires_login,
+    };
+    let response = call_uninitialized_node(endpoint, |mut client| async move { client.init(request).await }).await?;
+    let InitResponse { node, believed: membership, .. } = response.into_inner();
+    let initialized = node_from_wire(node.unwrap_or_default());
+    membership::save_and_select_cluster(&home, &initialized.cluster, endpoint, membership)?;
+    Ok(initialized)
+}
+
+pub(crate) fn coordinates_to_wire(coordinates: Coordinates) -> WireCoordinates {
+    let Coordinates { latitude_micros, longitude_micros } = coordinates;
+    WireCoordinates { latitude_micros, longitude_micros }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn default_addresses_include_example_config_address() {
+        let example = include_str!("../../../config/node.example.toml");
+        assert!(LOCAL_NODES.iter().any(|address| example.contains(&format!("listen = \"{address}\""))));
+    }
+
+    #[tokio::test]
+    async fn node_is_found_at_either_address() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (open, closed) = (listener.local_addr().unwrap().to_string(), "unix:/nonexistent/admin.sock");
+        let found = tokio::join!(find_node([&open, closed]), find_node([closed, &open]));
+        assert_eq!(found, (open.as_str(), open.as_str()));
+    }
+}

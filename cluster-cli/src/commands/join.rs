@@ -1,0 +1,334 @@
+//! `join`: adds a node to a cluster and shows its progress.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use clap::Args;
+use domain::limits::VOTERS_MAX;
+use domain::{Coordinates, RegionName, Token, TokenKind};
+use proto::admin::{JoinRequest, JoinResponse};
+
+use crate::client::wire::node_from_wire;
+use crate::client::{Endpoints, call_uninitialized_node, membership};
+use crate::cluster::{Cluster, Node, Region, RegionState, short_cluster_id};
+use crate::commands::init::{coordinates_to_wire, local_node, warn_if_keys_unencrypted};
+use crate::failure::{Exit, Failure};
+use crate::output::{out, outln, units, write_raw};
+use crate::value_parsers::{coordinates, host_port, region_name};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long to wait for an unreachable joining node. Long enough to cover a restart.
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli join 10.1.0.4:7000 --region tokyo --token lsj1-…
+  cluster-cli join 10.1.0.4:7000 --region tokyo --token lsj1-… --replace 3   replace node 3 after a disk failure
+  cluster-cli join 10.1.0.4:7000 --attach --region tokyo                     watch a join in progress
+
+Run this command on the new node's machine, with a token from `cluster-cli token create --join`. The command is safe to
+repeat after a crash. After Ctrl-C, the join continues in the background.")]
+pub(crate) struct Join {
+    /// Peer address of any existing cluster member
+    #[arg(value_name = "MEMBER", value_parser = host_port)]
+    member: String,
+    /// Peer address of the new node. Default: the uninitialized node at 127.0.0.1:7000 or 127.0.0.1:7001
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    node: Option<String>,
+    /// Name of the new node's region
+    #[arg(long, value_name = "NAME", value_parser = region_name)]
+    region: RegionName,
+    /// Join token. Required unless the cluster runs without mTLS
+    #[arg(long, value_name = "TOKEN", env = "LONGSHORE_TOKEN", hide_env_values = true, value_parser = join_token)]
+    token: Option<Token>,
+    /// Latitude and longitude of the region in degrees. Default: region.place in the node's configuration
+    #[arg(long, value_name = "LAT,LON", value_parser = coordinates, allow_hyphen_values = true)]
+    place: Option<Coordinates>,
+    /// Id of the node to replace in this region. The old node's blob store is treated as lost
+    #[arg(long, value_name = "NODE", conflicts_with = "attach")]
+    replace: Option<u64>,
+    /// Replace the old node even if it is still running
+    #[arg(long, requires = "replace")]
+    yes: bool,
+    /// Join as a witness, which votes but stores no blobs. Use it as a tiebreaker between two regions
+    #[arg(long, conflicts_with_all = ["replace", "attach"])]
+    witness: bool,
+    /// Return as soon as the node is a member, without waiting for its region to be ready
+    #[arg(long)]
+    no_wait: bool,
+    /// Watch a join in progress instead of starting one
+    #[arg(long, conflicts_with = "no_wait")]
+    attach: bool,
+}
+
+fn join_token(text: &str) -> Result<Token, String> {
+    Token::parse(TokenKind::Join, text).map_err(|error| error.to_string())
+}
+
+pub(crate) async fn join(options: Join) -> Result<(), Failure> {
+    let Join { member, node, region, token, place: location, replace, yes, witness, no_wait, attach } = options;
+    let mut members = Endpoints::new(vec![member.clone()]).quiet();
+    if let Some(old) = replace.filter(|_| !yes)
+        // Skip this check if the status is unavailable. The cluster still validates the join.
+        && let Ok(cluster) = members.cluster().await
+        && let Some(error) = running_node_error(&cluster, old)
+    {
+        return Err(error);
+    }
+    let mut new_node = None;
+    if !attach {
+        let request =
+            JoinOptions { region: region.as_str(), coordinates: location, replace, witness, token: token.as_ref() };
+        let (joined, socket) = join_node(&local_node(node).await, &member, request).await?;
+        if token.is_some() && !socket.is_empty() {
+            // The user may hold only a join token and no operator key, so poll the new node's local socket.
+            members = Endpoints::new(vec![format!("unix:{socket}")]).quiet();
+        }
+        print_join_started(&joined, &members).await;
+        warn_if_keys_unencrypted(&joined);
+        new_node = Some(joined.node);
+        if no_wait {
+            return Ok(());
+        }
+    }
+    let watch = watch_join(region.as_str(), new_node, &members);
+    tokio::select! {
+        result = watch => result,
+        _ = tokio::signal::ctrl_c() => {
+            outln!("\n{region} continues to join. To watch again: cluster-cli join {member} --attach --region {region}");
+            Ok(())
+        }
+    }
+}
+
+/// Returns an error if the node to be replaced still responds under its node id.
+fn running_node_error(cluster: &Cluster, old: u64) -> Option<Failure> {
+    let has_running_node =
+        |region: &Region| region.nodes.iter().any(|member| member.node == old && member.is_reachable());
+    let region = cluster.regions.iter().find(|region| has_running_node(region))?;
+    let message = format!(
+        "node {old} of {} is up: replacing it removes it as a voter and marks all its blob replicas as lost",
+        region.name
+    );
+    let hint = "check the node id and stop that node first, or add --yes to replace it while it is running";
+    Some(Failure::new(Exit::Refused, message, hint))
+}
+
+async fn print_join_started(new_node: &Node, members: &Endpoints) {
+    let details = match members.cluster().await {
+        // The response came from the new node, which has no metadata yet.
+        Ok(cluster) if cluster.regions.is_empty() => String::new(),
+        Ok(cluster) => {
+            let region_count = units::count(cluster.regions.len() as u64, "region", "regions");
+            format!(" ({region_count}, revision {})", units::thousands(cluster.revision))
+        }
+        // The details are optional.
+        Err(_) => String::new(),
+    };
+    outln!(
+        "joining {} to cluster {}{details} as node {}",
+        new_node.region,
+        short_cluster_id(&new_node.cluster),
+        new_node.node
+    );
+}
+
+/// Shows progress until the region is `ready`. Updates one line on a terminal, and otherwise prints a line per change.
+///
+/// `new_node` is the joining node, which may also be the node being polled. A status that does not list it yet predates
+/// the join and is skipped.
+async fn watch_join(name: &str, mut new_node: Option<u64>, members: &Endpoints) -> Result<(), Failure> {
+    let is_terminal = std::io::stdout().is_terminal();
+    let mut previous_line = String::new();
+    let mut unreachable_for = Duration::ZERO;
+    loop {
+        let cluster = members.cluster().await?;
+        if cluster.regions.is_empty() {
+            // The response came from the new node, which has no metadata yet.
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        let is_member =
+            |node: u64| cluster.regions.iter().flat_map(|region| &region.nodes).any(|member| member.node == node);
+        if new_node.is_some_and(|node| !is_member(node)) && unreachable_for < UNREACHABLE_TIMEOUT {
+            unreachable_for += POLL_INTERVAL;
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        new_node = None;
+        let Some(region) = cluster.region(name) else {
+            let cluster = short_cluster_id(&cluster.cluster);
+            return Err(if previous_line.is_empty() {
+                let message = format!("region {name} not found in cluster {cluster}");
+                Failure::new(Exit::Usage, message, "run `cluster-cli regions` to list the regions")
+            } else {
+                let hint = format!("to rejoin: cluster-cli join MEMBER --node HOST:PORT --region {name} --token TOKEN");
+                Failure::failed(format!("{name} left cluster {cluster} before it was ready"), hint)
+            });
+        };
+        unreachable_for = if region.node().is_some() { Duration::ZERO } else { unreachable_for + POLL_INTERVAL };
+        if let Some(failure) = stalled_join_error(region, unreachable_for) {
+            return Err(failure);
+        }
+        // Regions beyond the voter limit stay learners.
+        let voters = cluster.regions.iter().filter(|region| region.has_voter()).count();
+        if region.state == RegionState::Ready && (region.has_voter() || voters >= VOTERS_MAX) {
+            if is_terminal && !previous_line.is_empty() {
+                write_raw("\r\x1b[2K");
+            }
+            outln!("{name} is ready: it serves pulls and pushes and counts toward durability");
+            return Ok(());
+        }
+        let line = progress_line(region, &cluster);
+        if is_terminal {
+            write_raw("\r\x1b[2K");
+            out!("{line}");
+        } else if line != previous_line {
+            outln!("{line}");
+        }
+        previous_line = line;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns an error if the region is being decommissioned or its node has been unreachable for too long.
+fn stalled_join_error(region: &Region, unreachable_for: Duration) -> Option<Failure> {
+    let name = &region.name;
+    if region.state == RegionState::Leaving {
+        let hint = "run `cluster-cli status` to see the progress of the decommission";
+        return Some(Failure::failed(format!("{name} is leaving the cluster and will not become ready"), hint));
+    }
+    if unreachable_for < UNREACHABLE_TIMEOUT {
+        return None;
+    }
+    let reason = region.nodes.iter().find_map(|member| member.unreachable.as_deref()).unwrap_or("no response");
+    let message = format!("the node in {name} has been unreachable for {} s: {reason}", unreachable_for.as_secs());
+    let hint =
+        format!("check the node's log and restart it, then run: cluster-cli join MEMBER --attach --region {name}");
+    Some(Failure::new(Exit::Unavailable, message, hint))
+}
+
+/// Formats the progress of a joining region as one line.
+fn progress_line(region: &Region, cluster: &Cluster) -> String {
+    let node = region.node();
+    match region.state {
+        RegionState::Joining => {
+            let applied = node.map_or(0, |node| node.applied);
+            let target = units::thousands(cluster.revision.max(applied));
+            format!("  metadata   revision {} of {target}", units::thousands(applied))
+        }
+        RegionState::Backfilling => {
+            let total = region.backfill_bytes_total.max(region.backlog_bytes);
+            let done = total - region.backlog_bytes;
+            let rate = node.map_or(0.0, |node| node.fetch_bytes_per_second);
+            let estimate = if rate >= 1.0 {
+                let left_ms = region.backlog_bytes as f64 * 1000.0 / rate;
+                format!(" · {} · {} left", units::rate(rate), units::duration_ms(left_ms as u64))
+            } else {
+                String::new()
+            };
+            let percent = units::percent(done, total);
+            format!(
+                "  blobs      {} {percent}   {} of {}{estimate}",
+                progress_bar(done, total),
+                units::bytes(done),
+                units::bytes(total)
+            )
+        }
+        RegionState::Ready => "  vote       caught up, waiting for promotion to voter".to_owned(),
+        RegionState::Leaving | RegionState::Unknown => {
+            format!("  {}", region.state.as_str())
+        }
+    }
+}
+
+/// Draws a bar that is 20 characters wide.
+fn progress_bar(done: u64, total: u64) -> String {
+    let filled = if total == 0 { 20 } else { usize::try_from(u128::from(done) * 20 / u128::from(total)).unwrap_or(20) };
+    format!("{}{}", "█".repeat(filled), "·".repeat(20_usize.saturating_sub(filled)))
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct JoinOptions<'a> {
+    pub(crate) region: &'a str,
+    pub(crate) coordinates: Option<Coordinates>,
+    pub(crate) replace: Option<u64>,
+    pub(crate) witness: bool,
+    pub(crate) token: Option<&'a Token>,
+}
+
+/// Joins the node at `endpoint` to the cluster of `member`. Returns the node's new status and its admin socket, through
+/// which the CLI can query the cluster from that machine.
+pub(crate) async fn join_node(
+    endpoint: &str,
+    member: &str,
+    options: JoinOptions<'_>,
+) -> Result<(Node, String), Failure> {
+    let JoinOptions { region, coordinates, replace, witness, token } = options;
+    let request = JoinRequest {
+        member: member.to_owned(),
+        region: region.to_owned(),
+        place: coordinates.map(coordinates_to_wire),
+        replace: replace.unwrap_or(0),
+        witness,
+        token: token.map(Token::reveal).unwrap_or_default(),
+    };
+    let response = call_uninitialized_node(endpoint, |mut client| async move { client.join(request).await }).await?;
+    let JoinResponse { node, socket } = response.into_inner();
+    if token.is_some() {
+        membership::refresh(member).await;
+    }
+    Ok((node_from_wire(node.unwrap_or_default()), socket))
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::cluster::tests::cluster;
+
+    #[test]
+    fn replacing_running_node_needs_confirmation() {
+        let mut cluster = cluster();
+        let node = cluster.regions[0].nodes[0].node;
+        assert_eq!(
+            running_node_error(&cluster, node).expect("replacing a running node is refused").exit,
+            Exit::Refused
+        );
+        assert_eq!(running_node_error(&cluster, 99), None);
+        // A wiped node responds at the old address, but has no node id yet.
+        cluster.regions[0].nodes[0].status.as_mut().unwrap().node = 0;
+        assert_eq!(running_node_error(&cluster, node), None);
+        cluster.regions[0].nodes[0].status = None;
+        assert_eq!(running_node_error(&cluster, node), None);
+    }
+
+    #[test]
+    fn join_fails_for_leaving_or_unreachable_region() {
+        let mut region = cluster().regions.remove(2);
+        assert_eq!(stalled_join_error(&region, Duration::ZERO), None);
+        region.nodes[0].unreachable = Some("connection refused".to_owned());
+        assert_eq!(stalled_join_error(&region, UNREACHABLE_TIMEOUT - POLL_INTERVAL), None);
+        let error = stalled_join_error(&region, UNREACHABLE_TIMEOUT).expect("an unreachable node fails the join");
+        assert!(error.exit == Exit::Unavailable && error.message.contains("connection refused"), "{error}");
+        region.state = RegionState::Leaving;
+        let error = stalled_join_error(&region, Duration::ZERO).expect("a leaving region fails the join");
+        assert!(error.exit == Exit::Failed && error.message.contains("tokyo"), "{error}");
+    }
+
+    #[test]
+    fn progress_shows_metadata_then_backfill() {
+        let mut cluster = cluster();
+        let mut tokyo = cluster.regions.remove(2);
+        tokyo.state = RegionState::Joining;
+        tokyo.nodes[0].status.as_mut().unwrap().applied = 1000;
+        assert_eq!(progress_line(&tokyo, &cluster), "  metadata   revision 1,000 of 128,417");
+        tokyo.state = RegionState::Backfilling;
+        tokyo.backfill_bytes_total = 1_080_000_000_000;
+        tokyo.backlog_bytes = 668_000_000_000;
+        tokyo.nodes[0].status.as_mut().unwrap().fetch_bytes_per_second = 96e6;
+        let expected = "  blobs      ███████············· 38 %   412 GB of 1.08 TB · 96.0 MB/s · 115 min left";
+        assert_eq!(progress_line(&tokyo, &cluster), expected);
+    }
+}

@@ -1,0 +1,117 @@
+//! Admin API calls for `leave`.
+
+use proto::admin::{CallOffLeaveRequest, LeaveRequest, LeaveResponse};
+use serde::Serialize;
+
+use crate::client::{Client, Endpoints, WRITE};
+use crate::failure::Failure;
+
+/// Limit on the example blobs, and on the repositories, listed in a [`DecommissionReport`].
+const LISTED_MAX: usize = 20;
+
+/// The replicas that the cluster would lose by removing a region.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct DecommissionReport {
+    pub(crate) revision: u64,
+    pub(crate) copies: u64,
+    pub(crate) bytes: u64,
+    pub(crate) last_copies: u64,
+    pub(crate) last_copy_bytes: u64,
+    pub(crate) examples: Vec<(String, u64)>,
+    /// The first repositories, in name order, that reference the last replicas.
+    pub(crate) repositories: Vec<String>,
+    pub(crate) repositories_total: u64,
+    /// The decommission has started and has not finished.
+    #[serde(skip)]
+    pub(crate) in_progress: bool,
+    /// The region is removed, but its node must keep running because the quorum needs its vote.
+    #[serde(skip)]
+    pub(crate) vote_needed: bool,
+    /// Cursor for the next page of the report. Empty on the last page.
+    #[serde(skip)]
+    pub(crate) next_cursor: Vec<u8>,
+}
+
+impl DecommissionReport {
+    pub(crate) fn merge_page(&mut self, page: DecommissionReport) {
+        #[rustfmt::skip]
+        let DecommissionReport {
+            revision, copies, bytes, last_copies, last_copy_bytes, examples, repositories, repositories_total,
+            in_progress: _, vote_needed: _, next_cursor,
+        } = page;
+        self.revision = revision;
+        self.copies += copies;
+        self.bytes += bytes;
+        self.last_copies += last_copies;
+        self.last_copy_bytes += last_copy_bytes;
+        self.examples.extend(examples);
+        // Keep the largest blobs across all pages.
+        self.examples.sort_by(|left, right| (right.1, &right.0).cmp(&(left.1, &left.0)));
+        self.examples.truncate(LISTED_MAX);
+        self.repositories.extend(repositories);
+        self.repositories.truncate(LISTED_MAX);
+        self.repositories_total += repositories_total;
+        self.next_cursor = next_cursor;
+    }
+}
+
+/// Starts decommissioning a region. With `force`, removes it even if blobs are lost.
+pub(crate) async fn start_leave(
+    endpoints: &Endpoints,
+    region: &str,
+    force: bool,
+) -> Result<DecommissionReport, Failure> {
+    let request = LeaveRequest { region: region.to_owned(), force, ..LeaveRequest::default() };
+    send_leave(endpoints, request).await
+}
+
+/// Counts the blobs that removing a region would affect. Calls `on_progress` between pages with the number of
+/// replicas scanned.
+pub(crate) async fn preview_leave(
+    endpoints: &Endpoints,
+    region: &str,
+    on_progress: impl Fn(u64),
+) -> Result<DecommissionReport, Failure> {
+    let mut request = LeaveRequest { region: region.to_owned(), dry_run: true, ..LeaveRequest::default() };
+    let mut total = DecommissionReport::default();
+    loop {
+        let page = send_leave(endpoints, request.clone()).await?;
+        request.after = page.next_cursor.clone().into();
+        total.merge_page(page);
+        if request.after.is_empty() {
+            return Ok(total);
+        }
+        on_progress(total.copies);
+    }
+}
+
+/// Continues waiting for the decommission that started at `start_revision`.
+pub(crate) async fn follow_leave(
+    endpoints: &Endpoints,
+    region: &str,
+    start_revision: u64,
+) -> Result<DecommissionReport, Failure> {
+    let request = LeaveRequest { region: region.to_owned(), follow: start_revision, ..LeaveRequest::default() };
+    send_leave(endpoints, request).await
+}
+
+async fn send_leave(endpoints: &Endpoints, request: LeaveRequest) -> Result<DecommissionReport, Failure> {
+    #[rustfmt::skip]
+    let LeaveResponse {
+        revision, copies, bytes, last_copies, last_copy_bytes, examples, repositories, repositories_total, under_way: in_progress,
+        vote_needed, next,
+    } = endpoints.call(WRITE, &request, Client::leave).await?;
+    let examples = examples.into_iter().map(|copy| (copy.digest, copy.bytes)).collect();
+    #[rustfmt::skip]
+    let decommission = DecommissionReport {
+        revision, copies, bytes, last_copies, last_copy_bytes, examples, repositories, repositories_total, in_progress,
+        vote_needed, next_cursor: next.to_vec(),
+    };
+    Ok(decommission)
+}
+
+/// Cancels a decommission and returns the revision.
+pub(crate) async fn cancel_leave(endpoints: &Endpoints, region: &str) -> Result<u64, Failure> {
+    let request = CallOffLeaveRequest { region: region.to_owned() };
+    Ok(endpoints.call(WRITE, &request, Client::call_off_leave).await?.revision)
+}

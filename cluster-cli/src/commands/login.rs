@@ -1,0 +1,213 @@
+//! `login` enrolls this user's key with a cluster. `whoami` shows which operator it belongs to.
+
+mod oidc_device_flow;
+
+use clap::Args;
+use domain::token::OidcLoginToken;
+use domain::{Token, TokenKind};
+use proto::admin::{Believed as WireMembership, EnrolRequest, EnrolResponse};
+use serde::Serialize;
+use tls::{PeerClient, PeerCredentials, PeerTrust, sign_token_proof};
+use tonic::Status;
+
+use self::oidc_device_flow::fetch_id_token;
+use crate::client::membership::{apply_report, save_and_select_cluster};
+use crate::client::operators::operator_overview;
+use crate::client::{Client, WRITE, connect, endpoint_failure, failure_from_status};
+use crate::cluster::short_cluster_id;
+use crate::failure::{Exit, Failure};
+use crate::keys::ConfigDirectory;
+use crate::options::{CommonArgs, Output};
+use crate::output::{outln, print_json, units};
+use crate::value_parsers::host_port;
+
+const TOKEN_REQUIRED_HINT: &str =
+    "run `cluster-cli login NODE TOKEN` with the token printed by `operator invite` or `operator appoint`";
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli login 10.1.0.4:7000 lso1-…             log in with an enrollment token
+  cluster-cli login 10.1.0.4:7000                    renew an OIDC login
+
+Your private key stays in ~/.config/longshore (or LONGSHORE_HOME). The cluster receives only the public key.")]
+pub(crate) struct Login {
+    /// Peer address of any cluster member
+    #[arg(value_name = "NODE", value_parser = host_port)]
+    member: String,
+    /// Token printed by `operator invite` or `operator appoint`. Omit to renew an OIDC login
+    #[arg(value_name = "TOKEN", value_parser = login_token)]
+    token: Option<LoginMethod>,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// The token passed to `login`. Its prefix selects the login method.
+#[derive(Clone, Debug)]
+pub(crate) enum LoginMethod {
+    EnrollmentToken(Token),
+    Oidc(OidcLoginToken),
+}
+
+fn login_token(text: &str) -> Result<LoginMethod, String> {
+    match OidcLoginToken::parse(text) {
+        Some(oidc_login) => Ok(LoginMethod::Oidc(oidc_login)),
+        None => {
+            Token::parse(TokenKind::Login, text).map(LoginMethod::EnrollmentToken).map_err(|error| error.to_string())
+        }
+    }
+}
+
+/// The JSON output of `whoami`.
+#[derive(Serialize)]
+struct WhoamiOutput {
+    name: String,
+    role: String,
+    key: String,
+}
+
+pub(crate) async fn whoami(options: CommonArgs) -> Result<(), Failure> {
+    let CommonArgs { endpoints, output } = options;
+    let key = ConfigDirectory::find()?.load_or_create_key()?.id().to_string();
+    let trust = operator_overview(&endpoints).await?;
+    let operator = trust.operators.into_iter().find(|operator| operator.key == key);
+    let (name, role) = match operator {
+        Some(operator) => (operator.name, operator.role),
+        None if trust.has_certificates => ("local".to_owned(), "own".to_owned()),
+        None => ("anybody".to_owned(), "own".to_owned()),
+    };
+    if output.json {
+        return print_json(&WhoamiOutput { name, role, key });
+    }
+    outln!("{name} (role: {role})");
+    Ok(())
+}
+
+pub(crate) async fn login(options: Login) -> Result<(), Failure> {
+    let Login { member, token, output } = options;
+    let home = ConfigDirectory::find()?;
+    let session = match token {
+        Some(LoginMethod::EnrollmentToken(token)) => log_in(&home, &member, &token).await?,
+        Some(LoginMethod::Oidc(login_token)) => log_in_with_oidc(&home, &member, &login_token).await?,
+        None => renew_oidc_login(&home, &member).await?,
+    };
+    if output.json {
+        return print_json(&session);
+    }
+    let LoginResult { name, role, cluster, left_ms } = session;
+    let remaining = left_ms
+        .map(|remaining| format!("; the session expires in {}", units::duration_ms(remaining)))
+        .unwrap_or_default();
+    outln!("logged in as {name} to cluster {} (role: {role}){remaining}", short_cluster_id(&cluster));
+    outln!("commands without --endpoint now use this cluster");
+    outln!("next: cluster-cli status");
+    Ok(())
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct LoginResult {
+    name: String,
+    role: String,
+    cluster: String,
+    /// Time until the login expires. `None` if it never expires.
+    left_ms: Option<u64>,
+}
+
+/// Enrolls this user's key with an enrollment token, through any cluster member.
+async fn log_in(home: &ConfigDirectory, member: &str, token: &Token) -> Result<LoginResult, Failure> {
+    let admin = connect_to_cluster(home, member, PeerTrust::CaFingerprint(token.ca_key_id)).await?;
+    // Send a proof of possession instead of the secret, because the server could be a removed node.
+    let token_proof = sign_token_proof(&token.secret, home.load_or_create_key()?.id()).into();
+    enroll(home, member, admin, EnrolRequest { invitation: token_proof, ..EnrolRequest::default() }).await
+}
+
+/// Enrolls this user's key after an OIDC login. Saves the login settings, so that later logins need only a node
+/// address.
+async fn log_in_with_oidc(
+    home: &ConfigDirectory,
+    member: &str,
+    oidc_login: &OidcLoginToken,
+) -> Result<LoginResult, Failure> {
+    let trust_anchors = || PeerTrust::CaFingerprint(oidc_login.ca_key_id);
+    // Reject a node of another cluster before the user opens a browser.
+    drop(connect_to_cluster(home, member, trust_anchors()).await?);
+    let id_token = fetch_id_token(oidc_login).await?;
+    let admin = connect_to_cluster(home, member, trust_anchors()).await?;
+    let login = enroll(home, member, admin, oidc_enroll_request(home, oidc_login, id_token)?).await?;
+    home.save_oidc_login(&login.cluster, oidc_login)?;
+    Ok(login)
+}
+
+fn oidc_enroll_request(
+    home: &ConfigDirectory,
+    oidc_login: &OidcLoginToken,
+    id_token: String,
+) -> Result<EnrolRequest, Failure> {
+    let token_proof = sign_token_proof(&oidc_login.secret, home.load_or_create_key()?.id()).into();
+    Ok(EnrolRequest { invitation: token_proof, name: oidc_login.name.clone(), id_token })
+}
+
+/// Repeats an OIDC login with the saved settings. Identifies the cluster by its stored node keys, because the CA may
+/// have been rotated.
+async fn renew_oidc_login(home: &ConfigDirectory, member: &str) -> Result<LoginResult, Failure> {
+    let connect_failure =
+        |reason: String| Failure::new(Exit::Unavailable, format!("{member}: {reason}"), TOKEN_REQUIRED_HINT);
+    let (_, identity) = connect::connect_with_identity(member).await.map_err(connect_failure)?;
+    let oidc_login = identity.as_ref().and_then(|identity| home.load_oidc_login(&identity.cluster));
+    let oidc_login = oidc_login
+        .ok_or_else(|| Failure::new(Exit::Usage, "no OIDC login is saved for this cluster", TOKEN_REQUIRED_HINT))?;
+    let id_token = fetch_id_token(&oidc_login).await?;
+    let (mut admin, reconnected) = connect::connect_with_identity(member).await.map_err(connect_failure)?;
+    let identity =
+        reconnected.filter(|reconnected| identity.is_some_and(|identity| identity.cluster == reconnected.cluster));
+    let identity =
+        identity.ok_or_else(|| connect_failure("the address now belongs to a different cluster".to_owned()))?;
+    let (login, membership) =
+        send_enroll(member, &mut admin, oidc_enroll_request(home, &oidc_login, id_token)?).await?;
+    // The server could be a removed node, so check its membership report against the other nodes.
+    apply_report(&identity, membership).await;
+    home.select_cluster(Some(&identity.cluster))?;
+    Ok(login)
+}
+
+/// Connects to `member` over mTLS and verifies its certificate against `trust_anchors`.
+async fn connect_to_cluster(home: &ConfigDirectory, member: &str, trust_anchors: PeerTrust) -> Result<Client, Failure> {
+    let connect_failure = |reason: String| {
+        Failure::new(Exit::Unavailable, format!("{member}: {reason}"), "try another node of the cluster")
+    };
+    let client = PeerClient::new(&PeerCredentials::from_key(&home.load_or_create_key()?), trust_anchors);
+    let client = client.map_err(|error| Failure::failed(format!("cannot use the operator key: {error}"), ""))?;
+    match connect::connect_mtls(&connect::tcp_endpoint(member).map_err(connect_failure)?, &client).await {
+        Ok(admin) => Ok(admin),
+        Err(connect::ConnectError::Untrusted) => {
+            let message = format!("{member} does not belong to the cluster that issued this token");
+            let hint = "use a node of that cluster; if the cluster's keys were rotated after the token was issued, request \
+                 a new token";
+            Err(Failure::new(Exit::Refused, message, hint))
+        }
+        Err(reason) => Err(connect_failure(reason.into_message())),
+    }
+}
+
+async fn enroll(
+    home: &ConfigDirectory,
+    member: &str,
+    mut admin: Client,
+    request: EnrolRequest,
+) -> Result<LoginResult, Failure> {
+    let (login, membership) = send_enroll(member, &mut admin, request).await?;
+    save_and_select_cluster(home, &login.cluster, member, membership)?;
+    Ok(login)
+}
+
+async fn send_enroll(
+    member: &str,
+    admin: &mut Client,
+    request: EnrolRequest,
+) -> Result<(LoginResult, Option<WireMembership>), Failure> {
+    let response = tokio::time::timeout(WRITE.deadline, admin.enrol(request)).await;
+    let response = response.map_err(|_| endpoint_failure(member, &Status::deadline_exceeded("request timed out")))?;
+    let EnrolResponse { name, role, believed: membership, cluster, left_ms, .. } =
+        response.map_err(|status| failure_from_status(&status))?.into_inner();
+    Ok((LoginResult { name, role, cluster, left_ms }, membership))
+}

@@ -1,0 +1,149 @@
+//! Admin API calls for `policy`.
+
+use domain::{Durability, RepositoryName};
+use proto::admin::{
+    Globs, Places, Policy as WirePolicy, Quota as WireQuota, QuotaInForce as WireQuotaStatus,
+    Retention as WireRetention, SetPolicyRequest, ShowPoliciesRequest, ShowPoliciesResponse, Usage as WireUsage,
+};
+use serde::Serialize;
+
+use super::args::Quota;
+use crate::client::{Client, Endpoints, READ, WRITE};
+use crate::commands::gc::retention::{Retention, retention_to_wire};
+use crate::failure::Failure;
+
+/// The policy of a repository prefix.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct Policy {
+    pub(crate) prefix: String,
+    pub(crate) durability: String,
+    pub(crate) sparse: bool,
+    pub(crate) immutable_tags: Vec<String>,
+    /// A registry-wide setting, present only on the policy of the empty prefix.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) gc_grace_ms: Option<u64>,
+    /// Regions that store the blobs. Empty means all regions.
+    pub(crate) placement: Vec<String>,
+    /// This prefix's quota or, if the request named a repository, all quotas that apply to it.
+    pub(crate) quotas: Vec<QuotaStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) retention: Option<Retention>,
+    /// The prefix that defines the retention rules.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) retention_prefix: Option<String>,
+}
+
+/// A quota and its current usage.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct QuotaStatus {
+    pub(crate) prefix: String,
+    pub(crate) allowed: Quota,
+    pub(crate) used: Usage,
+    /// True while content that predates the quota is still being counted.
+    pub(crate) counting: bool,
+}
+
+/// A partial policy update. `None` leaves a setting unchanged.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct PolicyChange {
+    pub(crate) durability: Option<Durability>,
+    pub(crate) sparse: Option<bool>,
+    pub(crate) immutable_tags: Option<Vec<String>>,
+    pub(crate) gc_grace_ms: Option<u64>,
+    /// Region names. Empty means all regions.
+    pub(crate) placement: Option<Vec<String>>,
+    pub(crate) quota: Option<Quota>,
+    pub(crate) retention: Option<Retention>,
+}
+
+/// Combined usage of all repositories under a prefix.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct Usage {
+    pub(crate) bytes: u64,
+    pub(crate) manifests: u64,
+    pub(crate) tags: u64,
+    pub(crate) repositories: u64,
+}
+
+fn quota_to_wire(Quota { bytes, manifests, tags, repositories }: Quota) -> WireQuota {
+    WireQuota { bytes, manifests, tags, repositories }
+}
+
+fn policy_from_wire(policy: WirePolicy) -> Policy {
+    #[rustfmt::skip]
+    let WirePolicy {
+        prefix, durability, sparse, immutable_tags, gc_grace_ms, regions, quotas, retention, retention_prefix,
+    } = policy;
+    let retention = retention.map(|WireRetention { last, pushed_ms, pulled_ms, matching, untagged_ms }| Retention {
+        last,
+        pushed_ms,
+        pulled_ms,
+        matching,
+        untagged_ms,
+    });
+    Policy {
+        prefix,
+        durability,
+        sparse,
+        immutable_tags,
+        gc_grace_ms,
+        placement: regions,
+        quotas: quotas.into_iter().map(quota_from_wire).collect(),
+        retention_prefix: retention.is_some().then_some(retention_prefix),
+        retention,
+    }
+}
+
+fn quota_from_wire(quota: WireQuotaStatus) -> QuotaStatus {
+    let WireQuotaStatus { prefix, allowed, used, counting } = quota;
+    let WireQuota { bytes, manifests, tags, repositories } = allowed.unwrap_or_default();
+    let allowed = Quota { bytes, manifests, tags, repositories };
+    let WireUsage { bytes, manifests, tags, repositories } = used.unwrap_or_default();
+    QuotaStatus { prefix, allowed, used: Usage { bytes, manifests, tags, repositories }, counting }
+}
+
+/// Applies a partial policy update and returns the revision.
+pub(crate) async fn set_policy(endpoints: &Endpoints, prefix: &str, change: PolicyChange) -> Result<u64, Failure> {
+    let PolicyChange { durability, sparse, immutable_tags, gc_grace_ms, placement, quota, retention } = change;
+    let request = SetPolicyRequest {
+        prefix: prefix.to_owned(),
+        durability: durability.map(|durability| durability.to_string()),
+        sparse,
+        immutable_tags: immutable_tags.map(|globs| Globs { globs }),
+        gc_grace_ms,
+        placement: placement.map(|regions| Places { regions }),
+        quota: quota.map(quota_to_wire),
+        retention: retention.map(retention_to_wire),
+        remove: false,
+    };
+    send_policy(endpoints, request).await
+}
+
+pub(crate) async fn remove_policy(endpoints: &Endpoints, prefix: &str) -> Result<u64, Failure> {
+    send_policy(endpoints, SetPolicyRequest { prefix: prefix.to_owned(), remove: true, ..SetPolicyRequest::default() })
+        .await
+}
+
+async fn send_policy(endpoints: &Endpoints, request: SetPolicyRequest) -> Result<u64, Failure> {
+    Ok(endpoints.call(WRITE, &request, Client::set_policy).await?.revision)
+}
+
+/// Returns all policies, or the effective policy of a repository. Also returns the prefix whose placement change is
+/// still in progress, if any.
+pub(crate) async fn fetch_policies(
+    endpoints: &Endpoints,
+    repository: Option<&RepositoryName>,
+) -> Result<(Vec<Policy>, Option<String>), Failure> {
+    let repository = repository.map(ToString::to_string).unwrap_or_default();
+    let (mut all, mut from) = (Vec::new(), String::new());
+    loop {
+        let request = ShowPoliciesRequest { repository: repository.clone(), from: Some(from.clone()) };
+        let ShowPoliciesResponse { revision: _, policies, moving, next } =
+            endpoints.call(READ, &request, Client::show_policies).await?;
+        all.extend(policies.into_iter().map(policy_from_wire));
+        if next <= from {
+            return Ok((all, moving));
+        }
+        from = next;
+    }
+}

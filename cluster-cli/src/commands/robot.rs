@@ -1,0 +1,148 @@
+//! `robot`: manages robot accounts, which log in with a secret or an OIDC token.
+
+use std::collections::BTreeMap;
+
+use clap::{Args, Subcommand};
+use credentials::{Federation, new_robot_secret};
+use serde::Serialize;
+
+use crate::client::Endpoints;
+use crate::commands::access::rpc::{PrincipalChange, access_for, set_principal};
+use crate::commands::access::{PrincipalRemove, remove_principal};
+use crate::failure::{Exit, Failure};
+use crate::options::Output;
+use crate::output::{errln, outln, print_json, units};
+use crate::value_parsers::{claim, duration_ms};
+
+const DEFAULT_ROBOT_TTL_MS: u64 = 365 * 86_400_000;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RobotCommand {
+    /// Create a robot account and print its secret
+    Create(RobotSecret),
+    /// Issue a new secret for a robot and invalidate the old one
+    Renew(RobotSecret),
+    /// Delete a robot and its grants
+    Remove(PrincipalRemove),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli robot create ci-app --ttl 90d
+  cluster-cli grant ci-app push team/app
+
+The secret is printed only once. Use it as the password for `docker login`.
+
+A CI system that issues OpenID Connect (OIDC) tokens needs no secret. Each job uses its OIDC token as the password,
+and --claim selects which jobs can log in:
+
+  cluster-cli robot create ci-app --issuer https://token.actions.githubusercontent.com \\
+      --claim repository=example/app --claim ref=refs/heads/main")]
+pub(crate) struct RobotSecret {
+    /// Robot name (letters, digits and . _ - @). A robot named USER+NAME belongs to USER and never has more permissions
+    /// than that user
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Time until the robot expires. Default: 365d
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+    ttl: Option<u64>,
+    /// Add the robot to this group (repeatable)
+    #[arg(long = "group", value_name = "GROUP")]
+    groups: Vec<String>,
+    /// Authenticate with OIDC tokens from this issuer instead of a secret
+    #[arg(long, value_name = "URL", requires = "claims")]
+    issuer: Option<String>,
+    /// Claim that the OIDC token must match exactly (repeatable)
+    #[arg(long = "claim", value_name = "NAME=VALUE", requires = "issuer", value_parser = claim)]
+    claims: Vec<(String, String)>,
+    /// Required audience of the OIDC token. Default: this cluster
+    #[arg(long, value_name = "AUDIENCE", requires = "issuer")]
+    audience: Option<String>,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(crate) async fn run(command: RobotCommand) -> Result<(), Failure> {
+    match command {
+        RobotCommand::Create(options) => set_robot_credential(options, true).await,
+        RobotCommand::Renew(options) => set_robot_credential(options, false).await,
+        RobotCommand::Remove(options) => remove_principal(options).await,
+    }
+}
+
+/// JSON output for a robot that logs in with a secret.
+#[derive(Serialize)]
+struct RobotSecretOutput {
+    name: String,
+    secret: String,
+    ttl_ms: u64,
+}
+
+/// JSON output for a robot that logs in with OIDC tokens.
+#[derive(Serialize)]
+struct OidcRobotOutput {
+    name: String,
+    issuer: String,
+    audience: String,
+    ttl_ms: u64,
+}
+
+/// Warns when renewing without `--ttl` extends a robot's lifetime, because the robot may be meant to be short-lived.
+async fn warn_if_ttl_extended(endpoints: &Endpoints, name: &str) -> Result<(), Failure> {
+    let principal = access_for(endpoints, name).await?.principals.into_iter().find(|principal| principal.name == name);
+    if let Some(left_ms) =
+        principal.and_then(|principal| principal.left_ms).filter(|left_ms| *left_ms < DEFAULT_ROBOT_TTL_MS)
+    {
+        let (remaining, default) = (units::duration_ms(left_ms), units::duration_ms(DEFAULT_ROBOT_TTL_MS));
+        errln!(
+            "warning: {name} had {remaining} left and is extended to the default of {default}; use --ttl to override"
+        );
+    }
+    Ok(())
+}
+
+async fn set_robot_credential(options: RobotSecret, is_new: bool) -> Result<(), Failure> {
+    let RobotSecret { name, ttl, groups, issuer, claims, audience, endpoints, output } = options;
+    let groups = (is_new || !groups.is_empty()).then_some(groups);
+    if !is_new && ttl.is_none() {
+        warn_if_ttl_extended(&endpoints, &name).await?;
+    }
+    let ttl = ttl.unwrap_or(DEFAULT_ROBOT_TTL_MS);
+    if let Some(issuer) = issuer {
+        let count = claims.len();
+        let claims: BTreeMap<String, String> = claims.into_iter().collect();
+        if claims.len() < count {
+            let hint = "a token must match every claim; create a separate robot for each value";
+            return Err(Failure::new(Exit::Usage, "the same claim is specified twice", hint));
+        }
+        let login = Federation { issuer, audience: audience.unwrap_or_default(), claims };
+        let change = PrincipalChange { is_new, stored_credential: login.encode(), groups, ttl_ms: Some(ttl) };
+        let (_, service) = set_principal(&endpoints, &name, change).await?;
+        let Federation { issuer, audience, .. } = login;
+        let audience = if audience.is_empty() { service } else { audience };
+        if output.json {
+            return print_json(&OidcRobotOutput { name, issuer, audience, ttl_ms: ttl });
+        }
+        outln!("{name} can log in with OIDC tokens from {issuer} for {}", units::duration_ms(ttl));
+        outln!("the required token audience is {audience}");
+        if is_new {
+            errln!("next: cluster-cli grant {name} push PREFIX");
+        }
+        return Ok(());
+    }
+    let (secret, credential) = new_robot_secret();
+    let change = PrincipalChange { is_new, stored_credential: credential, groups, ttl_ms: Some(ttl) };
+    set_principal(&endpoints, &name, change).await?;
+    if output.json {
+        return print_json(&RobotSecretOutput { name, secret, ttl_ms: ttl });
+    }
+    outln!("{secret}");
+    errln!("this secret for {name} expires in {}; save it now, because it is not shown again", units::duration_ms(ttl));
+    if is_new {
+        errln!("next: cluster-cli grant {name} push PREFIX");
+    }
+    Ok(())
+}

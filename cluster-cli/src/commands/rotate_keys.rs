@@ -1,0 +1,31 @@
+//! `rotate-keys`: replaces the secrets that all nodes share.
+
+use proto::admin::RenewSecretsRequest;
+
+use crate::client::{Client, Endpoints, WRITE};
+use crate::failure::Failure;
+use crate::output::{errln, outln, units};
+
+pub(crate) const ROTATE_KEYS_HELP: &str = "\
+This command does not rotate the nodes' own keys. An attacker with a copy of a node's `keys` file can still
+authenticate as that node and receive the new secrets. If a node is compromised, replace it. That also rotates the
+shared secrets:
+
+  cluster-cli token create --join --region tokyo
+  cluster-cli join 10.1.0.4:7000 --region tokyo --token lsj1-… --replace 3";
+
+pub(crate) async fn rotate_keys(endpoints: Endpoints) -> Result<(), Failure> {
+    let revision = rotate_secrets(&endpoints).await?;
+    outln!(
+        "key rotation requested at revision {}; the cluster's keys will be replaced within seconds",
+        units::thousands(revision)
+    );
+    errln!("unused join tokens become invalid; registry clients get new tokens automatically");
+    errln!("node keys are not rotated: if a node's `keys` file has leaked, replace that node (join --replace)");
+    Ok(())
+}
+
+/// Rotates the cluster's shared secrets and returns the revision.
+async fn rotate_secrets(endpoints: &Endpoints) -> Result<u64, Failure> {
+    Ok(endpoints.call(WRITE, &RenewSecretsRequest {}, Client::renew_secrets).await?.revision)
+}

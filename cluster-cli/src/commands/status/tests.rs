@@ -1,0 +1,160 @@
+//! Tests of the status page, and cluster fixtures shared with other modules.
+
+use super::check_health;
+use super::page::{render_links, render_page};
+use super::problems::{health_problems, warnings};
+use crate::cluster::tests::cluster;
+use crate::cluster::{Cluster, RegionState};
+use crate::failure::Exit;
+
+#[test]
+fn healthy_cluster_shows_headline_and_regions() {
+    let expected = "\
+cluster c-7f3a90 · revision 128,417 · 3 of 3 regions up · writes ok
+  REGION    STATE  UP    REVISION  LAG  BACKLOG  RATE  DISK FREE
+  paris     ready  41 d   128,417  –    –        –     61 %
+  virginia  ready  41 d   128,417  –    –        –     61 %
+  tokyo     ready  41 d   128,417  –    –        –     61 %
+";
+    assert_eq!(render_page(&cluster(), false, false), expected);
+}
+
+#[test]
+fn under_replication_is_reported_only_with_lag() {
+    let mut cluster = cluster();
+    (cluster.regions[0].alone_blobs, cluster.regions[0].alone_bytes) = (12, 3_400_000_000);
+    assert_eq!(warnings(&cluster), Vec::<String>::new(), "brief under-replication after a push is normal");
+    (cluster.regions[2].lag_ms, cluster.regions[2].paused) = (60_000, true);
+    let expected = "paris: 12 blobs (3.40 GB) not yet replicated, and would be lost with this region";
+    assert_eq!(warnings(&cluster), [expected]);
+    assert!(render_page(&cluster, false, false).contains("tokyo     ready, paused"));
+}
+
+#[test]
+fn links_show_receiver_measurements() {
+    let expected = "
+  REGION    FETCHES FROM  ROUND TRIP  THROUGHPUT  FETCHED
+  paris     virginia         80.4 ms   96.0 MB/s  2.00 MB
+  virginia  tokyo            80.4 ms   96.0 MB/s  2.00 MB
+  tokyo     paris            80.4 ms   96.0 MB/s  2.00 MB
+";
+    assert_eq!(String::from("\n") + &render_links(&cluster(), false), expected);
+}
+
+#[test]
+fn problems_are_reported_per_region() {
+    let mut cluster = cluster();
+    cluster.writes_ok = false;
+    cluster.no_writes = Some("this node's metadata disk has failed or is full".to_owned());
+    cluster.regions[0].nodes[0].status = None;
+    cluster.regions[0].nodes[0].unreachable = Some("no response within 1 s".to_owned());
+    let virginia = &mut cluster.regions[1];
+    virginia.state = RegionState::Backfilling;
+    (virginia.backlog_blobs, virginia.backlog_bytes, virginia.lag_ms) = (20_118, 668_000_000_000, 800);
+    let tokyo = cluster.regions[2].nodes[0].status.as_mut().unwrap();
+    tokyo.applied = 128_415;
+    tokyo.state_hash_index = 128_415;
+    tokyo.fetch_bytes_per_second = 96e6;
+    tokyo.impaired.push("no uploads: blob storage is full".to_owned());
+    tokyo.insecure = true;
+    tokyo.remarks.push("the registry's TLS certificate expires within 4 days".to_owned());
+    let expected = "\
+cluster c-7f3a90 · revision 128,417 · 2 of 3 regions up · no writes: this node's metadata disk has failed or is full
+  REGION    STATE        UP    REVISION  LAG          BACKLOG          RATE       DISK FREE
+  paris     down         –            –  –            –                –          –
+  virginia  backfilling  41 d   128,417  0.8 s        20,118 · 668 GB  –          61 %
+  tokyo     ready        41 d   128,415  2 revisions  –                96.0 MB/s  61 %
+  paris: node 1 at 127.0.0.1:7001: no response within 1 s
+  tokyo: no uploads: blob storage is full
+  tokyo: the registry's TLS certificate expires within 4 days
+  peers and operators are not authenticated (peer.insecure = true)
+";
+    assert_eq!(render_page(&cluster, false, false), expected);
+}
+
+/// Losing another region would stop writes, so `--check` must fail.
+#[test]
+fn ready_region_without_voter_is_unhealthy() {
+    let mut cluster = cluster();
+    assert_eq!(health_problems(&cluster), [""; 0]);
+    cluster.regions[2].nodes[0].votes = false;
+    assert_eq!(health_problems(&cluster), ["tokyo: the node is not a voter yet and does not count towards quorum"]);
+    let page = render_page(&cluster, true, false);
+    assert!(["leader", "voter", "learner"].iter().all(|role| page.contains(role)), "{page}");
+    cluster.regions[2].state = RegionState::Joining;
+    assert_eq!(health_problems(&cluster), [""; 0], "a joining region is not expected to vote");
+}
+
+#[test]
+fn blobs_without_replicas_are_reported_lost() {
+    let mut cluster = cluster();
+    for (region, lost) in cluster.regions.iter_mut().zip([1, 3, 3]) {
+        (region.lost_blobs, region.lost_bytes, region.lost) = (lost, 2_000_000, vec!["sha256:ab".to_owned()]);
+    }
+    let lost = "3 blobs (2.00 MB) are lost (no active region has a replica): push them again, starting with sha256:ab";
+    assert_eq!(warnings(&cluster), [lost]);
+}
+
+#[test]
+fn write_outage_shows_the_reported_cause() {
+    let mut cluster = cluster();
+    cluster.writes_ok = false;
+    cluster.no_writes = Some("metadata has diverged and no majority agrees".to_owned());
+    let paris = cluster.regions[0].nodes[0].status.as_mut().unwrap();
+    paris.impaired.push("no pushes: metadata has diverged".to_owned());
+    let page = render_page(&cluster, false, false);
+    assert!(page.contains("3 of 3 regions up · no writes: metadata has diverged"), "{page}");
+    assert!(page.contains("  paris: no pushes: metadata has diverged\n"), "{page}");
+}
+
+#[test]
+fn state_divergence_is_reported() {
+    let mut cluster = cluster();
+    cluster.regions[2].nodes[0].status.as_mut().unwrap().state_hash = "ffff".to_owned();
+    assert!(
+        render_page(&cluster, false, false).contains("the metadata of paris and tokyo has diverged at revision 128417")
+    );
+}
+
+#[test]
+fn verbose_adds_a_line_per_node() {
+    let page = render_page(&cluster(), true, false);
+    let line =
+        "     1  paris     127.0.0.1:7001  0.1.0       3  128,417    128,417  01234567… 128417  3 d ago   leader\n";
+    assert!(page.contains(line), "{page}");
+}
+
+#[test]
+fn shared_bucket_is_reported_once() {
+    let mut cluster = cluster();
+    let names: Vec<String> = cluster.regions.iter().map(|region| region.name.clone()).collect();
+    cluster.regions[0].beside = vec![names[2].clone()];
+    cluster.regions[2].beside = vec![names[0].clone()];
+    let expected = format!("{}, {}: these regions share a bucket and count as one replica", names[0], names[2]);
+    assert_eq!(warnings(&cluster), [expected]);
+}
+
+#[test]
+fn check_fails_when_cluster_is_degraded() {
+    assert_eq!(check_health(&cluster()), Ok(()));
+    let problems_after = |change: &dyn Fn(&mut Cluster)| {
+        let mut cluster = cluster();
+        change(&mut cluster);
+        let failure = check_health(&cluster).unwrap_err();
+        assert_eq!(failure.exit, Exit::Unavailable);
+        failure.details.join("; ")
+    };
+    let down = problems_after(&|cluster| {
+        cluster.regions[1].nodes[0].status = None;
+        cluster.regions[1].nodes[0].unreachable = Some("no response within 1 s".to_owned());
+    });
+    assert_eq!(down, "virginia: node 2 at 127.0.0.1:7002: no response within 1 s");
+    assert_eq!(problems_after(&|cluster| cluster.regions[1].nodes.clear()), "virginia: no node serves it");
+    let no_writes = problems_after(&|cluster| (cluster.writes_ok, cluster.no_writes) = (false, Some("why".to_owned())));
+    assert_eq!(no_writes, "no writes: why");
+    let full = problems_after(&|cluster| {
+        let node = cluster.regions[2].nodes[0].status.as_mut().unwrap();
+        node.impaired.push("no uploads".to_owned());
+    });
+    assert_eq!(full, "tokyo: no uploads");
+}

@@ -1,0 +1,140 @@
+//! `user`: manages registry users, who log in with a password.
+
+use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
+
+use clap::{Args, Subcommand};
+use credentials::hash_password;
+
+use crate::client::Endpoints;
+use crate::commands::access::rpc::{PrincipalChange, set_principal};
+use crate::commands::access::{PrincipalRemove, remove_principal};
+use crate::failure::{Exit, Failure};
+use crate::output::{errln, outln, units};
+
+/// The minimum length required by NIST SP 800-63B.
+const PASSWORD_CHARACTERS_MIN: usize = 8;
+const PASSWORD_BYTES_MAX: u64 = 1024;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum UserCommand {
+    /// Create a user who logs in with a password
+    Add(UserAdd),
+    /// Change a user's password and invalidate tokens issued for the old one
+    Passwd(UserPasswd),
+    /// Replace the group memberships of a user or robot
+    Groups(UserGroups),
+    /// Delete a user and their grants
+    Remove(PrincipalRemove),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli user add ada --group dev
+  pass show registry/ada | cluster-cli user add ada --password-stdin
+
+This command hashes the password locally with Argon2id and sends only the hash to the cluster.")]
+pub(crate) struct UserAdd {
+    /// User name (letters, digits and . _ - @)
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Add the user to this group (repeatable)
+    #[arg(long = "group", value_name = "GROUP")]
+    groups: Vec<String>,
+    /// Read the password from standard input instead of prompting
+    #[arg(long)]
+    password_stdin: bool,
+    #[command(flatten)]
+    endpoints: Endpoints,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct UserPasswd {
+    /// User name
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Read the password from standard input instead of prompting
+    #[arg(long)]
+    password_stdin: bool,
+    #[command(flatten)]
+    endpoints: Endpoints,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct UserGroups {
+    /// User or robot name
+    #[arg(value_name = "NAME")]
+    pub(crate) name: String,
+    /// Complete list of groups. Omit to remove the account from all groups
+    #[arg(value_name = "GROUP")]
+    pub(crate) groups: Vec<String>,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+}
+
+pub(crate) async fn run(command: UserCommand) -> Result<(), Failure> {
+    match command {
+        UserCommand::Add(options) => add_user(options).await,
+        UserCommand::Passwd(options) => set_password(options).await,
+        UserCommand::Groups(options) => set_groups(options).await,
+        UserCommand::Remove(options) => remove_principal(options).await,
+    }
+}
+
+/// Reads a password from the first line of stdin, or prompts for it twice on the terminal.
+fn read_password(name: &str, from_stdin: bool) -> Result<String, Failure> {
+    let read_error = |error: io::Error| Failure::failed(format!("cannot read the password: {error}"), "");
+    let password = if from_stdin {
+        let mut text = String::new();
+        // Allow for a byte order mark and a line ending, so that an overlong password is rejected instead of truncated.
+        io::stdin().lock().take(PASSWORD_BYTES_MAX + 8).read_line(&mut text).map_err(read_error)?;
+        domain::text::first_line(&text).to_owned()
+    } else {
+        if !io::stdin().is_terminal() {
+            return Err(Failure::new(
+                Exit::Usage,
+                "cannot prompt for a password: stdin is not a terminal",
+                "use --password-stdin",
+            ));
+        }
+        let first = rpassword::prompt_password(format!("Password for {name}: ")).map_err(read_error)?;
+        if first != rpassword::prompt_password("Confirm password: ").map_err(read_error)? {
+            return Err(Failure::new(Exit::Usage, "the passwords do not match", "run the command again"));
+        }
+        first
+    };
+    if password.chars().count() < PASSWORD_CHARACTERS_MIN || password.len() as u64 > PASSWORD_BYTES_MAX {
+        let message =
+            format!("the password must have at least {PASSWORD_CHARACTERS_MIN} characters and at most 1024 bytes");
+        return Err(Failure::new(Exit::Usage, message, "choose a different password"));
+    }
+    Ok(password)
+}
+
+async fn add_user(options: UserAdd) -> Result<(), Failure> {
+    let UserAdd { name, groups, password_stdin, endpoints } = options;
+    let credential = hash_password(&read_password(&name, password_stdin)?);
+    let change = PrincipalChange { is_new: true, stored_credential: credential, groups: Some(groups), ttl_ms: None };
+    let (revision, _) = set_principal(&endpoints, &name, change).await?;
+    outln!("user {name} created at revision {}", units::thousands(revision));
+    errln!("next: cluster-cli grant {name} push PREFIX");
+    Ok(())
+}
+
+async fn set_password(options: UserPasswd) -> Result<(), Failure> {
+    let UserPasswd { name, password_stdin, endpoints } = options;
+    let credential = hash_password(&read_password(&name, password_stdin)?);
+    let change = PrincipalChange { stored_credential: credential, ..PrincipalChange::default() };
+    let (revision, _) = set_principal(&endpoints, &name, change).await?;
+    outln!("password of {name} changed at revision {}; existing sessions are revoked", units::thousands(revision));
+    Ok(())
+}
+
+pub(crate) async fn set_groups(options: UserGroups) -> Result<(), Failure> {
+    let UserGroups { name, groups, endpoints } = options;
+    let group_list = if groups.is_empty() { "no group".to_owned() } else { groups.join(", ") };
+    let change = PrincipalChange { groups: Some(groups), ..PrincipalChange::default() };
+    let (revision, _) = set_principal(&endpoints, &name, change).await?;
+    outln!("{name} belongs to {group_list} as of revision {}", units::thousands(revision));
+    Ok(())
+}

@@ -1,0 +1,76 @@
+//! Parsers for option values. Their errors show the expected format.
+
+use domain::{Coordinates, Durability, RegionName, RepositoryName, Tag, units};
+
+pub(crate) fn claim(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() && !value.is_empty() => Ok((name.to_owned(), value.to_owned())),
+        _ => Err("expected NAME=VALUE, such as ref=refs/heads/main".to_owned()),
+    }
+}
+
+pub(crate) fn host_port(text: &str) -> Result<String, String> {
+    let text = text.trim().trim_start_matches("http://");
+    if text.strip_prefix("unix:").is_some_and(|path| path.starts_with('/')) {
+        return Ok(text.to_owned());
+    }
+    let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
+        !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok_and(|port| port > 0)
+    });
+    if is_valid { Ok(text.to_owned()) } else { Err("expected host:port, such as 127.0.0.1:7001".to_owned()) }
+}
+
+pub(crate) fn region_name(text: &str) -> Result<RegionName, String> {
+    RegionName::parse(text).map_err(|error| error.to_string())
+}
+
+pub(crate) fn repository(text: &str) -> Result<RepositoryName, String> {
+    RepositoryName::parse(text).map_err(|error| error.to_string())
+}
+
+pub(crate) fn tag(text: &str) -> Result<Tag, String> {
+    Tag::parse(text).map_err(|error| error.to_string())
+}
+
+pub(crate) fn durability(text: &str) -> Result<Durability, String> {
+    Durability::parse(&text.to_ascii_lowercase()).map_err(|error| error.to_string())
+}
+
+/// Parses a non-zero duration such as `1h30m` into milliseconds.
+pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {
+    match units::parse_duration_ms(text).map_err(|error| error.to_string())? {
+        0 => Err("the duration must be longer than zero".to_owned()),
+        ms => Ok(ms),
+    }
+}
+
+/// Parses a size such as `100GB`, `1.5 TB` or `512MiB`.
+pub(crate) fn bytes(text: &str) -> Result<u64, String> {
+    units::parse_size(text).map_err(|error| error.to_string())
+}
+
+pub(crate) fn coordinates(text: &str) -> Result<Coordinates, String> {
+    let parse = || {
+        let (latitude, longitude) = text.split_once(',')?;
+        let micros = |text: &str, degrees_max: f64| {
+            let degrees: f64 = text.trim().parse().ok()?;
+            (degrees.abs() <= degrees_max).then(|| (degrees * 1e6).round() as i32)
+        };
+        Some(Coordinates { latitude_micros: micros(latitude, 90.0)?, longitude_micros: micros(longitude, 180.0)? })
+    };
+    parse().ok_or_else(|| "expected latitude and longitude in degrees, such as 48.86,2.35".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn flags_accept_config_file_syntax() {
+        assert_eq!(bytes("10Gi"), Ok(10 << 30));
+        assert_eq!(duration_ms("1h30m"), Ok(5_400_000));
+        assert_eq!(durability("Majority"), Ok(Durability::Majority));
+        assert!(duration_ms("0s").is_err());
+    }
+}
