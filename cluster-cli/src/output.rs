@@ -1,5 +1,6 @@
 //! Terminal output. Everything printed through this module has its control characters escaped.
 
+pub(crate) mod progress;
 pub(crate) mod table;
 pub(crate) mod units;
 
@@ -9,7 +10,7 @@ use std::io::{self, IsTerminal, Write};
 use domain::text::{escape_json, escape_lines};
 use serde::Serialize;
 
-use self::table::COLOUR_CODES;
+use self::table::Style;
 use crate::failure::Failure;
 
 /// Prints `value` as one line of JSON.
@@ -33,7 +34,7 @@ fn sanitize(text: &str, colour: bool) -> String {
     let mut pieces = text.split('\x1b');
     let mut safe = escape_lines(pieces.next().unwrap_or_default()).into_owned();
     for piece in pieces {
-        let is_colour = colour && COLOUR_CODES.iter().any(|code| piece.starts_with(&code[1..]));
+        let is_colour = colour && Style::escape_sequences().any(|code| piece.starts_with(&code[1..]));
         safe += if is_colour { "\x1b" } else { r"\u{1b}" };
         safe += &escape_lines(piece);
     }

@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::client::{Client, Endpoints, READ, WRITE};
 use crate::failure::{Exit, Failure, describe_io_error};
 use crate::options::CommonArgs;
-use crate::output::{outln, print_json, units};
+use crate::output::{errln, outln, print_json, units};
 
 /// Polling of an ACME order. The timeout is longer than the node's own, so that the node's error is reported.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -83,7 +83,7 @@ pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
             let (chain, key) = (read(chain)?, read(key)?);
             // Only print warnings here. The node rejects an invalid certificate or key.
             for warning in tls::CertificatePair::parse(&chain, &key).iter().flat_map(tls::CertificatePair::warnings) {
-                eprintln!("warning: {warning}");
+                errln!("warning: {warning}");
             }
             (common, Some(CertChange::Upload { chain, key }))
         }
@@ -95,9 +95,7 @@ pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
             let is_order = !matches!(change, CertChange::Upload { .. });
             let revision = set_cert(&endpoints, change).await?;
             if is_order {
-                eprintln!(
-                    "ordering a certificate; the order continues after Ctrl-C (check with `cluster-cli cert show`)"
-                );
+                errln!("ordering a certificate; the order continues after Ctrl-C (check with `cluster-cli cert show`)");
             }
             let timeout_error = |_| {
                 Failure::new(

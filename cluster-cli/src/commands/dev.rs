@@ -30,7 +30,7 @@ use crate::client::{DEFAULT_ENDPOINTS, Endpoints};
 use crate::cluster::{Cluster, RegionState};
 use crate::commands::cert::self_signed::{CERTIFICATE_FILE, write_self_signed};
 use crate::failure::{Exit, Failure, describe_io_error};
-use crate::output::{outln, units};
+use crate::output::{errln, outln, units};
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait for the nodes of a previous run to drain and release their ports.
@@ -62,7 +62,7 @@ pub(crate) async fn run(options: Dev) -> Result<(), Failure> {
     if options.ephemeral
         && let Err(error) = std::fs::remove_dir_all(&data)
     {
-        eprintln!("warning: cannot remove {}: {}", data.display(), describe_io_error(&error));
+        errln!("warning: cannot remove {}: {}", data.display(), describe_io_error(&error));
     }
     result
 }
@@ -317,7 +317,7 @@ impl Session {
             () = signals.recv() => false,
         };
         if !all_graceful {
-            eprintln!("warning: some nodes did not stop in time; killing them");
+            errln!("warning: some nodes did not stop in time; killing them");
             for region in &self.regions {
                 region.signal(Signal::KILL);
             }

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use proto::admin::{RemovalsRequest, RemovalsResponse, Removed, RemovedKind};
 use serde::Serialize;
 
-use self::retention::{render_preview, scan_retention};
+use self::retention::{preview_retention, render_preview};
 use crate::client::{Client, Endpoints, READ};
 use crate::failure::Failure;
 use crate::options::Output;
@@ -68,7 +68,7 @@ pub(crate) async fn run(command: GcCommand) -> Result<(), Failure> {
 
 async fn preview(options: GcPreview) -> Result<(), Failure> {
     let GcPreview { prefix, endpoints, output } = options;
-    let preview = scan_retention(&endpoints, &prefix, None).await?;
+    let preview = preview_retention(&endpoints, &prefix, None).await?;
     if output.json {
         return print_json(&preview);
     }

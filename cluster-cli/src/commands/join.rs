@@ -1,6 +1,5 @@
 //! `join`: adds a node to a cluster and shows its progress.
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
@@ -13,7 +12,8 @@ use crate::client::{Endpoints, call_uninitialized_node, membership};
 use crate::cluster::{Cluster, Node, Region, RegionState, short_cluster_id};
 use crate::commands::init::{coordinates_to_wire, local_node, warn_if_keys_unencrypted};
 use crate::failure::{Exit, Failure};
-use crate::output::{out, outln, units, write_raw};
+use crate::output::progress::Progress;
+use crate::output::{outln, units};
 use crate::value_parsers::{coordinates, host_port, region_name};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -139,7 +139,7 @@ async fn print_join_started(new_node: &Node, members: &Endpoints) {
 /// `new_node` is the joining node, which may also be the node being polled. A status that does not list it yet predates
 /// the join and is skipped.
 async fn watch_join(name: &str, mut new_node: Option<u64>, members: &Endpoints) -> Result<(), Failure> {
-    let is_terminal = std::io::stdout().is_terminal();
+    let progress = Progress::stdout();
     let mut previous_line = String::new();
     let mut unreachable_for = Duration::ZERO;
     loop {
@@ -174,17 +174,18 @@ async fn watch_join(name: &str, mut new_node: Option<u64>, members: &Endpoints) 
         // Regions beyond the voter limit stay learners.
         let voters = cluster.regions.iter().filter(|region| region.has_voter()).count();
         if region.state == RegionState::Ready && (region.has_voter() || voters >= VOTERS_MAX) {
-            if is_terminal && !previous_line.is_empty() {
-                write_raw("\r\x1b[2K");
-            }
+            progress.clear();
             outln!("{name} is ready: it serves pulls and pushes and counts toward durability");
             return Ok(());
         }
         let line = progress_line(region, &cluster);
-        if is_terminal {
-            write_raw("\r\x1b[2K");
-            out!("{line}");
-        } else if line != previous_line {
+        if region.state == RegionState::Backfilling {
+            let total = region.backfill_bytes_total;
+            progress.show_with_bar(&line, total.saturating_sub(region.backlog_bytes), total);
+        } else {
+            progress.show(&line);
+        }
+        if !progress.is_visible() && line != previous_line {
             outln!("{line}");
         }
         previous_line = line;
@@ -229,24 +230,13 @@ fn progress_line(region: &Region, cluster: &Cluster) -> String {
                 String::new()
             };
             let percent = units::percent(done, total);
-            format!(
-                "  blobs      {} {percent}   {} of {}{estimate}",
-                progress_bar(done, total),
-                units::bytes(done),
-                units::bytes(total)
-            )
+            format!("  blobs      {percent}   {} of {}{estimate}", units::bytes(done), units::bytes(total))
         }
         RegionState::Ready => "  vote       caught up, waiting for promotion to voter".to_owned(),
         RegionState::Leaving | RegionState::Unknown => {
             format!("  {}", region.state.as_str())
         }
     }
-}
-
-/// Draws a bar that is 20 characters wide.
-fn progress_bar(done: u64, total: u64) -> String {
-    let filled = if total == 0 { 20 } else { usize::try_from(u128::from(done) * 20 / u128::from(total)).unwrap_or(20) };
-    format!("{}{}", "█".repeat(filled), "·".repeat(20_usize.saturating_sub(filled)))
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -328,7 +318,7 @@ mod tests {
         tokyo.backfill_bytes_total = 1_080_000_000_000;
         tokyo.backlog_bytes = 668_000_000_000;
         tokyo.nodes[0].status.as_mut().unwrap().fetch_bytes_per_second = 96e6;
-        let expected = "  blobs      ███████············· 38 %   412 GB of 1.08 TB · 96.0 MB/s · 115 min left";
+        let expected = "  blobs      38 %   412 GB of 1.08 TB · 96.0 MB/s · 115 min left";
         assert_eq!(progress_line(&tokyo, &cluster), expected);
     }
 }

@@ -14,6 +14,7 @@ use crate::client::Endpoints;
 use crate::commands::policy::rpc::{Policy, fetch_policies};
 use crate::failure::{Exit, Failure};
 use crate::options::Output;
+use crate::output::progress::Progress;
 use crate::output::{errln, out, outln, print_json, units};
 use crate::value_parsers::region_name;
 
@@ -59,19 +60,9 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
         outln!("decommission of {name} cancelled at revision {}", units::thousands(revision));
         return Ok(());
     }
-    let show_progress = !output.json && std::io::stderr().is_terminal();
-    let print_progress = |replicas| eprint!("\r{}", scan_progress(name, replicas));
-    let impact = preview_leave(&endpoints, name, |replicas| {
-        if show_progress {
-            print_progress(replicas)
-        }
-    })
-    .await;
-    if show_progress {
-        // Clear the progress line.
-        eprint!("\r\x1b[K");
-    }
-    let impact = impact?;
+    let progress = Progress::stderr();
+    let impact = preview_leave(&endpoints, name, |replicas| progress.show(&scan_progress(name, replicas))).await?;
+    progress.clear();
     for warning in placement_warnings(&endpoints, name).await? {
         if dry_run && !output.json {
             outln!("warning: {warning}");
@@ -102,7 +93,8 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
         }
         last_reported = Some(status.vote_needed);
         let operation = follow_leave(&endpoints, name, status.revision);
-        let last = if show_progress { with_progress(&endpoints, name, operation).await? } else { operation.await? };
+        let last =
+            if progress.is_visible() { with_progress(&endpoints, name, operation).await? } else { operation.await? };
         (status.revision, status.in_progress, status.vote_needed) = (last.revision, last.in_progress, last.vote_needed);
     }
     if output.json {
@@ -145,6 +137,7 @@ async fn with_progress<T>(
     name: &str,
     operation: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
+    let progress = Progress::stderr();
     let quiet = endpoints.clone().quiet();
     let progress_loop = async {
         loop {
@@ -153,16 +146,14 @@ async fn with_progress<T>(
             let Ok(cluster) = quiet.cluster().await else { continue };
             if let Some(region) = cluster.region(name).filter(|region| region.leaving_permille > 0) {
                 let percent = f64::from(region.leaving_permille) / 10.0;
-                eprint!("\r{name}: {percent:.1} % of its blobs confirmed in other regions\x1b[K");
+                progress.show(&format!("{name}: {percent:.1} % of its blobs confirmed in other regions"));
             }
         }
     };
-    let ended = tokio::select! {
+    tokio::select! {
         result = operation => result,
         () = progress_loop => unreachable!("the progress loop never exits"),
-    };
-    eprint!("\r\x1b[K");
-    ended
+    }
 }
 
 /// Describes what the decommission is waiting for.

@@ -6,9 +6,9 @@ mod placement;
 pub(crate) mod rpc;
 
 use self::args::{PolicyCommand, PolicyExplain, PolicyRemove, PolicySet, PolicyShow, Quota, Sparse};
-use self::placement::{PlacementQuery, render_scan, scan_blobs};
+use self::placement::{PlacementQuery, placement_report, render_scan};
 use self::rpc::{Policy, PolicyChange, QuotaStatus, fetch_policies, remove_policy, set_policy};
-use crate::commands::gc::retention::{Retention, render_preview, scan_retention};
+use crate::commands::gc::retention::{Retention, preview_retention, render_preview};
 use crate::failure::Failure;
 use crate::output::table::{self, Cell};
 use crate::output::{self, out, outln, print_json, units};
@@ -48,7 +48,7 @@ async fn set(options: PolicySet) -> Result<(), Failure> {
     if let Some(retention) = change.retention.clone().filter(|_| dry_run) {
         let pulled = retention.pulled_ms.map(units::duration_ms);
         outln!("{} with {summary}", describe_prefix(&prefix));
-        out!("{}", render_preview(&scan_retention(&endpoints, &prefix, Some(retention)).await?));
+        out!("{}", render_preview(&preview_retention(&endpoints, &prefix, Some(retention)).await?));
         if let Some(pulled) = pulled {
             outln!(
                 "pull tracking starts when this rule is set; no tag is deleted for inactivity in the first {pulled}"
@@ -62,7 +62,7 @@ async fn set(options: PolicySet) -> Result<(), Failure> {
         let durability = change.durability.map(|durability| durability.to_string());
         let request =
             PlacementQuery { prefix: prefix.clone(), recursive: true, placement: change.placement, durability };
-        let scan = scan_blobs(&endpoints, &request).await?;
+        let scan = placement_report(&endpoints, &request).await?;
         out!(
             "{}",
             render_scan(&format!("{} with {summary}", describe_prefix(&prefix)), &scan, output::should_use_colour())
@@ -93,7 +93,7 @@ async fn explain(options: PolicyExplain) -> Result<(), Failure> {
     let PolicyExplain { repository, endpoints, output } = options;
     let (policies, _) = fetch_policies(&endpoints, Some(&repository)).await?;
     let request = PlacementQuery { prefix: repository.to_string(), ..PlacementQuery::default() };
-    let scan = scan_blobs(&endpoints, &request).await?;
+    let scan = placement_report(&endpoints, &request).await?;
     if output.json {
         return print_json(&scan);
     }

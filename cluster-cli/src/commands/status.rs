@@ -3,7 +3,6 @@
 pub(crate) mod page;
 mod problems;
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
@@ -14,7 +13,8 @@ use crate::client::Endpoints;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure};
 use crate::options::Output;
-use crate::output::{self, errln, out, print_json, write_raw};
+use crate::output::progress::Progress;
+use crate::output::{self, errln, out, print_json};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -70,7 +70,8 @@ fn check_health(cluster: &Cluster) -> Result<(), Failure> {
 }
 
 async fn watch_status(endpoints: &Endpoints, verbose: bool, json: bool) -> Result<(), Failure> {
-    let is_terminal = std::io::stdout().is_terminal() && !json;
+    let view = Progress::stdout();
+    let is_terminal = view.is_visible() && !json;
     let colour = output::should_use_colour();
     loop {
         let page = match endpoints.cluster().await {
@@ -87,13 +88,7 @@ async fn watch_status(endpoints: &Endpoints, verbose: bool, json: bool) -> Resul
             }
         };
         if is_terminal {
-            // Redraw in place: move the cursor home, clear the rest of each line, then clear everything below.
-            write_raw("\x1b[H");
-            for line in page.lines() {
-                out!("{line}");
-                write_raw("\x1b[K\n");
-            }
-            write_raw("\x1b[J");
+            view.show(&page);
         } else {
             out!("{page}");
         }

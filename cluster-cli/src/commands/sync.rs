@@ -1,6 +1,5 @@
 //! `sync`: runs anti-entropy on a node, which compares its blob store with the metadata and with other regions.
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
@@ -13,6 +12,7 @@ use crate::client::wire::scrub_from_wire;
 use crate::cluster::ScrubProgress;
 use crate::failure::Failure;
 use crate::options::Output;
+use crate::output::progress::Progress;
 use crate::output::table::{self, Cell, Style};
 use crate::output::{self, out, outln, print_json, units};
 use crate::value_parsers::host_port;
@@ -74,22 +74,14 @@ pub(crate) async fn sync(options: SyncNode) -> Result<(), Failure> {
 /// Waits for a comparison newer than run `number` to finish, and returns its result.
 async fn wait_for_comparison(node: &str, number: u64) -> Result<SyncReport, Failure> {
     let started = Instant::now();
-    let show_progress = std::io::stderr().is_terminal();
+    let progress = Progress::stderr();
     loop {
         let comparison = last_sync_report(node).await?;
         if comparison.number > number {
-            if show_progress {
-                eprint!("\r\x1b[K");
-            }
             return Ok(comparison);
         }
-        if show_progress {
-            let previous_count = units::thousands(comparison.held);
-            eprint!(
-                "\rcomparing: {:.0} s elapsed ({previous_count} replicas in the previous run)\x1b[K",
-                started.elapsed().as_secs_f64()
-            );
-        }
+        let (seconds, replicas) = (started.elapsed().as_secs(), units::thousands(comparison.held));
+        progress.show(&format!("comparing: {seconds} s elapsed ({replicas} replicas in the previous run)"));
         tokio::time::sleep((started.elapsed() / 10).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)).await;
     }
 }

@@ -1,6 +1,5 @@
 //! `verify`: checks the integrity of tags, manifests and blob replicas in all regions.
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
@@ -10,6 +9,7 @@ use serde::Serialize;
 use crate::client::{CallOptions, Client, Endpoints, READ};
 use crate::failure::{Exit, Failure};
 use crate::options::Output;
+use crate::output::progress::Progress;
 use crate::output::{outln, print_json, units};
 
 /// The deadline is long because the regions read every blob in a page before the node responds.
@@ -42,23 +42,16 @@ pub(crate) struct Verify {
 }
 
 pub(crate) async fn verify(options: Verify) -> Result<(), Failure> {
-    let endpoints = options.endpoints.clone();
-    let show_progress = std::io::stderr().is_terminal();
+    let progress = Progress::stderr();
     let on_progress = |partial: &VerifyReport, problems: &[IntegrityProblem]| {
-        if show_progress {
-            eprint!("\r\x1b[K");
-        }
-        if !options.output.json {
+        if !options.output.json && !problems.is_empty() {
+            progress.clear();
             problems.iter().for_each(|problem| outln!("{}", format_problem(problem)));
         }
-        if show_progress {
-            eprint!("{}", summary(partial));
-        }
+        progress.show(&summary(partial));
     };
-    let report = scan_integrity(&endpoints, &options, on_progress).await?;
-    if show_progress {
-        eprint!("\r\x1b[K");
-    }
+    let report = scan_integrity(&options.endpoints, &options, on_progress).await?;
+    drop(progress);
     if report.repositories == 0 && !options.repo.is_empty() {
         let message = format!("no repository matches {0} or {0}/*", options.repo);
         return Err(Failure::new(

@@ -1,15 +1,8 @@
 //! Text tables with aligned columns, two spaces apart, and optional colour per cell.
 
+use anstyle::AnsiColor;
+use comfy_table::{CellAlignment, Table, presets};
 use domain::text::escape;
-
-/// Every escape sequence that [`Style::paint`] writes.
-pub(super) const COLOUR_CODES: [&str; 5] = [
-    Style::Good.escape_code(),
-    Style::Warn.escape_code(),
-    Style::Bad.escape_code(),
-    Style::Dim.escape_code(),
-    "\x1b[0m",
-];
 
 /// The colour of a piece of text, named by its meaning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,19 +16,25 @@ pub(crate) enum Style {
 }
 
 impl Style {
-    const fn escape_code(self) -> &'static str {
+    fn ansi(self) -> anstyle::Style {
         match self {
-            Style::Plain => "",
-            Style::Good => "\x1b[32m",
-            Style::Warn => "\x1b[33m",
-            Style::Bad => "\x1b[31m",
-            Style::Dim => "\x1b[2m",
+            Style::Plain => anstyle::Style::new(),
+            Style::Good => AnsiColor::Green.on_default(),
+            Style::Warn => AnsiColor::Yellow.on_default(),
+            Style::Bad => AnsiColor::Red.on_default(),
+            Style::Dim => anstyle::Style::new().dimmed(),
         }
     }
 
     /// Wraps `text` in this style's escape sequences if `colour` is set.
     pub(crate) fn paint(self, text: &str, colour: bool) -> String {
-        if colour && self != Style::Plain { format!("{}{text}\x1b[0m", self.escape_code()) } else { text.to_owned() }
+        if colour { format!("{0}{text}{0:#}", self.ansi()) } else { text.to_owned() }
+    }
+
+    /// Every escape sequence that [`Style::paint`] writes.
+    pub(super) fn escape_sequences() -> impl Iterator<Item = String> {
+        let styles = [Style::Good, Style::Warn, Style::Bad, Style::Dim].into_iter();
+        styles.map(|style| style.ansi().to_string()).chain([anstyle::Reset.to_string()])
     }
 }
 
@@ -66,36 +65,22 @@ impl<T: Into<String>> From<T> for Cell {
 
 /// Renders rows under a heading, each line indented by two spaces.
 pub(crate) fn render(heading: &[&str], rows: &[Vec<Cell>], colour: bool) -> String {
-    let mut widths: Vec<usize> = heading.iter().map(|title| title.chars().count()).collect();
-    for row in rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.text.chars().count());
-        }
+    let heading = heading.iter().enumerate().map(|(column, title)| Cell {
+        align_right: rows.first().and_then(|row| row.get(column)).is_some_and(|cell| cell.align_right),
+        ..Cell::styled(*title, Style::Dim)
+    });
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).force_no_tty();
+    for row in std::iter::once(&heading.collect::<Vec<_>>()).chain(rows) {
+        table.add_row(row.iter().map(|cell| {
+            let alignment = if cell.align_right { CellAlignment::Right } else { CellAlignment::Left };
+            comfy_table::Cell::new(cell.style.paint(&cell.text, colour)).set_alignment(alignment)
+        }));
     }
-    let is_right_aligned =
-        |column: usize| rows.first().and_then(|row| row.get(column)).is_some_and(|cell| cell.align_right);
-    let heading: Vec<Cell> = heading
-        .iter()
-        .enumerate()
-        .map(|(column, title)| Cell {
-            text: (*title).to_owned(),
-            style: Style::Dim,
-            align_right: is_right_aligned(column),
-        })
-        .collect();
-    let mut text = String::new();
-    for row in std::iter::once(&heading).chain(rows) {
-        let mut line = String::new();
-        for (width, cell) in widths.iter().zip(row) {
-            let padding = " ".repeat(width - cell.text.chars().count());
-            let painted = cell.style.paint(&cell.text, colour);
-            line.push_str("  ");
-            line.push_str(&if cell.align_right { padding + &painted } else { painted + &padding });
-        }
-        text.push_str(line.trim_end());
-        text.push('\n');
+    for column in table.column_iter_mut() {
+        column.set_padding((2, 0));
     }
-    text
+    table.trim_fmt() + "\n"
 }
 
 #[cfg(test)]
@@ -118,5 +103,11 @@ mod tests {
         let rows = vec![vec![Cell::styled("down", Style::Bad), "x".into()], vec!["ready".into(), "y".into()]];
         let table = render(&["STATE", "Z"], &rows, true);
         assert!(table.contains("\x1b[31mdown\x1b[0m   x\n  ready  y\n"), "{table:?}");
+    }
+
+    #[test]
+    fn columns_use_the_display_width_of_escaped_text() {
+        let rows = ["東京", "e\u{301}", "a\nb"].map(|name| vec![name.into(), "x".into()]);
+        assert_eq!(render(&["A", "B"], &rows, false), "  A     B\n  東京  x\n  e\u{301}     x\n  a\\nb  x\n");
     }
 }

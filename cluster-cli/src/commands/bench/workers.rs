@@ -1,7 +1,6 @@
 //! Runs a workload with one task per connection and shows a progress line.
 
 use std::future::Future;
-use std::io::{IsTerminal, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,6 +11,7 @@ use tokio::time::Instant;
 use super::http::Client;
 use super::target::Target;
 use crate::failure::Failure;
+use crate::output::progress::Progress;
 use crate::output::units;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -67,7 +67,8 @@ where
     }
     let mut latencies_us = Vec::new();
     let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
-    let show_progress = workload.show_progress && std::io::stderr().is_terminal();
+    let progress = Progress::stderr();
+    let show_progress = workload.show_progress && progress.is_visible();
     loop {
         tokio::select! {
             joined = workers.join_next() => match joined {
@@ -75,24 +76,17 @@ where
                 Some(Ok(worker)) => latencies_us.extend(worker?),
                 Some(Err(error)) => return Err(Failure::failed(format!("benchmark worker failed: {error}"), "")),
             },
-            _ = ticks.tick(), if show_progress => print_progress(workload, done.load(Ordering::Relaxed), run_started),
+            _ = ticks.tick(), if show_progress => {
+                show(&progress, workload, done.load(Ordering::Relaxed), run_started);
+            }
         }
-    }
-    if show_progress {
-        clear_progress();
     }
     Ok(Timings { elapsed: run_started.elapsed(), latencies_us })
 }
 
-fn print_progress(workload: &Workload, done: u64, run_started: Instant) {
+fn show(progress: &Progress, workload: &Workload, done: u64, run_started: Instant) {
     let rate = done as f64 * workload.size_bytes as f64 / run_started.elapsed().as_secs_f64().max(0.001);
     let total = units::thousands(workload.count);
-    eprint!("\r\x1b[2K{}: {} of {total} · {}", workload.operation, units::thousands(done), units::rate(rate));
-    // A failure to print progress must not abort the benchmark.
-    let _ignored = std::io::stderr().flush();
-}
-
-fn clear_progress() {
-    eprint!("\r\x1b[2K");
-    let _ignored = std::io::stderr().flush();
+    let text = format!("{}: {} of {total} · {}", workload.operation, units::thousands(done), units::rate(rate));
+    progress.show_with_bar(&text, done, workload.count);
 }

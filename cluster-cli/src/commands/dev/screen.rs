@@ -1,10 +1,9 @@
 //! The live dashboard of `dev`. If stdout is not a terminal, prints one line per role change instead.
 
-use std::io::IsTerminal;
-
 use super::login::USERNAME;
 use crate::cluster::{Cluster, RegionState};
 use crate::commands::status::page::{format_backlog, format_lag};
+use crate::output::progress::Progress;
 use crate::output::table::{Cell, Style, render};
 use crate::output::units::{self, DASH};
 use crate::output::{outln, write_raw};
@@ -114,53 +113,40 @@ fn render_dashboard(hints: &Hints, lines: &[RegionRow], cluster: Option<&Cluster
 
 /// Draws the dashboard on stdout.
 pub(crate) struct Screen {
-    is_terminal: bool,
-    lines_drawn: usize,
+    view: Progress,
     /// The role last printed for each region. Used only when stdout is not a terminal.
     last_roles: Vec<String>,
 }
 
 impl Screen {
     pub(crate) fn new() -> Self {
-        Screen { is_terminal: std::io::stdout().is_terminal(), lines_drawn: 0, last_roles: Vec::new() }
+        Screen { view: Progress::stdout(), last_roles: Vec::new() }
     }
 
     pub(crate) fn is_terminal(&self) -> bool {
-        self.is_terminal
+        self.view.is_visible()
     }
 
     /// Prints a line that the next redraw does not erase.
     pub(crate) fn print_line(&mut self, line: &str) {
-        self.erase();
+        self.view.clear();
         outln!("{line}");
     }
 
-    /// Accounts for the newline that the terminal echoes when the user presses Enter.
+    /// Moves the cursor back up after the newline that the terminal echoes when the user presses Enter.
     pub(crate) fn record_enter(&mut self) {
-        if self.lines_drawn > 0 {
-            self.lines_drawn += 1;
+        if self.is_terminal() {
+            write_raw("\x1b[A");
         }
     }
 
     /// Redraws the dashboard in place. Without a terminal, prints only the role changes.
     pub(crate) fn draw(&mut self, hints: &Hints, lines: &[RegionRow], cluster: Option<&Cluster>) {
-        if !self.is_terminal {
+        if !self.is_terminal() {
             return self.print_role_changes(lines, cluster);
         }
         let page = render_dashboard(hints, lines, cluster, crate::output::should_use_colour());
-        let width =
-            rustix::termios::tcgetwinsize(std::io::stdout()).map_or(200, |size| usize::from(size.ws_col.max(20)));
-        let clipped: Vec<String> = page.lines().map(|line| clip(line, width)).collect();
-        self.erase();
-        outln!("{}", clipped.join("\n"));
-        self.lines_drawn = clipped.len();
-    }
-
-    fn erase(&mut self) {
-        if self.is_terminal && self.lines_drawn > 0 {
-            write_raw(&format!("\x1b[{}A\r\x1b[J", self.lines_drawn));
-            self.lines_drawn = 0;
-        }
+        self.view.show(&page);
     }
 
     fn print_role_changes(&mut self, lines: &[RegionRow], cluster: Option<&Cluster>) {
@@ -173,29 +159,6 @@ impl Screen {
         }
         self.last_roles = roles;
     }
-}
-
-/// Truncates a line to `width` characters, not counting escape sequences. A wrapped line would break the redraw.
-fn clip(line: &str, width: usize) -> String {
-    let mut text = String::new();
-    let (mut visible, mut in_escape) = (0, false);
-    for c in line.chars() {
-        if c == '\x1b' {
-            in_escape = true;
-        }
-        if !in_escape {
-            if visible == width {
-                let reset = if line.contains('\x1b') { "\x1b[0m" } else { "" };
-                return text + reset;
-            }
-            visible += 1;
-        }
-        if c == 'm' {
-            in_escape = false;
-        }
-        text.push(c);
-    }
-    text
 }
 
 #[cfg(test)]
@@ -260,13 +223,5 @@ Logs:       longshore-dev/*/node.log
         assert!(page.contains("  paris     127.0.0.1:5001  –      down (killed)         –  –        –\n"), "{page}");
         assert!(page.contains("\nPress Enter to restart the regions that are down.\n"), "{page}");
         assert!(!page.contains("kill -9"), "the failover hint needs a running leader");
-    }
-
-    #[test]
-    fn clip_truncates_and_resets_colour() {
-        assert_eq!(clip("abcdef", 4), "abcd");
-        assert_eq!(clip("abcd", 4), "abcd");
-        assert_eq!(clip("\x1b[31mabcdef\x1b[0m", 4), "\x1b[31mabcd\x1b[0m");
-        assert_eq!(clip("\x1b[31mab\x1b[0mcd", 4), "\x1b[31mab\x1b[0mcd");
     }
 }

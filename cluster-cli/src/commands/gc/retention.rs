@@ -1,12 +1,11 @@
 //! Retention rules, and a preview of what they would delete.
 
-use std::io::IsTerminal;
-
 use proto::admin::{ExpiringRepository, Retention as WireRetention, SurveyRetentionRequest, SurveyRetentionResponse};
 use serde::Serialize;
 
 use crate::client::{Client, Endpoints, READ};
 use crate::failure::Failure;
+use crate::output::progress::Progress;
 use crate::output::units;
 use crate::value_parsers::duration_ms;
 
@@ -52,26 +51,6 @@ pub(crate) fn retention(text: &str) -> Result<Retention, String> {
         return Err("matching=GLOB only exempts tags from other rules; add last=N, pushed=… or pulled=…".to_owned());
     }
     Ok(retention)
-}
-
-/// Scans repositories for expired tags and manifests. Shows progress if stderr is a terminal.
-pub(crate) async fn scan_retention(
-    endpoints: &Endpoints,
-    prefix: &str,
-    retention: Option<Retention>,
-) -> Result<RetentionPreview, Failure> {
-    let show_progress = std::io::stderr().is_terminal();
-    let on_progress = |scanned| {
-        if show_progress {
-            eprint!("\rscanned {}", units::count(scanned, "repository", "repositories"));
-        }
-    };
-    let preview = preview_retention(endpoints, prefix, retention, on_progress).await;
-    if show_progress {
-        // Clear the progress line.
-        eprint!("\r\x1b[K");
-    }
-    preview
 }
 
 /// Lists what would be deleted, grouped by repository.
@@ -132,18 +111,17 @@ fn candidates_from_wire(wire: ExpiringRepository) -> RetentionCandidates {
     RetentionCandidates { repository, tags, manifests, untagged }
 }
 
-/// Previews what retention would delete under a prefix. If given, `retention` overrides the current rules. Calls
-/// `on_progress` between pages with the number of repositories scanned.
-async fn preview_retention(
+/// Previews what retention would delete under a prefix. If given, `retention` overrides the current rules.
+pub(crate) async fn preview_retention(
     endpoints: &Endpoints,
     prefix: &str,
     retention: Option<Retention>,
-    on_progress: impl Fn(u64),
 ) -> Result<RetentionPreview, Failure> {
     let retention = retention.map(retention_to_wire);
     let mut request =
         SurveyRetentionRequest { prefix: prefix.to_owned(), below: true, retention, after: String::new() };
     let mut preview = RetentionPreview::default();
+    let progress = Progress::stderr();
     loop {
         let SurveyRetentionResponse { revision, repositories, looked_at, next } =
             endpoints.call(READ, &request, Client::survey_retention).await?;
@@ -154,7 +132,7 @@ async fn preview_retention(
             return Ok(preview);
         }
         request.after = next;
-        on_progress(preview.looked_at);
+        progress.show(&format!("scanned {}", units::count(preview.looked_at, "repository", "repositories")));
     }
 }
 

@@ -1,33 +1,16 @@
 //! Reports which blobs each region stores, has to fetch and has to drop.
 
-use std::io::IsTerminal;
-
 use proto::admin::{Places, RegionSurvey as WireRegionPlacement, SurveyPolicyRequest, SurveyPolicyResponse};
 use serde::Serialize;
 
 use crate::client::{Client, Endpoints, READ};
 use crate::failure::Failure;
+use crate::output::progress::Progress;
 use crate::output::table::{self, Cell};
 use crate::output::units;
 
 /// Maximum number of under-replicated images listed in a report.
 const EXAMPLES_MAX: usize = 20;
-
-/// Counts the affected blobs per region. Shows progress if stderr is a terminal.
-pub(crate) async fn scan_blobs(endpoints: &Endpoints, request: &PlacementQuery) -> Result<PlacementReport, Failure> {
-    let show_progress = std::io::stderr().is_terminal();
-    let on_progress = |blobs| {
-        if show_progress {
-            eprint!("\rscanned {}", units::count(blobs, "blob", "blobs"));
-        }
-    };
-    let scan = placement_report(endpoints, request, on_progress).await;
-    if show_progress {
-        // Clear the progress line.
-        eprint!("\r\x1b[K");
-    }
-    scan
-}
 
 /// Shows how many blobs each region stores, has to fetch and has to drop.
 pub(crate) fn render_scan(title: &str, scan: &PlacementReport, colour: bool) -> String {
@@ -145,17 +128,17 @@ pub(crate) struct PlacementQuery {
     pub(crate) durability: Option<String>,
 }
 
-/// Builds a placement report. Calls `on_progress` between pages with the number of blobs scanned.
-async fn placement_report(
+/// Counts the affected blobs per region.
+pub(crate) async fn placement_report(
     endpoints: &Endpoints,
     query: &PlacementQuery,
-    on_progress: impl Fn(u64),
 ) -> Result<PlacementReport, Failure> {
     let PlacementQuery { prefix, recursive, placement, durability } = query.clone();
     let placement = placement.map(|regions| Places { regions });
     let mut request =
         SurveyPolicyRequest { prefix, below: recursive, placement, durability, ..SurveyPolicyRequest::default() };
     let mut report = PlacementReport::default();
+    let progress = Progress::stderr();
     loop {
         let page = endpoints.call(READ, &request, Client::survey_policy).await?;
         request.after = page.next.clone();
@@ -163,6 +146,6 @@ async fn placement_report(
         if request.after.is_empty() {
             return Ok(report);
         }
-        on_progress(report.blobs);
+        progress.show(&format!("scanned {}", units::count(report.blobs, "blob", "blobs")));
     }
 }
