@@ -47,6 +47,7 @@ pub(crate) struct Endpoints {
     #[arg(
         id = "endpoints",
         long = "endpoint",
+        display_order = 100,
         value_name = "HOST:PORT",
         env = "LONGSHORE_ENDPOINTS",
         value_delimiter = ',',
@@ -235,6 +236,9 @@ pub(crate) fn failure_from_status(status: &Status) -> Failure {
             CONNECTION_CLOSED,
             "check that the node is running and that you use its peer port (7001 with `cluster-cli dev`)",
         );
+    }
+    if status.code() == Code::Unimplemented && status.message().is_empty() {
+        return Failure::failed("the node does not support this command", "upgrade the node");
     }
     let exit = match status.code() {
         Code::FailedPrecondition => Exit::Refused,

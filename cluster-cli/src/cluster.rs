@@ -53,6 +53,9 @@ pub(crate) struct Cluster {
     pub(crate) writes_ok: bool,
     /// Why writes are unavailable, or `None` if they are available.
     pub(crate) no_writes: Option<String>,
+    /// The code of `no_writes`. Older nodes do not send it.
+    #[serde(skip)]
+    pub(crate) no_writes_code: Option<String>,
     pub(crate) leader: Option<u64>,
     pub(crate) format_level: u32,
     pub(crate) regions: Vec<Region>,
@@ -146,6 +149,15 @@ pub(crate) struct Node {
     pub(crate) impaired: Vec<String>,
     pub(crate) links: Vec<PeerLink>,
     pub(crate) remarks: Vec<String>,
+    /// The entries of `impaired` and `remarks`, with their codes. Older nodes send only the texts.
+    pub(crate) problems: Vec<NodeProblem>,
+    pub(crate) warnings: Vec<NodeProblem>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct NodeProblem {
+    pub(crate) code: String,
+    pub(crate) message: String,
 }
 
 /// Latency and throughput that a node measured to one peer.

@@ -25,7 +25,7 @@ mod recover;
 mod regions;
 mod robot;
 mod rotate_keys;
-mod status;
+pub(crate) mod status;
 mod sync;
 mod tags;
 mod token;
@@ -42,6 +42,18 @@ use crate::client::Endpoints;
 use crate::failure::Failure;
 use crate::keys::ConfigDirectory;
 use crate::options::CommonArgs;
+
+/// The sections of `--help` and of the CLI reference. Every visible command belongs to exactly one.
+pub(crate) const GROUPS: &[(&str, &[&str])] = &[
+    ("Cluster setup", &["dev", "init", "token", "join", "leave"]),
+    ("Monitoring", &["status", "regions", "events", "audit", "webhook", "bench"]),
+    ("Images and policies", &["image", "wait", "tags", "policy", "gc", "uploads"]),
+    ("Registry access", &["user", "robot", "group", "grant", "revoke", "access", "can-i", "explain"]),
+    ("Operator access", &["login", "whoami", "operator", "rotate-keys"]),
+    ("TLS and DNS", &["cert", "dns"]),
+    ("Maintenance", &["cordon", "uncordon", "pause", "resume", "transfer-leader", "node"]),
+    ("Backup and repair", &["backup", "verify", "sync", "recover", "recover-admin"]),
+];
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CliCommand {
@@ -86,7 +98,8 @@ pub(crate) enum CliCommand {
     Login(login::Login),
     /// Regain owner access after all operator keys are lost (run on a node's machine)
     RecoverAdmin(operator::RecoverAdmin),
-    /// Generate a self-signed TLS certificate for the registry
+    /// Generate a self-signed TLS certificate (the former name of `cert self-signed`)
+    #[command(hide = true)]
     Certificate(cert::self_signed::Certificate),
     /// Show or verify the audit log of pushes, deletions, grants and operator actions
     Audit(Box<audit::Audit>),
@@ -96,7 +109,7 @@ pub(crate) enum CliCommand {
     Cordon(cordon::Cordon),
     /// Return a cordoned region to service
     Uncordon(cordon::Cordon),
-    /// Manage the TLS certificate that all regions serve (ACME or your own)
+    /// Manage the registry's TLS certificate: ACME, your own or self-signed
     #[command(subcommand)]
     Cert(cert::CertCommand),
     /// Show the event feed: pushes, deletions and completed image replication
@@ -108,9 +121,9 @@ pub(crate) enum CliCommand {
     #[command(subcommand)]
     Dns(dns::args::DnsCommand),
     /// Pause background replication to a region to save bandwidth
-    Pause(cordon::Cordon),
+    Pause(pause::Pause),
     /// Resume background replication to a region
-    Resume(cordon::Cordon),
+    Resume(pause::Pause),
     /// List regions
     Regions(CommonArgs),
     /// Show the health and replication status of all regions
@@ -118,7 +131,7 @@ pub(crate) enum CliCommand {
     /// Manage repository policies: durability, placement, quotas, retention and immutable tags
     #[command(subcommand)]
     Policy(policy::args::PolicyCommand),
-    /// Inspect retention and garbage collection
+    /// Run or inspect retention and garbage collection
     #[command(subcommand)]
     Gc(gc::GcCommand),
     /// Show the replication status of an image

@@ -1,6 +1,17 @@
 //! `cluster-cli`: administers Longshore clusters, runs a local development cluster, and benchmarks registries.
 //!
 //! It uses the wire types of `proto` and the shared types of `domain`, and does not depend on node internals.
+//!
+//! A module uses only the lines below it:
+//!
+//! ```text
+//! cli                                parses the command line
+//! commands                           one module per command group: arguments, admin API calls and output
+//! options                            options that many commands share
+//! client                             admin API client with failover
+//! keys, output                       stored keys and clusters; terminal output
+//! cluster, failure, value_parsers    shared types
+//! ```
 
 #![deny(clippy::print_stdout)]
 

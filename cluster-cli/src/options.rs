@@ -1,4 +1,4 @@
-//! Options that many commands share.
+//! Options that many commands share, and reading the files that options name.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -10,11 +10,11 @@ use domain::text::strip_bom;
 use crate::client::Endpoints;
 use crate::failure::{Exit, Failure, describe_io_error};
 
-/// The shared `--json` option.
+/// A command supports `--json` by flattening this.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Output {
     /// Print JSON instead of tables
-    #[arg(long)]
+    #[arg(long, display_order = 101)]
     pub(crate) json: bool,
 }
 

@@ -1,18 +1,28 @@
 //! Tests for command-line parsing.
 
-use clap::{CommandFactory, FromArgMatches, Parser as _};
+mod reference;
 
-use super::Arguments;
-use crate::commands::CliCommand;
+use super::*;
 
-fn parse(line: &str) -> Result<CliCommand, clap::error::ErrorKind> {
-    let argv = std::iter::once("cluster-cli").chain(line.split_whitespace());
-    Arguments::try_parse_from(argv).map(|arguments| arguments.command).map_err(|error| error.kind())
+/// Ignores the developer's environment variables.
+fn without_environment(command: Command) -> Command {
+    command.mut_args(|arg| arg.env(None)).mut_subcommands(without_environment)
+}
+
+/// Returns the parsed arguments in their debug format, or the error message.
+fn parse_with(saved_endpoints: &'static str, line: &str) -> Result<String, String> {
+    let words = std::iter::once("cluster-cli").chain(line.split_whitespace()).map(OsString::from);
+    let parsed = try_parse(without_environment(definition(saved_endpoints)), words);
+    parsed.map(|arguments| format!("{arguments:?}")).map_err(|error| error.to_string())
+}
+
+fn parse(line: &str) -> Result<String, String> {
+    parse_with("", line)
 }
 
 #[test]
 fn clap_definition_is_valid() {
-    Arguments::command().debug_assert();
+    definition("").debug_assert();
 }
 
 #[test]
@@ -22,7 +32,7 @@ fn documented_commands_parse() {
         "dev --regions 7 --ephemeral --profile wan",
         "dev --data /tmp/x --http-port 15001 --peer-port 17001 --node-binary /bin/node",
         "init --region paris",
-        "init --node 10.1.0.4:7000 --region paris --durability all --place -33.9,151.2",
+        "init --node 10.1.0.4:7000 --region paris --durability all --location -33.9,151.2",
         "join 10.1.0.4:7000 --region tokyo",
         "join 10.1.0.4:7000 --node 10.2.0.4:7000 --region tokyo --replace 3",
         "join 10.1.0.4:7000 --attach --region tokyo",
@@ -49,6 +59,9 @@ fn documented_commands_parse() {
         "policy set team --quota 100GB,tags=5000 --retention last=10,pushed=30d,matching=v*,untagged=7d --dry-run",
         "gc preview team --json",
         "gc report --limit 9",
+        "gc run --json",
+        "user list --json",
+        "robot list",
         "pause tokyo",
         "resume tokyo",
         "access show --json",
@@ -93,7 +106,7 @@ fn invalid_usage_is_rejected() {
         "init --region Paris",
         "init --region paris --durability most",
         "init --region paris --node 10.1.0.4",
-        "init --region paris --place 91,0",
+        "init --region paris --location 91,0",
         "join --region tokyo",
         "join 10.1.0.4:7000",
         "join 10.1.0.4:7000 --region tokyo --attach --replace 3",
@@ -119,16 +132,67 @@ fn invalid_usage_is_rejected() {
 
 #[test]
 fn endpoints_default_to_the_dev_cluster_and_may_be_repeated() {
-    // The developer's LONGSHORE_ENDPOINTS must not hide the default.
-    let ignore_environment = |status: clap::Command| status.mut_arg("endpoints", |endpoints| endpoints.env(None));
-    let command = Arguments::command().mut_subcommand("status", ignore_environment);
-    let matches = command.try_get_matches_from(["cluster-cli", "status"]).unwrap();
-    let CliCommand::Status(status) = Arguments::from_arg_matches(&matches).unwrap().command else {
-        panic!("expected the status command")
-    };
-    assert_eq!(status.endpoints.list, ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]);
-    let Ok(CliCommand::Status(status)) = parse("status --endpoint a:1,b:2 --endpoint http://c:3") else {
-        panic!("expected status to accept multiple endpoints")
-    };
-    assert_eq!(status.endpoints.list, ["a:1", "b:2", "c:3"]);
+    assert!(parse("status").unwrap().contains(r#"["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]"#));
+    assert!(parse("status --endpoint a:1,b:2 --endpoint http://c:3").unwrap().contains(r#"["a:1", "b:2", "c:3"]"#));
+}
+
+#[test]
+fn saved_endpoints_apply_unless_others_are_given() {
+    assert_eq!(parse_with("a:1,b:2", "gc report").unwrap(), parse("gc report --endpoint a:1,b:2").unwrap());
+    assert_eq!(parse_with("a:1", "--endpoint c:3 gc report").unwrap(), parse("gc report --endpoint c:3").unwrap());
+    assert!(parse_with("a:1", "dev").is_ok());
+}
+
+#[test]
+fn global_options_are_accepted_at_any_position() {
+    let options = "--json --insecure --endpoint a:1,b:2";
+    let expected = parse(&format!("gc report team {options}")).unwrap();
+    assert!(expected.contains("json: true") && expected.contains("insecure: true") && expected.contains("b:2"));
+    assert_eq!(parse(&format!("{options} gc report team")).unwrap(), expected);
+    assert_eq!(parse(&format!("gc {options} report team")).unwrap(), expected);
+    assert!(parse("--json bench push 127.0.0.1:5001").unwrap().contains("json: true"));
+}
+
+#[test]
+fn unsupported_global_options_are_rejected() {
+    for (line, expected) in [
+        ("--json cordon tokyo", "`cluster-cli cordon` has no JSON output"),
+        ("user remove ada --json", "`cluster-cli user remove` has no JSON output"),
+        ("--endpoint a:1 init --region paris", "use --node instead"),
+        ("dev --endpoint a:1", "does not use --endpoint"),
+    ] {
+        assert!(parse(line).unwrap_err().contains(expected), "{line}");
+    }
+}
+
+#[test]
+fn help_lists_every_command_once() {
+    let (root, help) = (definition(""), parse("--help").unwrap_err());
+    let visible: Vec<_> =
+        root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
+    for name in &visible {
+        assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "list `{name}` once in commands::GROUPS");
+    }
+    assert_eq!(GROUPS.iter().flat_map(|(_, names)| *names).count(), visible.len());
+}
+
+#[test]
+fn former_names_are_hidden_aliases() {
+    for (command, old, new, rest) in [
+        ("init", "--place", "--location", "-1,2 --region paris"),
+        ("join", "--place", "--location", "1,2 a:1 --region paris"),
+        ("bench push", "--beside", "--compare-with", "127.0.0.1:1 127.0.0.1:2"),
+        ("audit", "--noted", "--checkpoint", "00 --verify"),
+        ("sync", "--read-again", "--scrub", "--node a:1"),
+        ("operator", "appoint", "bind", "ada --issuer i --client-id c --claim a=b"),
+        ("dns", "text", "txt", "name value"),
+        ("dns", "why", "explain", "192.0.2.7"),
+    ] {
+        let parsed = |name| parse(&format!("{command} {name} {rest}")).unwrap();
+        assert_eq!(parsed(old), parsed(new));
+        let help = parse(&format!("{command} --help")).unwrap_err();
+        assert!(help.contains(new) && !help.contains(old), "{help}");
+    }
+    assert!(parse("certificate localhost").is_ok() && parse("cert self-signed localhost").is_ok());
+    assert!(!parse("--help").unwrap_err().contains("\n  certificate"));
 }

@@ -1,11 +1,11 @@
 //! Converts gRPC status responses to the CLI's own types.
 
 use proto::admin::{
-    ClusterStatusResponse, Link as WireLink, MemberStatus, NodeStatusResponse, Phase as WirePhase,
+    ClusterStatusResponse, Link as WireLink, MemberStatus, NodeStatusResponse, Phase as WirePhase, Problem,
     RegionState as WireState, RegionStatus, Scrub as WireScrub,
 };
 
-use crate::cluster::{Cluster, Member, Node, PeerLink, Phase, Region, RegionState, ScrubProgress};
+use crate::cluster::{Cluster, Member, Node, NodeProblem, PeerLink, Phase, Region, RegionState, ScrubProgress};
 
 /// Node id 0 means "no node" on the wire.
 pub(crate) fn optional_node_id(node: u64) -> Option<u64> {
@@ -24,6 +24,7 @@ pub(crate) fn cluster_from_wire(response: ClusterStatusResponse) -> Cluster {
         members,
         no_writes,
         believed: _,
+        write_problem,
     } = response;
     let mut members: Vec<(u32, Member)> = members.into_iter().map(member_from_wire).collect();
     let regions = regions.into_iter().map(|region| {
@@ -39,6 +40,7 @@ pub(crate) fn cluster_from_wire(response: ClusterStatusResponse) -> Cluster {
         answered_by,
         writes_ok,
         no_writes,
+        no_writes_code: write_problem.map(|problem| problem.code),
         leader: optional_node_id(leader),
         format_level,
         regions,
@@ -123,8 +125,9 @@ pub(crate) fn node_from_wire(response: NodeStatusResponse) -> Node {
         profile, leader, is_leader, quorum_heard, term, applied, committed, format_level, state_hash,
         state_hash_index, store_open, disk_total_bytes, disk_free_bytes, disk_reserve_bytes, fetches,
         fetched_bytes, fetched_blobs, fetch_failures, copies_damaged, fetch_bytes_per_second,
-        confirm_loss, scrub, last_log_term, last_log_index, impaired, links, remarks, quorum_lost_ms, keys_in_clear,
+        confirm_loss, scrub, last_log_term, last_log_index, impaired, links, remarks, quorum_lost_ms, keys_in_clear, problems, warnings, next_retention_ms: _,
     } = response;
+    let problem = |Problem { code, message }| NodeProblem { code, message };
     let link = |WireLink { node, round_trip_us, bytes_per_second, bytes }| PeerLink {
         node,
         round_trip_us,
@@ -139,6 +142,7 @@ pub(crate) fn node_from_wire(response: NodeStatusResponse) -> Node {
         disk_free_bytes, disk_reserve_bytes, fetches, fetched_bytes, fetched_blobs, fetch_failures, copies_damaged,
         fetch_bytes_per_second, confirm_loss, scrub: scrub_from_wire(scrub.unwrap_or_default()), last_log_term,
         last_log_index, impaired, links: links.into_iter().map(link).collect(), remarks, quorum_lost_ms, keys_in_clear,
+        problems: problems.into_iter().map(problem).collect(), warnings: warnings.into_iter().map(problem).collect(),
     };
     node
 }

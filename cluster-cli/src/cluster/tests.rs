@@ -48,6 +48,8 @@ pub(crate) fn node(id: u64, region: &str) -> Node {
             bytes: 2_000_000,
         }],
         remarks: Vec::new(),
+        problems: Vec::new(),
+        warnings: Vec::new(),
     }
 }
 
@@ -86,6 +88,7 @@ pub(crate) fn cluster() -> Cluster {
         answered_by: 1,
         writes_ok: true,
         no_writes: None,
+        no_writes_code: None,
         leader: Some(1),
         format_level: 1,
         regions: vec![region(1, "paris"), region(2, "virginia"), region(3, "tokyo")],

@@ -54,12 +54,12 @@ Exit codes: 0 allowed, 1 denied. To see which grants apply, run `cluster-cli acc
 pub(crate) struct CanI {
     /// Permission to check: pull, push, delete or admin
     #[arg(value_name = "PERMISSION", value_parser = parse_permissions)]
-    right: Permissions,
+    permission: Permissions,
     /// Repository name
     #[arg(value_name = "REPOSITORY", value_parser = repository)]
     repository: RepositoryName,
     /// User or robot to check. Default: an anonymous client
-    #[arg(long = "as", value_name = "NAME", default_value = "")]
+    #[arg(long = "as", value_name = "NAME", default_value = "", hide_default_value = true)]
     name: String,
     #[command(flatten)]
     endpoints: Endpoints,
@@ -116,15 +116,34 @@ fn render_access(access: &AccessOverview, colour: bool) -> String {
             .to_owned()
     };
     if !access.principals.is_empty() {
-        let rows: Vec<_> = access.principals.iter().map(principal_row).collect();
         text.push('\n');
-        text.push_str(&table::render(&["NAME", "KIND", "GROUPS", "EXPIRES IN", "SET BY"], &rows, colour));
+        text.push_str(&principals_table(&access.principals, colour));
     }
     if !access.grants.is_empty() {
         text.push('\n');
         text.push_str(&grants_table(access.grants.iter(), colour));
     }
     text
+}
+
+/// Lists either the robots or the users.
+pub(crate) async fn list_principals(options: CommonArgs, robots: bool) -> Result<(), Failure> {
+    let mut principals = fetch_access(&options.endpoints, None).await?.principals;
+    principals.retain(|principal| principal.is_robot == robots);
+    if options.output.json {
+        return principals.iter().try_for_each(print_json);
+    }
+    match (principals.is_empty(), robots) {
+        (true, true) => outln!("no robots found; create one with `cluster-cli robot create NAME`"),
+        (true, false) => outln!("no users found; create one with `cluster-cli user add NAME`"),
+        (false, _) => out!("{}", principals_table(&principals, output::should_use_colour())),
+    }
+    Ok(())
+}
+
+fn principals_table(principals: &[AccountInfo], colour: bool) -> String {
+    let rows: Vec<_> = principals.iter().map(principal_row).collect();
+    table::render(&["NAME", "KIND", "GROUPS", "EXPIRES IN", "SET BY"], &rows, colour)
 }
 
 fn principal_row(principal: &AccountInfo) -> Vec<table::Cell> {
@@ -184,7 +203,7 @@ pub(crate) async fn explain(options: AccessExplain) -> Result<(), Failure> {
 }
 
 pub(crate) async fn can_i(options: CanI) -> Result<(), Failure> {
-    let CanI { right: Permissions { pull, push, delete, admin }, repository, name, endpoints } = options;
+    let CanI { permission: Permissions { pull, push, delete, admin }, repository, name, endpoints } = options;
     let access = fetch_access(&endpoints, Some((&name, &repository))).await?;
     if !name.is_empty() && access.principals.iter().all(|principal| principal.name != name) {
         let hint = "run `cluster-cli access show` to list users and robots";

@@ -33,7 +33,7 @@ Examples:
   cluster-cli audit --verify --file audit.jsonl               check an exported log
 
 The records form a hash chain: each record's `link` is a hash of that record and all earlier ones. Save a link outside
-the cluster and pass it to --noted later to detect tampering with any record up to that point.")]
+the cluster and pass it to --checkpoint later to detect tampering with any record up to that point.")]
 pub(crate) struct Audit {
     /// Show the latest N records
     #[arg(long, value_name = "N", default_value_t = 50)]
@@ -45,13 +45,13 @@ pub(crate) struct Audit {
     #[arg(long, short)]
     follow: bool,
     /// Filter by operator, user or robot
-    #[arg(long, value_name = "NAME", default_value = "")]
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     actor: String,
     /// Filter by action (such as tag.delete) or action category (such as manifest, tag or grant)
-    #[arg(long, value_name = "ACTION", default_value = "")]
+    #[arg(long, value_name = "ACTION", default_value = "", hide_default_value = true)]
     action: String,
     /// Filter by prefix of the target (a repository, region or other name)
-    #[arg(long, value_name = "TARGET", default_value = "")]
+    #[arg(long, value_name = "TARGET", default_value = "", hide_default_value = true)]
     target: String,
     /// Verify the hash chain to detect missing or modified records
     #[arg(long, conflicts_with_all = ["follow", "actor", "action", "target", "last", "from"])]
@@ -60,8 +60,8 @@ pub(crate) struct Audit {
     #[arg(long, value_name = "FILE", requires = "verify")]
     file: Option<PathBuf>,
     /// Require the chain to contain this previously saved hash (a record's `link`)
-    #[arg(long, value_name = "LINK", requires = "verify")]
-    noted: Option<String>,
+    #[arg(long, alias = "noted", value_name = "LINK", requires = "verify")]
+    checkpoint: Option<String>,
     /// Set how long records are retained (minimum: 7d)
     #[arg(long, value_name = "DURATION", value_parser = duration_ms, conflicts_with_all = ["follow", "verify"])]
     keep: Option<u64>,
@@ -84,7 +84,7 @@ pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
         target,
         verify,
         file,
-        noted: saved_hash,
+        checkpoint,
         keep,
         keep_records,
         endpoints,
@@ -103,12 +103,12 @@ pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
         return Ok(());
     }
     if verify {
-        let saved_hash = saved_hash
-            .map(|saved_hash| decode_hex(&saved_hash).ok_or_else(|| invalid_hash_error(&saved_hash)))
+        let checkpoint = checkpoint
+            .map(|checkpoint| decode_hex(&checkpoint).ok_or_else(|| invalid_hash_error(&checkpoint)))
             .transpose()?;
         let report = match file {
-            Some(file) => tokio::task::block_in_place(|| verify_export(&file, saved_hash))?,
-            None => verify_cluster_log(&endpoints, saved_hash).await?,
+            Some(file) => tokio::task::block_in_place(|| verify_export(&file, checkpoint))?,
+            None => verify_cluster_log(&endpoints, checkpoint).await?,
         };
         return print_report(&report, output.json);
     }

@@ -54,9 +54,9 @@ fn configure_targets(common: &mut CommonArgs) -> Result<(), Failure> {
     common
         .targets
         .iter_mut()
-        .chain(&mut common.beside)
+        .chain(&mut common.compare_with)
         .for_each(|target| target.repository.clone_from(&common.repository));
-    let targets = || common.targets.iter().chain(&common.beside);
+    let targets = || common.targets.iter().chain(&common.compare_with);
     if !targets().any(Target::is_https) {
         return Ok(());
     }
@@ -71,7 +71,7 @@ fn configure_targets(common: &mut CommonArgs) -> Result<(), Failure> {
         }
         None => tls::Client::system(Protocol::Http1).map_err(|error| Failure::failed(error.to_string(), hint))?,
     };
-    common.targets.iter_mut().chain(&mut common.beside).for_each(|target| target.set_tls(&client));
+    common.targets.iter_mut().chain(&mut common.compare_with).for_each(|target| target.set_tls(&client));
     Ok(())
 }
 
@@ -91,14 +91,14 @@ async fn push(options: BlobArgs) -> Result<(), Failure> {
 async fn pull(PullArgs { blobs: options, check }: PullArgs) -> Result<(), Failure> {
     let (workload, content, repository) = prepare_blob_workload(&options, "pull")?;
     let distinct = options.count.min(PULLED_BLOBS_MAX);
-    for target in options.common.targets.iter().take(1).chain(&options.common.beside) {
+    for target in options.common.targets.iter().take(1).chain(&options.common.compare_with) {
         let mut source = Client::new(target.clone());
         for number in 0..distinct {
             requests::push_blob(&mut source, &repository, &content.blob(number)).await?;
         }
     }
     // Warm-up: pull and verify every blob from every registry before timing starts.
-    for target in options.common.targets.iter().chain(&options.common.beside) {
+    for target in options.common.targets.iter().chain(&options.common.compare_with) {
         let mut client = Client::new(target.clone());
         for number in 0..distinct {
             requests::pull_and_verify_blob(&mut client, &repository, &content.blob(number)).await?;
@@ -126,7 +126,7 @@ async fn manifests(options: ManifestArgs) -> Result<(), Failure> {
     let run_id = generate_run_id()?;
     let (config, layer) = (Bytes::from_static(b"{}"), Bytes::from(run_id.clone().into_bytes()));
     let mut digests = (String::new(), String::new());
-    for target in common.targets.iter().take(1).chain(&common.beside) {
+    for target in common.targets.iter().take(1).chain(&common.compare_with) {
         let mut client = Client::new(target.clone());
         digests.0 = requests::push_bytes(&mut client, &repository, config.clone()).await?;
         digests.1 = requests::push_bytes(&mut client, &repository, layer.clone()).await?;
@@ -167,14 +167,14 @@ async fn manifests(options: ManifestArgs) -> Result<(), Failure> {
     print_machine_throughput(&common, None)
 }
 
-/// Runs a workload and prints the result. With `--beside`, also runs it against the baseline registry and prints the
+/// Runs a workload and prints the result. With `--compare-with`, also runs it against the baseline registry and prints the
 /// ratio. The two alternate in rounds, so that background load on the machine affects both.
 async fn run_and_report<J, F>(common: &CommonArgs, workload: &Workload, job: J) -> Result<report::BenchResult, Failure>
 where
     J: Fn(Client, u64) -> F + Clone + Send + 'static,
     F: Future<Output = Result<Client, Failure>> + Send + 'static,
 {
-    let Some(baseline) = &common.beside else {
+    let Some(baseline) = &common.compare_with else {
         let result = report::BenchResult::from_rounds(workload, vec![workers::run(workload, job).await?]);
         print_result(&result, common)?;
         return Ok(result);

@@ -27,6 +27,8 @@ pub(crate) enum CertCommand {
     Set(CertSet),
     /// Renew the ACME certificate now
     Renew(CommonArgs),
+    /// Generate a self-signed TLS certificate for the registry
+    SelfSigned(self_signed::Certificate),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -69,6 +71,7 @@ pub(crate) struct CertSet {
 pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
     let read = |file: Option<PathBuf>| file.as_deref().map(read_pem).transpose().map(Option::unwrap_or_default);
     let (common, change) = match command {
+        CertCommand::SelfSigned(options) => return self_signed::generate(options).await,
         CertCommand::Show(common) => (common, None),
         CertCommand::Renew(common) => (common, Some(CertChange::Renew)),
         CertCommand::Set(CertSet { acme: Some(directory), contact, ca_file, common, .. }) => {

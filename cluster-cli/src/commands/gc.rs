@@ -3,18 +3,20 @@
 pub(crate) mod retention;
 
 use clap::{Args, Subcommand};
-use proto::admin::{RemovalsRequest, RemovalsResponse, Removed, RemovedKind};
+use proto::admin::{RemovalsRequest, RemovalsResponse, Removed, RemovedKind, RunGcRequest, RunGcResponse};
 use serde::Serialize;
 
 use self::retention::{preview_retention, render_preview};
-use crate::client::{Client, Endpoints, READ};
+use crate::client::{Client, Endpoints, READ, WRITE};
 use crate::failure::Failure;
-use crate::options::Output;
+use crate::options::{CommonArgs, Output};
 use crate::output::table::{self, Cell};
 use crate::output::{self, out, outln, print_json, units};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GcCommand {
+    /// Run retention and garbage collection now. The grace period still applies
+    Run(CommonArgs),
     /// Show which tags and manifests the retention rules would delete now
     Preview(GcPreview),
     /// Show what retention and garbage collection deleted, newest first
@@ -61,8 +63,47 @@ pub(crate) struct GcReport {
 
 pub(crate) async fn run(command: GcCommand) -> Result<(), Failure> {
     match command {
+        GcCommand::Run(options) => collect(options).await,
         GcCommand::Preview(options) => preview(options).await,
         GcCommand::Report(options) => report(options).await,
+    }
+}
+
+async fn collect(options: CommonArgs) -> Result<(), Failure> {
+    let result = options.endpoints.call(WRITE, &RunGcRequest {}, Client::run_gc).await?;
+    if options.output.json {
+        let RunGcResponse { revision, tags, manifests, links, blobs, bytes, gc_grace_ms, running } = result;
+        return print_json(&serde_json::json!({
+            "revision": revision, "tags": tags, "manifests": manifests, "links": links, "blobs": blobs, "bytes": bytes,
+            "gc_grace_ms": gc_grace_ms, "running": running,
+        }));
+    }
+    out!("{}", describe_run(&result));
+    Ok(())
+}
+
+fn describe_run(result: &RunGcResponse) -> String {
+    let mut text = format!(
+        "deleted {}, {} and {} ({}); unlinked {} from repositories\n\
+         unreferenced blobs are kept for the grace period of {}\n",
+        units::count(result.tags, "tag", "tags"),
+        units::count(result.manifests, "manifest", "manifests"),
+        units::count(result.blobs, "blob", "blobs"),
+        units::bytes(result.bytes),
+        units::count(result.links, "blob", "blobs"),
+        units::duration_ms(result.gc_grace_ms)
+    );
+    if result.running {
+        text += "the run continues in the background; see `cluster-cli gc report`\n";
+    }
+    text
+}
+
+pub(crate) fn describe_next_run(next_retention_ms: Option<u64>) -> String {
+    match next_retention_ms {
+        None => "next retention run: unknown (the leader did not report it)".to_owned(),
+        Some(0) => "next retention run: in progress".to_owned(),
+        Some(ms) => format!("next retention run: in {}", units::duration_ms(ms)),
     }
 }
 
@@ -73,20 +114,22 @@ async fn preview(options: GcPreview) -> Result<(), Failure> {
         return print_json(&preview);
     }
     out!("{}", render_preview(&preview));
+    outln!("{}", describe_next_run(preview.next_retention_ms));
     Ok(())
 }
 
 async fn report(options: GcReport) -> Result<(), Failure> {
     let GcReport { prefix, limit, endpoints, output } = options;
-    let deletions = fetch_deletions(&endpoints, &prefix, limit as usize).await?;
+    let (deletions, next_run_ms) = fetch_deletions(&endpoints, &prefix, limit as usize).await?;
     if output.json {
         return deletions.iter().try_for_each(print_json);
     }
     if deletions.is_empty() {
         outln!("garbage collection has not deleted anything yet");
-        return Ok(());
+    } else {
+        out!("{}", deletions_table(&deletions, output::should_use_colour()));
     }
-    out!("{}", deletions_table(&deletions, output::should_use_colour()));
+    outln!("{}", describe_next_run(next_run_ms));
     Ok(())
 }
 
@@ -133,16 +176,22 @@ fn deletion_from_wire(removed: Removed) -> DeletionRecord {
     DeletionRecord { revision, at_ms, kind, repository, tag, digest, bytes }
 }
 
-/// Returns up to `limit` deletions under a prefix, newest first.
-async fn fetch_deletions(endpoints: &Endpoints, prefix: &str, limit: usize) -> Result<Vec<DeletionRecord>, Failure> {
+/// Returns up to `limit` deletions under a prefix, newest first, and the time until the next retention run.
+async fn fetch_deletions(
+    endpoints: &Endpoints,
+    prefix: &str,
+    limit: usize,
+) -> Result<(Vec<DeletionRecord>, Option<u64>), Failure> {
     let mut request = RemovalsRequest { prefix: prefix.to_owned(), before: 0 };
-    let mut all = Vec::new();
+    let (mut all, mut next_run_ms) = (Vec::new(), None);
     loop {
-        let RemovalsResponse { removed, next } = endpoints.call(READ, &request, Client::removals).await?;
+        let RemovalsResponse { removed, next, next_retention_ms } =
+            endpoints.call(READ, &request, Client::removals).await?;
+        next_run_ms = next_run_ms.or(next_retention_ms);
         all.extend(removed.into_iter().map(deletion_from_wire));
         if next == 0 || all.len() >= limit {
             all.truncate(limit);
-            return Ok(all);
+            return Ok((all, next_run_ms));
         }
         request.before = next;
     }
@@ -171,5 +220,20 @@ mod tests {
 ";
         let all = [deletion("tag", "team/api", "v1"), deletion("blob", "", "")];
         assert_eq!(String::from("\n") + &deletions_table(&all, false), expected);
+    }
+
+    #[test]
+    fn run_reports_deletions_and_whether_it_continues() {
+        let result = RunGcResponse { tags: 2, manifests: 1, links: 4, blobs: 3, bytes: 500, ..Default::default() };
+        let text = describe_run(&result);
+        assert!(text.starts_with("deleted 2 tags, 1 manifest and 3 blobs (500 B); unlinked 4 blobs"), "{text}");
+        assert!(!text.contains("continues"));
+        assert!(describe_run(&RunGcResponse { running: true, ..result }).contains("continues"));
+    }
+
+    #[test]
+    fn next_run_is_scheduled_in_progress_or_unknown() {
+        assert_eq!(describe_next_run(Some(180_000)), "next retention run: in 3 min");
+        assert!(describe_next_run(Some(0)).contains("in progress") && describe_next_run(None).contains("unknown"));
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct GrantSet {
     grantee: String,
     /// Comma-separated list of pull, push, delete, all or admin
     #[arg(value_name = "PERMISSIONS", value_parser = parse_permissions)]
-    rights: Permissions,
+    permissions: Permissions,
     /// Repository prefix (complete path components), or "" for all repositories
     #[arg(value_name = "PREFIX")]
     prefix: String,
@@ -50,7 +50,7 @@ pub(crate) struct GrantRevoke {
 }
 
 pub(crate) async fn grant(options: GrantSet) -> Result<(), Failure> {
-    let GrantSet { grantee, rights: permissions, prefix, tags, endpoints } = options;
+    let GrantSet { grantee, permissions, prefix, tags, endpoints } = options;
     let revision = set_grant(&endpoints, &grantee, &prefix, permissions, tags).await?;
     outln!("permissions granted at revision {}", units::thousands(revision));
     Ok(())

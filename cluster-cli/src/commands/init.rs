@@ -30,9 +30,9 @@ pub(crate) struct Init {
     /// Name of the node's region
     #[arg(long, value_name = "NAME", value_parser = region_name)]
     region: RegionName,
-    /// Latitude and longitude of the region in degrees. Default: region.place in the node's configuration
-    #[arg(long, value_name = "LAT,LON", value_parser = coordinates, allow_hyphen_values = true)]
-    place: Option<Coordinates>,
+    /// Latitude and longitude of the region in degrees. Default: region.location in the node's configuration
+    #[arg(long, alias = "place", value_name = "LAT,LON", value_parser = coordinates, allow_hyphen_values = true)]
+    location: Option<Coordinates>,
     /// Regions that must store a push before it is acknowledged: local, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = durability)]
     durability: Durability,
@@ -47,7 +47,7 @@ pub(crate) struct Init {
 }
 
 pub(crate) async fn init(options: Init) -> Result<(), Failure> {
-    let Init { node, region, place: location, durability, operator, open, output } = options;
+    let Init { node, region, location, durability, operator, open, output } = options;
     let node = local_node(node).await;
     // Security control: 109
     let new_node = init_node(&node, region.as_str(), location, durability, &operator, !open).await?;

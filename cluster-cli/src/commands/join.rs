@@ -42,9 +42,9 @@ pub(crate) struct Join {
     /// Join token. Required unless the cluster runs without mTLS
     #[arg(long, value_name = "TOKEN", env = "LONGSHORE_TOKEN", hide_env_values = true, value_parser = join_token)]
     token: Option<Token>,
-    /// Latitude and longitude of the region in degrees. Default: region.place in the node's configuration
-    #[arg(long, value_name = "LAT,LON", value_parser = coordinates, allow_hyphen_values = true)]
-    place: Option<Coordinates>,
+    /// Latitude and longitude of the region in degrees. Default: region.location in the node's configuration
+    #[arg(long, alias = "place", value_name = "LAT,LON", value_parser = coordinates, allow_hyphen_values = true)]
+    location: Option<Coordinates>,
     /// Id of the node to replace in this region. The old node's blob store is treated as lost
     #[arg(long, value_name = "NODE", conflicts_with = "attach")]
     replace: Option<u64>,
@@ -67,7 +67,7 @@ fn join_token(text: &str) -> Result<Token, String> {
 }
 
 pub(crate) async fn join(options: Join) -> Result<(), Failure> {
-    let Join { member, node, region, token, place: location, replace, yes, witness, no_wait, attach } = options;
+    let Join { member, node, region, token, location, replace, yes, witness, no_wait, attach } = options;
     let mut members = Endpoints::new(vec![member.clone()]).quiet();
     if let Some(old) = replace.filter(|_| !yes)
         // Skip this check if the status is unavailable. The cluster still validates the join.

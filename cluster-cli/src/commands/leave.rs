@@ -57,6 +57,9 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
     let name = region.as_str();
     if cancel {
         let revision = cancel_leave(&endpoints, name).await?;
+        if output.json {
+            return print_json(&serde_json::json!({ "revision": revision }));
+        }
         outln!("decommission of {name} cancelled at revision {}", units::thousands(revision));
         return Ok(());
     }
@@ -109,7 +112,7 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
 
 /// Returns a warning for each placement policy that includes the leaving region.
 async fn placement_warnings(endpoints: &Endpoints, leaving: &str) -> Result<Vec<String>, Failure> {
-    let (cluster, (policies, _)) = (endpoints.cluster().await?, fetch_policies(endpoints, None).await?);
+    let (cluster, policies) = (endpoints.cluster().await?, fetch_policies(endpoints, None).await?.policies);
     let affected = policies.iter().filter(|policy| policy.placement.iter().any(|region| region == leaving));
     let warning = |policy: &Policy| {
         let stays = |region: &&str| *region != leaving && cluster.region(region).is_some();

@@ -22,7 +22,7 @@ use crate::output::{outln, print_json, units};
 use crate::value_parsers::host_port;
 
 const TOKEN_REQUIRED_HINT: &str =
-    "run `cluster-cli login NODE TOKEN` with the token printed by `operator invite` or `operator appoint`";
+    "run `cluster-cli login NODE TOKEN` with the token printed by `operator invite` or `operator bind`";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
@@ -35,7 +35,7 @@ pub(crate) struct Login {
     /// Peer address of any cluster member
     #[arg(value_name = "NODE", value_parser = host_port)]
     member: String,
-    /// Token printed by `operator invite` or `operator appoint`. Omit to renew an OIDC login
+    /// Token printed by `operator invite` or `operator bind`. Omit to renew an OIDC login
     #[arg(value_name = "TOKEN", value_parser = login_token)]
     token: Option<LoginMethod>,
     #[command(flatten)]

@@ -25,7 +25,8 @@ pub(crate) enum OperatorCommand {
     #[command(visible_alias = "create")]
     Invite(OperatorInvite),
     /// Add an operator who logs in through an OIDC identity provider (SSO)
-    Appoint(OperatorBind),
+    #[command(alias = "appoint")]
+    Bind(OperatorBind),
     /// List operators
     List(CommonArgs),
     /// Remove an operator and revoke all their keys
@@ -61,7 +62,8 @@ pub(crate) struct OperatorInvite {
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
-  cluster-cli operator appoint ada --role operate --issuer https://id.example.com --client-id longshore --claim email=ada@example.com
+  cluster-cli operator bind ada --role operate --issuer https://id.example.com --client-id longshore \\
+      --claim email=ada@example.com
   cluster-cli login 10.1.0.4:7000 lsp1-…             ada logs in with the printed token
   cluster-cli login 10.1.0.4:7000                    later logins need no token
 
@@ -126,7 +128,7 @@ fn role(text: &str) -> Result<Role, String> {
 pub(crate) async fn run(command: OperatorCommand) -> Result<(), Failure> {
     match command {
         OperatorCommand::Invite(options) => invite_operator(options).await,
-        OperatorCommand::Appoint(options) => bind_oidc_operator(options).await,
+        OperatorCommand::Bind(options) => bind_oidc_operator(options).await,
         OperatorCommand::List(options) => list_operators(options).await,
         OperatorCommand::Remove(options) => remove_operator(options).await,
     }

@@ -1,14 +1,26 @@
 //! `pause` and `resume`: control background replication to a region.
 
+use clap::Args;
+use domain::RegionName;
 use proto::admin::PauseRequest;
 
 use crate::client::{Client, Endpoints, WRITE};
-use crate::commands::cordon::Cordon;
 use crate::failure::Failure;
 use crate::output::{outln, units};
+use crate::value_parsers::region_name;
 
-pub(crate) async fn set_paused(options: Cordon, paused: bool) -> Result<(), Failure> {
-    let Cordon { region, endpoints } = options;
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "A paused region still fetches the blobs that a client is waiting for.")]
+pub(crate) struct Pause {
+    /// Region name
+    #[arg(value_name = "REGION", value_parser = region_name)]
+    region: RegionName,
+    #[command(flatten)]
+    endpoints: Endpoints,
+}
+
+pub(crate) async fn set_paused(options: Pause, paused: bool) -> Result<(), Failure> {
+    let Pause { region, endpoints } = options;
     let revision = send_pause(&endpoints, region.as_str(), paused).await?;
     let revision = units::thousands(revision);
     if paused {

@@ -7,7 +7,8 @@ pub(crate) mod rpc;
 
 use self::args::{PolicyCommand, PolicyExplain, PolicyRemove, PolicySet, PolicyShow, Quota, Sparse};
 use self::placement::{PlacementQuery, placement_report, render_scan};
-use self::rpc::{Policy, PolicyChange, QuotaStatus, fetch_policies, remove_policy, set_policy};
+use self::rpc::{Policy, PolicyChange, PolicyList, QuotaStatus, fetch_policies, remove_policy, set_policy};
+use crate::commands::gc::describe_next_run;
 use crate::commands::gc::retention::{Retention, preview_retention, render_preview};
 use crate::failure::Failure;
 use crate::output::table::{self, Cell};
@@ -91,7 +92,7 @@ async fn remove(options: PolicyRemove) -> Result<(), Failure> {
 
 async fn explain(options: PolicyExplain) -> Result<(), Failure> {
     let PolicyExplain { repository, endpoints, output } = options;
-    let (policies, _) = fetch_policies(&endpoints, Some(&repository)).await?;
+    let PolicyList { policies, .. } = fetch_policies(&endpoints, Some(&repository)).await?;
     let request = PlacementQuery { prefix: repository.to_string(), ..PlacementQuery::default() };
     let scan = placement_report(&endpoints, &request).await?;
     if output.json {
@@ -188,7 +189,7 @@ fn retentions_table(policies: &[Policy], colour: bool) -> String {
 
 async fn show(options: PolicyShow) -> Result<(), Failure> {
     let PolicyShow { repository, endpoints, output } = options;
-    let (policies, moving_prefix) = fetch_policies(&endpoints, repository.as_ref()).await?;
+    let PolicyList { policies, moving_prefix, next_run_ms } = fetch_policies(&endpoints, repository.as_ref()).await?;
     if output.json {
         return policies.iter().try_for_each(print_json);
     }
@@ -198,6 +199,7 @@ async fn show(options: PolicyShow) -> Result<(), Failure> {
     if let Some(prefix) = moving_prefix {
         outln!("  a placement change for {} is in progress", describe_prefix(&prefix));
     }
+    outln!("{}", describe_next_run(next_run_ms));
     Ok(())
 }
 

@@ -8,9 +8,9 @@ use serde::Serialize;
 
 use crate::client::Endpoints;
 use crate::commands::access::rpc::{PrincipalChange, access_for, set_principal};
-use crate::commands::access::{PrincipalRemove, remove_principal};
+use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
 use crate::failure::{Exit, Failure};
-use crate::options::Output;
+use crate::options::{CommonArgs, Output};
 use crate::output::{errln, outln, print_json, units};
 use crate::value_parsers::{claim, duration_ms};
 
@@ -18,9 +18,12 @@ const DEFAULT_ROBOT_TTL_MS: u64 = 365 * 86_400_000;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RobotCommand {
+    /// List robots
+    List(CommonArgs),
     /// Create a robot account and print its secret
     Create(RobotSecret),
     /// Issue a new secret for a robot and invalidate the old one
+    #[command(after_help = "Example:\n  cluster-cli robot renew ci-app --ttl 90d")]
     Renew(RobotSecret),
     /// Delete a robot and its grants
     Remove(PrincipalRemove),
@@ -67,6 +70,7 @@ pub(crate) struct RobotSecret {
 
 pub(crate) async fn run(command: RobotCommand) -> Result<(), Failure> {
     match command {
+        RobotCommand::List(options) => list_principals(options, true).await,
         RobotCommand::Create(options) => set_robot_credential(options, true).await,
         RobotCommand::Renew(options) => set_robot_credential(options, false).await,
         RobotCommand::Remove(options) => remove_principal(options).await,

@@ -1,14 +1,15 @@
 //! `status`: shows the cluster's health.
 
 pub(crate) mod page;
-mod problems;
+pub(crate) mod problems;
 
 use std::time::Duration;
 
 use clap::Args;
+use serde::Serialize;
 
 use self::page::render_page;
-use self::problems::health_problems;
+use self::problems::{Problem, health_problems, warnings};
 use crate::client::Endpoints;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure};
@@ -41,12 +42,27 @@ pub(crate) struct Status {
     pub(crate) output: Output,
 }
 
+/// The JSON output of `status`.
+#[derive(Serialize)]
+struct StatusOutput<'a> {
+    #[serde(flatten)]
+    cluster: &'a Cluster,
+    problems: Vec<Problem>,
+    warnings: Vec<Problem>,
+}
+
+impl<'a> StatusOutput<'a> {
+    fn new(cluster: &'a Cluster) -> Self {
+        StatusOutput { cluster, problems: health_problems(cluster), warnings: warnings(cluster) }
+    }
+}
+
 pub(crate) async fn status(options: Status) -> Result<(), Failure> {
     let Status { watch, verbose, check, endpoints, output } = options;
     if !watch {
         let cluster = endpoints.cluster().await?;
         if output.json {
-            print_json(&cluster)?;
+            print_json(&StatusOutput::new(&cluster))?;
         } else {
             out!("{}", render_page(&cluster, verbose, output::should_use_colour()));
         }
@@ -61,7 +77,7 @@ pub(crate) async fn status(options: Status) -> Result<(), Failure> {
 
 /// Implements `--check` for scripts and monitoring: fails if the cluster is degraded.
 fn check_health(cluster: &Cluster) -> Result<(), Failure> {
-    let problems = health_problems(cluster);
+    let problems: Vec<_> = health_problems(cluster).into_iter().map(Problem::into_line).collect();
     if problems.is_empty() {
         return Ok(());
     }
@@ -76,7 +92,7 @@ async fn watch_status(endpoints: &Endpoints, verbose: bool, json: bool) -> Resul
     loop {
         let page = match endpoints.cluster().await {
             Ok(cluster) if json => {
-                print_json(&cluster)?;
+                print_json(&StatusOutput::new(&cluster))?;
                 String::new()
             }
             Ok(cluster) => render_page(&cluster, verbose, colour),

@@ -26,7 +26,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 Examples:
   cluster-cli sync --node 10.2.0.4:7000                    find blobs that are missing from the node's disk
   cluster-cli sync --node 10.2.0.4:7000 --confirm-loss     mark them as lost and re-replicate them
-  cluster-cli sync --node 10.2.0.4:7000 --read-again       also scrub all blobs, for example after a file system repair
+  cluster-cli sync --node 10.2.0.4:7000 --scrub            also scrub all blobs, for example after a file system repair
 
 Each node runs these checks periodically and repairs missing or corrupt blobs. If more than 10 blobs and more than 1% of
 its blobs are affected within an hour, the disk is probably failing or not mounted. The node then stops marking blobs as
@@ -39,8 +39,8 @@ pub(crate) struct SyncNode {
     #[arg(long)]
     confirm_loss: bool,
     /// Start a background scrub, which reads and verifies every blob on the node
-    #[arg(long)]
-    read_again: bool,
+    #[arg(long, alias = "read-again")]
+    scrub: bool,
     #[command(flatten)]
     output: Output,
 }
@@ -55,8 +55,8 @@ struct SyncOutput {
 }
 
 pub(crate) async fn sync(options: SyncNode) -> Result<(), Failure> {
-    let SyncNode { node, confirm_loss, read_again, output } = options;
-    let started = start_sync(&node, confirm_loss, read_again).await?;
+    let SyncNode { node, confirm_loss, scrub, output } = options;
+    let started = start_sync(&node, confirm_loss, scrub).await?;
     if !output.json {
         outln!("{}", describe_start(&started));
     }
@@ -65,7 +65,7 @@ pub(crate) async fn sync(options: SyncNode) -> Result<(), Failure> {
         return print_json(&SyncOutput { begun: started, comparison });
     }
     out!("{}", render_comparison(&comparison, output::should_use_colour()));
-    if read_again {
+    if scrub {
         outln!("  scrub of all replicas started; run `cluster-cli status --verbose` to see its progress");
     }
     Ok(())
@@ -196,8 +196,8 @@ pub(crate) struct RegionComparison {
 }
 
 /// Starts an anti-entropy run on a node. With `confirmed`, the node marks all its missing and corrupt blobs as lost.
-async fn start_sync(endpoint: &str, confirmed: bool, read_again: bool) -> Result<SyncAck, Failure> {
-    let request = SyncRequest { confirm_loss: confirmed, read_again };
+async fn start_sync(endpoint: &str, confirmed: bool, scrub: bool) -> Result<SyncAck, Failure> {
+    let request = SyncRequest { confirm_loss: confirmed, read_again: scrub };
     let response = call_node(endpoint, |mut client| async move { client.sync(request).await }).await?;
     let SyncResponse { node, region, was_asked, number } = response.into_inner();
     Ok(SyncAck { node, region, was_asked, confirmed, number })

@@ -7,8 +7,9 @@ use credentials::hash_password;
 
 use crate::client::Endpoints;
 use crate::commands::access::rpc::{PrincipalChange, set_principal};
-use crate::commands::access::{PrincipalRemove, remove_principal};
+use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
 use crate::failure::{Exit, Failure};
+use crate::options::CommonArgs;
 use crate::output::{errln, outln, units};
 
 /// The minimum length required by NIST SP 800-63B.
@@ -17,6 +18,8 @@ const PASSWORD_BYTES_MAX: u64 = 1024;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
+    /// List users
+    List(CommonArgs),
     /// Create a user who logs in with a password
     Add(UserAdd),
     /// Change a user's password and invalidate tokens issued for the old one
@@ -74,6 +77,7 @@ pub(crate) struct UserGroups {
 
 pub(crate) async fn run(command: UserCommand) -> Result<(), Failure> {
     match command {
+        UserCommand::List(options) => list_principals(options, false).await,
         UserCommand::Add(options) => add_user(options).await,
         UserCommand::Passwd(options) => set_password(options).await,
         UserCommand::Groups(options) => set_groups(options).await,

@@ -27,7 +27,7 @@ Examples:
 Exit codes: 0 no problems, 1 problems found, 3 a region did not respond.")]
 pub(crate) struct Verify {
     /// Only check repositories under this prefix
-    #[arg(long, value_name = "PREFIX", default_value = "")]
+    #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     repo: String,
     /// Read and verify the contents of every replica. This can take a long time
     #[arg(long)]

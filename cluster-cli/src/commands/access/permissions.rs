@@ -9,19 +9,19 @@ pub(crate) struct Permissions {
 }
 
 pub(crate) fn parse_permissions(text: &str) -> Result<Permissions, String> {
-    let mut rights = Permissions::default();
+    let mut permissions = Permissions::default();
     for word in text.split(',') {
         match word {
-            "pull" => rights.pull = true,
+            "pull" => permissions.pull = true,
             // Push implies pull, because a pushing client first checks which blobs exist.
-            "push" => (rights.pull, rights.push) = (true, true),
-            "delete" => rights.delete = true,
-            "all" => (rights.pull, rights.push, rights.delete) = (true, true, true),
-            "admin" => rights = Permissions { pull: true, push: true, delete: true, admin: true },
+            "push" => (permissions.pull, permissions.push) = (true, true),
+            "delete" => permissions.delete = true,
+            "all" => (permissions.pull, permissions.push, permissions.delete) = (true, true, true),
+            "admin" => permissions = Permissions { pull: true, push: true, delete: true, admin: true },
             _ => return Err("expected a comma-separated list of pull, push, delete, all or admin".to_owned()),
         }
     }
-    Ok(rights)
+    Ok(permissions)
 }
 
 #[cfg(test)]

@@ -21,11 +21,11 @@ pub(crate) struct ChainReport {
     records: u64,
     first: Option<u64>,
     last: Option<u64>,
-    /// Chain hash of the newest record. An operator can save it and pass it to a later run with `--noted`.
+    /// Chain hash of the newest record. An operator can save it and pass it to a later run with `--checkpoint`.
     link: String,
     /// Revisions at which the hash chain is broken.
     broken: Vec<u64>,
-    /// Whether the chain contains the `--noted` hash. `None` if the flag was not given.
+    /// Whether the chain contains the `--checkpoint` hash. `None` if the flag was not given.
     noted: Option<bool>,
 }
 
@@ -33,21 +33,21 @@ pub(crate) struct ChainReport {
 struct ChainVerifier {
     report: ChainReport,
     link: Option<ChainHash>,
-    saved_hash: Option<ChainHash>,
+    checkpoint: Option<ChainHash>,
     /// Chain hashes by revision.
     seen: HashMap<u64, String>,
 }
 
 impl ChainVerifier {
     /// Starts the chain after `link`. If `link` is `None`, the first record is trusted without a check.
-    fn new(link: Option<ChainHash>, saved_hash: Option<ChainHash>) -> Self {
+    fn new(link: Option<ChainHash>, checkpoint: Option<ChainHash>) -> Self {
         ChainVerifier {
             report: ChainReport {
-                noted: saved_hash.map(|saved_hash| Some(saved_hash) == link),
+                noted: checkpoint.map(|checkpoint| Some(checkpoint) == link),
                 ..ChainReport::default()
             },
             link,
-            saved_hash,
+            checkpoint,
             seen: HashMap::new(),
         }
     }
@@ -69,7 +69,7 @@ impl ChainVerifier {
         self.report.records += 1;
         self.report.first.get_or_insert(record.revision);
         self.report.last = Some(record.revision);
-        if actual.is_some() && actual == self.saved_hash {
+        if actual.is_some() && actual == self.checkpoint {
             self.report.noted = Some(true);
         }
         self.link = actual;
@@ -88,11 +88,11 @@ impl ChainVerifier {
 
 pub(crate) async fn verify_cluster_log(
     endpoints: &Endpoints,
-    saved_hash: Option<ChainHash>,
+    checkpoint: Option<ChainHash>,
 ) -> Result<ChainReport, Failure> {
     let filter = AuditFilter::default();
     let mut page = audit_records_after(endpoints, &filter, 0, Duration::ZERO).await?;
-    let mut verifier = ChainVerifier::new(Some(page.base_hash), saved_hash);
+    let mut verifier = ChainVerifier::new(Some(page.base_hash), checkpoint);
     loop {
         page.records.iter().for_each(|record| verifier.add_record(record));
         if !page.has_more {
@@ -102,13 +102,13 @@ pub(crate) async fn verify_cluster_log(
     }
 }
 
-pub(crate) fn verify_export(file: &Path, saved_hash: Option<ChainHash>) -> Result<ChainReport, Failure> {
+pub(crate) fn verify_export(file: &Path, checkpoint: Option<ChainHash>) -> Result<ChainReport, Failure> {
     let read_error = |error: &dyn std::fmt::Display| {
         let hint = "use an unfiltered export written by `cluster-cli audit --json`";
         Failure::failed(format!("cannot read {}: {error}", file.display()), hint)
     };
     let lines = BufReader::new(File::open(file).map_err(|error| read_error(&error))?).lines();
-    let mut verifier = ChainVerifier::new(None, saved_hash);
+    let mut verifier = ChainVerifier::new(None, checkpoint);
     for (number, line) in lines.enumerate() {
         let line = line.map_err(|error| read_error(&error))?;
         let record: AuditRecord =
@@ -119,7 +119,7 @@ pub(crate) fn verify_export(file: &Path, saved_hash: Option<ChainHash>) -> Resul
 }
 
 pub(crate) fn print_report(report: &ChainReport, json: bool) -> Result<(), Failure> {
-    let ChainReport { records, first, last, link, broken, noted: saved_hash } = report;
+    let ChainReport { records, first, last, link, broken, noted: checkpoint } = report;
     if json {
         print_json(report)?;
     } else if let (Some(first), Some(last)) = (first, last) {
@@ -135,7 +135,7 @@ pub(crate) fn print_report(report: &ChainReport, json: bool) -> Result<(), Failu
         let hint = "compare the log with an earlier `cluster-cli audit --json` export or with a backup";
         return Err(Failure::failed(message, hint).with_details(revisions.collect()));
     }
-    if *saved_hash == Some(false) {
+    if *checkpoint == Some(false) {
         let hint = "the record may have expired; run `cluster-cli audit --from 0` to see the oldest retained records";
         return Err(Failure::failed("no audit record has the expected chain hash", hint));
     }
@@ -174,8 +174,8 @@ mod tests {
         (1..6).map(make_record).collect()
     }
 
-    fn verify_chain(records: &[AuditRecord], saved_hash: Option<ChainHash>, newest: Option<ChainHash>) -> ChainReport {
-        let mut verifier = ChainVerifier::new(Some(INITIAL_HASH), saved_hash);
+    fn verify_chain(records: &[AuditRecord], checkpoint: Option<ChainHash>, newest: Option<ChainHash>) -> ChainReport {
+        let mut verifier = ChainVerifier::new(Some(INITIAL_HASH), checkpoint);
         records.iter().for_each(|record| verifier.add_record(record));
         verifier.finish(newest)
     }

@@ -14,7 +14,7 @@ Examples:
   cluster-cli bench pull http://127.0.0.1:5001 http://127.0.0.1:5003     spread over two regions
   cluster-cli bench manifests http://127.0.0.1:5001 --count 5000 --json
   cluster-cli bench pull http://ci:SECRET@127.0.0.1:5001                  with credentials
-  cluster-cli bench push http://127.0.0.1:5001 --beside http://127.0.0.1:5000   compare two registries
+  cluster-cli bench push http://127.0.0.1:5001 --compare-with http://127.0.0.1:5000   compare two registries
   cluster-cli bench pull https://registry.example.com --ca registry.crt
 
 Works with any registry that speaks the OCI distribution protocol over HTTP/1.1. Pushed data is not deleted afterwards.";
@@ -40,8 +40,8 @@ pub(crate) struct CommonArgs {
     #[arg(value_name = "URL", required = true, value_parser = Target::parse)]
     pub(crate) targets: Vec<Target>,
     /// Baseline registry to compare with, measured in alternating rounds
-    #[arg(long, value_name = "URL", value_parser = Target::parse)]
-    pub(crate) beside: Option<Target>,
+    #[arg(long, alias = "beside", value_name = "URL", value_parser = Target::parse)]
+    pub(crate) compare_with: Option<Target>,
     /// CA bundle (PEM) for https:// URLs. Default: the system trust store
     #[arg(long, value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,

@@ -98,7 +98,7 @@ fn format_ms(ms: f64) -> String {
     if ms < 10.0 { format!("{ms:.2} ms") } else { format!("{ms:.0} ms") }
 }
 
-/// Compares the target registries with the `--beside` baseline.
+/// Compares the target registries with the `--compare-with` baseline.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Comparison {
     pub(crate) what: &'static str,

@@ -1,4 +1,4 @@
-//! `certificate`: generates a self-signed TLS certificate for the registry.
+//! `cert self-signed`: generates a self-signed TLS certificate for the registry.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -19,7 +19,7 @@ pub(crate) const KEY_FILE: &str = "registry.key";
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Example:
-  cluster-cli certificate registry.example.com paris.registry.example.com --out /etc/longshore
+  cluster-cli cert self-signed registry.example.com paris.registry.example.com --out /etc/longshore
 
 Each client must be configured to trust the generated certificate. For a publicly trusted certificate, use a CA: see
 `cluster-cli cert set --help`.")]

@@ -20,13 +20,15 @@ pub(crate) enum DnsCommand {
     /// Show the DNS settings and which regions receive clients
     Show(CommonArgs),
     /// Explain how the region for a client IP address is chosen
-    Why(DnsExplain),
+    #[command(alias = "why")]
+    Explain(DnsExplain),
     /// Route clients in the given networks to a specific region
     Map(DnsMap),
     /// Remove network mappings, so that their clients use the nearest region again
     Unmap(DnsUnmap),
     /// Set or delete TXT records in the registry's zone
-    Text(DnsTxt),
+    #[command(alias = "text")]
+    Txt(DnsTxt),
     /// Print the delegation records to add to the parent zone
     Delegation(CommonArgs),
     /// Generate a DNSSEC signing key. Adding a second key starts a rollover
@@ -83,7 +85,7 @@ pub(crate) struct DnsRemoveKey {
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Example:
-  cluster-cli dns why 192.0.2.7
+  cluster-cli dns explain 192.0.2.7
 
 If the client's resolver does not send EDNS Client Subnet, routing uses the resolver's address. Pass that one instead.")]
 pub(crate) struct DnsExplain {
@@ -125,9 +127,9 @@ pub(crate) struct DnsUnmap {
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
-  cluster-cli dns text _acme-challenge gfj9Xq…      publish an ACME DNS-01 challenge
-  cluster-cli dns text _acme-challenge              delete the record
-  cluster-cli dns text @ 'site-verification=…'      set a record on the registry's hostname")]
+  cluster-cli dns txt _acme-challenge gfj9Xq…      publish an ACME DNS-01 challenge
+  cluster-cli dns txt _acme-challenge              delete the record
+  cluster-cli dns txt @ 'site-verification=…'      set a record on the registry's hostname")]
 pub(crate) struct DnsTxt {
     /// Record name relative to the registry's hostname, or @ for the hostname itself
     #[arg(value_name = "NAME")]

@@ -98,6 +98,7 @@ pub(crate) struct RetentionPreview {
     /// Number of repositories scanned.
     pub(crate) looked_at: u64,
     pub(crate) repositories: Vec<RetentionCandidates>,
+    pub(crate) next_retention_ms: Option<u64>,
 }
 
 pub(crate) fn retention_to_wire(retention: Retention) -> WireRetention {
@@ -123,9 +124,10 @@ pub(crate) async fn preview_retention(
     let mut preview = RetentionPreview::default();
     let progress = Progress::stderr();
     loop {
-        let SurveyRetentionResponse { revision, repositories, looked_at, next } =
+        let SurveyRetentionResponse { revision, repositories, looked_at, next, next_retention_ms } =
             endpoints.call(READ, &request, Client::survey_retention).await?;
         preview.revision = revision;
+        preview.next_retention_ms = preview.next_retention_ms.or(next_retention_ms);
         preview.looked_at += looked_at;
         preview.repositories.extend(repositories.into_iter().map(candidates_from_wire));
         if next.is_empty() {
@@ -160,6 +162,7 @@ mod tests {
     #[test]
     fn preview_lists_expired_tags_and_manifests() {
         let preview = RetentionPreview {
+            next_retention_ms: None,
             revision: 9,
             looked_at: 3,
             repositories: vec![RetentionCandidates {

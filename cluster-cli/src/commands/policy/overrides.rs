@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::rpc::{Policy, PolicyChange, fetch_policies, set_policy};
+use super::rpc::{Policy, PolicyChange, PolicyList, fetch_policies, set_policy};
 use super::{describe_change, describe_prefix};
 use crate::client::Endpoints;
 use crate::failure::Failure;
@@ -50,7 +50,7 @@ pub(crate) async fn report(
     change: &PolicyChange,
     recursive: bool,
 ) -> Result<(), Failure> {
-    let overridden = find_overrides(&fetch_policies(endpoints, None).await?.0, prefix, change);
+    let overridden = find_overrides(&fetch_policies(endpoints, None).await?.policies, prefix, change);
     for (child_prefix, overridden) in &overridden {
         if recursive {
             outln!("{} would also be set to: {}", describe_prefix(child_prefix), describe_change(overridden));
@@ -69,7 +69,7 @@ pub(crate) async fn apply(endpoints: &Endpoints, prefix: &str, change: &PolicyCh
     let mut done = BTreeSet::new();
     loop {
         // Reload each time, because changing a placement reveals which child prefixes do not inherit it.
-        let (policies, moving_prefix) = fetch_policies(endpoints, None).await?;
+        let PolicyList { policies, moving_prefix, .. } = fetch_policies(endpoints, None).await?;
         let pending = find_overrides(&policies, prefix, change)
             .into_iter()
             .find(|(child_prefix, _)| !done.contains(child_prefix));

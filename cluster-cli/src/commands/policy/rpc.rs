@@ -128,21 +128,28 @@ async fn send_policy(endpoints: &Endpoints, request: SetPolicyRequest) -> Result
     Ok(endpoints.call(WRITE, &request, Client::set_policy).await?.revision)
 }
 
-/// Returns all policies, or the effective policy of a repository. Also returns the prefix whose placement change is
-/// still in progress, if any.
+pub(crate) struct PolicyList {
+    pub(crate) policies: Vec<Policy>,
+    /// The prefix whose placement change is still in progress, if any.
+    pub(crate) moving_prefix: Option<String>,
+    pub(crate) next_run_ms: Option<u64>,
+}
+
+/// Returns all policies, or the effective policy of a repository.
 pub(crate) async fn fetch_policies(
     endpoints: &Endpoints,
     repository: Option<&RepositoryName>,
-) -> Result<(Vec<Policy>, Option<String>), Failure> {
+) -> Result<PolicyList, Failure> {
     let repository = repository.map(ToString::to_string).unwrap_or_default();
-    let (mut all, mut from) = (Vec::new(), String::new());
+    let (mut all, mut from, mut next_run_ms) = (Vec::new(), String::new(), None);
     loop {
         let request = ShowPoliciesRequest { repository: repository.clone(), from: Some(from.clone()) };
-        let ShowPoliciesResponse { revision: _, policies, moving, next } =
+        let ShowPoliciesResponse { revision: _, policies, moving, next, next_retention_ms } =
             endpoints.call(READ, &request, Client::show_policies).await?;
+        next_run_ms = next_run_ms.or(next_retention_ms);
         all.extend(policies.into_iter().map(policy_from_wire));
         if next <= from {
-            return Ok((all, moving));
+            return Ok(PolicyList { policies: all, moving_prefix: moving, next_run_ms });
         }
         from = next;
     }

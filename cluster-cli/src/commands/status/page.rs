@@ -2,7 +2,7 @@
 
 use domain::text::escape;
 
-use super::problems::{no_writes_reason, warnings};
+use super::problems::{footer_lines, no_writes_reason};
 use crate::cluster::{Cluster, Member, Node, PeerLink, Region, RegionState, ScrubProgress, short_cluster_id};
 use crate::output::table::{Cell, Style, render};
 use crate::output::units::{self, DASH};
@@ -21,7 +21,7 @@ pub(crate) fn render_page(cluster: &Cluster, verbose: bool, colour: bool) -> Str
         page.push('\n');
         page.push_str(&render_links(cluster, colour));
     }
-    for warning in warnings(cluster) {
+    for warning in footer_lines(cluster) {
         page.push_str(&Style::Warn.paint(&format!("  {}", escape(&warning)), colour));
         page.push('\n');
     }

@@ -1,40 +1,118 @@
 //! Finds the problems and warnings in a cluster status.
 
-use crate::cluster::{Cluster, Member, Node, Region, RegionState};
+use clap::ValueEnum;
+use serde::Serialize;
+
+use crate::cluster::{Cluster, Member, Node, NodeProblem, Region, RegionState};
 use crate::output::units;
 
 /// Under-replicated blobs are reported once any region lags by this much.
 const UNDER_REPLICATED_LAG_MS_MIN: u64 = 2000;
 
+/// Stable codes for what the CLI finds itself. The names and doc comments appear in the CLI reference.
+#[derive(Clone, Copy, ValueEnum)]
+#[value(rename_all = "snake_case")]
+pub(crate) enum Code {
+    /// Problem: writes are unavailable, and the node sent no code for the cause
+    WritesUnavailable,
+    /// Problem: a region has no node
+    RegionWithoutNode,
+    /// Problem: a ready region has no Raft voter
+    RegionWithoutVoter,
+    /// Problem: a node did not respond
+    NodeUnreachable,
+    /// Problem: some blobs have no replica in any active region
+    BlobsLost,
+    /// Problem: two nodes have different metadata at the same revision
+    StateHashMismatch,
+    /// Warning: replication lags, and some blobs exist in only one region
+    UnderReplicated,
+    /// Warning: a node has no contact with a quorum, so its permissions may be out of date
+    QuorumContactLost,
+    /// Warning: several regions share a bucket and count as one replica
+    SharedBucket,
+    /// Warning: `raft.profile` differs between regions
+    MixedRaftProfiles,
+    /// Warning: a node runs without mTLS
+    InsecurePeers,
+    /// Warning: the cluster has two regions, so losing either stops writes
+    TwoRegions,
+    /// A problem or warning from an older node, which sends no codes
+    Unclassified,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Problem {
+    code: String,
+    region: Option<String>,
+    message: String,
+}
+
+impl Problem {
+    fn new(code: Code, message: impl Into<String>) -> Self {
+        let code = code.to_possible_value().unwrap_or_default().get_name().to_owned();
+        Problem { code, region: None, message: message.into() }
+    }
+
+    fn in_region(code: Code, region: &str, message: impl Into<String>) -> Self {
+        Problem { region: Some(region.to_owned()), ..Problem::new(code, message) }
+    }
+
+    /// Prefers the code that a node sent, if any.
+    fn with_code(self, code: Option<&String>) -> Self {
+        Problem { code: code.cloned().unwrap_or(self.code), ..self }
+    }
+
+    pub(crate) fn into_line(self) -> String {
+        self.region.map(|region| region + ": ").unwrap_or_default() + &self.message
+    }
+}
+
+/// Pairs the messages of a node with their codes.
+fn reported(region: &str, messages: &[String], coded: &[NodeProblem]) -> impl Iterator<Item = Problem> {
+    messages.iter().enumerate().map(move |(index, message)| {
+        Problem::in_region(Code::Unclassified, region, message).with_code(coded.get(index).map(|problem| &problem.code))
+    })
+}
+
 /// Warns about blobs that exist in only one region while replication is lagging.
-fn under_replication_warnings(cluster: &Cluster) -> Vec<String> {
+fn under_replication_warnings(cluster: &Cluster) -> Vec<Problem> {
     let is_lagging = cluster.regions.iter().any(|region| region.lag_ms >= UNDER_REPLICATED_LAG_MS_MIN);
     let sole_holders = cluster.regions.iter().filter(|region| is_lagging && region.alone_blobs > 0);
     let format_warning = |region: &Region| {
         let (blobs, bytes) = (units::count(region.alone_blobs, "blob", "blobs"), units::bytes(region.alone_bytes));
-        format!("{}: {blobs} ({bytes}) not yet replicated, and would be lost with this region", region.name)
+        let message = format!("{blobs} ({bytes}) not yet replicated, and would be lost with this region");
+        Problem::in_region(Code::UnderReplicated, &region.name, message)
     };
     sole_holders.map(format_warning).collect()
 }
 
-/// All warnings printed below the tables.
-pub(crate) fn warnings(cluster: &Cluster) -> Vec<String> {
-    let mut warnings = region_problems(cluster);
-    warnings.extend(under_replication_warnings(cluster));
+/// The lines printed below the tables. The headline already says whether writes are available.
+pub(crate) fn footer_lines(cluster: &Cluster) -> Vec<String> {
+    region_problems(cluster).into_iter().chain(warnings(cluster)).map(Problem::into_line).collect()
+}
+
+/// Findings that do not make `status --check` fail.
+pub(crate) fn warnings(cluster: &Cluster) -> Vec<Problem> {
+    let mut warnings = under_replication_warnings(cluster);
     for node in cluster.regions.iter().filter_map(Region::node) {
         if let Some(duration) = node.quorum_lost_ms.map(units::duration_ms) {
             let permissions = format!("using the permissions of revision {}", units::thousands(node.applied));
-            warnings.push(format!("{}: no quorum contact for at least {duration}; {permissions}", node.region));
+            let message = format!("no quorum contact for at least {duration}; {permissions}");
+            warnings.push(Problem::in_region(Code::QuorumContactLost, &node.region, message));
         }
-        warnings.extend(node.remarks.iter().map(|warning| format!("{}: {warning}", node.region)));
+        warnings.extend(reported(&node.region, &node.remarks, &node.warnings));
     }
-    warnings.extend(shared_bucket_warnings(cluster));
-    warnings.extend(mixed_profiles_warning(cluster));
+    warnings.extend(shared_bucket_warnings(cluster).map(|message| Problem::new(Code::SharedBucket, message)));
+    warnings.extend(mixed_profiles_warning(cluster).map(|message| Problem::new(Code::MixedRaftProfiles, message)));
     if cluster.has_insecure_node() {
-        warnings.push("peers and operators are not authenticated (peer.insecure = true)".to_owned());
+        warnings.push(Problem::new(
+            Code::InsecurePeers,
+            "peers and operators are not authenticated (peer.insecure = true)",
+        ));
     }
     if cluster.regions.len() == 2 {
-        warnings.push("two regions: losing either one stops writes".to_owned());
+        warnings.push(Problem::new(Code::TwoRegions, "two regions: losing either one stops writes"));
     }
     warnings
 }
@@ -62,9 +140,12 @@ fn shared_bucket_warnings(cluster: &Cluster) -> impl Iterator<Item = String> {
     })
 }
 
-/// One message for each problem that makes `status --check` fail.
-pub(crate) fn health_problems(cluster: &Cluster) -> Vec<String> {
-    let writes = (!cluster.writes_ok).then(|| format!("no writes: {}", no_writes_reason(cluster)));
+/// The problems that make `status --check` fail.
+pub(crate) fn health_problems(cluster: &Cluster) -> Vec<Problem> {
+    let writes = (!cluster.writes_ok).then(|| {
+        Problem::new(Code::WritesUnavailable, format!("no writes: {}", no_writes_reason(cluster)))
+            .with_code(cluster.no_writes_code.as_ref())
+    });
     writes.into_iter().chain(region_problems(cluster)).collect()
 }
 
@@ -73,27 +154,26 @@ pub(crate) fn no_writes_reason(cluster: &Cluster) -> &str {
 }
 
 /// Reports missing, non-voting, unreachable and degraded nodes, lost blobs, and state divergence.
-fn region_problems(cluster: &Cluster) -> Vec<String> {
+fn region_problems(cluster: &Cluster) -> Vec<Problem> {
     let mut problems = Vec::new();
     for region in &cluster.regions {
         if region.nodes.is_empty() {
-            problems.push(format!("{}: the region has no node", region.name));
+            problems.push(Problem::in_region(Code::RegionWithoutNode, &region.name, "the region has no node"));
         } else if region.state == RegionState::Ready && !region.has_voter() {
             let message = "the node is not a voter yet and does not count towards quorum";
-            problems.push(format!("{}: {message}", region.name));
+            problems.push(Problem::in_region(Code::RegionWithoutVoter, &region.name, message));
         }
         for member in &region.nodes {
             let Member { node, peer_address, votes: _, status, unreachable } = member;
             if let Some(reason) = unreachable {
-                problems.push(format!("{}: node {node} at {peer_address}: {reason}", region.name));
+                let message = format!("node {node} at {peer_address}: {reason}");
+                problems.push(Problem::in_region(Code::NodeUnreachable, &region.name, message));
             }
-            for degradation in status.iter().flat_map(|node| &node.impaired) {
-                problems.push(format!("{}: {degradation}", region.name));
-            }
+            problems.extend(status.iter().flat_map(|node| reported(&region.name, &node.impaired, &node.problems)));
         }
     }
-    problems.extend(lost_blobs_warning(cluster));
-    problems.extend(divergence_warning(cluster));
+    problems.extend(lost_blobs_warning(cluster).map(|message| Problem::new(Code::BlobsLost, message)));
+    problems.extend(divergence_warning(cluster).map(|message| Problem::new(Code::StateHashMismatch, message)));
     problems
 }
 

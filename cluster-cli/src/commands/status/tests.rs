@@ -1,11 +1,17 @@
 //! Tests of the status page, and cluster fixtures shared with other modules.
 
-use super::check_health;
+use serde_json::json;
+
 use super::page::{render_links, render_page};
-use super::problems::{health_problems, warnings};
+use super::problems::{Problem, footer_lines, health_problems};
+use super::{StatusOutput, check_health};
 use crate::cluster::tests::cluster;
-use crate::cluster::{Cluster, RegionState};
+use crate::cluster::{Cluster, NodeProblem, RegionState};
 use crate::failure::Exit;
+
+fn problem_lines(cluster: &Cluster) -> Vec<String> {
+    health_problems(cluster).into_iter().map(Problem::into_line).collect()
+}
 
 #[test]
 fn healthy_cluster_shows_headline_and_regions() {
@@ -23,10 +29,10 @@ cluster c-7f3a90 · revision 128,417 · 3 of 3 regions up · writes ok
 fn under_replication_is_reported_only_with_lag() {
     let mut cluster = cluster();
     (cluster.regions[0].alone_blobs, cluster.regions[0].alone_bytes) = (12, 3_400_000_000);
-    assert_eq!(warnings(&cluster), Vec::<String>::new(), "brief under-replication after a push is normal");
+    assert_eq!(footer_lines(&cluster), Vec::<String>::new(), "brief under-replication after a push is normal");
     (cluster.regions[2].lag_ms, cluster.regions[2].paused) = (60_000, true);
     let expected = "paris: 12 blobs (3.40 GB) not yet replicated, and would be lost with this region";
-    assert_eq!(warnings(&cluster), [expected]);
+    assert_eq!(footer_lines(&cluster), [expected]);
     assert!(render_page(&cluster, false, false).contains("tokyo     ready, paused"));
 }
 
@@ -76,13 +82,13 @@ cluster c-7f3a90 · revision 128,417 · 2 of 3 regions up · no writes: this nod
 #[test]
 fn ready_region_without_voter_is_unhealthy() {
     let mut cluster = cluster();
-    assert_eq!(health_problems(&cluster), [""; 0]);
+    assert_eq!(problem_lines(&cluster), [""; 0]);
     cluster.regions[2].nodes[0].votes = false;
-    assert_eq!(health_problems(&cluster), ["tokyo: the node is not a voter yet and does not count towards quorum"]);
+    assert_eq!(problem_lines(&cluster), ["tokyo: the node is not a voter yet and does not count towards quorum"]);
     let page = render_page(&cluster, true, false);
     assert!(["leader", "voter", "learner"].iter().all(|role| page.contains(role)), "{page}");
     cluster.regions[2].state = RegionState::Joining;
-    assert_eq!(health_problems(&cluster), [""; 0], "a joining region is not expected to vote");
+    assert_eq!(problem_lines(&cluster), [""; 0], "a joining region is not expected to vote");
 }
 
 #[test]
@@ -92,7 +98,7 @@ fn blobs_without_replicas_are_reported_lost() {
         (region.lost_blobs, region.lost_bytes, region.lost) = (lost, 2_000_000, vec!["sha256:ab".to_owned()]);
     }
     let lost = "3 blobs (2.00 MB) are lost (no active region has a replica): push them again, starting with sha256:ab";
-    assert_eq!(warnings(&cluster), [lost]);
+    assert_eq!(footer_lines(&cluster), [lost]);
 }
 
 #[test]
@@ -131,7 +137,7 @@ fn shared_bucket_is_reported_once() {
     cluster.regions[0].beside = vec![names[2].clone()];
     cluster.regions[2].beside = vec![names[0].clone()];
     let expected = format!("{}, {}: these regions share a bucket and count as one replica", names[0], names[2]);
-    assert_eq!(warnings(&cluster), [expected]);
+    assert_eq!(footer_lines(&cluster), [expected]);
 }
 
 #[test]
@@ -149,7 +155,7 @@ fn check_fails_when_cluster_is_degraded() {
         cluster.regions[1].nodes[0].unreachable = Some("no response within 1 s".to_owned());
     });
     assert_eq!(down, "virginia: node 2 at 127.0.0.1:7002: no response within 1 s");
-    assert_eq!(problems_after(&|cluster| cluster.regions[1].nodes.clear()), "virginia: no node serves it");
+    assert_eq!(problems_after(&|cluster| cluster.regions[1].nodes.clear()), "virginia: the region has no node");
     let no_writes = problems_after(&|cluster| (cluster.writes_ok, cluster.no_writes) = (false, Some("why".to_owned())));
     assert_eq!(no_writes, "no writes: why");
     let full = problems_after(&|cluster| {
@@ -157,4 +163,24 @@ fn check_fails_when_cluster_is_degraded() {
         node.impaired.push("no uploads".to_owned());
     });
     assert_eq!(full, "tokyo: no uploads");
+}
+
+#[test]
+fn json_has_coded_problems_and_the_existing_fields() {
+    let mut cluster = cluster();
+    (cluster.writes_ok, cluster.no_writes, cluster.no_writes_code) =
+        (false, Some("why".into()), Some("no_quorum".into()));
+    cluster.regions[1].nodes.clear();
+    let tokyo = cluster.regions[2].nodes[0].status.as_mut().unwrap();
+    tokyo.impaired.push("full".into());
+    tokyo.problems.push(NodeProblem { code: "disk_full".into(), message: "full".into() });
+    tokyo.remarks.push("no code".into());
+    let mut expected = json!(cluster);
+    expected["problems"] = json!([
+        { "code": "no_quorum", "region": null, "message": "no writes: why" },
+        { "code": "region_without_node", "region": "virginia", "message": "the region has no node" },
+        { "code": "disk_full", "region": "tokyo", "message": "full" },
+    ]);
+    expected["warnings"] = json!([{ "code": "unclassified", "region": "tokyo", "message": "no code" }]);
+    assert_eq!(json!(StatusOutput::new(&cluster)), expected);
 }

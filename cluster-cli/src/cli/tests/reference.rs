@@ -1,0 +1,154 @@
+//! Generates docs/reference/cli.md from the command-line definition.
+
+use clap::{Arg, Command};
+
+use crate::cli::definition;
+use crate::commands::GROUPS;
+use crate::commands::status::problems::Code;
+
+const INTRODUCTION: &str = "\
+# CLI reference
+
+<!-- Generated. To update: LONGSHORE_TEST_BLESS=1 cargo test --workspace --bin cluster-cli reference -->
+
+`cluster-cli` administers a Longshore cluster through the peer port of any node, which does not have to be the leader.
+";
+
+const CONVENTIONS: &str = "
+Global options go before or after the command. If `--endpoint` is in both places, the one after the command applies.
+A command that does not use `--endpoint` or `--json` rejects it with exit code 2.
+
+Without `--endpoint`, the CLI uses `LONGSHORE_ENDPOINTS`, then the cluster of the last `login`, `init` or `dev`, then
+127.0.0.1:7001 to 7003.
+
+## Exit codes
+
+| Code | Meaning |
+| --- | --- |
+| 0 | Success |
+| 1 | Failure |
+| 2 | Usage error |
+| 3 | Temporary failure; a retry may succeed. A change that timed out may still have taken effect |
+| 4 | Refused, because the operation would break a guarantee |
+| 141 | Standard output was closed, for example by `head` |
+
+## Environment variables
+
+| Variable | Meaning |
+| --- | --- |
+| `LONGSHORE_ENDPOINTS` | Default of `--endpoint`, separated by commas |
+| `LONGSHORE_INSECURE` | Set to `true` for the effect of `--insecure` |
+| `LONGSHORE_TOKEN` | Default of `join --token` |
+| `LONGSHORE_HOME` | Directory for your operator key and known clusters. Default: `$XDG_CONFIG_HOME/longshore` |
+| `XDG_CONFIG_HOME` | Default: `~/.config` |
+| `LONGSHORE_OIDC_CLIENT_SECRET` | Client secret for `login`, if the OIDC provider requires one |
+| `USER` | Default of `init --operator` |
+| `NO_COLOR` | Any non-empty value turns colour off. Output to a pipe never has colour or progress bars |
+
+## JSON output
+
+With `--json`, each line of standard output is one JSON value. Most lists and all streams print one object per line.
+`token list`, `operator list`, `dns check`, `dns delegation` and `dns ds` print one array. Errors and warnings go to
+standard error as text.
+
+Field names are stable, and later releases may add fields. Sizes are in bytes. Fields that end in `_ms` are
+milliseconds, and `at_ms` counts from the Unix epoch. These names need an explanation:
+
+| Command | Field | Meaning |
+| --- | --- | --- |
+| `status` | `impaired`, `remarks` | A node's `problems` and `warnings`, as text without codes |
+| `status` | `quorum_heard` | The node is in contact with a quorum |
+| `status` | `alone_blobs`, `alone_bytes` | Under-replicated blobs that only this region stores |
+| `status` | `beside` | Other regions that use the same bucket |
+| `image status`, `policy explain` | `keeps` | The region is in the repository's placement |
+| `policy explain` | `below`, `below_blobs`, `below_bytes` | Under-replicated images and blobs |
+| `gc preview` | `looked_at` | Number of repositories scanned |
+| `gc preview` | `next_retention_ms` | Time until the next run: 0 during a run, null if unknown |
+| `gc run` | `links` | Blobs unlinked from a repository |
+| `audit` | `link`, `noted` | The chain hash, and whether the chain contains `--checkpoint` |
+| `verify`, `recover` | `silent` | Regions or endpoints that did not respond |
+| `uploads list` | `silent_ms` | Idle time |
+| `webhook list` | `parked` | Dead-lettered events |
+| `node reload` | `adopted` | Settings that were applied |
+| `bench` | `what`, `beside` | The operation, and the registry given to `--compare-with` |
+| Accounts and tokens | `left_ms` | Time until expiry |
+
+### Status problems
+
+`status --json` has two top-level lists: `problems`, which make `status --check` fail, and `warnings`, which do not.
+Each entry has a stable `code`, a `message` that may change, and a `region`, which is null if the entry is not about
+a single region. Nodes report the codes in [status codes](status-codes.md), and the CLI adds these:
+
+| Code | Meaning |
+| --- | --- |
+";
+
+#[test]
+fn reference_page_is_up_to_date() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/cli.md");
+    if test_support::golden::should_rewrite("LONGSHORE_TEST_BLESS") {
+        std::fs::write(path, render_page()).unwrap();
+    }
+    let written = std::fs::read_to_string(path).unwrap_or_default();
+    assert!(written == render_page(), "run this test with LONGSHORE_TEST_BLESS=1 to regenerate {path}");
+}
+
+fn render_page() -> String {
+    let mut root = definition("").disable_help_subcommand(true).disable_help_flag(true).disable_version_flag(true);
+    root.build();
+    let mut page = format!("{INTRODUCTION}\n| Task | Commands |\n| --- | --- |\n");
+    for (title, names) in GROUPS {
+        let links: Vec<_> = names.iter().map(|name| format!("[`{name}`](#{name})")).collect();
+        page += &format!("| {title} | {} |\n", links.join(", "));
+    }
+    page += &format!("\n## Global options\n{}{CONVENTIONS}", render_arguments(root.get_arguments()));
+    for code in <Code as clap::ValueEnum>::value_variants().iter().filter_map(clap::ValueEnum::to_possible_value) {
+        page += &format!("| `{}` | {} |\n", code.get_name(), code.get_help().unwrap());
+    }
+    for (title, names) in GROUPS {
+        page += &format!("\n## {title}\n");
+        page.extend(names.iter().map(|name| render_command(&root, root.find_subcommand(name).unwrap(), "###")));
+    }
+    page
+}
+
+fn render_command(root: &Command, command: &Command, level: &str) -> String {
+    let name = command.get_bin_name().unwrap().trim_start_matches("cluster-cli ");
+    let mut text = format!("\n{level} {name}\n\n{}.", command.get_about().unwrap());
+    text.extend(command.get_all_aliases().map(|alias| format!(" Alias: `{alias}`.")));
+    text += if name == "cert self-signed" { " Alias: `cluster-cli certificate`.\n" } else { "\n" };
+    if command.has_subcommands() {
+        text.extend(command.get_subcommands().map(|subcommand| render_command(root, subcommand, "####")));
+        return text;
+    }
+    let notes = command.get_after_help().map(|notes| format!("\n\n{notes}")).unwrap_or_default();
+    text += &format!("\n```text\n{}{notes}\n```\n", command.clone().render_usage());
+    let visible = command.get_arguments().filter(|arg| !arg.is_hide_set());
+    let (globals, own): (Vec<_>, Vec<_>) =
+        visible.partition(|arg| root.get_arguments().any(|global| global.get_id() == arg.get_id()));
+    text += &render_arguments(own.into_iter());
+    let globals: Vec<_> = globals.iter().filter_map(|arg| arg.get_long()).filter(|name| *name != "insecure").collect();
+    if !globals.is_empty() {
+        text += &format!("\nSupports `--{}`.\n", globals.join("` and `--"));
+    }
+    text
+}
+
+fn render_arguments<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {
+    let row = |arg: &Arg| {
+        let mut help = arg.get_help().unwrap().to_string().replace('*', "\\*");
+        if arg.get_action().takes_values() {
+            let values: Vec<_> = arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
+            if !values.is_empty() {
+                help += &format!(". Values: `{}`", values.join("`, `"));
+            }
+            let defaults = arg.get_default_values().iter().filter(|value| !value.is_empty());
+            help.extend(defaults.map(|value| format!(". Default: `{}`", value.display())));
+        }
+        help.extend(arg.get_all_aliases().into_iter().flatten().map(|alias| format!(". Alias: `--{alias}`")));
+        let short = arg.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
+        format!("| {short}`{arg}` | {help} |\n")
+    };
+    let rows: String = arguments.map(row).collect();
+    if rows.is_empty() { rows } else { format!("\n| Argument | Description |\n| --- | --- |\n{rows}") }
+}
