@@ -125,7 +125,11 @@ impl Endpoints {
             };
             // Fail over only if the request definitely had no effect.
             if status.code() != Code::Unavailable || is_transport_error(&status) {
-                return Err(endpoint_failure(endpoint, &status));
+                let mut failure = endpoint_failure(endpoint, &status);
+                if options.is_write && is_transport_error(&status) {
+                    failure.details.push("the change may have taken effect".to_owned());
+                }
+                return Err(failure);
             }
             let next = self.list.get(position + 1);
             if let Some(next) = next.filter(|_| self.verbose) {

@@ -198,6 +198,10 @@ impl Cluster {
         self.regions.iter().find(|region| region.name == name)
     }
 
+    pub(crate) fn region_of(&self, node: u64) -> Option<&Region> {
+        self.regions.iter().find(|region| region.nodes.iter().any(|member| member.node == node))
+    }
+
     /// The number of regions with a reachable node.
     pub(crate) fn regions_up(&self) -> usize {
         self.regions.iter().filter(|region| region.node().is_some()).count()

@@ -97,7 +97,7 @@ pub(crate) fn tcp_endpoint(endpoint: &str) -> Result<Endpoint, String> {
     Ok(target.connect_timeout(CONNECT_DEADLINE).tcp_nodelay(true))
 }
 
-const UNTRUSTED_NODE: &str = "the node belongs to a cluster that you are not logged in to";
+pub(crate) const UNTRUSTED_NODE: &str = "the node belongs to a cluster that you are not logged in to";
 pub(crate) const LOGIN_HINT: &str = "get a token from an owner (`cluster-cli operator invite NAME --role own`) or on a node's machine \
                                  (`cluster-cli recover-admin NAME --socket DATA/admin.sock`), then run `cluster-cli login NODE TOKEN`";
 

@@ -214,7 +214,7 @@ pub(crate) async fn can_i(options: CanI) -> Result<(), Failure> {
     let is_allowed = has(pull, "pull") && has(push, "push") && has(delete, "delete") && has(admin, "admin");
     if access.login_required && !is_allowed {
         return Err(Failure::failed(
-            "no",
+            format!("no, this permission is not granted on {repository}"),
             "run `cluster-cli access explain NAME REPOSITORY` to see which grants apply",
         ));
     }

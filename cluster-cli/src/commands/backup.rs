@@ -15,7 +15,7 @@ use tonic::Streaming;
 use crate::client::{CallOptions, Client, Endpoints};
 use crate::failure::{Exit, Failure, describe_io_error};
 use crate::options::{Output, read_text};
-use crate::output::{outln, print_json, units};
+use crate::output::{errln, outln, print_json, units};
 
 /// The snapshot ends with a BLAKE3 hash of all preceding bytes.
 const TRAILER_BYTES: usize = 32;
@@ -80,7 +80,7 @@ pub(crate) async fn backup(options: Backup) -> Result<(), Failure> {
         );
     }
     if !is_newest {
-        outln!("warning: the node has no quorum, so the backup may be missing recent writes");
+        errln!("warning: the node has no quorum, so the backup may be missing recent writes");
     }
     Ok(())
 }

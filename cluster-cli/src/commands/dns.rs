@@ -257,7 +257,7 @@ fn render_status(status: &DnsStatus, colour: bool) -> String {
         ]
     };
     let rows: Vec<_> = status.regions.iter().map(row).collect();
-    page += &table::render(&["region", "registry", "name server", ""], &rows, colour);
+    page += &table::render(&["REGION", "REGISTRY", "NAME SERVER", "STATE"], &rows, colour);
     for mapping in &status.mappings {
         page += &format!("clients in {} are routed to {}\n", mapping.networks.join(" "), mapping.region);
     }
@@ -300,7 +300,7 @@ fn render_routing(client: &str, status: &DnsStatus, routing: &RoutingExplanation
         vec![route.region.clone().into(), Cell::number(distance), Cell::number(latency), state]
     };
     page + &table::render(
-        &["region", "distance", "round trip", ""],
+        &["REGION", "DISTANCE", "ROUND TRIP", "STATE"],
         &routes.iter().map(row).collect::<Vec<_>>(),
         colour,
     )

@@ -149,9 +149,7 @@ async fn watch_join(name: &str, mut new_node: Option<u64>, members: &Endpoints) 
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
-        let is_member =
-            |node: u64| cluster.regions.iter().flat_map(|region| &region.nodes).any(|member| member.node == node);
-        if new_node.is_some_and(|node| !is_member(node)) && unreachable_for < UNREACHABLE_TIMEOUT {
+        if new_node.is_some_and(|node| cluster.region_of(node).is_none()) && unreachable_for < UNREACHABLE_TIMEOUT {
             unreachable_for += POLL_INTERVAL;
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
@@ -175,7 +173,11 @@ async fn watch_join(name: &str, mut new_node: Option<u64>, members: &Endpoints) 
         let voters = cluster.regions.iter().filter(|region| region.has_voter()).count();
         if region.state == RegionState::Ready && (region.has_voter() || voters >= VOTERS_MAX) {
             progress.clear();
-            outln!("{name} is ready: it serves pulls and pushes and counts toward durability");
+            if region.witness {
+                outln!("{name} is ready: it is a witness, which votes but stores no blobs");
+            } else {
+                outln!("{name} is ready: it serves pulls and pushes and counts toward durability");
+            }
             return Ok(());
         }
         let line = progress_line(region, &cluster);

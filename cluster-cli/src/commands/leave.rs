@@ -77,13 +77,13 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
         if output.json {
             return print_json(&impact);
         }
-        outln!("{}", describe_impact(name, &impact));
+        outln!("{}", describe_impact(name, &impact, force));
         return Ok(());
     }
     // In a script, `--force` implies `--yes`. On a terminal, the user must still confirm.
     let is_confirmed = yes || (force && !std::io::stdin().is_terminal());
     if !is_confirmed {
-        confirm(name, &impact)?;
+        confirm(name, &impact, force)?;
     }
     let mut status = start_leave(&endpoints, name, force).await?;
     let mut last_reported = None;
@@ -124,7 +124,8 @@ async fn placement_warnings(endpoints: &Endpoints, leaving: &str) -> Result<Vec<
         };
         let prefix = &policy.prefix;
         format!(
-            "without {leaving}, `{prefix}` has {replicas}; first add a region with: cluster-cli policy set '{prefix}' --placement …"
+            "without {leaving}, `{prefix}` has {replicas}; first add a region with: \
+             cluster-cli policy set '{prefix}' --placement …"
         )
     };
     Ok(affected.map(warning).collect())
@@ -171,7 +172,7 @@ fn describe_stage(name: &str, vote_needed: bool, impact: &DecommissionReport) ->
     }
 }
 
-fn describe_impact(name: &str, impact: &DecommissionReport) -> String {
+fn describe_impact(name: &str, impact: &DecommissionReport, force: bool) -> String {
     let DecommissionReport { copies: replicas, bytes, last_copies, last_copy_bytes, .. } = impact;
     let total = format!("{} ({})", units::count(*replicas, "blob", "blobs"), units::bytes(*bytes));
     if *replicas == 0 {
@@ -180,9 +181,10 @@ fn describe_impact(name: &str, impact: &DecommissionReport) -> String {
     if *last_copies == 0 {
         return format!("{name} holds {total}; every blob has a replica in another region");
     }
+    let fate = if force { "would be lost because of --force" } else { "other regions would fetch first" };
     let unique = format!("{} ({})", units::count(*last_copies, "blob", "blobs"), units::bytes(*last_copy_bytes));
     format!(
-        "{name} holds {total}, including the only replica of {unique}, which other regions would fetch first\n{}",
+        "{name} holds {total}, including the only replica of {unique}, which {fate}\n{}",
         example_lines(impact).join("\n")
     )
 }
@@ -210,12 +212,14 @@ fn affected_repositories(impact: &DecommissionReport) -> Option<String> {
 }
 
 /// Prompts for confirmation on a terminal. Scripts must pass `--yes`.
-fn confirm(name: &str, impact: &DecommissionReport) -> Result<(), Failure> {
+fn confirm(name: &str, impact: &DecommissionReport, force: bool) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         let message = format!("permanently removing {name} requires confirmation, but stdin is not a terminal");
-        return Err(Failure::new(Exit::Usage, message, "add --yes").with_details(vec![describe_impact(name, impact)]));
+        return Err(
+            Failure::new(Exit::Usage, message, "add --yes").with_details(vec![describe_impact(name, impact, force)])
+        );
     }
-    outln!("{}", describe_impact(name, impact));
+    outln!("{}", describe_impact(name, impact, force));
     out!("Permanently remove {name} from the cluster? Type the region name to confirm: ");
     let mut line = String::new();
     let read = std::io::stdin().lock().read_line(&mut line);
@@ -263,7 +267,7 @@ mod tests {
 
     #[test]
     fn lists_blobs_without_other_replicas() {
-        let output = describe_impact("tokyo", &test_impact(3));
+        let output = describe_impact("tokyo", &test_impact(3), false);
         let expected = "\
 tokyo holds 5 blobs (3.00 GB), including the only replica of 3 blobs (1.21 GB), which other regions would fetch first
 sha256:3f0011223344…     812 MB
@@ -288,8 +292,14 @@ used by team/api, team/web and 1,234 more";
 
     #[test]
     fn dry_run_reports_blob_count_and_size() {
-        let output = describe_impact("tokyo", &test_impact(0));
+        let output = describe_impact("tokyo", &test_impact(0), false);
         let expected = "tokyo holds 5 blobs (3.00 GB); every blob has a replica in another region";
         assert_eq!(output, expected);
+    }
+
+    #[test]
+    fn forced_removal_warns_of_data_loss() {
+        let text = describe_impact("tokyo", &test_impact(3), true);
+        assert!(text.contains("would be lost") && !text.contains("fetch first"), "{text}");
     }
 }

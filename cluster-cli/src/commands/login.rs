@@ -150,8 +150,11 @@ fn oidc_enroll_request(
 /// Repeats an OIDC login with the saved settings. Identifies the cluster by its stored node keys, because the CA may
 /// have been rotated.
 async fn renew_oidc_login(home: &ConfigDirectory, member: &str) -> Result<LoginResult, Failure> {
-    let connect_failure =
-        |reason: String| Failure::new(Exit::Unavailable, format!("{member}: {reason}"), TOKEN_REQUIRED_HINT);
+    let connect_failure = |reason: String| {
+        let hint =
+            if reason == connect::UNTRUSTED_NODE { TOKEN_REQUIRED_HINT } else { "try another node of the cluster" };
+        Failure::new(Exit::Unavailable, format!("{member}: {reason}"), hint)
+    };
     let (_, identity) = connect::connect_with_identity(member).await.map_err(connect_failure)?;
     let oidc_login = identity.as_ref().and_then(|identity| home.load_oidc_login(&identity.cluster));
     let oidc_login = oidc_login

@@ -152,10 +152,10 @@ pub(crate) async fn recover_admin(options: RecoverAdmin) -> Result<(), Failure> 
     const TTL_MS: u64 = 60 * 60 * 1000;
     let RecoverAdmin { name, socket, output } = options;
     let socket = socket.canonicalize().map_err(|error| {
-        let purpose = format!("cannot access {}: {}", socket.display(), describe_io_error(&error));
+        let message = format!("cannot access {}: {}", socket.display(), describe_io_error(&error));
         Failure::new(
             Exit::Usage,
-            purpose,
+            message,
             "run this command on the host of a running node, as the node's user or as root",
         )
     })?;
@@ -177,10 +177,10 @@ async fn bind_oidc_operator(options: OperatorBind) -> Result<(), Failure> {
         OidcLoginToken { ca_key_id: KeyId::default(), secret, name, client, issuer: login.issuer.clone() };
     // Check that the printed token can be parsed back before changing anything in the cluster.
     if OidcLoginToken::parse(&login_token.reveal()).is_none() {
-        let purpose = "the name, client id or issuer contains invalid characters";
+        let message = "the name, client id or issuer contains invalid characters";
         return Err(Failure::new(
             Exit::Usage,
-            purpose,
+            message,
             "the issuer must be a URL such as https://id.example.com/realms/staff",
         ));
     }
@@ -341,7 +341,7 @@ mod tests {
   0123456789ab  a node in tokyo  50 min      ada
   0123456789ab  bob (view)       50 min      ada
 ";
-        assert_eq!(tokens_table(&trust, false), expected.replacen("  \u{20}", "", 0));
+        assert_eq!(tokens_table(&trust, false), expected);
         let output = operators_table(&trust, false);
         assert!(output.contains("ada   own   fedcba987654  2025-11-21 20:34:56              grace"), "{output}");
         assert!(output.contains("bob   view  https://id.example.com  2025-11-21 20:34:56  ada"), "{output}");

@@ -21,7 +21,12 @@ pub(crate) async fn transfer(options: TransferLeader) -> Result<(), Failure> {
     let TransferLeader { to, endpoints } = options;
     let leader = transfer_leader(&endpoints, to.as_deref().unwrap_or("")).await?;
     match leader {
-        Some(node) => outln!("leadership transferred to node {node}"),
+        Some(node) => {
+            // The transfer has succeeded even if the region's name is unavailable.
+            let cluster = endpoints.quiet().cluster().await.ok();
+            let region = cluster.and_then(|cluster| Some(format!(" in {}", cluster.region_of(node)?.name)));
+            outln!("leadership transferred to node {node}{}", region.unwrap_or_default());
+        }
         None => outln!("leadership transfer started; run `cluster-cli status --verbose` to see the new leader"),
     }
     Ok(())

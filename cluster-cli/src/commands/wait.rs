@@ -122,7 +122,9 @@ fn check_complete(image: &ImageReplication, region: Option<&str>) -> Result<Opti
     let selected = image.regions.iter().filter(|status| region.map_or(status.keeps, |region| region == status.region));
     let mut selected = selected.peekable();
     if selected.peek().is_none() {
-        return Err(unknown_region_error(region.unwrap_or("for this image")));
+        let hint = "set a placement with `cluster-cli policy set PREFIX --placement REGION`";
+        let unplaced = || Failure::new(Exit::Usage, "the image's placement contains no active region", hint);
+        return Err(region.map_or_else(unplaced, unknown_region_error));
     }
     let lagging = selected.find(|status| status.complete_ms.is_none());
     Ok(lagging.map(|status| {
@@ -133,8 +135,10 @@ fn check_complete(image: &ImageReplication, region: Option<&str>) -> Result<Opti
 
 fn check_ready(cluster: &Cluster, region: &str) -> Result<Option<String>, Failure> {
     let status = cluster.region(region).ok_or_else(|| unknown_region_error(region))?;
-    let is_ready = status.state == RegionState::Ready && status.node().is_some();
-    Ok((!is_ready).then(|| format!("{region} is {}", status.state.as_str())))
+    if status.node().is_none() {
+        return Ok(Some(format!("{region} is down")));
+    }
+    Ok((status.state != RegionState::Ready).then(|| format!("{region} is {}", status.state.as_str())))
 }
 
 fn check_synced(cluster: &Cluster, region: Option<&str>) -> Result<Option<String>, Failure> {
@@ -171,5 +175,12 @@ mod tests {
         assert_eq!(check_synced(&cluster, Some("oslo")).unwrap_err().exit, Exit::Usage);
         cluster.regions[0].state = RegionState::Backfilling;
         assert_eq!(check_ready(&cluster, "paris"), Ok(Some("paris is backfilling".to_owned())));
+    }
+
+    #[test]
+    fn unreachable_region_is_reported_as_down() {
+        let mut cluster = cluster();
+        cluster.regions[2].nodes[0].status = None;
+        assert_eq!(check_ready(&cluster, "tokyo"), Ok(Some("tokyo is down".to_owned())));
     }
 }

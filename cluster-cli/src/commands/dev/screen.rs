@@ -82,7 +82,8 @@ pub(crate) fn render_hints(hints: &Hints, leader_pid: Option<u32>) -> String {
         }
     }
     text.push_str(&format!(
-        "Push to one region, pull from another:\n  docker tag alpine {first}/alpine && docker push {first}/alpine\n  docker pull {last}/alpine\n"
+        "Push to one region, pull from another:\n  docker pull alpine\n  \
+         docker tag alpine {first}/alpine && docker push {first}/alpine\n  docker pull {last}/alpine\n"
     ));
     let user = password_file.as_ref().map(|file| format!(" -u \"{USERNAME}:$(cat {file})\"")).unwrap_or_default();
     text.push_str(&format!("  curl --cacert {certificate}{user} https://{last}/v2/_catalog\n"));
@@ -204,6 +205,7 @@ Log in first:
   docker login 127.0.0.1:5001 -u dev --password-stdin < longshore-dev/login
   docker login 127.0.0.1:5003 -u dev --password-stdin < longshore-dev/login
 Push to one region, pull from another:
+  docker pull alpine
   docker tag alpine 127.0.0.1:5001/alpine && docker push 127.0.0.1:5001/alpine
   docker pull 127.0.0.1:5003/alpine
   curl --cacert longshore-dev/registry.crt -u \"dev:$(cat longshore-dev/login)\" https://127.0.0.1:5003/v2/_catalog

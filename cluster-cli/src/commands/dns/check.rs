@@ -179,7 +179,9 @@ impl ExpectedZone {
             };
             if addresses.is_empty() || !addresses.iter().all(is_expected) {
                 let client = client.map_or("this machine".to_owned(), |client| client.to_string());
-                problems.push(format!("routes {client} to {addresses:?}, expected an address of one of {regions:?}"));
+                let addresses = if addresses.is_empty() { "no address".to_owned() } else { addresses.join(", ") };
+                let regions = regions.join(" or ");
+                problems.push(format!("routes {client} to {addresses}, expected an address of {regions}"));
             }
         }
         Ok(problems)

@@ -20,7 +20,7 @@ const SECRET_VARIABLE: &str = "LONGSHORE_OIDC_CLIENT_SECRET";
 const GRANT_TYPE: &str = "urn:ietf:params:oauth:grant-type:device_code";
 /// These scopes add the claims that identify the user to the ID token.
 const SCOPE: &str = "openid profile email";
-/// Default polling interval, and the increase after a `throttle` error (RFC 8628, section 3.5).
+/// Default polling interval, and the increase after a `slow_down` error (RFC 8628, section 3.5).
 const POLL_INTERVAL_S: u64 = 5;
 /// Maximum wait for the login, even if the device code is valid for longer.
 const WAIT_MAX: Duration = Duration::from_mins(30);

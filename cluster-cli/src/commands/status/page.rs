@@ -105,10 +105,7 @@ pub(crate) fn format_backlog(region: &Region) -> String {
 
 /// Renders round-trip time and throughput between regions, as measured by the receiver.
 pub(crate) fn render_links(cluster: &Cluster, colour: bool) -> String {
-    let name = |node: u64| {
-        let region = cluster.regions.iter().find(|region| region.nodes.iter().any(|member| member.node == node));
-        region.map_or_else(|| format!("node {node}"), |region| region.name.clone())
-    };
+    let name = |node: u64| cluster.region_of(node).map_or_else(|| format!("node {node}"), |region| region.name.clone());
     let mut rows = Vec::new();
     for region in &cluster.regions {
         for PeerLink { node, round_trip_us, bytes_per_second, bytes } in
