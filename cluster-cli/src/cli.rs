@@ -20,15 +20,15 @@ const EXAMPLES: &str = "\
 Examples:
   cluster-cli dev                                              run a local three-region cluster
   cluster-cli status --watch                                   monitor the cluster
-  cluster-cli init --region paris                              create a cluster (run on its first machine)
+  cluster-cli init --region paris                              create a cluster
   cluster-cli token create --join                              create a join token
   cluster-cli join 10.1.0.4:7000 --region tokyo --token TOKEN  add a region (run on the new machine)
-  cluster-cli policy set team --durability all                 acknowledge pushes once all regions store them
+  cluster-cli policy set team --durability all                 make pushes wait for all regions
 
 Run `cluster-cli help COMMAND` for the options of a command.
 You can send commands to any node. It does not have to be the leader.
 
-Exit codes: 0 success, 1 failure, 2 usage error, 3 temporary failure (retry), 4 refused to protect a guarantee";
+Exit codes: 0 success, 1 failure, 2 usage error, 3 try again later, 4 refused to protect a guarantee";
 
 /// Manage a Longshore cluster, a geo-replicated container registry.
 #[derive(Debug, Parser)]

@@ -215,8 +215,8 @@ fn hint_from_status(status: &Status) -> Option<String> {
 }
 
 /// Error for an endpoint that accepts the connection but uses another protocol or closes it mid-request.
-const CONNECTION_CLOSED: &str = "connection closed without a response: either the node stopped, or this is not a peer port (is it the registry \
-     port?)";
+const CONNECTION_CLOSED: &str = "connection closed without a response: either the node stopped, or this is not a \
+     peer port (is it the registry port?)";
 
 /// Distinguishes a connection failure from an error that the node returned. Only the former has a source error.
 fn is_transport_error(status: &Status) -> bool {
@@ -240,9 +240,6 @@ pub(crate) fn failure_from_status(status: &Status) -> Failure {
             CONNECTION_CLOSED,
             "check that the node is running and that you use its peer port (7001 with `cluster-cli dev`)",
         );
-    }
-    if status.code() == Code::Unimplemented && status.message().is_empty() {
-        return Failure::failed("the node does not support this command", "upgrade the node");
     }
     let exit = match status.code() {
         Code::FailedPrecondition => Exit::Refused,

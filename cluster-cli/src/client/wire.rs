@@ -125,7 +125,8 @@ pub(crate) fn node_from_wire(response: NodeStatusResponse) -> Node {
         profile, leader, is_leader, quorum_heard, term, applied, committed, format_level, state_hash,
         state_hash_index, store_open, disk_total_bytes, disk_free_bytes, disk_reserve_bytes, fetches,
         fetched_bytes, fetched_blobs, fetch_failures, copies_damaged, fetch_bytes_per_second,
-        confirm_loss, scrub, last_log_term, last_log_index, impaired, links, remarks, quorum_lost_ms, keys_in_clear, problems, warnings, next_retention_ms: _,
+        confirm_loss, scrub, last_log_term, last_log_index, impaired, links, remarks, quorum_lost_ms, keys_in_clear,
+        problems, warnings, next_retention_ms: _,
     } = response;
     let problem = |Problem { code, message }| NodeProblem { code, message };
     let link = |WireLink { node, round_trip_us, bytes_per_second, bytes }| PeerLink {

@@ -131,12 +131,10 @@ pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
             .map(|record| record.revision);
     }
     let (endpoints, with_heading) = (endpoints.quiet(), from.is_some());
-    if !follow {
-        return print_records_after(&endpoints, &filter, after.unwrap_or(0), follow, output.json, with_heading).await;
-    }
+    let printing = print_records_after(&endpoints, &filter, after.unwrap_or(0), follow, output.json, with_heading);
     tokio::select! {
-        result = print_records_after(&endpoints, &filter, after.unwrap_or(0), follow, output.json, with_heading) => result,
-        _ = tokio::signal::ctrl_c() => Ok(()),
+        result = printing => result,
+        _ = tokio::signal::ctrl_c(), if follow => Ok(()),
     }
 }
 

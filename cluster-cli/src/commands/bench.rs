@@ -167,8 +167,8 @@ async fn manifests(options: ManifestArgs) -> Result<(), Failure> {
     print_machine_throughput(&common, None)
 }
 
-/// Runs a workload and prints the result. With `--compare-with`, also runs it against the baseline registry and prints the
-/// ratio. The two alternate in rounds, so that background load on the machine affects both.
+/// Runs a workload and prints the result. With `--compare-with`, also runs it against the baseline registry and
+/// prints the ratio. The two alternate in rounds, so that background load on the machine affects both.
 async fn run_and_report<J, F>(common: &CommonArgs, workload: &Workload, job: J) -> Result<report::BenchResult, Failure>
 where
     J: Fn(Client, u64) -> F + Clone + Send + 'static,

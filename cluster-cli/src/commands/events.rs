@@ -71,7 +71,8 @@ pub(crate) struct EventRetention {
     keep_events: Option<u64>,
     /// Set the event kinds to record in addition to those that webhooks subscribe to. With no value, record only the
     /// subscribed kinds
-    #[arg(long, value_name = "KIND", value_delimiter = ',', num_args = 0.., value_parser = kind(), ignore_case = true, hide_possible_values = true)]
+    #[arg(long, value_name = "KIND", value_delimiter = ',', num_args = 0..)]
+    #[arg(value_parser = kind(), ignore_case = true, hide_possible_values = true)]
     record: Option<Vec<Kind>>,
 }
 

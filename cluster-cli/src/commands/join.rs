@@ -96,7 +96,8 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
     tokio::select! {
         result = watch => result,
         _ = tokio::signal::ctrl_c() => {
-            outln!("\n{region} continues to join. To watch again: cluster-cli join {member} --attach --region {region}");
+            let command = format!("cluster-cli join {member} --attach --region {region}");
+            outln!("\n{region} continues to join. To watch again: {command}");
             Ok(())
         }
     }

@@ -184,8 +184,8 @@ async fn connect_to_cluster(home: &ConfigDirectory, member: &str, trust_anchors:
         Ok(admin) => Ok(admin),
         Err(connect::ConnectError::Untrusted) => {
             let message = format!("{member} does not belong to the cluster that issued this token");
-            let hint = "use a node of that cluster; if the cluster's keys were rotated after the token was issued, request \
-                 a new token";
+            let hint = "use a node of that cluster; if the cluster's keys were rotated after the token \
+                        was issued, request a new token";
             Err(Failure::new(Exit::Refused, message, hint))
         }
         Err(reason) => Err(connect_failure(reason.into_message())),

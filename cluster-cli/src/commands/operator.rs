@@ -212,7 +212,9 @@ async fn list_operators(options: CommonArgs) -> Result<(), Failure> {
 
 fn operators_table(trust: &OperatorOverview, colour: bool) -> String {
     if !trust.has_certificates {
-        return "this cluster has no certificates (mTLS is off): any client that can reach a peer port has full control\n".to_owned();
+        return "this cluster has no certificates (mTLS is off): \
+                any client that can reach a peer port has full control\n"
+            .to_owned();
     }
     let row = |operator: &OperatorKey| {
         let (name, role, by) = (operator.name.clone(), operator.role.clone(), operator.by.clone());

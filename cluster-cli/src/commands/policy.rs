@@ -29,7 +29,8 @@ const EVERYWHERE: &str = "everywhere";
 async fn set(options: PolicySet) -> Result<(), Failure> {
     #[rustfmt::skip]
     let PolicySet {
-        prefix, durability, sparse, immutable_tags, gc_grace, placement, quota, retention, recursive, dry_run, endpoints,
+        prefix, durability, sparse, immutable_tags, gc_grace, placement, quota, retention, recursive, dry_run,
+        endpoints,
     } = options;
     let placement = placement.map(|regions| regions.into_iter().filter(|name| name != EVERYWHERE).collect::<Vec<_>>());
     let change = PolicyChange {

@@ -65,8 +65,8 @@ pub(crate) async fn recover(options: Recover) -> Result<(), Failure> {
 
 fn check_recoverable(report: &SurvivorReport) -> Result<(), Failure> {
     let Some(first) = report.survivors.first() else {
-        let hint = "pass the peer addresses of all surviving nodes with --endpoint; if none survived, restore a backup: \
-             `longshore-node restore --help`";
+        let hint = "pass the peer addresses of all surviving nodes with --endpoint; if none survived, \
+                    restore a backup: `longshore-node restore --help`";
         return Err(Failure::new(Exit::Unavailable, "no region is reachable", hint).with_details(report.silent.clone()));
     };
     if let Some(node) = report.survivors.iter().find(|node| node.quorum_heard) {

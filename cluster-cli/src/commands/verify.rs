@@ -137,7 +137,8 @@ impl VerifyReport {
     fn add_page(&mut self, page: VerifyResponse) -> Vec<IntegrityProblem> {
         #[rustfmt::skip]
         let VerifyResponse {
-            revision, repositories, tags, manifests, blobs, copies, broken, breaks: problems, silent: unreachable_regions, next: _,
+            revision, repositories, tags, manifests, blobs, copies, broken, breaks: problems,
+            silent: unreachable_regions, next: _,
         } = page;
         self.revision = revision;
         self.repositories += repositories;

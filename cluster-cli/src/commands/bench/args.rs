@@ -17,7 +17,8 @@ Examples:
   cluster-cli bench push http://127.0.0.1:5001 --compare-with http://127.0.0.1:5000   compare two registries
   cluster-cli bench pull https://registry.example.com --ca registry.crt
 
-Works with any registry that speaks the OCI distribution protocol over HTTP/1.1. Pushed data is not deleted afterwards.";
+Works with any registry that speaks the OCI distribution protocol over HTTP/1.1.
+Pushed data is not deleted afterwards.";
 
 /// The benchmark to run.
 #[derive(Debug, Subcommand)]
@@ -88,7 +89,8 @@ pub(crate) struct ManifestArgs {
     #[command(flatten)]
     pub(crate) common: CommonArgs,
     /// Number of manifests to push
-    #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+    #[arg(long, value_name = "N", default_value_t = 2000)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub(crate) count: u64,
     /// Total number of manifest pulls. Default: one per manifest
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]

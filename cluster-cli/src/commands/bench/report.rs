@@ -83,7 +83,8 @@ impl BenchResult {
             format!("{}/s", units::thousands(per_second.round() as u64))
         };
         format!(
-            "{what}: {speed}\n  {} of {size} in {seconds:.2} s over {connection_count} to {}\n  latency   p50 {}   p95 {}   p99 {}   slowest {}",
+            "{what}: {speed}\n  {} of {size} in {seconds:.2} s over {connection_count} to {}\n  \
+             latency   p50 {}   p95 {}   p99 {}   slowest {}",
             units::thousands(*count),
             targets.join(", "),
             format_ms(*p50),
@@ -125,13 +126,13 @@ pub(crate) struct MachineThroughput {
 }
 
 impl MachineThroughput {
-    pub(crate) fn to_text(&self) -> String {
+    pub(crate) fn to_text(self) -> String {
         let MachineThroughput { sha256, blake3, write_and_fsync } = self;
         format!(
             "this machine, one thread: sha256 {} · blake3 {} · write+fsync {}",
-            units::rate(*sha256),
-            units::rate(*blake3),
-            units::rate(*write_and_fsync)
+            units::rate(sha256),
+            units::rate(blake3),
+            units::rate(write_and_fsync)
         )
     }
 

@@ -124,8 +124,10 @@ impl RegionPlan {
         let insecure = if self.is_insecure { "insecure = true\n" } else { "" };
         let _infallible = write!(
             text,
-            "[http]\nlisten = \"{}\"\ncertificate = {certificate}\nkey = {key}\nplain = true\n\n[operator]\nlisten = \"127.0.0.1:0\"\n\n[peer]\nlisten = \"{}\"\n{insecure}\n[region]\nplace = \"{}\"\n\n\
-             [storage]\ndata = {data}\nblobs = {blobs}\nprefixes_ms_max = 0\n\n[raft]\nprofile = \"{profile}\"\n\n[shutdown]\nlame_duck_ms = 0\nhandover_ms_max = 0\n",
+            "[http]\nlisten = \"{}\"\ncertificate = {certificate}\nkey = {key}\nplain = true\n\n\
+             [operator]\nlisten = \"127.0.0.1:0\"\n\n[peer]\nlisten = \"{}\"\n{insecure}\n[region]\nplace = \"{}\"\n\n\
+             [storage]\ndata = {data}\nblobs = {blobs}\nprefixes_ms_max = 0\n\n[raft]\nprofile = \"{profile}\"\n\n\
+             [shutdown]\nlame_duck_ms = 0\nhandover_ms_max = 0\n",
             self.registry_address(),
             self.peer_address(),
             self.coordinates,

@@ -87,7 +87,7 @@ pub(crate) struct DnsRemoveKey {
 Example:
   cluster-cli dns explain 192.0.2.7
 
-If the client's resolver does not send EDNS Client Subnet, routing uses the resolver's address. Pass that one instead.")]
+If the client's resolver does not send EDNS Client Subnet, routing uses the resolver's address. Pass that one.")]
 pub(crate) struct DnsExplain {
     /// IP address of a client or its resolver
     #[arg(value_name = "ADDRESS")]

@@ -29,7 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 Example:
   cluster-cli dns push --server 192.0.2.53 --zone example.com --key-file longshore.key --follow
 
-Replaces the A and AAAA records of the registry's hostname and of each region's hostname. Other records are unchanged.")]
+Replaces the A and AAAA records of the registry's hostname and of each region's hostname.
+Other records are unchanged.")]
 pub(crate) struct DnsPush {
     /// Primary name server of the zone
     #[arg(long, value_name = "ADDRESS", value_parser = name_server)]

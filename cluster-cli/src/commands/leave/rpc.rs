@@ -98,8 +98,8 @@ pub(crate) async fn follow_leave(
 async fn send_leave(endpoints: &Endpoints, request: LeaveRequest) -> Result<DecommissionReport, Failure> {
     #[rustfmt::skip]
     let LeaveResponse {
-        revision, copies, bytes, last_copies, last_copy_bytes, examples, repositories, repositories_total, under_way: in_progress,
-        vote_needed, next,
+        revision, copies, bytes, last_copies, last_copy_bytes, examples, repositories, repositories_total,
+        under_way: in_progress, vote_needed, next,
     } = endpoints.call(WRITE, &request, Client::leave).await?;
     let examples = examples.into_iter().map(|copy| (copy.digest, copy.bytes)).collect();
     #[rustfmt::skip]
