@@ -87,14 +87,16 @@ pub(crate) fn render_hints(hints: &Hints, leader_pid: Option<u32>) -> String {
     ));
     let user = password_file.as_ref().map(|file| format!(" -u \"{USERNAME}:$(cat {file})\"")).unwrap_or_default();
     text.push_str(&format!("  curl --cacert {certificate}{user} https://{last}/v2/_catalog\n"));
-    if let Some(pid) = leader_pid {
-        text.push_str(&format!("Failover:   kill -9 {pid}      then push again\n"));
-    }
+    text.extend(leader_pid.map(failover_hint));
     text.push_str(&format!("Status:     {status_command}\nLogs:       {logs}\n"));
     text
 }
 
-fn render_dashboard(hints: &Hints, lines: &[RegionRow], cluster: Option<&Cluster>, colour: bool) -> String {
+fn failover_hint(pid: u32) -> String {
+    format!("Failover:   kill -9 {pid}      then push again\n")
+}
+
+fn render_dashboard(lines: &[RegionRow], cluster: Option<&Cluster>, colour: bool) -> String {
     let mut text = format!("\n{}\n", render_table(lines, cluster, colour));
     let down = lines.iter().any(|line| line.exit_reason.is_some());
     if down {
@@ -105,23 +107,21 @@ fn render_dashboard(hints: &Hints, lines: &[RegionRow], cluster: Option<&Cluster
         text.push_str(&format!("Writes are unavailable: {reason}. Pulls still work.\n"));
     }
     let is_leader = |line: &&RegionRow| role(line, cluster) == "leader";
-    if lines.iter().all(|line| line.exit_reason.is_some()) {
-        return text;
-    }
-    text.push_str(&render_hints(hints, lines.iter().find(is_leader).and_then(|line| line.pid)));
+    text.extend(lines.iter().find(is_leader).and_then(|line| line.pid).map(failover_hint));
     text
 }
 
 /// Draws the dashboard on stdout.
 pub(crate) struct Screen {
     view: Progress,
+    hints_printed: bool,
     /// The role last printed for each region. Used only when stdout is not a terminal.
     last_roles: Vec<String>,
 }
 
 impl Screen {
     pub(crate) fn new() -> Self {
-        Screen { view: Progress::stdout(), last_roles: Vec::new() }
+        Screen { view: Progress::stdout(), hints_printed: false, last_roles: Vec::new() }
     }
 
     pub(crate) fn is_terminal(&self) -> bool {
@@ -146,7 +146,11 @@ impl Screen {
         if !self.is_terminal() {
             return self.print_role_changes(lines, cluster);
         }
-        let page = render_dashboard(hints, lines, cluster, crate::output::should_use_colour());
+        // Keep the commands out of the live view, whose lines are joined when they are copied from a terminal.
+        if !std::mem::replace(&mut self.hints_printed, true) {
+            outln!("\n{}", render_hints(hints, None).trim_end());
+        }
+        let page = render_dashboard(lines, cluster, crate::output::should_use_colour());
         self.view.show(&page);
     }
 
@@ -201,6 +205,7 @@ mod tests {
   virginia  127.0.0.1:5002  41208  voter    128,417  2 · 61.4 MB  0.8 s
   tokyo     127.0.0.1:5003  41209  voter    128,417  –            –
 
+Failover:   kill -9 41207      then push again
 Log in first:
   docker login 127.0.0.1:5001 -u dev --password-stdin < longshore-dev/login
   docker login 127.0.0.1:5003 -u dev --password-stdin < longshore-dev/login
@@ -209,11 +214,10 @@ Push to one region, pull from another:
   docker tag alpine 127.0.0.1:5001/alpine && docker push 127.0.0.1:5001/alpine
   docker pull 127.0.0.1:5003/alpine
   curl --cacert longshore-dev/registry.crt -u \"dev:$(cat longshore-dev/login)\" https://127.0.0.1:5003/v2/_catalog
-Failover:   kill -9 41207      then push again
 Status:     cluster-cli status --watch
 Logs:       longshore-dev/*/node.log
 ";
-        assert_eq!(render_dashboard(&hints(), &lines(), Some(&cluster), false), expected);
+        assert_eq!(render_dashboard(&lines(), Some(&cluster), false) + &render_hints(&hints(), None), expected);
     }
 
     #[test]
@@ -221,7 +225,7 @@ Logs:       longshore-dev/*/node.log
         let mut lines = lines();
         lines[0].pid = None;
         lines[0].exit_reason = Some("killed".to_owned());
-        let page = render_dashboard(&hints(), &lines, Some(&cluster()), false);
+        let page = render_dashboard(&lines, Some(&cluster()), false);
         assert!(page.contains("  paris     127.0.0.1:5001  –      down (killed)         –  –        –\n"), "{page}");
         assert!(page.contains("\nPress Enter to restart the regions that are down.\n"), "{page}");
         assert!(!page.contains("kill -9"), "the failover hint needs a running leader");
