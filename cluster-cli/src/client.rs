@@ -248,5 +248,6 @@ pub(crate) fn failure_from_status(status: &Status) -> Failure {
         _ => Exit::Failed,
     };
     let message = if status.message().is_empty() { status.code().description() } else { status.message() };
-    Failure::new(exit, message, hint_from_status(status).unwrap_or_default())
+    let fallback = if status.code() == Code::Unimplemented { "upgrade the node to use this command" } else { "" };
+    Failure::new(exit, message, hint_from_status(status).unwrap_or_else(|| fallback.to_owned()))
 }

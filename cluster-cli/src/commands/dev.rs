@@ -216,7 +216,7 @@ impl Session {
                 if self.regions.iter().all(ready) && cluster.writes_ok {
                     if !self.screen.is_terminal() {
                         self.screen.draw(&self.hints(), &self.region_rows(), Some(&cluster));
-                        outln!("{}", screen::render_hints(&self.hints(), None).trim_end());
+                        outln!("{}", screen::render_hints(&self.hints()).trim_end());
                         outln!("ready");
                     }
                     return Ok(());

@@ -71,8 +71,8 @@ fn render_table(lines: &[RegionRow], cluster: Option<&Cluster>, colour: bool) ->
     render(&heading, &lines.iter().map(row).collect::<Vec<_>>(), colour)
 }
 
-/// Renders the example commands. `leader_pid` is used in the failover example.
-pub(crate) fn render_hints(hints: &Hints, leader_pid: Option<u32>) -> String {
+/// Renders the example commands.
+pub(crate) fn render_hints(hints: &Hints) -> String {
     let Hints { first_registry: first, last_registry: last, password_file, certificate, status_command, logs } = hints;
     let mut text = String::new();
     if let Some(file) = password_file {
@@ -87,7 +87,6 @@ pub(crate) fn render_hints(hints: &Hints, leader_pid: Option<u32>) -> String {
     ));
     let user = password_file.as_ref().map(|file| format!(" -u \"{USERNAME}:$(cat {file})\"")).unwrap_or_default();
     text.push_str(&format!("  curl --cacert {certificate}{user} https://{last}/v2/_catalog\n"));
-    text.extend(leader_pid.map(failover_hint));
     text.push_str(&format!("Status:     {status_command}\nLogs:       {logs}\n"));
     text
 }
@@ -148,7 +147,7 @@ impl Screen {
         }
         // Keep the commands out of the live view, whose lines are joined when they are copied from a terminal.
         if !std::mem::replace(&mut self.hints_printed, true) {
-            outln!("\n{}", render_hints(hints, None).trim_end());
+            outln!("\n{}", render_hints(hints).trim_end());
         }
         let page = render_dashboard(lines, cluster, crate::output::should_use_colour());
         self.view.show(&page);
@@ -217,7 +216,7 @@ Push to one region, pull from another:
 Status:     cluster-cli status --watch
 Logs:       longshore-dev/*/node.log
 ";
-        assert_eq!(render_dashboard(&lines(), Some(&cluster), false) + &render_hints(&hints(), None), expected);
+        assert_eq!(render_dashboard(&lines(), Some(&cluster), false) + &render_hints(&hints()), expected);
     }
 
     #[test]
