@@ -53,6 +53,9 @@ pub(crate) struct Cluster {
     pub(crate) writes_ok: bool,
     /// Why writes are unavailable, or `None` if they are available.
     pub(crate) no_writes: Option<String>,
+    /// The code of `no_writes`. Older nodes do not send it.
+    #[serde(skip)]
+    pub(crate) no_writes_code: Option<String>,
     pub(crate) leader: Option<u64>,
     pub(crate) format_level: u32,
     pub(crate) regions: Vec<Region>,
@@ -146,6 +149,15 @@ pub(crate) struct Node {
     pub(crate) impaired: Vec<String>,
     pub(crate) links: Vec<PeerLink>,
     pub(crate) remarks: Vec<String>,
+    /// The entries of `impaired` and `remarks`, with their codes. Older nodes send only the texts.
+    pub(crate) problems: Vec<NodeProblem>,
+    pub(crate) warnings: Vec<NodeProblem>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct NodeProblem {
+    pub(crate) code: String,
+    pub(crate) message: String,
 }
 
 /// Latency and throughput that a node measured to one peer.
@@ -186,6 +198,10 @@ impl Cluster {
         self.regions.iter().find(|region| region.name == name)
     }
 
+    pub(crate) fn region_of(&self, node: u64) -> Option<&Region> {
+        self.regions.iter().find(|region| region.nodes.iter().any(|member| member.node == node))
+    }
+
     /// The number of regions with a reachable node.
     pub(crate) fn regions_up(&self) -> usize {
         self.regions.iter().filter(|region| region.node().is_some()).count()
@@ -201,51 +217,10 @@ impl Cluster {
     }
 }
 
-/// Limit on the example blobs, and on the repositories, listed in a [`DecommissionReport`].
-const LISTED_MAX: usize = 20;
-
-/// The replicas that the cluster would lose by removing a region.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct DecommissionReport {
-    pub(crate) revision: u64,
-    pub(crate) copies: u64,
-    pub(crate) bytes: u64,
-    pub(crate) last_copies: u64,
-    pub(crate) last_copy_bytes: u64,
-    pub(crate) examples: Vec<(String, u64)>,
-    /// The first repositories, in name order, that reference the last replicas.
-    pub(crate) repositories: Vec<String>,
-    pub(crate) repositories_total: u64,
-    /// The decommission has started and has not finished.
-    #[serde(skip)]
-    pub(crate) in_progress: bool,
-    /// The region is removed, but its node must keep running because the quorum needs its vote.
-    #[serde(skip)]
-    pub(crate) vote_needed: bool,
-    /// Cursor for the next page of the report. Empty on the last page.
-    #[serde(skip)]
-    pub(crate) next_cursor: Vec<u8>,
+/// Abbreviates a cluster id for display.
+pub(crate) fn short_cluster_id(id: &str) -> String {
+    format!("c-{}", id.get(..6).unwrap_or(id))
 }
 
-impl DecommissionReport {
-    pub(crate) fn merge_page(&mut self, page: DecommissionReport) {
-        #[rustfmt::skip]
-        let DecommissionReport {
-            revision, copies, bytes, last_copies, last_copy_bytes, examples, repositories, repositories_total,
-            in_progress: _, vote_needed: _, next_cursor,
-        } = page;
-        self.revision = revision;
-        self.copies += copies;
-        self.bytes += bytes;
-        self.last_copies += last_copies;
-        self.last_copy_bytes += last_copy_bytes;
-        self.examples.extend(examples);
-        // Keep the largest blobs across all pages.
-        self.examples.sort_by(|left, right| (right.1, &right.0).cmp(&(left.1, &left.0)));
-        self.examples.truncate(LISTED_MAX);
-        self.repositories.extend(repositories);
-        self.repositories.truncate(LISTED_MAX);
-        self.repositories_total += repositories_total;
-        self.next_cursor = next_cursor;
-    }
-}
+#[cfg(test)]
+pub(crate) mod tests;

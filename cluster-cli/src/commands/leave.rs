@@ -1,87 +1,120 @@
 //! `leave`: decommissions a region. Blobs that exist only in that region are first replicated to others.
 
+mod rpc;
+
 use std::future::Future;
 use std::io::{BufRead, IsTerminal};
 use std::time::Duration;
 
-use crate::args::Leave;
-use crate::cluster::DecommissionReport;
-use crate::commands::print_json;
+use clap::Args;
+use domain::RegionName;
+
+use self::rpc::{DecommissionReport, cancel_leave, follow_leave, preview_leave, start_leave};
+use crate::client::Endpoints;
+use crate::commands::policy::rpc::{Policy, fetch_policies};
 use crate::failure::{Exit, Failure};
-use crate::network::Endpoints;
-use crate::output::out::{note, say, say_part};
-use crate::output::units;
+use crate::options::Output;
+use crate::output::progress::Progress;
+use crate::output::{errln, out, outln, print_json, units};
+use crate::value_parsers::region_name;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli leave tokyo --dry-run     report blobs that are stored only in tokyo
+  cluster-cli leave tokyo               replicate those blobs, then remove the region
+  cluster-cli leave tokyo --cancel      cancel the decommission
+  cluster-cli leave tokyo --force       remove a destroyed region and lose blobs stored only there
+
+The region is removed once each of its blobs has a replica in another region. If no other region can take a blob, the
+region stays and the command reports the blob. After Ctrl-C, the decommission continues in the background.")]
+pub(crate) struct Leave {
+    /// Region to decommission
+    #[arg(value_name = "REGION", value_parser = region_name)]
+    region: RegionName,
+    /// Remove the region even if it holds the only replica of some blobs. Those blobs are lost
+    #[arg(long)]
+    force: bool,
+    /// Show what would happen without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Cancel a decommission in progress
+    #[arg(long, conflicts_with_all = ["force", "dry_run"])]
+    cancel: bool,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
 
 pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
     let Leave { region, force, dry_run, cancel, yes, endpoints, output } = options;
     let name = region.as_str();
-    let endpoints = Endpoints::new(endpoints.endpoints);
     if cancel {
-        let revision = endpoints.cancel_leave(name).await?;
-        say!("decommission of {name} cancelled at revision {}", units::thousands(revision));
+        let revision = cancel_leave(&endpoints, name).await?;
+        if output.json {
+            return print_json(&serde_json::json!({ "revision": revision }));
+        }
+        outln!("decommission of {name} cancelled at revision {}", units::thousands(revision));
         return Ok(());
     }
-    let show_progress = !output.json && std::io::stderr().is_terminal();
-    let print_progress = |replicas| eprint!("\r{}", scan_progress(name, replicas));
-    let impact = endpoints
-        .preview_leave(name, |replicas| {
-            if show_progress {
-                print_progress(replicas)
-            }
-        })
-        .await;
-    if show_progress {
-        // Clear the progress line.
-        eprint!("\r\x1b[K");
-    }
-    let impact = impact?;
+    let progress = Progress::stderr();
+    let impact = preview_leave(&endpoints, name, |replicas| progress.show(&scan_progress(name, replicas))).await?;
+    progress.clear();
     for warning in placement_warnings(&endpoints, name).await? {
         if dry_run && !output.json {
-            say!("warning: {warning}");
+            outln!("warning: {warning}");
         } else {
-            note!("warning: {warning}");
+            errln!("warning: {warning}");
         }
     }
     if dry_run {
         if output.json {
             return print_json(&impact);
         }
-        say!("{}", describe_impact(name, &impact));
+        outln!("{}", describe_impact(name, &impact, force));
         return Ok(());
     }
     // In a script, `--force` implies `--yes`. On a terminal, the user must still confirm.
     let is_confirmed = yes || (force && !std::io::stdin().is_terminal());
     if !is_confirmed {
-        confirm(name, &impact)?;
+        confirm(name, &impact, force)?;
     }
-    let mut status = endpoints.leave(name, force).await?;
+    let mut status = start_leave(&endpoints, name, force).await?;
     let mut last_reported = None;
     while status.in_progress {
         if last_reported != Some(status.vote_needed) && !output.json {
-            say!(
+            outln!(
                 "{}; the decommission continues if you press Ctrl-C",
                 describe_stage(name, status.vote_needed, &impact)
             );
         }
         last_reported = Some(status.vote_needed);
-        let operation = endpoints.follow_leave(name, status.revision);
-        let last = if show_progress { with_progress(&endpoints, name, operation).await? } else { operation.await? };
+        let operation = follow_leave(&endpoints, name, status.revision);
+        let last =
+            if progress.is_visible() { with_progress(&endpoints, name, operation).await? } else { operation.await? };
         (status.revision, status.in_progress, status.vote_needed) = (last.revision, last.in_progress, last.vote_needed);
     }
     if output.json {
         return print_json(&DecommissionReport { revision: status.revision, ..impact });
     }
-    say!("{name} removed from the cluster at revision {}; its node can be stopped", units::thousands(status.revision));
+    outln!(
+        "{name} removed from the cluster at revision {}; its node can be stopped",
+        units::thousands(status.revision)
+    );
     Ok(())
 }
 
 /// Returns a warning for each placement policy that includes the leaving region.
 async fn placement_warnings(endpoints: &Endpoints, leaving: &str) -> Result<Vec<String>, Failure> {
-    let (cluster, (policies, _)) = (endpoints.cluster().await?, endpoints.policies(None).await?);
+    let (cluster, policies) = (endpoints.cluster().await?, fetch_policies(endpoints, None).await?.policies);
     let affected = policies.iter().filter(|policy| policy.placement.iter().any(|region| region == leaving));
-    let warning = |policy: &crate::network::Policy| {
+    let warning = |policy: &Policy| {
         let stays = |region: &&str| *region != leaving && cluster.region(region).is_some();
         let remaining: Vec<&str> = policy.placement.iter().map(String::as_str).filter(stays).collect();
         let replicas = match remaining[..] {
@@ -91,7 +124,8 @@ async fn placement_warnings(endpoints: &Endpoints, leaving: &str) -> Result<Vec<
         };
         let prefix = &policy.prefix;
         format!(
-            "without {leaving}, `{prefix}` has {replicas}; first add a region with: cluster-cli policy set '{prefix}' --placement …"
+            "without {leaving}, `{prefix}` has {replicas}; first add a region with: \
+             cluster-cli policy set '{prefix}' --placement …"
         )
     };
     Ok(affected.map(warning).collect())
@@ -107,6 +141,7 @@ async fn with_progress<T>(
     name: &str,
     operation: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
+    let progress = Progress::stderr();
     let quiet = endpoints.clone().quiet();
     let progress_loop = async {
         loop {
@@ -115,16 +150,14 @@ async fn with_progress<T>(
             let Ok(cluster) = quiet.cluster().await else { continue };
             if let Some(region) = cluster.region(name).filter(|region| region.leaving_permille > 0) {
                 let percent = f64::from(region.leaving_permille) / 10.0;
-                eprint!("\r{name}: {percent:.1} % of its blobs confirmed in other regions\x1b[K");
+                progress.show(&format!("{name}: {percent:.1} % of its blobs confirmed in other regions"));
             }
         }
     };
-    let ended = tokio::select! {
+    tokio::select! {
         result = operation => result,
         () = progress_loop => unreachable!("the progress loop never exits"),
-    };
-    eprint!("\r\x1b[K");
-    ended
+    }
 }
 
 /// Describes what the decommission is waiting for.
@@ -139,7 +172,7 @@ fn describe_stage(name: &str, vote_needed: bool, impact: &DecommissionReport) ->
     }
 }
 
-fn describe_impact(name: &str, impact: &DecommissionReport) -> String {
+fn describe_impact(name: &str, impact: &DecommissionReport, force: bool) -> String {
     let DecommissionReport { copies: replicas, bytes, last_copies, last_copy_bytes, .. } = impact;
     let total = format!("{} ({})", units::count(*replicas, "blob", "blobs"), units::bytes(*bytes));
     if *replicas == 0 {
@@ -148,9 +181,10 @@ fn describe_impact(name: &str, impact: &DecommissionReport) -> String {
     if *last_copies == 0 {
         return format!("{name} holds {total}; every blob has a replica in another region");
     }
+    let fate = if force { "would be lost because of --force" } else { "other regions would fetch first" };
     let unique = format!("{} ({})", units::count(*last_copies, "blob", "blobs"), units::bytes(*last_copy_bytes));
     format!(
-        "{name} holds {total}, including the only replica of {unique}, which other regions would fetch first\n{}",
+        "{name} holds {total}, including the only replica of {unique}, which {fate}\n{}",
         example_lines(impact).join("\n")
     )
 }
@@ -178,13 +212,15 @@ fn affected_repositories(impact: &DecommissionReport) -> Option<String> {
 }
 
 /// Prompts for confirmation on a terminal. Scripts must pass `--yes`.
-fn confirm(name: &str, impact: &DecommissionReport) -> Result<(), Failure> {
+fn confirm(name: &str, impact: &DecommissionReport, force: bool) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         let message = format!("permanently removing {name} requires confirmation, but stdin is not a terminal");
-        return Err(Failure::new(Exit::Usage, message, "add --yes").with_details(vec![describe_impact(name, impact)]));
+        return Err(
+            Failure::new(Exit::Usage, message, "add --yes").with_details(vec![describe_impact(name, impact, force)])
+        );
     }
-    say!("{}", describe_impact(name, impact));
-    say_part!("Permanently remove {name} from the cluster? Type the region name to confirm: ");
+    outln!("{}", describe_impact(name, impact, force));
+    out!("Permanently remove {name} from the cluster? Type the region name to confirm: ");
     let mut line = String::new();
     let read = std::io::stdin().lock().read_line(&mut line);
     if read.is_ok() && line.trim() == name {
@@ -195,6 +231,7 @@ fn confirm(name: &str, impact: &DecommissionReport) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     fn test_impact(last_copies: u64) -> DecommissionReport {
@@ -230,7 +267,7 @@ mod tests {
 
     #[test]
     fn lists_blobs_without_other_replicas() {
-        let output = describe_impact("tokyo", &test_impact(3));
+        let output = describe_impact("tokyo", &test_impact(3), false);
         let expected = "\
 tokyo holds 5 blobs (3.00 GB), including the only replica of 3 blobs (1.21 GB), which other regions would fetch first
 sha256:3f0011223344…     812 MB
@@ -255,8 +292,14 @@ used by team/api, team/web and 1,234 more";
 
     #[test]
     fn dry_run_reports_blob_count_and_size() {
-        let output = describe_impact("tokyo", &test_impact(0));
+        let output = describe_impact("tokyo", &test_impact(0), false);
         let expected = "tokyo holds 5 blobs (3.00 GB); every blob has a replica in another region";
         assert_eq!(output, expected);
+    }
+
+    #[test]
+    fn forced_removal_warns_of_data_loss() {
+        let text = describe_impact("tokyo", &test_impact(3), true);
+        assert!(text.contains("would be lost") && !text.contains("fetch first"), "{text}");
     }
 }

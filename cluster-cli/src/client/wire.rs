@@ -1,0 +1,149 @@
+//! Converts gRPC status responses to the CLI's own types.
+
+use proto::admin::{
+    ClusterStatusResponse, Link as WireLink, MemberStatus, NodeStatusResponse, Phase as WirePhase, Problem,
+    RegionState as WireState, RegionStatus, Scrub as WireScrub,
+};
+
+use crate::cluster::{Cluster, Member, Node, NodeProblem, PeerLink, Phase, Region, RegionState, ScrubProgress};
+
+/// Node id 0 means "no node" on the wire.
+pub(crate) fn optional_node_id(node: u64) -> Option<u64> {
+    (node != 0).then_some(node)
+}
+
+pub(crate) fn cluster_from_wire(response: ClusterStatusResponse) -> Cluster {
+    let ClusterStatusResponse {
+        cluster,
+        revision,
+        answered_by,
+        writes_ok,
+        leader,
+        format_level,
+        regions,
+        members,
+        no_writes,
+        believed: _,
+        write_problem,
+    } = response;
+    let mut members: Vec<(u32, Member)> = members.into_iter().map(member_from_wire).collect();
+    let regions = regions.into_iter().map(|region| {
+        let id = region.id;
+        let region_members = members.extract_if(.., |(region, _)| *region == id).map(|(_, member)| member).collect();
+        region_from_wire(region, region_members)
+    });
+    let regions = regions.collect();
+    let no_writes = (!no_writes.is_empty()).then_some(no_writes);
+    Cluster {
+        cluster,
+        revision,
+        answered_by,
+        writes_ok,
+        no_writes,
+        no_writes_code: write_problem.map(|problem| problem.code),
+        leader: optional_node_id(leader),
+        format_level,
+        regions,
+    }
+}
+
+fn member_from_wire(member: MemberStatus) -> (u32, Member) {
+    let MemberStatus { node, region, peer_address, status, unreachable, votes } = member;
+    let unreachable = (!unreachable.is_empty()).then_some(unreachable);
+    (region, Member { node, peer_address, votes, status: status.map(node_from_wire), unreachable })
+}
+
+fn region_from_wire(region: RegionStatus, nodes: Vec<Member>) -> Region {
+    let state = match region.state() {
+        WireState::Joining => RegionState::Joining,
+        WireState::Backfilling => RegionState::Backfilling,
+        WireState::Ready => RegionState::Ready,
+        WireState::Leaving => RegionState::Leaving,
+        WireState::Unspecified => RegionState::Unknown,
+    };
+    let RegionStatus {
+        id,
+        name,
+        state: _,
+        cordoned,
+        registry_url,
+        place: _,
+        backlog_blobs,
+        backlog_bytes,
+        lag_ms,
+        backfill_blobs_total,
+        backfill_bytes_total,
+        lost_blobs,
+        lost_bytes,
+        lost,
+        witness,
+        leaving_permille,
+        alone_blobs,
+        alone_bytes,
+        paused,
+        beside,
+    } = region;
+    Region {
+        id,
+        name,
+        state,
+        cordoned,
+        registry_url,
+        backlog_blobs,
+        backlog_bytes,
+        lag_ms,
+        backfill_blobs_total,
+        backfill_bytes_total,
+        lost_blobs,
+        lost_bytes,
+        lost,
+        witness,
+        leaving_permille,
+        alone_blobs,
+        alone_bytes,
+        paused,
+        beside,
+        nodes,
+    }
+}
+
+pub(crate) fn scrub_from_wire(scrub: WireScrub) -> ScrubProgress {
+    let WireScrub { permille, finished_ago_ms, copies, damaged } = scrub;
+    ScrubProgress { permille, finished_ago_ms, copies, damaged }
+}
+
+pub(crate) fn node_from_wire(response: NodeStatusResponse) -> Node {
+    let phase = match response.phase() {
+        WirePhase::Unjoined => Phase::Unjoined,
+        WirePhase::Starting | WirePhase::Unspecified => Phase::Starting,
+        WirePhase::Member => Phase::Member,
+        WirePhase::Draining => Phase::Draining,
+    };
+    #[rustfmt::skip]
+    let NodeStatusResponse {
+        phase: _, node, region, cluster, version, process_id, uptime_ms, registry_url, peer_address, insecure,
+        profile, leader, is_leader, quorum_heard, term, applied, committed, format_level, state_hash,
+        state_hash_index, store_open, disk_total_bytes, disk_free_bytes, disk_reserve_bytes, fetches,
+        fetched_bytes, fetched_blobs, fetch_failures, copies_damaged, fetch_bytes_per_second,
+        confirm_loss, scrub, last_log_term, last_log_index, impaired, links, remarks, quorum_lost_ms, keys_in_clear,
+        problems, warnings, next_retention_ms: _,
+    } = response;
+    let problem = |Problem { code, message }| NodeProblem { code, message };
+    let link = |WireLink { node, round_trip_us, bytes_per_second, bytes }| PeerLink {
+        node,
+        round_trip_us,
+        bytes_per_second,
+        bytes,
+    };
+    #[rustfmt::skip]
+    let node = Node {
+        phase, node, region, cluster, version, process_id, uptime_ms, registry_url, peer_address, insecure,
+        profile, leader: optional_node_id(leader), is_leader, quorum_heard, term, applied, committed, format_level,
+        state_hash: domain::digest::encode_hex(&state_hash), state_hash_index, store_open, disk_total_bytes,
+        disk_free_bytes, disk_reserve_bytes, fetches, fetched_bytes, fetched_blobs, fetch_failures, copies_damaged,
+        fetch_bytes_per_second, confirm_loss, scrub: scrub_from_wire(scrub.unwrap_or_default()), last_log_term,
+        last_log_index, impaired, links: links.into_iter().map(link).collect(), remarks, quorum_lost_ms, keys_in_clear,
+        problems: problems.into_iter().map(problem).collect(), warnings: warnings.into_iter().map(problem).collect(),
+    };
+    node
+}
