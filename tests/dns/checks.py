@@ -190,7 +190,7 @@ def validation():
     world.publish_ds(old)
     with resolver():
         assert ask(RESOLVER).rcode() == dns.rcode.SERVFAIL
-        assert "validating resolvers fail" in cli("dns", "check", check=False)
+        assert "validating resolvers will fail" in cli("dns", "check", check=False)
     world.publish_ds(new)
     return f"{len(there + empty + absent)} questions at 4 steps; a wrong DS record is found"
 
