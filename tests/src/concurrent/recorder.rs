@@ -175,7 +175,7 @@ impl Recorder {
         let outcome = match &result {
             Ok(response) => response.status.as_u16().to_string(),
             Err(SendError::NotSent(_)) => "not sent".to_owned(),
-            Err(SendError::Unknown(_)) => "no answer".to_owned(),
+            Err(SendError::Unknown(_)) => "no response".to_owned(),
         };
         *lock(&self.outcome_counts).entry(kind).or_default().entry(outcome).or_default() += 1;
         match &result {
@@ -363,16 +363,20 @@ fn check_content(request: &Request, method: &Method, fixtures: &Fixtures, respon
         Request::PushBlob { digest: expected, .. } => check_equal("the digest", digest, expected),
         Request::Read(Read { target: ReadTarget::Tag(_) | ReadTarget::Manifest(_), .. }) => {
             let fixture = fixtures.manifest(digest).ok_or("unknown manifest")?;
-            check_equal("the type", response.header("content-type"), fixture.manifest.media_type)?;
-            check_equal("the length", response.header("content-length"), &fixture.manifest.body.len().to_string())?;
+            check_equal("the content type", response.header("content-type"), fixture.manifest.media_type)?;
+            check_equal(
+                "the content length",
+                response.header("content-length"),
+                &fixture.manifest.body.len().to_string(),
+            )?;
             if method == Method::HEAD || response.body == fixture.manifest.body {
                 Ok(())
             } else {
-                Err("other bytes".to_owned())
+                Err("the manifest body differs from what was pushed".to_owned())
             }
         }
         Request::Read(Read { target: ReadTarget::GetBlob(expected), .. }) => {
-            check_equal("the hash of the bytes", &sha256(&response.body), expected)
+            check_equal("the hash of the body", &sha256(&response.body), expected)
         }
         Request::Read(Read { target: ReadTarget::HeadBlob(expected), .. }) => {
             check_equal("the digest", digest, expected)

@@ -89,9 +89,9 @@ impl Actor {
         }
         if self.one_in(2) {
             let digest = self.pick_blob_digest();
-            let bytes = Payload::Literal("of no blob at all".into());
+            let bytes = Payload::Literal("matches no digest".into());
             let http_request = HttpRequest::new(Method::PUT, with_digest(&location, &digest)).payload(bytes);
-            self.recorder.send_unrecorded(&self.http, "close wrongly", http_request).await;
+            self.recorder.send_unrecorded(&self.http, "close, wrong digest", http_request).await;
         }
         self.cancel(&location).await;
     }

@@ -97,12 +97,12 @@ fn check_pagination(events: &[Event]) -> Result<usize, Vec<String>> {
 
 fn check_next_page(page: &Event, next: &Event) -> Result<(), &'static str> {
     if next.revision() < page.revision() {
-        return Err("the page shows an older state than the one before");
+        return Err("the page has an older revision than the previous page");
     }
     let Some(ResponseDetail::Tags { tags, more: true }) = page.response().map(|response| &response.detail) else {
-        return Err("a page follows the last one");
+        return Err("the listing continues after its final page");
     };
-    let Request::Read(read) = &next.request else { return Err("no page follows") };
+    let Request::Read(read) = &next.request else { return Err("the next request of the listing is not a read") };
     match &read.target {
         ReadTarget::Tags { last, .. } if last.as_ref() == tags.last() => Ok(()),
         _ => Err("the page does not start where the previous one ended"),

@@ -189,7 +189,7 @@ fn noop_put_reports_older_revision() {
     assert_eq!(history.assert_consistent().unchanged, 2);
     history.add(put("m2", &["a"]), success(201, 8));
     history.add(put("m1", &["a"]), success(201, 5));
-    history.assert_violation("no state in between explains it");
+    history.assert_violation("no state during the request matches the response");
 }
 
 /// The first attempt's response is lost. Another write precedes the retry, which is a no-op.
@@ -233,7 +233,7 @@ fn only_one_put_per_revision_changes_state() {
     let mut history = HistoryBuilder::prepared();
     let absent = || put_if("m2", &["c"], Condition::Absent);
     history.add_concurrent([(absent(), success(201, 7)), (absent(), success(201, 7))]);
-    history.assert_violation("no state in between explains it");
+    history.assert_violation("no state during the request matches the response");
 }
 
 #[test]
@@ -243,20 +243,20 @@ fn detects_lost_update() {
         (put_if("m2", &["a"], matches("m1")), success(201, 6)),
         (put_if("s1", &["a"], matches("m1")), success(201, 7)),
     ]);
-    history.assert_violation("the state before it gives 412, current m2");
+    history.assert_violation("before this write, the model returns 412, current m2");
 }
 
 #[test]
 fn detects_ignored_precondition() {
     let mut history = HistoryBuilder::prepared();
     history.add(put_if("m2", &["a"], Condition::Absent), success(201, 6));
-    history.assert_violation("the state before it gives 412, current m1");
+    history.assert_violation("before this write, the model returns 412, current m1");
     let mut history = HistoryBuilder::prepared();
     history.add(put_if("m2", &["new"], Condition::Present), success(201, 6));
-    history.assert_violation("the state before it gives 412, current none");
+    history.assert_violation("before this write, the model returns 412, current none");
     let mut history = HistoryBuilder::prepared();
     history.add(put_if("m2", &["a"], matches("m1")), Reply(412, None, ResponseDetail::Current(Some("m1".into()))));
-    history.assert_violation("it gives 201");
+    history.assert_violation("the model returns 201");
 }
 
 #[test]
@@ -264,17 +264,17 @@ fn detects_stale_read() {
     let mut history = HistoryBuilder::prepared();
     history.add(put("m2", &["a"]), success(201, 6));
     history.add(tag("a"), shows("m1", 5));
-    history.assert_violation("it shows an old state");
+    history.assert_violation("stale read");
     // The same stale value, reported with a current revision.
     let mut history = HistoryBuilder::prepared();
     history.add(put("m2", &["a"]), success(201, 6));
     history.add(tag("a"), shows("m1", 6));
-    history.assert_violation("the state at revision 6 gives 200, m2");
+    history.assert_violation("at revision 6 the model returns 200, m2");
     // An earlier read already saw the newer value.
     let mut history = HistoryBuilder::prepared();
     history.add_concurrent([(put("m2", &["a"]), success(201, 6)), (tag("a"), shows("m2", 6))]);
     history.add(tag("a"), shows("m1", 5));
-    history.assert_violation("it shows an old state");
+    history.assert_violation("stale read");
 }
 
 #[test]
@@ -286,15 +286,17 @@ fn detects_stale_not_found() {
         history.add(tag("a"), Reply(404, revision, ResponseDetail::Code("MANIFEST_UNKNOWN".into())));
         history
     };
-    history(Some(6)).assert_violation("it shows an old state");
-    history(Some(7)).assert_violation("the state at revision 7 gives 200, m2");
-    history(None).assert_violation("a read names no revision");
+    history(Some(6)).assert_violation("stale read");
+    history(Some(7)).assert_violation("at revision 7 the model returns 200, m2");
+    history(None).assert_violation("a read reports no revision");
     // A rejected write has no revision, and this one matches no state during the request.
     let mut history = HistoryBuilder::prepared();
     history.add(untag("a"), success(202, 6));
     history.add(put("m2", &["a"]), success(201, 7));
     history.add(untag("a"), code(404, "MANIFEST_UNKNOWN"));
-    history.assert_violation("no state in between explains it; the last one: it gives 202");
+    history.assert_violation(
+        "no state during the request matches the response; last state checked: the model returns 202",
+    );
 }
 
 #[test]
@@ -316,30 +318,30 @@ fn order_must_respect_real_time() {
     let mut history = HistoryBuilder::prepared();
     history.add(put("m2", &["a"]), success(201, 8));
     history.add(untag("b"), success(202, 7));
-    history.assert_violation("revision 8 was known before this write began");
+    history.assert_violation("revision 8 was observed before this write started");
     // A read sees a tag from a write that has not started yet.
     let mut history = HistoryBuilder::prepared();
     history.add(tag("new"), shows("m1", 6));
     history.add(put("m1", &["new"]), success(201, 6));
-    history.assert_violation("the state at revision 6 gives 404");
+    history.assert_violation("at revision 6 the model returns 404");
     let mut history = HistoryBuilder::prepared();
     history.add(untag("a"), code(404, "MANIFEST_UNKNOWN"));
     history.add(untag("a"), success(202, 6));
-    history.assert_violation("it happened from revision 5 to 5");
+    history.assert_violation("possible revisions: 5 to 5");
 }
 
 #[test]
 fn detects_lost_or_duplicated_write() {
     let mut history = HistoryBuilder::prepared();
     history.add_concurrent([(untag("a"), success(202, 6)), (untag("a"), success(202, 7))]);
-    history.assert_violation("the state before it gives 404, MANIFEST_UNKNOWN");
+    history.assert_violation("before this write, the model returns 404, MANIFEST_UNKNOWN");
     let mut history = HistoryBuilder::prepared();
     history.add_concurrent([(untag("a"), success(202, 6)), (untag("a"), success(202, 6))]);
     history.assert_violation("2 writes claim this revision");
     let mut history = HistoryBuilder::prepared();
     history.add(put("m2", &["a"]), success(201, 6));
     history.add(read(ReadTarget::Manifest("m2".into())), absent("MANIFEST_UNKNOWN", 6));
-    history.assert_violation("the state at revision 6 gives 200, m2");
+    history.assert_violation("at revision 6 the model returns 200, m2");
 }
 
 #[test]
@@ -347,11 +349,11 @@ fn detects_resurrected_tag() {
     let mut history = HistoryBuilder::prepared();
     history.add(delete("m1"), success(202, 6));
     history.add(tag("b"), shows("m1", 7));
-    history.assert_violation("the state at revision 7 gives 404");
+    history.assert_violation("at revision 7 the model returns 404");
     let mut history = HistoryBuilder::prepared();
     history.add(untag("a"), success(202, 6));
     history.add(page(9, None, 0), lists(&["a", "b"], false, 6));
-    history.assert_violation("the state at revision 6 gives 200, [b]");
+    history.assert_violation("at revision 6 the model returns 200, [b]");
 }
 
 #[test]
@@ -359,11 +361,11 @@ fn detects_wrong_tag_list() {
     for tags in [&["a", "a", "b"][..], &["b", "a"], &["a"], &["a", "b", "c"]] {
         let mut history = HistoryBuilder::prepared();
         history.add(page(9, None, 0), lists(tags, false, 5));
-        history.assert_violation("the state at revision 5 gives 200, [a b]");
+        history.assert_violation("at revision 5 the model returns 200, [a b]");
     }
     let mut history = HistoryBuilder::prepared();
     history.add(page(2, None, 0), lists(&["a", "b"], true, 5));
-    history.assert_violation("the state at revision 5 gives 200, [a b]");
+    history.assert_violation("at revision 5 the model returns 200, [a b]");
 }
 
 #[test]
@@ -378,11 +380,11 @@ fn pages_must_be_contiguous() {
     let mut history = HistoryBuilder::prepared();
     history.add(page(1, None, 3), lists(&["a"], true, 5));
     history.add(page(1, Some("a"), 3), lists(&["a"], true, 5));
-    history.assert_violation("the state at revision 5 gives 200, [b]");
+    history.assert_violation("at revision 5 the model returns 200, [b]");
     let mut history = HistoryBuilder::prepared();
     history.add(page(2, None, 3), lists(&["a", "b"], false, 5));
     history.add(page(2, Some("b"), 3), lists(&[], false, 5));
-    history.assert_violation("a page follows the last one");
+    history.assert_violation("the listing continues after its final page");
     // A page must not show an older state than the previous page.
     let mut history = HistoryBuilder::prepared();
     let second = |revision| lists(&["b"], false, revision);
@@ -394,7 +396,7 @@ fn pages_must_be_contiguous() {
     let Reply(_, revision, detail) = second(5);
     (response.revision, response.detail) = (revision, detail);
     history.events.last_mut().expect("a page").request = page(2, Some("a"), 3);
-    history.assert_violation("the page shows an older state than the one before");
+    history.assert_violation("the page has an older revision than the previous page");
 }
 
 #[test]
@@ -405,19 +407,19 @@ fn blob_get_may_lag_but_is_monotonic() {
     history.add(get(), success(200, 5));
     assert_eq!(history.assert_consistent().exact, 1, "the region may not have applied the delete yet");
     history.add(read_as(ReadTarget::GetBlob("empty".into()), ReadConsistency::Strict), success(200, 5));
-    history.assert_violation("it shows an old state");
+    history.assert_violation("stale read");
 
     let mut history = HistoryBuilder::prepared();
     history.add(delete_blob("empty"), success(202, 6));
     history.add(read(ReadTarget::HeadBlob("empty".into())), absent("BLOB_UNKNOWN", 6));
     history.add(get(), success(200, 6));
-    history.assert_violation("the state at revision 6 gives 404, BLOB_UNKNOWN");
+    history.assert_violation("at revision 6 the model returns 404, BLOB_UNKNOWN");
 
     let mut history = HistoryBuilder::prepared();
     history.add(delete_blob("empty"), success(202, 6));
     history.add(tag("a"), shows("m1", 6));
     history.add(get(), success(200, 5));
-    history.assert_violation("it shows an old state: revision 6");
+    history.assert_violation("stale read: revision 6");
 }
 
 #[test]
@@ -435,7 +437,7 @@ fn read_must_honor_min_revision() {
         history
     };
     assert_eq!(local(None).assert_consistent().exact, 1);
-    local(Some(6)).assert_violation("it shows an old state: revision 6");
+    local(Some(6)).assert_violation("stale read: revision 6");
 }
 
 #[test]
@@ -449,22 +451,22 @@ fn negative_local_read_must_be_linearizable() {
         history.add(read_as(target, ReadConsistency::Local), lists(tags, false, 7));
         history
     };
-    list(9, &[]).assert_violation("it shows an old state");
+    list(9, &[]).assert_violation("stale read");
     assert_eq!(list(0, &[]).assert_consistent().exact, 1, "a page of size zero makes no claim");
     let mut history = HistoryBuilder::prepared();
     history.add(put("m2", &["c"]), success(201, 6));
     history.add(read_as(ReadTarget::Tag("c".into()), ReadConsistency::Local), absent("MANIFEST_UNKNOWN", 5));
-    history.assert_violation("it shows an old state");
+    history.assert_violation("stale read");
 }
 
 #[test]
 fn mount_result_must_match_links() {
     let mut history = HistoryBuilder::prepared();
     history.add(mount(Some("base"), "c1"), success(201, 6));
-    history.assert_violation("the state before it gives 202");
+    history.assert_violation("before this write, the model returns 202");
     let mut history = HistoryBuilder::prepared();
     history.add(mount(Some("app"), "c1"), Reply(202, None, ResponseDetail::Nothing));
-    history.assert_violation("it gives 201");
+    history.assert_violation("the model returns 201");
     // The node may see the blob before a concurrent delete, but not after a completed one.
     let mut history = HistoryBuilder::prepared();
     history.add_concurrent([(delete_blob("empty"), success(202, 6)), (mount(None, "empty"), success(201, 7))]);
@@ -472,24 +474,26 @@ fn mount_result_must_match_links() {
     let mut history = HistoryBuilder::prepared();
     history.add(delete_blob("empty"), success(202, 6));
     history.add(mount(None, "empty"), success(201, 7));
-    history.assert_violation("no state in between explains it; the last one: it gives 202");
+    history.assert_violation(
+        "no state during the request matches the response; last state checked: the model returns 202",
+    );
     // An acknowledged mount that created no link.
     let mut history = HistoryBuilder::prepared();
     history.add(delete_blob("empty"), success(202, 6));
     history.add(push("empty"), success(201, 7));
     history.add(mount(None, "empty"), success(201, 8));
     history.add(read(ReadTarget::HeadBlob("empty".into())), absent("BLOB_UNKNOWN", 8));
-    history.assert_violation("the state at revision 8 gives 200");
+    history.assert_violation("at revision 8 the model returns 200");
 }
 
 #[test]
 fn referenced_blob_cannot_be_deleted() {
     let mut history = HistoryBuilder::prepared();
     history.add(delete_blob("layer"), success(202, 6));
-    history.assert_violation("the state before it gives 405, DENIED");
+    history.assert_violation("before this write, the model returns 405, DENIED");
     let mut history = HistoryBuilder::prepared();
     history.add(delete_blob("c2"), code(405, "DENIED"));
-    history.assert_violation("it gives 202");
+    history.assert_violation("the model returns 202");
 }
 
 #[test]
@@ -502,7 +506,7 @@ fn rejection_must_list_exactly_the_missing_blobs() {
     history.add_concurrent([refused(&["c1", "layer"])]);
     assert_eq!(history.assert_consistent().between, 1);
     history.add_concurrent([refused(&["c1"])]);
-    history.assert_violation("it gives 400, missing [c1 layer]");
+    history.assert_violation("the model returns 400, missing [c1 layer]");
 }
 
 #[test]
@@ -514,7 +518,7 @@ fn detects_unexpected_status() {
     ] {
         let mut history = HistoryBuilder::prepared();
         history.add(request, reply);
-        history.assert_violation("no state in between explains it");
+        history.assert_violation("no state during the request matches the response");
     }
     let referrers = read(ReadTarget::Referrers { subject: "m1".into(), artifact_type: None });
     for (request, reply) in [
@@ -524,11 +528,11 @@ fn detects_unexpected_status() {
     ] {
         let mut history = HistoryBuilder::prepared();
         history.add(request, reply);
-        history.assert_violation("the state at revision 5 gives");
+        history.assert_violation("at revision 5 the model returns");
     }
     let mut history = HistoryBuilder::prepared();
     history.add(put("m2", &["a"]), Reply(201, None, ResponseDetail::Nothing));
-    history.assert_violation("names no revision");
+    history.assert_violation("reports no revision");
 }
 
 #[test]
@@ -541,7 +545,7 @@ fn unknown_write_may_apply_at_any_later_time() {
     assert_eq!(history.assert_consistent().assumed, 1);
     history.add(tag("a"), shows("m1", 7));
     // The last two reads cannot both be right.
-    history.assert_violation("the state at revision 6 gives 200, m1");
+    history.assert_violation("at revision 6 the model returns 200, m1");
 }
 
 #[test]

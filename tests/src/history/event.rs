@@ -250,6 +250,11 @@ fn list(names: &[Name]) -> String {
     names.iter().map(|name| short(name)).collect::<Vec<_>>().join(" ")
 }
 
+/// Formats ` name=value`, or nothing if the request omitted the parameter.
+fn parameter(name: &str, value: Option<impl fmt::Display>) -> String {
+    value.map(|value| format!(" {name}={value}")).unwrap_or_default()
+}
+
 impl fmt::Display for Request {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = self.kind();
@@ -262,7 +267,7 @@ impl fmt::Display for Request {
             }
             Request::DeleteTag { repository, tag } => write!(out, "{kind} {repository}:{tag}"),
             Request::PutManifest(Put { repository, digest, tags, condition }) => {
-                write!(out, "{kind} {repository} {} under [{}]", short(digest), list(tags))?;
+                write!(out, "{kind} {repository} {} with tags [{}]", short(digest), list(tags))?;
                 if let Condition::Matches(digests) = condition {
                     write!(out, " match [{}]", list(digests))
                 } else {
@@ -276,12 +281,24 @@ impl fmt::Display for Request {
                     | ReadTarget::Manifest(name)
                     | ReadTarget::HeadBlob(name)
                     | ReadTarget::GetBlob(name) => write!(out, "{}", short(name))?,
-                    ReadTarget::Tags { rows, last, walk } => write!(out, "n={rows:?} last={last:?} (walk {walk})")?,
+                    ReadTarget::Tags { rows, last, walk } => {
+                        write!(
+                            out,
+                            "(listing {walk}){}{}",
+                            parameter("n", rows.as_ref()),
+                            parameter("last", last.as_ref())
+                        )?;
+                    }
                     ReadTarget::Referrers { subject, artifact_type } => {
-                        write!(out, "{} type={artifact_type:?}", short(subject))?;
+                        write!(out, "{}{}", short(subject), parameter("type", artifact_type.as_ref()))?;
                     }
                 }
-                write!(out, " {consistency:?} min={min_revision:?}")
+                let consistency = match consistency {
+                    ReadConsistency::Usual => "",
+                    ReadConsistency::Strict => " consistency=strict",
+                    ReadConsistency::Local => " consistency=local",
+                };
+                write!(out, "{consistency}{}", parameter("min-revision", min_revision.as_ref()))
             }
         }
     }
@@ -290,7 +307,7 @@ impl fmt::Display for Request {
 impl fmt::Display for ResponseDetail {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ResponseDetail::Nothing => write!(out, "nothing"),
+            ResponseDetail::Nothing => write!(out, "no detail"),
             ResponseDetail::Code(code) => write!(out, "{code}"),
             ResponseDetail::Current(current) => write!(out, "current {}", current.as_deref().map_or("none", short)),
             ResponseDetail::Missing(digests) => write!(out, "missing [{}]", list(digests)),

@@ -213,7 +213,7 @@ impl Model {
             _ => expected.status < 300 && expected.unchanged_since.is_none(),
         };
         if !succeeds {
-            return Err(format!("the state before it gives {expected}"));
+            return Err(format!("before this write, the model returns {expected}"));
         }
         match request {
             Request::PushBlob { repository, digest } | Request::MountBlob { repository, digest, .. } => {

@@ -59,7 +59,7 @@ impl Mismatch {
     fn new(expected: &ExpectedResponse, detail: Option<&ResponseDetail>) -> Mismatch {
         let is_repository_missing = expected.detail == ResponseDetail::Code("NAME_UNKNOWN".into());
         Mismatch {
-            description: format!("it gives {expected}"),
+            description: format!("the model returns {expected}"),
             distance: distance(expected, detail),
             is_repository_missing,
         }
@@ -202,10 +202,10 @@ impl Replay<'_> {
         if self.result.findings.len() < self.findings_max {
             let before: String = self.recent_writes.iter().map(|line| format!("\n      {line}")).collect();
             let (lower_bound, upper_bound) = (self.bounds.lower_bound[index], self.bounds.upper_bound[index]);
-            let bounds = format!("it happened from revision {lower_bound} to {upper_bound}");
+            let bounds = format!("possible revisions: {lower_bound} to {upper_bound}");
             self.result
                 .findings
-                .push(format!("{}\n    {reason}\n    {bounds}; writes before:{before}", self.events[index]));
+                .push(format!("{}\n    {reason}\n    {bounds}; preceding writes:{before}", self.events[index]));
         }
     }
 
@@ -216,10 +216,11 @@ impl Replay<'_> {
         let (lower_bound, upper_bound) = (self.bounds.lower_bound[index], self.bounds.upper_bound[index]);
         if is_acknowledged_write(event) {
             return match response.revision {
-                None => self.report_impossible(index, "an acknowledged write names no revision"),
-                Some(revision) if revision > upper_bound => {
-                    self.report_impossible(index, "it is ordered after a write that started after it ended")
-                }
+                None => self.report_impossible(index, "an acknowledged write reports no revision"),
+                Some(revision) if revision > upper_bound => self.report_impossible(
+                    index,
+                    "this write is ordered after a write that started only after it finished",
+                ),
                 Some(revision) if revision > lower_bound => {
                     self.writes.entry(revision).or_default().push(index);
                     if let Request::MountBlob { from: None, .. } = event.request {
@@ -244,14 +245,14 @@ impl Replay<'_> {
             Some(revision) if revision < lower_bound => {
                 self.report_impossible(
                     index,
-                    format_args!("it shows an old state: revision {lower_bound} was known before it began"),
+                    format_args!("stale read: revision {lower_bound} was observed before the read started"),
                 );
             }
             Some(revision) if revision > upper_bound => {
-                self.report_impossible(index, "it shows a write that started after it ended")
+                self.report_impossible(index, "this read observed a write that started only after the read finished")
             }
             Some(revision) => self.exact.push((revision, index)),
-            None if event.request.is_read() => self.report_impossible(index, "a read names no revision"),
+            None if event.request.is_read() => self.report_impossible(index, "a read reports no revision"),
             None => self.schedule_range_check(index, Predicate::MatchesResponse, lower_bound, upper_bound),
         }
     }
@@ -266,9 +267,10 @@ impl Replay<'_> {
             }
             // If an upload's owner is unreachable, a linearizable read confirms the blob.
             Request::PushBlob { .. } if revision == lower_bound => self.exact.push((revision, index)),
-            _ => {
-                self.report_impossible(index, format_args!("revision {lower_bound} was known before this write began"))
-            }
+            _ => self.report_impossible(
+                index,
+                format_args!("revision {lower_bound} was observed before this write started"),
+            ),
         }
     }
 
@@ -312,7 +314,10 @@ impl Replay<'_> {
                 event,
                 to,
                 &mismatch,
-                format_args!("no state in between explains it; the last one: {}", mismatch.description),
+                format_args!(
+                    "no state during the request matches the response; last state checked: {}",
+                    mismatch.description
+                ),
             );
         }
     }
@@ -377,7 +382,12 @@ impl Replay<'_> {
             self.result.exact += 1;
         } else {
             let mismatch = Mismatch::new(&expected, event.response().map(|response| &response.detail));
-            self.report(index, revision, &mismatch, format_args!("the state at revision {revision} gives {expected}"));
+            self.report(
+                index,
+                revision,
+                &mismatch,
+                format_args!("at revision {revision} the model returns {expected}"),
+            );
         }
     }
 

@@ -137,7 +137,7 @@ fn detects_stale_read_among_unknown_outcomes() {
         let mut events = HistoryGenerator::new(seed).run(400, 8);
         let is_put = |event: &&Event| matches!(&event.request, Request::PutManifest(_)) && event.response().is_some();
         let old = events.iter().filter(is_put).nth(5).expect("the history has enough completed puts").request.clone();
-        let Request::PutManifest(Put { digest: old, .. }) = old else { unreachable!("a put") };
+        let Request::PutManifest(Put { digest: old, .. }) = old else { unreachable!("only puts were selected") };
         // Make a read return a value that was overwritten long before.
         let corrupted = events.iter_mut().skip(300).find_map(|event| match &mut event.outcome {
             Outcome::Answered(RecordedResponse { detail: ResponseDetail::Digest(digest), .. }) if *digest != old => {
