@@ -91,7 +91,17 @@ fn cargo_build(arguments: &[&str], target: &Path, profile: &Path) {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command.current_dir(repository()).arg("build").args(arguments).arg("--target-dir").arg(target);
-    // Inheriting cargo's package variables would rerun the build scripts every time.
+    remove_package_variables(&mut command);
+    // The directory is named after the profile, except that `dev` uses `debug`.
+    if !profile.ends_with("debug") {
+        command.arg("--profile").arg(profile.file_name().expect("a profile has a name"));
+    }
+    let status = command.status().expect("cargo runs");
+    assert!(status.success(), "failed to build the binaries under test");
+}
+
+/// Keeps a nested cargo from inheriting this package's variables, which would rerun the build scripts every time.
+pub fn remove_package_variables(command: &mut Command) -> &mut Command {
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_CRATE_", "CARGO_BIN_"].iter().any(|prefix| text.starts_with(prefix))
@@ -99,10 +109,5 @@ fn cargo_build(arguments: &[&str], target: &Path, profile: &Path) {
             command.env_remove(&name);
         }
     }
-    // The directory is named after the profile, except that `dev` uses `debug`.
-    if !profile.ends_with("debug") {
-        command.arg("--profile").arg(profile.file_name().expect("a profile has a name"));
-    }
-    let status = command.status().expect("cargo runs");
-    assert!(status.success(), "failed to build the binaries under test");
+    command
 }
