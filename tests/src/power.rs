@@ -6,7 +6,11 @@ use std::process::Command;
 
 /// A Perl script that calls ext4's shutdown ioctl without flushing the journal. Like a power loss, it drops all
 /// unsynced writes.
-const SHUTDOWN_SCRIPT: &str = r#"open(my $d, "<", $ARGV[0]) or die "open: $!"; my $how = pack("L", 2); ioctl($d, 0x8004587d, $how) // die "ioctl: $!";"#;
+const SHUTDOWN_SCRIPT: &str = r#"
+    open(my $d, "<", $ARGV[0]) or die "open: $!";
+    my $how = pack("L", 2);
+    ioctl($d, 0x8004587d, $how) // die "ioctl: $!";
+"#;
 
 /// A mounted file system image, unmounted on drop.
 #[derive(Debug)]

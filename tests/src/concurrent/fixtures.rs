@@ -204,7 +204,9 @@ fn with_annotation(manifest: &Manifest, number: usize) -> Manifest {
 fn artifact(blobs: &[Blob; 2], artifact_type: &str, subject: &Manifest) -> Manifest {
     let body = json!({
         "schemaVersion": 2, "mediaType": MANIFEST, "artifactType": artifact_type,
-        "config": {"mediaType": "application/vnd.oci.empty.v1+json", "digest": blobs[0].digest(), "size": blobs[0].len()},
+        "config": {
+            "mediaType": "application/vnd.oci.empty.v1+json", "digest": blobs[0].digest(), "size": blobs[0].len(),
+        },
         "layers": [{"mediaType": "application/octet-stream", "digest": blobs[1].digest(), "size": blobs[1].len()}],
         "subject": {"mediaType": subject.media_type, "digest": subject.digest, "size": subject.body.len()},
     });
