@@ -83,7 +83,7 @@ pub(crate) enum InvalidResponseKind {
 
 /// The phrases with which `tests::concurrent::Recorder` describes a corrupt blob and a corrupt manifest. It reports
 /// violations only as text. The test `corrupt_bodies_are_classified_as_corrupt_content` fails if its wording changes.
-const CORRUPT_CONTENT_MARKERS: [&str; 2] = ["the hash of the bytes", "other bytes"];
+const CORRUPT_CONTENT_MARKERS: [&str; 2] = ["the hash of the body", "the manifest body differs"];
 
 impl InvalidResponseKind {
     fn classify(violation: &str) -> InvalidResponseKind {

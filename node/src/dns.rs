@@ -20,6 +20,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use admin::phase::{PhaseCell, Services};
+use admin::readiness::{HealthSnapshot, Traffic};
 use consensus::{Origin, WatchTopic};
 use dns::{
     AddressRange, CookieSigner, DnsResponse, HealthTracker, PrefixMap, ProbeStatus, ReflectionProtection, Region,
@@ -42,8 +44,6 @@ pub(crate) use self::eligibility::Exclusion;
 pub(crate) use self::listener::Sockets;
 use self::round_trips::{Report, Reports};
 use crate::certificate::Certificate;
-use crate::phase::{PhaseCell, Services};
-use crate::status::{HealthSnapshot, Traffic};
 use crate::swappable::Swappable;
 use crate::telemetry::{DNS_ANSWERS, Metrics};
 

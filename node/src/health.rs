@@ -19,7 +19,7 @@ struct HealthState {
     metrics: Metrics,
 }
 
-const PATHS: [&str; 3] = ["/healthz", "/readyz", METRICS];
+pub(crate) const PATHS: [&str; 3] = ["/healthz", "/readyz", METRICS];
 const METRICS: &str = "/metrics";
 
 pub fn router(phase: PhaseCell, metrics: Metrics) -> Router {
@@ -45,7 +45,7 @@ pub fn merge_with_registry(registry: Swappable<Routes>, health: Router, phase: P
     let health = Routes::from(health);
     Routes::new(move |request| {
         let path = request.uri().path();
-        // Security control: 111
+        // Security control: metrics-not-public
         let is_health_path = PATHS.contains(&path) && (path != METRICS || !is_login_required(&phase));
         let routes = if is_health_path { health.clone() } else { registry.get() };
         let (handling, phase) = (routes.handle(request), phase.clone());

@@ -19,12 +19,10 @@
 //! fd_limit                         file descriptor budget
 //! certificate, seal                the registry's TLS certificate; the key for encryption at rest
 //! http                             the OCI distribution API, one module per resource
-//! oidc                             ID token verification for clients and operators
 //! lost_secrets                     warnings after a restore without keys
 //! file_modes                       permissions of stored files
-//! rate_limit                       per-key limits on logins and permission changes
 //! arguments, config, swappable     command line; configuration; values replaced at runtime
-//! log_dump, memory, injected_bug   Raft log dump; allocator tuning; bug injection for tests
+//! log_dump, injected_bug           Raft log dump; bug injection for tests
 //! ```
 
 pub mod arguments;
@@ -43,11 +41,8 @@ pub mod http;
 mod injected_bug;
 mod log_dump;
 mod lost_secrets;
-mod memory;
 mod node_admin;
-pub mod oidc;
 mod output;
-mod rate_limit;
 mod recover;
 pub mod run;
 mod seal;

@@ -23,10 +23,10 @@ use self::settings::{blobs_config, dns_settings, listener_settings, registry_con
 use crate::certificate::Certificate;
 use crate::config::{Config, ConfigChanges, ConfigErrors, ConfigSource, Profile};
 use crate::dns::DnsServer;
-use crate::oidc::OidcVerifier;
 use crate::swappable::Swappable;
 use crate::telemetry::{Logs, Metrics};
 use crate::{blob_disk, cluster_cert, handover, http};
+use auth::oidc::OidcVerifier;
 
 /// How often `replication.bandwidth_hours` is re-evaluated.
 const BANDWIDTH_SCHEDULE_INTERVAL: Duration = Duration::from_secs(10);
@@ -93,7 +93,7 @@ impl Server {
         let metrics = Metrics::new(phase.clone(), limits.clone(), certificate.clone());
         let dns_server = DnsServer::new(dns_settings(&config), phase.clone(), certificate.clone(), &metrics);
         Arc::new(Server {
-            oidc: Arc::new(OidcVerifier::new(config.http.issuer_authorities.clone(), requests.clone())),
+            oidc: Arc::new(OidcVerifier::new(config.http.issuer_ca_file.clone(), requests.clone())),
             config: RwLock::new(Arc::new(config)),
             source,
             tasks,
@@ -134,7 +134,7 @@ impl Server {
             certificate.reload_for_config(&self.source.file).await?;
         }
         let mut config = Config::clone(&self.config());
-        let changes = config.adopt(&newer);
+        let changes = config.apply_reloadable(&newer);
         *self.config.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(config);
         self.apply_limits();
         Ok(changes)
@@ -394,19 +394,19 @@ impl Server {
         let blobs = opened.map_err(|error| bootstrap::Error::Storage { detail: error.to_string() })?;
         let replication = replication::Handle::start(
             replication_config(&self.config()),
-            metadata.clone(),
+            replication::Metadata::from(&metadata),
             blobs.clone(),
             self.tasks.clone(),
         );
         let registry = registry::Handle::start(
             registry_config(&self.config()),
-            metadata.clone(),
+            registry::Metadata::from(&metadata),
             blobs.clone(),
             replication.clone(),
             self.tasks.clone(),
             self.requests.clone(),
         );
-        let events = events::Handle::start(metadata.clone(), &self.tasks);
+        let events = events::Handle::start(events::Metadata::from(&metadata), &self.tasks);
         let oidc = &self.oidc;
         let mut routes = tonic::service::Routes::builder();
         metadata.add_services(&mut routes);

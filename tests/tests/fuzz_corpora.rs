@@ -34,7 +34,7 @@ fn binaries_dictionaries_and_corpora_match_targets() {
         assert_eq!(
             file_stems(subdirectory),
             targets,
-            "tests/fuzz/{subdirectory} does not match the targets in tests/src/fuzz/mod.rs"
+            "tests/fuzz/{subdirectory} does not match the targets in tests/src/fuzz.rs"
         );
     }
     let manifest = fs::read_to_string(fuzz_directory().join("Cargo.toml")).expect("the crate has a manifest");
@@ -44,7 +44,7 @@ fn binaries_dictionaries_and_corpora_match_targets() {
         binaries.map(|binary| binary["name"].as_str().expect("named").to_owned()).collect();
     assert_eq!(
         binaries, targets,
-        "the binaries in tests/fuzz/Cargo.toml do not match the targets in tests/src/fuzz/mod.rs"
+        "the binaries in tests/fuzz/Cargo.toml do not match the targets in tests/src/fuzz.rs"
     );
 }
 

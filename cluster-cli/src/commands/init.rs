@@ -49,7 +49,7 @@ pub(crate) struct Init {
 pub(crate) async fn init(options: Init) -> Result<(), Failure> {
     let Init { node, region, location, durability, operator, open, output } = options;
     let node = local_node(node).await;
-    // Security control: 109
+    // Security control: login-required-by-default
     let new_node = init_node(&node, region.as_str(), location, durability, &operator, !open).await?;
     warn_if_keys_unencrypted(&new_node);
     if output.json {

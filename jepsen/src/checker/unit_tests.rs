@@ -244,7 +244,7 @@ fn run_with_text(text: &str, faults: &[FaultKind], is_broken: bool) -> (Journal,
 #[test]
 fn rewording_all_texts_does_not_change_verdicts() {
     use Invariant::{Authorization, ClockIndependence, ContentIntegrity, DnsFailover, Liveness, MembershipChanges};
-    let misleading = "region replaced, destroyed, leaves; wrong clock; all was healed; other bytes";
+    let misleading = "region replaced, destroyed, leaves; wrong clock; all was healed; the manifest body differs";
     for text in ["", "reworded", "12", "clients are sent elsewhere", misleading] {
         let held = |faults: &[FaultKind]| {
             let (journal, observations) = run_with_text(text, faults, false);

@@ -65,7 +65,7 @@ fn check_limits(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
 pub(super) fn newer_rules(config: &Config, reader: &Reader, with_disk: bool) -> Vec<Diagnostic> {
     let (http, mut errors) = (&config.http, Vec::new());
     let has_tls = http.certificate.is_some() || http.key.is_some() || http.cluster_certificate;
-    // Security control: 71
+    // Security control: plain-http-opt-in
     if !has_tls && !http.plain && !http.listen.ip().is_loopback() {
         let problem = format!("{} is reachable from other machines, but TLS is not configured", http.listen);
         let remedy =

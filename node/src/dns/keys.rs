@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use admin::phase::Services;
 use consensus::{Origin, WatchTopic};
 use dns::DnssecKey;
 use runtime::Tasks;
 use state::command::{Command, DnsChange, DnsKey};
 use state::view::Error;
-
-use crate::phase::Services;
 
 const SEALING_CONTEXT: &str = "dnssec";
 const RETRY_DELAY: Duration = Duration::from_secs(5);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use admin::phase::Services;
 use consensus::ChannelClass;
 use dns::ProbeStatus;
 use domain::{NodeId, RegionId};
@@ -16,7 +17,6 @@ use tokio::time::timeout;
 use super::eligibility::Cause;
 use super::probe;
 use super::round_trips::{Report, Reports};
-use crate::phase::Services;
 
 const HEALTH_RPC_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Allows for four round trips to the other side of the world.

@@ -78,7 +78,7 @@ fn authorize(server: &Server, connection: &ConnectionInfo, path: &str) -> Result
         }
         (Transport::Plain { is_local }, None) => return authorize_plaintext(server, required, is_local, local),
     };
-    // Security control: 79
+    // Security control: grpc-authorization
     if is_allowed(&identity, required) { Ok(identity) } else { Err(denial(&identity, required)) }
 }
 

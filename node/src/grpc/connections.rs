@@ -30,7 +30,7 @@ use tonic::transport::server::Connected;
 
 use crate::http::listener;
 
-// Security control: 125
+// Security control: peer-handshake-timeout
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKES_MAX: usize = 512;
 const UNAUTHENTICATED_CONNECTIONS_MAX: usize = 256;
@@ -121,7 +121,7 @@ impl Connections {
                 && is_revoked(&info.caller)
         };
         let revoked = all.into_iter().filter(|entry| !entry.cancel.is_cancelled() && should_close(&entry.info));
-        // Security control: 123
+        // Security control: revoked-connections-closed
         revoked.map(|entry| entry.cancel.cancel()).count()
     }
 

@@ -65,7 +65,7 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
         }
         "Leave" | "Backup" | "Invite" | "Uninvite" | "Appoint" | "RemoveOperator" | "RequireLogin" | "KeepAudit"
         | "RenewSecrets" => RequiredAccess::Operator(Role::Own),
-        // Security control: 66
+        // Security control: unknown-method-denied
         _ => return None,
     })
 }
@@ -73,12 +73,12 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
 /// Whether an authenticated caller meets the requirement.
 pub(super) fn is_allowed(identity: &CallerIdentity, required: RequiredAccess) -> bool {
     match (required, identity) {
-        // Security control: 64
-        // Security control: 95
+        // Security control: node-only-methods
+        // Security control: node-is-not-operator
         (RequiredAccess::Public, _) | (RequiredAccess::Node | RequiredAccess::NodeOr(_), CallerIdentity::Node(_)) => {
             true
         }
-        // Security control: 65
+        // Security control: operator-role
         (
             RequiredAccess::NodeOr(minimum) | RequiredAccess::Operator(minimum),
             CallerIdentity::Operator { role, .. },

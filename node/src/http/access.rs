@@ -45,7 +45,7 @@ pub(super) fn required_access(method: &Method, resource: &Resource) -> RequiredA
         Resource::Base | Resource::BaseWithoutSlash => RequiredAccess::Login,
         Resource::Catalog => RequiredAccess::Listing,
         Resource::Uploads | Resource::Upload(_) => RequiredAccess::Repository(PUSH),
-        // Security control: 67
+        // Security control: delete-route-permission
         Resource::Manifest(_) | Resource::Blob(_) if *method == Method::DELETE => RequiredAccess::Repository(DELETE),
         Resource::Manifest(_) if *method == Method::PUT => RequiredAccess::Repository(PUSH),
         Resource::Manifest(_) | Resource::Blob(_) | Resource::Tags | Resource::Referrers(_) => {
@@ -88,7 +88,7 @@ pub(super) fn origin(parts: &Parts) -> String {
     let source = parts.extensions.get::<request_source::RequestSource>();
     // Plain HTTP would expose the password, and the address that was dialled may not speak TLS.
     if let Some(url) = source.and_then(|source| source.secure_url.as_deref()) {
-        // Security control: 133
+        // Security control: realm-https
         return url.to_owned();
     }
     let reported = source.filter(|source| source.is_proxied).and_then(|_| forwarded::host(&parts.headers, host));
@@ -97,7 +97,7 @@ pub(super) fn origin(parts: &Parts) -> String {
     let is_host =
         !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:[]_".contains(&byte));
     let scheme = if source.is_some_and(|source| source.is_encrypted) { "https" } else { "http" };
-    // Security control: 96
+    // Security control: realm-host-validation
     format!("{scheme}://{}", if is_host { host } else { "localhost" })
 }
 

@@ -19,7 +19,7 @@ use super::{RequestContext, header_names, headers};
 /// Serving a smaller blob directly is faster than a redirect.
 const REDIRECTED_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// Smaller responses fit in the socket buffer before the first recheck would run.
-// Security control: 122
+// Security control: download-recheck
 const RECHECKED_BYTES_MIN: u64 = 256 * 1024;
 
 /// `/v2/NAME/blobs/DIGEST`.

@@ -14,7 +14,7 @@ pub(super) async fn list(request: &RequestContext) -> Result<Response<Body>, Api
     let readable_prefixes = || request.authorizer().readable_prefixes(&request.client);
     let page = request.registry().catalog(readable_prefixes()?, paging::page(&request.query)?, read_options).await?;
     // The read may have waited for a newer state in which the client has fewer permissions.
-    // Security control: 120
+    // Security control: catalog-recheck
     if let Some(prefixes) = readable_prefixes()?
         && !page.rows.iter().all(|name| prefixes.iter().any(|prefix| covers(prefix, name)))
     {

@@ -19,7 +19,7 @@ fn check_host(parts: &Parts) -> Result<(), ApiError> {
     if parts.version == Version::HTTP_2 {
         let authority = parts.uri.authority().map(|authority| authority.as_str().as_bytes());
         let other = parts.headers.get_all(header::HOST).iter().any(|host| Some(host.as_bytes()) != authority);
-        // Security control: 98
+        // Security control: host-matches-authority
         return if other { Err(bad("the Host header does not match :authority")) } else { Ok(()) };
     }
     let mut hosts = parts.headers.get_all(header::HOST).iter();
@@ -28,7 +28,7 @@ fn check_host(parts: &Parts) -> Result<(), ApiError> {
         (None, None) => Ok(()),
         (Some(host), None) if is_host(host) => Ok(()),
         (Some(_), None) => Err(bad("the Host header is invalid")),
-        // Security control: 97
+        // Security control: single-host-header
         (_, Some(_)) => Err(bad("the request has more than one Host header")),
     }
 }
@@ -45,7 +45,7 @@ fn check_transfer_encoding(headers: &HeaderMap) -> Result<(), ApiError> {
     let is_plain = match (codings.next(), codings.next()) {
         (None, _) => true,
         (Some(one), None) => one.as_bytes().trim_ascii().eq_ignore_ascii_case(b"chunked"),
-        // Security control: 99
+        // Security control: single-transfer-encoding
         (Some(_), Some(_)) => false,
     };
     if is_plain {

@@ -32,7 +32,7 @@ pub(crate) fn redacted_path(uri: &Uri) -> String {
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let path = match path::parse(uri.path()) {
         Some(Path { name: Some(name), resource: Resource::Upload(id) }) => {
-            // Security control: 121
+            // Security control: upload-id-redacted
             let uuid = id.split('.').next().unwrap_or_default();
             format!("/v2/{name}{UPLOADS}{uuid}")
         }

@@ -62,7 +62,7 @@ fn new_node(server: &Server, region: &str, location: Option<ApiCoordinates>) -> 
         .map_err(|error| Error::invalid(error, "choose another name, such as paris or us-east-1"))?;
     let location = match location {
         Some(ApiCoordinates { latitude_micros, longitude_micros }) => Coordinates { latitude_micros, longitude_micros },
-        None => server.config().region.place.map(|position| position.0).unwrap_or_default(),
+        None => server.config().region.location.map(|position| position.0).unwrap_or_default(),
     };
     Ok(NewNode {
         region,

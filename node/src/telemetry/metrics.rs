@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
+use admin::phase::PhaseCell;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
@@ -15,7 +16,6 @@ use super::names::Kind;
 use super::samples::{Number, Value, samples};
 use crate::certificate::Certificate;
 use crate::http::Limits;
-use crate::phase::PhaseCell;
 
 /// The metrics of a node. Cheap to clone.
 #[derive(Clone)]

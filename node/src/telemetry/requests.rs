@@ -166,7 +166,7 @@ mod tests {
 
     use super::*;
     use crate::http::{Limits, Settings};
-    use crate::phase::PhaseCell;
+    use admin::phase::PhaseCell;
 
     #[test]
     fn paths_map_to_route_labels() {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use admin::phase::{Phase, Services};
+use admin::readiness::{HealthSnapshot, Traffic};
 use consensus::DivergenceStatus;
 use domain::{NodeId, RegionId};
 use events::WebhookStatus;
@@ -11,8 +13,6 @@ use super::names::{self, Metric};
 use crate::certificate::Certificate;
 use crate::fd_limit;
 use crate::http::Limits;
-use crate::phase::{Phase, Services};
-use crate::status::{HealthSnapshot, Traffic};
 
 pub(super) enum Value {
     Single(Number),

@@ -260,10 +260,11 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
     };
     let store = blobs::Config::new(store, metadata.identity().cluster, folder.join("index"));
     let blobs = blobs::Handle::open(store, tasks.clone()).await.unwrap();
-    let replication = replication::Handle::start(replication, metadata.clone(), blobs.clone(), tasks.clone());
+    let replication =
+        replication::Handle::start(replication, replication::Metadata::from(&metadata), blobs.clone(), tasks.clone());
     let registry = registry::Handle::start(
         registry,
-        metadata.clone(),
+        registry::Metadata::from(&metadata),
         blobs.clone(),
         replication.clone(),
         tasks.clone(),
@@ -294,7 +295,7 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
     let limits = node::http::Limits::new(settings);
     let routes = node::http::routes(
         registry,
-        events::Feed::new(metadata.clone()),
+        events::Feed::new(metadata.reads.clone()),
         oidc_verifier(&tasks),
         limits.clone(),
         tasks.clone(),

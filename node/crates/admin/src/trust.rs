@@ -176,7 +176,7 @@ async fn enrol_with_oidc(
     let view = services.metadata.local_view()?;
     let binding = view.oidc_binding(&name)?;
     drop(view);
-    let hint = "create a role binding with `cluster-cli operator appoint`; if it was just created, retry";
+    let hint = "create a role binding with `cluster-cli operator bind`; if it was just created, retry";
     let unknown =
         || Error::new(ErrorKind::PermissionDenied, "the token does not match an OIDC role binding for that name", hint);
     let binding = binding.filter(|row| verify_token_proof(proof, key) == Some(row.secret_hash)).ok_or_else(unknown)?;

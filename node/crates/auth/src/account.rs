@@ -97,7 +97,7 @@ impl Authorizer {
             },
         };
         let name = client.name().ok_or(Error::PasswordRequired)?;
-        // Security control: 77
+        // Security control: account-api-users-only
         if self.registry.access()?.principal(name).is_some_and(Principal::is_user) {
             caller.record_for_access_log(&client);
             return Ok(User(client));

@@ -40,7 +40,7 @@ impl Authenticator {
         let signer = self.registry.token_signer()?;
         let Some(token) = BearerToken::verify(&signer, text, is_upload) else { return Ok(None) };
         let Some((name, generation)) = token.holder() else { return Ok(Some(Client::Anonymous(Some(token)))) };
-        // Security control: 119
+        // Security control: bearer-token-revocation
         let is_live = access.is_current(name, generation);
         let name = name.to_owned();
         Ok(is_live.then_some(Client::Authenticated { name, generation, token: Some(token) }))
@@ -99,7 +99,7 @@ impl Authenticator {
         if [LoginOutcome::Wrong, LoginOutcome::RateLimited].contains(&outcome) {
             self.registry.record_failed_login(principal.map(|account| account.name.as_str()), from.as_str());
         }
-        // Security control: 110
+        // Security control: unknown-account-rate-limit
         if outcome == LoginOutcome::RateLimited {
             let message = "too many wrong passwords from this address; try again in a minute";
             return Err(Error::TooManyLogins(message));
@@ -113,7 +113,7 @@ impl Authenticator {
         let verified = refresh::verify(&self.registry.token_signer()?, token, clock::wall_ms() / 1000);
         let (name, generation) =
             verified.map_err(|error| Error::InvalidCredentials { scope: String::new(), message: error.to_string() })?;
-        // Security control: 130
+        // Security control: refresh-token-revocation
         Ok(access.is_current(&name, generation).then_some(Client::Authenticated { name, generation, token: None }))
     }
 

@@ -112,7 +112,7 @@ impl Authorizer {
         let access = self.registry.access()?;
         if access.is_login_required
             && let Some(stale_max) = self.stale_max
-            // Security control: 128
+            // Security control: stale-permissions-limit
             && !self.registry.had_quorum_within(stale_max).await
         {
             return Err(Error::Unavailable(
@@ -177,8 +177,8 @@ impl Authorizer {
             (RequiredAccess::Repository(actions), Some(name)) => (actions, name),
         };
         let is_granted = client.is_allowed(access, name, actions);
+        // Security control: bearer-token-scope
         let token_covers =
-            // Security control: 73
             |name: &RepositoryName, actions: Actions| client.token().is_none_or(|token| token.covers(name, actions));
         // Ask for a wider scope only if the client may read the source. Other clients upload as if the blob did not
         // exist.
@@ -218,7 +218,7 @@ impl Authorizer {
         if client.is_unrestricted() {
             return Some(text);
         }
-        // Security control: 112
+        // Security control: upload-ownership
         let verified = text.rsplit_once('.').filter(|(id, _)| self.sign_upload_id(client, id) == text);
         verified.map(|(id, _)| id)
     }
@@ -257,7 +257,7 @@ impl Authorizer {
             return Ok(None);
         }
         let prefixes = self.registry.access()?.readable_prefixes(client.name());
-        // Security control: 78
+        // Security control: catalog-filter
         Ok((!prefixes.contains("")).then_some(prefixes))
     }
 }

@@ -43,7 +43,7 @@ impl BearerToken {
 
     /// The actions in scope for a repository.
     pub(crate) fn actions(&self, repository: &str) -> Actions {
-        // Security control: 70
+        // Security control: bearer-token-repository
         let scope = self.access.get(repository).map(String::as_str).unwrap_or_default();
         parse_actions(scope)
     }
@@ -73,9 +73,9 @@ impl BearerToken {
     /// Checks the signature and expiry. Requests that continue an upload get a longer grace period.
     pub(crate) fn verify(signer: &Signer, text: &str, is_upload: bool) -> Option<BearerToken> {
         let token: BearerToken = serde_json::from_slice(&signer.verify(text)?).ok()?;
-        // Security control: 69
+        // Security control: upload-only-grace-period
         let grace = if is_upload { UPLOAD_GRACE } else { CLOCK_SKEW_MAX };
-        // Security control: 68
+        // Security control: bearer-token-expiry
         (now() < token.expires.saturating_add(grace.as_secs())).then_some(token)
     }
 }

@@ -39,7 +39,7 @@ impl Client {
 
     pub(crate) fn is_allowed(&self, access: &AccessControl, name: &RepositoryName, actions: Actions) -> bool {
         let is_trusted = is_active(Bug::TrustToken) && self.token().is_some_and(|token| token.covers(name, actions));
-        // Security control: 72
+        // Security control: request-grant-check
         access.permissions(self.name(), name).actions.includes(actions) || is_trusted
     }
 
@@ -63,7 +63,7 @@ impl Client {
             // If login has been enabled since, treat the client as anonymous.
             Client::Unrestricted { .. } => name.is_some(),
             Client::Anonymous(_) => true,
-            // Security control: 117
+            // Security control: transfer-credential-recheck
             Client::Authenticated { name, generation, .. } => access.is_current(name, *generation),
         };
         !access.is_login_required || (is_live && name.is_none_or(|name| self.is_allowed(access, name, actions)))

@@ -98,7 +98,7 @@ impl OidcVerifier {
     /// `ca_file` is a PEM bundle that is trusted in addition to the system trust store.
     pub fn new(ca_file: Option<PathBuf>, tasks: Tasks) -> OidcVerifier {
         OidcVerifier {
-            // Security control: 93
+            // Security control: issuer-metadata-address
             fetcher: Arc::new(KeyFetcher { ca_file, is_forbidden: events::is_always_blocked, https: OnceCell::new() }),
             issuers: Mutex::default(),
             login_limiter: RateLimiter::for_changes(),
@@ -172,7 +172,7 @@ impl OidcVerifier {
             return Ok(keys);
         }
         let pause = if entry.cached().is_some() { REFETCH_INTERVAL } else { INITIAL_RETRY_INTERVAL };
-        // Security control: 76
+        // Security control: jwks-refetch-interval
         if last_fetch.at.is_none_or(|at| at.elapsed() >= pause) {
             last_fetch.at = Some(clock::now());
             let (fetcher, issuer, task_entry) = (self.fetcher.clone(), issuer.to_owned(), entry.clone());
@@ -229,7 +229,7 @@ impl KeyFetcher {
         });
         // Private addresses are allowed, because many issuers are internal. TLS ensures that only the named host
         // receives a request.
-        // Security control: 94
+        // Security control: issuer-address-filter
         Ok(HttpsClient::new(client.await.map_err(|error| error.to_string())??)
             .with_forbidden_addresses(self.is_forbidden))
     }

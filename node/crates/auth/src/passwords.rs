@@ -21,7 +21,7 @@ use crate::error::Error;
 use crate::rate_limit::RateLimiter;
 
 /// Bounds the memory that a flood of logins can use.
-// Security control: 108
+// Security control: password-hash-concurrency
 const CONCURRENT_HASHES_MAX: usize = 4;
 /// Unused per-address locks are pruned once there are this many.
 const LOCK_PRUNE_THRESHOLD: usize = 256;
@@ -29,7 +29,7 @@ const LOCK_PRUNE_THRESHOLD: usize = 256;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 const CACHE_TTL: Duration = Duration::from_mins(5);
 /// Wrong passwords allowed per minute for one account from one address.
-// Security control: 74
+// Security control: account-failure-limit
 const ACCOUNT_FAILURES_MAX: u32 = 10;
 /// Wrong passwords allowed per minute from one address across all accounts.
 const ADDRESS_FAILURES_MAX: u32 = 100;
@@ -69,7 +69,7 @@ impl Default for PasswordVerifier {
             signer: Signer::new(&runtime::random::bytes::<32>(), "passwords"),
             cache: Mutex::default(),
             account_limiter: RateLimiter::new(ACCOUNT_FAILURES_MAX),
-            // Security control: 102
+            // Security control: address-failure-limit
             address_limiter: RateLimiter::new(ADDRESS_FAILURES_MAX),
             address_locks: Mutex::default(),
         }
@@ -92,12 +92,12 @@ impl PasswordVerifier {
             return Ok(LoginOutcome::Correct);
         }
         let generation = principal.map_or(0, |principal| principal.generation.0).to_string();
-        // Security control: 107
+        // Security control: password-cache-generation
         let cache_key = self.signer.tag(&[name, &generation, secret]);
         // All invalid names share one limit.
-        // Security control: 105
+        // Security control: case-insensitive-failure-limit
         let account = if is_operator_name(name) { name.to_lowercase() } else { String::new() };
-        // Security control: 103
+        // Security control: lockout-per-address
         let limiter_key = (account, client.clone());
         let deadline = clock::now() + QUEUE_TIMEOUT;
         let busy = |_| Error::TooManyLogins("too many concurrent logins in this region");
@@ -105,7 +105,7 @@ impl PasswordVerifier {
         let is_limited = self.account_limiter.is_exhausted(&limiter_key) || self.address_limiter.is_exhausted(client);
         match self.cached(&cache_key) {
             Some(false) => return Ok(LoginOutcome::RepeatedWrong),
-            // Security control: 101
+            // Security control: password-cache-rate-limit
             _ if is_limited => return Ok(LoginOutcome::RateLimited),
             Some(true) => return Ok(LoginOutcome::Correct),
             None => {}
@@ -136,7 +136,7 @@ impl PasswordVerifier {
 
     /// Hashes the secret and caches the result. Blocks.
     fn compare(&self, cache_key: String, stored: Option<&str>, secret: &str) -> bool {
-        // Security control: 106
+        // Security control: unknown-account-timing
         let is_correct =
             (self.compare)(StoredCredential(stored.unwrap_or_else(|| dummy_hash())), secret) && stored.is_some();
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
@@ -154,7 +154,7 @@ impl PasswordVerifier {
             // Drop the locks that no request holds or waits for.
             address_locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         }
-        // Security control: 104
+        // Security control: serial-logins-per-address
         address_locks.entry(client.clone()).or_default().clone()
     }
 

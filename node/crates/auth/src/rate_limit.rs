@@ -54,7 +54,7 @@ impl<K: Hash + Eq> RateLimiter<K> {
             counts.last_sweep = clock::now();
         }
         if counts.by_key.len() >= KEYS_MAX && !counts.by_key.contains_key(&key) {
-            // Security control: 100
+            // Security control: rate-limiter-no-eviction
             return false;
         }
         let (count, since) = counts.by_key.entry(key).or_insert_with(|| (0, clock::now()));

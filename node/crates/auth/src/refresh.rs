@@ -39,7 +39,7 @@ pub(crate) fn issue(signer: &Signer, name: &str, generation: Revision, now_s: u6
 pub(crate) fn verify(signer: &Signer, token: &str, now_s: u64) -> Result<(String, Revision), RefreshError> {
     let payload = token.strip_prefix(PREFIX).and_then(|signed| signer.derive(PURPOSE).verify(signed));
     let claims: Claims = payload.and_then(|json| serde_json::from_slice(&json).ok()).ok_or(RefreshError::Invalid)?;
-    // Security control: 131
+    // Security control: refresh-token-expiry
     match now_s.checked_sub(claims.expires) {
         Some(ago_s) => Err(RefreshError::Expired(ago_s)),
         None => Ok((claims.name, Revision(claims.generation))),

@@ -49,7 +49,7 @@ fn revocable<E>(
         let piece = ready!(body.poll_next_unpin(context));
         let now = clock::now();
         has_ended = piece.is_none();
-        // Security control: 116
+        // Security control: upload-final-recheck
         if has_ended || now >= due {
             due = now + interval;
             if !is_allowed() {

@@ -70,7 +70,7 @@ impl Authorizer {
         access: &AccessControl,
         caller: &Caller<'_>,
     ) -> Result<Option<Client>, Error> {
-        // Security control: 113
+        // Security control: no-token-exchange
         let client = self.authenticator.authenticate_basic(access, caller).await?;
         Ok(client)
     }

@@ -97,7 +97,7 @@ impl Proposer {
         let (started, stopping) = (clock::now(), self.member.tasks().token());
         let mut may_be_applied = false;
         loop {
-            // Security control: 115
+            // Security control: revoked-credential-write
             if !may_be_applied
                 && generation.is_some_and(|generation| self.is_credential_revoked(&proposal.actor, generation))
             {

@@ -35,11 +35,11 @@ impl Federation {
     pub fn decode(stored: &str) -> Option<Federation> {
         let text = stored.strip_prefix(OIDC_PREFIX).filter(|text| text.len() <= ENCODED_BYTES_MAX)?;
         let federation: Federation = serde_json::from_str(text).ok()?;
-        // Security control: 19
+        // Security control: federation-https-issuer
         let host = federation.issuer.strip_prefix("https://")?;
         let is_valid_url = !host.is_empty() && !host.contains(['@', '?', '#', ' ']) && !host.starts_with('/');
         let has_claims = (1..=CLAIMS_MAX).contains(&federation.claims.len());
-        // Security control: 18
+        // Security control: federation-requires-claims
         (is_valid_url
             && has_claims
             && federation.claims.iter().all(|(name, value)| !name.is_empty() && !value.is_empty()))
@@ -48,7 +48,7 @@ impl Federation {
 
     /// True if the token has every required claim.
     pub fn matches_claims(&self, claims: &Claims) -> bool {
-        // Security control: 75
+        // Security control: federation-all-claims
         !self.claims.is_empty() && self.claims.iter().all(|(name, value)| claims.has_value(name, value))
     }
 }

@@ -77,23 +77,23 @@ pub fn unverified_issuer(token: &str) -> Option<String> {
 /// Verifies the signature, issuer, audience and validity period, and returns the claims (RFC 7515 §5.2, RFC 7519 §7.2).
 pub fn verify(token: &str, keys: &KeySet, expected: &Validation<'_>) -> Result<Claims, IdTokenError> {
     let Claims(claims) = verify_ignoring_time(token, keys, expected)?;
-    // Security control: 10
+    // Security control: id-token-expiry-required
     let expires_s = timestamp_claim(&claims, "exp")?.ok_or(IdTokenError::InvalidClaim { name: "exp" })?;
     let ago_s = expected.now_s.saturating_sub(expires_s);
-    // Security control: 11
+    // Security control: id-token-expiry
     if ago_s >= LEEWAY_S {
         return Err(IdTokenError::Expired { ago_s });
     }
     for name in ["nbf", "iat"] {
         let ahead_s = timestamp_claim(&claims, name)?.unwrap_or(0).saturating_sub(expected.now_s);
-        // Security control: 12
+        // Security control: id-token-not-before
         if ahead_s > LEEWAY_S {
             return Err(IdTokenError::NotYetValid { name, ahead_s });
         }
     }
     // An ID token must have a subject (OpenID Connect Core 1.0 §2).
     let subject = claims.get("sub").and_then(Value::as_str).filter(|subject| !subject.is_empty());
-    // Security control: 14
+    // Security control: id-token-subject
     subject.ok_or(IdTokenError::InvalidClaim { name: "sub" })?;
     Ok(Claims(claims))
 }
@@ -101,19 +101,19 @@ pub fn verify(token: &str, keys: &KeySet, expected: &Validation<'_>) -> Result<C
 /// Verifies only the signature, issuer and audience. That is enough to explain a refusal, but not to accept a token.
 pub fn verify_ignoring_time(token: &str, keys: &KeySet, expected: &Validation<'_>) -> Result<Claims, IdTokenError> {
     let token = UnverifiedToken::parse(token).ok_or(IdTokenError::Malformed)?;
-    // Security control: 4
+    // Security control: id-token-critical-header
     if token.header.contains_key("crit") {
         return Err(IdTokenError::UnsupportedExtension);
     }
     keys.verify_signature(&token)?;
     let claims = token.payload;
-    // Security control: 6
+    // Security control: id-token-issuer
     if claims.get("iss").and_then(Value::as_str) != Some(expected.issuer) {
         return Err(IdTokenError::WrongIssuer { expected: expected.issuer.to_owned() });
     }
     let has_audience = claims.get("aud").is_some_and(|audience| is_or_contains(audience, expected.audience));
-    // Security control: 7
-    // Security control: 9
+    // Security control: id-token-audience
+    // Security control: id-token-empty-audience
     if expected.audience.is_empty() || !has_audience {
         return Err(IdTokenError::WrongAudience { expected: expected.audience.to_owned() });
     }
@@ -127,14 +127,14 @@ fn timestamp_claim(claims: &Map<String, Value>, name: &'static str) -> Result<Op
         let seconds = std::time::Duration::try_from_secs_f64(value.as_f64()?).ok()?;
         Some(seconds.as_secs())
     });
-    // Security control: 13
+    // Security control: id-token-timestamp-range
     timestamp_s.filter(|seconds| *seconds <= TIMESTAMP_S_MAX).map(Some).ok_or(IdTokenError::InvalidClaim { name })
 }
 
 /// True if `claim` equals `text` or is an array that contains it.
 fn is_or_contains(claim: &Value, text: &str) -> bool {
     match claim {
-        // Security control: 8
+        // Security control: claim-exact-match
         Value::String(value) => value == text,
         Value::Array(items) => items.iter().any(|item| item.as_str() == Some(text)),
         _ => false,

@@ -64,7 +64,7 @@ impl StoredCredential<'_> {
     pub fn matches_secret(&self, secret: &str) -> bool {
         if !self.is_slow_to_verify() {
             // Both sides are hashes, so the timing of the comparison reveals nothing about the secret.
-            // Security control: 23
+            // Security control: robot-secret-match
             return hash_robot_secret(secret) == self.0;
         }
         PasswordHash::new(self.0).is_ok_and(|hash| argon2().verify_password(secret.as_bytes(), &hash).is_ok())

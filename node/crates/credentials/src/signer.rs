@@ -25,7 +25,7 @@ impl fmt::Debug for Signer {
 impl Signer {
     /// Derives a key from `secret` and `purpose`. Signers with different purposes reject each other's tokens.
     pub fn new(secret: &[u8], purpose: &str) -> Signer {
-        // Security control: 20
+        // Security control: signer-purpose
         let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), purpose.as_bytes());
         Signer(hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref()))
     }
@@ -49,7 +49,7 @@ impl Signer {
         }
         let (payload, mac) = token.split_once('.')?;
         let (payload, mac) = (URL_SAFE_NO_PAD.decode(payload).ok()?, URL_SAFE_NO_PAD.decode(mac).ok()?);
-        // Security control: 21
+        // Security control: cluster-token-signature
         hmac::verify(&self.0, &payload, &mac).ok()?;
         Some(payload)
     }
@@ -58,7 +58,7 @@ impl Signer {
     pub fn tag(&self, parts: &[&str]) -> String {
         let mut context = hmac::Context::with_key(&self.0);
         for part in parts {
-            // Security control: 22
+            // Security control: mac-length-prefix
             context.update(&(part.len() as u64).to_be_bytes());
             context.update(part.as_bytes());
         }

@@ -163,7 +163,7 @@ fn check_address(destination: SocketAddr, egress: &Egress, nodes: &[SocketAddr])
     } else if is_in_any(ALWAYS_BLOCKED, bits) {
         return Err(EgressError::BlockedAddress(address));
     } else {
-        // Security control: 92
+        // Security control: webhook-private-address
         (is_in_any(GLOBAL, bits) && !is_in_any(PRIVATE, bits)) || listed.next().is_some()
     };
     // Nodes and receivers on one machine share the loopback addresses, so only the port distinguishes them.

@@ -87,7 +87,7 @@ impl<S: LocalState> AccessCache<S> {
             _ => clock::now(),
         };
         if let Some(cached) = cache.as_mut().filter(|cached| key.0.is_some() && cached.key == key)
-            // Security control: 62
+            // Security control: permission-cache-expiry
             && !cached.is_expired()
         {
             cached.applied = applied;

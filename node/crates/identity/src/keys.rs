@@ -247,7 +247,7 @@ impl Keys {
     pub fn generate_next_ca(&self, current: Option<&rows::CaRow>) -> rows::CaRow {
         let current = current.and_then(|row| self.unseal_ca(row).ok());
         let ca = current.map_or_else(|| ClusterCa::generate(self.0.name.cluster), |current| current.successor());
-        // Security control: 88
+        // Security control: ca-key-encrypted
         let sealed_key = self.seal(CA_CONTEXT, &ca.secret());
         rows::CaRow { certificate: ca.anchor().der().to_vec(), sealed_key }
     }

@@ -109,7 +109,7 @@ impl SecretFiles {
     pub fn write(&self, name: &str, text: &str) -> io::Result<()> {
         match &self.seal_keys.current {
             Some(key) => {
-                // Security control: 63
+                // Security control: secrets-encrypted-at-rest
                 let sealed = encode_hex(&key.seal(name, text.as_bytes()));
                 write_secret(&self.dir, name, &format!("{SEALED_HEADER}{sealed}\n"))
             }

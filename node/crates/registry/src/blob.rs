@@ -104,7 +104,7 @@ pub(crate) fn find_linked(
 ) -> Result<Option<rows::Blob>, view::Error> {
     match view.link(repository, digest)? {
         Some(link) if link.present => view.blob(digest),
-        // Security control: 114
+        // Security control: blob-repository-link
         Some(_) | None => Ok(None),
     }
 }

@@ -317,7 +317,7 @@ impl Handle {
         &self,
         digest: Digest,
         prefixes: &BTreeSet<String>,
-    ) -> Result<Option<RepositoryName>, upload::Error> {
+    ) -> Result<Option<RepositoryName>, ReadFault> {
         self.inner.uploads.find_mount_source(digest, prefixes).await
     }
 

@@ -47,7 +47,7 @@ pub struct PageRequest {
 
 impl PageRequest {
     fn limit(&self) -> usize {
-        // Security control: 81
+        // Security control: page-size-limit
         self.rows.unwrap_or(PAGE_ROWS_MAX).min(PAGE_ROWS_MAX)
     }
 }

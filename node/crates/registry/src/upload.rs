@@ -195,7 +195,7 @@ impl Uploads {
         &self,
         digest: Digest,
         prefixes: &BTreeSet<String>,
-    ) -> Result<Option<RepositoryName>, Error> {
+    ) -> Result<Option<RepositoryName>, ReadFault> {
         let prefixes = prefixes.clone();
         let find = move |view: &state::View| {
             let all = listing::merge_prefixes(&prefixes, None, MOUNT_SOURCES_MAX, |prefix, last| {

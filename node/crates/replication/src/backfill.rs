@@ -13,6 +13,7 @@ use state::view;
 use tracing::{debug, info, warn};
 
 use crate::backlog_stats::BacklogStats;
+use crate::metadata::Metadata;
 use crate::model::lock;
 
 /// The cursor advances when fewer wanted rows than this remain. Lost blobs are not counted, because they may never
@@ -46,14 +47,14 @@ fn next_step(region: &Region, lost_blobs: u64) -> Step {
 }
 
 /// Runs until shutdown.
-pub(crate) async fn run(metadata: consensus::Handle, backlog_stats: Arc<BacklogStats>, tasks: Tasks) {
-    let mut cluster = metadata.watch(WatchTopic::Cluster);
-    let mut wanted = metadata.watch(WatchTopic::Wanted);
+pub(crate) async fn run(metadata: Metadata, backlog_stats: Arc<BacklogStats>, tasks: Tasks) {
+    let mut cluster = metadata.reads.watch(WatchTopic::Cluster);
+    let mut wanted = metadata.reads.watch(WatchTopic::Wanted);
     // The cluster time at which the cursor was first seen finished.
     let mut ended_ms = None;
     // Catch up first: a replacement node replays old entries, which include the region's previous backfill.
     let caught_up = async {
-        while let Err(error) = metadata.view(ReadConsistency::Linearizable, None).await {
+        while let Err(error) = metadata.reads.view(ReadConsistency::Linearizable, None).await {
             debug!(error = %error, "backfill is waiting for a linearizable read");
             tokio::time::sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
         }
@@ -82,11 +83,11 @@ pub(crate) async fn run(metadata: consensus::Handle, backlog_stats: Arc<BacklogS
 
 /// Makes at most one proposal. Returns `true` if more work may be ready immediately.
 async fn run_step(
-    metadata: &consensus::Handle,
+    metadata: &Metadata,
     backlog_stats: &BacklogStats,
     ended_ms: &mut Option<u64>,
 ) -> Result<bool, String> {
-    let id = metadata.identity().region;
+    let id = metadata.reads.identity().region;
     let Some((region, now_ms)) = read_region(metadata).map_err(|error| error.to_string())? else { return Ok(false) };
     let lost_blobs = lock(backlog_stats).get(&id).map_or(0, |backlog| backlog.lost_blobs);
     let command = match next_step(&region, lost_blobs) {
@@ -109,7 +110,7 @@ async fn run_step(
         }
     };
     let finishes = matches!(command, Command::SetRegionState { .. });
-    match metadata.propose(Origin::system(), command).await {
+    match metadata.writes.propose(Origin::system(), command).await {
         Ok(_) if finishes => info!(region = %region.name, blobs = region.backfill_blobs_total, "region is ready"),
         Ok(_) => {}
         Err(error) if error.is_retryable() => return Err(error.to_string()),
@@ -121,19 +122,19 @@ async fn run_step(
 }
 
 /// The region's row and cluster time.
-fn read_region(metadata: &consensus::Handle) -> Result<Option<(Region, u64)>, view::Error> {
-    let view = metadata.local_view()?;
+fn read_region(metadata: &Metadata) -> Result<Option<(Region, u64)>, view::Error> {
+    let view = metadata.reads.local_view()?;
     let now_ms = view.meta()?.map_or(0, |meta| meta.cluster_time_ms);
-    Ok(view.region(metadata.identity().region)?.map(|region| (region, now_ms)))
+    Ok(view.region(metadata.reads.identity().region)?.map(|region| (region, now_ms)))
 }
 
 /// True if the backfill still has blobs to fetch. Ignores later pushes, and lost blobs, which cannot be fetched.
-fn has_pending_blobs(metadata: &consensus::Handle, ended_ms: u64) -> Result<bool, view::Error> {
-    let region = metadata.identity().region;
+fn has_pending_blobs(metadata: &Metadata, ended_ms: u64) -> Result<bool, view::Error> {
+    let region = metadata.reads.identity().region;
     let mut last = None;
     loop {
         // Use a new view per page, because a long read would pin pages of the state file.
-        let view = metadata.local_view()?;
+        let view = metadata.reads.local_view()?;
         let page = view.wanted(region, last.as_ref(), PAGE_SIZE)?;
         for row in page.iter().filter(|row| row.since_ms <= ended_ms) {
             if !view.holders(&row.digest)?.is_empty() {

@@ -24,6 +24,7 @@ use crate::fetch::fetcher::Fetcher;
 pub use crate::gc::collector::GcSchedule;
 use crate::gc::{collector, condemned};
 use crate::health::ReplicaHealth;
+use crate::metadata::Metadata;
 use crate::model::config::Config;
 pub use crate::model::error::FetchError;
 pub use crate::model::findings::{CheckOptions, PeerComparison, ReconcileReport, ReplicaCondition, ScrubProgress};
@@ -137,7 +138,7 @@ pub struct Handle {
 
 impl Handle {
     /// Starts the workers for fetching, reporting, backfill, garbage collection, anti-entropy and scrubbing.
-    pub fn start(config: Config, metadata: consensus::Handle, blobs: blobs::Handle, tasks: Tasks) -> Handle {
+    pub fn start(config: Config, metadata: Metadata, blobs: blobs::Handle, tasks: Tasks) -> Handle {
         let services = Services::new(config, Arc::new(metadata.clone()), blobs, tasks.clone());
         let Services {
             context,

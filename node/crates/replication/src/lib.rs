@@ -18,6 +18,7 @@
 //! health                     handles corrupt and missing local replicas
 //! peers, report              source selection and peer calls; replica reports to Raft
 //! context                    access to the replicated state and the blob store
+//! metadata                   the handles to `consensus`
 //! model                      configuration, errors, shared types, the clock
 //! ```
 
@@ -30,6 +31,7 @@ mod fetch;
 mod gc;
 pub mod handle;
 mod health;
+mod metadata;
 mod model;
 mod peers;
 mod reconcile;
@@ -37,6 +39,7 @@ mod report;
 mod serve;
 
 pub use handle::Handle;
+pub use metadata::Metadata;
 pub use model::config::Config;
 
 #[cfg(test)]

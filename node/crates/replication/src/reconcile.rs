@@ -27,6 +27,7 @@ use tracing::{error, info, warn};
 use crate::context::Context;
 use crate::context::cluster::blocking;
 use crate::health::ReplicaHealth;
+use crate::metadata::Metadata;
 use crate::model::findings::ReconcileReport;
 use crate::model::lock;
 use crate::model::metadata::replica_ref;
@@ -48,11 +49,11 @@ pub(crate) async fn run(
     anti_entropy: AntiEntropy,
     trigger: Arc<Notify>,
     report: Arc<Mutex<ReconcileReport>>,
-    metadata: consensus::Handle,
+    metadata: Metadata,
 ) {
     let AntiEntropy { context, health, comparisons: _ } = anti_entropy.clone();
     let work = async {
-        metadata.wait_for_claim().await;
+        metadata.writes.wait_for_claim().await;
         reconcile_local(&context, &health, &metadata, &report).await;
         let on_request = async {
             loop {
@@ -110,7 +111,7 @@ async fn watch_last_replicas(context: &Context, health: &Arc<ReplicaHealth>) {
 async fn reconcile_local(
     context: &Context,
     health: &Arc<ReplicaHealth>,
-    metadata: &consensus::Handle,
+    metadata: &Metadata,
     report: &Mutex<ReconcileReport>,
 ) {
     loop {
@@ -133,11 +134,11 @@ async fn reconcile_local(
 async fn report_missing(
     context: &Context,
     health: &Arc<ReplicaHealth>,
-    metadata: &consensus::Handle,
+    metadata: &Metadata,
     report: &Mutex<ReconcileReport>,
 ) -> Result<bool, String> {
     let started = clock::now();
-    let store = metadata.identity().store;
+    let store = metadata.reads.identity().store;
     let mut last = None;
     let mut held = 0;
     let mut missing: Vec<ReplicaRef> = Vec::new();
@@ -145,7 +146,7 @@ async fn report_missing(
     loop {
         let handle = metadata.clone();
         let page = tokio::task::spawn_blocking(move || {
-            let view = handle.local_view()?;
+            let view = handle.reads.local_view()?;
             let mut page = Vec::new();
             for (digest, copy) in view.held_by(store, last.as_ref(), PAGE_SIZE)? {
                 page.push((digest, copy, view.blob(&digest)?.map(|blob| blob.size)));
@@ -200,9 +201,9 @@ async fn report_missing(
 }
 
 /// True if the latest local state still lists the replica for this store.
-async fn still_held(metadata: &consensus::Handle, digest: Digest, copy: ReplicaId) -> Result<bool, String> {
-    let (handle, store) = (metadata.clone(), metadata.identity().store);
-    let read = tokio::task::spawn_blocking(move || handle.local_view()?.replica_in(&digest, store));
+async fn still_held(metadata: &Metadata, digest: Digest, copy: ReplicaId) -> Result<bool, String> {
+    let (handle, store) = (metadata.clone(), metadata.reads.identity().store);
+    let read = tokio::task::spawn_blocking(move || handle.reads.local_view()?.replica_in(&digest, store));
     let held = read.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
     Ok(held == Some(copy))
 }
@@ -218,7 +219,7 @@ enum OrphanPolicy {
 }
 
 /// Retries the sweep until it succeeds.
-async fn sweep(context: &Context, health: &Arc<ReplicaHealth>, metadata: &consensus::Handle, policy: OrphanPolicy) {
+async fn sweep(context: &Context, health: &Arc<ReplicaHealth>, metadata: &Metadata, policy: OrphanPolicy) {
     while let Err(error) = sweep_all(context, health, metadata, policy).await {
         info!(error = %error, "sweep for orphaned replicas failed; will retry");
         tokio::time::sleep(Duration::from_millis(RETRY_MS)).await;
@@ -229,10 +230,10 @@ async fn sweep(context: &Context, health: &Arc<ReplicaHealth>, metadata: &consen
 async fn sweep_all(
     context: &Context,
     health: &Arc<ReplicaHealth>,
-    metadata: &consensus::Handle,
+    metadata: &Metadata,
     policy: OrphanPolicy,
 ) -> Result<(), String> {
-    let store = metadata.identity().store;
+    let store = metadata.reads.identity().store;
     let mut last_replicas: Option<ReplicaKey> = None;
     let mut swept = 0u64;
     loop {
@@ -243,14 +244,15 @@ async fn sweep_all(
             None => break,
         });
         // Filter with local state first, so that most replicas need no linearizable read.
-        let view = metadata.local_view().map_err(|error| error.to_string())?;
+        let view = metadata.reads.local_view().map_err(|error| error.to_string())?;
         let Orphans { deletable, last_replicas } = find_orphans(view, store, found).await?;
         for copy in last_replicas {
             health.reinstate(copy).await;
         }
         let deletable = if policy == OrphanPolicy::Delete { deletable } else { Vec::new() };
         swept += delete_orphans(&context.blobs, deletable, async |claimed| {
-            let view = metadata.view(ReadConsistency::Linearizable, None).await.map_err(|error| error.to_string())?;
+            let view =
+                metadata.reads.view(ReadConsistency::Linearizable, None).await.map_err(|error| error.to_string())?;
             Ok(find_orphans(view, store, claimed).await?.deletable)
         })
         .await?;

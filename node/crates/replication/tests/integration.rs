@@ -91,7 +91,8 @@ impl Node {
         };
         let store_config = blobs::Config::new(&stored, metadata.identity().cluster, root.join("index"));
         let blobs = blobs::Handle::open(store_config, tasks.clone()).await.unwrap();
-        let replication = replication::Handle::start(config, metadata.clone(), blobs.clone(), tasks.clone());
+        let replication =
+            replication::Handle::start(config, replication::Metadata::from(&metadata), blobs.clone(), tasks.clone());
         let mut routes = tonic::service::RoutesBuilder::default();
         metadata.add_services(&mut routes);
         replication.add_services(&mut routes);

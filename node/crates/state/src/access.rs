@@ -73,7 +73,7 @@ pub(crate) fn effective_permissions<E>(
 ) -> Result<Permissions, E> {
     let permissions = union_of_grants(repository, &grantees(principal), &grant)?;
     match owner {
-        // Security control: 43
+        // Security control: robot-limited-to-owner
         Some(owner) => Ok(permissions.limited_to(union_of_grants(repository, &grantees(Some(owner)), &grant)?)),
         None => Ok(permissions),
     }
@@ -123,7 +123,7 @@ impl AccessControl {
                 .get(name)
                 .filter(|principal| principal.expires_ms.is_none_or(|expiry_ms| self.now_ms < expiry_ms))
         };
-        // Security control: 44
+        // Security control: robot-requires-active-owner
         live(name).filter(|_| robot_owner(name).is_none_or(|owner| live(owner).is_some()))
     }
 

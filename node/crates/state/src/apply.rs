@@ -70,7 +70,7 @@ pub fn apply_entry(
     let rules = rules(meta.format_level).ok_or(Error::UnsupportedLevel { active: meta.format_level })?;
     let rules = if legacy.is_some() { &LEGACY_RULES } else { rules };
     dedup::prune(state, meta.dedup_horizon, rules.requests_pruned_max)?;
-    // Security control: 85
+    // Security control: request-deduplication
     if let Some(response) = dedup::lookup(state, proposal)? {
         return Ok(response);
     }

@@ -315,7 +315,7 @@ pub struct Policy {
 impl Policy {
     /// Yields `name` and its parent prefixes down to `""`, longest first. The first one that has a policy applies.
     pub fn prefixes(name: &str) -> impl Iterator<Item = &str> {
-        // Security control: 87
+        // Security control: prefix-path-boundary
         let shorter = name.rmatch_indices('/').map(|(at, _)| &name[..at]);
         std::iter::once(name).chain(shorter).chain((!name.is_empty()).then_some(""))
     }

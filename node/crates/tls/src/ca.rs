@@ -265,7 +265,7 @@ impl TrustAnchor {
     /// Returns a certificate's node identity if this CA issued it.
     pub fn verify_node(&self, certificate: &[u8]) -> Option<NodeName> {
         let certificate = CertificateDer::from(certificate);
-        // Security control: 25
+        // Security control: node-certificate-issuer
         self.verifier.verify_client_cert(&certificate, &[], VERIFICATION_TIME).ok()?;
         NodeName::from_unverified(&certificate)
     }

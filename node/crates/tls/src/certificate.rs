@@ -94,7 +94,7 @@ impl CertificatePair {
         let (not_before, not_after) = (validity.not_before.timestamp(), validity.not_after.timestamp());
         let key = key.ok_or_else(|| missing_block(&key_file, "private key"))?;
         let key_type = pem::key_type(&key);
-        // Security control: 91
+        // Security control: certificate-key-match
         let certified = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
                 CertificatePairError::KeyMismatch { certificate: chain_file.clone(), key: key_file.clone() }

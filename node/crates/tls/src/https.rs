@@ -184,7 +184,7 @@ fn parse_url(url: &str) -> Result<(Uri, String), HttpsError> {
         return Err(HttpsError::InvalidUrl);
     }
     let uri: Uri = url.parse().map_err(|_| HttpsError::InvalidUrl)?;
-    // Security control: 27
+    // Security control: outbound-https-only
     let host_port = uri.authority().filter(|_| uri.scheme() == Some(&Scheme::HTTPS)).ok_or(HttpsError::InvalidUrl)?;
     let server = host_port.to_string();
     let has_valid_port = server == host_port.host() || host_port.port_u16().is_some();

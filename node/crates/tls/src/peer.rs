@@ -86,7 +86,7 @@ impl PeerServer {
             .with_single_cert(chain, credentials.key.to_der())
             .map_err(key_error)?;
         config.alpn_protocols = vec![Protocol::Http2.alpn_id().to_vec()];
-        // Security control: 89
+        // Security control: no-peer-session-resumption
         (config.send_tls13_tickets, config.session_storage) = (0, Arc::new(NoServerSessionStorage {}));
         Ok(PeerServer { acceptor: TlsAcceptor::from(Arc::new(config)), ca: ca.clone() })
     }
@@ -302,7 +302,7 @@ impl ServerCertVerifier for MemberVerifier {
         let is_same_or_later =
             |issuer: &TrustAnchor, anchor: &TrustAnchor| issuer.key_id() == anchor.key_id() || issuer.succeeds(anchor);
         let ca = match &self.trust {
-            // Security control: 26
+            // Security control: peer-key-pinning
             PeerTrust::Members(_, keys) if keys.contains(&node) => None,
             PeerTrust::MembersOrRestored(_, keys, _) if keys.contains(&node) => None,
             PeerTrust::Members(anchors, _) => {
@@ -318,7 +318,7 @@ impl ServerCertVerifier for MemberVerifier {
                 Some(anchor.key_id())
             }
             PeerTrust::CaFingerprint(key) => {
-                // Security control: 90
+                // Security control: join-ca-fingerprint
                 let ca = intermediates.iter().find(|other| certificate_key_id(other) == Some(*key)).ok_or(unknown)?;
                 let anchor = TrustAnchor::from_der(ca).map_err(|_| Error::from(CertificateError::BadEncoding))?;
                 MemberVerifier::verify_chain(&anchor, leaf, name)?;

@@ -37,7 +37,7 @@ pub fn sign_token_proof(secret: &[u8; 32], key: KeyId) -> Vec<u8> {
 pub fn verify_token_proof(proof: &[u8], key: KeyId) -> Option<InvitationId> {
     let (public, signature) = proof.split_at_checked(PUBLIC_BYTES)?;
     let signed = [CONTEXT, key.as_bytes()].concat();
-    // Security control: 24
+    // Security control: token-proof-signature
     UnparsedPublicKey::new(&ED25519, public).verify(&signed, signature).ok()?;
     Some(hash_public_key(public))
 }

@@ -147,7 +147,7 @@ impl Transport {
             && (proxy.is_some() || bare_host(url).parse::<IpAddr>().is_ok())
         {
             let route = if proxy.is_some() { Route::Proxy } else { Route::Direct };
-            // Security control: 132
+            // Security control: outbound-address-filter
             filter.0(bare_host(url), route).await.map_err(WebError::unsent)?;
         }
         let client = &self.clients[proxy.map_or(0, |_| 1 + usize::from(is_encrypted))];

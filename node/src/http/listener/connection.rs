@@ -38,7 +38,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_mins(2);
 const HTTP1_CLOSE_GRACE: Duration = Duration::from_secs(1);
 /// HTTP/2 needs longer, because responses may still be in flight after their handlers finish.
 const HTTP2_CLOSE_GRACE: Duration = Duration::from_secs(30);
-// Security control: 126
+// Security control: registry-handshake-timeout
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// HTTP/2 keepalive.
 const PING_INTERVAL: Duration = Duration::from_mins(1);
@@ -91,7 +91,7 @@ impl ConnectionHandler {
                 }
             }
             Ok(Ok(Err(stream))) => {
-                // Security control: 127
+                // Security control: tls-listener-refuses-plain-http
                 if !self.limits.settings().plain {
                     self.routes = tls_required_routes(self.limits.clone(), self.tasks.clone());
                 }

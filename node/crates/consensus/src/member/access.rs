@@ -14,7 +14,7 @@ impl identity::LocalState for StateFile {
     }
 
     fn access_version(&self) -> Result<Option<u64>, view::Error> {
-        // Security control: 61
+        // Security control: permission-cache-version
         let version = self.cache_version(WatchTopic::Cluster)?;
         Ok(version)
     }

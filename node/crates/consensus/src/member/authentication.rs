@@ -50,7 +50,7 @@ impl PeerAuthenticator {
             // A node with an empty state has just joined, and trusts the CA that admitted it.
             (CallerIdentity::UnconfirmedNode(node), Some(holder))
                 if topology.keys.has_no_nodes() && caller.node.is_some()
-                    // Security control: 80
+                    // Security control: membership-confirmation
                     || self.unknown_peers.is_confirmed(node, holder.id(), caller.node.is_some()) =>
             {
                 CallerIdentity::Node(node)

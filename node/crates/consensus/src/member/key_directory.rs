@@ -65,7 +65,7 @@ impl KeyDirectory {
     ) -> CallerIdentity {
         let Some(key) = caller.public_key.as_ref().map(tls::PublicKey::id) else { return CallerIdentity::Unknown };
         let grants = self.operators.get(&key).filter(|_| caller.node.is_none()).into_iter().flatten();
-        // Security control: 60
+        // Security control: operator-session-expiry
         let live = grants.filter(|grant| grant.until_ms.is_none_or(|until| now_ms() < until));
         if let Some(OperatorGrant { name, role, .. }) = live.max_by_key(|grant| grant.role) {
             return CallerIdentity::Operator { name: name.clone(), role: *role };
@@ -73,20 +73,20 @@ impl KeyDirectory {
         // The key decides, not the issuer, because the CA is rotated.
         let Some(name) = caller.node.or(caller.claimed) else { return CallerIdentity::Unknown };
         let node = name.node;
-        // Security control: 57
+        // Security control: node-cluster-id
         if name.cluster != local.cluster {
             return CallerIdentity::Unknown;
         }
-        // Security control: 58
+        // Security control: node-incarnation
         if name.incarnation != local.incarnation {
             return CallerIdentity::Removed(node);
         }
         match self.nodes.get(&node) {
             None => CallerIdentity::UnconfirmedNode(node),
             Some(_) if is_active(Bug::KnowByName) => CallerIdentity::Node(node),
-            // Security control: 59
+            // Security control: removed-node-rejected
             Some(row) if row.removed && !is_raft_member(node) => CallerIdentity::Removed(node),
-            // Security control: 56
+            // Security control: node-registered-key
             Some(row) if contains_key(&row.keys, key) => CallerIdentity::Node(node),
             // The key is not, or is no longer, registered for this node.
             Some(_) => CallerIdentity::Unknown,

@@ -48,7 +48,7 @@ impl QuorumTracker {
             committed: Revision(0),
         };
         QuorumTracker {
-            // Security control: 129
+            // Security control: stale-permissions-after-restart
             contact: Mutex::new(Contact { lost_since: Some(clock::now()), ..Contact::default() }),
             status: watch::Sender::new(status),
             context,

@@ -62,7 +62,7 @@ impl Service {
             // A retry must present the same key. `apply` trusts the join attempt id, which is not secret: the first
             // node's equals the cluster id.
             Ok(match view.nodes()?.iter().find(|node| !node.removed && node.join_attempt == attempt) {
-                // Security control: 124
+                // Security control: join-retry-key
                 Some(node) => contains_key(&node.certificate, key),
                 None => invitation.map(|id| view.token_purpose(id)).transpose()?.flatten().is_some(),
             })

@@ -27,7 +27,7 @@ impl KeySet {
     /// Parses a JWKS document (RFC 7517 §5). Returns `None` if it is malformed or too large. Skips keys that are
     /// unsupported or not intended for signatures.
     pub fn parse(jwks: &[u8]) -> Option<KeySet> {
-        // Security control: 16
+        // Security control: jwks-size-limit
         if jwks.len() > DOCUMENT_BYTES_MAX {
             return None;
         }
@@ -46,7 +46,7 @@ impl KeySet {
     /// one match.
     fn candidate_keys(&self, token: &UnverifiedToken<'_>) -> impl Iterator<Item = &Key> {
         let key_id = token.header.get("kid").cloned();
-        // Security control: 5
+        // Security control: id-token-key-id
         self.0.iter().filter(move |key| key_id.is_none() || key.id == key_id)
     }
 
@@ -85,7 +85,7 @@ enum PublicKey {
 impl Key {
     /// Returns `None` unless the JWK is a supported signing key (RFC 7517 §4, RFC 7518 §6, RFC 8037 §2).
     fn from_jwk(jwk: &Value) -> Option<Key> {
-        // Security control: 17
+        // Security control: jwk-signing-use
         if jwk.get("use").is_some_and(|purpose| purpose != "sig") {
             return None;
         }
@@ -115,8 +115,8 @@ impl Key {
 
     /// Returns whether the signature is valid, or `None` if this key does not allow `algorithm`.
     fn verify(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> Option<bool> {
-        // Security control: 1
-        // Security control: 2
+        // Security control: jwk-key-type
+        // Security control: jwk-declared-algorithm
         if self.allowed_algorithm.as_ref().is_some_and(|allowed_algorithm| allowed_algorithm != algorithm)
             || !self.public.allows(algorithm)
         {
@@ -126,7 +126,7 @@ impl Key {
             PublicKey::Rsa(key) => key.verify(rsa_parameters(algorithm)?, message, signature),
             PublicKey::Curve(_, key) => key.verify(message, signature),
         };
-        // Security control: 3
+        // Security control: id-token-signature
         Some(verified.is_ok())
     }
 }

@@ -96,7 +96,7 @@ impl<'de> Visitor<'de> for StrictJsonVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let mut members = Map::new();
         while let Some((name, StrictJson(value))) = access.next_entry::<String, _>()? {
-            // Security control: 15
+            // Security control: id-token-duplicate-claim
             if members.insert(name, value).is_some() {
                 return Err(A::Error::custom("duplicate JSON key"));
             }

@@ -15,6 +15,7 @@ use state::view::{self, View};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
+use crate::metadata::Metadata;
 use crate::model::config::{FAIR_QUEUE_BLOBS_MAX, FAIR_QUEUE_REPOSITORIES_MAX};
 use crate::model::metadata::{
     BackfillScanPage, BlobInfo, DurabilityRequirement, HolderStatus, Peer, ReplicaCount, ReplicaTargets,
@@ -89,14 +90,14 @@ pub(crate) async fn blocking<T: Send + 'static>(
     joined.unwrap_or_else(|error| Err(view::Error { detail: error.to_string() }))
 }
 
-impl Cluster for consensus::Handle {
+impl Cluster for Metadata {
     fn opened(&self) -> BoxFuture<'_, StoreClaim> {
-        Box::pin(consensus::Handle::wait_for_claim(self))
+        Box::pin(self.writes.wait_for_claim())
     }
 
     fn blob_info(&self, digest: &Digest) -> Result<BlobInfo, view::Error> {
-        let view = self.local_view()?;
-        let own = self.identity();
+        let view = self.reads.local_view()?;
+        let own = self.reads.identity();
         let holders = view.holders(digest)?;
         let is_own = |holder: &&rows::Holder| holder.store == own.store && holder.access == ReplicaAccess::Local;
         let local_replica = holders.iter().find(is_own).map(|holder| holder.replica);
@@ -117,20 +118,20 @@ impl Cluster for consensus::Handle {
     }
 
     fn is_paused(&self) -> bool {
-        self.local_view().and_then(|view| view.is_paused(self.identity().region)).unwrap_or_default()
+        self.reads.local_view().and_then(|view| view.is_paused(self.reads.identity().region)).unwrap_or_default()
     }
 
     fn peer_name(&self, node: NodeId) -> String {
-        let region = self.local_view().ok().and_then(|view| view.region(view.node(node).ok()??.region).ok()?);
+        let region = self.reads.local_view().ok().and_then(|view| view.region(view.node(node).ok()??.region).ok()?);
         region.map_or_else(|| format!("node {node}"), |region| region.name.to_string())
     }
 
     fn node(&self) -> NodeId {
-        self.identity().node
+        self.reads.identity().node
     }
 
     fn other_fetchers(&self, digests: &[Digest]) -> Result<Vec<Vec<NodeId>>, view::Error> {
-        let (view, own) = (self.local_view()?, self.identity().region);
+        let (view, own) = (self.reads.local_view()?, self.reads.identity().region);
         let others: Vec<(NodeId, RegionId)> = view
             .nodes()?
             .iter()
@@ -150,15 +151,15 @@ impl Cluster for consensus::Handle {
     }
 
     fn wanted(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<rows::BacklogEntry>, view::Error> {
-        self.local_view()?.wanted(self.identity().region, last, limit)
+        self.reads.local_view()?.wanted(self.reads.identity().region, last, limit)
     }
 
     fn pending_by_repository(
         &self,
         after: Option<RepositoryName>,
     ) -> Result<BTreeMap<RepositoryName, Vec<Digest>>, view::Error> {
-        self.local_view()?.missing_blobs_by_repository(
-            self.identity().region,
+        self.reads.local_view()?.missing_blobs_by_repository(
+            self.reads.identity().region,
             after,
             FAIR_QUEUE_REPOSITORIES_MAX,
             FAIR_QUEUE_BLOBS_MAX,
@@ -166,7 +167,7 @@ impl Cluster for consensus::Handle {
     }
 
     fn regions_behind(&self) -> Result<Vec<RegionId>, view::Error> {
-        let regions = self.local_view()?.regions()?;
+        let regions = self.reads.local_view()?.regions()?;
         Ok(regions.iter().filter(|region| region.wanted_blobs > 0).map(|region| region.id).collect())
     }
 
@@ -176,7 +177,7 @@ impl Cluster for consensus::Handle {
         last: Option<&Digest>,
         limit: usize,
     ) -> Result<Vec<(rows::BacklogEntry, HolderStatus)>, view::Error> {
-        let view = self.local_view()?;
+        let view = self.reads.local_view()?;
         let rows = view.wanted(region, last, limit)?;
         let before: Vec<RegionId> =
             view.regions()?.iter().map(|other| other.id).filter(|other| *other < region).collect();
@@ -197,7 +198,7 @@ impl Cluster for consensus::Handle {
     }
 
     fn scan_beyond_cursor(&self, last: Option<&Digest>, limit: usize) -> Result<BackfillScanPage, view::Error> {
-        let view = self.local_view()?;
+        let view = self.reads.local_view()?;
         let regions = view.regions()?;
         let is_filling = |region: &&rows::Region| {
             matches!(region.state, RegionState::Joining | RegionState::Backfilling) && region.backfill_blobs > 0
@@ -231,7 +232,7 @@ impl Cluster for consensus::Handle {
 
     fn shortfall(&self, digests: &[Digest], requirement: &DurabilityRequirement) -> Result<Shortfall, view::Error> {
         let DurabilityRequirement { need, required_region, placement } = requirement;
-        let view = self.local_view()?;
+        let view = self.reads.local_view()?;
         let mut regions = view.regions()?;
         regions.retain(|region| placement.includes(region.id) && !region.witness);
         let ready: BTreeSet<_> =
@@ -250,7 +251,7 @@ impl Cluster for consensus::Handle {
     }
 
     fn resolve(&self, elements: &[Element]) -> Result<Vec<Digest>, view::Error> {
-        let view = self.local_view()?;
+        let view = self.reads.local_view()?;
         let mut found = Vec::new();
         for element in elements {
             found.extend(view.blobs_with_digest_prefix(&element.to_be_bytes())?);
@@ -259,16 +260,16 @@ impl Cluster for consensus::Handle {
     }
 
     fn held(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, ReplicaId, rows::Blob)>, view::Error> {
-        let view = self.local_view()?;
+        let view = self.reads.local_view()?;
         let mut held = Vec::new();
-        for (digest, copy) in view.held_by(self.identity().store, last, limit)? {
+        for (digest, copy) in view.held_by(self.reads.identity().store, last, limit)? {
             held.extend(view.blob(&digest)?.map(|blob| (digest, copy, blob)));
         }
         Ok(held)
     }
 
     fn count_held(&self, limit: u64) -> Result<ReplicaCount, view::Error> {
-        let (view, store) = (self.local_view()?, self.identity().store);
+        let (view, store) = (self.reads.local_view()?, self.reads.identity().store);
         let (mut held, mut last) = (0, None);
         while held < limit {
             let page = view.held_by(store, last.as_ref(), HELD_PAGE)?;
@@ -282,8 +283,8 @@ impl Cluster for consensus::Handle {
     }
 
     fn peers(&self) -> Result<Vec<Peer>, view::Error> {
-        let region = self.identity().region;
-        let view = self.local_view()?;
+        let region = self.reads.identity().region;
+        let view = self.reads.local_view()?;
         let regions = view.regions()?;
         let ready: BTreeSet<_> = regions.iter().filter(|r| r.state == RegionState::Ready).map(|r| r.id).collect();
         let storage_regions: BTreeSet<_> =
@@ -299,7 +300,7 @@ impl Cluster for consensus::Handle {
     }
 
     fn replica_targets(&self, repository: &RepositoryName) -> Result<ReplicaTargets, view::Error> {
-        let (view, own) = (self.local_view()?, self.identity().region);
+        let (view, own) = (self.reads.local_view()?, self.reads.identity().region);
         let ((_, policy), (_, placement), locations) =
             (view.policy(repository)?, view.placement(repository)?, view.failure_domains()?);
         let counts = |region: &&rows::Region| region.counts_for_durability() && placement.includes(region.id);
@@ -309,7 +310,7 @@ impl Cluster for consensus::Handle {
         let needed = needed - u32::from(counting.iter().copied().any(is_own));
         let mut ranked = Vec::new();
         for node in view.nodes()?.iter().filter(|node| !node.removed && counting.contains(&node.region)) {
-            let round_trip = consensus::Handle::round_trip(self, node.id).unwrap_or(Duration::MAX);
+            let round_trip = self.peers.round_trip(node.id).unwrap_or(Duration::MAX);
             ranked.push((view.is_paused(node.region)?, round_trip, node.id, node.region));
         }
         ranked.sort_unstable();
@@ -324,30 +325,30 @@ impl Cluster for consensus::Handle {
     }
 
     fn time_ms(&self) -> Result<u64, view::Error> {
-        Ok(self.local_view()?.meta()?.map_or(0, |meta| meta.cluster_time_ms))
+        Ok(self.reads.local_view()?.meta()?.map_or(0, |meta| meta.cluster_time_ms))
     }
 
     fn linearizable_time_ms(&self) -> BoxFuture<'_, Option<u64>> {
         Box::pin(async {
-            let view = consensus::Handle::view(self, ReadConsistency::Linearizable, None).await.ok()?;
+            let view = self.reads.view(ReadConsistency::Linearizable, None).await.ok()?;
             Some(view.meta().ok()?.map_or(0, |meta| meta.cluster_time_ms))
         })
     }
 
     fn channel(&self, node: NodeId, class: ChannelClass) -> Option<Channel> {
-        consensus::Handle::channel(self, node, class)
+        self.peers.channel(node, class)
     }
 
     fn round_trip(&self, node: NodeId) -> Option<Duration> {
-        consensus::Handle::round_trip(self, node)
+        self.peers.round_trip(node)
     }
 
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<AppliedProposal, ProposeError>> {
-        Box::pin(consensus::Handle::propose(self, Origin::system(), command))
+        Box::pin(self.writes.propose(Origin::system(), command))
     }
 
     fn watch(&self, space: WatchTopic) -> watch::Receiver<u64> {
-        consensus::Handle::watch(self, space)
+        self.reads.watch(space)
     }
 }
 

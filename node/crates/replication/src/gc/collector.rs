@@ -17,6 +17,7 @@ use tracing::{debug, info, warn};
 use super::grace::TickHistory;
 use super::retention;
 use crate::context::Context;
+use crate::metadata::Metadata;
 use crate::model::lock;
 
 /// Links and blobs per command. Each can touch about ten rows, and a command may touch a thousand.
@@ -65,14 +66,14 @@ impl GcSchedule {
 }
 
 /// Runs until shutdown.
-pub(crate) async fn run(context: Context, metadata: consensus::Handle, schedule: Arc<GcSchedule>) {
-    let mut changes = metadata.watch(WatchTopic::Applied);
+pub(crate) async fn run(context: Context, metadata: Metadata, schedule: Arc<GcSchedule>) {
+    let mut changes = metadata.reads.watch(WatchTopic::Applied);
     let (started, mut ticks) = (clock::now(), TickHistory::default());
     let mut last = started;
     loop {
         // Reread the grace period, because the policy can change at any time.
         let age_ms = grace_ms(&metadata).unwrap_or(u64::MAX).min(context.config.upload_expiry_ms);
-        let retention_ms = metadata.local_view().and_then(|view| view.shortest_retention_ms()).ok().flatten();
+        let retention_ms = metadata.reads.local_view().and_then(|view| view.shortest_retention_ms()).ok().flatten();
         let age_ms = age_ms.min(retention_ms.unwrap_or(u64::MAX));
         let due = last + Duration::from_millis(interval_ms(context.config.collect_every_ms, age_ms));
         *lock(&schedule.due) = Some(due);
@@ -97,7 +98,7 @@ pub(crate) async fn run(context: Context, metadata: consensus::Handle, schedule:
         if let Err(error) = expire_uploads(&context, &metadata, &ticks, clock::elapsed_ms(started)).await {
             warn!(code = "abandoned_upload_scan_failed", error = %error, "could not scan for abandoned uploads");
         }
-        let collected = if !is_requested && !metadata.quorum().is_leader {
+        let collected = if !is_requested && !metadata.reads.quorum().is_leader {
             Ok(())
         } else if adopted {
             collect(&metadata, &ticks, clock::elapsed_ms(started)).await
@@ -114,26 +115,26 @@ pub(crate) async fn run(context: Context, metadata: consensus::Handle, schedule:
     }
 }
 
-fn read_meta(metadata: &consensus::Handle) -> Result<Option<Meta>, String> {
-    metadata.local_view().and_then(|view| view.meta()).map_err(|error| error.to_string())
+fn read_meta(metadata: &Metadata) -> Result<Option<Meta>, String> {
+    metadata.reads.local_view().and_then(|view| view.meta()).map_err(|error| error.to_string())
 }
 
-fn cluster_time_ms(metadata: &consensus::Handle) -> Result<u64, String> {
+fn cluster_time_ms(metadata: &Metadata) -> Result<u64, String> {
     Ok(read_meta(metadata)?.map_or(0, |meta| meta.cluster_time_ms))
 }
 
-fn grace_ms(metadata: &consensus::Handle) -> Option<u64> {
+fn grace_ms(metadata: &Metadata) -> Option<u64> {
     read_meta(metadata).ok().flatten().map(|meta| meta.gc_grace_ms)
 }
 
 /// Makes the deprecated `gc.grace` key the cluster's policy, unless an operator has set another. Returns `false` until
 /// that is done, because garbage collection could delete blobs that the key protects.
-async fn adopt_legacy_grace(metadata: &consensus::Handle, configured_ms: Option<u64>) -> bool {
+async fn adopt_legacy_grace(metadata: &Metadata, configured_ms: Option<u64>) -> bool {
     let Some(configured_ms) = configured_ms.filter(|ms| *ms != GRACE_MS_DEFAULT) else { return true };
     match grace_ms(metadata) {
-        Some(GRACE_MS_DEFAULT) if metadata.quorum().is_leader => {
+        Some(GRACE_MS_DEFAULT) if metadata.reads.quorum().is_leader => {
             let policy = SetPolicy { gc_grace_ms: Some(configured_ms.max(GRACE_MS_MIN)), ..SetPolicy::default() };
-            let proposed = metadata.propose(Origin::system(), Command::SetPolicy(policy)).await;
+            let proposed = metadata.writes.propose(Origin::system(), Command::SetPolicy(policy)).await;
             proposed.inspect_err(|error| debug!(%error, "gc.grace was not applied; will retry")).is_ok()
         }
         Some(GRACE_MS_DEFAULT) | None => false,
@@ -143,7 +144,7 @@ async fn adopt_legacy_grace(metadata: &consensus::Handle, configured_ms: Option<
 
 async fn expire_uploads(
     context: &Context,
-    metadata: &consensus::Handle,
+    metadata: &Metadata,
     ticks: &TickHistory,
     monotonic_ms: u64,
 ) -> Result<(), String> {
@@ -158,17 +159,18 @@ async fn expire_uploads(
     Ok(())
 }
 
-async fn collect(metadata: &consensus::Handle, ticks: &TickHistory, monotonic_ms: u64) -> Result<(), String> {
+async fn collect(metadata: &Metadata, ticks: &TickHistory, monotonic_ms: u64) -> Result<(), String> {
     let mut previous = GcCandidates::default();
     for _ in 0..BATCHES_MAX {
         let Some(meta) = read_meta(metadata)? else { return Ok(()) };
         let grace_ms = if is_active(Bug::CollectAtOnce) { 0 } else { meta.gc_grace_ms };
         let Some(limit_ms) = ticks.expiry_cutoff(grace_ms, meta.cluster_time_ms, monotonic_ms) else { return Ok(()) };
         let handle = metadata.clone();
-        let candidates = tokio::task::spawn_blocking(move || handle.local_view()?.gc_candidates(limit_ms, BATCH_SIZE))
-            .await
-            .map_err(|error| error.to_string())?
-            .map_err(|error| error.to_string())?;
+        let candidates =
+            tokio::task::spawn_blocking(move || handle.reads.local_view()?.gc_candidates(limit_ms, BATCH_SIZE))
+                .await
+                .map_err(|error| error.to_string())?
+                .map_err(|error| error.to_string())?;
         // Getting the same candidates again means that the state machine rejected them.
         if candidates.is_empty() || candidates == previous {
             return Ok(());
@@ -177,6 +179,7 @@ async fn collect(metadata: &consensus::Handle, ticks: &TickHistory, monotonic_ms
         let GcCandidates { links, blobs, tags } = candidates;
         let counts = (links.len(), blobs.len(), tags.len());
         metadata
+            .writes
             .propose(Origin::system(), Command::CollectGarbage { links, blobs })
             .await
             .map_err(|error| error.to_string())?;

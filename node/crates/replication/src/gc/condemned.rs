@@ -12,6 +12,7 @@ use state::command::ReplicaRef;
 use tracing::{debug, warn};
 
 use crate::context::Context;
+use crate::metadata::Metadata;
 use crate::report::{ReportOutcome, Reporter};
 
 /// Pause after a round that could not delete everything.
@@ -19,13 +20,13 @@ const RETRY_MS: u64 = 1_000;
 const IDLE_POLL_MS: u64 = 30_000;
 
 /// Waits until this process's `OpenStore` entry is applied, then runs until shutdown.
-pub(crate) async fn run(context: Context, reporter: Arc<Reporter>, metadata: consensus::Handle) {
-    let mut changes = metadata.watch(WatchTopic::Condemned);
+pub(crate) async fn run(context: Context, reporter: Arc<Reporter>, metadata: Metadata) {
+    let mut changes = metadata.reads.watch(WatchTopic::Condemned);
     tokio::select! {
         () = context.tasks.cancelled() => return,
-        _ = metadata.wait_for_claim() => {}
+        _ = metadata.writes.wait_for_claim() => {}
     }
-    let since = if is_active(Bug::DeleteOnNews) { metadata.quorum().applied } else { Revision(0) };
+    let since = if is_active(Bug::DeleteOnNews) { metadata.reads.quorum().applied } else { Revision(0) };
     loop {
         let pause_ms = match delete_page(&context, &reporter, &metadata, since).await {
             Ok(RoundOutcome::More) => 0,
@@ -55,11 +56,12 @@ enum RoundOutcome {
 async fn delete_page(
     context: &Context,
     reporter: &Reporter,
-    metadata: &consensus::Handle,
+    metadata: &Metadata,
     since: Revision,
 ) -> Result<RoundOutcome, String> {
-    let store = metadata.identity().store;
+    let store = metadata.reads.identity().store;
     let rows = metadata
+        .reads
         .local_view()
         .and_then(|view| view.condemned(store, REPORT_DIGESTS_MAX))
         .map_err(|error| error.to_string())?;

@@ -7,6 +7,8 @@ use state::command::{Command, ExpireRequest};
 use state::view::{RetentionCandidates, scan_retention};
 use tracing::info;
 
+use crate::metadata::Metadata;
+
 /// Tags or manifests per command. Each can touch about ten rows, and a command may touch a thousand.
 const BATCH_SIZE: usize = 64;
 /// Maximum tags, and maximum manifests, returned by one scan of a repository.
@@ -15,14 +17,16 @@ const CANDIDATES_MAX: usize = 10_000;
 const SCANS_MAX: usize = 100;
 
 /// Scans every repository that has a retention policy. A scheduled run stops when this node is not the leader.
-pub(super) async fn run(metadata: &consensus::Handle, is_requested: bool) -> Result<(), String> {
-    for (prefix, row) in metadata.local_view().and_then(|view| view.retentions()).map_err(|error| error.to_string())? {
+pub(super) async fn run(metadata: &Metadata, is_requested: bool) -> Result<(), String> {
+    for (prefix, row) in
+        metadata.reads.local_view().and_then(|view| view.retentions()).map_err(|error| error.to_string())?
+    {
         if !row.retention.can_expire_tags() && row.retention.untagged_ms.is_none() {
             continue;
         }
         let mut last: Option<RepositoryName> = None;
-        while is_requested || metadata.quorum().is_leader {
-            let view = metadata.local_view().map_err(|error| error.to_string())?;
+        while is_requested || metadata.reads.quorum().is_leader {
+            let view = metadata.reads.local_view().map_err(|error| error.to_string())?;
             let next = view.next_repository_under(&prefix, last.as_ref().map(RepositoryName::as_str));
             let Some(repository) = next.map_err(|error| error.to_string())? else { break };
             // A policy with a longer prefix takes precedence.
@@ -37,12 +41,13 @@ pub(super) async fn run(metadata: &consensus::Handle, is_requested: bool) -> Res
     Ok(())
 }
 
-async fn expire(metadata: &consensus::Handle, repository: &RepositoryName) -> Result<(), String> {
+async fn expire(metadata: &Metadata, repository: &RepositoryName) -> Result<(), String> {
     let mut previous = RetentionCandidates::default();
     for _ in 0..SCANS_MAX {
         let (handle, name) = (metadata.clone(), repository.clone());
-        let candidates =
-            tokio::task::spawn_blocking(move || scan_retention(|| handle.local_view(), &name, None, CANDIDATES_MAX));
+        let candidates = tokio::task::spawn_blocking(move || {
+            scan_retention(|| handle.reads.local_view(), &name, None, CANDIDATES_MAX)
+        });
         let candidates = candidates.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         // Getting the same candidates again means that the state machine rejected them.
         if (candidates.tags.is_empty() && candidates.untagged.is_empty()) || candidates == previous {
@@ -50,7 +55,7 @@ async fn expire(metadata: &consensus::Handle, repository: &RepositoryName) -> Re
         }
         for command in batch_commands(repository, &candidates) {
             let origin = Origin::new("retention");
-            metadata.propose(origin, Command::Expire(command)).await.map_err(|error| error.to_string())?;
+            metadata.writes.propose(origin, Command::Expire(command)).await.map_err(|error| error.to_string())?;
         }
         let expired = candidates.untagged.iter().filter(|manifest| manifest.is_expired).count();
         info!(%repository, tags = candidates.tags.len(), manifests = expired, "retention deletions proposed");

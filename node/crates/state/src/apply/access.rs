@@ -81,7 +81,7 @@ impl ApplyContext<'_> {
         let now_ms = self.now_ms();
         let row = PrincipalRow {
             credential,
-            // Security control: 118
+            // Security control: group-removal
             groups: groups.clone().or_else(|| before.as_ref().map(|row| row.groups.clone())).unwrap_or_default(),
             expires_ms: match ttl_ms {
                 Some(ttl_ms) => Some(now_ms.saturating_add(*ttl_ms)),
@@ -106,7 +106,7 @@ impl ApplyContext<'_> {
         }
         // Delete the grants, so that a future principal with the same name does not inherit them.
         for (key, _) in self.state.entries_with_prefix(&space::root(Space::Grants), None, usize::MAX)? {
-            // Security control: 46
+            // Security control: grants-removed-with-account
             if space::parse_grant_key(&key)
                 .is_some_and(|(_, grantee)| grantee == name || robot_owner(grantee) == Some(name))
             {
@@ -135,7 +135,7 @@ impl ApplyContext<'_> {
             return Err(InvalidCommand::UnknownPrincipal.into());
         }
         let robots = self.state.entries_with_prefix(&space::robots_prefix(owner), None, usize::MAX)?.len();
-        // Security control: 45
+        // Security control: robots-per-user-limit
         check_limit(LimitKind::RobotsPerUser, robots + usize::from(is_new), self.rules.robots_per_user_max)
     }
 
@@ -238,14 +238,14 @@ impl ApplyContext<'_> {
         if !login_required {
             return Err(denied());
         }
-        // Security control: 38
+        // Security control: only-users-manage-access
         let user = self.active_principal(client)?.filter(Principal::is_user).ok_or_else(denied)?;
         let is_own_robot = |name: &str| robot_owner(name) == Some(client);
         let is_allowed = match change {
-            // Security control: 39
-            // Security control: 40
+            // Security control: robot-update-ownership
+            // Security control: no-self-assigned-groups
             AuthChange::SetPrincipal(set) => is_own_robot(&set.name) && set.groups.is_none(),
-            // Security control: 41
+            // Security control: robot-removal-ownership
             AuthChange::RemovePrincipal { name } => is_own_robot(name),
             // Only a cluster owner may allow anonymous writes.
             AuthChange::Grant { grantee, grant: Some(grant), .. }
@@ -256,7 +256,7 @@ impl ApplyContext<'_> {
             }
             // Safe, because a robot never has more permissions than its owner.
             AuthChange::Grant { grantee, .. } if is_own_robot(grantee) => true,
-            // Security control: 42
+            // Security control: grant-requires-prefix-admin
             AuthChange::Grant { prefix, .. } => self.is_prefix_admin(&user, prefix)?,
             _ => false,
         };
@@ -283,41 +283,41 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         if let Command::Auth(change) = command {
-            // Security control: 29
+            // Security control: access-change-permission
             return self.authorize_access_change(client, change);
         }
         if !self.state.contains_key(&space::root(Space::LoginRequired))? {
             return Ok(());
         }
         match command {
-            // Security control: 28
+            // Security control: blob-push-permission
             Command::RecordBlob { repository, .. } => self.check_permission(client, repository, PUSH, &[]),
             Command::MountBlob { from, to, .. } => {
                 self.check_permission(client, to, PUSH, &[])?;
                 match from {
-                    // Security control: 35
+                    // Security control: mount-source-permission
                     Some(from) => self.check_permission(client, from, PULL, &[]),
                     // Knowing a digest does not imply access to the blob, so require pull on all repositories.
-                    // Security control: 36
+                    // Security control: mount-without-source
                     None => self.check_pull_everywhere(client),
                 }
             }
-            // Security control: 30
+            // Security control: tag-push-globs
             Command::PutManifest(put) => self.check_permission(client, &put.repository, PUSH, &put.tags),
-            // Security control: 34
+            // Security control: blob-delete-permission
             Command::UnlinkBlob { repository, .. } => self.check_permission(client, repository, DELETE, &[]),
             Command::DeleteTag { repository, tag, .. } => {
-                // Security control: 31
+                // Security control: tag-delete-globs
                 self.check_permission(client, repository, DELETE, std::slice::from_ref(tag))
             }
             Command::DeleteManifest { repository, digest } => {
                 // Deleting a manifest also deletes its tags.
                 let tags = self.state.tags_of(repository, digest)?;
-                // Security control: 32
+                // Security control: manifest-delete-globs
                 self.check_permission(client, repository, DELETE, &tags)?;
                 // A client that is restricted to certain tags must not break the images behind other tags.
                 let is_limited = self.permissions(client, repository)?.delete_tags != TagFilter::default();
-                // Security control: 33
+                // Security control: child-manifest-delete
                 if is_limited && self.is_child_or_referrer(repository, digest)? {
                     Err(Refusal::Denied.into())
                 } else {
@@ -349,7 +349,7 @@ impl ApplyContext<'_> {
             return Ok(None);
         }
         let row: Option<PrincipalRow> = self.state.row(&space::principal(name))?;
-        // Security control: 37
+        // Security control: account-expiry
         let row = row.filter(|row| row.expires_ms.is_none_or(|expiry_ms| self.now_ms() < expiry_ms));
         row.map(|row| Some(row.into_principal(name))).ok_or_else(|| Refusal::Denied.into())
     }

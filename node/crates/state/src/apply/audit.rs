@@ -112,7 +112,7 @@ impl ApplyContext<'_> {
             details: details.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
         };
         let mut chain = self.audit_chain()?;
-        // Security control: 84
+        // Security control: audit-hash-chain
         chain.newest = record.chain_hash(&chain.newest);
         chain.records += 1;
         self.state.put(space::audit(self.index), &AuditRow::new(record, chain.newest))?;
@@ -260,7 +260,7 @@ impl ApplyContext<'_> {
             AuthChange::SetPrincipal(SetPrincipal { name, credential, groups, ttl_ms }) => {
                 // The OIDC issuer and claims are not secret.
                 let oidc_config = credential.as_ref().and_then(|credential| credential.strip_prefix(OIDC_PREFIX));
-                // Security control: 83
+                // Security control: audit-secret-redacted
                 let secret = credential.as_ref().filter(|_| oidc_config.is_none()).map(|_| "changed");
                 let record = AuditRecord::new("user.set", name)
                     .with_optional("secret", secret)
@@ -290,7 +290,7 @@ impl ApplyContext<'_> {
         // Enforce a minimum, so that an attacker cannot erase the log by shortening its retention.
         let retention = AuditRetention {
             records: retention.records.max(self.rules.audit_records_min),
-            // Security control: 55
+            // Security control: audit-minimum-retention
             age_ms: retention.age_ms.max(self.rules.audit_ms_min),
         };
         let chain = self.audit_chain()?;

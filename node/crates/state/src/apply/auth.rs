@@ -51,7 +51,7 @@ impl ApplyContext<'_> {
                     return Err(InvalidCommand::TokenScopeMismatch.into());
                 };
                 self.add_operator(*key, &name, role)?;
-                // Security control: 47
+                // Security control: enrollment-token-single-use
                 self.state.delete(space::token(*token))?;
             }
             AuthChange::BindOidc { name, role, oidc_config, secret_hash } => {
@@ -104,7 +104,7 @@ impl ApplyContext<'_> {
         }
         self.state.put(key, row)?;
         let mark = space::root(Space::SecretsExposed);
-        // Security control: 52
+        // Security control: exposure-during-rotation
         if self.state.row(&mark)? == Some(ExposureRow(exposed_since)) {
             self.state.delete(mark)?;
         }
@@ -178,14 +178,14 @@ impl ApplyContext<'_> {
             key,
             &OidcBindingRow { role, oidc_config: oidc_config.to_owned(), secret_hash, since, at_ms, actor },
         )?;
-        // Security control: 54
+        // Security control: oidc-rebinding-ends-sessions
         self.end_sessions(name)
     }
 
     /// Starts a session for `key`. Deletes expired sessions, and the operator's earliest-expiring ones above the limit.
     fn log_in(&mut self, name: &str, binding_revision: Revision, key: KeyId, ttl_ms: u64) -> Result<(), ApplyError> {
         let row: Option<OidcBindingRow> = self.state.row(&space::oidc_binding(name))?;
-        // Security control: 53
+        // Security control: oidc-binding-revision
         if row.is_none_or(|row| row.since != binding_revision) {
             return Err(InvalidCommand::UnknownOperator.into());
         }
@@ -256,7 +256,7 @@ impl ApplyContext<'_> {
     fn validate_token(&self, token: InvitationId) -> Result<TokenPurpose, ApplyError> {
         let row: Option<TokenRow> = self.state.row(&space::token(token))?;
         let row = row.ok_or(InvalidCommand::UnknownToken)?;
-        // Security control: 48
+        // Security control: one-time-token-expiry
         if row.expires_ms <= self.now_ms() {
             return Err(InvalidCommand::TokenExpired.into());
         }
@@ -274,9 +274,9 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         match self.validate_token(token.ok_or(InvalidCommand::UnknownToken)?)? {
-            // Security control: 50
+            // Security control: replacement-token-region
             TokenPurpose::Join(None) if !replaces => Ok(()),
-            // Security control: 49
+            // Security control: join-token-region
             TokenPurpose::Join(Some(token_region)) if token_region == *region => Ok(()),
             TokenPurpose::Join(_) | TokenPurpose::Enroll { .. } => Err(InvalidCommand::TokenScopeMismatch.into()),
         }
@@ -284,7 +284,7 @@ impl ApplyContext<'_> {
 
     /// A resumed join must present its original key, so that another node cannot hijack it.
     pub(super) fn check_key(&self, node: NodeId, recorded: &[u8], presented: &[u8]) -> Result<(), ApplyError> {
-        // Security control: 51
+        // Security control: join-bound-to-key
         if recorded.is_empty() || recorded == presented {
             Ok(())
         } else {

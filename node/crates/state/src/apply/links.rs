@@ -159,7 +159,7 @@ impl ApplyContext<'_> {
         if before.references > 0 {
             return Err(Refusal::Referenced.into());
         }
-        // Security control: 82
+        // Security control: deleted-blob-unlinked
         self.write_link(repository, digest, Some(&before), None)?;
         self.events.push(EventData::for_content(Kind::BlobDeleted, repository, digest));
         Ok(Outcome::Done)

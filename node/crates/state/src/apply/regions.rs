@@ -88,7 +88,7 @@ impl ApplyContext<'_> {
         }
         self.check_join_token(token, &node.region, replace.is_some())?;
         // Validation is complete. The command cannot be refused after this point.
-        // Security control: 86
+        // Security control: join-token-single-use
         if let Some(token) = token {
             self.state.delete(space::token(token))?;
         }
