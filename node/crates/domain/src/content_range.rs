@@ -27,10 +27,8 @@ pub fn parse(text: &str) -> Result<Chunk, Error> {
     };
     let (first, last) = text.split_once('-').ok_or_else(bad)?;
     let (Some(first), Some(last)) = (number(first), number(last)) else { return Err(bad()) };
-    match last.checked_sub(first).and_then(|span| span.checked_add(1)) {
-        Some(length) => Ok(Chunk { offset: first, length }),
-        None => Err(bad()),
-    }
+    let length = last.checked_sub(first).and_then(|span| span.checked_add(1)).ok_or_else(bad)?;
+    Ok(Chunk { offset: first, length })
 }
 
 #[cfg(test)]

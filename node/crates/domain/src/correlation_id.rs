@@ -1,6 +1,5 @@
 //! The id that identifies a client request in its response and in the logs of every region that handled it.
 
-use std::fmt;
 use std::sync::Arc;
 
 /// Maximum length of an id supplied by a client or proxy.
@@ -8,7 +7,7 @@ const LENGTH_MAX: usize = 128;
 
 /// The value of `X-Request-Id`. It differs from [`RequestId`](crate::RequestId), which identifies a Raft proposal: one
 /// request may propose several commands, and a client's retry is a new request.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, derive_more::Display)]
 pub struct CorrelationId(Arc<str>);
 
 impl CorrelationId {
@@ -25,12 +24,6 @@ impl CorrelationId {
 
     pub fn as_str(&self) -> &str {
         &self.0
-    }
-}
-
-impl fmt::Display for CorrelationId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -11,9 +11,7 @@ use data_encoding::HEXLOWER;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Algorithm {
-    /// SHA-256, 32 bytes.
     Sha256 = 1,
-    /// SHA-512, 64 bytes.
     Sha512 = 2,
 }
 
@@ -47,11 +45,11 @@ impl Algorithm {
 /// A content digest. The same bytes hashed with different algorithms count as different blobs.
 ///
 /// Digests sort like their database keys: by algorithm byte, then by raw bytes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Debug)]
 pub enum Digest {
-    /// `sha256:…`
+    #[debug("{self}")]
     Sha256([u8; 32]),
-    /// `sha512:…`
+    #[debug("{self}")]
     Sha512([u8; 64]),
 }
 
@@ -112,10 +110,7 @@ impl Digest {
 
     /// Encodes the digest as a database key: the algorithm byte, then the raw bytes.
     pub fn to_key(&self) -> Vec<u8> {
-        let mut key = Vec::with_capacity(1 + self.raw().len());
-        key.push(self.algorithm() as u8);
-        key.extend_from_slice(self.raw());
-        key
+        [&[self.algorithm() as u8], self.raw()].concat()
     }
 
     /// Decodes a key from the start of `bytes`. Returns the digest and the remaining bytes.
@@ -148,12 +143,6 @@ impl fmt::Display for Digest {
         let len = name.len() + 1 + 2 * self.raw().len();
         HEXLOWER.encode_mut(self.raw(), &mut text[name.len() + 1..len]);
         f.write_str(std::str::from_utf8(&text[..len]).map_err(|_| fmt::Error)?)
-    }
-}
-
-impl fmt::Debug for Digest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

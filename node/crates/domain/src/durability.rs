@@ -1,9 +1,8 @@
 //! A repository's durability policy. See docs/operating/replication.md.
 
-use std::fmt;
-
 /// The number of regions that must durably store every blob of a manifest before its push is acknowledged.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum Durability {
     /// Only the region that accepted the push.
     Local,
@@ -43,17 +42,6 @@ impl Durability {
             Durability::Majority => ready / 2 + 1,
             Durability::All => ready.max(1),
             Durability::AtLeast(k) => k.max(1),
-        }
-    }
-}
-
-impl fmt::Display for Durability {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Durability::Local => f.write_str("local"),
-            Durability::Majority => f.write_str("majority"),
-            Durability::All => f.write_str("all"),
-            Durability::AtLeast(k) => write!(f, "{k}"),
         }
     }
 }

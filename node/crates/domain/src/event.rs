@@ -1,6 +1,5 @@
 //! Event kinds, event positions and webhook payload formats.
 
-use std::fmt;
 use std::str::FromStr;
 
 use crate::ids::Revision;
@@ -138,7 +137,8 @@ impl Kinds {
 }
 
 /// The position of an event in the cluster-wide order, written as `128/2`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{revision}/{number}")]
 pub struct Position {
     /// The Raft log entry that caused the event.
     pub revision: Revision,
@@ -154,12 +154,6 @@ impl Position {
 
     pub fn previous(self) -> Position {
         Position { number: self.number.saturating_sub(1), ..self }
-    }
-}
-
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.revision.0, self.number)
     }
 }
 

@@ -1,27 +1,13 @@
 //! Identifiers. The state machine allocates numeric ids, and nodes generate random ids. No id is ever reused.
 
-use std::fmt;
-
 use crate::digest::{decode_hex, encode_hex};
-
-macro_rules! number {
-    ($(#[$doc:meta])* $name:ident, $inner:ty) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub struct $name(pub $inner);
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                fmt::Display::fmt(&self.0, f)
-            }
-        }
-    };
-}
 
 macro_rules! bytes {
     ($(#[$doc:meta])* $name:ident, $len:literal) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Debug, derive_more::Display)]
+        #[debug("{}", encode_hex(&self.0))]
+        #[display("{}", encode_hex(&self.0))]
         pub struct $name(pub [u8; $len]);
 
         impl $name {
@@ -39,47 +25,30 @@ macro_rules! bytes {
                 &self.0
             }
         }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&encode_hex(&self.0))
-            }
-        }
-
-        impl fmt::Debug for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&encode_hex(&self.0))
-            }
-        }
     };
 }
 
-number!(
-    /// Identifies a region. Allocated when the region joins.
-    RegionId,
-    u32
-);
-number!(
-    /// Identifies a node, in Raft too. Allocated when the node joins and never reused.
-    NodeId,
-    u64
-);
-number!(
-    /// The log index of the running process's `OpenStore` entry. It is the fencing token for that process's replica
-    /// reports.
-    Boot,
-    u64
-);
-number!(
-    /// A Raft log index as shown to users, starting at 1.
-    Revision,
-    u64
-);
-number!(
-    /// Starts at 1 and increases with each recovery from quorum loss. Nodes of a different incarnation are rejected.
-    Incarnation,
-    u32
-);
+/// Identifies a region. Allocated when the region joins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+pub struct RegionId(pub u32);
+
+/// Identifies a node, in Raft too. Allocated when the node joins and never reused.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+pub struct NodeId(pub u64);
+
+/// The log index of the running process's `OpenStore` entry. It is the fencing token for that process's replica
+/// reports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+pub struct Boot(pub u64);
+
+/// A Raft log index as shown to users, starting at 1.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+pub struct Revision(pub u64);
+
+/// Starts at 1 and increases with each recovery from quorum loss. Nodes of a different incarnation are rejected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+pub struct Incarnation(pub u32);
+
 bytes!(
     /// Identifies a cluster. Generated randomly at bootstrap.
     ClusterId, 16
@@ -130,7 +99,7 @@ impl KeyId {
 }
 
 bytes!(
-    /// Identifies a join token or enrollment token: the BLAKE3 hash of its secret.
+    /// Identifies a join token or enrollment token by a hash that does not reveal its secret.
     InvitationId, 32
 );
 bytes!(

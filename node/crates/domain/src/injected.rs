@@ -1,7 +1,7 @@
 //! Injected bugs for mutation testing: enabling one checks that the tests detect it.
 //!
 //! Product code calls [`is_active`] at each injection point. Without the `planted` feature the call is a constant
-//! `false` and costs nothing. Only the simulations and `jepsen planted` enable the feature. `tests/tests/tidy.rs`
+//! `false` and costs nothing. Only the simulations and `jepsen planted` enable the feature. `tests/tests/tidy`
 //! limits the number of injection points.
 
 use std::fmt;

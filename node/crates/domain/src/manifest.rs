@@ -244,23 +244,15 @@ impl Document<'_> {
     fn check_shape(&self, media_type: &'static str, is_index: bool) -> Result<(), Error> {
         let ambiguous = |field| Err(Error::Ambiguous { media_type, field });
         let missing = |field| Err(Error::MissingField { media_type, field });
-        if self.fs_layers.is_some() {
-            return ambiguous("fsLayers");
-        }
-        if is_index {
-            match () {
-                () if self.layers.present => ambiguous("layers"),
-                () if self.config.is_some() => ambiguous("config"),
-                () if !self.manifests.present => missing("manifests"),
-                () => Ok(()),
-            }
-        } else {
-            match () {
-                () if self.manifests.present => ambiguous("manifests"),
-                () if self.config.is_none() => missing("config"),
-                () if !self.layers.present => missing("layers"),
-                () => Ok(()),
-            }
+        match is_index {
+            _ if self.fs_layers.is_some() => ambiguous("fsLayers"),
+            true if self.layers.present => ambiguous("layers"),
+            true if self.config.is_some() => ambiguous("config"),
+            true if !self.manifests.present => missing("manifests"),
+            false if self.manifests.present => ambiguous("manifests"),
+            false if self.config.is_none() => missing("config"),
+            false if !self.layers.present => missing("layers"),
+            _ => Ok(()),
         }
     }
 }

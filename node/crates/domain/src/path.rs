@@ -45,28 +45,20 @@ pub fn parse(path: &str) -> Option<Path> {
         rest => rest.strip_prefix('/')?,
     };
     let (head, last) = rest.rsplit_once('/')?;
-    let (name, resource) = match split(head) {
-        (Some(name), "tags") if last == "list" => (name, Resource::Tags),
-        (Some(name), "manifests") => (name, Resource::Manifest(last.to_owned())),
-        (Some(name), "referrers") => (name, Resource::Referrers(last.to_owned())),
-        (Some(name), "blobs") if last == "uploads" => (name, Resource::Uploads),
-        (Some(name), "blobs") => (name, Resource::Blob(last.to_owned())),
-        (Some(head), "uploads") => match split(head) {
-            (Some(name), "blobs") if last.is_empty() => (name, Resource::Uploads),
-            (Some(name), "blobs") => (name, Resource::Upload(last.to_owned())),
+    let (name, resource) = match head.rsplit_once('/')? {
+        (name, "tags") if last == "list" => (name, Resource::Tags),
+        (name, "manifests") => (name, Resource::Manifest(last.to_owned())),
+        (name, "referrers") => (name, Resource::Referrers(last.to_owned())),
+        (name, "blobs") if last == "uploads" => (name, Resource::Uploads),
+        (name, "blobs") => (name, Resource::Blob(last.to_owned())),
+        (head, "uploads") => match head.rsplit_once('/')? {
+            (name, "blobs") if last.is_empty() => (name, Resource::Uploads),
+            (name, "blobs") => (name, Resource::Upload(last.to_owned())),
             _ => return None,
         },
         _ => return None,
     };
     Some(Path { name: Some(name.to_owned()), resource })
-}
-
-/// Splits off the last component.
-fn split(path: &str) -> (Option<&str>, &str) {
-    match path.rsplit_once('/') {
-        Some((head, last)) => (Some(head), last),
-        None => (None, path),
-    }
 }
 
 #[cfg(test)]

@@ -45,20 +45,13 @@ pub fn parse_range(header: &str, size: u64) -> RangeSelection {
     }
     let mut ranges = Vec::new();
     let mut count = 0;
-    for part in list.split(',') {
-        let part = part.trim_matches(SPACES);
-        if part.is_empty() {
-            continue;
-        }
+    for part in list.split(',').map(|part| part.trim_matches(SPACES)).filter(|part| !part.is_empty()) {
         count += 1;
         if count > RANGES_MAX {
             return RangeSelection::Full;
         }
-        match parse_part(part, size) {
-            Ok(Some(range)) => ranges.push(range),
-            Ok(None) => {}
-            Err(()) => return RangeSelection::Full,
-        }
+        let Ok(range) = parse_part(part, size) else { return RangeSelection::Full };
+        ranges.extend(range);
     }
     match (count, ranges.len()) {
         (0, _) => RangeSelection::Full,

@@ -1,11 +1,9 @@
 //! Manifest references in request URLs.
 
-use std::fmt;
-
 use crate::{Digest, Tag, digest, tag};
 
 /// A tag or a digest.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, derive_more::Display)]
 pub enum Reference {
     Tag(Tag),
     Digest(Digest),
@@ -26,15 +24,6 @@ impl Reference {
             Ok(Reference::Digest(Digest::parse(text)?))
         } else {
             Ok(Reference::Tag(Tag::parse(text)?))
-        }
-    }
-}
-
-impl fmt::Display for Reference {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Reference::Tag(tag) => fmt::Display::fmt(tag, f),
-            Reference::Digest(digest) => fmt::Display::fmt(digest, f),
         }
     }
 }

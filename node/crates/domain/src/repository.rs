@@ -1,6 +1,5 @@
 //! Repository names.
 
-use std::fmt;
 use std::sync::Arc;
 
 use crate::digest::truncate_input;
@@ -9,7 +8,8 @@ use crate::limits::REPOSITORY_NAME_BYTES_MAX;
 /// A repository name such as `team/api`, valid by construction. Cheap to clone.
 ///
 /// Source: OCI distribution-spec, "Pulling manifests", `<name>`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display, derive_more::Debug)]
+#[debug("{_0}")]
 pub struct RepositoryName(Arc<str>);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,18 +55,6 @@ fn is_component(text: &str) -> bool {
         [] | [b'.'] | [b'_'] | [b'_', b'_'] => true,
         dashes => dashes.iter().all(|&byte| byte == b'-'),
     })
-}
-
-impl fmt::Display for RepositoryName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for RepositoryName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
 }
 
 #[cfg(test)]

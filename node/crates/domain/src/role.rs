@@ -1,9 +1,8 @@
 //! Operator roles, and the naming rules for operators and robots.
 
-use std::fmt;
-
 /// An operator's role. Each role includes the permissions of the roles before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{}", self.name())]
 pub enum Role {
     /// Read-only access.
     View,
@@ -29,12 +28,6 @@ impl Role {
     /// Parses a name, ignoring case.
     pub fn parse(text: &str) -> Option<Role> {
         Role::ALL.into_iter().find(|role| role.name().eq_ignore_ascii_case(text))
-    }
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
     }
 }
 

@@ -1,6 +1,5 @@
 //! Tag names.
 
-use std::fmt;
 use std::sync::Arc;
 
 use crate::digest::truncate_input;
@@ -9,7 +8,8 @@ use crate::limits::TAG_BYTES_MAX;
 /// A tag such as `latest`, valid by construction. Cheap to clone. Ordered by bytes, as listings are.
 ///
 /// Source: OCI distribution-spec, `[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127}`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display, derive_more::Debug)]
+#[debug("{_0}")]
 pub struct Tag(Arc<str>);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,18 +33,6 @@ impl Tag {
 
     pub fn as_str(&self) -> &str {
         &self.0
-    }
-}
-
-impl fmt::Display for Tag {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for Tag {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -1,6 +1,4 @@
-//! Text formats of join tokens, operator enrollment tokens and OIDC login tokens.
-
-use std::fmt;
+//! Text formats of join tokens, operator enrollment tokens and OIDC login tokens. `Debug` omits their secrets.
 
 use crate::digest::{decode_hex, encode_hex};
 use crate::ids::KeyId;
@@ -31,19 +29,13 @@ impl TokenKind {
 
 /// A single-use join or enrollment token. It pins the cluster's CA, so the bearer can authenticate the cluster before
 /// sending the secret.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Token({kind:?})")]
 pub struct Token {
     pub kind: TokenKind,
     pub ca_key_id: KeyId,
     /// Randomly generated.
     pub secret: [u8; 32],
-}
-
-impl fmt::Debug for Token {
-    /// Omits the secret.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Token({:?})", self.kind)
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,7 +66,8 @@ impl Token {
 
 /// A reusable token that tells the CLI which OIDC issuer to log in with and which cluster CA to trust. It grants no
 /// access without a token from that issuer.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("OidcLoginToken({name} at {issuer})")]
 pub struct OidcLoginToken {
     pub ca_key_id: KeyId,
     /// A random secret that authenticates the operator's key. A removed node may see the operator's OIDC token, but
@@ -90,13 +83,6 @@ pub struct OidcLoginToken {
 
 const OIDC_LOGIN_PREFIX: &str = "lsp1-";
 
-impl fmt::Debug for OidcLoginToken {
-    /// Omits the secret.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "OidcLoginToken({} at {})", self.name, self.issuer)
-    }
-}
-
 impl OidcLoginToken {
     /// Returns `None` for invalid input. A valid token needs no shell quoting.
     pub fn parse(text: &str) -> Option<OidcLoginToken> {
@@ -105,13 +91,8 @@ impl OidcLoginToken {
         let (ca_key_id, secret) = keys.split_at_checked(64)?;
         let is_shell_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:/%@+,=".contains(&byte);
         let is_valid = [&name, &client, &issuer].iter().all(|part| !part.is_empty() && part.bytes().all(is_shell_safe));
-        let token = OidcLoginToken {
-            ca_key_id: KeyId::from_hex(ca_key_id)?,
-            secret: decode_hex(secret)?,
-            name,
-            client,
-            issuer,
-        };
+        let (ca_key_id, secret) = (KeyId::from_hex(ca_key_id)?, decode_hex(secret)?);
+        let token = OidcLoginToken { ca_key_id, secret, name, client, issuer };
         (is_valid && token.issuer.starts_with("https://")).then_some(token)
     }
 

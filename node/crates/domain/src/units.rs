@@ -47,7 +47,7 @@ pub fn parse_duration_ms(text: &str) -> Result<u64, Error> {
     let text = text.trim();
     let invalid = || Error::new(text, "is not a duration; write one such as 30s, 1h30m or 7d");
     let out_of_range = || Error::new(text, "is too long or too precise; write a whole number of ms, s, min, h or d");
-    if text.len() > TEXT_BYTES_MAX {
+    if text.is_empty() || text.len() > TEXT_BYTES_MAX {
         return Err(invalid());
     }
     if text.split(|char: char| !char.is_alphabetic()).any(|unit| unit == "M") {
@@ -71,9 +71,6 @@ pub fn parse_duration_ms(text: &str) -> Result<u64, Error> {
             _ => invalid(),
         })?;
         total = total.saturating_add(duration);
-    }
-    if text.is_empty() {
-        return Err(invalid());
     }
     let is_exact_ms = total.subsec_nanos().is_multiple_of(1_000_000);
     u64::try_from(total.as_millis()).ok().filter(|_| is_exact_ms).ok_or_else(out_of_range)

@@ -1,15 +1,14 @@
 //! The client-visible upload session id: `<uuid>.<node>.<mac>`. This module checks the syntax, and the `registry` crate
 //! verifies the MAC.
 
-use std::fmt;
-
 use uuid::Uuid;
 
 use crate::NodeId;
 use crate::digest::{decode_hex, encode_hex};
 
 /// A parsed upload id. Each session has exactly one valid string form.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{}.{node}.{}", uuid(session), encode_hex(mac))]
 pub struct UploadId {
     /// The session's id in the owner's blob store.
     pub session: [u8; 16],
@@ -38,12 +37,6 @@ impl UploadId {
         }
         let session = parse_uuid(uuid).ok_or(Error)?;
         Ok(UploadId { session, node: NodeId(number), mac: decode_hex(mac).ok_or(Error)? })
-    }
-}
-
-impl fmt::Display for UploadId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", uuid(&self.session), self.node, encode_hex(&self.mac))
     }
 }
 

@@ -61,19 +61,16 @@ pub(super) struct Descriptor<'b> {
 /// The platform by which clients select an index entry (OCI image-spec "image-index"). `features` is a Docker
 /// extension.
 #[derive(Deserialize)]
+#[expect(dead_code, reason = "the fields are listed only so that their keys are validated")]
 struct Platform {
-    #[serde(rename = "architecture")]
-    _architecture: Option<IgnoredAny>,
-    #[serde(rename = "os")]
-    _os: Option<IgnoredAny>,
+    architecture: Option<IgnoredAny>,
+    os: Option<IgnoredAny>,
     #[serde(rename = "os.version")]
-    _os_version: Option<IgnoredAny>,
+    os_version: Option<IgnoredAny>,
     #[serde(rename = "os.features")]
-    _os_features: Option<IgnoredAny>,
-    #[serde(rename = "variant")]
-    _variant: Option<IgnoredAny>,
-    #[serde(rename = "features")]
-    _features: Option<IgnoredAny>,
+    os_features: Option<IgnoredAny>,
+    variant: Option<IgnoredAny>,
+    features: Option<IgnoredAny>,
 }
 
 /// Clients parse sizes as signed 64-bit integers and could not pull a manifest with a larger one.
@@ -105,41 +102,31 @@ pub(super) struct Annotations<'b>(pub(super) Option<&'b str>);
 impl<'de: 'b, 'b> Deserialize<'de> for Annotations<'b> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Some(raw) = Option::<&'b RawValue>::deserialize(deserializer)? else { return Ok(Annotations(None)) };
-        match serde_json::from_str(raw.get()) {
-            Ok(StringMap { count: 0 }) => Ok(Annotations(None)),
-            Ok(StringMap { .. }) => Ok(Annotations(Some(raw.get()))),
+        match serde_json::Deserializer::from_str(raw.get()).deserialize_map(StringMapVisitor) {
+            Ok(0) => Ok(Annotations(None)),
+            Ok(_) => Ok(Annotations(Some(raw.get()))),
             // Drop the inner error, because its position is relative to the annotations.
             Err(_) => Err(Error::custom("annotations must be an object with string values")),
         }
     }
 }
 
-/// Validates an object with string values and keeps only the number of entries.
-struct StringMap {
-    count: usize,
-}
-
-impl<'de> Deserialize<'de> for StringMap {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(StringMapVisitor)
-    }
-}
-
+/// Validates an object with string values and counts its entries.
 struct StringMapVisitor;
 
 impl<'de> Visitor<'de> for StringMapVisitor {
-    type Value = StringMap;
+    type Value = usize;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object with string values")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<StringMap, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<usize, A::Error> {
         let mut count = 0;
         while members.next_entry::<IgnoredString, IgnoredString>()?.is_some() {
             count += 1;
         }
-        Ok(StringMap { count })
+        Ok(count)
     }
 }
 
@@ -148,13 +135,11 @@ struct IgnoredString;
 
 impl<'de> Deserialize<'de> for IgnoredString {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(IgnoredStringVisitor)
+        deserializer.deserialize_str(IgnoredString)
     }
 }
 
-struct IgnoredStringVisitor;
-
-impl Visitor<'_> for IgnoredStringVisitor {
+impl Visitor<'_> for IgnoredString {
     type Value = IgnoredString;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
