@@ -1,5 +1,10 @@
-//! Monotonic time for deadlines, and wall time for display and token expiry. Replicated decisions use cluster time
-//! instead, because wall clocks can jump and differ between nodes.
+//! Monotonic time for deadlines, and wall time. Replicated decisions use cluster time instead, because wall clocks can
+//! jump and differ between nodes. The wall clock is used for:
+//!
+//! - timestamps in audit records, events and status, and for numbering the incarnation in disaster recovery;
+//! - the validity of tokens, certificates, signed redirects, webhook and DNSSEC signatures, and DNS cookies;
+//! - scheduling: scrubbing, bandwidth hours, pull cache eviction and `Retry-After` dates;
+//! - the leader's lease, as a second check beside the monotonic clock.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -3,7 +3,6 @@
 //! This uses a task-local instead of a `tracing` span. A span formats its fields when it is created, and most requests
 //! never log.
 
-use std::future::Future;
 use std::sync::Arc;
 
 use domain::CorrelationId;

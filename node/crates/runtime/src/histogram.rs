@@ -9,7 +9,7 @@ const FIRST_BOUND_US: u64 = 1000;
 const FINITE_BUCKETS: usize = 23;
 
 /// Recording a duration costs two atomic additions.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct DurationHistogram {
     buckets: [AtomicU64; FINITE_BUCKETS + 1],
     sum_us: AtomicU64,
@@ -24,12 +24,6 @@ pub struct HistogramSnapshot {
     pub sum: f64,
 }
 
-impl Default for DurationHistogram {
-    fn default() -> Self {
-        DurationHistogram { buckets: std::array::from_fn(|_| AtomicU64::new(0)), sum_us: AtomicU64::new(0) }
-    }
-}
-
 impl DurationHistogram {
     pub fn record(&self, duration: Duration) {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
@@ -39,25 +33,11 @@ impl DurationHistogram {
     }
 
     pub fn snapshot(&self) -> HistogramSnapshot {
-        let bound = |bucket: usize| {
-            if bucket == FINITE_BUCKETS {
-                f64::INFINITY
-            } else {
-                Duration::from_micros(FIRST_BOUND_US << bucket).as_secs_f64()
-            }
-        };
-        let buckets: Vec<(f64, u64)> = self
-            .buckets
-            .iter()
-            .enumerate()
-            .map(|(index, count)| (bound(index), count.load(Ordering::Relaxed)))
-            .collect();
-        let count = buckets.iter().map(|(_, count)| count).sum();
-        HistogramSnapshot {
-            buckets,
-            count,
-            sum: Duration::from_micros(self.sum_us.load(Ordering::Relaxed)).as_secs_f64(),
-        }
+        let seconds = |us| Duration::from_micros(us).as_secs_f64();
+        let bounds = (0..FINITE_BUCKETS).map(|bucket| seconds(FIRST_BOUND_US << bucket)).chain([f64::INFINITY]);
+        let counts = self.buckets.each_ref().map(|count| count.load(Ordering::Relaxed));
+        let sum = seconds(self.sum_us.load(Ordering::Relaxed));
+        HistogramSnapshot { buckets: bounds.zip(counts).collect(), count: counts.iter().sum(), sum }
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::any::Any;
 use std::fmt;
-use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::{correlation, threads};
 
@@ -35,14 +34,14 @@ pub enum TaskKind {
 }
 
 impl TaskKind {
-    /// Whether the node must stop when such a task fails.
     pub fn failure_stops_node(self) -> bool {
         matches!(self, TaskKind::Listener | TaskKind::Raft | TaskKind::Worker)
     }
 }
 
 /// Owns a set of tasks, and cancels and drains them at shutdown. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("Tasks({} running)", _0.tracker.len())]
 pub struct Tasks(Arc<Shared>);
 
 #[derive(Default)]
@@ -59,18 +58,6 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 const PANICS_MAX: u32 = 5;
 /// Running this long resets a worker's panic count.
 const PANIC_COUNT_RESET_AFTER: Duration = Duration::from_secs(600);
-
-impl fmt::Debug for Tasks {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tasks").field("running", &self.0.tracker.len()).finish_non_exhaustive()
-    }
-}
-
-impl Default for Tasks {
-    fn default() -> Self {
-        Tasks::new()
-    }
-}
 
 impl Tasks {
     pub fn new() -> Self {
@@ -111,13 +98,8 @@ impl Tasks {
     ) -> impl Future<Output = Option<F::Output>> + use<F> {
         let tasks = self.clone();
         let report = move |panic: Box<dyn Any + Send>| {
-            tracing::error!(
-                code = "task_panicked",
-                task = name,
-                ?kind,
-                error = threads::panic_message(&*panic),
-                "task panicked"
-            );
+            let error = threads::panic_message(&*panic);
+            tracing::error!(code = "task_panicked", task = name, ?kind, error, "task panicked");
             if kind.failure_stops_node() {
                 tasks.fail();
             }
@@ -148,8 +130,9 @@ impl Tasks {
             let mut panics = 0;
             loop {
                 let started = tokio::time::Instant::now();
-                let work = AbortOnDrop(Some(tokio::spawn(tasks.0.tracker.track_future(start_worker()))));
-                let Err(error) = work.join().await else { return };
+                // Aborting the supervisor also aborts the worker.
+                let work = AbortOnDropHandle::new(tokio::spawn(tasks.0.tracker.track_future(start_worker())));
+                let Err(error) = work.await else { return };
                 if !error.is_panic() || tasks.0.cancel.is_cancelled() {
                     return;
                 }
@@ -241,30 +224,6 @@ impl<T: Send + 'static> Drop for SpawnOnDrop<T> {
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             drop(runtime.spawn(rest));
-        }
-    }
-}
-
-/// Aborts a worker when its supervisor is aborted.
-struct AbortOnDrop(Option<JoinHandle<()>>);
-
-impl AbortOnDrop {
-    async fn join(mut self) -> Result<(), tokio::task::JoinError> {
-        match self.0.as_mut() {
-            Some(handle) => {
-                let result = handle.await;
-                self.0 = None;
-                result
-            }
-            None => Ok(()),
-        }
-    }
-}
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        if let Some(handle) = &self.0 {
-            handle.abort();
         }
     }
 }

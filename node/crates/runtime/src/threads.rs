@@ -8,15 +8,14 @@
 use std::any::Any;
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::fmt;
-use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Wake};
-use std::thread::Thread;
+use std::thread::{LocalKey, Thread};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::clock::{self, Instant};
@@ -32,11 +31,7 @@ thread_local! {
 
 /// Reports progress of the current job. Long jobs call it after each step. Does nothing outside a pool.
 pub fn heartbeat() {
-    THREAD_HEARTBEAT.with_borrow(|progress| {
-        if let Some(progress) = progress {
-            progress.set(Some(clock::now()));
-        }
-    });
+    set_heartbeat(&THREAD_HEARTBEAT, || Some(clock::now()));
 }
 
 /// Like [`heartbeat`], and also resets the stall time of the whole pool: the resource is responding, so other jobs are
@@ -44,34 +39,23 @@ pub fn heartbeat() {
 /// can serve.
 pub fn report_responsive() {
     heartbeat();
-    POOL_HEARTBEAT.with_borrow(|last_response| {
-        if let Some(last_response) = last_response {
-            last_response.set(Some(clock::now()));
-        }
-    });
+    set_heartbeat(&POOL_HEARTBEAT, || Some(clock::now()));
 }
 
 /// Announces a step that may take up to `longest` on a healthy device. That time does not count as a stall.
 pub fn expect_long_step(longest: Duration) {
-    THREAD_HEARTBEAT.with_borrow(|progress| {
-        if let Some(progress) = progress {
-            progress.set(Some(clock::now() + longest));
-        }
-    });
+    set_heartbeat(&THREAD_HEARTBEAT, || Some(clock::now() + longest));
 }
 
 /// When a job started or last made progress. None while the thread is idle.
-#[derive(Default)]
-struct Heartbeat(Mutex<Option<Instant>>);
+type Heartbeat = Mutex<Option<Instant>>;
 
-impl Heartbeat {
-    fn set(&self, time: Option<Instant>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = time;
-    }
-
-    fn get(&self) -> Option<Instant> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+fn set_heartbeat(slot: &'static LocalKey<RefCell<Option<Arc<Heartbeat>>>>, time: impl FnOnce() -> Option<Instant>) {
+    slot.with_borrow(|heartbeat| {
+        if let Some(heartbeat) = heartbeat {
+            *heartbeat.lock() = time();
+        }
+    });
 }
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -164,15 +148,10 @@ struct PoolInner {
 }
 
 /// A thread pool. Cheap to clone. Idle threads exit by themselves.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("ThreadPool({})", pool.name)]
 pub struct ThreadPool {
     pool: Arc<PoolInner>,
-}
-
-impl fmt::Debug for ThreadPool {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ThreadPool").field("name", &self.pool.name).finish_non_exhaustive()
-    }
 }
 
 /// Why a job has no result.
@@ -251,7 +230,7 @@ impl ThreadPool {
         self.pool.push(Box::new(move || {
             let result = catch_unwind(AssertUnwindSafe(work));
             // Clear the heartbeat first, so that the receiver never sees its finished job as stalled.
-            THREAD_HEARTBEAT.with_borrow(|progress| progress.iter().for_each(|progress| progress.set(None)));
+            set_heartbeat(&THREAD_HEARTBEAT, || None);
             // The handle may have been dropped.
             let _ignored = sender.send(result);
         }));
@@ -262,20 +241,15 @@ impl ThreadPool {
     /// [`report_responsive`]. Zero if the pool is idle.
     pub fn stalled_for(&self) -> Duration {
         let now = clock::now();
-        let oldest = self.pool.state().threads.iter().filter_map(|progress| progress.get()).min();
-        let since = oldest
-            .map(|oldest| self.pool.last_response.get().map_or(oldest, |last_response| oldest.max(last_response)));
+        let oldest = self.pool.state.lock().threads.iter().filter_map(|progress| *progress.lock()).min();
+        let since = oldest.map(|oldest| self.pool.last_response.lock().map_or(oldest, |last| oldest.max(last)));
         since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 }
 
 impl PoolInner {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn push(self: &Arc<Self>, work: Job) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.queue.push_back(work);
         if state.queue.len() <= state.waking {
             return;
@@ -309,21 +283,21 @@ impl PoolInner {
         THREAD_HEARTBEAT.set(Some(Arc::clone(progress)));
         POOL_HEARTBEAT.set(Some(Arc::clone(&self.last_response)));
         let current = std::thread::current();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.waking -= 1;
         loop {
             if let Some(work) = state.queue.pop_front() {
                 drop(state);
-                progress.set(Some(clock::now()));
+                heartbeat();
                 work();
-                state = self.state();
+                state = self.state.lock();
                 continue;
             }
             state.idle.push(current.clone());
             drop(state);
             let since = clock::now();
             std::thread::park_timeout(IDLE_TIMEOUT);
-            state = self.state();
+            state = self.state.lock();
             // A job may leave an unpark token behind, which causes a spurious wakeup.
             if !state.leave_idle(&current) {
                 state.waking -= 1;
@@ -351,7 +325,7 @@ mod tests {
                 let held = Arc::clone(&held);
                 threads.start(move || {
                     // One job blocks on the channel, and the other on the lock.
-                    assert!(held.lock().unwrap().recv().is_err(), "the sender is dropped without sending");
+                    assert!(held.lock().recv().is_err(), "the sender is dropped without sending");
                     number
                 })
             })
@@ -376,7 +350,7 @@ mod tests {
         let threads = ThreadPool::new("test", 2);
         let all_idle = || {
             let deadline = clock::now() + Duration::from_secs(10);
-            while threads.pool.state().idle.len() < 2 {
+            while threads.pool.state.lock().idle.len() < 2 {
                 assert!(clock::now() < deadline, "both threads become idle");
                 std::thread::yield_now();
             }
