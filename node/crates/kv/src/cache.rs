@@ -9,8 +9,9 @@
 use std::fs;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::panics::catch_panic;
 
@@ -63,15 +64,11 @@ pub enum Error {
 }
 
 /// An ordered map of bytes to bytes. All methods block; call them off the async threads.
+#[derive(derive_more::Debug)]
 pub struct Cache {
     directory: PathBuf,
+    #[debug(skip)]
     db: Mutex<Option<sled::Db>>,
-}
-
-impl std::fmt::Debug for Cache {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Cache").field("directory", &self.directory).finish_non_exhaustive()
-    }
 }
 
 impl Cache {
@@ -82,38 +79,25 @@ impl Cache {
         let tree = directory.join(TREE);
         let directory_error = |source| Error::Directory { path: directory.clone(), source };
         fs::create_dir_all(directory).map_err(directory_error)?;
+        let cache = |db| Cache { directory: directory.clone(), db: Mutex::new(Some(db)) };
         let clean = take_marker(directory).map_err(directory_error)?;
         if clean
             && tree.is_dir()
             && let Ok(db) = open_tree(&tree, config.cache_bytes)
         {
-            return Ok((Cache::new(directory, db), Contents::Preserved));
+            return Ok((cache(db), Contents::Preserved));
         }
         tracing::info!(directory = %directory.display(), clean, "discarding the cache; it will be rebuilt");
         remove_all(&tree).map_err(directory_error)?;
         let db = open_tree(&tree, config.cache_bytes)?;
-        Ok((Cache::new(directory, db), Contents::Empty))
-    }
-
-    fn new(directory: &Path, db: sled::Db) -> Self {
-        Cache { directory: directory.to_path_buf(), db: Mutex::new(Some(db)) }
-    }
-
-    fn slot(&self) -> MutexGuard<'_, Option<sled::Db>> {
-        self.db.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        Ok((cache(db), Contents::Empty))
     }
 
     /// Runs `work` on the tree. An error or a panic in sled closes the cache permanently.
     fn with_db<T>(&self, work: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, Error> {
-        let db = self.slot().clone().ok_or(Error::Closed)?;
-        let outcome = match catch_panic(|| work(&db)) {
-            Ok(Ok(value)) => return Ok(value),
-            Ok(Err(error)) => error.to_string(),
-            Err(panic) => panic,
-        };
-        // No marker is written, so the next start discards the tree.
-        *self.slot() = None;
-        Err(Error::Failed { detail: outcome })
+        let db = self.db.lock().clone().ok_or(Error::Closed)?;
+        // After a failure no marker is written, so the next start discards the tree.
+        call_sled(|| work(&db)).inspect_err(|_| *self.db.lock() = None)
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
@@ -143,7 +127,7 @@ impl Cache {
     /// Syncs the data and writes the marker, so that the next open keeps the rows. Later calls fail with
     /// [`Error::Closed`].
     pub fn close(&self) -> Result<(), Error> {
-        let db = self.slot().take().ok_or(Error::Closed)?;
+        let db = self.db.lock().take().ok_or(Error::Closed)?;
         let flushed = catch_panic(|| db.flush());
         if catch_panic(|| drop(db)).is_err() || !matches!(flushed, Ok(Ok(_))) {
             return Err(Error::Failed { detail: "the tree could not be flushed".to_owned() });
@@ -199,12 +183,12 @@ fn remove_all(path: &Path) -> std::io::Result<()> {
 }
 
 fn open_tree(path: &Path, cache_bytes: u64) -> Result<sled::Db, Error> {
-    let opened = catch_panic(|| sled::Config::new().path(path).cache_capacity(cache_bytes).open());
-    match opened {
-        Ok(Ok(db)) => Ok(db),
-        Ok(Err(error)) => Err(Error::Failed { detail: error.to_string() }),
-        Err(panic) => Err(Error::Failed { detail: panic }),
-    }
+    call_sled(|| sled::Config::new().path(path).cache_capacity(cache_bytes).open())
+}
+
+fn call_sled<T>(work: impl FnOnce() -> sled::Result<T>) -> Result<T, Error> {
+    let result = catch_panic(work).map_err(|detail| Error::Failed { detail })?;
+    result.map_err(|error| Error::Failed { detail: error.to_string() })
 }
 
 /// sled's flush does not sync, and the marker must only be written once the data is durable.
@@ -260,7 +244,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (cache, _) = open(directory.path());
         cache.put(b"key", b"value").unwrap();
-        let held = cache.slot().clone().unwrap();
+        let held = cache.db.lock().clone().unwrap();
         let late = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(50));
             drop(held);

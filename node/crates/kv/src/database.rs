@@ -44,10 +44,7 @@ pub enum Error {
     InUse,
     /// The file has a format version that the storage library does not know.
     #[error("the file has format version {version}, which this release cannot read; install a newer release")]
-    UnknownVersion {
-        /// The version in the file's header.
-        version: u8,
-    },
+    UnknownVersion { version: u8 },
     /// The file is not a usable database.
     #[error("database file cannot be used: {detail}")]
     Format { detail: String },
@@ -61,16 +58,15 @@ pub enum Error {
     NoTable { name: String },
 }
 
-impl From<redb::Error> for Error {
-    fn from(error: redb::Error) -> Self {
-        let detail = error.to_string();
-        match error {
-            redb::Error::DatabaseAlreadyOpen => Error::InUse,
-            redb::Error::Corrupted(_) => Error::Corrupt { detail },
-            redb::Error::UpgradeRequired(_) => Error::Format { detail },
-            redb::Error::Io(inner) if inner.kind() == std::io::ErrorKind::InvalidData => Error::Format { detail },
-            _ => Error::Io { detail },
-        }
+fn from_redb(error: impl Into<redb::Error>) -> Error {
+    let error: redb::Error = error.into();
+    let detail = error.to_string();
+    match error {
+        redb::Error::DatabaseAlreadyOpen => Error::InUse,
+        redb::Error::Corrupted(_) => Error::Corrupt { detail },
+        redb::Error::UpgradeRequired(_) => Error::Format { detail },
+        redb::Error::Io(inner) if inner.kind() == std::io::ErrorKind::InvalidData => Error::Format { detail },
+        _ => Error::Io { detail },
     }
 }
 
@@ -87,16 +83,12 @@ fn newer_version(path: &Path) -> Option<u8> {
 const VERSION_OFFSETS: [usize; 2] = [64, 192];
 const FILE_VERSION: u8 = 3;
 
-fn from_redb<E: Into<redb::Error>>(error: E) -> Error {
-    Error::from(error.into())
-}
-
 /// The size of one read-ahead request. Larger ones would delay other reads, and the kernel truncates them.
 const READ_AHEAD_BYTES: u64 = 512 << 10;
 
 type Definition = TableDefinition<'static, &'static [u8], &'static [u8]>;
 
-type Hook = Arc<dyn Fn() + Send + std::marker::Sync>;
+type Hook = Arc<dyn Fn() + Send + Sync>;
 
 /// Optional callbacks for each row read or written, and for corruption that a read detects.
 #[derive(Clone, Default)]
@@ -150,7 +142,7 @@ impl Shared {
     /// A view of the file's latest commit, without the overlay.
     fn file_view(&self) -> Result<ReadView, Error> {
         let transaction = self.database.begin_read().map_err(from_redb)?;
-        let open = |name: &&'static str| Ok((*name, transaction.open_table(definition(name)).map_err(from_redb)?));
+        let open = |name: &&'static str| Ok((*name, transaction.open_table(Definition::new(name)).map_err(from_redb)?));
         let tables = self.tables.iter().map(open).collect::<Result<Vec<_>, Error>>()?;
         Ok(ReadView::new(tables, Arc::clone(&self.database)))
     }
@@ -200,9 +192,7 @@ impl Database {
             let explain = |error| newer_version(path).map_or(error, |version| Error::UnknownVersion { version });
             return Database::prepare(create(path).map_err(explain)?, tables);
         }
-        let mut unfinished = path.as_os_str().to_owned();
-        unfinished.push(".new");
-        let unfinished = Path::new(&unfinished);
+        let unfinished = &path.with_added_extension("new");
         if unfinished.try_exists().map_err(from_redb)? {
             std::fs::remove_file(unfinished).map_err(from_redb)?;
         }
@@ -228,7 +218,7 @@ impl Database {
         // Write only if a table is missing, to avoid a sync at every start.
         let complete = {
             let transaction = db.shared.database.begin_read().map_err(from_redb)?;
-            tables.iter().all(|name| transaction.open_table(definition(name)).is_ok())
+            tables.iter().all(|name| transaction.open_table(Definition::new(name)).is_ok())
         };
         if !complete {
             let write = db.write()?;
@@ -241,14 +231,14 @@ impl Database {
     }
 
     /// A handle that calls `step` after each row that it reads or writes.
-    pub fn with_progress_hook(&self, step: impl Fn() + Send + std::marker::Sync + 'static) -> Self {
+    pub fn with_progress_hook(&self, step: impl Fn() + Send + Sync + 'static) -> Self {
         let hooks = Hooks { on_row: Some(Arc::new(step)), ..self.hooks.clone() };
         Database { hooks, ..self.clone() }
     }
 
     /// Calls `hook` whenever a read detects corruption. The hook must not block.
     #[must_use]
-    pub fn on_corruption(mut self, hook: impl Fn() + Send + std::marker::Sync + 'static) -> Self {
+    pub fn on_corruption(mut self, hook: impl Fn() + Send + Sync + 'static) -> Self {
         self.hooks.on_corruption = Some(Arc::new(hook));
         self
     }
@@ -266,7 +256,7 @@ impl Database {
     /// A snapshot of the last commit, shared by all readers until the next commit. It keeps its pages from being
     /// reused, so do not hold it for long.
     pub fn read(&self) -> Result<Snapshot, Error> {
-        Ok(Snapshot::new(self.shared.view()?, self.hooks.clone()))
+        Ok(Snapshot { view: self.shared.view()?, hooks: self.hooks.clone() })
     }
 
     /// Flushes the overlay and returns the redb database. `InUse` while a clone or a snapshot exists.
@@ -355,10 +345,6 @@ fn seek_if_any(file: &std::fs::File, from: SeekFrom) -> std::io::Result<Option<u
         Err(rustix::io::Errno::NXIO) => Ok(None),
         Err(error) => Err(error.into()),
     }
-}
-
-fn definition(name: &'static str) -> Definition {
-    TableDefinition::new(name)
 }
 
 /// The lower and upper bound of a key range.

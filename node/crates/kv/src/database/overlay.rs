@@ -185,7 +185,8 @@ mod tests {
                     flush.take().map(|flush| flush.commit(CommitMode::Visible)).transpose().unwrap();
                 }
                 db.writer()
-                    .commit(TABLES[index], changes, if how == 1 { CommitMode::Durable } else { CommitMode::Visible }).unwrap();
+                    .commit(TABLES[index], changes, if how == 1 { CommitMode::Durable } else { CommitMode::Visible })
+                    .unwrap();
                 match how {
                     2 => db.sync().unwrap(),
                     3 => db.write().unwrap().table("rows").unwrap().put(&[1], b"never committed").unwrap(),

@@ -2,8 +2,9 @@
 
 use std::cmp::Ordering;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use redb::ReadOnlyTable;
 
 use super::overlay::Overlay;
@@ -18,8 +19,8 @@ type Tables = Vec<(&'static str, OpenTable)>;
 /// A consistent view of all tables at one commit. Owned, `Send` and `Sync`. Its pages cannot be reused until all
 /// snapshots of that commit are dropped.
 pub struct Snapshot {
-    view: Arc<ReadView>,
-    hooks: Hooks,
+    pub(super) view: Arc<ReadView>,
+    pub(super) hooks: Hooks,
 }
 
 /// The state at one commit. Readers share it, because opening it costs as much as reading several rows.
@@ -54,37 +55,27 @@ impl ReadView {
 pub(super) struct LatestView(Mutex<Option<Arc<ReadView>>>);
 
 impl LatestView {
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<ReadView>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn get_or_open(&self, open: impl FnOnce() -> Result<ReadView, Error>) -> Result<Arc<ReadView>, Error> {
-        let mut latest = self.lock();
+        let mut latest = self.0.lock();
         if let Some(view) = &*latest {
             return Ok(view.clone());
         }
-        let view = Arc::new(open()?);
-        *latest = Some(view.clone());
-        Ok(view)
+        Ok(Arc::clone(latest.insert(Arc::new(open()?))))
     }
 
     pub(super) fn overlay(&self) -> Overlay {
-        self.lock().as_ref().map(|view| view.overlay.clone()).unwrap_or_default()
+        self.0.lock().as_ref().map(|view| view.overlay.clone()).unwrap_or_default()
     }
 
     /// None means that there is no overlay, and the next reader opens a new view.
     pub(super) fn set(&self, view: Option<ReadView>) {
-        let old = std::mem::replace(&mut *self.lock(), view.map(Arc::new));
+        let old = std::mem::replace(&mut *self.0.lock(), view.map(Arc::new));
         // Close the old view outside the lock.
         drop(old);
     }
 }
 
 impl Snapshot {
-    pub(super) fn new(view: Arc<ReadView>, hooks: Hooks) -> Self {
-        Snapshot { view, hooks }
-    }
-
     /// Memoizes one number that is derived from the rows, for all snapshots of this commit. Every caller must pass an
     /// equivalent `read`.
     pub fn memoized<E>(&self, read: impl FnOnce(&Self) -> Result<u64, E>) -> Result<u64, E> {

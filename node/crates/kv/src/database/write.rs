@@ -1,12 +1,13 @@
 //! The single writer, write transactions, and flushes that run concurrently with the writer.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Condvar, Mutex};
 use redb::{Durability, ReadableTable, WriteTransaction};
 
 use super::overlay::{Change, Overlay};
 use super::read::is_empty;
-use super::{Bounds, CommitMode, Entry, Error, Hooks, Shared, definition, from_redb};
+use super::{Bounds, CommitMode, Definition, Entry, Error, Hooks, Shared, from_redb};
 
 /// A lock whose guard is owned and can move between threads.
 #[derive(Default)]
@@ -26,25 +27,20 @@ pub(super) struct Locks {
     overlay: Mutex<()>,
 }
 
-impl Locks {
-    fn overlay(&self) -> MutexGuard<'_, ()> {
-        self.overlay.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 struct OwnedLockGuard(Arc<OwnedLock>);
 
 impl OwnedLockGuard {
     fn acquire(lock: &Arc<OwnedLock>) -> OwnedLockGuard {
-        let is_taken = lock.is_taken.lock().unwrap_or_else(PoisonError::into_inner);
-        *lock.released.wait_while(is_taken, |is_taken| *is_taken).unwrap_or_else(PoisonError::into_inner) = true;
+        let mut is_taken = lock.is_taken.lock();
+        lock.released.wait_while(&mut is_taken, |is_taken| *is_taken);
+        *is_taken = true;
         OwnedLockGuard(Arc::clone(lock))
     }
 }
 
 impl Drop for OwnedLockGuard {
     fn drop(&mut self) {
-        *self.0.is_taken.lock().unwrap_or_else(PoisonError::into_inner) = false;
+        *self.0.is_taken.lock() = false;
         self.0.released.notify_one();
     }
 }
@@ -64,7 +60,7 @@ impl Writer {
     /// Atomically commits changes to one table, which must be in key order. A non-durable commit goes to the overlay,
     /// and is much cheaper than a [`Write`].
     pub fn commit(self, table: &str, changes: Vec<Change>, mode: CommitMode) -> Result<(), Error> {
-        let overlay_guard = self.shared.locks.overlay();
+        let overlay_guard = self.shared.locks.overlay.lock();
         let (table, view) = (self.shared.table_name(table)?, self.shared.view()?);
         if !view.overlay.rows().is_empty() && view.overlay.table() != table {
             drop(overlay_guard);
@@ -116,7 +112,7 @@ impl Flush {
         write_overlay(&transaction, &self.overlay, &self.hooks)?;
         commit(transaction, mode)?;
         let file = self.shared.file_view()?;
-        let _overlay_guard = self.shared.locks.overlay();
+        let _overlay_guard = self.shared.locks.overlay.lock();
         self.shared.latest.set(Some(file.with_overlay(self.shared.latest.overlay().without(&self.overlay))));
         Ok(())
     }
@@ -135,7 +131,8 @@ pub(super) fn write_overlay(transaction: &WriteTransaction, overlay: &Overlay, h
     if overlay.rows().is_empty() {
         return Ok(());
     }
-    let mut table = Table { inner: transaction.open_table(definition(overlay.table())).map_err(from_redb)?, hooks };
+    let mut table =
+        Table { inner: transaction.open_table(Definition::new(overlay.table())).map_err(from_redb)?, hooks };
     overlay.rows().iter().try_for_each(|row| match &**row {
         (key, Some(value)) => table.put(key, value),
         (key, None) => table.delete(key).map(drop),
@@ -153,7 +150,8 @@ pub struct Write {
 impl Write {
     /// Opens a table for reading and writing. Fails if the table is already open.
     pub fn table(&self, name: &str) -> Result<Table<'_>, Error> {
-        let inner = self.transaction.open_table(definition(self.writer.shared.table_name(name)?)).map_err(from_redb)?;
+        let inner =
+            self.transaction.open_table(Definition::new(self.writer.shared.table_name(name)?)).map_err(from_redb)?;
         Ok(Table { inner, hooks: &self.writer.hooks })
     }
 
