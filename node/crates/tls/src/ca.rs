@@ -5,14 +5,12 @@
 
 mod lineage;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use domain::{ClusterId, Incarnation, KeyId, NodeId};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyUsagePurpose, PublicKeyData,
-    SanType, SignatureAlgorithm,
+    BasicConstraints, CertificateParams, IsCa, Issuer, KeyUsagePurpose, PublicKeyData, SanType, SignatureAlgorithm,
 };
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -23,14 +21,14 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use zeroize::Zeroizing;
 
 use self::lineage::Link;
-use crate::key::{Key, KeyError, certificate_key_id, key_error};
+use crate::key::{Key, KeyError, certificate_key_id, certificate_parameters, key_error};
 use crate::provider;
 
 /// The fixed time at which node certificates are verified. It is within the validity period of all of them.
 pub(crate) const VERIFICATION_TIME: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(1_767_225_600));
 
 /// A DNS name in every node certificate, for clients that accept any member.
-const ANY_MEMBER: &str = "member.longshore";
+pub(crate) const ANY_MEMBER: &str = "member.longshore";
 
 /// The identity in a node certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,31 +72,16 @@ impl NodeName {
     }
 }
 
-/// The TLS server name that matches any member.
-pub(crate) fn any_member() -> String {
-    ANY_MEMBER.to_owned()
-}
-
-fn distinguished_name(cluster: ClusterId) -> DistinguishedName {
-    let mut name = DistinguishedName::new();
-    name.push(DnType::CommonName, format!("longshore {cluster}"));
-    name
-}
-
 fn ca_parameters(cluster: ClusterId) -> CertificateParams {
-    let mut parameters = CertificateParams::default();
-    parameters.distinguished_name = distinguished_name(cluster);
+    let mut parameters = certificate_parameters(&format!("longshore {cluster}"));
     parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
     parameters
 }
 
-/// Adapts a raw P-256 public key to rcgen.
-struct RawPublicKey(Vec<u8>);
-
-impl PublicKeyData for RawPublicKey {
+impl PublicKeyData for PublicKey {
     fn der_bytes(&self) -> &[u8] {
-        &self.0
+        &self.point
     }
 
     fn algorithm(&self) -> &'static SignatureAlgorithm {
@@ -165,18 +148,16 @@ impl ClusterCa {
     /// Issues a node certificate. The caller must have verified possession of the private key.
     pub fn sign(&self, name: &NodeName, public_key: &PublicKey) -> Result<Vec<u8>, KeyError> {
         let text = |text: String| text.try_into().map_err(key_error);
-        let mut parameters = CertificateParams::default();
-        parameters.distinguished_name = DistinguishedName::new();
-        parameters.distinguished_name.push(DnType::CommonName, name.host());
+        let mut parameters = certificate_parameters(&name.host());
         parameters.subject_alt_names = vec![
             SanType::DnsName(text(name.host())?),
-            SanType::DnsName(text(any_member())?),
+            SanType::DnsName(text(ANY_MEMBER.to_owned())?),
             SanType::URI(text(name.uri())?),
         ];
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         let issuing = ca_parameters(self.cluster);
         let issuer = Issuer::from_params(&issuing, self.key.pair());
-        let signed = parameters.signed_by(&RawPublicKey(public_key.point.clone()), &issuer).map_err(key_error)?;
+        let signed = parameters.signed_by(public_key, &issuer).map_err(key_error)?;
         Ok(signed.der().to_vec())
     }
 }
@@ -208,27 +189,25 @@ impl PublicKey {
 }
 
 /// A CA certificate, against which node certificates are verified. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("TrustAnchor({key})")]
 pub struct TrustAnchor {
     der: CertificateDer<'static>,
     key: KeyId,
+    pub(crate) roots: Arc<RootCertStore>,
     verifier: Arc<dyn ClientCertVerifier>,
-}
-
-impl fmt::Debug for TrustAnchor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "TrustAnchor({})", self.key)
-    }
 }
 
 impl TrustAnchor {
     pub fn from_der(der: &[u8]) -> Result<TrustAnchor, KeyError> {
         let der = CertificateDer::from(der.to_vec());
         let key = certificate_key_id(&der).ok_or_else(|| key_error("not an X.509 certificate"))?;
-        let roots = roots(&der)?;
+        let mut roots = RootCertStore::empty();
+        roots.add(der.clone()).map_err(key_error)?;
+        let roots = Arc::new(roots);
         let verifier =
-            WebPkiClientVerifier::builder_with_provider(roots.into(), provider()).build().map_err(key_error)?;
-        Ok(TrustAnchor { der, key, verifier })
+            WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build().map_err(key_error)?;
+        Ok(TrustAnchor { der, key, roots, verifier })
     }
 
     pub fn der(&self) -> &[u8] {
@@ -254,10 +233,6 @@ impl TrustAnchor {
         lineage::decode(&self.der).unwrap_or_default()
     }
 
-    pub(crate) fn roots(&self) -> Result<RootCertStore, KeyError> {
-        roots(&self.der)
-    }
-
     pub(crate) fn certificate(&self) -> CertificateDer<'static> {
         self.der.clone()
     }
@@ -269,12 +244,6 @@ impl TrustAnchor {
         self.verifier.verify_client_cert(&certificate, &[], VERIFICATION_TIME).ok()?;
         NodeName::from_unverified(&certificate)
     }
-}
-
-fn roots(der: &CertificateDer<'static>) -> Result<RootCertStore, KeyError> {
-    let mut roots = RootCertStore::empty();
-    roots.add(der.clone()).map_err(key_error)?;
-    Ok(roots)
 }
 
 #[cfg(test)]

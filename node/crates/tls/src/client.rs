@@ -1,6 +1,5 @@
 //! A TLS client for external servers, which verifies their certificate chain and host name.
 
-use std::fmt;
 use std::io;
 use std::sync::Arc;
 
@@ -31,14 +30,9 @@ pub enum TrustError {
 }
 
 /// A TLS connector. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Client")]
 pub struct Client(TlsConnector);
-
-impl fmt::Debug for Client {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Client")
-    }
-}
 
 impl Client {
     /// Trusts only the CAs or self-signed certificates in a PEM bundle.
@@ -79,10 +73,8 @@ impl Client {
     pub fn insecure(protocol: Protocol) -> Result<Client, TrustError> {
         let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
         let verifier = Arc::new(AcceptAnyCertificate(provider().signature_verification_algorithms));
-        Ok(Client::from_config(
-            builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth(),
-            protocol,
-        ))
+        let config = builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
+        Ok(Client::from_config(config, protocol))
     }
 
     fn from_roots(roots: RootCertStore, protocol: Protocol) -> Result<Client, TrustError> {
@@ -112,7 +104,7 @@ fn parse_roots(text: &[u8]) -> Result<RootCertStore, TrustError> {
     let failed = |detail: String| TrustError::InvalidBundle { reason: detail };
     let (parsed, mut roots) = (pem::certificates(text).map_err(failed)?, RootCertStore::empty());
     for reason in parsed.warnings {
-        tracing::warn!(code = "pem_block_unused", reason, "a CA bundle has an unused PEM block");
+        tracing::warn!(code = "pem_block_unused", file = "CA bundle", reason, "ignoring a PEM block");
     }
     for (number, certificate) in (1..).zip(parsed.value) {
         roots.add(certificate).map_err(|error| failed(format!("certificate {number}: {error}")))?;
@@ -131,7 +123,9 @@ fn system_roots() -> RootCertStore {
                 extra.roots.retain(|root| !roots.roots.contains(root));
                 roots.extend(extra.roots);
             }
-            Err(error) => tracing::warn!(code = "pem_block_unused", %error, "SSL_CERT_FILE is only partly usable"),
+            Err(reason) => {
+                tracing::warn!(code = "pem_block_unused", file = "SSL_CERT_FILE", %reason, "ignoring a PEM block")
+            }
         }
     }
     roots

@@ -1,6 +1,5 @@
 //! A gRPC connector that opens mTLS connections to nodes.
 
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};

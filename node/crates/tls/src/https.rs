@@ -134,11 +134,8 @@ impl HttpsClient {
                     HttpsError::InvalidResponse { server: server.clone(), reason: error.to_string() }
                 }
             })?;
-            Ok(HttpsResponse {
-                status: head.status.as_u16(),
-                body: body.to_bytes().into(),
-                max_age_s: max_age_s(&head.headers),
-            })
+            let (status, max_age_s) = (head.status.as_u16(), max_age_s(&head.headers));
+            Ok(HttpsResponse { status, body: body.to_bytes().into(), max_age_s })
         };
         tokio::time::timeout(timeout, exchange).await.map_err(|_| HttpsError::Timeout { server, timeout })?
     }

@@ -1,6 +1,5 @@
 //! The private keys with which nodes and operators authenticate.
 
-use std::fmt;
 use std::sync::Arc;
 
 use domain::KeyId;
@@ -11,18 +10,13 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use zeroize::Zeroizing;
 
 /// An ECDSA P-256 private key. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Key({})", _0.id)]
 pub struct Key(Arc<Inner>);
 
 struct Inner {
     pair: KeyPair,
     id: KeyId,
-}
-
-impl fmt::Debug for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Key({})", self.0.id)
-    }
 }
 
 /// An invalid or unsupported key or certificate.
@@ -91,11 +85,16 @@ impl Key {
 
     /// A self-signed certificate that carries only the public key, and no identity.
     pub(crate) fn bare_certificate(&self) -> CertificateDer<'static> {
-        let mut parameters = CertificateParams::default();
-        parameters.distinguished_name = rcgen::DistinguishedName::new();
-        parameters.distinguished_name.push(DnType::CommonName, "longshore key");
+        let parameters = certificate_parameters("longshore key");
         parameters.self_signed(self.pair()).expect("the certificate parameters are valid").der().clone()
     }
+}
+
+pub(crate) fn certificate_parameters(common_name: &str) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    parameters.distinguished_name = rcgen::DistinguishedName::new();
+    parameters.distinguished_name.push(DnType::CommonName, common_name);
+    parameters
 }
 
 /// The SHA-256 of a SubjectPublicKeyInfo.

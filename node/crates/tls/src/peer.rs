@@ -1,18 +1,17 @@
 //! Mutual TLS (mTLS) between nodes, and from operators. Only TLS 1.3 is allowed. Session resumption is disabled,
 //! because a resumed session would reuse an authentication that may have been revoked.
 
-use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use domain::KeyId;
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::verify_tls13_signature;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
@@ -20,7 +19,7 @@ use rustls::{
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::ca::{NodeName, PublicKey, TrustAnchor, VERIFICATION_TIME, any_member};
+use crate::ca::{ANY_MEMBER, NodeName, PublicKey, TrustAnchor, VERIFICATION_TIME};
 use crate::client::ClientStream;
 use crate::key::{Key, KeyError, certificate_key_id, key_error};
 use crate::protocol::Protocol;
@@ -45,10 +44,6 @@ impl PeerCredentials {
         let leaf = CertificateDer::from(certificate.to_vec());
         PeerCredentials { key: key.clone(), chain: vec![leaf, ca.certificate()] }
     }
-
-    fn certified(&self) -> Result<CertifiedKey, KeyError> {
-        CertifiedKey::from_der(self.chain.clone(), self.key.to_der(), &provider()).map_err(key_error)
-    }
 }
 
 /// The client of an accepted connection.
@@ -63,16 +58,11 @@ pub struct Caller {
 }
 
 /// Accepts TLS connections from members, operators and joining nodes. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("PeerServer")]
 pub struct PeerServer {
     acceptor: TlsAcceptor,
     ca: TrustAnchor,
-}
-
-impl fmt::Debug for PeerServer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("PeerServer")
-    }
 }
 
 impl PeerServer {
@@ -108,18 +98,6 @@ impl PeerServer {
 #[derive(Debug)]
 struct AcceptAnyClientKey;
 
-fn schemes() -> Vec<SignatureScheme> {
-    provider().signature_verification_algorithms.supported_schemes()
-}
-
-fn verify_signature(
-    message: &[u8],
-    certificate: &CertificateDer<'_>,
-    signed: &DigitallySignedStruct,
-) -> Result<HandshakeSignatureValid, Error> {
-    verify_tls13_signature(message, certificate, signed, &provider().signature_verification_algorithms)
-}
-
 impl ClientCertVerifier for AcceptAnyClientKey {
     fn client_auth_mandatory(&self) -> bool {
         false
@@ -135,10 +113,8 @@ impl ClientCertVerifier for AcceptAnyClientKey {
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        match certificate_key_id(leaf) {
-            Some(_) => Ok(ClientCertVerified::assertion()),
-            None => Err(CertificateError::BadEncoding.into()),
-        }
+        certificate_key_id(leaf).ok_or(CertificateError::BadEncoding)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -156,11 +132,11 @@ impl ClientCertVerifier for AcceptAnyClientKey {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_signature(message, certificate, signed)
+        verify_tls13_signature(message, certificate, signed, &provider().signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }
 
@@ -186,16 +162,11 @@ pub struct VerifiedServer {
 }
 
 /// Opens mTLS connections to nodes. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("PeerClient")]
 pub struct PeerClient {
     config: Arc<ClientConfig>,
     last_verified: Arc<Mutex<Option<VerifiedServer>>>,
-}
-
-impl fmt::Debug for PeerClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("PeerClient")
-    }
 }
 
 impl PeerClient {
@@ -206,7 +177,8 @@ impl PeerClient {
             .map_err(key_error)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(MemberVerifier { trust, last_verified: last_verified.clone() }))
-            .with_client_cert_resolver(Arc::new(FixedClientCertificate(Arc::new(credentials.certified()?))));
+            .with_client_auth_cert(credentials.chain.clone(), credentials.key.to_der())
+            .map_err(key_error)?;
         config.alpn_protocols = vec![Protocol::Http2.alpn_id().to_vec()];
         config.resumption = Resumption::disabled();
         Ok(PeerClient { config: Arc::new(config), last_verified })
@@ -214,7 +186,7 @@ impl PeerClient {
 
     /// The server whose certificate was accepted most recently.
     pub fn last_verified(&self) -> Option<VerifiedServer> {
-        *self.last_verified.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last_verified.lock()
     }
 
     /// A client that trusts only these server keys, and no CA. An attacker with a former CA key cannot impersonate such
@@ -240,23 +212,9 @@ impl PeerClient {
         node: Option<&NodeName>,
         stream: S,
     ) -> io::Result<ClientStream<S>> {
-        let host = node.map_or_else(any_member, NodeName::host);
+        let host = node.map_or_else(|| ANY_MEMBER.to_owned(), NodeName::host);
         let host = ServerName::try_from(host).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         TlsConnector::from(self.config.clone()).connect(host, stream).await
-    }
-}
-
-/// Presents the same certificate, whatever issuers the server asks for.
-#[derive(Debug)]
-struct FixedClientCertificate(Arc<CertifiedKey>);
-
-impl rustls::client::ResolvesClientCert for FixedClientCertificate {
-    fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.clone())
-    }
-
-    fn has_certs(&self) -> bool {
-        true
     }
 }
 
@@ -267,23 +225,10 @@ struct MemberVerifier {
     last_verified: Arc<Mutex<Option<VerifiedServer>>>,
 }
 
-impl MemberVerifier {
-    fn verify_chain(
-        anchor: &TrustAnchor,
-        leaf: &CertificateDer<'_>,
-        name: &ServerName<'_>,
-    ) -> Result<ServerCertVerified, Error> {
-        let general = |error: String| Error::General(error);
-        let roots = anchor.roots().map_err(|error| general(error.to_string()))?;
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider()).build();
-        verifier.map_err(|error| general(error.to_string()))?.verify_server_cert(
-            leaf,
-            &[],
-            name,
-            &[],
-            VERIFICATION_TIME,
-        )
-    }
+fn verify_chain(anchor: &TrustAnchor, leaf: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
+    let verifier = WebPkiServerVerifier::builder_with_provider(anchor.roots.clone(), provider()).build();
+    let verifier = verifier.map_err(|error| Error::General(error.to_string()))?;
+    verifier.verify_server_cert(leaf, &[], name, &[], VERIFICATION_TIME).map(drop)
 }
 
 impl ServerCertVerifier for MemberVerifier {
@@ -308,24 +253,24 @@ impl ServerCertVerifier for MemberVerifier {
             PeerTrust::Members(anchors, _) => {
                 let issuer = issuer().ok_or_else(|| unknown.clone())?;
                 let trusted = anchors.iter().find(|anchor| is_same_or_later(&issuer, anchor)).ok_or(unknown)?;
-                MemberVerifier::verify_chain(&issuer, leaf, name)?;
+                verify_chain(&issuer, leaf, name)?;
                 Some(trusted.key_id())
             }
             PeerTrust::MembersOrRestored(anchor, _, secret) => {
                 let is_trusted =
                     |issuer: &TrustAnchor| is_same_or_later(issuer, anchor) || issuer.is_restored_from(secret);
-                MemberVerifier::verify_chain(&issuer().filter(is_trusted).ok_or(unknown)?, leaf, name)?;
+                verify_chain(&issuer().filter(is_trusted).ok_or(unknown)?, leaf, name)?;
                 Some(anchor.key_id())
             }
             PeerTrust::CaFingerprint(key) => {
                 // Security control: join-ca-fingerprint
                 let ca = intermediates.iter().find(|other| certificate_key_id(other) == Some(*key)).ok_or(unknown)?;
                 let anchor = TrustAnchor::from_der(ca).map_err(|_| Error::from(CertificateError::BadEncoding))?;
-                MemberVerifier::verify_chain(&anchor, leaf, name)?;
+                verify_chain(&anchor, leaf, name)?;
                 Some(*key)
             }
         };
-        *self.last_verified.lock().unwrap_or_else(PoisonError::into_inner) = Some(VerifiedServer { node, ca });
+        *self.last_verified.lock() = Some(VerifiedServer { node, ca });
         Ok(ServerCertVerified::assertion())
     }
 
@@ -344,11 +289,11 @@ impl ServerCertVerifier for MemberVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_signature(message, certificate, signed)
+        verify_tls13_signature(message, certificate, signed, &provider().signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }
 

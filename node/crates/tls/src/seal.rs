@@ -1,8 +1,6 @@
 //! Encryption at rest for secrets in the replicated state. Snapshots and backups copy that state, so secrets are sealed
 //! with a cluster key that the nodes store separately.
 
-use std::fmt;
-
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 use ring::rand::{SecureRandom as _, SystemRandom};
@@ -13,14 +11,9 @@ const KEY_BYTES: usize = 32;
 const BACKUP_MARKER: &str = "longshore keys 1";
 
 /// An AES-256-GCM key for sealing a cluster's secrets.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("ClusterKey")]
 pub struct ClusterKey(Zeroizing<[u8; KEY_BYTES]>);
-
-impl fmt::Debug for ClusterKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClusterKey")
-    }
-}
 
 impl ClusterKey {
     pub fn generate() -> ClusterKey {

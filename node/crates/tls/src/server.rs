@@ -1,8 +1,9 @@
 //! A TLS server whose certificate can be replaced without downtime.
 
 use std::io;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -39,7 +40,7 @@ impl TlsServer {
 
     /// Applies to new handshakes. Existing connections are unaffected.
     pub fn set_certificate(&self, pair: &CertificatePair) {
-        *self.certificate.0.write().unwrap_or_else(PoisonError::into_inner) = Some(pair.certified.clone());
+        *self.certificate.0.write() = Some(pair.certified.clone());
     }
 
     /// Performs the handshake. A client can stall it forever, so the caller must set a deadline.
@@ -58,6 +59,6 @@ struct CurrentCertificate(RwLock<Option<Arc<CertifiedKey>>>);
 
 impl ResolvesServerCert for CurrentCertificate {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 }

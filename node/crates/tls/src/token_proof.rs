@@ -17,8 +17,7 @@ fn derive_key_pair(secret: &[u8; 32]) -> Ed25519KeyPair {
 }
 
 fn hash_public_key(public: &[u8]) -> InvitationId {
-    let hash = digest(&SHA256, public);
-    InvitationId(hash.as_ref().try_into().expect("sha256 has 32 bytes"))
+    InvitationId(digest(&SHA256, public).as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }
 
 /// The id under which the cluster stores a token.

@@ -1,12 +1,12 @@
 //! The HTTP client for all outbound requests. It uses HTTP/1.1, pools connections, and never follows redirects.
 
 use std::error::Error;
+use std::io;
 use std::marker::PhantomData;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
-use std::{fmt, io};
 
 use bytes::Bytes;
 use http::header::RETRY_AFTER;
@@ -41,17 +41,13 @@ pub enum Route {
 }
 
 /// Sends requests with bodies of type `B`. Cheap to clone; all clones share the connections.
+#[derive(derive_more::Debug)]
+#[debug("WebClient")]
 pub struct WebClient<B>(Arc<Transport>, PhantomData<fn(B)>);
 
 impl<B> Clone for WebClient<B> {
     fn clone(&self) -> Self {
         WebClient(self.0.clone(), PhantomData)
-    }
-}
-
-impl<B> fmt::Debug for WebClient<B> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("WebClient")
     }
 }
 
