@@ -53,11 +53,6 @@ impl Federation {
     }
 }
 
-/// True if a stored credential has the prefix of an encoded [`Federation`].
-pub(crate) fn is_federated(stored: &str) -> bool {
-    stored.starts_with(OIDC_PREFIX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,11 +3,11 @@
 use argon2::password_hash::phc::PasswordHash;
 use argon2::{Algorithm, Argon2, Params, PasswordHasher as _, PasswordVerifier as _, Version};
 use domain::digest::encode_hex;
-use domain::token::ROBOT_HASH_PREFIX;
+use domain::token::{OIDC_PREFIX, ROBOT_HASH_PREFIX};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use crate::federation::{Federation, is_federated};
+use crate::federation::Federation;
 
 /// Memory cost per hash. OWASP recommends this value for argon2id with two passes and a parallelism of 1.
 const MEMORY_KIB: u32 = 19 * 1024;
@@ -46,12 +46,12 @@ pub struct StoredCredential<'a>(pub &'a str);
 impl StoredCredential<'_> {
     /// True for password hashes, which take tens of milliseconds and 19 MiB to verify.
     pub fn is_slow_to_verify(&self) -> bool {
-        !self.0.starts_with(ROBOT_HASH_PREFIX) && !is_federated(self.0)
+        !self.0.starts_with(ROBOT_HASH_PREFIX) && !self.0.starts_with(OIDC_PREFIX)
     }
 
     /// True if the credential is well-formed.
     pub fn is_valid(&self) -> bool {
-        if is_federated(self.0) {
+        if self.0.starts_with(OIDC_PREFIX) {
             return Federation::decode(self.0).is_some();
         }
         match self.0.strip_prefix(ROBOT_HASH_PREFIX) {

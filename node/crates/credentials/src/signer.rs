@@ -2,8 +2,6 @@
 //!
 //! Tokens have no algorithm field, so an attacker cannot select a weaker algorithm.
 
-use std::fmt;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::hmac;
@@ -13,14 +11,9 @@ const TOKEN_BYTES_MAX: usize = 8 * 1024;
 const TAG_BYTES: usize = 12;
 
 /// An HMAC key for a single purpose. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Signer")]
 pub struct Signer(hmac::Key);
-
-impl fmt::Debug for Signer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Signer")
-    }
-}
 
 impl Signer {
     /// Derives a key from `secret` and `purpose`. Signers with different purposes reject each other's tokens.

@@ -27,12 +27,8 @@ impl UnverifiedToken<'_> {
         let (signing_input, signature) = text.rsplit_once('.')?;
         let (header, payload) = signing_input.split_once('.')?;
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-        Some(UnverifiedToken {
-            header: decode_object(header)?,
-            payload: decode_object(payload)?,
-            signing_input,
-            signature,
-        })
+        let (header, payload) = (decode_object(header)?, decode_object(payload)?);
+        Some(UnverifiedToken { header, payload, signing_input, signature })
     }
 }
 
