@@ -41,10 +41,8 @@ impl DnssecKey {
 
     /// Creates a key from its DNSKEY record data. It can sign only if `secret` is the matching private key.
     pub fn new(public: &[u8], secret: Option<&[u8]>) -> DnssecKey {
-        DnssecKey {
-            dnskey: public.to_vec(),
-            pair: secret.and_then(parse_key_pair).filter(|pair| encode_dnskey(pair) == public).map(Arc::new),
-        }
+        let pair = secret.and_then(parse_key_pair).filter(|pair| encode_dnskey(pair) == public);
+        DnssecKey { dnskey: public.to_vec(), pair: pair.map(Arc::new) }
     }
 
     /// The DNSKEY record data.

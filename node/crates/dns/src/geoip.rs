@@ -61,9 +61,7 @@ pub fn parse_geoip(file: &[u8]) -> Result<PrefixMap, GeoIpError> {
 }
 
 fn country_origin(code: &str) -> Origin {
-    COUNTRY_LOCATIONS
-        .get(code.to_ascii_uppercase().as_str())
-        .map_or(Origin::Unknown, |location| Origin::Country(*location))
+    COUNTRY_LOCATIONS.get(code.to_ascii_uppercase().as_str()).copied().map_or(Origin::Unknown, Origin::Country)
 }
 
 fn parse_csv(text: &str) -> Result<Vec<AddressRange>, GeoIpError> {

@@ -58,10 +58,8 @@ impl HealthTracker {
     pub fn record(&mut self, region: RegionId, status: ProbeStatus, now_ms: u64) -> bool {
         let reports_down = status != ProbeStatus::Healthy;
         let Some(state) = self.0.get_mut(&region) else {
-            self.0.insert(
-                region,
-                RegionState { is_down: reports_down, skips_hold_down: reports_down, ..RegionState::default() },
-            );
+            let first = RegionState { is_down: reports_down, skips_hold_down: reports_down, ..RegionState::default() };
+            self.0.insert(region, first);
             return reports_down;
         };
         if state.is_down == reports_down {

@@ -10,10 +10,10 @@
 //! query            parses queries and EDNS options
 //! view             precomputed answers for each client origin
 //! round_trips      latency-based routing from measured round-trip times
+//! ranking          ranks regions by distance
 //! zone             zone settings and the records that do not depend on the client
 //! record_set       RRsets and their signatures
 //! dnssec           DNSSEC keys
-//! ranking          ranks regions by distance
 //! health           tracks region health for failover
 //! geoip            parses the operator's GeoIP database
 //! prefix_map       maps IP addresses to client origins

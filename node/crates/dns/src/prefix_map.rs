@@ -21,7 +21,7 @@ pub enum Origin {
     Country(Coordinates),
 }
 
-/// An inclusive range of addresses with the same origin. Addresses are encoded by [`domain::network::number`].
+/// An inclusive range of addresses with the same origin. Encoded by [`domain::network::address_bits`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AddressRange {
     pub first: u128,
@@ -124,7 +124,7 @@ impl PrefixMap {
         &self.origins
     }
 
-    /// Looks up an address encoded by [`domain::network::number`].
+    /// Looks up an address encoded by [`domain::network::address_bits`].
     pub(crate) fn lookup(&self, address: u128) -> PrefixMatch {
         let index = self.starts.partition_point(|start| *start <= address).saturating_sub(1);
         // The prefix must be long enough to exclude the addresses just before and just after the segment.

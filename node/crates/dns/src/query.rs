@@ -108,12 +108,8 @@ fn parse_edns(message: &Message<&[u8]>, edns: &mut Option<Edns>) -> Result<(), P
         }
         // The TTL field holds the EDNS version and flags (RFC 6891 §6.1.3).
         let [_, version, flags, _] = record.ttl().as_secs().to_be_bytes();
-        let without_options = Edns {
-            version,
-            dnssec_ok: flags & 0x80 != 0,
-            udp_payload_size: record.class().to_int(),
-            ..Edns::default()
-        };
+        let (dnssec_ok, udp_payload_size) = (flags & 0x80 != 0, record.class().to_int());
+        let without_options = Edns { version, dnssec_ok, udp_payload_size, ..Edns::default() };
         let opt = record.to_record().ok().flatten().map(OptRecord::from_record);
         // Options are only defined for EDNS version 0.
         let with_options = opt.filter(|_| version == 0).and_then(|opt| parse_options(&opt, without_options).ok());

@@ -5,17 +5,10 @@ use std::cmp::Ordering;
 use domain::{Coordinates, RegionId};
 
 use crate::prefix_map::Origin;
+use crate::zone::Region;
 
 /// Mean radius.
 const EARTH_RADIUS_KM: f64 = 6371.0;
-
-/// A region to be ranked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Candidate {
-    pub(crate) id: RegionId,
-    /// `None` if the region has no configured location.
-    pub(crate) location: Option<Coordinates>,
-}
 
 /// Great-circle distance, by the haversine formula.
 pub(crate) fn distance_km(from: Coordinates, to: Coordinates) -> f64 {
@@ -47,34 +40,36 @@ fn rendezvous_hash(origin: Origin, region: RegionId) -> u64 {
     u64::from_le_bytes(hash)
 }
 
-/// Returns indexes into `candidates`, best first. A client of unknown origin is assumed to be near `local_region`,
+/// Returns the regions, best first. A client of unknown origin is assumed to be near `local_region`,
 /// because resolvers prefer the name server that responds fastest.
-pub(crate) fn rank_regions(origin: Origin, candidates: &[Candidate], local_region: RegionId) -> Vec<usize> {
-    let location_of =
-        |id: RegionId| candidates.iter().find(|candidate| candidate.id == id).and_then(|candidate| candidate.location);
+pub(crate) fn rank_regions(origin: Origin, regions: &[Region], local_region: RegionId) -> Vec<&Region> {
+    let location_of = |id: RegionId| regions.iter().find(|region| region.id == id)?.location;
     let (preferred, from) = match origin {
         Origin::Mapped(region) | Origin::Measured(region) => (Some(region), location_of(region)),
-        Origin::Country(location) if candidates.iter().any(|candidate| candidate.location.is_some()) => {
-            (None, Some(location))
-        }
+        Origin::Country(location) if regions.iter().any(|region| region.location.is_some()) => (None, Some(location)),
         Origin::Country(_) | Origin::Unknown => (Some(local_region), location_of(local_region)),
     };
-    let distance = |candidate: &Candidate| match (from, candidate.location) {
+    let distance = |region: &Region| match (from, region.location) {
         (Some(from), Some(location)) => distance_km(from, location).round(),
         // Regions without a location rank last.
         _ => f64::INFINITY,
     };
-    let sort_key = |candidate: &Candidate| {
-        (Some(candidate.id) != preferred, distance(candidate), u64::MAX - rendezvous_hash(origin, candidate.id))
+    let sort_key = |region: &Region| {
+        (Some(region.id) != preferred, distance(region), u64::MAX - rendezvous_hash(origin, region.id))
     };
-    let mut ranked: Vec<_> = candidates.iter().map(sort_key).enumerate().collect();
-    ranked.sort_by(|(_, candidate), (_, other)| candidate.partial_cmp(other).unwrap_or(Ordering::Equal));
-    ranked.into_iter().map(|(index, _)| index).collect()
+    let mut ranked: Vec<_> = regions.iter().map(|region| (sort_key(region), region)).collect();
+    ranked.sort_by(|(key, _), (other, _)| key.partial_cmp(other).unwrap_or(Ordering::Equal));
+    ranked.into_iter().map(|(_, region)| region).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn region(id: u32, location: Option<Coordinates>) -> Region {
+        let name = domain::RegionName::parse("test").unwrap();
+        Region { id: RegionId(id), name, location, addresses: Vec::new(), name_servers: Vec::new(), is_eligible: true }
+    }
 
     fn coordinates(latitude: f64, longitude: f64) -> Coordinates {
         let micros = |degrees: f64| (degrees * 1e6) as i32;
@@ -95,11 +90,13 @@ mod tests {
             (2, Some(coordinates(39.0, -77.5))),
             (3, Some(coordinates(1.35, 103.8))),
         ];
-        let regions = regions.map(|(id, location)| Candidate { id: RegionId(id), location });
-        let order = |origin, local_region| rank_regions(origin, &regions, RegionId(local_region));
-        assert_eq!(order(Origin::Mapped(RegionId(3)), 1), [2, 0, 1]);
-        assert_eq!(order(Origin::Country(coordinates(48.0, 2.0)), 3), [0, 1, 2]);
-        assert_eq!(order(Origin::Unknown, 2), [1, 0, 2]);
+        let regions = regions.map(|(id, location)| region(id, location));
+        let order = |origin, local_region| {
+            rank_regions(origin, &regions, RegionId(local_region)).iter().map(|region| region.id.0).collect::<Vec<_>>()
+        };
+        assert_eq!(order(Origin::Mapped(RegionId(3)), 1), [3, 1, 2]);
+        assert_eq!(order(Origin::Country(coordinates(48.0, 2.0)), 3), [1, 2, 3]);
+        assert_eq!(order(Origin::Unknown, 2), [2, 1, 3]);
         assert_eq!(
             order(Origin::Mapped(RegionId(9)), 1).len(),
             3,
@@ -110,9 +107,9 @@ mod tests {
     #[test]
     fn equidistant_regions_share_clients() {
         let local_region = RegionId(9);
-        let both = [1, 2].map(|id| Candidate { id: RegionId(id), location: Some(coordinates(50.0, 8.0)) });
+        let both = [1, 2].map(|id| region(id, Some(coordinates(50.0, 8.0))));
         let origins = (0..200).map(|step| Origin::Country(coordinates(f64::from(step) / 3.0, 0.0)));
-        let first = origins.filter(|origin| rank_regions(*origin, &both, local_region)[0] == 0).count();
+        let first = origins.filter(|origin| rank_regions(*origin, &both, local_region)[0].id == RegionId(1)).count();
         assert!((60..140).contains(&first), "{first} of 200");
     }
 }

@@ -4,9 +4,9 @@
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 
 use domain::Network;
+use parking_lot::Mutex;
 
 use crate::query::Cookie;
 
@@ -64,7 +64,7 @@ impl ResponseRateLimiter {
         let network = Network::containing(client, if client.is_ipv4() { IPV4_PREFIX_LEN } else { IPV6_PREFIX_LEN });
         let network_hash = self.hasher.hash_one(network);
         let capacity = self.rate.saturating_mul(2_000);
-        let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = self.buckets.lock();
         let bucket = &mut buckets[usize::try_from(network_hash % BUCKET_COUNT as u64).unwrap_or(0)];
         let elapsed_ms = now_ms.saturating_sub(bucket.refilled_at_ms);
         bucket.millitokens = bucket.millitokens.saturating_add(elapsed_ms.saturating_mul(self.rate)).min(capacity);
@@ -74,16 +74,12 @@ impl ResponseRateLimiter {
         if bucket.network_hash != network_hash && bucket.millitokens == capacity {
             *bucket = TokenBucket { network_hash, millitokens: capacity, refilled_at_ms: now_ms, limited_count: 0 };
         }
-        match bucket.millitokens.checked_sub(1_000) {
-            Some(millitokens) => {
-                bucket.millitokens = millitokens;
-                RateLimitAction::Respond
-            }
-            None => {
-                bucket.limited_count = bucket.limited_count.wrapping_add(1);
-                if bucket.limited_count % 2 == 1 { RateLimitAction::Slip } else { RateLimitAction::Drop }
-            }
+        if let Some(millitokens) = bucket.millitokens.checked_sub(1_000) {
+            bucket.millitokens = millitokens;
+            return RateLimitAction::Respond;
         }
+        bucket.limited_count = bucket.limited_count.wrapping_add(1);
+        if bucket.limited_count % 2 == 1 { RateLimitAction::Slip } else { RateLimitAction::Drop }
     }
 }
 

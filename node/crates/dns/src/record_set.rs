@@ -1,9 +1,11 @@
 //! RRsets (RFC 2181 §5) and their DNSSEC signatures. Record data is encoded once and reused across responses.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use dns_wire::base::iana::{Class, Rtype};
+use itertools::Itertools as _;
+use parking_lot::Mutex;
 
 use crate::dnssec::{ALGORITHM, DnssecKey};
 
@@ -35,12 +37,7 @@ pub(crate) struct RecordSet {
 
 impl RecordSet {
     pub(crate) fn new(owner: &Name, rtype: Rtype, ttl_s: u32, records: impl IntoIterator<Item = Vec<u8>>) -> RecordSet {
-        let mut data = Vec::new();
-        for record in records {
-            if !data.contains(&record) {
-                data.push(record);
-            }
-        }
+        let data = records.into_iter().unique().collect();
         RecordSet { owner: owner.clone(), rtype, ttl_s, data, signature_cache: Mutex::default() }
     }
 
@@ -48,7 +45,7 @@ impl RecordSet {
     /// signing.
     pub(crate) fn signatures(&self, apex: &Name, keys: &[DnssecKey], unix_time_s: u32) -> Signatures {
         let today = unix_time_s - unix_time_s % DAY_S;
-        let mut cache = self.signature_cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.signature_cache.lock();
         cache.take_if(|(day, _)| *day != today);
         let sign = || (today, keys.iter().filter_map(|key| self.sign(apex, key, today)).collect());
         Arc::clone(&cache.get_or_insert_with(sign).1)
@@ -60,21 +57,12 @@ impl RecordSet {
         let labels = u8::try_from(self.owner.label_count() - 1).ok()?;
         let [expiration, inception] =
             [today.wrapping_add(SIGNATURE_VALIDITY_S), today.wrapping_sub(DAY_S)].map(u32::to_be_bytes);
-        let header = [
-            &rtype[..],
-            &[ALGORITHM, labels],
-            &ttl,
-            &expiration,
-            &inception,
-            &key.tag().to_be_bytes(),
-            apex.as_slice(),
-        ]
-        .concat();
-        let (mut message, mut sorted) = (header.clone(), self.data.clone());
-        sorted.sort_unstable();
-        for data in sorted {
+        let tag = key.tag().to_be_bytes();
+        let header = [&rtype[..], &[ALGORITHM, labels], &ttl, &expiration, &inception, &tag, apex.as_slice()].concat();
+        let mut message = header.clone();
+        for data in self.data.iter().sorted() {
             let [class, length] = [Class::IN.to_int(), u16::try_from(data.len()).ok()?].map(u16::to_be_bytes);
-            message.extend([self.owner.as_slice(), &rtype, &class, &ttl, &length, &data].concat());
+            message.extend([self.owner.as_slice(), &rtype, &class, &ttl, &length, data].concat());
         }
         Some([&header, key.sign(&message)?.as_ref()].concat())
     }

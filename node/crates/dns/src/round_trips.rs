@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use domain::{Network, RegionId};
 
 use crate::prefix_map::{AddressRange, Origin, PrefixMap};
-use crate::ranking::{self, Candidate};
+use crate::ranking::rank_regions;
 use crate::zone::Region;
 
 /// Clients are grouped by the longest prefix that is routed independently on the internet.
@@ -77,27 +77,21 @@ pub fn latency_overrides(
     regions: &[Region],
     countries: &PrefixMap,
 ) -> PrefixMap {
-    let serving = regions.iter().filter(|region| !region.addresses.is_empty());
-    let candidates: Vec<_> = serving.map(|region| Candidate { id: region.id, location: region.location }).collect();
-    let defaults_by_origin = countries.origins().iter().map(|origin| {
-        match (origin, candidates.iter().find(|candidate| candidate.location.is_some())) {
-            (Origin::Country(_), Some(any)) => vec![candidates[ranking::rank_regions(*origin, &candidates, any.id)[0]]],
-            _ => candidates.clone(),
-        }
-    });
-    let defaults_by_origin: Vec<Vec<Candidate>> = defaults_by_origin.collect();
+    let serving: Vec<Region> = regions.iter().filter(|region| !region.addresses.is_empty()).cloned().collect();
+    let defaults_for = |origin: &Origin| match (origin, serving.iter().find(|region| region.location.is_some())) {
+        (Origin::Country(_), Some(any)) => std::slice::from_ref(rank_regions(*origin, &serving, any.id)[0]),
+        _ => serving.as_slice(),
+    };
+    let defaults_by_origin: Vec<_> = countries.origins().iter().map(defaults_for).collect();
     let override_for = |network: &Network| {
-        let rtt = |region: &Candidate| measured.get(&region.id)?.get(network).copied();
-        let best = candidates.iter().filter_map(rtt).min()?;
+        let rtt = |region: &Region| measured.get(&region.id)?.get(network).copied();
+        let best = serving.iter().filter_map(rtt).min()?;
         let is_slower = |rtt_ms: u32| rtt_ms > best.saturating_add(best / 4).saturating_add(MARGIN_MS);
         let defaults = &defaults_by_origin[usize::from(countries.lookup(network.parts().0).origin_index)];
         let worst = defaults.iter().try_fold(0, |worst, region| Some(rtt(region)?.max(worst)))?;
         // Among similarly fast regions the lowest id wins, so that jitter does not move clients.
-        let region = candidates
-            .iter()
-            .filter(|region| rtt(region).is_some_and(|rtt_ms| !is_slower(rtt_ms)))
-            .map(|region| region.id)
-            .min()?;
+        let fast = serving.iter().filter(|region| rtt(region).is_some_and(|rtt_ms| !is_slower(rtt_ms)));
+        let region = fast.map(|region| region.id).min()?;
         is_slower(worst).then(|| AddressRange::from_network(*network, Origin::Measured(region)))
     };
     let networks: BTreeSet<&Network> = measured.values().flat_map(|rtts| rtts.keys()).collect();

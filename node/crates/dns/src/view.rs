@@ -9,7 +9,7 @@ use domain::network::address_bits;
 use domain::{Coordinates, Network, RegionId};
 
 use crate::prefix_map::{Origin, PrefixMap};
-use crate::ranking::{self, Candidate, distance_km};
+use crate::ranking::{distance_km, rank_regions};
 use crate::record_set::{RecordSet, address_rtype};
 use crate::zone::{InvalidZoneName, Region, Zone, ZoneRecords};
 
@@ -55,13 +55,6 @@ pub struct RoutingDecision {
     pub selected: Vec<RegionId>,
 }
 
-/// Returns all regions, best first.
-fn ranked_regions(origin: Origin, regions: &[Region], local_region: RegionId) -> Vec<&Region> {
-    let candidates: Vec<_> =
-        regions.iter().map(|region| Candidate { id: region.id, location: region.location }).collect();
-    ranking::rank_regions(origin, &candidates, local_region).into_iter().map(|index| &regions[index]).collect()
-}
-
 impl ApexAnswer {
     /// Selects regions separately for IPv4 and IPv6. Resolvers cache an empty answer for all their clients (RFC 7871
     /// §7.4), so whether an address exists must not depend on the client.
@@ -97,7 +90,7 @@ impl ZoneView {
         let is_any_eligible = regions.iter().any(|region| region.is_eligible && !region.addresses.is_empty());
         let mut cache = HashMap::new();
         let mut answer = |origin: &Origin| {
-            let mut ranked = ranked_regions(*origin, &regions, local_region);
+            let mut ranked = rank_regions(*origin, &regions, local_region);
             ranked.retain(|region| region.is_eligible || !is_any_eligible);
             let answer = ApexAnswer::new(&ranked, &zone, &records);
             Arc::clone(cache.entry(answer.regions.clone()).or_insert_with(|| Arc::new(answer)))
@@ -139,7 +132,7 @@ impl ZoneView {
             network: Network::containing(client, prefix_len)
                 .expect("the prefix length is valid for the address family"),
             origin,
-            regions: ranked_regions(origin, &self.regions, self.local_region).into_iter().map(with_distance).collect(),
+            regions: rank_regions(origin, &self.regions, self.local_region).into_iter().map(with_distance).collect(),
             selected: answer.regions.clone(),
         }
     }

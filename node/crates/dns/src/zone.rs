@@ -95,20 +95,14 @@ impl ZoneRecords {
             }
         }
         for (name, values) in zone.txt_records.iter().filter_map(|(name, values)| Some((qualify(name)?, values))) {
-            records.add(RecordSet::new(
-                &name,
-                Rtype::TXT,
-                negative_ttl_s,
-                values.iter().map(|text| encode_character_strings(text)),
-            ));
+            let data = values.iter().map(|text| encode_character_strings(text));
+            records.add(RecordSet::new(&name, Rtype::TXT, negative_ttl_s, data));
         }
         let name_servers = records.name_servers.iter().map(|server| server.as_slice().to_vec());
         records.add(RecordSet::new(&apex, Rtype::NS, LONG_TTL_S, name_servers));
         // CAA record data consists of flags, tag and value (RFC 8659 §4.1).
-        let issuers = zone
-            .caa_issuers
-            .iter()
-            .map(|issuer| [&[0], &encode_character_strings("issue")[..], issuer.as_bytes()].concat());
+        let tag = encode_character_strings("issue");
+        let issuers = zone.caa_issuers.iter().map(|issuer| [&[0], &tag[..], issuer.as_bytes()].concat());
         records.add(RecordSet::new(&apex, Rtype::CAA, LONG_TTL_S, issuers));
         let contact = qualify("hostmaster");
         let [primary, contact] =
@@ -126,12 +120,8 @@ impl ZoneRecords {
             return;
         }
         self.keys.clone_from(&zone.keys);
-        self.add(RecordSet::new(
-            &self.apex,
-            Rtype::DNSKEY,
-            LONG_TTL_S,
-            zone.keys.iter().map(|key| key.public().to_vec()),
-        ));
+        let public_keys = zone.keys.iter().map(|key| key.public().to_vec());
+        self.add(RecordSet::new(&self.apex, Rtype::DNSKEY, LONG_TTL_S, public_keys));
         let mut next = &self.apex;
         for (name, sets) in self.names.iter_mut().rev().filter(|(_, sets)| !sets.is_empty()) {
             let extra_types = apex_types.iter().filter(|_| *name == self.apex).chain(&[Rtype::RRSIG, Rtype::NSEC]);
