@@ -1,11 +1,12 @@
 //! Caches the registry's users, robots and permissions, because every request needs them.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use credentials::Signer;
 use domain::Revision;
 use domain::injected::{Bug, is_active};
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant, elapsed_ms};
 use state::access::AccessControl;
 use state::view::{self, View};
@@ -77,7 +78,7 @@ impl<S: LocalState> AccessCache<S> {
     fn with_cached_access<T>(&self, read: impl Fn(&CachedAccess) -> T) -> Result<T, view::Error> {
         let version = self.state.access_version()?;
         let applied = self.state.applied_index();
-        let lock = || self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.cached.lock();
         let cached_tick =
             lock().as_ref().filter(|cached| version.is_some() && cached.applied == applied).map(|cached| cached.key.1);
         let tick = cached_tick.unwrap_or_else(|| self.state.last_tick_revision());
@@ -104,15 +105,8 @@ impl<S: LocalState> AccessCache<S> {
         let tick_ms = access.now_ms;
         access.now_ms = tick_ms.saturating_add(elapsed_ms(tick_seen_at));
         let token_signer = self.keys.as_ref().zip(sealed).and_then(|(keys, sealed)| keys.token_signer(&sealed));
-        let cached = CachedAccess {
-            key,
-            applied,
-            tick_seen_at,
-            tick_ms,
-            next_expiry_ms: access.next_expiry_ms(),
-            token_signer,
-            access: Arc::new(access),
-        };
+        let (next_expiry_ms, access) = (access.next_expiry_ms(), Arc::new(access));
+        let cached = CachedAccess { key, applied, tick_seen_at, tick_ms, next_expiry_ms, token_signer, access };
         Ok(read(cache.insert(cached)))
     }
 }

@@ -7,15 +7,15 @@
 pub(crate) mod sealer;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use credentials::Signer;
 use domain::digest::{decode_hex_bytes, encode_hex};
 use domain::{ClusterId, Incarnation, KeyId, NodeId};
+use parking_lot::{Mutex, RwLock};
 use runtime::random;
 use state::rows;
 use tls::{
@@ -33,7 +33,8 @@ const SIGNING_CONTEXT: &str = "signing";
 const CA_CONTEXT: &str = "authority";
 
 /// Keys of a member. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Keys({:?})", _0.name)]
 pub struct Keys(Arc<Inner>);
 
 struct Inner {
@@ -67,12 +68,6 @@ impl TlsIdentity {
         let client = PeerClient::new(&identity, PeerTrust::Members(vec![anchor.clone()], Vec::new()))?;
         let server = PeerServer::new(&identity, &anchor)?;
         Ok(TlsIdentity { certificate, anchor, client, server })
-    }
-}
-
-impl fmt::Debug for Keys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Keys({:?})", self.0.name)
     }
 }
 
@@ -133,21 +128,15 @@ impl Keys {
         members: InitialPeers,
     ) -> Result<Keys, KeyError> {
         let tls_identity = RwLock::new(TlsIdentity::new(&node_key, certificate, anchor)?);
-        let (cluster_keys, write_lock) = (RwLock::new(cluster_keys), Mutex::default());
-        Ok(Keys(Arc::new(Inner {
-            name,
-            node_key,
-            cluster_keys,
-            write_lock,
-            unpublished_ca,
-            is_ca_published: AtomicBool::new(false),
-            members,
-            tls_identity,
-        })))
+        let cluster_keys = RwLock::new(cluster_keys);
+        let (write_lock, is_ca_published) = (Mutex::default(), AtomicBool::new(false));
+        let inner =
+            Inner { name, node_key, cluster_keys, write_lock, unpublished_ca, is_ca_published, members, tls_identity };
+        Ok(Keys(Arc::new(inner)))
     }
 
     fn tls_identity(&self) -> TlsIdentity {
-        self.0.tls_identity.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.tls_identity.read().clone()
     }
 
     /// Generates the CA and keys for the first node of a cluster.
@@ -162,7 +151,7 @@ impl Keys {
             return Keys::with_ca(name, ca, vec![ClusterKey::generate()]);
         }
         let secret = cluster_keys.iter().find_map(|key| key.open(CA_CONTEXT, &row.sealed_key));
-        let secret = secret.ok_or_else(|| KeyError::from("the keys in the backup do not match its metadata"))?;
+        let secret = secret.ok_or("the keys in the backup do not match its metadata")?;
         Keys::with_ca(name, ClusterCa::open(name.cluster, &row.certificate, &secret)?.successor(), cluster_keys)
     }
 
@@ -177,7 +166,7 @@ impl Keys {
     pub fn from_join(name: NodeName, node_key: Key, credentials: &JoinCredentials) -> Result<Keys, KeyError> {
         let JoinCredentials { certificate, ca_certificate: ca, cluster_keys, members } = credentials;
         let anchor = TrustAnchor::from_der(ca)?;
-        let cluster_keys = read_cluster_keys(cluster_keys).ok_or_else(|| KeyError::from("invalid cluster key"))?;
+        let cluster_keys = read_cluster_keys(cluster_keys).ok_or("invalid cluster key")?;
         Keys::new(name, node_key, certificate.clone(), anchor, cluster_keys, None, members.clone())
     }
 
@@ -192,15 +181,15 @@ impl Keys {
 
     /// Reissues the node's certificate under a new CA. Persists it, then uses it for new connections. Blocking.
     pub fn renew_certificate(&self, files: &SecretFiles, ca: &rows::CaRow) -> io::Result<()> {
-        let _guard = self.0.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.0.write_lock.lock();
         let renewed = self.reissue(self.0.name, ca).map_err(invalid_data)?;
         renewed.write(files)?;
-        *self.0.tls_identity.write().unwrap_or_else(PoisonError::into_inner) = renewed.tls_identity();
+        *self.0.tls_identity.write() = renewed.tls_identity();
         Ok(())
     }
 
     pub fn cluster_keys(&self) -> Vec<ClusterKey> {
-        self.0.cluster_keys.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.cluster_keys.read().clone()
     }
 
     /// Exports the cluster keys for peers and encrypted backups.
@@ -210,7 +199,7 @@ impl Keys {
 
     /// Adds and persists the cluster keys that this node does not have yet. Blocking.
     pub fn import_cluster_keys(&self, files: &SecretFiles, shared: &[Vec<u8>]) -> io::Result<()> {
-        let _guard = self.0.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.0.write_lock.lock();
         let mut known = self.cluster_keys();
         let given = read_cluster_keys(shared).ok_or_else(|| invalid_data("invalid cluster key"))?;
         let is_new = |key: &ClusterKey| known.iter().all(|other| other.secret() != key.secret());
@@ -224,7 +213,7 @@ impl Keys {
         known.drain(1..=surplus);
         let unpublished_ca = self.0.unpublished_ca.as_ref().filter(|_| !self.0.is_ca_published.load(Ordering::Relaxed));
         files.write(FILE_NAME, &self.encode(unpublished_ca, &known))?;
-        *self.0.cluster_keys.write().unwrap_or_else(PoisonError::into_inner) = known;
+        *self.0.cluster_keys.write() = known;
         Ok(())
     }
 
@@ -264,7 +253,7 @@ impl Keys {
 
     /// Rewrites the file without the CA key, once the replicated state holds it. Blocking.
     pub fn mark_ca_published(&self, files: &SecretFiles) -> io::Result<()> {
-        let _guard = self.0.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.0.write_lock.lock();
         self.0.is_ca_published.store(true, Ordering::Relaxed);
         files.write(FILE_NAME, &self.encode(None, &self.cluster_keys()))
     }
@@ -319,15 +308,8 @@ impl Keys {
             Some((NodeId(name.strip_prefix("member-")?.parse().ok()?), peer))
         };
         let members = fields.iter().filter_map(member).collect();
-        Keys::new(
-            name,
-            node_key,
-            bytes("certificate")?.to_vec(),
-            TrustAnchor::from_der(&ca)?,
-            cluster_keys,
-            unpublished_ca,
-            members,
-        )
+        let (certificate, anchor) = (bytes("certificate")?.to_vec(), TrustAnchor::from_der(&ca)?);
+        Keys::new(name, node_key, certificate, anchor, cluster_keys, unpublished_ca, members)
     }
 
     /// The node that owns these keys.
@@ -385,8 +367,7 @@ impl Keys {
 
     fn unseal_ca(&self, row: &rows::CaRow) -> Result<ClusterCa, KeyError> {
         let opened = self.unseal(CA_CONTEXT, &row.sealed_key);
-        let secret = opened
-            .ok_or_else(|| KeyError::from("the CA key is sealed with a cluster key that this node does not have"))?;
+        let secret = opened.ok_or("the CA key is sealed with a cluster key that this node does not have")?;
         ClusterCa::open(self.0.name.cluster, &row.certificate, &secret)
     }
 
@@ -400,12 +381,8 @@ impl Keys {
     ) -> Result<JoinCredentials, KeyError> {
         let ca = self.unseal_ca(row)?;
         let certificate = ca.sign(&NodeName { node, ..self.0.name }, holder)?;
-        Ok(JoinCredentials {
-            certificate,
-            ca_certificate: row.certificate.clone(),
-            cluster_keys: self.export_cluster_keys(),
-            members,
-        })
+        let cluster_keys = self.export_cluster_keys();
+        Ok(JoinCredentials { certificate, ca_certificate: row.certificate.clone(), cluster_keys, members })
     }
 }
 

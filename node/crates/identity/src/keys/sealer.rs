@@ -62,7 +62,7 @@ mod tests {
         .unwrap();
         let before = keys.generate_next_ca(None);
         let sealed = keys.sealer(&before).seal("place", b"secret").unwrap();
-        keys.0.cluster_keys.write().unwrap().push(ClusterKey::generate());
+        keys.0.cluster_keys.write().push(ClusterKey::generate());
         assert_eq!(keys.sealer(&before).reseal("place", &sealed), None, "peers may not have the new key yet");
         let after = keys.generate_next_ca(None);
         let resealed = keys.sealer(&after).reseal("place", &sealed).unwrap();
