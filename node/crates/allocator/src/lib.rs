@@ -1,8 +1,4 @@
 //! Layer 1: mimalloc, tuned to keep resident memory low. This is the only crate with unsafe code.
-//!
-//! ```text
-//! lib   sets mimalloc's options, and returns free memory to the OS
-//! ```
 
 use std::ffi::c_long;
 
