@@ -12,7 +12,7 @@
 //! ```
 //!
 //! The data of a large blob is keyed by copy id, because its upload may start before the digest is known. The backend
-//! never copies or renames objects, ignores entity tags, and never deletes blob data on the strength of a listing.
+//! never copies or renames objects, ignores entity tags, and never deletes blob data based on a listing alone.
 //!
 //! ```text
 //! ownership        which store a bucket belongs to
@@ -52,12 +52,11 @@ mod xml;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::future::Future;
 use std::io;
 use std::ops::Range;
 use std::path::Path as FsPath;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -68,7 +67,8 @@ use futures_util::future::try_join_all;
 use http::Method;
 use object_store::path::Path;
 use object_store::signer::Signer;
-use object_store::{Error, ObjectStoreExt as _};
+use object_store::{Error, ObjectMeta, ObjectStoreExt as _};
+use parking_lot::Mutex;
 use runtime::ThreadPool;
 use runtime::threads::{expect_long_step, report_responsive};
 use tokio::runtime::Runtime;
@@ -84,7 +84,7 @@ pub use check::Capability;
 use circuit_breaker::{CircuitBreakers, HEALTH_CHECK_MAX};
 pub use driver::BucketConfig;
 use driver::{AdminClient, BucketClients, Driver, IntegrityClients, IntegrityMode, REQUEST_MAX};
-use errors::{is_normal_response, to_io_error};
+use errors::{is_normal_response, to_io_error, to_write_error};
 use interceptor::Interceptor;
 use multipart::MultipartUploads;
 use object::ObjectSource;
@@ -118,7 +118,7 @@ pub(crate) struct Bucket {
     /// Memory budget for uploads, one permit per MiB.
     memory: Arc<Semaphore>,
     threads: ThreadPool,
-    multipart_uploads: Arc<MultipartUploads>,
+    uploads: Arc<MultipartUploads>,
     admin: AdminClient,
     /// Multipart uploads that failed or that an earlier process left unfinished.
     abandoned: Arc<Mutex<BTreeSet<ReplicaId>>>,
@@ -184,7 +184,7 @@ impl Bucket {
             runtime: Arc::new(BucketRuntime::start()?),
             memory: Arc::new(Semaphore::new(UPLOAD_MIB_MAX as usize)),
             threads: ThreadPool::new("bucket", THREADS_MAX),
-            multipart_uploads: Arc::default(),
+            uploads: Arc::default(),
             admin: AdminClient::default(),
             abandoned: Arc::default(),
             breakers: Arc::default(),
@@ -208,9 +208,9 @@ impl Bucket {
 
     /// Tracks multipart uploads with marker files in the given directory, and loads the markers of earlier processes.
     pub(crate) fn with_marker_directory(self, directory: &FsPath) -> io::Result<Bucket> {
-        let multipart_uploads = MultipartUploads::with_marker_directory(directory.to_path_buf());
-        let abandoned = Arc::new(Mutex::new(multipart_uploads.list_markers()?));
-        Ok(Bucket { multipart_uploads: Arc::new(multipart_uploads), abandoned, ..self })
+        let uploads = MultipartUploads::with_marker_directory(directory.to_path_buf());
+        let abandoned = Arc::new(Mutex::new(uploads.list_markers()?));
+        Ok(Bucket { uploads: Arc::new(uploads), abandoned, ..self })
     }
 
     /// Blocks on a request, and reports progress to the thread pool's stall detector.
@@ -221,10 +221,6 @@ impl Bucket {
             report_responsive();
         }
         result
-    }
-
-    fn write_settings(&self) -> MutexGuard<'_, WriteSettings> {
-        self.write_settings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads a range. The result is short or empty if the object ends early.
@@ -253,10 +249,8 @@ impl Bucket {
         let signer = self.signer.as_ref().ok_or("the bucket's credentials cannot sign URLs")?;
         let signing =
             async { tokio::time::timeout(HEALTH_CHECK_MAX, signer.signed_url(Method::GET, key, validity)).await };
-        let signed = self
-            .runtime
-            .block_on(signing)
-            .map_err(|_| format!("signing took longer than {} s", HEALTH_CHECK_MAX.as_secs_f32()))?;
+        let on_timeout = |_| format!("signing took longer than {} s", HEALTH_CHECK_MAX.as_secs_f32());
+        let signed = self.runtime.block_on(signing).map_err(on_timeout)?;
         signed.map(String::from).map_err(|error| errors::detail(&error))
     }
 
@@ -268,10 +262,7 @@ impl Bucket {
     /// Lists the objects under one digest prefix, with their sizes.
     async fn list_entries(&self, algorithm: Algorithm, prefix: u16) -> Result<Vec<(Entry, u64)>, Error> {
         let found: Vec<_> = self.objects.list(Some(&self.keys.prefix(algorithm, prefix))).try_collect().await?;
-        let entry = |found: object_store::ObjectMeta| {
-            let entry = Entry::parse(algorithm, found.location.filename()?)?;
-            Some((entry, found.size))
-        };
+        let entry = |found: ObjectMeta| Some((Entry::parse(algorithm, found.location.filename()?)?, found.size));
         Ok(found.into_iter().filter_map(entry).collect())
     }
 
@@ -333,7 +324,7 @@ impl Backend for Bucket {
     /// Sends no request. A missing object is detected by the first read.
     fn open(&self, replica: &ReplicaDescriptor) -> Result<(Box<dyn Source>, u64), ReadError> {
         let key = self.keys.data(&replica.digest, replica.copy, replica.size);
-        Ok((Box::new(ObjectSource::new(self.clone(), key)), replica.size))
+        Ok((Box::new(ObjectSource { bucket: self.clone(), key }), replica.size))
     }
 
     fn length(&self, digest: &Digest, copy: ReplicaId, size: Option<u64>) -> io::Result<Option<u64>> {
@@ -393,7 +384,10 @@ impl Backend for Bucket {
     }
 
     fn matches_staged(&self, staged: &FsPath, committed: &CommittedBlob) -> io::Result<bool> {
-        self.compare_with_staged(staged, committed)
+        // The staged file is only deleted after verification.
+        let Some(file) = if_exists(File::open(staged))? else { return Ok(true) };
+        let key = self.keys.data(&committed.digest, committed.copy, committed.size);
+        self.run_write(self.read_back(&key, &file, committed.size)).map_err(to_write_error)
     }
 
     fn sync_prefix(&self, _digest: &Digest) -> io::Result<()> {
@@ -464,7 +458,7 @@ impl Backend for Bucket {
     }
 
     fn is_uploading(&self, copy: ReplicaId) -> bool {
-        self.multipart_uploads.contains(copy)
+        self.uploads.contains(copy)
     }
 
     fn abort_upload(&self, copy: ReplicaId) {

@@ -5,9 +5,10 @@
 //! between threads.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// The block size for uploads and peer reads.
@@ -41,7 +42,7 @@ impl BufferPool {
 
     /// Frees the blocks that have been idle since the last call.
     pub(crate) fn shrink(&self) {
-        let mut free = self.free();
+        let mut free = self.free.lock();
         let needed = free.blocks.len() - free.low_water_mark;
         free.blocks.truncate(needed);
         free.low_water_mark = needed;
@@ -51,13 +52,9 @@ impl BufferPool {
         self.block_bytes
     }
 
-    fn free(&self) -> MutexGuard<'_, FreeList> {
-        self.free.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes an empty block from the pool, or allocates one.
     pub(crate) fn take(self: &Arc<Self>) -> Block {
-        let mut free = self.free();
+        let mut free = self.free.lock();
         let pooled = free.blocks.pop();
         free.low_water_mark = free.low_water_mark.min(free.blocks.len());
         drop(free);
@@ -95,17 +92,12 @@ pub(crate) fn with_permit(bytes: Bytes, permit: OwnedSemaphorePermit) -> Bytes {
 pub(crate) struct Block {
     bytes: Box<[u8]>,
     filled: usize,
-    /// The memory budget permit, released on drop.
-    permit: Option<OwnedSemaphorePermit>,
+    /// The memory budget permit, held until the last slice of this block is dropped.
+    pub(crate) permit: Option<OwnedSemaphorePermit>,
     pool: Option<Arc<BufferPool>>,
 }
 
 impl Block {
-    /// Holds `permit` until the last slice of this block is dropped.
-    pub(crate) fn set_permit(&mut self, permit: Option<OwnedSemaphorePermit>) {
-        self.permit = permit;
-    }
-
     pub(crate) fn is_full(&self) -> bool {
         self.filled == self.bytes.len()
     }
@@ -118,10 +110,10 @@ impl Block {
         self.filled += length;
     }
 
-    /// Replaces the content with `bytes` bytes that `read` supplies.
-    pub(crate) fn fill(&mut self, bytes: usize, read: impl FnOnce(&mut [u8]) -> io::Result<()>) -> io::Result<()> {
-        read(&mut self.bytes[..bytes])?;
-        self.filled = bytes;
+    /// Replaces the content with `length` bytes that `read` supplies.
+    pub(crate) fn fill(&mut self, length: usize, read: impl FnOnce(&mut [u8]) -> io::Result<()>) -> io::Result<()> {
+        read(&mut self.bytes[..length])?;
+        self.filled = length;
         Ok(())
     }
 
@@ -140,7 +132,7 @@ impl AsRef<[u8]> for Block {
 impl Drop for Block {
     fn drop(&mut self) {
         let Some(pool) = self.pool.take() else { return };
-        let mut free = pool.free();
+        let mut free = pool.free.lock();
         if free.blocks.len() < pool.idle_blocks_max {
             free.blocks.push(std::mem::take(&mut self.bytes));
         }
@@ -157,7 +149,7 @@ mod tests {
         let idle_after = |taken: usize| {
             drop((0..taken).map(|_| buffers.take()).collect::<Vec<_>>());
             buffers.shrink();
-            buffers.free().blocks.len()
+            buffers.free.lock().blocks.len()
         };
         assert_eq!([5, 3, 1, 0].map(idle_after), [3, 3, 1, 0]);
     }

@@ -7,11 +7,12 @@
 //! reaches few clients.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use domain::ReplicaId;
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use runtime::threads::{expect_long_step, heartbeat};
 
@@ -62,7 +63,7 @@ impl InFlightRead<'_> {
 
 impl Drop for InFlightRead<'_> {
     fn drop(&mut self) {
-        self.cache.state().in_flight.remove(&self.key);
+        self.cache.state.lock().in_flight.remove(&self.key);
         self.done.get_or_init(|| ());
     }
 }
@@ -96,15 +97,11 @@ impl ChunkCache {
         ChunkCache { bytes_max, state: Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn get(&self, copy: ReplicaId, index: u64) -> Option<Bytes> {
         if self.bytes_max == 0 {
             return None;
         }
-        let (mut state, key) = (self.state(), (copy, index));
+        let (mut state, key) = (self.state.lock(), (copy, index));
         state.uses += 1;
         let uses = state.uses;
         let chunk = state.chunks.get_mut(&key)?;
@@ -128,7 +125,7 @@ impl ChunkCache {
         if !self.is_cacheable(length) {
             return None;
         }
-        let (mut state, key) = (self.state(), (copy, index));
+        let (mut state, key) = (self.state.lock(), (copy, index));
         let Some(other) = state.in_flight.get(&key).cloned() else {
             return Some(InFlightRead { cache: self, key, done: Arc::clone(state.in_flight.entry(key).or_default()) });
         };
@@ -150,7 +147,7 @@ impl ChunkCache {
         if !self.is_cacheable(length) {
             return false;
         }
-        let (mut state, fingerprint) = (self.state(), fingerprint(&(copy, index)));
+        let (mut state, fingerprint) = (self.state.lock(), fingerprint(&(copy, index)));
         state.history.resize(HISTORY_SLOTS, (0, 0));
         state.bytes_read += length as u64;
         let (slot, bytes_read) = (usize::try_from(fingerprint >> 1).unwrap_or(0) % HISTORY_SLOTS, state.bytes_read);
@@ -162,11 +159,11 @@ impl ChunkCache {
     /// The number of threads that are waiting for another thread's read.
     #[cfg(test)]
     pub(crate) fn waiting(&self) -> usize {
-        self.state().in_flight.values().map(|done| Arc::strong_count(done) - 2).sum()
+        self.state.lock().in_flight.values().map(|done| Arc::strong_count(done) - 2).sum()
     }
 
     pub(crate) fn remove_expired(&self) {
-        let (mut state, now) = (self.state(), clock::now());
+        let (mut state, now) = (self.state.lock(), clock::now());
         let expired: Vec<Key> =
             state.chunks.iter().filter(|(_, chunk)| chunk.expires_at <= now).map(|(key, _)| *key).collect();
         expired.iter().for_each(|key| state.remove(key));
@@ -174,7 +171,7 @@ impl ChunkCache {
 
     /// Caches a verified chunk, evicting the least recently used ones.
     pub(crate) fn insert(&self, copy: ReplicaId, index: u64, bytes: Bytes) {
-        let (mut state, key) = (self.state(), (copy, index));
+        let (mut state, key) = (self.state.lock(), (copy, index));
         state.remove(&key);
         while state.used_bytes + memory_use(&bytes) > self.bytes_max {
             let Some(oldest) = state.chunks.iter().min_by_key(|(_, chunk)| chunk.last_use).map(|(key, _)| *key) else {
@@ -220,10 +217,10 @@ mod tests {
         assert!(cache.get(copy, 0).is_some() && cache.get(copy, 1).is_none() && cache.get(other, 0).is_some());
         cache.insert(other, 0, bytes);
         cache.remove_expired();
-        assert_eq!(cache.state().used_bytes, 4 * BYTES_MIN);
-        cache.state().chunks.values_mut().for_each(|chunk| chunk.expires_at = clock::now());
+        assert_eq!(cache.state.lock().used_bytes, 4 * BYTES_MIN);
+        cache.state.lock().chunks.values_mut().for_each(|chunk| chunk.expires_at = clock::now());
         cache.remove_expired();
-        let state = cache.state();
+        let state = cache.state.lock();
         assert_eq!((state.used_bytes, state.chunks.len()), (0, 0));
         assert!(
             ChunkCache::new(0).get(copy, 0).is_none() && !ChunkCache::new(0).should_admit(copy, 0, BYTES_MIN, None)

@@ -9,16 +9,17 @@ use domain::fair_share::Client;
 use domain::injected::{Bug, is_active};
 use domain::{Blake3Root, ByteRange, Digest, ReplicaId, RepositoryName, StoreId};
 use runtime::{Tasks, ThreadPool};
+use tokio::sync::OwnedSemaphorePermit;
 
-use crate::disk::{Reclaimable, if_exists};
+use crate::disk::{DiskMonitor, Reclaimable, ReplicaEntry, if_exists};
 use crate::hash::ChunkHashes;
 pub use crate::model::{
     BodyFault, BucketSection, ByteStream, CachedBlob, CommittedBlob, DiskSpace, OpenUpload, ReadError,
     ReplicaDescriptor, SessionKey, SessionStatus, UploadError,
 };
 pub use crate::pins::{Pin, RemovalClaim};
-use crate::read::ReadBudgets;
 pub use crate::read::ReadReservation;
+use crate::read::{OpenReplica, ReadBudgets};
 use crate::sketch::{self, Sketch};
 use crate::store::{Config, OpenError, Store};
 use crate::transfer::Transfers;
@@ -48,14 +49,8 @@ impl std::fmt::Debug for Handle {
     }
 }
 
-/// The error for a task that returned no result, because of shutdown or an already reported panic.
-fn shutdown_error() -> UploadError {
-    UploadError::Storage { detail: "the operation did not finish because the node is stopping".to_owned() }
-}
-
 fn weak<T: Reclaimable + 'static>(reclaimable: &Arc<T>) -> Weak<dyn Reclaimable> {
-    let reclaimable: Arc<dyn Reclaimable> = Arc::clone(reclaimable) as _;
-    Arc::downgrade(&reclaimable)
+    Arc::<T>::downgrade(reclaimable)
 }
 
 impl Handle {
@@ -73,12 +68,8 @@ impl Handle {
         let failed = |error: runtime::threads::JobError| OpenError::Storage { root, detail: error.to_string() };
         let (store, uploads) = opened.await.map_err(failed)??;
         let transfers = Arc::new(Transfers::new(&store));
-        store.disk.set_reclaimable(vec![
-            weak(&transfers),
-            weak(&store.pull_cache),
-            weak(&store.quarantine),
-            weak(&uploads),
-        ]);
+        let reclaimable = vec![weak(&transfers), weak(&store.pull_cache), weak(&store.quarantine), weak(&uploads)];
+        store.disk.set_reclaimable(reclaimable);
         maintenance::spawn(&transfers, &config, &tasks);
         Ok(Handle { reads: ReadBudgets::new(&store, &config), store, uploads, transfers })
     }
@@ -105,11 +96,11 @@ impl Handle {
         self.uploads.sessions.open_count()
     }
     pub fn uploads_open_max(&self) -> usize {
-        self.uploads.sessions.open_max()
+        self.uploads.sessions.open_max.load(Ordering::Relaxed)
     }
     /// Lowering the limit does not close existing sessions.
     pub fn set_uploads_open_max(&self, limit: usize) {
-        self.uploads.sessions.set_open_max(limit);
+        self.uploads.sessions.open_max.store(limit, Ordering::Relaxed);
     }
     pub fn store(&self) -> StoreId {
         self.store.identity.store
@@ -117,13 +108,7 @@ impl Handle {
     /// The last measured disk space. Triggers a background refresh at most once a second.
     pub fn space(&self) -> DiskSpace {
         let (space, permit) = self.store.disk.space();
-        if let Some(permit) = permit {
-            let store = Arc::clone(&self.store);
-            drop(self.store.threads.start(move || {
-                let _permit = permit;
-                store.disk.measure()
-            }));
-        }
+        self.spawn_refresh(permit, DiskMonitor::measure);
         space
     }
 
@@ -131,14 +116,17 @@ impl Handle {
     /// quarantine and idle uploads.
     pub fn reclaimable(&self) -> Vec<(&'static str, u64)> {
         let (report, permit) = self.store.disk.report();
-        if let Some(permit) = permit {
-            let store = Arc::clone(&self.store);
-            drop(self.store.threads.start(move || {
-                let _permit = permit;
-                store.disk.refresh_report()
-            }));
-        }
+        self.spawn_refresh(permit, DiskMonitor::refresh_report);
         report
+    }
+
+    fn spawn_refresh<T: Send + 'static>(&self, permit: Option<OwnedSemaphorePermit>, job: fn(&DiskMonitor) -> T) {
+        let Some(permit) = permit else { return };
+        let store = Arc::clone(&self.store);
+        drop(self.store.threads.start(move || {
+            let _permit = permit;
+            job(&store.disk)
+        }));
     }
 
     /// How long the disk has been unresponsive; zero if it is healthy or idle. Blob I/O has its own threads, so the
@@ -192,8 +180,7 @@ impl Handle {
     ) -> Result<SessionKey, UploadError> {
         let uploads = Arc::clone(&self.uploads);
         let work = async move { upload::create(&uploads, session, repository, client).await };
-        let created = self.store.run_to_completion("upload create", work).await;
-        created.unwrap_or_else(|| Err(shutdown_error())).map_err(|error| self.with_space_details(error))
+        self.store.run_to_completion("upload create", work).await.map_err(|error| self.with_space_details(error))
     }
     /// All open sessions, most recently used first.
     pub async fn uploads(&self) -> Vec<OpenUpload> {
@@ -220,16 +207,14 @@ impl Handle {
     ) -> Result<u64, UploadError> {
         let uploads = Arc::clone(&self.uploads);
         let work = async move { upload::append(&uploads, session, AppendRequest::new(offset, length, body)).await };
-        let appended = self.store.run_to_completion("upload append", work).await;
-        appended.unwrap_or_else(|| Err(shutdown_error())).map_err(|error| self.with_space_details(error))
+        self.store.run_to_completion("upload append", work).await.map_err(|error| self.with_space_details(error))
     }
     /// Verifies the digest, commits the data durably under a new copy id, and marks the session complete. Idempotent.
     /// The caller must hold the pin until its Raft proposal is applied locally, rejected or fenced.
     pub async fn complete(&self, session: SessionKey, digest: Digest) -> Result<(CommittedBlob, Pin), UploadError> {
         let uploads = Arc::clone(&self.uploads);
         let work = async move { upload::complete(&uploads, session, digest).await };
-        let committed = self.store.run_to_completion("upload complete", work).await;
-        committed.unwrap_or_else(|| Err(shutdown_error())).map_err(|error| self.with_space_details(error))
+        self.store.run_to_completion("upload complete", work).await.map_err(|error| self.with_space_details(error))
     }
     /// Combines [`Handle::append`] and [`Handle::complete`]. Either the replica is committed, or the session keeps its
     /// previous offset. The exception is an interrupted body, which is handled as in `append`.
@@ -245,7 +230,7 @@ impl Handle {
         let part = AppendRequest::new(offset, length, body);
         let work = async move { upload::append_and_complete(&uploads, session, part, digest).await };
         let committed = self.store.run_to_completion("upload append and complete", work).await;
-        committed.unwrap_or_else(|| Err(shutdown_error())).map_err(|error| self.with_space_details(error))
+        committed.map_err(|error| self.with_space_details(error))
     }
     /// Deletes a completed session after its Raft proposal was applied.
     pub async fn finish_upload(&self, session: SessionKey) {
@@ -255,7 +240,7 @@ impl Handle {
     pub async fn cancel_upload(&self, session: SessionKey) -> Result<bool, UploadError> {
         let uploads = Arc::clone(&self.uploads);
         let work = async move { upload::cancel(&uploads, session).await };
-        self.store.run_to_completion("upload cancel", work).await.unwrap_or_else(|| Err(shutdown_error()))
+        self.store.run_to_completion("upload cancel", work).await
     }
     /// Deletes a session that another node has taken over, and remembers the handover for a day.
     pub async fn mark_upload_moved(&self, session: SessionKey) -> Result<(), UploadError> {
@@ -265,7 +250,7 @@ impl Handle {
     pub async fn was_upload_moved(&self, session: SessionKey) -> bool {
         self.store.run(move |store| store.layout.moved(session).exists()).await.unwrap_or(false)
     }
-    /// Opens the bytes that a session has so far; none if it has no file.
+    /// Opens a session's staged data for reading. None if it has no staging file.
     pub async fn read_upload(&self, session: SessionKey) -> Result<Option<UploadReader>, UploadError> {
         Ok(UploadReader::open(&self.store, session).await?)
     }
@@ -307,7 +292,9 @@ impl Handle {
         root: Blake3Root,
         range: ByteRange,
     ) -> Option<ByteStream<ReadError>> {
-        read::read_cached(&self.store, &self.reads.clients, (digest, size, root), range).await
+        let budget = &self.reads.clients;
+        let source = OpenReplica::open_cached(&self.store, Arc::clone(&budget.buffers), digest, size, root).await?;
+        read::stream(&self.store, budget, source, range, Vec::new()).await.ok()
     }
     /// A presigned URL for a replica. None if the replica is on a disk, is suspect, or cannot be read now.
     pub async fn presigned_url(&self, replica: ReplicaDescriptor, validity: Duration) -> Option<String> {
@@ -381,10 +368,8 @@ impl Handle {
     }
     /// The value last passed to [`Handle::save_scrub_progress`], or an empty string.
     pub async fn scrub_progress(&self) -> Result<String, ReadError> {
-        Ok(self
-            .store
-            .run_io(|store| Ok(if_exists(std::fs::read_to_string(store.layout.scrub()))?.unwrap_or_default()))
-            .await?)
+        let progress = self.store.run_io(|store| if_exists(std::fs::read_to_string(store.layout.scrub()))).await?;
+        Ok(progress.unwrap_or_default())
     }
     /// Not synced: losing the progress only causes replicas to be scrubbed again.
     pub async fn save_scrub_progress(&self, progress: String) -> Result<(), ReadError> {
@@ -399,12 +384,10 @@ impl Handle {
         let (mut sketch, mut last) = (Sketch::new(cells), None);
         loop {
             let page = self.inventory(last, SKETCH_PAGE).await?;
-            let mut previous = last.map(|(digest, _)| digest);
             for (digest, copy, _) in &page {
-                if previous != Some(*digest) {
+                if last.is_none_or(|(previous, _)| previous != *digest) {
                     sketch.update(sketch::element(digest), true);
                 }
-                previous = Some(*digest);
                 last = Some((*digest, *copy));
             }
             if page.len() < SKETCH_PAGE {
@@ -414,10 +397,7 @@ impl Handle {
     }
     /// Returns the given replicas that the inventory lacks or lists with another size, as candidates for
     /// [`Handle::probe`]. Returns all of them while the inventory is not cached.
-    pub async fn missing_from_inventory(
-        &self,
-        replicas: Vec<(Digest, ReplicaId, u64)>,
-    ) -> Result<Vec<(Digest, ReplicaId, u64)>, ReadError> {
+    pub async fn missing_from_inventory(&self, replicas: Vec<ReplicaEntry>) -> Result<Vec<ReplicaEntry>, ReadError> {
         Ok(self.store.run_io(move |store| Ok(store.inventory.filter_missing(replicas))).await?)
     }
     /// Whether a replica exists with the given size. Reads no data.
@@ -438,7 +418,8 @@ impl Handle {
     /// Deletes a replica and its chunk hashes, if present. Returns false if it is pinned. After a power failure it may
     /// reappear in the inventory as an orphan.
     pub async fn delete_replica(&self, digest: Digest, copy: ReplicaId) -> Result<bool, ReadError> {
-        replicas::delete(&self.store, digest, copy).await
+        let Some(removal) = self.claim_removal(digest, copy) else { return Ok(false) };
+        self.delete_claimed(removal).await.map(|()| true)
     }
     /// Reserves a replica for removal. While the claim exists, the replica cannot be pinned, so no Raft proposal can
     /// refer to it. None if it is pinned or already claimed.
@@ -447,7 +428,7 @@ impl Handle {
     }
     /// Like [`Handle::delete_replica`], for a replica that the caller has claimed from this store.
     pub async fn delete_claimed(&self, removal: RemovalClaim) -> Result<(), ReadError> {
-        replicas::delete_claimed(&self.store, removal).await
+        self.store.run(move |store| replicas::delete_now(store, &removal)).await?
     }
     /// Moves a corrupt replica to quarantine, or returns false if it is pinned. The quarantine keeps the newest 1,000
     /// replicas, up to 10 GiB, and is emptied when the disk is full.
@@ -481,7 +462,7 @@ impl Handle {
         &self,
         last: Option<(Digest, ReplicaId)>,
         limit: usize,
-    ) -> Result<Vec<(Digest, ReplicaId, u64)>, ReadError> {
+    ) -> Result<Vec<ReplicaEntry>, ReadError> {
         Ok(self.store.run_io(move |store| store.inventory.page(last, limit)).await?)
     }
 }

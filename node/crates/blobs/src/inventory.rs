@@ -7,17 +7,17 @@
 //! cannot resurrect a deleted replica.
 
 mod rows;
-mod walk;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use domain::{Algorithm, Digest, ReplicaId};
-use kv::cache::{Cache, Config};
+use kv::cache::{Cache, Config, Contents};
+use parking_lot::Mutex;
 
-use crate::disk::{ALGORITHMS, Backend, IsPinned, PREFIXES, ReplicaEntry};
+use crate::disk::{ALGORITHMS, Backend, IsPinned, PREFIXES, ReplicaEntry, prefix_number};
 use crate::sketch::{Sketch, element};
 
 /// Enough to decode about 1,400 differences. Each change touches about 14 cells.
@@ -65,21 +65,17 @@ impl Inventory {
         Inventory { backend, state: Mutex::default(), reconcile_lock: Mutex::default(), ready: AtomicBool::new(false) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Opens the cache, or logs why it cannot be used. Blocks.
     pub(crate) fn open(&self, config: &Config) {
         match Cache::open(config) {
             Ok((cache, contents)) => {
-                tracing::debug!(?contents, "inventory cache opened");
-                self.state().cache = Some(cache);
+                tracing::debug!(preserved = contents == Contents::Preserved, "inventory cache opened");
+                self.state.lock().cache = Some(cache);
             }
             Err(error) => {
                 tracing::warn!(
                     code = "inventory_cache_unusable",
-                    error = %error,
+                    %error,
                     "cannot open the inventory cache; falling back to directory listings"
                 );
             }
@@ -89,13 +85,13 @@ impl Inventory {
     /// Flushes the cache for the next start. Blocks.
     pub(crate) fn close(&self) {
         self.ready.store(false, Ordering::Release);
-        let cache = self.state().cache.take();
+        let cache = self.state.lock().cache.take();
         if let Some(cache) = cache
             && let Err(error) = cache.close()
         {
             tracing::warn!(
                 code = "inventory_cache_close_failed",
-                error = %error,
+                %error,
                 "failed to close the inventory cache; it will be rebuilt at the next start"
             );
         }
@@ -119,9 +115,9 @@ impl Inventory {
     /// `size` is None for a deletion.
     fn update(&self, digest: Digest, copy: ReplicaId, size: Option<u64>) {
         let key = rows::key(&digest, copy);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let State { cache, builder, .. } = &mut *state;
-        let changed = cache.as_ref().map(|cache| {
+        let updated = cache.as_ref().map(|cache| {
             let mut builder = builder.as_mut().filter(|builder| builder.covers(&digest));
             let before = if builder.is_some() { rows::contains_digest(cache, &digest)? } else { false };
             size.map_or_else(|| cache.delete(&key), |size| cache.put(&key, &rows::value(size)))?;
@@ -133,24 +129,23 @@ impl Inventory {
             }
             Ok(())
         });
-        let failure = changed.and_then(Result::err);
         if let Some(changed) = &mut state.changed {
             changed.insert(key);
         }
-        self.disable_on_error(&mut state, failure);
+        if let Some(Err(error)) = updated {
+            self.disable(&mut state, &error);
+        }
     }
 
     /// After one error, the cache stays disabled until a restart.
-    fn disable_on_error(&self, state: &mut State, failure: Option<kv::cache::Error>) {
-        if let Some(error) = failure {
-            self.ready.store(false, Ordering::Release);
-            (state.cache, state.builder) = (None, None);
-            tracing::warn!(
-                code = "inventory_cache_failed",
-                error = %error,
-                "inventory cache failed; falling back to directory listings"
-            );
-        }
+    fn disable(&self, state: &mut State, error: &kv::cache::Error) {
+        self.ready.store(false, Ordering::Release);
+        (state.cache, state.builder) = (None, None);
+        tracing::warn!(
+            code = "inventory_cache_failed",
+            %error,
+            "inventory cache failed; falling back to directory listings"
+        );
     }
 
     /// Reconciles the cache with storage, and returns the number of corrections. Blocks. Checks `stop` after each
@@ -172,7 +167,7 @@ impl Inventory {
                 corrected += self.reconcile_directories(algorithm, batch, pinned)?;
             }
         }
-        if self.state().cache.is_some() {
+        if self.state.lock().cache.is_some() {
             self.ready.store(true, Ordering::Release);
         }
         self.build_sketch(stop);
@@ -181,20 +176,17 @@ impl Inventory {
 
     /// Whether the cache has rows under a prefix. True if the cache is unavailable.
     fn has_rows(&self, algorithm: Algorithm, prefix: u16) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.cache.as_ref().is_none_or(|cache| rows::has_any(cache, algorithm, prefix).unwrap_or(true))
     }
 
     /// Builds the sketch page by page, unless it is complete. Blocks.
     fn build_sketch(&self, stop: &dyn Fn() -> bool) {
         loop {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             let State { cache: Some(cache), builder, .. } = &mut *state else { return };
-            let progress = builder.get_or_insert_with(|| SketchBuilder {
-                sketch: Sketch::new(SKETCH_CELLS),
-                last: None,
-                is_complete: false,
-            });
+            let empty = || SketchBuilder { sketch: Sketch::new(SKETCH_CELLS), last: None, is_complete: false };
+            let progress = builder.get_or_insert_with(empty);
             if progress.is_complete || stop() {
                 return;
             }
@@ -209,22 +201,22 @@ impl Inventory {
                     }
                     progress.is_complete = page.len() < PAGE;
                 }
-                Err(error) => self.disable_on_error(&mut state, Some(error)),
+                Err(error) => self.disable(&mut state, &error),
             }
         }
     }
 
     /// The current sketch, or None while it is being built.
     pub(crate) fn sketch(&self) -> Option<Sketch> {
-        let state = self.state();
+        let state = self.state.lock();
         state.builder.as_ref().filter(|builder| builder.is_complete).map(|builder| builder.sketch.clone())
     }
 
     fn reconcile_directories(&self, algorithm: Algorithm, prefixes: &[u16], pinned: IsPinned<'_>) -> io::Result<u64> {
-        let _guard = self.reconcile_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        self.state().changed = Some(BTreeSet::new());
+        let _guard = self.reconcile_lock.lock();
+        self.state.lock().changed = Some(BTreeSet::new());
         let found = self.backend.list_each(algorithm, prefixes, pinned);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let changed = state.changed.take().unwrap_or_default();
         let found = found?;
         let Some(cache) = state.cache.as_ref() else { return Ok(0) };
@@ -239,7 +231,7 @@ impl Inventory {
                 Ok(corrected)
             }
             Err(error) => {
-                self.disable_on_error(&mut state, Some(error));
+                self.disable(&mut state, &error);
                 Ok(0)
             }
         }
@@ -247,11 +239,10 @@ impl Inventory {
 
     /// Returns the given replicas that the cache lacks or lists with another size. Blocks.
     pub(crate) fn filter_missing(&self, mut replicas: Vec<ReplicaEntry>) -> Vec<ReplicaEntry> {
-        if self.is_ready() {
-            let state = self.state();
-            if let Some(cache) = state.cache.as_ref() {
-                replicas.retain(|(digest, copy, size)| !rows::contains_replica(cache, digest, *copy, *size));
-            }
+        if self.is_ready()
+            && let Some(cache) = &self.state.lock().cache
+        {
+            replicas.retain(|(digest, copy, size)| !rows::contains_replica(cache, digest, *copy, *size));
         }
         replicas
     }
@@ -259,16 +250,39 @@ impl Inventory {
     /// At most `limit` replicas after `last`, in key order. Blocks.
     pub(crate) fn page(&self, last: Option<(Digest, ReplicaId)>, limit: usize) -> io::Result<Vec<ReplicaEntry>> {
         if self.is_ready() {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if let Some(cache) = state.cache.as_ref() {
                 match rows::page(cache, last, limit) {
                     Ok(page) => return Ok(page),
-                    Err(error) => self.disable_on_error(&mut state, Some(error)),
+                    Err(error) => self.disable(&mut state, &error),
                 }
             }
         }
-        walk::page(&*self.backend, last, limit)
+        walk(&*self.backend, last, limit)
     }
+}
+
+/// Lists a page directly from storage, while the cache is unavailable. Blocks.
+fn walk(backend: &dyn Backend, last: Option<(Digest, ReplicaId)>, limit: usize) -> io::Result<Vec<ReplicaEntry>> {
+    let mut page = Vec::new();
+    for algorithm in ALGORITHMS {
+        let first = match last {
+            Some((digest, _)) if digest.algorithm() > algorithm => continue,
+            Some((digest, _)) if digest.algorithm() == algorithm => prefix_number(&digest),
+            _ => 0,
+        };
+        let non_empty = backend.prefixes(algorithm)?;
+        let has_any = |prefix: &u16| non_empty.as_ref().is_none_or(|non_empty| non_empty.contains(prefix));
+        for prefix in (first..PREFIXES).filter(has_any) {
+            let found = backend.list(algorithm, prefix, None)?;
+            page.extend(found.into_iter().filter(|(digest, copy, _)| Some((*digest, *copy)) > last));
+            if page.len() >= limit {
+                page.truncate(limit);
+                return Ok(page);
+            }
+        }
+    }
+    Ok(page)
 }
 
 #[cfg(test)]

@@ -51,30 +51,21 @@ pub(crate) fn spawn(transfers: &Arc<Transfers>, config: &Config, tasks: &Tasks) 
                 is_reconciled = log_failure("reconcile inventory", reconcile_inventory(&store).await.map(|_| ()));
             }
             if is_reconciled {
-                log_failure(
-                    "clean up multipart uploads",
-                    store.run_io(|store| store.backend.clean_up(&|abandoned| classify_uploads(store, abandoned))).await,
-                );
+                let cleaned = store.run_io(|store| store.backend.clean_up(&|ids| classify_uploads(store, ids)));
+                log_failure("clean up multipart uploads", cleaned.await);
             }
-            log_failure(
-                "trim quarantine and restore disk reserve",
-                store.run_io(|store| store.quarantine.trim().and(store.disk.restore_reserve())).await,
-            );
+            let trimmed = store.run_io(|store| store.quarantine.trim().and(store.disk.restore_reserve()));
+            log_failure("trim quarantine and restore disk reserve", trimmed.await);
             store.chunk_cache.remove_expired();
             // Check that even an idle bucket is reachable and still holds this store.
             log_failure("check store identity", store.run_io(|store| store.backend.identity().map(drop)).await);
             if runtime::clock::now() >= next_sweep {
                 next_sweep = runtime::clock::now() + SWEEP_INTERVAL;
                 let sweeping = Arc::clone(&transfers);
-                log_failure(
-                    "sweep staging and trim pull cache",
-                    store.run_io(move |store| sweeping.sweep().and(store.pull_cache.trim())).await,
-                );
+                let swept = store.run_io(move |store| sweeping.sweep().and(store.pull_cache.trim()));
+                log_failure("sweep staging and trim pull cache", swept.await);
             }
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = tokio::time::sleep(CLEANUP_INTERVAL) => {}
-            }
+            stop.run_until_cancelled(tokio::time::sleep(CLEANUP_INTERVAL)).await;
         }
         log_failure("close inventory", store.run(|store| store.inventory.close()).await);
     });

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use domain::{Digest, RegionId};
+use parking_lot::Mutex;
 
 use crate::bucket::{Bucket, BucketConfig};
 use crate::disk::format::{can_format, make_root, write_store_file};
@@ -22,7 +23,7 @@ use crate::disk::{
     ALGORITHMS, Backend, DiskMonitor, Layout, LocalBackend, Reserve, StoreMarker, if_exists, make_directory,
     parse_identity, read_identity, sync_directory, write_synced,
 };
-use copier::{Copier, Counters, clear_recopy_markers};
+use copier::{Copier, clear_recopy_markers};
 
 /// Marks a directory as a migration target.
 const MOVING: &str = "MOVING";
@@ -74,8 +75,8 @@ pub struct MigrationReport {
     pub is_finished: bool,
 }
 
-fn migration_error(message: String) -> io::Error {
-    io::Error::other(message)
+fn refuse<T>(message: impl Into<String>) -> io::Result<T> {
+    Err(io::Error::other(message.into()))
 }
 
 /// Copies a region's replicas to another location, and reports progress after each prefix. Skips replicas that the
@@ -89,11 +90,8 @@ pub fn move_store(
     cutover: Cutover,
     on_progress: &(dyn Fn(MigrationProgress) + Sync),
 ) -> io::Result<MigrationReport> {
-    let to = &if is_same_directory(&from.root, &to.root)? {
-        StorageLocation { root: from.root.clone(), ..to.clone() }
-    } else {
-        to.clone()
-    };
+    let root = if is_same_directory(&from.root, &to.root)? { &from.root } else { &to.root };
+    let to = &StorageLocation { root: root.clone(), ..to.clone() };
     let (old, identity) = MigrationSource::open(from)?;
     let is_final_pass = cutover != Cutover::No;
     let lock_for_cutover = |root: &Path| if is_final_pass { lock(root) } else { Ok(None) };
@@ -101,9 +99,8 @@ pub fn move_store(
         (lock_for_cutover(&from.root)?, if to.root == from.root { None } else { lock_for_cutover(&to.root)? });
     let new = StoreMarker { region: to.bucket.as_ref().map(|_| region), ..identity };
     let bucket = to.bucket.as_ref().map(Bucket::connect).transpose()?;
-    let mut report = MigrationReport::default();
-    match old.backend {
-        Some(backend) => {
+    let report = match old.backend {
+        Some(source) => {
             let target = prepare_target(from, to, identity, bucket.as_ref(), old.bucket.as_ref())?;
             let staging = Layout::new(&to.root).staging();
             // Concurrent runs would overwrite each other's temporary files.
@@ -111,22 +108,17 @@ pub fn move_store(
                 lock_exclusive(&File::open(&staging)?, "another move to this target is already running")?;
             let source_layout = (from.bucket.is_none() && to.bucket.is_some()).then(|| Layout::new(&from.root));
             let disk = DiskMonitor::new(to.root.clone(), to.reserve);
-            let (bucket, counters) = (bucket.clone(), Counters::default());
-            report = Copier { source: backend, target, bucket, source_layout, staging, disk, is_final_pass, counters }
-                .run(on_progress)?;
+            let (bucket, report) = (bucket.clone(), Mutex::default());
+            Copier { source, target, bucket, source_layout, staging, disk, is_final_pass, report }.run(on_progress)?
         }
         None if !is_cutover_interrupted(from, to, identity, bucket.as_ref())? => {
-            return Err(migration_error(
-                "the blobs have already been moved: start the node with the new configuration".to_owned(),
-            ));
+            return refuse("the blobs have already been moved: start the node with the new configuration");
         }
         None if !is_final_pass => {
-            return Err(migration_error(
-                "the source store is already retired: run this again with --finish to complete the move".to_owned(),
-            ));
+            return refuse("the source store is already retired: run this again with --finish to complete the move");
         }
-        None => {}
-    }
+        None => MigrationReport::default(),
+    };
     if !is_final_pass || (cutover == Cutover::IfComplete && !report.unreadable.is_empty()) {
         return Ok(report);
     }
@@ -184,7 +176,7 @@ fn lock(root: &Path) -> io::Result<Option<File>> {
 fn lock_exclusive(file: &File, busy_message: &str) -> io::Result<File> {
     match file.try_lock() {
         Ok(()) => file.try_clone(),
-        Err(TryLockError::WouldBlock) => Err(migration_error(busy_message.to_owned())),
+        Err(TryLockError::WouldBlock) => refuse(busy_message),
         Err(TryLockError::Error(error)) => Err(error),
     }
 }
@@ -199,36 +191,23 @@ impl MigrationSource {
     fn open(from: &StorageLocation) -> io::Result<(MigrationSource, StoreMarker)> {
         let (layout, path) = (Layout::new(&from.root), from.root.display());
         let current = read_identity(&layout)?;
-        let read_retired = || {
-            Ok::<_, io::Error>(
-                if_exists(fs::read_to_string(from.root.join(RETIRED_STORE_FILE)))?.as_deref().and_then(parse_identity),
-            )
-        };
-        let identity = match current {
-            Some(identity) => identity,
-            None => read_retired()?.ok_or_else(|| {
-                migration_error(format!("`{path}` has no readable STORE file: check that the right disk is mounted"))
-            })?,
-        };
         let file = if current.is_some() { layout.store_file() } else { from.root.join(RETIRED_STORE_FILE) };
+        let retired = if current.is_some() { None } else { if_exists(fs::read_to_string(&file))? };
+        let Some(identity) = current.or(retired.as_deref().and_then(parse_identity)) else {
+            return refuse(format!("`{path}` has no readable STORE file: check that the right disk is mounted"));
+        };
         let (owner, current_user) = (fs::metadata(file)?.uid(), rustix::process::geteuid().as_raw());
         if owner != current_user {
-            return Err(migration_error(format!("the store is owned by user id {owner}: run this as that user")));
+            return refuse(format!("the store is owned by user id {owner}: run this as that user"));
         }
         if identity.bucket.is_some() {
-            return Err(migration_error(
-                "cannot move a store in a shared bucket, because other regions read its blobs there".to_owned(),
-            ));
+            return refuse("cannot move a store in a shared bucket, because other regions read its blobs there");
         }
         let Some(config) = &from.bucket else {
             if identity.region.is_some() {
-                return Err(migration_error(
-                    "the store's blobs are in a bucket, but the configuration does not set storage.bucket".to_owned(),
-                ));
+                return refuse("the store's blobs are in a bucket, but the configuration does not set storage.bucket");
             }
-            let backend = current
-                .map(|_| Ok::<Arc<dyn Backend>, io::Error>(Arc::new(LocalBackend::new(&layout)?)))
-                .transpose()?;
+            let backend = if current.is_some() { Some(Arc::new(LocalBackend::new(&layout)?) as _) } else { None };
             return Ok((MigrationSource { backend, bucket: None }, identity));
         };
         let bucket = Bucket::connect(config)?;
@@ -236,9 +215,7 @@ impl MigrationSource {
             return Ok((MigrationSource { backend: None, bucket: Some(bucket) }, identity));
         }
         if bucket.has_shared_sections()? {
-            return Err(migration_error(
-                "cannot move this store, because other regions share its bucket and read its blobs there".to_owned(),
-            ));
+            return refuse("cannot move this store, because other regions share its bucket and read its blobs there");
         }
         let backend: Arc<dyn Backend> = Arc::new(bucket.clone().with_expected_identity(identity));
         Ok((MigrationSource { backend: Some(backend), bucket: Some(bucket) }, identity))
@@ -257,7 +234,7 @@ fn prepare_target(
     if to.root != from.root {
         prepare_directory(&layout, identity)?;
     } else if bucket.is_none() && old.is_none() {
-        return Err(migration_error(format!("the blobs are already in `{}`", to.root.display())));
+        return refuse(format!("the blobs are already in `{}`", to.root.display()));
     }
     let Some((bucket, config)) = bucket.zip(to.bucket.as_ref()) else {
         return Ok(Arc::new(LocalBackend::new(&layout)?));
@@ -267,7 +244,7 @@ fn prepare_target(
         && old.contains_target(bucket)?
     {
         bucket.remove_migration_marker()?;
-        return Err(migration_error("the target prefix is inside the source prefix: choose another prefix".to_owned()));
+        return refuse("the target prefix is inside the source prefix: choose another prefix");
     }
     Ok(Arc::new(bucket.clone()))
 }
@@ -275,18 +252,17 @@ fn prepare_target(
 /// Marks a directory as the target and creates its layout. Idempotent.
 fn prepare_directory(layout: &Layout, identity: StoreMarker) -> io::Result<()> {
     let (root, id) = (layout.root(), identity.store.to_string());
-    let refused =
-        |message: String| Err(migration_error(format!("`{}` {message}: choose another directory", root.display())));
+    let unusable = |message: String| refuse(format!("`{}` {message}: choose another directory", root.display()));
     if let Some(found) = read_identity(layout)? {
-        return refused(format!("is blob store {}", found.store));
+        return unusable(format!("is blob store {}", found.store));
     }
     match if_exists(fs::read_to_string(root.join(MOVING)))? {
         Some(found) if found == id => {}
-        Some(found) => return refused(format!("is the target of a move from blob store {found}")),
+        Some(found) => return unusable(format!("is the target of a move from blob store {found}")),
         None => {
             make_root(root)?;
             if !can_format(root)? {
-                return refused("is not empty".to_owned());
+                return unusable("is not empty".to_owned());
             }
             // Write the marker atomically.
             let temporary = root.join("FORMATTING");
@@ -318,7 +294,7 @@ mod tests {
 
     fn put(store: &LocalBackend, size: usize, seed: u8) -> ReplicaEntry {
         let bytes: Vec<u8> = (0..size).map(|offset| (offset / 5) as u8 ^ seed).collect();
-        let (mut sha256, mut hasher) = (context(Algorithm::Sha256), ChunkHasher::new());
+        let (mut sha256, mut hasher) = (context(Algorithm::Sha256), ChunkHasher::default());
         sha256.update(&bytes);
         hasher.update(&bytes);
         let (root, hashes) = hasher.finish();

@@ -1,6 +1,6 @@
 //! Types and errors shared by the crate's modules and its callers.
 
-use std::pin::Pin as StdPin;
+use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,18 +9,12 @@ use domain::{Blake3Root, Digest, RegionId, ReplicaId, RepositoryName};
 use futures_util::Stream;
 
 /// A streamed body.
-pub type ByteStream<E> = StdPin<Box<dyn Stream<Item = Result<Bytes, E>> + Send + 'static>>;
+pub type ByteStream<E> = Pin<Box<dyn Stream<Item = Result<Bytes, E>> + Send + 'static>>;
 
-/// Local part of a session id: 16 random bytes shown as a UUID.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+/// The random part of a session id. Clients see it as a UUID, which also names the session's staging files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, derive_more::Display)]
+#[display("{}", domain::upload_id::uuid(_0))]
 pub struct SessionKey(pub [u8; 16]);
-
-/// The UUID that clients see. It also names the session's staging files.
-impl std::fmt::Display for SessionKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&domain::upload_id::uuid(&self.0))
-    }
-}
 
 /// The recorded state of an upload session.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,20 +81,12 @@ pub enum UploadError {
     /// The session never existed here, was cancelled, has expired, or has lost its files.
     #[error("unknown upload session")]
     Unknown,
-    /// The chunk does not begin at the durable offset; nothing changed.
+    /// The chunk does not begin at the durable `offset`; nothing changed.
     #[error("chunk begins at {given}, but the session is at {offset}")]
-    Offset {
-        /// Durable offset.
-        offset: u64,
-        /// The offset that the client sent.
-        given: u64,
-    },
-    /// Another request is writing to the session; nothing changed.
+    Offset { offset: u64, given: u64 },
+    /// Another request is writing to the session, which is durable up to `offset`; nothing changed.
     #[error("another request is writing to the session")]
-    Busy {
-        /// Durable offset.
-        offset: u64,
-    },
+    Busy { offset: u64 },
     /// The body was interrupted. The session keeps its last durable offset, which may include the bytes received.
     #[error("request body was interrupted: {detail}")]
     Body { detail: String },
@@ -160,6 +146,12 @@ pub enum ReadError {
     /// The disk failed.
     #[error("blob storage failed: {detail}")]
     Storage { detail: String },
+}
+
+impl ReadError {
+    pub(crate) fn storage(detail: impl ToString) -> Self {
+        ReadError::Storage { detail: detail.to_string() }
+    }
 }
 
 /// The space on a store's disk, in bytes.

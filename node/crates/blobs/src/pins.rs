@@ -4,9 +4,10 @@
 //! other, so a retry that pins an old replica cannot race with its removal.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use domain::{Digest, ReplicaId};
+use parking_lot::Mutex;
 
 type Key = (Digest, ReplicaId);
 
@@ -37,14 +38,10 @@ pub struct RemovalClaim {
 }
 
 impl Pins {
-    fn table(&self) -> MutexGuard<'_, HashMap<Key, State>> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns `None` while the replica is claimed for removal.
     pub(crate) fn pin(&self, digest: Digest, copy: ReplicaId) -> Option<Pin> {
         let key = (digest, copy);
-        match self.table().entry(key).or_insert(State::Pinned(0)) {
+        match self.table.lock().entry(key).or_insert(State::Pinned(0)) {
             State::Pinned(count) => *count += 1,
             State::Removing => return None,
         }
@@ -54,7 +51,7 @@ impl Pins {
     /// Returns `None` while the replica is pinned or already claimed.
     pub(crate) fn claim_removal(&self, digest: Digest, copy: ReplicaId) -> Option<RemovalClaim> {
         let key = (digest, copy);
-        let mut table = self.table();
+        let mut table = self.table.lock();
         if table.contains_key(&key) {
             return None;
         }
@@ -63,7 +60,7 @@ impl Pins {
     }
 
     pub(crate) fn is_pinned(&self, digest: Digest, copy: ReplicaId) -> bool {
-        matches!(self.table().get(&(digest, copy)), Some(State::Pinned(_)))
+        matches!(self.table.lock().get(&(digest, copy)), Some(State::Pinned(_)))
     }
 }
 
@@ -75,7 +72,7 @@ impl Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let mut table = self.pins.table();
+        let mut table = self.pins.table.lock();
         if let Some(State::Pinned(count)) = table.get_mut(&self.key) {
             *count -= 1;
             if *count == 0 {
@@ -88,7 +85,7 @@ impl Drop for Pin {
 impl RemovalClaim {
     /// Atomically converts the claim into a pin.
     pub fn into_pin(self) -> Pin {
-        self.pins.table().insert(self.key, State::Pinned(1));
+        self.pins.table.lock().insert(self.key, State::Pinned(1));
         Pin { pins: self.pins.clone(), key: self.key }
     }
 
@@ -99,7 +96,7 @@ impl RemovalClaim {
 
 impl Drop for RemovalClaim {
     fn drop(&mut self) {
-        let mut table = self.pins.table();
+        let mut table = self.pins.table.lock();
         // Keep the entry if the claim became a pin.
         if let Some(State::Removing) = table.get(&self.key) {
             table.remove(&self.key);
@@ -130,6 +127,6 @@ mod tests {
         let converted = pins.claim_removal(digest, copy).unwrap().into_pin();
         assert!(pins.is_pinned(digest, copy) && pins.claim_removal(digest, copy).is_none());
         drop((pins.pin(digest, copy).unwrap(), converted));
-        assert!(pins.table().is_empty());
+        assert!(pins.table.lock().is_empty());
     }
 }

@@ -55,7 +55,7 @@ impl<S: Send + 'static> PipelineStage<S> {
     /// Waits for the running job and returns the state, which is `None` after a panic.
     pub(crate) async fn finish(mut self) -> (Option<S>, Result<(), WriteError>) {
         let result = self.flush().await;
-        (self.state.take(), result)
+        (self.state, result)
     }
 }
 

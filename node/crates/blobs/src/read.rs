@@ -12,8 +12,8 @@ use crate::buffers::BufferPool;
 use crate::store::{Config, Store};
 use reader::ReadBudget;
 pub use reader::ReadReservation;
-pub(crate) use reader::{read, read_cached};
-pub(crate) use replica::load_chunk_hashes;
+pub(crate) use reader::{read, stream};
+pub(crate) use replica::{OpenReplica, load_chunk_hashes};
 
 /// The memory budget for peer reads. Beyond it, readers get small slices.
 const PEER_READ_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -27,13 +27,9 @@ pub(crate) struct ReadBudgets {
 
 impl ReadBudgets {
     pub(crate) fn new(store: &Store, config: &Config) -> Self {
-        let caches_bucket_reads = config.bucket_cached && config.bucket.is_some();
-        ReadBudgets {
-            clients: Arc::new(
-                ReadBudget::new(config.client_read_bytes_max, BufferPool::new(HASH_CHUNK_BYTES))
-                    .with_bucket_cache(caches_bucket_reads),
-            ),
-            peers: Arc::new(ReadBudget::new(PEER_READ_BYTES_MAX, Arc::clone(&store.blocks))),
-        }
+        let is_cached = config.bucket_cached && config.bucket.is_some();
+        let clients = ReadBudget::new(config.client_read_bytes_max, BufferPool::new(HASH_CHUNK_BYTES), is_cached);
+        let peers = ReadBudget::new(PEER_READ_BYTES_MAX, Arc::clone(&store.blocks), false);
+        ReadBudgets { clients: Arc::new(clients), peers: Arc::new(peers) }
     }
 }

@@ -1,6 +1,5 @@
 //! Operations on stored replicas: existence checks, deletion, quarantine, scrubbing and rebuilding of chunk hashes.
 
-mod chunk_hashes;
 mod rehash;
 mod scrub;
 
@@ -9,11 +8,11 @@ use std::sync::Arc;
 
 use domain::{Digest, ReplicaId};
 
-use crate::disk::Source;
+use crate::disk::{Source, WriteError};
+use crate::hash::ChunkHashes;
 use crate::model::{ReadError, ReplicaDescriptor};
 use crate::pins::RemovalClaim;
 use crate::store::Store;
-pub(crate) use chunk_hashes::write_chunk_hashes;
 pub(crate) use rehash::rehash;
 pub(crate) use scrub::scrub;
 
@@ -27,22 +26,11 @@ pub(crate) async fn probe(store: &Arc<Store>, digest: Digest, copy: ReplicaId, s
         }
         Ok(found == Some(size))
     });
-    found.await.map_err(|error| ReadError::Storage { detail: error.to_string() })
+    found.await.map_err(ReadError::storage)
 }
 
-/// See [`crate::Handle::delete_replica`].
-pub(crate) async fn delete(store: &Arc<Store>, digest: Digest, copy: ReplicaId) -> Result<bool, ReadError> {
-    let Some(removal) = store.pins.claim_removal(digest, copy) else { return Ok(false) };
-    delete_claimed(store, removal).await?;
-    Ok(true)
-}
-
-/// See [`crate::Handle::delete_claimed`].
-pub(crate) async fn delete_claimed(store: &Arc<Store>, removal: RemovalClaim) -> Result<(), ReadError> {
-    store.run(move |store| delete_now(store, &removal)).await?
-}
-
-fn delete_now(store: &Store, removal: &RemovalClaim) -> Result<(), ReadError> {
+/// Blocks.
+pub(crate) fn delete_now(store: &Store, removal: &RemovalClaim) -> Result<(), ReadError> {
     let (digest, copy) = removal.replica();
     store.backend.delete(&digest, copy)?;
     Ok(record_removal(store, digest, copy)?)
@@ -56,11 +44,7 @@ pub(crate) async fn quarantine(store: &Arc<Store>, digest: Digest, copy: Replica
         store.backend.quarantine(&digest, copy)?;
         record_removal(store, digest, copy)?;
         if let Err(error) = store.quarantine.trim().and(store.disk.restore_reserve()) {
-            tracing::warn!(
-                code = "quarantine_cleanup_failed",
-                error = %error,
-                "failed to delete old replicas from quarantine"
-            );
+            tracing::warn!(code = "quarantine_cleanup_failed", %error, "failed to delete old replicas from quarantine");
         }
         Ok(true)
     });
@@ -123,7 +107,22 @@ pub(crate) async fn rebuild_chunk_hashes(store: &Arc<Store>, replica: ReplicaDes
         }
         store.suspects.clear(digest, copy)
     });
-    written.await.map_err(|error| ReadError::Storage { detail: error.to_string() })
+    written.await.map_err(ReadError::storage)
+}
+
+/// Call this before committing the replica. A single-chunk blob needs no hashes file.
+pub(crate) async fn write_chunk_hashes(
+    store: &Arc<Store>,
+    digest: Digest,
+    copy: ReplicaId,
+    hashes: &ChunkHashes,
+) -> Result<(), WriteError> {
+    if hashes.count() == 1 {
+        return Ok(());
+    }
+    let values = hashes.as_bytes().clone();
+    store.admit(values.len() as u64).await?;
+    Ok(store.run_io(move |store| store.backend.add_chunk_hashes(&digest, copy, &values)).await?)
 }
 
 #[cfg(test)]

@@ -47,31 +47,19 @@ fn checksum(element: Element) -> u32 {
 }
 
 /// The indices of an element's cells, ascending. The probability of cell i is 1 / (1 + i / 2).
-struct CellIndices {
-    random: u64,
-    next: u64,
-}
-
-impl CellIndices {
-    fn new(element: Element) -> Self {
-        let (high, low) = halves(element);
-        // A multiplicative generator needs an odd seed.
-        CellIndices { random: mix(high.rotate_left(32) ^ low) | 1, next: 0 }
-    }
-}
-
-impl Iterator for CellIndices {
-    type Item = usize;
-
-    fn next(&mut self) -> Option<usize> {
-        let index = usize::try_from(self.next).ok()?;
-        self.random = self.random.wrapping_mul(0xda94_2042_e4dd_58b5);
-        let spread = 4_294_967_296.0 / ((self.random as f64) + 1.0).sqrt() - 1.0;
-        let step = ((self.next as f64 + 1.5) * spread).ceil().max(1.0);
+fn cell_indices(element: Element) -> impl Iterator<Item = usize> {
+    let (high, low) = halves(element);
+    // A multiplicative generator needs an odd seed.
+    let (mut random, mut next) = (mix(high.rotate_left(32) ^ low) | 1, 0u64);
+    std::iter::from_fn(move || {
+        let index = usize::try_from(next).ok()?;
+        random = random.wrapping_mul(0xda94_2042_e4dd_58b5);
+        let spread = 4_294_967_296.0 / ((random as f64) + 1.0).sqrt() - 1.0;
+        let step = ((next as f64 + 1.5) * spread).ceil().max(1.0);
         // A huge step is past the end of any sketch, so its exact value does not matter.
-        self.next = self.next.saturating_add(if step < 1e15 { step as u64 } else { u64::MAX });
+        next = next.saturating_add(if step < 1e15 { step as u64 } else { u64::MAX });
         Some(index)
-    }
+    })
 }
 
 /// A prefix of a set's unbounded sequence of cells.
@@ -93,7 +81,7 @@ impl Sketch {
     /// Inserts or removes an element.
     pub fn update(&mut self, element: Element, is_insert: bool) {
         let check = checksum(element);
-        for index in CellIndices::new(element) {
+        for index in cell_indices(element) {
             let Some(cell) = self.cells.get_mut(index) else { return };
             cell.sum ^= element;
             cell.check ^= check;
@@ -125,16 +113,11 @@ pub fn difference(ours: &[Cell], theirs: &[Cell]) -> Option<Difference> {
         if found.ours.len() + found.theirs.len() > cells.len() {
             return None;
         }
-        if cell.count > 0 {
-            found.ours.push(cell.sum)
-        } else {
-            found.theirs.push(cell.sum)
-        }
-        for index in CellIndices::new(cell.sum) {
+        let side = if cell.count > 0 { &mut found.ours } else { &mut found.theirs };
+        side.push(cell.sum);
+        for index in cell_indices(cell.sum) {
             let Some(other) = cells.get_mut(index) else { break };
-            other.sum ^= cell.sum;
-            other.check ^= cell.check;
-            other.count -= cell.count;
+            *other = subtract(other, &cell);
             if is_pure(other) {
                 pure.push(index);
             }
@@ -153,7 +136,7 @@ fn is_pure(cell: &Cell) -> bool {
 
 const ESTIMATE_CELLS: usize = 64;
 
-/// The expected fraction of all elements in each of the first cells. In [`CellIndices`], the step after index p is at
+/// The expected fraction of all elements in each of the first cells. In [`cell_indices`], the step after index p is at
 /// most k with probability 1 - ((p + 1.5) / (p + 1.5 + k))². The paper's 1 / (1 + p / 2) is off by a few hundredths in
 /// the first cells.
 fn cell_fractions(cells: usize) -> Vec<f64> {

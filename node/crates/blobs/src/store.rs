@@ -1,14 +1,14 @@
 //! A store's configuration, and the state that all its operations share.
 
 use std::fs::{File, TryLockError};
-use std::future::Future;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use domain::limits::{UPLOAD_IDLE_MS, UPLOADS_OPEN_MAX};
 use domain::{ClusterId, StoreId};
+use futures_util::FutureExt as _;
 use runtime::{TaskKind, Tasks, ThreadPool};
 use tokio::sync::Semaphore;
 
@@ -22,10 +22,9 @@ use crate::disk::{
 };
 use crate::hash::ChunkHashCache;
 use crate::inventory::Inventory;
-use crate::model::ReplicaDescriptor;
+use crate::model::{CommittedBlob, ReplicaDescriptor, UploadError};
 use crate::pins::Pins;
 
-/// The configuration of a blob store.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The store's directory, which must be formatted.
@@ -66,12 +65,12 @@ impl Config {
             index: index.into(),
             index_cache_bytes: kv::cache::CACHE_BYTES,
             reserve: Reserve::Default,
-            pull_cache_bytes_max: PULL_CACHE_BYTES_MAX,
+            pull_cache_bytes_max: 10 * 1024 * 1024 * 1024,
             uploads_open_max: UPLOADS_OPEN_MAX,
             upload_idle: Duration::from_millis(UPLOAD_IDLE_MS),
-            upload_bytes_max: UPLOAD_BYTES_MAX,
-            chunk_cache_bytes_max: CHUNK_CACHE_BYTES_MAX,
-            client_read_bytes_max: CLIENT_READ_BYTES_MAX,
+            upload_bytes_max: 16 * 1024 * 1024,
+            chunk_cache_bytes_max: 128 * 1024 * 1024,
+            client_read_bytes_max: 128 * 1024 * 1024,
         }
     }
 }
@@ -109,7 +108,7 @@ pub(crate) struct Store {
     pub(crate) tasks: Tasks,
     /// A dedicated pool for blob I/O, so that a hung disk blocks nothing else.
     pub(crate) threads: ThreadPool,
-    pub(crate) inventory: Arc<Inventory>,
+    pub(crate) inventory: Inventory,
     pub(crate) hash_cache: ChunkHashCache,
     pub(crate) chunk_cache: Arc<ChunkCache>,
     /// Buffers for uploads and peer reads.
@@ -126,14 +125,6 @@ pub(crate) struct Store {
     _lock: File,
 }
 
-/// See [`Config::pull_cache_bytes_max`].
-const PULL_CACHE_BYTES_MAX: u64 = 10 * 1024 * 1024 * 1024;
-/// See [`Config::upload_bytes_max`].
-const UPLOAD_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// See [`Config::chunk_cache_bytes_max`].
-const CHUNK_CACHE_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// See [`Config::client_read_bytes_max`].
-const CLIENT_READ_BYTES_MAX: usize = 128 * 1024 * 1024;
 const CACHE_LOOKUPS_MAX: usize = 32;
 /// Independent of the CPU count, because writes are bound by I/O.
 const WRITE_JOBS_MAX: usize = 8;
@@ -191,7 +182,7 @@ impl Store {
             suspects,
             tasks,
             threads,
-            inventory: Arc::new(Inventory::new(Arc::clone(&backend))),
+            inventory: Inventory::new(Arc::clone(&backend)),
             backend,
             bucket,
             layout,
@@ -209,6 +200,11 @@ impl Store {
     /// The backend that holds a replica, which may be another region's section of the bucket.
     pub(crate) fn backend_for(&self, replica: &ReplicaDescriptor) -> io::Result<Arc<dyn Backend>> {
         replica.section.map_or_else(|| Ok(Arc::clone(&self.backend)), |section| self.backend.shared_section(section))
+    }
+
+    /// Commits a staged file as a replica, and adds it to the inventory. Blocks.
+    pub(crate) fn commit_staged(&self, staged: &Path, blob: &CommittedBlob) -> io::Result<()> {
+        self.backend.commit_staged(staged, blob).map(|()| self.inventory.insert(blob.digest, blob.copy, blob.size))
     }
 
     /// Runs blocking or CPU-heavy work on the store's thread pool. The work continues if the caller is cancelled. A
@@ -236,15 +232,18 @@ impl Store {
         self.run(work).await?
     }
 
-    /// Runs a future to completion even if the caller is cancelled. Returns `None` if it panicked.
-    pub(crate) fn run_to_completion<F>(
+    /// Runs a future to completion even if the caller is cancelled.
+    pub(crate) fn run_to_completion<T, F>(
         &self,
         name: &'static str,
         work: F,
-    ) -> impl Future<Output = Option<F::Output>> + use<F>
+    ) -> impl Future<Output = F::Output> + use<T, F>
     where
-        F: Future<Output: Send> + Send + 'static,
+        T: Send + 'static,
+        F: Future<Output = Result<T, UploadError>> + Send + 'static,
     {
-        self.tasks.run_to_completion(TaskKind::Request, name, work)
+        let detail = "the operation was interrupted by a shutdown or an internal error; see the node's log";
+        let task = self.tasks.run_to_completion(TaskKind::Request, name, work);
+        task.map(move |result| result.unwrap_or_else(|| Err(UploadError::Storage { detail: detail.to_owned() })))
     }
 }

@@ -2,16 +2,16 @@
 //! `STORE` file and rechecked at each start, because a server may be upgraded, replaced or put behind a proxy.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::fs;
 use std::io;
 use std::path::Path;
 
 use domain::StoreId;
+use itertools::Itertools as _;
 
 use super::check::{
-    CHECKSUM, CONDITIONAL_CREATE, Capability, CheckResults, Depth, Importance, SIGNATURE, UNEQUAL_PARTS, check,
-    describe_missing, essential_probe_names,
+    CHECKSUM, CONDITIONAL_CREATE, Capability, Depth, Importance, SIGNATURE, UNEQUAL_PARTS, check, describe_missing,
+    essential_probe_names,
 };
 use super::driver::IntegrityMode;
 use super::{Bucket, BucketConfig, WriteSettings, run_on_new_thread};
@@ -24,7 +24,7 @@ const HEADER: &str = "longshore capabilities 1";
 pub(super) struct Capabilities(BTreeMap<String, bool>);
 
 impl Capabilities {
-    /// Adds the conclusive ones among newer results.
+    /// Applies newer probe results, ignoring inconclusive ones.
     pub(super) fn merge(mut self, probed: &[Capability]) -> Capabilities {
         let results = probed.iter().filter(|probed| probed.is_conclusive);
         self.0.extend(results.map(|probed| (probed.name.to_owned(), probed.outcome.is_ok())));
@@ -38,9 +38,8 @@ impl Capabilities {
     /// The cheapest integrity mode that the server enforces for both objects and parts.
     pub(super) fn integrity_mode(&self) -> IntegrityMode {
         let is_supported = |(_, names): &(IntegrityMode, [&str; 2])| names.iter().all(|name| self.has(name));
-        let supported =
-            [(IntegrityMode::Checksum, CHECKSUM), (IntegrityMode::Signature, SIGNATURE)].into_iter().find(is_supported);
-        supported.map_or(IntegrityMode::ReadBack, |(integrity, _)| integrity)
+        let modes = [(IntegrityMode::Checksum, CHECKSUM), (IntegrityMode::Signature, SIGNATURE)];
+        modes.into_iter().find(is_supported).map_or(IntegrityMode::ReadBack, |(mode, _)| mode)
     }
 
     fn write_settings(&self) -> WriteSettings {
@@ -72,10 +71,8 @@ impl Capabilities {
     }
 
     fn encode(&self, store: StoreId) -> String {
-        self.0.iter().fold(format!("{HEADER}\nid {store}\n"), |mut text, (name, supported)| {
-            let _infallible = writeln!(text, "{name} = {}", if *supported { "yes" } else { "no" });
-            text
-        })
+        let lines = self.0.iter().map(|(name, has)| format!("{name} = {}\n", if *has { "yes" } else { "no" })).join("");
+        format!("{HEADER}\nid {store}\n{lines}")
     }
 
     /// Returns an empty set if the text is malformed or belongs to another store.
@@ -140,7 +137,7 @@ impl Bucket {
 
     /// Applies the saved capabilities.
     pub(crate) fn load_capabilities(&self, layout: &Layout, store: StoreId) -> io::Result<()> {
-        *self.write_settings() = Capabilities::read(layout, store)?.write_settings();
+        *self.write_settings.lock() = Capabilities::read(layout, store)?.write_settings();
         Ok(())
     }
 
@@ -157,23 +154,15 @@ impl Bucket {
         self.require_ownership()?;
         // The prefix is always the same, so each check cleans up after one that crashed.
         let run_check = |depth| check(config, self.keys.for_probe(store), depth);
-        let all_conclusive = |probed: &CheckResults| {
-            probed
-                .capabilities
-                .iter()
-                .all(|capability| capability.is_conclusive || capability.importance == Importance::Optional)
-        };
         let (saved, mut probed) = (Capabilities::read(layout, store)?, run_check(Depth::Cheap)?);
-        let is_reachable =
-            probed.capabilities.iter().all(|capability| capability.is_conclusive || !capability.is_required());
-        if !is_reachable {
+        if probed.capabilities.iter().any(|probe| probe.is_required() && !probe.is_conclusive) {
             return Ok(false);
         }
         if !saved.is_complete()
             || !saved.changes(&probed.capabilities).is_empty()
-            || self.write_settings().unusable_reason.is_some()
+            || self.write_settings.lock().unusable_reason.is_some()
         {
-            self.write_settings().integrity = saved.clone().merge(&probed.capabilities).integrity_mode();
+            self.write_settings.lock().integrity = saved.clone().merge(&probed.capabilities).integrity_mode();
             probed = run_check(Depth::Full)?;
         }
         for change in saved.changes(&probed.capabilities) {
@@ -182,12 +171,13 @@ impl Bucket {
         let (current, results) = (saved.clone().merge(&probed.capabilities), probed.capabilities.iter());
         let unusable_reason = describe_missing(results.filter(|capability| capability.is_conclusive));
         let is_usable = unusable_reason.is_none();
-        *self.write_settings() = WriteSettings { unusable_reason, ..current.write_settings() };
+        *self.write_settings.lock() = WriteSettings { unusable_reason, ..current.write_settings() };
         // Do not save the results of an unusable server. Each start then sees the change and runs all probes.
         if is_usable && current != saved {
             current.save(layout, store)?;
         }
-        Ok(is_usable && all_conclusive(&probed) && probed.is_cleaned_up)
+        let mut essential = probed.capabilities.iter().filter(|probe| probe.importance != Importance::Optional);
+        Ok(is_usable && essential.all(|probe| probe.is_conclusive) && probed.is_cleaned_up)
     }
 }
 

@@ -110,12 +110,8 @@ pub(super) fn check(config: &BucketConfig, keys: ObjectKeys, depth: Depth) -> io
             }
         }
         let is_conclusive = outcome.as_ref().err().is_none_or(|error| prober.is_conclusive(error));
-        capabilities.push(Capability {
-            name,
-            outcome: outcome.map_err(|error| error.to_string()),
-            is_conclusive,
-            importance,
-        });
+        let outcome = outcome.map_err(|error| error.to_string());
+        capabilities.push(Capability { name, outcome, is_conclusive, importance });
         if !is_conclusive && importance == Importance::Required {
             // If the server is unreachable or denies access, all other probes would fail the same way.
             break;

@@ -4,11 +4,10 @@
 //! Reads and writes have separate breakers, so a full or read-only bucket still serves its blobs. A write that finds
 //! reads working again also resets the read breaker, because no other region can serve the new blob yet.
 
-use std::future::Future;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use object_store::{Error, ObjectStoreExt as _};
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 
 use super::Bucket;
@@ -59,17 +58,13 @@ impl BreakerState {
 }
 
 impl CircuitBreaker {
-    fn state(&self) -> MutexGuard<'_, BreakerState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn last_error(&self) -> Option<String> {
-        self.state().streak.as_ref().map(|streak| streak.detail.clone())
+        self.0.lock().streak.as_ref().map(|streak| streak.detail.clone())
     }
 
     /// Admits a request, or fails with the last error. A trial request gets `Ok(Some(last_error))`.
     fn admit(&self, failures_max: u32, now: Instant) -> Result<Option<String>, String> {
-        match &mut self.state().streak {
+        match &mut self.0.lock().streak {
             Some(streak) if streak.count < failures_max => Ok(None),
             Some(streak) if now < streak.last_attempt + TRIAL_INTERVAL => Err(streak.detail.clone()),
             Some(streak) => {
@@ -81,12 +76,12 @@ impl CircuitBreaker {
     }
 
     pub(super) fn record_failure(&self, detail: String, now: Instant) {
-        self.state().record_failure(detail, now);
+        self.0.lock().record_failure(detail, now);
     }
 
     /// Clears the failure after a request outside this breaker showed that the bucket has recovered.
     fn reset(&self) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.streak.take().is_some() {
             state.resets += 1;
         }
@@ -94,9 +89,9 @@ impl CircuitBreaker {
 
     /// Runs a request and records its outcome.
     fn track<T>(&self, request: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-        let resets = self.state().resets;
+        let resets = self.0.lock().resets;
         let result = request();
-        let mut state = self.state();
+        let mut state = self.0.lock();
         match &result {
             Err(error) if is_disk_error(error) || state.resets != resets => {}
             Err(error) if !is_normal_response(error) => state.record_failure(detail(error), clock::now()),
@@ -121,7 +116,7 @@ impl Bucket {
 
     /// Like [`Bucket::wait`], with the write breaker.
     pub(super) fn run_write<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        if let Some(reason) = self.write_settings().unusable_reason.clone() {
+        if let Some(reason) = self.write_settings.lock().unusable_reason.clone() {
             return Err(verbatim_error(reason));
         }
         let last_error = self.breakers.writes.admit(WRITE_FAILURES_MAX, clock::now()).map_err(verbatim_error)?;

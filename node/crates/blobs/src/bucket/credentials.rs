@@ -2,15 +2,16 @@
 
 use std::fmt;
 use std::fs;
-use std::future::{Future, ready};
+use std::future::ready;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use domain::encoding::read_text;
+use futures_util::future::BoxFuture;
 use object_store::CredentialProvider;
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 
 use super::profile::{Profile, ProfileChoice};
@@ -42,17 +43,13 @@ pub(super) struct FileCredentials<T> {
 
 impl<T> FileCredentials<T> {
     /// Fails if the file is unreadable or invalid.
-    pub(super) fn read(
-        file: &Path,
-        choice: ProfileChoice,
-        parse: Parser<T>,
-    ) -> Result<Arc<FileCredentials<T>>, String> {
+    pub(super) fn read(file: &Path, choice: ProfileChoice, parse: Parser<T>) -> Result<Arc<Self>, String> {
         let cached = Mutex::new((Arc::new(read_profile(file, &choice, parse)?), clock::now(), 0));
         Ok(Arc::new(FileCredentials { file: file.to_path_buf(), choice, parse, cached }))
     }
 
     fn get_at(&self, now: Instant) -> Arc<T> {
-        let (keys, last_reload, failures) = &mut *self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let (keys, last_reload, failures) = &mut *self.cached.lock();
         if now >= *last_reload + RELOAD_INTERVAL {
             *last_reload = now;
             match read_profile(&self.file, &self.choice, self.parse) {
@@ -83,9 +80,7 @@ impl<T> fmt::Debug for FileCredentials<T> {
 impl<T: Send + Sync> CredentialProvider for FileCredentials<T> {
     type Credential = T;
 
-    fn get_credential<'keys, 'future>(
-        &'keys self,
-    ) -> Pin<Box<dyn Future<Output = object_store::Result<Arc<T>>> + Send + 'future>>
+    fn get_credential<'keys, 'future>(&'keys self) -> BoxFuture<'future, object_store::Result<Arc<T>>>
     where
         'keys: 'future,
         Self: 'future,

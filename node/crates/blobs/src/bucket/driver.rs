@@ -15,7 +15,7 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
-use object_store::client::{HttpRequest, HttpRequestBody, HttpService as _};
+use object_store::client::{HttpRequestBody, HttpService as _};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
@@ -106,10 +106,8 @@ impl AdminClient {
         let failed = |source| object_store::Error::Generic { store: "S3", source };
         let options = SignedUrlOptions::new().with_query(query.iter().copied());
         let url = signer.signed_url_opts(Method::GET, &Path::default(), REQUEST_MAX, &options).await?;
-        let request = HttpRequest::new(HttpRequestBody::empty());
-        let (mut head, body) = request.into_parts();
-        head.uri = url.as_str().parse().map_err(|error: http::uri::InvalidUri| failed(error.into()))?;
-        let response = connector.call(HttpRequest::from_parts(head, body)).await;
+        let request = http::Request::get(url.as_str()).body(HttpRequestBody::empty());
+        let response = connector.call(request.map_err(|error| failed(error.into()))?).await;
         let (head, body) = response.map_err(|error| failed(error.into()))?.into_parts();
         let text = body.bytes().await.map_err(|error| failed(error.into()))?;
         let text = String::from_utf8_lossy(&text).into_owned();
@@ -222,7 +220,7 @@ fn check_url(url: &str) -> Result<(), String> {
     if is_valid { Ok(()) } else { Err(format!("`{url}` is not a valid URL")) }
 }
 
-/// Reads a boolean setting of the library as the library does.
+/// Parses a boolean setting the same way as `object_store`.
 fn is_enabled(setting: Option<String>) -> bool {
     setting.is_some_and(|value| matches!(value.to_ascii_lowercase().as_str(), "1" | "true" | "on" | "yes" | "y"))
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use itertools::Itertools as _;
 use object_store::Error;
 
 use super::xml;
@@ -20,10 +21,7 @@ pub(super) fn to_io_error(error: Error) -> io::Error {
 /// to the blob.
 pub(super) fn to_write_error(error: Error) -> io::Error {
     match error {
-        Error::Generic { store: DISK, source } => match source.downcast() {
-            Ok(failed) => *failed,
-            Err(other) => io::Error::other(other),
-        },
+        Error::Generic { store: DISK, source } => source.downcast().map_or_else(io::Error::other, |error| *error),
         error => io::Error::other(BucketUnavailable(detail(&error))),
     }
 }
@@ -68,6 +66,6 @@ pub(super) fn detail(error: &Error) -> String {
         _ => text,
     };
     // Azure puts the request's id and time on further lines.
-    let summary = summary.split_whitespace().collect::<Vec<_>>().join(" ");
+    let summary = summary.split_whitespace().join(" ");
     format!("object store error: {:.300}", domain::text::escape(&summary))
 }

@@ -8,7 +8,6 @@ use std::fs::File;
 use std::future::ready;
 use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::path::Path as FsPath;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,8 +20,6 @@ use runtime::threads::{expect_long_step, report_responsive};
 use super::Bucket;
 use super::driver::{Driver, IntegrityMode, REQUEST_MAX};
 use super::errors::{disk_error, to_write_error, verbatim_error};
-use crate::disk::if_exists;
-use crate::model::CommittedBlob;
 
 /// Size of one read-back request.
 const READ_BACK_BYTES: usize = 4 * 1024 * 1024;
@@ -48,7 +45,7 @@ impl ObjectWriter {
 impl Bucket {
     /// A writer for the current integrity mode. A multipart upload keeps the writer that it started with.
     pub(super) fn writer(&self) -> ObjectWriter {
-        let integrity = self.write_settings().integrity;
+        let integrity = self.write_settings.lock().integrity;
         match self.integrity_clients.get(&integrity).filter(|_| !is_active(Bug::TrustTags)) {
             Some(objects) => ObjectWriter { objects: Arc::clone(objects), integrity },
             None => ObjectWriter { objects: Arc::clone(&self.objects), integrity: IntegrityMode::ReadBack },
@@ -68,14 +65,6 @@ impl Bucket {
             Ok(())
         });
         put.map_err(to_write_error)
-    }
-
-    /// See [`crate::disk::Backend::matches_staged`].
-    pub(super) fn compare_with_staged(&self, staged: &FsPath, committed: &CommittedBlob) -> io::Result<bool> {
-        // The staged file is only deleted after verification.
-        let Some(file) = if_exists(File::open(staged))? else { return Ok(true) };
-        let key = self.keys.data(&committed.digest, committed.copy, committed.size);
-        self.run_write(self.read_back(&key, &file, committed.size)).map_err(to_write_error)
     }
 
     /// Returns whether the object matches its source file.
@@ -104,9 +93,6 @@ impl Bucket {
 }
 
 pub(super) fn require_match(is_match: bool) -> Result<(), Error> {
-    if is_match {
-        Ok(())
-    } else {
-        Err(verbatim_error("the object read back from the object store differs from what was written".to_owned()))
-    }
+    let message = "the object read back from the object store differs from what was written";
+    if is_match { Ok(()) } else { Err(verbatim_error(message.to_owned())) }
 }

@@ -1,6 +1,5 @@
 //! An HTTP interceptor for capability probes. It records response statuses, and corrupts request bodies on demand.
 
-use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use http::{Method, StatusCode};

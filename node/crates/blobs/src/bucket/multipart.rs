@@ -14,7 +14,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use domain::injected::{Bug, is_active};
@@ -23,6 +23,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::multipart::PartId;
 use object_store::path::Path;
 use object_store::{Error, MultipartId, PutPayload};
+use parking_lot::Mutex;
 use runtime::threads::{JobHandle, expect_long_step, report_responsive};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -52,10 +53,6 @@ pub(super) struct MultipartUpload {
     parts: Mutex<BTreeMap<u64, PartTask>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The multipart uploads in progress, and their marker files.
 #[derive(Default)]
 pub(super) struct MultipartUploads {
@@ -77,9 +74,8 @@ impl MultipartUploads {
 
     /// Opens or creates a marker file without truncating it.
     fn open_marker(&self, copy: ReplicaId) -> io::Result<Option<File>> {
-        self.marker_path(copy)
-            .map(|marker| File::options().write(true).create(true).truncate(false).open(marker))
-            .transpose()
+        let open = |path| File::options().write(true).create(true).truncate(false).open(path);
+        self.marker_path(copy).map(open).transpose()
     }
 
     /// A marker is empty, or holds the digest and size of the replica that was about to be committed.
@@ -89,7 +85,7 @@ impl MultipartUploads {
     }
 
     pub(super) fn contains(&self, copy: ReplicaId) -> bool {
-        lock(&self.table).contains_key(&copy)
+        self.table.lock().contains_key(&copy)
     }
 
     /// The uploads that have a marker file. At startup, these were left by an earlier process.
@@ -115,7 +111,7 @@ impl Bucket {
     fn get_or_insert_upload(&self, copy: ReplicaId, plan: PartPlan) -> Arc<MultipartUpload> {
         let (key, writer) = (self.keys.large_data(copy), self.writer());
         let new = || MultipartUpload { key, writer, plan, id: Mutex::default(), parts: Mutex::default() };
-        lock(&self.multipart_uploads.table).entry(copy).or_insert_with(|| Arc::new(new())).clone()
+        self.uploads.table.lock().entry(copy).or_insert_with(|| Arc::new(new())).clone()
     }
 
     /// See [`crate::disk::Backend::upload_ahead`].
@@ -124,9 +120,9 @@ impl Bucket {
             // The blob may still fit in a single object.
             return false;
         }
-        let plan = PartPlan::ahead(announced, self.write_settings().allows_unequal_parts);
+        let plan = PartPlan::ahead(announced, self.write_settings.lock().allows_unequal_parts);
         let upload = self.get_or_insert_upload(copy, plan);
-        let mut parts = lock(&upload.parts);
+        let mut parts = upload.parts.lock();
         let running = parts.values().filter(|part| !part.is_finished()).count();
         let next = parts.len() as u64;
         for number in (next..).take(PART_CONCURRENCY.saturating_sub(running)) {
@@ -145,18 +141,18 @@ impl Bucket {
 
     /// Aborts an upload in the background.
     pub(super) fn abort_in_background(&self, copy: ReplicaId) {
-        let Some(upload) = lock(&self.multipart_uploads.table).remove(&copy) else { return };
+        let Some(upload) = self.uploads.table.lock().remove(&copy) else { return };
         let bucket = self.clone();
         drop(self.threads.start(move || bucket.abort_multipart(copy, &upload)));
     }
 
     fn abort_multipart(&self, copy: ReplicaId, upload: &MultipartUpload) {
         // Wait for parts in flight, which could otherwise arrive after the abort.
-        for (_, part) in std::mem::take(&mut *lock(&upload.parts)) {
+        for (_, part) in std::mem::take(&mut *upload.parts.lock()) {
             expect_long_step(REQUEST_MAX);
             drop(self.runtime.block_on(part));
         }
-        let id = lock(&upload.id).take();
+        let id = upload.id.lock().take();
         if let Some(id) = id
             && let Err(error) =
                 if_exists(self.wait(self.objects.abort_multipart(&upload.key, &id)).map_err(to_io_error))
@@ -179,7 +175,7 @@ impl Bucket {
     /// Commits a large replica by writing its pointer object.
     pub(super) fn commit_large(&self, committed: &CommittedBlob) -> io::Result<()> {
         let CommittedBlob { digest, size, copy, .. } = *committed;
-        let result = self.multipart_uploads.open_marker(copy).and_then(|marker| {
+        let result = self.uploads.open_marker(copy).and_then(|marker| {
             if let Some(marker) = marker {
                 marker.write_all_at(format!("{digest} {size}\n").as_bytes(), 0)?;
                 sync_written(&marker, 0)?;
@@ -188,13 +184,13 @@ impl Bucket {
         });
         result.inspect_err(|_| self.mark_abandoned(copy))?;
         // A crash or a lost response may have created a duplicate upload. Cleanup aborts it later.
-        lock(&self.multipart_uploads.committed).insert(copy);
+        self.uploads.committed.lock().insert(copy);
         Ok(())
     }
 
     /// Whether a pointer object may refer to the uploaded data. Avoids listings, which can be stale.
     fn may_be_committed(&self, copy: ReplicaId) -> io::Result<bool> {
-        let marker = self.multipart_uploads.read_marker(copy)?;
+        let marker = self.uploads.read_marker(copy)?;
         let parse = |(digest, size): (&str, &str)| Some((Digest::parse(digest).ok()?, size.parse().ok()?));
         match marker.strip_suffix('\n').and_then(|line| line.split_once(' ')).and_then(parse) {
             Some((digest, size)) => Ok(self.size_of(&self.keys.large_pointer(&digest, copy, size))?.is_some()),
@@ -204,7 +200,7 @@ impl Bucket {
     }
 
     fn remove_marker(&self, copy: ReplicaId) {
-        if let Some(marker) = self.multipart_uploads.marker_path(copy)
+        if let Some(marker) = self.uploads.marker_path(copy)
             && let Err(error) = if_exists(fs::remove_file(marker))
         {
             tracing::warn!(
@@ -219,15 +215,12 @@ impl Bucket {
     /// Creates the multipart upload on first use, and returns its id.
     fn ensure_upload_id(&self, copy: ReplicaId, upload: &MultipartUpload) -> Result<MultipartId, Error> {
         // Other parts of this upload wait on the lock.
-        let mut upload_id = lock(&upload.id);
+        let mut upload_id = upload.id.lock();
         if let Some(id) = &*upload_id {
             return Ok(id.clone());
         }
-        if let Some(marker_directory) = &self.multipart_uploads.marker_directory {
-            self.multipart_uploads
-                .open_marker(copy)
-                .and_then(|_| sync_directory(marker_directory))
-                .map_err(disk_error)?;
+        if let Some(marker_directory) = &self.uploads.marker_directory {
+            self.uploads.open_marker(copy).and_then(|_| sync_directory(marker_directory)).map_err(disk_error)?;
         }
         let id = self.run_write(upload.writer.objects.create_multipart(&upload.key))?;
         Ok(upload_id.insert(id).clone())
@@ -261,10 +254,10 @@ impl Bucket {
     /// Uploads a file as the data of a large replica, skipping parts that were already sent. After a failure, cleanup
     /// removes the remains.
     pub(super) fn put_large(&self, file: &File, copy: ReplicaId, size: u64) -> io::Result<()> {
-        lock(&self.abandoned).remove(&copy);
+        self.abandoned.lock().remove(&copy);
         let upload = self.get_or_insert_upload(copy, PartPlan::equal(size));
         let sent = self.put_parts(file, copy, &upload, size);
-        lock(&self.multipart_uploads.table).remove(&copy);
+        self.uploads.table.lock().remove(&copy);
         if sent.is_err() {
             self.abort_multipart(copy, &upload);
         }
@@ -274,7 +267,7 @@ impl Bucket {
     fn put_parts(&self, file: &File, copy: ReplicaId, upload: &MultipartUpload, size: u64) -> Result<(), Error> {
         let id = self.ensure_upload_id(copy, upload)?;
         let mut sent_parts = BTreeMap::new();
-        for (number, part) in std::mem::take(&mut *lock(&upload.parts)) {
+        for (number, part) in std::mem::take(&mut *upload.parts.lock()) {
             expect_long_step(REQUEST_MAX);
             // A failed part is sent again below.
             if let Ok(Ok(part)) = self.runtime.block_on(part) {
@@ -306,7 +299,7 @@ impl Bucket {
 
     /// Schedules an uncommitted upload for cleanup.
     fn mark_abandoned(&self, copy: ReplicaId) {
-        lock(&self.abandoned).insert(copy);
+        self.abandoned.lock().insert(copy);
     }
 
     /// Aborts all incomplete uploads for a replica, if the server can list them.
@@ -321,13 +314,13 @@ impl Bucket {
     /// Cleans up after committed and abandoned uploads. `classify` reports which abandoned ones became replicas or
     /// still can. The others will never be retried, so their data is deleted.
     pub(super) fn clean_up_uploads(&self, classify: ClassifyUploads<'_>) -> io::Result<()> {
-        let committed = lock(&self.multipart_uploads.committed).clone();
+        let committed = self.uploads.committed.lock().clone();
         for copy in committed {
             self.abort_incomplete_uploads(copy)?;
             self.remove_marker(copy);
-            lock(&self.multipart_uploads.committed).remove(&copy);
+            self.uploads.committed.lock().remove(&copy);
         }
-        let abandoned = lock(&self.abandoned).clone();
+        let abandoned = self.abandoned.lock().clone();
         if abandoned.is_empty() {
             return Ok(());
         }
@@ -338,7 +331,7 @@ impl Bucket {
                 self.remove(&self.keys.large_data(copy))?;
             }
             self.remove_marker(copy);
-            lock(&self.abandoned).remove(&copy);
+            self.abandoned.lock().remove(&copy);
         }
         Ok(())
     }

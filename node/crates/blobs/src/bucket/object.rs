@@ -10,15 +10,11 @@ use super::Bucket;
 use crate::disk::Source;
 
 pub(super) struct ObjectSource {
-    bucket: Bucket,
-    key: Path,
+    pub(super) bucket: Bucket,
+    pub(super) key: Path,
 }
 
 impl ObjectSource {
-    pub(super) fn new(bucket: Bucket, key: Path) -> ObjectSource {
-        ObjectSource { bucket, key }
-    }
-
     fn get(&self, range: Range<u64>) -> io::Result<Bytes> {
         let length = range.end - range.start;
         let bytes = self.bucket.read_range(&self.key, range)?;

@@ -36,10 +36,8 @@ impl Entry {
         }
         let (stem, text) = name.rsplit_once('.')?;
         let size = text.parse().ok().filter(|size: &u64| *size > SINGLE_BYTES_MAX && size.to_string() == text)?;
-        match parse_data(algorithm, stem) {
-            DataName::Blob(digest, copy) => Some(Entry::Large(digest, copy, size)),
-            DataName::ChunkHashes(..) | DataName::Foreign => None,
-        }
+        let DataName::Blob(digest, copy) = parse_data(algorithm, stem) else { return None };
+        Some(Entry::Large(digest, copy, size))
     }
 }
 

@@ -72,8 +72,8 @@ impl Bucket {
 
     /// Why the bucket is unusable or the last write failed.
     pub(crate) fn write_error(&self) -> Option<String> {
-        let unfit = self.write_settings().unusable_reason.clone();
-        unfit.or_else(|| self.breakers.writes.last_error())
+        let reason = self.write_settings.lock().unusable_reason.clone();
+        reason.or_else(|| self.breakers.writes.last_error())
     }
 
     /// Tests whether a failing bucket has recovered. Clients are routed to other regions meanwhile, so their requests
@@ -120,15 +120,12 @@ pub fn format(
     region: RegionId,
 ) -> Result<StoreIdentity, FormatError> {
     let failed = |reason: String| FormatError::Bucket { url: config.url.clone(), reason };
-    let is_shared = config.shared;
     let claimed = run_on_new_thread(config, move |bucket, config| {
         let capabilities = bucket.require_capabilities(config)?;
-        bucket.write_settings().integrity = capabilities.integrity_mode();
-        let top = claim(bucket, cluster, (region, None), capabilities.has_conditional_create())?;
-        Ok((
-            claim_section(bucket, top, (cluster, region), is_shared, capabilities.has_conditional_create())?,
-            capabilities,
-        ))
+        bucket.write_settings.lock().integrity = capabilities.integrity_mode();
+        let is_atomic = capabilities.has_conditional_create();
+        let top = claim(bucket, cluster, region, None, is_atomic)?;
+        Ok((claim_section(bucket, top, (cluster, region), config.shared, is_atomic)?, capabilities))
     });
     let (identity, capabilities) = claimed.map_err(|error| failed(error.to_string()))?;
     let store = format_as(root, identity)?;
@@ -153,12 +150,10 @@ pub(super) fn claim_section(
             "region {owner} of this cluster already uses it; choose another prefix, or set `storage.bucket_shared = \
              true` to share the bucket (both regions then count as one replica)"
         ))),
-        Some(owner) if owner != region => claim(
-            &bucket.for_section(BucketSection::Region(region)),
-            cluster,
-            (region, Some(top.store)),
-            has_conditional_create,
-        ),
+        Some(owner) if owner != region => {
+            let section = bucket.for_section(BucketSection::Region(region));
+            claim(&section, cluster, region, Some(top.store), has_conditional_create)
+        }
         _ => Ok(top),
     }
 }
@@ -168,7 +163,8 @@ pub(super) fn claim_section(
 pub(super) fn claim(
     bucket: &Bucket,
     cluster: ClusterId,
-    (region, top): (RegionId, Option<StoreId>),
+    region: RegionId,
+    top: Option<StoreId>,
     has_conditional_create: bool,
 ) -> io::Result<StoreMarker> {
     if let Some(found) = read_marker(bucket)? {

@@ -1,8 +1,8 @@
-//! Splits a blob into the parts of a multipart upload. Pure.
+//! Splits a blob into the parts of a multipart upload. No I/O.
 //!
 //! Parts are sent before the blob's size is known, and an object has at most 10,000 of them. So later parts are longer,
-//! and some part numbers stay free for whatever remains at the end. A store that insists on equal parts gets them by
-//! the announced size.
+//! and some part numbers stay free for whatever remains at the end. If a store requires equal parts, their length
+//! is derived from the announced size.
 
 use std::ops::Range;
 

@@ -2,7 +2,6 @@
 //! `store check`.
 
 use std::fs::{self, File};
-use std::future::Future;
 use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,10 +61,8 @@ impl Prober {
     /// Opens separate connections, so that only probe requests are intercepted.
     pub(super) fn new(config: &BucketConfig, keys: ObjectKeys) -> io::Result<Prober> {
         let interceptor = Arc::<Interceptor>::default();
-        Ok(Prober {
-            bucket: Bucket { keys, ..Bucket::connect_with_interceptor(config, Some(Arc::clone(&interceptor)))? },
-            interceptor,
-        })
+        let bucket = Bucket::connect_with_interceptor(config, Some(Arc::clone(&interceptor)))?;
+        Ok(Prober { bucket: Bucket { keys, ..bucket }, interceptor })
     }
 
     /// Whether an error shows a missing capability, as opposed to an unavailable server.
@@ -131,11 +128,8 @@ impl Prober {
         let key = self.create_object()?;
         for round in 0..LISTING_ATTEMPTS {
             if self.list()?.iter().any(|object| object.location == key && object.size == TEXT.len() as u64) {
-                return pass(if round == 0 {
-                    "new objects are listed immediately"
-                } else {
-                    "new objects are listed after a delay"
-                });
+                let when = if round == 0 { "immediately" } else { "after a delay" };
+                return Ok(format!("new objects are listed {when}"));
             }
             std::thread::sleep(LISTING_PAUSE);
         }
@@ -211,11 +205,11 @@ impl Prober {
     fn complete(
         &self,
         client: &dyn Driver,
-        upload: (&Path, &MultipartId),
+        key: &Path,
+        id: &MultipartId,
         lengths: &[usize],
         times: u32,
     ) -> io::Result<()> {
-        let (key, id) = upload;
         let send =
             |(number, length): (usize, &usize)| self.request(client.put_part(key, id, number, vec![7; *length].into()));
         let parts: Vec<_> = lengths.iter().enumerate().map(send).collect::<Result<_, _>>()?;
@@ -230,14 +224,14 @@ impl Prober {
         let objects = self.client_for(mode)?;
         self.with_upload(objects, |key, id| {
             self.expect_rejection(objects.put_part(key, id, 0, TEXT.into()))?;
-            self.complete(objects, (key, id), &[PART_BYTES_MIN, 1], 1)
+            self.complete(objects, key, id, &[PART_BYTES_MIN, 1], 1)
         })?;
         pass("a flipped bit is rejected")
     }
 
     fn upload_parts(&self, lengths: &[usize], times: u32) -> io::Result<String> {
         let objects = &*self.bucket.objects;
-        self.with_upload(objects, |key, id| self.complete(objects, (key, id), lengths, times))?;
+        self.with_upload(objects, |key, id| self.complete(objects, key, id, lengths, times))?;
         pass("accepted")
     }
 
@@ -305,8 +299,8 @@ impl Prober {
         let Ok(results) = results.into_iter().collect::<Result<Vec<_>, _>>() else {
             return fail("one of the concurrent writes timed out");
         };
-        let lost_race = |results: &&Result<_, _>| matches!(results, Err(Error::AlreadyExists { .. }));
-        match (results.iter().filter(|results| results.is_ok()).count(), results.iter().filter(lost_race).count()) {
+        let lost_race = |result: &&Result<_, _>| matches!(result, Err(Error::AlreadyExists { .. }));
+        match (results.iter().flatten().count(), results.iter().filter(lost_race).count()) {
             (1, 1..) => Ok(format!("exactly one of {RACERS} concurrent writes succeeded")),
             (0 | 1, _) => fail("not supported by this server"),
             (won, _) => fail(&format!("{won} of {RACERS} concurrent writes succeeded")),

@@ -22,7 +22,7 @@ const REGION: RegionId = RegionId(1);
 /// Generates a blob's data, metadata and chunk hashes.
 fn content(size: usize, seed: u8) -> (Vec<u8>, CommittedBlob, Bytes) {
     let bytes: Vec<u8> = (0..size).map(|offset| (offset / 7) as u8 ^ seed).collect();
-    let mut hasher = ChunkHasher::new();
+    let mut hasher = ChunkHasher::default();
     hasher.update(&bytes);
     let (root, chunk_hashes) = hasher.finish();
     let digest = Digest::Sha256(*blake3::hash(&bytes).as_bytes());
@@ -185,7 +185,7 @@ fn parts_sent_ahead_are_not_sent_again() {
     });
     let integrity_clients = Arc::new(IntegrityClients::from([(IntegrityMode::Checksum, Arc::clone(&bucket.objects))]));
     let bucket = Bucket { integrity_clients, ..bucket };
-    bucket.write_settings().integrity = IntegrityMode::Checksum;
+    bucket.write_settings.lock().integrity = IntegrityMode::Checksum;
     // A blob of 100 GiB has parts of 11 MiB.
     bucket.upload_ahead(copy, &Arc::new(early.into()), size, 100 << 30);
     bucket.put_large(&late, copy, size).unwrap();
@@ -208,17 +208,15 @@ fn url_signing_failure_is_recorded() {
 fn bucket_is_claimed_once() {
     let objects = Arc::new(InMemory::new());
     let bucket = |prefix| Bucket::new(objects.clone(), prefix).unwrap();
-    let first = ownership::claim(&bucket("a"), CLUSTER, (REGION, None), true).unwrap();
-    assert_eq!(ownership::claim(&bucket("a"), ClusterId([8; 16]), (REGION, None), true).unwrap(), first);
-    let second = ownership::claim(&bucket("b"), CLUSTER, (REGION, None), true).unwrap();
+    let first = ownership::claim(&bucket("a"), CLUSTER, REGION, None, true).unwrap();
+    assert_eq!(ownership::claim(&bucket("a"), ClusterId([8; 16]), REGION, None, true).unwrap(), first);
+    let second = ownership::claim(&bucket("b"), CLUSTER, REGION, None, true).unwrap();
     assert_ne!(second.store, first.store);
     assert_eq!(bucket("a").identity().unwrap(), Some(first));
     assert_eq!(bucket("c").identity().unwrap(), None);
     // A prefix with unrelated objects cannot be claimed.
     bucket("c").put(&Path::from("c/photo.jpg"), Bytes::from_static(b"mine")).unwrap();
-    assert!(
-        ownership::claim(&bucket("c"), CLUSTER, (REGION, None), true).unwrap_err().to_string().contains("photo.jpg")
-    );
+    assert!(ownership::claim(&bucket("c"), CLUSTER, REGION, None, true).unwrap_err().to_string().contains("photo.jpg"));
 }
 
 #[test]
@@ -226,7 +224,7 @@ fn shared_bucket_sections_are_separate_and_mutually_readable() {
     let objects = Arc::new(InMemory::new());
     let bucket = || Bucket::new(objects.clone(), "registry").unwrap();
     let (one, two, three) = (RegionId(1), RegionId(2), RegionId(3));
-    let top = ownership::claim(&bucket(), CLUSTER, (one, None), true).unwrap();
+    let top = ownership::claim(&bucket(), CLUSTER, one, None, true).unwrap();
     let permit = |region, is_shared| ownership::claim_section(&bucket(), top, (CLUSTER, region), is_shared, true);
     assert_eq!(permit(one, true).unwrap(), top, "a replacement machine reuses its region's store");
     let refused = permit(two, false).unwrap_err().to_string();
@@ -299,7 +297,7 @@ fn check_cleanup_after_crash(bucket: &Bucket, staging: &FsPath) {
     let after = restart();
     assert_eq!(abandoned_uploads(&after), [copy, committed.copy].into());
     after.clean_up(&|_| Ok(([committed.copy].into(), nothing()))).unwrap();
-    assert!(abandoned_uploads(&after).is_empty() && restart().multipart_uploads.list_markers().unwrap().is_empty());
+    assert!(abandoned_uploads(&after).is_empty() && restart().uploads.list_markers().unwrap().is_empty());
     assert_eq!(open_uploads(), 0, "no incomplete upload remains");
     let length = after.length(&committed.digest, committed.copy, Some(committed.size)).unwrap();
     assert_eq!(length, Some(committed.size));
@@ -309,7 +307,7 @@ fn check_cleanup_after_crash(bucket: &Bucket, staging: &FsPath) {
 fn foreign_bucket_is_not_modified() {
     let objects = Arc::new(InMemory::new());
     let identity =
-        ownership::claim(&Bucket::new(objects.clone(), "own").unwrap(), CLUSTER, (REGION, None), true).unwrap();
+        ownership::claim(&Bucket::new(objects.clone(), "own").unwrap(), CLUSTER, REGION, None, true).unwrap();
     let wrong = Bucket::new(objects.clone(), "other").unwrap().with_expected_identity(identity);
     let (bytes, committed, _) = content(10, 1);
     let staging = staging();
@@ -333,7 +331,7 @@ fn foreign_bucket_is_not_modified() {
 #[test]
 fn writes_stop_when_store_marker_changes() {
     let bucket = Bucket::new(Arc::new(InMemory::new()), "").unwrap();
-    let identity = ownership::claim(&bucket, CLUSTER, (REGION, None), true).unwrap();
+    let identity = ownership::claim(&bucket, CLUSTER, REGION, None, true).unwrap();
     let (bucket, other) =
         (bucket.with_expected_identity(identity), StoreMarker { store: runtime::random::store_id(), ..identity });
     let (_, committed, _) = content(10, 1);
@@ -383,7 +381,7 @@ fn check_corrupt_write_is_rejected(config: &BucketConfig, integrity: IntegrityMo
     let (interceptor, staging) = (Arc::<Interceptor>::default(), staging());
     let (bucket, path) =
         (Bucket::connect_with_interceptor(config, Some(interceptor.clone())).unwrap(), staging.path().join("staged"));
-    bucket.write_settings().integrity = integrity;
+    bucket.write_settings.lock().integrity = integrity;
     for size in [10, SINGLE_BYTES_MAX as usize + 1] {
         let (bytes, committed, _) = content(size, 4);
         fs::write(&path, &bytes).unwrap();
@@ -410,7 +408,7 @@ fn check_truncated_object_is_corrupt(bucket: &Bucket) {
 }
 
 fn abandoned_uploads(bucket: &Bucket) -> BTreeSet<ReplicaId> {
-    bucket.abandoned.lock().unwrap().clone()
+    bucket.abandoned.lock().clone()
 }
 
 /// A MinIO server that one test owns.
@@ -522,12 +520,12 @@ fn real_server_satisfies_backend_contract() {
         check_corrupt_write_is_rejected(&config, integrity);
     }
     check_truncated_object_is_corrupt(&bucket);
-    bucket.write_settings().integrity = supported.integrity_mode();
+    bucket.write_settings.lock().integrity = supported.integrity_mode();
     check_backend_contract(&bucket, staging().path());
     let remaining: Vec<_> = bucket.wait(bucket.objects.list(Some(&bucket.keys.root())).try_collect()).unwrap();
     assert!(remaining.is_empty(), "{remaining:?}");
-    let first = ownership::claim(&bucket, CLUSTER, (REGION, None), supported.has_conditional_create()).unwrap();
-    assert_eq!(ownership::claim(&bucket, CLUSTER, (REGION, None), supported.has_conditional_create()).unwrap(), first);
+    let first = ownership::claim(&bucket, CLUSTER, REGION, None, supported.has_conditional_create()).unwrap();
+    assert_eq!(ownership::claim(&bucket, CLUSTER, REGION, None, supported.has_conditional_create()).unwrap(), first);
     // A replacement machine probes the bucket too.
     let root = directory.path().join("blobs");
     assert_eq!(format(&root, &config, CLUSTER, REGION).unwrap(), first.to_store_identity());
@@ -544,7 +542,7 @@ fn real_server_satisfies_backend_contract() {
     let claims: Vec<_> = (0..8)
         .map(|_| {
             let contended = contended.clone();
-            std::thread::spawn(move || ownership::claim(&contended, CLUSTER, (REGION, None), false).unwrap().store)
+            std::thread::spawn(move || ownership::claim(&contended, CLUSTER, REGION, None, false).unwrap().store)
         })
         .collect();
     let claims: BTreeSet<_> = claims.into_iter().map(|claim| claim.join().unwrap()).collect();

@@ -55,7 +55,7 @@ pub(crate) trait Backend: Send + Sync {
     fn put(&self, committed: &CommittedBlob, bytes: Bytes) -> io::Result<()>;
 
     /// Whether an existing replica matches its staged file. An earlier commit may have failed before verifying it.
-    fn matches_staged(&self, _staged: &Path, _placed: &CommittedBlob) -> io::Result<bool> {
+    fn matches_staged(&self, _staged: &Path, _committed: &CommittedBlob) -> io::Result<bool> {
         Ok(true)
     }
 
@@ -118,7 +118,7 @@ pub(crate) trait Backend: Send + Sync {
 
     /// A URL at which a client can read the replica directly. None if the backend has no such URLs or the replica is
     /// missing.
-    fn presigned_url(&self, _stored: &ReplicaDescriptor, _validity: Duration) -> Option<String> {
+    fn presigned_url(&self, _replica: &ReplicaDescriptor, _validity: Duration) -> Option<String> {
         None
     }
 

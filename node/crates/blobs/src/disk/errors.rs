@@ -55,7 +55,7 @@ impl From<io::Error> for ReadError {
             ErrorKind::NotFound => ReadError::Missing,
             ErrorKind::UnexpectedEof => ReadError::Corrupt { detail: error.to_string() },
             _ if is_unreadable(&error) => ReadError::Unreadable { detail: error.to_string() },
-            _ => ReadError::Storage { detail: error.to_string() },
+            _ => ReadError::storage(error),
         }
     }
 }

@@ -33,11 +33,8 @@ pub(super) fn oldest_first(
     for entry in entries {
         let entry = entry?;
         let Some(metadata) = if_exists(entry.metadata())? else { continue };
-        files.push(EvictionCandidate {
-            timestamp: timestamp(&metadata),
-            bytes: allocated_bytes(&metadata),
-            path: entry.path(),
-        });
+        let (timestamp, bytes) = (timestamp(&metadata), allocated_bytes(&metadata));
+        files.push(EvictionCandidate { timestamp, bytes, path: entry.path() });
     }
     files.sort_unstable();
     Ok(files)

@@ -54,7 +54,7 @@ pub enum FormatError {
 /// Idempotent for the same cluster. With `replace`, deletes any existing store's blobs, staged uploads and quarantine,
 /// and generates a new id.
 pub fn format(root: &Path, cluster: ClusterId, replace: bool) -> Result<StoreId, FormatError> {
-    let storage_error = |source| FormatError::Storage { root: root.to_path_buf(), source };
+    let storage_error = |source| FormatError::Storage { root: root.into(), source };
     let layout = Layout::new(root);
     make_root(root).map_err(storage_error)?;
     if !replace {
@@ -64,10 +64,10 @@ pub fn format(root: &Path, cluster: ClusterId, replace: bool) -> Result<StoreId,
                 return Ok(found.store);
             }
             Some(StoreMarker { store, cluster, .. }) => {
-                return Err(FormatError::OtherCluster { root: root.to_path_buf(), store, cluster });
+                return Err(FormatError::OtherCluster { root: root.into(), store, cluster });
             }
             None if !can_format(root).map_err(storage_error)? => {
-                return Err(FormatError::NotEmpty { root: root.to_path_buf() });
+                return Err(FormatError::NotEmpty { root: root.into() });
             }
             None => {}
         }
@@ -99,7 +99,7 @@ pub fn make_prefixes(root: &Path, time_limit: Duration) {
 
 /// Formats `root` as the local directory of a store in a bucket. Idempotent. Blocks.
 pub(crate) fn format_as(root: &Path, identity: StoreMarker) -> Result<StoreIdentity, FormatError> {
-    let storage_error = |source| FormatError::Storage { root: root.to_path_buf(), source };
+    let storage_error = |source| FormatError::Storage { root: root.into(), source };
     let layout = Layout::new(root);
     make_root(root).map_err(storage_error)?;
     match read_identity(&layout).map_err(storage_error)? {
@@ -109,7 +109,7 @@ pub(crate) fn format_as(root: &Path, identity: StoreMarker) -> Result<StoreIdent
             return Err(FormatError::OtherStore { root, found, expected });
         }
         None if !can_format(root).map_err(storage_error)? => {
-            return Err(FormatError::NotEmpty { root: root.to_path_buf() });
+            return Err(FormatError::NotEmpty { root: root.into() });
         }
         None => create_layout(&layout, identity).map_err(storage_error)?,
     }
@@ -119,19 +119,19 @@ pub(crate) fn format_as(root: &Path, identity: StoreMarker) -> Result<StoreIdent
 /// The store at `root` and its cluster, or `None` if there is no readable `STORE` file.
 pub fn identify(root: &Path) -> Result<Option<(StoreIdentity, ClusterId)>, FormatError> {
     let found = read_identity(&Layout::new(root));
-    let found = found.map_err(|source| FormatError::Storage { root: root.to_path_buf(), source })?;
+    let found = found.map_err(|source| FormatError::Storage { root: root.into(), source })?;
     Ok(found.map(|found| (found.to_store_identity(), found.cluster)))
 }
 
 /// Deletes the store at `root`, including blobs, staged uploads and quarantine, so that the next `init` or `join`
 /// formats it. Keeps unrelated files. Blocks.
 pub fn wipe(root: &Path) -> Result<(), FormatError> {
-    let storage_error = |source| FormatError::Storage { root: root.to_path_buf(), source };
+    let storage_error = |source| FormatError::Storage { root: root.into(), source };
     let layout = Layout::new(root);
     // A running node holds this lock as long as its store is open.
     let lock = File::open(layout.store_file());
     if let Ok(Err(TryLockError::WouldBlock)) = lock.as_ref().map(File::try_lock) {
-        return Err(FormatError::InUse { root: root.to_path_buf() });
+        return Err(FormatError::InUse { root: root.into() });
     }
     let clear = || {
         write_synced(&root.join(FORMATTING), b"")?;
@@ -150,14 +150,10 @@ pub(crate) fn make_root(root: &Path) -> io::Result<()> {
     if root.is_dir() {
         return Ok(());
     }
-    if let Some(parent) = root.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-        make_root(parent)?;
-    }
+    let parent = root.parent().filter(|parent| !parent.as_os_str().is_empty());
+    parent.map_or(Ok(()), make_root)?;
     make_directory(root)?;
-    match root.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => sync_directory(parent),
-        _ => sync_directory(Path::new(".")),
-    }
+    sync_directory(parent.unwrap_or(Path::new(".")))
 }
 
 /// Whether the root is empty, apart from `lost+found` or an interrupted format.

@@ -25,11 +25,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use domain::digest::decode_hex;
 use domain::upload_id::parse_uuid;
 use domain::{Algorithm, Digest, ReplicaId};
+use parking_lot::Mutex;
 
 use super::files::{make_directory, spread_subdirectories, sync_directory};
 use crate::model::{CachedBlob, SessionKey};
@@ -183,18 +184,18 @@ impl Layout {
     /// Durably creates a digest's prefix directory. Blocks.
     pub(crate) fn make_prefix(&self, digest: &Digest) -> io::Result<()> {
         let (algorithm, prefix) = (digest.algorithm(), prefix_number(digest));
-        if self.durable().contains(&(algorithm, prefix)) {
+        if self.durable.lock().contains(&(algorithm, prefix)) {
             return Ok(());
         }
         // Without the lock, the concurrent first pushes to a new store would all create the same directories.
-        let mut listed = self.creation_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.durable().contains(&(algorithm, prefix)) {
+        let mut listed = self.creation_lock.lock();
+        if self.durable.lock().contains(&(algorithm, prefix)) {
             return Ok(());
         }
         // One sync covers all existing directories, and neighbours that will probably be needed soon.
         let first = prefix / PREFIX_BATCH * PREFIX_BATCH;
         let is_busy =
-            self.durable().range((algorithm, first)..(algorithm, first + PREFIX_BATCH)).count() >= BATCH_THRESHOLD;
+            self.durable.lock().range((algorithm, first)..(algorithm, first + PREFIX_BATCH)).count() >= BATCH_THRESHOLD;
         let mut existing: Vec<u16> = if is_busy { (first..first + PREFIX_BATCH).collect() } else { vec![prefix] };
         let parent = self.data().join(algorithm.name());
         spread_subdirectories(&parent);
@@ -208,12 +209,8 @@ impl Layout {
         }
         sync_directory(&parent)?;
         listed.insert(algorithm);
-        self.durable().extend(existing.into_iter().map(|prefix| (algorithm, prefix)));
+        self.durable.lock().extend(existing.into_iter().map(|prefix| (algorithm, prefix)));
         Ok(())
-    }
-
-    fn durable(&self) -> MutexGuard<'_, BTreeSet<(Algorithm, u16)>> {
-        self.durable.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn blob(&self, digest: &Digest, copy: ReplicaId) -> PathBuf {
@@ -233,7 +230,6 @@ impl Layout {
     }
 }
 
-/// Parses the name of a prefix directory.
 pub(crate) fn parse_prefix(name: &str) -> Option<u16> {
     u16::from_str_radix(name, 16).ok().filter(|prefix| format!("{prefix:03x}") == name)
 }
@@ -286,22 +282,19 @@ pub(crate) fn parse_cached(name: &str) -> Option<CachedBlob> {
 /// Parses a file name in `suspect/`.
 pub(crate) fn parse_suspect(name: &str) -> Option<(Digest, ReplicaId)> {
     let (algorithm, name) = parse_flat(name)?;
-    match parse_data(algorithm, name) {
-        DataName::Blob(digest, copy) => Some((digest, copy)),
-        DataName::ChunkHashes(..) | DataName::Foreign => None,
-    }
+    parse_file_name(algorithm, name)
+}
+
+fn parse_file_name(algorithm: Algorithm, name: &str) -> Option<(Digest, ReplicaId)> {
+    let (hex, copy) = name.split_once('-')?;
+    Some((parse_digest(algorithm, hex)?, ReplicaId::from_hex(copy)?))
 }
 
 /// Parses a file name in a prefix directory.
 pub(crate) fn parse_data(algorithm: Algorithm, name: &str) -> DataName {
-    let (stem, is_chunk_hashes) = match name.strip_suffix(CHUNK_HASHES_SUFFIX) {
-        Some(stem) => (stem, true),
-        None => (name, false),
-    };
-    let parsed =
-        stem.split_once('-').and_then(|(hex, copy)| Some((parse_digest(algorithm, hex)?, ReplicaId::from_hex(copy)?)));
-    match parsed {
-        Some((digest, copy)) if is_chunk_hashes => DataName::ChunkHashes(digest, copy),
+    let stem = name.strip_suffix(CHUNK_HASHES_SUFFIX);
+    match parse_file_name(algorithm, stem.unwrap_or(name)) {
+        Some((digest, copy)) if stem.is_some() => DataName::ChunkHashes(digest, copy),
         Some((digest, copy)) => DataName::Blob(digest, copy),
         None => DataName::Foreign,
     }
@@ -309,25 +302,14 @@ pub(crate) fn parse_data(algorithm: Algorithm, name: &str) -> DataName {
 
 /// Parses a file name in `staging/`.
 pub(crate) fn parse_staged(name: &str) -> StagingName {
-    if name.starts_with(FETCH_PREFIX) {
-        return StagingName::Fetch;
-    }
-    if name.starts_with(REBUILD_PREFIX) || name.starts_with(MIGRATION_PREFIX) {
-        return StagingName::Temporary;
-    }
-    if name.starts_with(REPLICA_PREFIX) {
-        return StagingName::Replica;
-    }
-    if name.starts_with(MOVED_PREFIX) {
-        return StagingName::Moved;
-    }
-    let (stem, record) = match name.strip_suffix(RECORD_SUFFIX) {
-        Some(stem) => (stem, true),
-        None => (name, false),
-    };
-    match parse_uuid(stem).map(SessionKey) {
-        Some(session) if record => StagingName::Record(session),
+    let stem = name.strip_suffix(RECORD_SUFFIX);
+    match parse_uuid(stem.unwrap_or(name)).map(SessionKey) {
+        Some(session) if stem.is_some() => StagingName::Record(session),
         Some(session) => StagingName::Upload(session),
+        None if name.starts_with(FETCH_PREFIX) => StagingName::Fetch,
+        None if name.starts_with(REBUILD_PREFIX) || name.starts_with(MIGRATION_PREFIX) => StagingName::Temporary,
+        None if name.starts_with(REPLICA_PREFIX) => StagingName::Replica,
+        None if name.starts_with(MOVED_PREFIX) => StagingName::Moved,
         None => StagingName::Foreign,
     }
 }

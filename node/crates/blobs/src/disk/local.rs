@@ -1,7 +1,6 @@
 //! The local disk backend. Opening, range reads and deletion go through `object_store`.
 
 use std::fs;
-use std::future::Future;
 use std::io;
 use std::path::Path as FsPath;
 use std::pin::pin;
@@ -59,7 +58,7 @@ impl Backend for LocalBackend {
         match found.payload {
             GetResultPayload::File(file, _) => Ok((OpenFile::source(file, found.meta.size), found.meta.size)),
             GetResultPayload::Stream(_) => {
-                Err(ReadError::Storage { detail: "the local backend returned a stream instead of a file".to_owned() })
+                Err(ReadError::storage("the local backend returned a stream instead of a file"))
             }
         }
     }
@@ -149,9 +148,8 @@ impl Backend for LocalBackend {
         found.sort_unstable();
         for (digest, copy) in hashes {
             let orphaned = found.binary_search_by(|(d, c, _)| (*d, *c).cmp(&(digest, copy))).is_err();
-            if let Some(pinned) = pinned
-                && orphaned
-                && !pinned(digest, copy)
+            if orphaned
+                && pinned.is_some_and(|pinned| !pinned(digest, copy))
                 && !self.layout.blob(&digest, copy).exists()
             {
                 if_exists(fs::remove_file(self.layout.chunk_hashes(&digest, copy)))?;
@@ -166,13 +164,10 @@ impl From<Error> for ReadError {
         if let Error::NotFound { .. } = error {
             return ReadError::Missing;
         }
-        let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(&error);
-        while let Some(current) = cause {
-            if current.downcast_ref().is_some_and(is_unreadable) {
-                return ReadError::Unreadable { detail: error.to_string() };
-            }
-            cause = current.source();
+        let mut causes = std::iter::successors(Some(&error as &dyn std::error::Error), |cause| (*cause).source());
+        if causes.any(|cause| cause.downcast_ref().is_some_and(is_unreadable)) {
+            return ReadError::Unreadable { detail: error.to_string() };
         }
-        ReadError::Storage { detail: error.to_string() }
+        ReadError::storage(error)
     }
 }

@@ -8,10 +8,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use domain::Digest;
+use parking_lot::Mutex;
 
 use super::eviction::{EvictionCandidate, EvictionLimits, evict_oldest, oldest_first};
 use super::files::{if_exists, make_directory};
@@ -40,16 +40,8 @@ pub(crate) struct PullCache {
 
 impl PullCache {
     pub(crate) fn new(layout: &Layout, bytes_max: u64) -> Self {
-        PullCache {
-            layout: layout.clone(),
-            bytes_max: AtomicU64::new(bytes_max),
-            usage: Mutex::default(),
-            eviction_lock: Mutex::default(),
-        }
-    }
-
-    fn usage(&self) -> MutexGuard<'_, Option<CacheUsage>> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+        let (layout, bytes_max) = (layout.clone(), AtomicU64::new(bytes_max));
+        PullCache { layout, bytes_max, usage: Mutex::default(), eviction_lock: Mutex::default() }
     }
 
     fn limits(&self) -> EvictionLimits {
@@ -75,7 +67,7 @@ impl PullCache {
     }
 
     fn add_usage(&self, added: CacheUsage) -> io::Result<()> {
-        let is_over = match &mut *self.usage() {
+        let is_over = match &mut *self.usage.lock() {
             Some(usage) => {
                 usage.files += added.files;
                 usage.bytes += added.bytes;
@@ -84,14 +76,13 @@ impl PullCache {
             None => true,
         };
         // If another thread is already evicting, leave it to that thread.
-        if is_over && let Ok(_guard) = self.eviction_lock.try_lock() { self.trim() } else { Ok(()) }
+        if is_over && let Some(_guard) = self.eviction_lock.try_lock() { self.trim() } else { Ok(()) }
     }
 
     /// Opens or creates the sparse cache file for a blob in the bucket, and marks it as recently used. Blocks.
     pub(crate) fn open_sparse(&self, digest: &Digest, length: u64) -> io::Result<File> {
         let path = self.layout.cached_object(digest);
-        let open = || File::options().read(true).write(true).open(&path);
-        let file = match if_exists(open())? {
+        let file = match if_exists(File::options().read(true).write(true).open(&path))? {
             Some(file) => file,
             None => {
                 make_directory(&self.layout.cache_directory())?;
@@ -148,7 +139,7 @@ impl PullCache {
             evict_oldest(&mut files, target, 0)?;
         }
         let bytes = files.iter().map(|file| file.bytes).sum();
-        *self.usage() = Some(CacheUsage { files: files.len(), bytes });
+        *self.usage.lock() = Some(CacheUsage { files: files.len(), bytes });
         Ok(())
     }
 
@@ -176,7 +167,7 @@ impl Reclaimable for PullCache {
         // Free at least 10%, because a disk that stays at its reserve rejects pushes.
         let tenth = files.iter().map(|file| file.bytes).sum::<u64>() / 10;
         let freed = evict_oldest(&mut files, self.limits(), bytes.max(tenth));
-        *self.usage() = None;
+        *self.usage.lock() = None;
         freed
     }
 }

@@ -44,11 +44,11 @@ impl Reclaimable for Quarantine {
         let before = files.len();
         let freed = evict_oldest(&mut files, LIMITS, bytes)?;
         if files.len() < before {
-            let (count, files) = (before - files.len(), files.len());
+            let (count, remaining) = (before - files.len(), files.len());
             tracing::warn!(
                 code = "quarantine_trimmed",
                 count,
-                remaining = files,
+                remaining,
                 "deleted the oldest replicas from quarantine"
             );
         }

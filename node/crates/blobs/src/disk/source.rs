@@ -18,6 +18,14 @@ const PAGE_BYTES: u64 = 64 * 1024;
 pub(crate) trait Source: Send + Sync {
     /// Fills `bytes` from an offset.
     fn read_exact_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()>;
+    /// Reads a range into a new buffer.
+    fn read_range(&self, range: &Range<u64>) -> io::Result<Bytes> {
+        if let Some(bytes) = self.fetch(range)? {
+            return Ok(bytes);
+        }
+        let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
+        self.read_exact_at(&mut bytes, range.start).map(|()| bytes.into())
+    }
     /// Drops a range from the page cache, so that the next read reaches the disk.
     fn drop_cache(&self, range: &Range<u64>);
     /// Reads a range in one request. None for local files, where smaller reads are just as fast.

@@ -2,9 +2,10 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use runtime::clock::Instant;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -94,17 +95,9 @@ impl DiskMonitor {
             report_permit: Arc::new(Semaphore::new(1)),
         };
         if let Err(error) = disk.measure() {
-            tracing::warn!(
-                code = "blob_disk_space_unknown",
-                error = %error,
-                "cannot measure free space on the blob disk"
-            );
+            tracing::warn!(code = "blob_disk_space_unknown", %error, "cannot measure free space on the blob disk");
         }
         disk
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Registers the reclaimable data, least valuable first. Panics if called twice.
@@ -113,14 +106,14 @@ impl DiskMonitor {
     }
 
     pub(crate) fn set_reserve(&self, reserve: Reserve) {
-        self.state().reserve = reserve;
+        self.state.lock().reserve = reserve;
     }
 
     /// Measures free space. An error counts as no free space. While the call hangs, the last measurement stays in
     /// effect. Blocks.
     pub(crate) fn measure(&self) -> io::Result<DiskSpace> {
         let result = rustix::fs::statvfs(&self.root);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.measured_at = Some(runtime::clock::now());
         let stat = result.inspect_err(|_| state.free = 0)?;
         state.total = stat.f_blocks.saturating_mul(stat.f_frsize);
@@ -131,7 +124,7 @@ impl DiskMonitor {
     /// Returns the last measurement and, if it is stale, a permit to refresh it. There is only one permit, so threads
     /// cannot pile up behind a hung disk. Does not block.
     pub(crate) fn space(&self) -> (DiskSpace, Option<OwnedSemaphorePermit>) {
-        let state = self.state();
+        let state = self.state.lock();
         let now = runtime::clock::now();
         let is_stale = state.measured_at.is_none_or(|time| now.duration_since(time) >= MEASUREMENT_TTL);
         let permit = if is_stale { Arc::clone(&self.measure_permit).try_acquire_owned().ok() } else { None };
@@ -141,7 +134,7 @@ impl DiskMonitor {
     /// Returns the cached reclaimable bytes per category, with a refresh permit as in [`DiskMonitor::space`]. Refreshes
     /// are less frequent, because they stat every file. Does not block.
     pub(crate) fn report(&self) -> (Vec<(&'static str, u64)>, Option<OwnedSemaphorePermit>) {
-        let mut report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut report = self.report.lock();
         let now = runtime::clock::now();
         let is_stale = report.counted_at.is_none_or(|time| now.duration_since(time) >= REPORT_TTL);
         let permit = if is_stale { Arc::clone(&self.report_permit).try_acquire_owned().ok() } else { None };
@@ -156,7 +149,7 @@ impl DiskMonitor {
         let reclaimable = self.reclaimable.get().map(Vec::as_slice).unwrap_or_default();
         let count = |reclaimable: Arc<dyn Reclaimable>| Ok((reclaimable.name(), reclaimable.bytes()?));
         let counted = reclaimable.iter().filter_map(Weak::upgrade).map(count).collect::<io::Result<Vec<_>>>()?;
-        self.report.lock().unwrap_or_else(PoisonError::into_inner).by_name = counted;
+        self.report.lock().by_name = counted;
         Ok(())
     }
 
@@ -183,23 +176,22 @@ impl DiskMonitor {
     /// Reclaims space for `bytes` if that can make them fit, and otherwise only restores the reserve. A client that
     /// announces an impossible size thus evicts nothing.
     fn reclaim_for(&self, bytes: u64) -> io::Result<DiskSpace> {
-        let mut remaining = self.last_reclaim.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_reclaim.lock();
         // The previous lock holder may have freed enough.
         let space = self.measure()?;
         let shortfall = space.shortfall(bytes);
         let now = runtime::clock::now();
-        if shortfall == 0
-            || remaining
-                .is_some_and(|(time, remaining)| remaining < shortfall && now.duration_since(time) < MEASUREMENT_TTL)
-        {
+        let is_futile = last.is_some_and(|(time, left)| left < shortfall && now.duration_since(time) < MEASUREMENT_TTL);
+        if shortfall == 0 || is_futile {
             return Ok(space);
         }
         let reclaimable = self.reclaimable.get().map(Vec::as_slice).unwrap_or_default();
-        let available = total_reclaimable(reclaimable)?;
+        let available =
+            reclaimable.iter().filter_map(Weak::upgrade).map(|data| data.bytes()).sum::<io::Result<u64>>()?;
         let goal = if available >= shortfall { shortfall } else { space.shortfall(0) };
         let freed = reclaim_in_order(reclaimable, goal)?;
         // If less was freed than counted, the rest is in use again.
-        *remaining = Some((now, if freed < goal { 0 } else { available.saturating_sub(freed) }));
+        *last = Some((now, if freed < goal { 0 } else { available.saturating_sub(freed) }));
         if freed > 0 {
             tracing::warn!(
                 code = "blob_disk_space_reclaimed",
@@ -209,11 +201,6 @@ impl DiskMonitor {
         }
         self.measure()
     }
-}
-
-fn total_reclaimable(reclaimable: &[Weak<dyn Reclaimable>]) -> io::Result<u64> {
-    let bytes = reclaimable.iter().filter_map(Weak::upgrade).map(|reclaimable| reclaimable.bytes());
-    bytes.sum()
 }
 
 /// Reclaims from each source in order until `bytes` are freed. Returns the bytes freed.
@@ -258,7 +245,7 @@ mod tests {
         }
 
         fn reclaim(&self, bytes: u64) -> io::Result<u64> {
-            self.1.lock().unwrap().push(bytes);
+            self.1.lock().push(bytes);
             Ok(self.0)
         }
     }
@@ -277,7 +264,7 @@ mod tests {
         let fakes = [3, 5, 7].map(fake);
         let reclaimable = fakes.each_ref().map(weak);
         assert_eq!(reclaim_in_order(&reclaimable, 6).unwrap(), 8);
-        let requests = fakes.map(|fake| fake.1.lock().unwrap().clone());
+        let requests = fakes.map(|fake| fake.1.lock().clone());
         assert_eq!(requests, [vec![6], vec![3], vec![]]);
     }
 
@@ -288,7 +275,7 @@ mod tests {
         let disk = DiskMonitor::new(directory.path().to_path_buf(), Reserve::Bytes(0));
         let fake = fake(1000);
         disk.set_reclaimable(vec![weak(&fake)]);
-        let requests = || std::mem::take(&mut *fake.1.lock().unwrap());
+        let requests = || std::mem::take(&mut *fake.1.lock());
         for _ in 0..2 {
             assert!(matches!(disk.admit(HUGE), Err(WriteError::Full { .. })));
             assert_eq!(requests(), [0u64; 0]);
@@ -296,7 +283,7 @@ mod tests {
         // Below the reserve, only the reserve's shortfall is reclaimed.
         let free = disk.measure().unwrap().free;
         disk.set_reserve(Reserve::Bytes(free.saturating_add(HUGE)));
-        *disk.last_reclaim.lock().unwrap() = None;
+        *disk.last_reclaim.lock() = None;
         assert!(disk.admit(HUGE).is_err());
         let [for_reserve] = requests()[..] else { panic!("expected exactly one reclaim request") };
         assert!(for_reserve < HUGE + HUGE / 2, "{for_reserve}");
@@ -322,7 +309,7 @@ mod tests {
         let disk = DiskMonitor::new(directory.path().to_path_buf(), Reserve::Bytes(0));
         let (_, permit) = disk.report();
         assert!(permit.is_some());
-        disk.report.lock().unwrap().counted_at = None;
+        disk.report.lock().counted_at = None;
         assert!(disk.report().1.is_none(), "a refresh is still running");
         drop(permit);
         assert!(disk.report().1.is_some());
@@ -332,7 +319,7 @@ mod tests {
     fn only_one_measurement_runs() {
         let directory = tempfile::tempdir().unwrap();
         let disk = DiskMonitor::new(directory.path().to_path_buf(), Reserve::Bytes(0));
-        disk.state().measured_at = None;
+        disk.state.lock().measured_at = None;
         let (_, permit) = disk.space();
         assert!(permit.is_some());
         assert!(disk.space().1.is_none(), "a measurement is still running");

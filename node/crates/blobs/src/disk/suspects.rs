@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use domain::{Digest, ReplicaId};
+use parking_lot::Mutex;
 
 use super::files::{if_exists, make_directory, sync_directory};
 use super::layout::{Layout, parse_suspect};
@@ -39,38 +39,30 @@ impl Suspects {
     pub(crate) fn open(layout: &Layout) -> io::Result<Self> {
         let mut marked = MarkerMap::new();
         // The directory is created with the first marker.
-        if let Some(entries) = if_exists(fs::read_dir(layout.suspect()))? {
-            for entry in entries.take(MARKED_MAX) {
-                marked.extend(
-                    entry?.file_name().to_str().and_then(parse_suspect).map(|copy| (copy, MarkerState::Durable)),
-                );
-            }
+        for entry in if_exists(fs::read_dir(layout.suspect()))?.into_iter().flatten().take(MARKED_MAX) {
+            marked.extend(entry?.file_name().to_str().and_then(parse_suspect).map(|key| (key, MarkerState::Durable)));
         }
         Ok(Suspects { layout: layout.clone(), marked: Mutex::new(marked) })
     }
 
-    fn marked(&self) -> MutexGuard<'_, MarkerMap> {
-        self.marked.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The suspects in key order, except those whose marker is still being written.
     pub(crate) fn list(&self) -> Vec<(Digest, ReplicaId)> {
-        self.marked().iter().filter(|(_, mark)| **mark != MarkerState::Writing).map(|(copy, _)| *copy).collect()
+        self.marked.lock().iter().filter(|(_, mark)| **mark != MarkerState::Writing).map(|(copy, _)| *copy).collect()
     }
 
     pub(crate) fn contains(&self, digest: Digest, copy: ReplicaId) -> bool {
-        self.marked().contains_key(&(digest, copy))
+        self.marked.lock().contains_key(&(digest, copy))
     }
 
     /// True if the replica is marked, or if the list is full and might have missed it.
     pub(crate) fn may_contain(&self, digest: Digest, copy: ReplicaId) -> bool {
-        let marked = self.marked();
+        let marked = self.marked.lock();
         marked.contains_key(&(digest, copy)) || marked.len() >= MARKED_MAX
     }
 
     /// Marks a replica in memory only.
     pub(crate) fn mark(&self, digest: Digest, copy: ReplicaId) {
-        let mut marked = self.marked();
+        let mut marked = self.marked.lock();
         if marked.len() < MARKED_MAX {
             marked.entry((digest, copy)).or_insert(MarkerState::Writing);
         }
@@ -78,31 +70,31 @@ impl Suspects {
 
     /// Writes the marker file of a marked replica. Blocks.
     pub(crate) fn persist(&self, digest: Digest, copy: ReplicaId) -> io::Result<()> {
-        if matches!(self.marked().get(&(digest, copy)), None | Some(MarkerState::Durable)) {
+        if matches!(self.marked.lock().get(&(digest, copy)), None | Some(MarkerState::Durable)) {
             return Ok(());
         }
         make_directory(&self.layout.suspect())?;
         sync_directory(self.layout.root())?;
         File::create(self.layout.suspect_marker(&digest, copy))?;
         sync_directory(&self.layout.suspect())?;
-        self.marked().insert((digest, copy), MarkerState::Durable);
+        self.marked.lock().insert((digest, copy), MarkerState::Durable);
         Ok(())
     }
 
     pub(crate) fn record_persist_failure(&self, digest: Digest, copy: ReplicaId) {
-        if let Some(mark @ MarkerState::Writing) = self.marked().get_mut(&(digest, copy)) {
+        if let Some(mark @ MarkerState::Writing) = self.marked.lock().get_mut(&(digest, copy)) {
             *mark = MarkerState::MemoryOnly;
         }
     }
 
     /// Durably unmarks a replica that is intact again or deleted. Blocks.
     pub(crate) fn clear(&self, digest: Digest, copy: ReplicaId) -> io::Result<()> {
-        if !self.marked().contains_key(&(digest, copy)) {
+        if !self.contains(digest, copy) {
             return Ok(());
         }
         if_exists(fs::remove_file(self.layout.suspect_marker(&digest, copy)))?;
         if_exists(sync_directory(&self.layout.suspect()))?;
-        self.marked().remove(&(digest, copy));
+        self.marked.lock().remove(&(digest, copy));
         Ok(())
     }
 }
@@ -123,7 +115,7 @@ mod tests {
         }
         suspects.mark(digest, copy(MARKED_MAX));
         assert!(suspects.may_contain(digest, copy(MARKED_MAX)));
-        assert_eq!(suspects.marked().len(), MARKED_MAX);
+        assert_eq!(suspects.marked.lock().len(), MARKED_MAX);
         suspects.clear(digest, copy(0)).expect("clearing succeeds without a marker file");
     }
 }

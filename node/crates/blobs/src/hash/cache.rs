@@ -2,9 +2,9 @@
 //! stale.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use domain::Blake3Root;
+use parking_lot::Mutex;
 
 use super::chunks::ChunkHashes;
 
@@ -25,16 +25,12 @@ pub(crate) struct ChunkHashCache {
 }
 
 impl ChunkHashCache {
-    fn state(&self) -> MutexGuard<'_, CacheState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn get(&self, size: u64, root: &Blake3Root) -> Option<ChunkHashes> {
-        self.state().entries.get(root).filter(|hashes| hashes.size() == size).cloned()
+        self.state.lock().entries.get(root).filter(|hashes| hashes.size() == size).cloned()
     }
 
     pub(crate) fn put(&self, root: Blake3Root, hashes: &ChunkHashes) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let bytes = hashes.as_bytes().len();
         // A single-chunk blob needs no entry: its hash is its root.
         if hashes.count() == 1 || bytes > CACHE_BYTES_MAX / 4 || state.entries.contains_key(&root) {

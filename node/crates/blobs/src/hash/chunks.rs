@@ -77,12 +77,8 @@ impl ChunkHashes {
             hasher.set_input_offset(range.start);
         }
         let expected = &self.hashes[offset..offset + HASH_BYTES];
-        Some(ChunkVerifier {
-            hasher,
-            expected,
-            is_single_chunk: self.count() == 1,
-            remaining: Some(range.end - range.start),
-        })
+        let remaining = Some(range.end - range.start);
+        Some(ChunkVerifier { hasher, expected, is_single_chunk: self.count() == 1, remaining })
     }
 }
 
@@ -118,7 +114,7 @@ impl ChunkVerifier<'_> {
 
 /// Merges one or more concatenated hashes into the root.
 fn merge(hashes: &[u8]) -> Blake3Root {
-    let leaves: Vec<ChainingValue> = hashes.as_chunks::<HASH_BYTES>().0.to_vec();
+    let leaves = hashes.as_chunks::<HASH_BYTES>().0;
     assert!(!leaves.is_empty(), "a blob has at least one chunk");
     if leaves.len() == 1 {
         return Blake3Root(leaves[0]);
@@ -142,7 +138,7 @@ fn left_leaf_count(count: usize) -> usize {
 }
 
 /// Computes chunk hashes incrementally.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct ChunkHasher {
     finalized: Vec<u8>,
     /// Boxed, because a future that owns a hasher would otherwise hold its 2 KB several times.
@@ -158,10 +154,6 @@ pub(crate) struct HasherCheckpoint {
 }
 
 impl ChunkHasher {
-    pub(crate) fn new() -> Self {
-        ChunkHasher { finalized: Vec::new(), current: Box::new(Hasher::new()), size: 0 }
-    }
-
     pub(crate) fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let mut filled = self.current.count();
@@ -235,7 +227,7 @@ mod tests {
         #[test]
         fn merged_chunk_hashes_equal_plain_blake3(size in sizes(), seed in any::<u64>(), step in 1usize..3_000_000) {
             let bytes = content(size, seed);
-            let mut hasher = ChunkHasher::new();
+            let mut hasher = ChunkHasher::default();
             for part in bytes.chunks(step) {
                 hasher.update(part);
             }
@@ -260,7 +252,7 @@ mod tests {
         #[test]
         fn wrong_hashes_are_rejected(size in sizes(), seed in any::<u64>(), offset in any::<usize>()) {
             let bytes = content(size, seed);
-            let mut hasher = ChunkHasher::new();
+            let mut hasher = ChunkHasher::default();
             hasher.update(&bytes);
             let (root, hashes) = hasher.finish();
             let mut bad = hashes.as_bytes().to_vec();
@@ -274,7 +266,7 @@ mod tests {
         #[test]
         fn hasher_rolls_back_to_checkpoint(first in sizes(), second in sizes(), seed in any::<u64>()) {
             let (kept, lost) = (content(first, seed), content(second, seed ^ 1));
-            let mut hasher = ChunkHasher::new();
+            let mut hasher = ChunkHasher::default();
             hasher.update(&kept);
             let checkpoint = hasher.checkpoint();
             hasher.update(&lost);

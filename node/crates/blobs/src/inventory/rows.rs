@@ -16,16 +16,11 @@ use crate::disk::{PREFIXES, ReplicaEntry};
 const VERSION: u8 = 1;
 
 pub(super) fn key(digest: &Digest, copy: ReplicaId) -> Vec<u8> {
-    let mut key = digest.to_key();
-    key.extend_from_slice(&copy.0);
-    key
+    [digest.to_key().as_slice(), &copy.0].concat()
 }
 
 pub(super) fn value(size: u64) -> Vec<u8> {
-    let mut value = vec![VERSION];
-    value.extend_from_slice(&size.to_le_bytes());
-    value.extend_from_slice(&0u64.to_le_bytes());
-    value
+    [[VERSION].as_slice(), &size.to_le_bytes(), &0u64.to_le_bytes()].concat()
 }
 
 fn parse(key: &[u8], value: &[u8]) -> Option<ReplicaEntry> {
@@ -67,8 +62,8 @@ pub(super) fn reconcile(
     let mut corrected = 0;
     loop {
         let rows = cache.range(bound, Bound::Excluded(end.as_slice()), ROWS)?;
-        for (row, replica) in rows.iter().filter(|(row, _)| !changed.contains(row)) {
-            match (expected.get(row), parse(row, replica)) {
+        for (row, stored) in rows.iter().filter(|(row, _)| !changed.contains(row)) {
+            match (expected.get(row), parse(row, stored)) {
                 (Some(size), Some((_, _, cached))) if *size == cached => {
                     expected.remove(row);
                 }

@@ -5,17 +5,19 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind};
 use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use domain::{Algorithm, Blake3Root, Digest, ReplicaId};
+use parking_lot::Mutex;
 
-use super::{MigrationProgress, MigrationReport, migration_error};
+use super::{MigrationProgress, MigrationReport};
 use crate::bucket::Bucket;
 use crate::disk::{
     ALGORITHMS, Backend, DiskMonitor, Layout, MIGRATION_PREFIX, PREFIXES, ReplicaEntry, Source, WriteError, if_exists,
@@ -43,60 +45,21 @@ pub(super) fn clear_recopy_markers(staging: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Counters shared by all workers.
-#[derive(Default)]
-pub(super) struct Counters {
-    prefixes: AtomicUsize,
-    prefixes_total: AtomicUsize,
-    blobs: AtomicU64,
-    bytes: AtomicU64,
-    skipped: AtomicU64,
-    corrupt: Mutex<Vec<Digest>>,
-    unreadable: Mutex<Vec<Digest>>,
-}
-
-impl Counters {
-    fn progress(&self) -> MigrationProgress {
-        MigrationProgress {
-            prefixes: self.prefixes.load(Ordering::Relaxed),
-            prefixes_total: self.prefixes_total.load(Ordering::Relaxed),
-            blobs: self.blobs.load(Ordering::Relaxed),
-            bytes: self.bytes.load(Ordering::Relaxed),
-            skipped: self.skipped.load(Ordering::Relaxed),
-        }
-    }
-}
-
-fn take_locked<T: Default>(list: &Mutex<T>) -> T {
-    std::mem::take(&mut list.lock().unwrap_or_else(PoisonError::into_inner))
-}
-
+#[derive(derive_more::From)]
 enum CopyError {
     /// The replica was deleted after it was listed.
     Deleted,
     /// A medium error, or a truncated replica.
     Unreadable,
+    #[from]
     Failed(io::Error),
-}
-
-impl From<io::Error> for CopyError {
-    fn from(error: io::Error) -> Self {
-        CopyError::Failed(error)
-    }
 }
 
 /// Reads a chunk, retrying errors that may be transient.
 fn read_chunk(source: &dyn Source, range: &Range<u64>) -> Result<Bytes, CopyError> {
-    let read = || match source.fetch(range)? {
-        Some(bytes) => Ok(bytes),
-        None => {
-            let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
-            source.read_exact_at(&mut bytes, range.start).map(|()| bytes.into())
-        }
-    };
     let (mut attempt, mut backoff) = (1, INITIAL_BACKOFF);
     loop {
-        match read() {
+        match source.read_range(range) {
             Ok(bytes) => return Ok(bytes),
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(CopyError::Deleted),
             Err(error) if is_unreadable(&error) && attempt == 1 => {}
@@ -121,11 +84,12 @@ pub(super) struct Copier {
     pub(super) disk: DiskMonitor,
     /// In the final pass, replicas that the source no longer has are deleted from the target.
     pub(super) is_final_pass: bool,
-    pub(super) counters: Counters,
+    /// Updated by all workers.
+    pub(super) report: Mutex<MigrationReport>,
 }
 
 impl Copier {
-    pub(super) fn run(&self, on_progress: &(dyn Fn(MigrationProgress) + Sync)) -> io::Result<MigrationReport> {
+    pub(super) fn run(self, on_progress: &(dyn Fn(MigrationProgress) + Sync)) -> io::Result<MigrationReport> {
         let mut prefixes: Vec<(Algorithm, u16, bool)> = Vec::new();
         for algorithm in ALGORITHMS {
             let all = || (0..PREFIXES).collect::<BTreeSet<u16>>();
@@ -136,28 +100,26 @@ impl Copier {
                 in_source.iter().chain(target_only).map(|prefix| (algorithm, *prefix, in_target.contains(prefix)));
             prefixes.extend(work);
         }
-        self.counters.prefixes_total.store(prefixes.len(), Ordering::Relaxed);
-        let (next, failed, is_aborted) = (AtomicUsize::new(0), Mutex::new(None), AtomicBool::new(false));
+        self.report.lock().progress.prefixes_total = prefixes.len();
+        let (next, failed) = (AtomicUsize::new(0), OnceLock::new());
         std::thread::scope(|scope| {
             for _ in 0..WORKERS {
                 scope.spawn(|| {
-                    while !is_aborted.load(Ordering::Relaxed)
-                        && let Some((algorithm, prefix, target_has_prefix)) =
+                    while failed.get().is_none()
+                        && let Some(&(algorithm, prefix, in_target)) =
                             prefixes.get(next.fetch_add(1, Ordering::Relaxed))
                     {
-                        if let Err(error) = self.copy_prefix(*algorithm, *prefix, *target_has_prefix) {
-                            is_aborted.store(true, Ordering::Relaxed);
-                            failed.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
+                        if let Err(error) = self.copy_prefix(algorithm, prefix, in_target) {
+                            failed.get_or_init(|| error);
                         }
-                        self.counters.prefixes.fetch_add(1, Ordering::Relaxed);
-                        on_progress(self.counters.progress());
+                        self.report.lock().progress.prefixes += 1;
+                        let progress = self.report.lock().progress;
+                        on_progress(progress);
                     }
                 });
             }
         });
-        let (corrupt, unreadable) = (take_locked(&self.counters.corrupt), take_locked(&self.counters.unreadable));
-        let report = MigrationReport { progress: self.counters.progress(), corrupt, unreadable, is_finished: false };
-        take_locked(&failed).map_or(Ok(report), Err)
+        failed.into_inner().map_or(Ok(self.report.into_inner()), Err)
     }
 
     fn recopy_marker(&self, copy: ReplicaId) -> PathBuf {
@@ -169,35 +131,31 @@ impl Copier {
         // Listing also deletes chunk hashes whose replica never arrived. They are written again.
         let in_target =
             if target_has_prefix { self.target.list(algorithm, prefix, Some(&|_, _| false))? } else { Vec::new() };
-        let in_target: BTreeSet<(Digest, ReplicaId)> =
-            in_target.into_iter().map(|(digest, copy, _)| (digest, copy)).collect();
-        for entry in &in_source {
-            let is_in_target = in_target.contains(&(entry.0, entry.1));
-            if is_in_target && !self.recopy_marker(entry.1).try_exists()? {
-                self.counters.skipped.fetch_add(1, Ordering::Relaxed);
+        let in_target: BTreeSet<_> = in_target.into_iter().map(|(digest, copy, _)| (digest, copy)).collect();
+        for &(digest, copy, size) in &in_source {
+            let is_in_target = in_target.contains(&(digest, copy));
+            if is_in_target && !self.recopy_marker(copy).try_exists()? {
+                self.report.lock().progress.skipped += 1;
                 continue;
             }
-            let staged = self.staging.join(format!("{MIGRATION_PREFIX}{}", entry.1));
-            match self.copy_replica(*entry, &staged, is_in_target) {
+            let staged = self.staging.join(format!("{MIGRATION_PREFIX}{copy}"));
+            match self.copy_replica((digest, copy, size), &staged, is_in_target) {
                 Ok(()) => {
-                    self.counters.blobs.fetch_add(1, Ordering::Relaxed);
-                    self.counters.bytes.fetch_add(entry.2, Ordering::Relaxed);
+                    self.report.lock().progress.blobs += 1;
+                    self.report.lock().progress.bytes += size;
                 }
                 Err(failure) => {
                     if_exists(fs::remove_file(&staged))?;
                     match failure {
                         CopyError::Deleted if !self.is_final_pass => {}
-                        CopyError::Deleted | CopyError::Unreadable => {
-                            self.counters.unreadable.lock().unwrap_or_else(PoisonError::into_inner).push(entry.0);
-                        }
+                        CopyError::Deleted | CopyError::Unreadable => self.report.lock().unreadable.push(digest),
                         CopyError::Failed(error) => return Err(error),
                     }
                 }
             }
         }
         if self.is_final_pass {
-            let in_source: BTreeSet<(Digest, ReplicaId)> =
-                in_source.into_iter().map(|(digest, copy, _)| (digest, copy)).collect();
+            let in_source: BTreeSet<_> = in_source.into_iter().map(|(digest, copy, _)| (digest, copy)).collect();
             for (digest, copy) in in_target.difference(&in_source) {
                 self.target.delete(digest, *copy).map_err(io::Error::other)?;
             }
@@ -205,12 +163,8 @@ impl Copier {
         Ok(())
     }
 
-    fn copy_replica(
-        &self,
-        (digest, copy, size): ReplicaEntry,
-        staged: &Path,
-        is_in_target: bool,
-    ) -> Result<(), CopyError> {
+    fn copy_replica(&self, entry: ReplicaEntry, staged: &Path, is_in_target: bool) -> Result<(), CopyError> {
+        let (digest, copy, size) = entry;
         let replica = ReplicaDescriptor { digest, copy, size, root: Blake3Root([0; 32]), section: None };
         let source = match self.source.open(&replica) {
             Ok((source, _)) => source,
@@ -225,7 +179,7 @@ impl Copier {
         } else {
             self.disk.admit(size).map_err(|refused| match refused {
                 WriteError::Full { .. } => {
-                    migration_error(format!("not enough free space on the disk of `{}`", self.staging.display()))
+                    io::Error::other(format!("not enough free space on the disk of `{}`", self.staging.display()))
                 }
                 WriteError::Failed(error) => error,
             })?;
@@ -245,7 +199,7 @@ impl Copier {
         let values = if hashed.is_intact {
             Some(hashes.as_bytes().clone())
         } else {
-            self.counters.corrupt.lock().unwrap_or_else(PoisonError::into_inner).push(digest);
+            self.report.lock().corrupt.push(digest);
             // Keep the original hashes, so that the intact chunks stay readable.
             self.source.read_chunk_hashes(&digest, copy, chunk_count(size).saturating_mul(HASH_BYTES as u64)).ok()
         };
@@ -285,16 +239,14 @@ impl Copier {
 /// Verifies a written file, bypassing the page cache.
 fn read_back(file: &File, size: u64, root: Blake3Root) -> io::Result<()> {
     file.drop_cache(&(0..size));
-    let (mut hasher, mut bytes) = (ChunkHasher::new(), Vec::new());
+    let mut hasher = ChunkHasher::default();
     for range in (0..chunk_count(size)).map(|index| chunk_range(size, index)) {
-        bytes.resize(usize::try_from(range.end - range.start).map_err(io::Error::other)?, 0);
-        Source::read_exact_at(file, &mut bytes, range.start)?;
-        hasher.update(&bytes);
+        hasher.update(&file.read_range(&range)?);
     }
     if hasher.finish().0 == root {
         Ok(())
     } else {
-        Err(migration_error("the data read back from the disk differs from what was written".to_owned()))
+        Err(io::Error::other("the data read back from the disk differs from what was written"))
     }
 }
 
@@ -305,17 +257,13 @@ struct HashResult {
 
 /// Hashes a replica, and also writes it to `file` if given.
 fn hash_and_copy(source: &dyn Source, digest: Digest, size: u64, file: Option<&File>) -> Result<HashResult, CopyError> {
-    let (mut digest_context, mut hasher) = (context(digest.algorithm()), ChunkHasher::new());
-    let mut file = file;
-    if let Some(file) = &mut file {
-        io::Seek::rewind(file)?;
-    }
+    let (mut digest_context, mut hasher) = (context(digest.algorithm()), ChunkHasher::default());
     for range in (0..chunk_count(size)).map(|index| chunk_range(size, index)).filter(|range| !range.is_empty()) {
         let bytes = read_chunk(source, &range)?;
         digest_context.update(&bytes);
         hasher.update(&bytes);
-        if let Some(file) = &mut file {
-            file.write_all(&bytes)?;
+        if let Some(file) = file {
+            file.write_all_at(&bytes, range.start)?;
         }
     }
     Ok(HashResult { is_intact: finish(digest.algorithm(), digest_context) == digest, hasher })

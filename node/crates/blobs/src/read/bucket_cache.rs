@@ -68,9 +68,7 @@ impl BucketCacheFile {
         if self.is_hole(chunk.start) {
             return None;
         }
-        let mut bytes = vec![0; usize::try_from(chunk.end - chunk.start).ok()?];
-        Source::read_exact_at(&self.file, &mut bytes, chunk.start).ok()?;
-        Some(bytes.into())
+        self.file.read_range(chunk).ok()
     }
 
     /// Blocks.
@@ -89,7 +87,7 @@ impl BucketCacheFile {
 
 /// Reads the chunk hashes that follow the blob in a cache file. None if the file's length or the hashes are wrong.
 /// Blocks.
-pub(super) fn read_trailing_hashes(file: &File, size: u64, root: &Blake3Root) -> std::io::Result<Option<ChunkHashes>> {
+pub(super) fn read_trailing_hashes(file: &File, size: u64, root: &Blake3Root) -> io::Result<Option<ChunkHashes>> {
     let length = file.metadata()?.len();
     if chunk_count(size) == 1 {
         return Ok((length == size).then(|| ChunkHashes::single(size, root)));
@@ -98,7 +96,5 @@ pub(super) fn read_trailing_hashes(file: &File, size: u64, root: &Blake3Root) ->
     if length != size.saturating_add(hashes_length) {
         return Ok(None);
     }
-    let mut hashes = vec![0; usize::try_from(hashes_length).map_err(std::io::Error::other)?];
-    Source::read_exact_at(file, &mut hashes, size)?;
-    Ok(ChunkHashes::from_untrusted(size, root, hashes.into()))
+    Ok(ChunkHashes::from_untrusted(size, root, file.read_range(&(size..length))?))
 }

@@ -8,14 +8,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use domain::ByteRange;
 use domain::limits::HASH_CHUNK_BYTES;
-use domain::{Blake3Root, ByteRange, Digest};
 use futures_util::{StreamExt, stream};
 use runtime::ThreadPool;
 use runtime::threads::JobHandle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::replica::{OpenReplica, slice_chunk};
+use super::replica::{OpenReplica, Pieces, slice_chunk};
 use crate::buffers::{BufferPool, with_permit};
 use crate::hash::chunk_range;
 use crate::model::{ByteStream, ReadError, ReplicaDescriptor};
@@ -34,25 +34,16 @@ pub(crate) struct ReadBudget {
     bytes: usize,
     slice_permits: Arc<Semaphore>,
     /// Its block size determines the size of the streamed pieces.
-    buffers: Arc<BufferPool>,
+    pub(crate) buffers: Arc<BufferPool>,
     /// Whether data read from a bucket is cached on local disk.
     caches_bucket_reads: bool,
 }
 
 impl ReadBudget {
-    pub(crate) fn new(bytes: usize, buffers: Arc<BufferPool>) -> Self {
+    pub(crate) fn new(bytes: usize, buffers: Arc<BufferPool>, caches_bucket_reads: bool) -> Self {
         let bytes = bytes.min(Semaphore::MAX_PERMITS);
-        ReadBudget {
-            free: Arc::new(Semaphore::new(bytes)),
-            bytes,
-            slice_permits: Arc::new(Semaphore::new(SLICE_READS_MAX)),
-            buffers,
-            caches_bucket_reads: false,
-        }
-    }
-
-    pub(crate) fn with_bucket_cache(self, caches_bucket_reads: bool) -> Self {
-        ReadBudget { caches_bucket_reads, ..self }
+        let slice_permits = Arc::new(Semaphore::new(SLICE_READS_MAX));
+        ReadBudget { free: Arc::new(Semaphore::new(bytes)), bytes, slice_permits, buffers, caches_bucket_reads }
     }
 
     fn try_acquire(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
@@ -75,8 +66,7 @@ impl ReadBudget {
         if let Some(reservation) = self.try_reserve(chunk_bytes) {
             return Ok(reservation.attach(read.await?));
         }
-        let permit = self.slice_permits.acquire().await;
-        let _permit = permit.map_err(|error| ReadError::Storage { detail: error.to_string() })?;
+        let _permit = self.slice_permits.acquire().await.map_err(ReadError::storage)?;
         let data = read.await?;
         let length = usize::try_from(SLICE_BYTES).unwrap_or(usize::MAX).min(data.len());
         Ok(Bytes::copy_from_slice(&data[..length]))
@@ -98,9 +88,6 @@ impl ReadReservation {
         with_permit(bytes, self.0)
     }
 }
-
-/// The result of one read, as consecutive buffers.
-type Pieces = Result<Vec<Bytes>, ReadError>;
 
 struct Reader {
     threads: ThreadPool,
@@ -126,8 +113,8 @@ pub(crate) async fn read(
     let wanted = range.start..range.end.min(replica.size);
     let chunk = chunk_range(replica.size, wanted.start / HASH_CHUNK_BYTES as u64);
     let permit = if wanted.is_empty() { None } else { budget.try_acquire(chunk.end - chunk.start) };
-    if let Some(data) =
-        permit.is_some().then(|| store.chunk_cache.get(replica.copy, wanted.start / HASH_CHUNK_BYTES as u64)).flatten()
+    if permit.is_some()
+        && let Some(data) = store.chunk_cache.get(replica.copy, wanted.start / HASH_CHUNK_BYTES as u64)
         && wanted.end <= chunk.end
     {
         let part = slice_chunk(&data, &chunk, &wanted, permit);
@@ -144,18 +131,8 @@ pub(crate) async fn read(
     stream(store, budget, source, range, first).await
 }
 
-/// See [`crate::Handle::read_cached`].
-pub(crate) async fn read_cached(
-    store: &Arc<Store>,
-    budget: &Arc<ReadBudget>,
-    (digest, size, root): (Digest, u64, Blake3Root),
-    range: ByteRange,
-) -> Option<ByteStream<ReadError>> {
-    let source = OpenReplica::open_cached(store, Arc::clone(&budget.buffers), digest, size, root).await?;
-    stream(store, budget, source, range, Vec::new()).await.ok()
-}
-
-async fn stream(
+/// Streams a range of an open replica. `first` is the start of the range, if it has been read already.
+pub(crate) async fn stream(
     store: &Store,
     budget: &Arc<ReadBudget>,
     source: OpenReplica,
@@ -175,47 +152,32 @@ async fn stream(
     } else {
         reader.push_ready(first);
     }
-    // End the stream after an error, so that the body cannot continue past a gap.
-    let pieces = stream::unfold(Some(reader), |reader| async move {
-        let mut reader = reader?;
-        match reader.next().await? {
-            Ok(piece) => Some((Ok(piece), Some(reader))),
-            Err(error) => Some((Err(error), None)),
+    // `try_unfold` ends the stream after an error, so that the body cannot continue past a gap.
+    let pieces = stream::try_unfold(reader, |mut reader| async move {
+        if reader.ready.is_empty() && !reader.wanted.is_empty() {
+            reader.load().await?;
         }
+        Ok::<_, ReadError>(reader.ready.pop_front().map(|piece| (piece, reader)))
     });
     Ok(pieces.boxed())
 }
 
 impl Reader {
-    async fn next(&mut self) -> Option<Result<Bytes, ReadError>> {
-        if self.ready.is_empty()
-            && !self.wanted.is_empty()
-            && let Err(error) = self.load().await
-        {
-            return Some(Err(error));
-        }
-        self.ready.pop_front().map(Ok)
-    }
-
     /// Buffers the next chunk or slice, and starts read-ahead.
     async fn load(&mut self) -> Result<(), ReadError> {
         if self.in_flight.is_empty()
             && let Some(data) = self.source.cached_chunk(self.wanted.start)
             && let Some(permit) = self.budget.try_acquire(data.len() as u64)
         {
-            self.push_ready(vec![slice_chunk(
-                &data,
-                &self.source.chunk_at(self.wanted.start),
-                &self.wanted,
-                Some(permit),
-            )]);
+            let chunk = self.source.chunk_at(self.wanted.start);
+            self.push_ready(vec![slice_chunk(&data, &chunk, &self.wanted, Some(permit))]);
             return Ok(());
         }
         let reading = match self.in_flight.pop_front() {
             Some(reading) => reading,
             None => self.start_next_read().await?,
         };
-        let pieces = reading.await.map_err(|error| ReadError::Storage { detail: error.to_string() })??;
+        let pieces = reading.await.map_err(ReadError::storage)??;
         self.push_ready(pieces);
         Ok(())
     }
@@ -225,7 +187,7 @@ impl Reader {
         self.ready = pieces.into();
         self.wanted.start += self.ready.iter().map(|piece| piece.len() as u64).sum::<u64>();
         self.read_ahead_end = self.read_ahead_end.max(self.wanted.start);
-        while self.in_flight.len() < self.source.read_concurrency()
+        while self.in_flight.len() < self.source.read_concurrency
             && self.read_ahead_end < self.wanted.end
             && self.budget.allows_read_ahead()
         {
@@ -236,34 +198,24 @@ impl Reader {
             let range = self.source.request_range(&(self.read_ahead_end..self.wanted.end));
             let Some(permit) = self.budget.try_acquire(range.end - range.start) else { break };
             let (source, wanted) = (Arc::clone(&self.source), self.read_ahead_end..self.wanted.end);
-            self.in_flight.push_back(self.threads.start(move || source.read_request_range(&wanted, permit)));
+            self.in_flight.push_back(self.threads.start(move || source.read_until(&wanted, range.end, Some(permit))));
             self.read_ahead_end = range.end;
         }
     }
 
     /// Starts reading the next chunk, or only a slice if the budget is exhausted.
     async fn start_next_read(&self) -> Result<JobHandle<Pieces>, ReadError> {
-        if let Some(reserved) = self.budget.try_acquire(self.chunk_bytes(self.wanted.start)) {
-            return Ok(self.start_chunk_read(self.wanted.start, reserved));
-        }
-        let permit = self.budget.slice_permits.clone().acquire_owned().await;
-        let permit = permit.map_err(|error| ReadError::Storage { detail: error.to_string() })?;
         let (source, wanted) = (Arc::clone(&self.source), self.wanted.clone());
+        let chunk = source.chunk_at(wanted.start);
+        if let Some(permit) = self.budget.try_acquire(chunk.end - chunk.start) {
+            return Ok(self.threads.start(move || source.read_chunk(&wanted, Some(permit))));
+        }
+        let permit = self.budget.slice_permits.clone().acquire_owned().await.map_err(ReadError::storage)?;
         Ok(self.threads.start(move || {
             let _permit = permit;
             let slice = wanted.start..wanted.end.min(wanted.start + SLICE_BYTES);
             // Copy, so that the chunk's blocks return to the pool.
             Ok(vec![Bytes::from(source.read_chunk(&slice, None)?.concat())])
         }))
-    }
-
-    fn start_chunk_read(&self, from: u64, permit: OwnedSemaphorePermit) -> JobHandle<Pieces> {
-        let (source, wanted) = (Arc::clone(&self.source), from..self.wanted.end);
-        self.threads.start(move || source.read_chunk(&wanted, Some(permit)))
-    }
-
-    fn chunk_bytes(&self, offset: u64) -> u64 {
-        let chunk = self.source.chunk_at(offset);
-        chunk.end - chunk.start
     }
 }

@@ -21,6 +21,9 @@ use crate::store::Store;
 /// Bytes read and hashed at a time.
 const PART_BYTES: usize = 128 * 1024;
 
+/// The result of one read, as consecutive buffers.
+pub(super) type Pieces = Result<Vec<Bytes>, ReadError>;
+
 /// A replica opened for reading. On a disk it stays readable after deletion, which happens to the older of two replicas
 /// of one blob.
 pub(crate) struct OpenReplica {
@@ -28,8 +31,9 @@ pub(crate) struct OpenReplica {
     hashes: ChunkHashes,
     digest: Digest,
     buffers: Arc<BufferPool>,
-    /// The backend's read concurrency and its chunks per request.
-    read_ahead: (usize, u64),
+    /// How many reads a reader keeps in flight.
+    pub(super) read_concurrency: usize,
+    chunks_per_request: u64,
     /// The chunk cache, and this replica's key in it.
     chunk_cache: Option<(Arc<ChunkCache>, ReplicaId)>,
     /// The local disk cache for a replica in a bucket.
@@ -60,7 +64,8 @@ impl OpenReplica {
             hashes,
             digest: replica.digest,
             buffers,
-            read_ahead: (backend.read_concurrency(), backend.chunks_per_request()),
+            read_concurrency: backend.read_concurrency(),
+            chunks_per_request: backend.chunks_per_request(),
             chunk_cache,
             disk_cache,
         })
@@ -85,7 +90,8 @@ impl OpenReplica {
                     hashes,
                     digest,
                     buffers,
-                    read_ahead: (1, 1),
+                    read_concurrency: 1,
+                    chunks_per_request: 1,
                     chunk_cache: None,
                     disk_cache: None,
                 }));
@@ -94,24 +100,14 @@ impl OpenReplica {
             Ok(None)
         });
         let failed = |error| {
-            tracing::warn!(
-                code = "pull_cache_read_failed",
-                %digest,
-                %error,
-                "cannot read a blob from the pull cache"
-            )
+            tracing::warn!(code = "pull_cache_read_failed", %digest, %error, "cannot read a blob from the pull cache");
         };
         opened.await.map_err(failed).ok().flatten()
     }
 
-    /// How many reads a reader keeps in flight.
-    pub(crate) fn read_concurrency(&self) -> usize {
-        self.read_ahead.0
-    }
-
     /// The chunk-aligned range of the first backend request for `wanted`.
     pub(crate) fn request_range(&self, wanted: &Range<u64>) -> Range<u64> {
-        let last = (wanted.start / HASH_CHUNK_BYTES as u64 + self.read_ahead.1 - 1)
+        let last = (wanted.start / HASH_CHUNK_BYTES as u64 + self.chunks_per_request - 1)
             .min((wanted.end - 1) / HASH_CHUNK_BYTES as u64);
         self.chunk_at(wanted.start).start..chunk_range(self.hashes.size(), last).end
     }
@@ -125,45 +121,26 @@ impl OpenReplica {
         chunk_range(self.hashes.size(), offset / HASH_CHUNK_BYTES as u64)
     }
 
-    /// Reads and verifies the part of `wanted` that one backend request covers. The returned pieces hold `permit`.
-    /// Blocks.
-    pub(crate) fn read_request_range(
-        &self,
-        wanted: &Range<u64>,
-        permit: OwnedSemaphorePermit,
-    ) -> Result<Vec<Bytes>, ReadError> {
-        self.read_until(wanted, self.request_range(wanted).end, Some(permit))
-    }
-
     /// Reads and verifies the part of `wanted` that is in its first chunk. The returned pieces hold `permit`. Blocks.
-    pub(crate) fn read_chunk(
-        &self,
-        wanted: &Range<u64>,
-        permit: Option<OwnedSemaphorePermit>,
-    ) -> Result<Vec<Bytes>, ReadError> {
+    pub(super) fn read_chunk(&self, wanted: &Range<u64>, permit: Option<OwnedSemaphorePermit>) -> Pieces {
         self.read_until(wanted, self.chunk_at(wanted.start).end, permit)
     }
 
     /// The chunk that contains `offset`, if it is in the chunk cache.
     pub(crate) fn cached_chunk(&self, offset: u64) -> Option<Bytes> {
-        self.chunk_cache
-            .as_ref()
-            .and_then(|(chunk_cache, copy)| chunk_cache.get(*copy, offset / HASH_CHUNK_BYTES as u64))
+        let (cache, copy) = self.chunk_cache.as_ref()?;
+        cache.get(*copy, offset / HASH_CHUNK_BYTES as u64)
     }
 
-    /// Reads chunks up to the one that ends at `until`.
-    fn read_until(
-        &self,
-        wanted: &Range<u64>,
-        until: u64,
-        permit: Option<OwnedSemaphorePermit>,
-    ) -> Result<Vec<Bytes>, ReadError> {
-        let (mut fetched, mut pieces, mut offset) = (FetchBuffer::new(until, permit), Vec::new(), wanted.start);
+    /// Like [`OpenReplica::read_chunk`], for all chunks up to the one that ends at `until`.
+    pub(super) fn read_until(&self, wanted: &Range<u64>, until: u64, permit: Option<OwnedSemaphorePermit>) -> Pieces {
+        let mut fetched = FetchBuffer { until, permit, bytes: None };
+        let (mut pieces, mut offset) = (Vec::new(), wanted.start);
         // Only a chunk that fits in one buffer can be cached.
         let length = length_of(&self.chunk_at(offset));
         let shared = self.chunk_cache.as_ref().filter(|_| length <= self.buffers.block_bytes());
-        let in_flight = shared
-            .and_then(|(chunk_cache, copy)| chunk_cache.begin_read(*copy, offset / HASH_CHUNK_BYTES as u64, length));
+        let in_flight =
+            shared.and_then(|(cache, copy)| cache.begin_read(*copy, offset / HASH_CHUNK_BYTES as u64, length));
         while offset < wanted.end.min(until) {
             pieces.extend(self.read_next_chunk(&(offset..wanted.end), &mut fetched, in_flight.as_ref())?);
             offset = self.chunk_at(offset).end;
@@ -176,17 +153,14 @@ impl OpenReplica {
         wanted: &Range<u64>,
         fetched: &mut FetchBuffer,
         in_flight: Option<&InFlightRead<'_>>,
-    ) -> Result<Vec<Bytes>, ReadError> {
+    ) -> Pieces {
         let chunk = self.chunk_at(wanted.start);
         let (index, length) = (wanted.start / HASH_CHUNK_BYTES as u64, length_of(&chunk));
         if let Some(data) = self.cached_chunk(wanted.start) {
             return Ok(vec![slice_chunk(&data, &chunk, wanted, fetched.split_permit(&chunk))]);
         }
-        let admitting_cache = || {
-            self.chunk_cache
-                .as_ref()
-                .filter(|(chunk_cache, copy)| chunk_cache.should_admit(*copy, index, length, in_flight))
-        };
+        let admitting_cache =
+            || self.chunk_cache.as_ref().filter(|(cache, copy)| cache.should_admit(*copy, index, length, in_flight));
         if let Some((data, permit)) = self.fetch_chunk(index, &chunk, fetched)? {
             if let Some((chunk_cache, copy)) = admitting_cache() {
                 // Copy, because a slice would keep the whole response in memory.
@@ -212,7 +186,7 @@ impl OpenReplica {
             return Ok(vec![slice_chunk(&data, &chunk, wanted, permit)]);
         }
         let pieces = blocks.into_iter().filter_map(|(offset, length, mut block)| {
-            block.set_permit(permit.as_mut().and_then(|permit| permit.split(length)));
+            block.permit = permit.as_mut().and_then(|permit| permit.split(length));
             let clamp = |edge: u64| usize::try_from(edge.saturating_sub(offset)).unwrap_or(length).min(length);
             let piece = clamp(wanted.start)..clamp(wanted.end);
             (!piece.is_empty()).then(|| block.freeze().slice(piece))
@@ -304,10 +278,6 @@ struct FetchBuffer {
 }
 
 impl FetchBuffer {
-    fn new(until: u64, permit: Option<OwnedSemaphorePermit>) -> FetchBuffer {
-        FetchBuffer { until, permit, bytes: None }
-    }
-
     /// Attaches the permit to the response, whose memory is in use until its last slice is dropped.
     fn set_response(&mut self, from: u64, bytes: Bytes) {
         let bytes = match self.permit.take() {
@@ -360,12 +330,10 @@ pub(crate) fn load_chunk_hashes(store: &Store, replica: ReplicaDescriptor) -> Re
         return Ok(hashes);
     }
     let expected = chunk_count(replica.size).saturating_mul(HASH_BYTES as u64);
-    let values = store.backend_for(&replica)?.read_chunk_hashes(&replica.digest, replica.copy, expected);
-    if let Err(error @ ReadError::Storage { .. }) = &values
-        && store.bucket.is_some()
-    {
-        return Err(error.clone());
-    }
+    let values = match store.backend_for(&replica)?.read_chunk_hashes(&replica.digest, replica.copy, expected) {
+        Err(error @ ReadError::Storage { .. }) if store.bucket.is_some() => return Err(error),
+        other => other,
+    };
     let verified = values.ok().and_then(|values| ChunkHashes::from_untrusted(replica.size, &replica.root, values));
     let Some(hashes) = verified else { return Err(missing_hashes_error(store, replica)) };
     store.hash_cache.put(replica.root, &hashes);
@@ -441,7 +409,7 @@ mod tests {
     #[test]
     fn mismatch_is_reread_past_page_cache() {
         let bytes: Vec<u8> = (0..2 * HASH_CHUNK_BYTES + 7).map(|offset| (offset / 3) as u8).collect();
-        let mut hasher = ChunkHasher::new();
+        let mut hasher = ChunkHasher::default();
         hasher.update(&bytes);
         let (_, hashes) = hasher.finish();
         for (flipped, is_disk_corrupt) in
@@ -455,7 +423,8 @@ mod tests {
                 hashes,
                 digest,
                 buffers,
-                read_ahead: (1, 1),
+                read_concurrency: 1,
+                chunks_per_request: 1,
                 chunk_cache: None,
                 disk_cache: None,
             };
@@ -496,7 +465,7 @@ mod tests {
     #[test]
     fn concurrent_readers_share_one_disk_read() {
         let bytes: Vec<u8> = (0..HASH_CHUNK_BYTES).map(|offset| (offset / 3) as u8).collect();
-        let mut hasher = ChunkHasher::new();
+        let mut hasher = ChunkHasher::default();
         hasher.update(&bytes);
         let (chunk_cache, read) = (Arc::new(ChunkCache::new(8 * HASH_CHUNK_BYTES)), Arc::new(AtomicUsize::new(0)));
         let copy = OpenReplica {
@@ -508,7 +477,8 @@ mod tests {
             hashes: hasher.finish().1,
             digest: Digest::Sha256([1; 32]),
             buffers: BufferPool::new(HASH_CHUNK_BYTES),
-            read_ahead: (1, 1),
+            read_concurrency: 1,
+            chunks_per_request: 1,
             chunk_cache: Some((chunk_cache, ReplicaId([1; 16]))),
             disk_cache: None,
         };

@@ -1,16 +1,19 @@
 //! Recomputes the digest and chunk hashes of a file.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use domain::{Algorithm, Digest};
+use runtime::threads::heartbeat;
 
 use crate::disk::Source;
-use crate::hash::{ChunkHasher, Rehasher};
+use crate::hash::{self, ChunkHasher};
 use crate::store::Store;
 
 /// Bytes hashed per permit. Releasing the permit between steps keeps a large file from blocking small ones.
 const STEP_BYTES: u64 = 32 * 1024 * 1024;
+const READ_BYTES: usize = 512 * 1024;
 
 /// Hashes the first `size` bytes of a replica or staged file, sharing the CPU fairly with other callers.
 pub(crate) async fn rehash(
@@ -19,19 +22,33 @@ pub(crate) async fn rehash(
     size: u64,
     algorithm: Algorithm,
 ) -> io::Result<(Digest, ChunkHasher)> {
-    let mut hasher = Rehasher::new(algorithm);
-    while hasher.offset() < size {
+    let (mut digest, mut chunks) = (hash::context(algorithm), ChunkHasher::default());
+    while chunks.size() < size {
         let permit = Arc::clone(&store.rehash_permits).acquire_owned().await.map_err(io::Error::other)?;
         let file = Arc::clone(file);
         let step = store.run_io(move |_| {
             let _permit = permit;
-            let until = size.min(hasher.offset() + STEP_BYTES);
-            hasher.step(|bytes, offset| file.read_exact_at(bytes, offset), until)?;
-            Ok(hasher)
+            read_pieces(&*file, chunks.size()..size.min(chunks.size() + STEP_BYTES), |bytes| {
+                digest.update(bytes);
+                chunks.update(bytes);
+            })?;
+            Ok((digest, chunks))
         });
-        hasher = step.await?;
+        (digest, chunks) = step.await?;
     }
-    Ok(hasher.finish())
+    Ok((hash::finish(algorithm, digest), chunks))
+}
+
+/// Passes a range to `consume` in small pieces. Blocks.
+pub(super) fn read_pieces(file: &dyn Source, range: Range<u64>, mut consume: impl FnMut(&[u8])) -> io::Result<()> {
+    let mut buffer = vec![0; READ_BYTES];
+    for offset in range.clone().step_by(READ_BYTES) {
+        let piece = &mut buffer[..usize::try_from(range.end - offset).unwrap_or(READ_BYTES).min(READ_BYTES)];
+        file.read_exact_at(piece, offset)?;
+        consume(piece);
+        heartbeat();
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use domain::Blake3Root;
 
+use super::rehash::read_pieces;
 use crate::disk::Source;
 use crate::hash::ChunkHasher;
 use crate::model::{ReadError, ReplicaDescriptor};
@@ -11,7 +12,6 @@ use crate::store::Store;
 
 /// Bytes read per call of the throttle.
 const STEP_BYTES: u64 = 4 * 1024 * 1024;
-const READ_BYTES: usize = 512 * 1024;
 
 /// See [`crate::Handle::scrub`].
 pub(crate) async fn scrub<F: Future<Output = ()> + Send>(
@@ -48,7 +48,7 @@ async fn compute_root<F: Future<Output = ()> + Send>(
     size: u64,
     throttle: &mut (impl FnMut(u64) -> F + Send),
 ) -> Result<Blake3Root, ReadError> {
-    let mut hasher = ChunkHasher::new();
+    let mut hasher = ChunkHasher::default();
     while hasher.size() < size {
         let end = size.min(hasher.size() + STEP_BYTES);
         throttle(end - hasher.size()).await;
@@ -71,13 +71,7 @@ fn hash_until(file: &dyn Source, hasher: &mut ChunkHasher, end: u64) -> std::io:
         hasher.update(&bytes);
         return Ok(());
     }
-    let mut buffer = vec![0; READ_BYTES];
-    while hasher.size() < end {
-        let want = usize::try_from(end - hasher.size()).unwrap_or(READ_BYTES).min(READ_BYTES);
-        file.read_exact_at(&mut buffer[..want], hasher.size())?;
-        hasher.update(&buffer[..want]);
-        runtime::threads::heartbeat();
-    }
+    read_pieces(file, range.clone(), |bytes| hasher.update(bytes))?;
     // Keep scrubbed data from evicting the pages that clients read.
     file.drop_cache(&range);
     Ok(())
@@ -114,7 +108,7 @@ mod tests {
 
     #[test]
     fn bucket_gets_one_request_per_step() {
-        let (remote, mut hasher) = (CountingSource(AtomicU32::new(0)), ChunkHasher::new());
+        let (remote, mut hasher) = (CountingSource(AtomicU32::new(0)), ChunkHasher::default());
         hash_until(&remote, &mut hasher, STEP_BYTES).unwrap();
         assert_eq!((hasher.size(), remote.0.into_inner()), (4 << 20, 1));
     }

@@ -74,33 +74,19 @@ pub(crate) async fn begin(
             store.pull_cache.move_out(&digest, &path)?;
         }
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        let valid_chunks = count_valid_chunks(&file, &hashes)?;
-        let written = chunk_range(size, valid_chunks).start.min(size);
+        let next = count_valid_chunks(&file, &hashes)?;
+        let written = chunk_range(size, next).start.min(size);
         file.set_len(written)?;
         store.disk.admit(size - written)?;
-        Ok::<_, UploadError>((hashes, file, valid_chunks, written))
+        Ok::<_, UploadError>((hashes, file, next, written))
     });
-    let (hashes, file, valid_chunks, written) = opened.await??;
+    let (hashes, file, next, written) = opened.await??;
     let stage = PipelineStage::new(hash::context(digest.algorithm()), &store.hash_permits, &store.threads);
-    let staged = Arc::new(StagingFile {
-        threads: store.threads.clone(),
-        file: Arc::new(file.into()),
-        hashes,
-        written: AtomicU64::new(written),
-    });
-    let hashing = (valid_chunks == 0).then_some(stage);
-    let writeback = Some(Writeback::new(&store.threads, &staged.file));
-    Ok(Ingest {
-        store: Arc::clone(store),
-        digest,
-        root,
-        staged,
-        next: valid_chunks,
-        hashing,
-        writeback,
-        is_poisoned: false,
-        claim: Some(claim),
-    })
+    let (threads, file) = (store.threads.clone(), Arc::new(file.into()));
+    let staged = Arc::new(StagingFile { threads, file, hashes, written: AtomicU64::new(written) });
+    let hashing = (next == 0).then_some(stage);
+    let (writeback, store) = (Some(Writeback::new(&store.threads, &staged.file)), Arc::clone(store));
+    Ok(Ingest { store, digest, root, staged, next, hashing, writeback, is_poisoned: false, claim: Some(claim) })
 }
 
 /// Counts the valid chunks at the start of the file. Blocks.
@@ -192,11 +178,7 @@ impl Ingest {
     /// data is deleted. `Length` if chunks are missing; the staged data is kept.
     pub async fn finish(self) -> Result<(CommittedBlob, Pin), UploadError> {
         let store = Arc::clone(&self.store);
-        let detail = "the node is stopping".to_owned();
-        store
-            .run_to_completion("ingest finish", self.finish_inner())
-            .await
-            .unwrap_or(Err(UploadError::Storage { detail }))
+        store.run_to_completion("ingest finish", self.finish_inner()).await
     }
 
     async fn finish_inner(mut self) -> Result<(CommittedBlob, Pin), UploadError> {
@@ -214,19 +196,14 @@ impl Ingest {
         }
         let actual = actual?;
         if actual != self.digest {
-            let expected = self.digest;
             self.remove().await;
-            return Err(UploadError::DigestMismatch { expected, actual });
+            return Err(UploadError::DigestMismatch { expected: self.digest, actual });
         }
         let digest = self.digest;
         let committed = CommittedBlob { digest, size, root: self.root, copy: runtime::random::copy_id() };
         let pin = store.pins.pin(digest, committed.copy).ok_or(UploadError::Unknown)?;
         write_chunk_hashes(&store, digest, committed.copy, &self.staged.hashes).await?;
-        let moved = store.run_io(move |store| {
-            store.backend.commit_staged(&store.layout.fetch(&digest), &committed)?;
-            store.inventory.insert(digest, committed.copy, size);
-            Ok(())
-        });
+        let moved = store.run_io(move |store| store.commit_staged(&store.layout.fetch(&digest), &committed));
         if let Err(error) = moved.await {
             // Keep the staged data through a bucket outage, so that it is not fetched again.
             if !is_bucket_unavailable(&error) {
@@ -258,12 +235,7 @@ impl Ingest {
             store.pull_cache.insert(&digest, &store.layout.fetch(&digest))
         });
         if let Err(error) = inserted.await {
-            tracing::warn!(
-                code = "pull_cache_write_failed",
-                %digest,
-                %error,
-                "failed to add a blob to the pull cache"
-            );
+            tracing::warn!(code = "pull_cache_write_failed", %digest, %error, "failed to add a blob to the pull cache");
             self.remove().await;
         }
     }
@@ -279,8 +251,8 @@ impl Ingest {
         if let Err(error) = removed.await {
             tracing::warn!(
                 code = "transfer_staging_removal_failed",
-                digest = %self.digest,
-                error = %error,
+                %digest,
+                %error,
                 "failed to remove a transfer's staging file"
             );
         }
@@ -315,10 +287,8 @@ async fn compute_digest(ingest: &mut Ingest) -> Result<Digest, UploadError> {
 
 fn storage_error(failure: WriteError) -> ReadError {
     match failure {
-        WriteError::Full { free, reserve } => ReadError::Storage {
-            detail: format!("the region's blob storage is full: {free} bytes free, {reserve} are kept in reserve"),
-        },
-        WriteError::Failed(error) => ReadError::Storage { detail: error.to_string() },
+        WriteError::Full { .. } => ReadError::storage(UploadError::from(failure)),
+        WriteError::Failed(error) => ReadError::storage(error),
     }
 }
 

@@ -1,13 +1,13 @@
 //! Reads a transfer's staging file while it is being written.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use domain::ByteRange;
+use parking_lot::Mutex;
 use runtime::ThreadPool;
-use runtime::threads::JobHandle;
 
 use crate::disk::{OpenFile, Source, read_with_uncached_retry};
 use crate::hash::{ChunkHashes, chunk_range};
@@ -72,24 +72,21 @@ impl StagedReader {
     }
 
     async fn read_chunk(&self, index: u64) -> Result<Bytes, ReadError> {
-        if let Some((last, bytes)) = &*self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        if let Some((last, bytes)) = &*self.last.lock()
             && *last == index
         {
             return Ok(bytes.clone());
         }
         let staged = Arc::clone(&self.staged);
-        let read: JobHandle<io::Result<Option<Bytes>>> = self.staged.threads.start(move || {
+        let read = self.staged.threads.start(move || {
             let range = chunk_range(staged.hashes.size(), index);
-            let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
-            let verified = read_with_uncached_retry(&*staged.file, &range, || {
-                staged.file.read_exact_at(&mut bytes, range.start)?;
-                Ok(staged.hashes.verify(index, &bytes).then_some(()))
-            });
-            verified.map(|verified: Option<()>| verified.map(|()| Bytes::from(bytes)))
+            read_with_uncached_retry(&*staged.file, &range, || {
+                staged.file.read_range(&range).map(|bytes| staged.hashes.verify(index, &bytes).then_some(bytes))
+            })
         });
         let corrupt = || ReadError::Corrupt { detail: format!("staged chunk {index} does not match its hash") };
         let bytes = read.await.map_err(io::Error::other)??.ok_or_else(corrupt)?;
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some((index, bytes.clone()));
+        *self.last.lock() = Some((index, bytes.clone()));
         Ok(bytes)
     }
 }

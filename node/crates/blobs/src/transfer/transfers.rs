@@ -4,9 +4,10 @@ use std::collections::HashSet;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use domain::Digest;
+use parking_lot::Mutex;
 use runtime::threads::report_responsive;
 
 use crate::disk::{Reclaimable, StagingName, if_exists, parse_staged};
@@ -16,21 +17,13 @@ use crate::store::Store;
 /// transfer.
 const STAGING_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// The transfers of a store.
 pub(crate) struct Transfers {
     pub(crate) store: Arc<Store>,
     active: Arc<ClaimedPaths>,
 }
 
 /// The staging files that are being written or deleted. The lock is never held during I/O.
-#[derive(Default)]
-struct ClaimedPaths(Mutex<HashSet<PathBuf>>);
-
-impl ClaimedPaths {
-    fn paths(&self) -> MutexGuard<'_, HashSet<PathBuf>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+type ClaimedPaths = Mutex<HashSet<PathBuf>>;
 
 impl Transfers {
     pub(crate) fn new(store: &Arc<Store>) -> Self {
@@ -39,7 +32,12 @@ impl Transfers {
 
     /// Claims a digest's staging file, or returns None if it is in use.
     pub(super) fn claim(&self, digest: &Digest) -> Option<StagingClaim> {
-        StagingClaim::try_acquire(&self.active, self.store.layout.fetch(digest))
+        self.claim_path(self.store.layout.fetch(digest))
+    }
+
+    fn claim_path(&self, path: PathBuf) -> Option<StagingClaim> {
+        let is_free = self.active.lock().insert(path.clone());
+        is_free.then(|| StagingClaim { active: Arc::clone(&self.active), path })
     }
 
     /// Deletes expired staging files. Blocks.
@@ -74,7 +72,7 @@ impl Transfers {
     /// Deletes a staging file unless it is in use. Returns the bytes freed.
     fn remove(&self, file: &StagingEntry) -> io::Result<u64> {
         // The claim keeps a transfer from resuming during the deletion.
-        let Some(_claim) = StagingClaim::try_acquire(&self.active, file.path.clone()) else { return Ok(0) };
+        let Some(_claim) = self.claim_path(file.path.clone()) else { return Ok(0) };
         let removed = if_exists(fs::remove_file(&file.path))?;
         report_responsive();
         Ok(removed.map_or(0, |()| file.bytes))
@@ -97,7 +95,7 @@ impl Reclaimable for Transfers {
 
     fn bytes(&self) -> io::Result<u64> {
         let staged = self.list_files()?;
-        let active = self.active.paths();
+        let active = self.active.lock();
         Ok(staged.iter().filter(|staged| !active.contains(&staged.path)).map(|staged| staged.bytes).sum())
     }
 
@@ -119,15 +117,8 @@ pub(super) struct StagingClaim {
     path: PathBuf,
 }
 
-impl StagingClaim {
-    fn try_acquire(active: &Arc<ClaimedPaths>, path: PathBuf) -> Option<Self> {
-        let is_free = active.paths().insert(path.clone());
-        is_free.then(|| StagingClaim { active: Arc::clone(active), path })
-    }
-}
-
 impl Drop for StagingClaim {
     fn drop(&mut self) {
-        self.active.paths().remove(&self.path);
+        self.active.lock().remove(&self.path);
     }
 }

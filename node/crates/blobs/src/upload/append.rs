@@ -126,13 +126,8 @@ pub(crate) async fn receive<E: BodyFault>(
     let hash = cached.or_else(|| (current == 0).then(HashState::new));
     let checkpoint = hash.as_ref().map(|hash| (hash.sha256.clone(), hash.chunks.checkpoint()));
     let announced = guard.session.announced_bytes.load(Ordering::Relaxed);
-    let ahead = UploadAhead {
-        store: Arc::clone(&uploads.store),
-        copy: guard.state()?.copy,
-        file: Arc::clone(&file),
-        written: current,
-        announced,
-    };
+    let (store, copy) = (Arc::clone(&uploads.store), guard.state()?.copy);
+    let ahead = UploadAhead { store, copy, file: Arc::clone(&file), written: current, announced };
     let PumpResult { end, bytes, hash, synced } = pump(uploads, ahead, hash, length, (prefetched, body)).await;
     let received = ReceivedBody { guard, file, bytes, hash, checkpoint };
     resolve_outcome(uploads, received, length, end, synced).await
@@ -187,7 +182,7 @@ async fn pump<E: BodyFault>(
 pub(super) async fn next_event<E: BodyFault>(
     body: &mut ByteStream<E>,
     stop: &CancellationToken,
-    blocks: &UploadBudget,
+    budget: &UploadBudget,
     batch: &Batch,
 ) -> BodyEvent {
     tokio::select! {
@@ -200,7 +195,7 @@ pub(super) async fn next_event<E: BodyFault>(
             }
             None => BodyEvent::End(BodyEnd::Complete),
         },
-        () = blocks.wait_for_contention(), if !batch.is_empty() => BodyEvent::BuffersNeeded,
+        () = budget.wait_for_contention(), if !batch.is_empty() => BodyEvent::BuffersNeeded,
     }
 }
 
@@ -285,10 +280,8 @@ impl Pipeline {
             (writer, written, synced)
         };
         let ((sha256, hashed), (writer, written, synced)) = tokio::join!(hashing.finish(), finish_writing);
-        let hash = match (sha256.flatten(), writer.and_then(StagingWriter::into_hasher)) {
-            (Some(sha256), Some(hasher)) => Some(HashState { sha256, chunks: hasher }),
-            _ => None,
-        };
+        let chunks = writer.and_then(StagingWriter::into_hasher);
+        let hash = sha256.flatten().zip(chunks).map(|(sha256, chunks)| HashState { sha256, chunks });
         let end = end.and_then(|end| written.and(hashed).map(|()| end));
         PumpResult { end, bytes, hash, synced }
     }
@@ -355,11 +348,7 @@ impl ReceivedBody {
         };
         // If truncation fails, the next request truncates the file.
         if let Err(error) = uploads.store.run_io(move |_| file.set_len(offset)).await {
-            tracing::debug!(
-                upload_id = %guard.session.key,
-                error = %error,
-                "failed to truncate an upload's staging file"
-            );
+            tracing::debug!(upload_id = %guard.session.key, %error, "failed to truncate an upload's staging file");
         }
         reason
     }
@@ -383,16 +372,12 @@ async fn advance(uploads: &Arc<Uploads>, mut received: ReceivedBody) -> Result<u
             return Err(sessions::handle_io_error(uploads, received.guard, error).await);
         }
     }
-    store_hashes(uploads, key, state, received.hash);
-    received.guard.publish();
-    Ok(offset)
-}
-
-fn store_hashes(uploads: &Uploads, key: SessionKey, state: &mut SessionState, hash: Option<HashState>) {
-    state.hash = hash;
+    state.hash = received.hash;
     if state.hash.is_some() {
         uploads.sessions.register_hashes(key);
     }
+    received.guard.publish();
+    Ok(offset)
 }
 
 #[cfg(test)]

@@ -62,7 +62,7 @@ impl UploadBudget {
     fn try_take(&self) -> Option<Block> {
         let permit = Arc::clone(&self.free).try_acquire_owned().ok()?;
         let mut block = self.buffers.take();
-        block.set_permit(Some(permit));
+        block.permit = Some(permit);
         Some(block)
     }
 
@@ -72,7 +72,7 @@ impl UploadBudget {
         // The semaphore is never closed.
         let permit = Arc::clone(&self.free).acquire_owned().await.ok();
         let mut block = self.buffers.take();
-        block.set_permit(permit);
+        block.permit = permit;
         block
     }
 

@@ -14,9 +14,10 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use domain::RepositoryName;
+use parking_lot::Mutex;
 
 use super::record::SessionRecord;
 use crate::model::SessionKey;
@@ -77,31 +78,25 @@ impl EmptySessions {
         let mut recovered = Vec::new();
         for (number, slot) in (0..).zip(bytes.chunks(SLOT_BYTES)) {
             match decode(slot, boot_id) {
-                Some((session, record)) => {
-                    recovered.push((session, record, EmptySlot { sessions: sessions.clone(), number }))
-                }
-                None => sessions.slots().free.push(number),
+                Some((key, record)) => recovered.push((key, record, EmptySlot { sessions: sessions.clone(), number })),
+                None => sessions.slots.lock().free.push(number),
             }
-            sessions.slots().end = number + 1;
+            sessions.slots.lock().end = number + 1;
         }
         (sessions, recovered)
     }
 
     fn file(&self) -> io::Result<&File> {
-        if self.file.get().is_none() {
-            let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&self.path)?;
-            // Losing the race is harmless, because both handles refer to the same file.
-            drop(self.file.set(file));
+        if let Some(file) = self.file.get() {
+            return Ok(file);
         }
-        self.file.get().ok_or_else(|| io::Error::other("the OPENED file is not open"))
-    }
-
-    fn slots(&self) -> MutexGuard<'_, SlotAllocator> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&self.path)?;
+        // Losing the race is harmless, because both handles refer to the same file.
+        Ok(self.file.get_or_init(|| file))
     }
 
     pub(super) fn allocate(&self) -> EmptySlot {
-        let mut slots = self.slots();
+        let mut slots = self.slots.lock();
         let number = slots.free.pop().unwrap_or_else(|| {
             slots.end += 1;
             slots.end - 1
@@ -129,7 +124,7 @@ impl EmptySlot {
 
 impl Drop for EmptySlot {
     fn drop(&mut self) {
-        self.sessions.slots().free.push(self.number);
+        self.sessions.slots.lock().free.push(self.number);
     }
 }
 
@@ -202,7 +197,7 @@ mod tests {
         assert_eq!(loaded, [(1, record(&longest), 0), (3, record(&longest), 2)]);
         assert_eq!([sessions.allocate(), sessions.allocate()].map(|entry| entry.number), [1, 3]);
         drop(recovered);
-        assert_eq!(sessions.slots().free.len(), 4);
+        assert_eq!(sessions.slots.lock().free.len(), 4);
         drop(slots);
         // After a power failure the file may be stale, so it is ignored.
         assert!(EmptySessions::open_with_boot_id(&path, b"another start").1.is_empty());

@@ -4,7 +4,6 @@
 //! sync. A crash before the record leaves the session open. After the record, the next use of the session repeats the
 //! rename. Data in the final request is first acknowledged by that record, so an earlier failure rolls it back.
 
-use std::io;
 use std::sync::Arc;
 
 use domain::{Algorithm, Digest, ReplicaId};
@@ -13,11 +12,11 @@ use super::append::{self, AppendRequest};
 use super::batch::Batch;
 use super::record::SessionRecord;
 use super::sessions;
-use super::small::{self, BufferOutcome};
+use super::small;
 use super::table::SessionGuard;
 use super::uploads::Uploads;
 use crate::disk::{OpenFile, Source};
-use crate::hash::{self, ChunkHashes, HashState};
+use crate::hash::{self, HashState};
 use crate::model::{BodyFault, CommittedBlob, SessionKey, UploadError};
 use crate::pins::Pin;
 use crate::replicas::{rehash, write_chunk_hashes};
@@ -51,7 +50,7 @@ pub(crate) async fn complete(
 pub(crate) async fn append_and_complete<E: BodyFault>(
     uploads: &Arc<Uploads>,
     key: SessionKey,
-    request: AppendRequest<E>,
+    mut request: AppendRequest<E>,
     expected: Digest,
 ) -> Result<(CommittedBlob, Pin), UploadError> {
     let mut guard = sessions::acquire(uploads, key).await?;
@@ -59,15 +58,13 @@ pub(crate) async fn append_and_complete<E: BodyFault>(
     if let Some(committed) = state.record.committed {
         return handle_retry(uploads, guard, committed, expected).await;
     }
-    let request = if state.empty_slot.is_some() {
+    if state.empty_slot.is_some() {
         append::check_offset(state, request.offset)?;
-        match small::try_buffer(uploads, request).await {
-            BufferOutcome::Complete(batch) => return small::complete(uploads, guard, batch, expected).await,
-            BufferOutcome::Fallback(request) => request,
+        if let Some(batch) = small::try_buffer(uploads, &mut request).await {
+            drop(request);
+            return small::complete(uploads, guard, batch, expected).await;
         }
-    } else {
-        request
-    };
+    }
     let mut received = append::receive(uploads, guard, request).await?;
     let state = received.guard.state()?;
     let (size, copy) = (state.record.offset + received.bytes, state.copy);
@@ -91,7 +88,16 @@ async fn prepare_replica(
     hash: Option<&HashState>,
     (ahead_copy, expected): (ReplicaId, Digest),
 ) -> Result<Verification, UploadError> {
-    let (actual, (root, hashes)) = compute_hashes(uploads, file, size, hash, expected.algorithm()).await?;
+    let algorithm = expected.algorithm();
+    let running = hash.filter(|hash| algorithm == Algorithm::Sha256 && hash.chunks.size() == size);
+    let (actual, (root, hashes)) = match running {
+        Some(running) => (hash::finish(algorithm, running.sha256.clone()), running.chunks.finish()),
+        None => {
+            let file: Arc<dyn Source> = file.clone();
+            let (digest, chunks) = rehash(&uploads.store, &file, size, algorithm).await?;
+            (digest, chunks.finish())
+        }
+    };
     if actual != expected {
         return Ok(Verification::Mismatch(actual));
     }
@@ -126,11 +132,7 @@ async fn commit(
     state.hash = None;
     guard.publish();
     // From here on, a retry of the final request completes any remaining steps.
-    let moved = uploads.store.run_io(move |store| {
-        store.backend.commit_staged(&store.layout.upload(key), &committed)?;
-        store.inventory.insert(committed.digest, committed.copy, committed.size);
-        Ok(())
-    });
+    let moved = uploads.store.run_io(move |store| store.commit_staged(&store.layout.upload(key), &committed));
     if let Err(error) = moved.await {
         return Err(sessions::handle_io_error(uploads, guard, error).await);
     }
@@ -158,25 +160,4 @@ async fn handle_retry(
             Err(UploadError::Unknown)
         }
     }
-}
-
-type BlobHashes = (Digest, (domain::Blake3Root, ChunkHashes));
-
-/// Uses the running hashes if possible, and otherwise rehashes the staged file.
-async fn compute_hashes(
-    uploads: &Arc<Uploads>,
-    file: &Arc<OpenFile>,
-    size: u64,
-    hash: Option<&HashState>,
-    algorithm: Algorithm,
-) -> io::Result<BlobHashes> {
-    if let Some(HashState { sha256, chunks: hashes }) = hash
-        && algorithm == Algorithm::Sha256
-        && hashes.size() == size
-    {
-        return Ok((hash::finish(algorithm, sha256.clone()), hashes.finish()));
-    }
-    let file: Arc<dyn Source> = file.clone();
-    let (digest, hashes) = rehash(&uploads.store, &file, size, algorithm).await?;
-    Ok((digest, hashes.finish()))
 }

@@ -11,10 +11,9 @@
 //!
 //! Numbers are little-endian. The file is created at its full 8 KiB, so that later writes change no metadata.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 
 use domain::{Blake3Root, Digest, ReplicaId, RepositoryName};
 
@@ -61,11 +60,6 @@ impl SessionRecord {
     /// A copy with the next sequence number and an updated time.
     pub(crate) fn next(&self, now_ms: u64) -> Self {
         SessionRecord { sequence: self.sequence + 1, touched_ms: self.touched_ms.max(now_ms), ..self.clone() }
-    }
-
-    /// Writes to the session's file, durably.
-    pub(crate) fn replace(&self, path: &Path) -> io::Result<()> {
-        self.write(&OpenOptions::new().write(true).open(path)?)
     }
 
     /// Reads the newest valid slot, or `None` if both are invalid.
@@ -126,18 +120,12 @@ fn decode(slot: &[u8]) -> Option<SessionRecord> {
         0 => None,
         1 => {
             let (digest, tail) = Digest::split_key(rest).ok()?;
+            let (size, tail) = tail.split_first_chunk()?;
+            let (root, tail) = tail.split_first_chunk()?;
+            let (copy, tail) = tail.split_first_chunk()?;
             rest = tail;
-            let (size, tail) = rest.split_at_checked(8)?;
-            let (root, tail) = tail.split_at_checked(32)?;
-            let (copy, tail) = tail.split_at_checked(16)?;
-            rest = tail;
-            let size = u64::from_le_bytes(size.try_into().ok()?);
-            Some(CommittedBlob {
-                digest,
-                size,
-                root: Blake3Root::from_slice(root)?,
-                copy: ReplicaId::from_slice(copy)?,
-            })
+            let size = u64::from_le_bytes(*size);
+            Some(CommittedBlob { digest, size, root: Blake3Root(*root), copy: ReplicaId(*copy) })
         }
         _ => return None,
     };

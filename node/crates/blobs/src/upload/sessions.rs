@@ -34,14 +34,14 @@ pub(crate) async fn create(
     repository: RepositoryName,
     client: Option<Client>,
 ) -> Result<SessionKey, UploadError> {
-    if uploads.sessions.table().contains_key(&key) {
+    if uploads.sessions.table.lock().contains_key(&key) {
         return Err(UploadError::Busy { offset: 0 });
     }
     let touched_ms = uploads.now_ms();
     let record = SessionRecord::new(repository.clone(), touched_ms);
     let empty_slot = Arc::new(uploads.sessions.empty_sessions.allocate());
     let session = || {
-        let state = SessionState::empty(record.clone(), Arc::clone(&empty_slot));
+        let state = SessionState::new(record.clone(), Some(Arc::clone(&empty_slot)));
         Session::new(key, client.clone(), Slot::Open(Box::new(state)))
     };
     if let Err(limit) = uploads.sessions.insert(session()) {
@@ -62,7 +62,7 @@ pub(crate) async fn create(
     let recorded =
         uploads.store.run(move |store| store.disk.admit(0).and_then(|()| Ok(empty_slot.write(key, &record)?)));
     if let Err(failure) = recorded.await.unwrap_or_else(|error| Err(error.into())) {
-        uploads.sessions.table().remove(&key);
+        uploads.sessions.table.lock().remove(&key);
         return Err(failure.into());
     }
     Ok(key)
@@ -76,7 +76,7 @@ async fn replace_idle(
     new: impl Fn() -> Session,
 ) -> bool {
     for key in uploads.sessions.idle_sessions(is_candidate).into_iter().take(EVICTION_CANDIDATES_MAX) {
-        let Some(session) = uploads.sessions.table().get(&key).cloned() else { continue };
+        let Some(session) = uploads.sessions.table.lock().get(&key).cloned() else { continue };
         // Skip a session that is being written.
         let Ok(mut guard) = acquire_without_touch(uploads, session).await else { continue };
         let Ok(state) = guard.state() else { continue };
@@ -94,7 +94,7 @@ async fn replace_idle(
 
 /// All sessions, most recently used first.
 pub(crate) async fn list(uploads: &Arc<Uploads>) -> Vec<OpenUpload> {
-    let mut sessions: Vec<Arc<Session>> = uploads.sessions.table().values().cloned().collect();
+    let mut sessions: Vec<Arc<Session>> = uploads.sessions.table.lock().values().cloned().collect();
     sessions.sort_by_cached_key(|session| session.idle_time());
     let mut list = Vec::new();
     for session in sessions {
@@ -112,10 +112,7 @@ pub(crate) fn finalized_copy_ids(layout: &Layout) -> io::Result<BTreeSet<Replica
     for entry in fs::read_dir(layout.staging())? {
         let name = entry?.file_name();
         if let Some(StagingName::Record(key)) = name.to_str().map(parse_staged) {
-            let record = if_exists(File::open(layout.record(key)))?
-                .map(|file| SessionRecord::read(&file))
-                .transpose()?
-                .flatten();
+            let record = read_record(layout, key)?;
             replicas.extend(record.and_then(|record| record.committed).map(|committed| committed.copy));
         }
     }
@@ -124,7 +121,7 @@ pub(crate) fn finalized_copy_ids(layout: &Layout) -> io::Result<BTreeSet<Replica
 
 /// Locks a session, and loads its record if needed.
 pub(crate) async fn acquire(uploads: &Arc<Uploads>, key: SessionKey) -> Result<SessionGuard, UploadError> {
-    let session = uploads.sessions.table().get(&key).cloned().ok_or(UploadError::Unknown)?;
+    let session = uploads.sessions.table.lock().get(&key).cloned().ok_or(UploadError::Unknown)?;
     session.touch();
     let mut guard = acquire_without_touch(uploads, session).await?;
     guard.touch_on_drop = true;
@@ -140,29 +137,19 @@ async fn acquire_without_touch(uploads: &Arc<Uploads>, session: Arc<Session>) ->
     };
     let mut guard = SessionGuard { session, slot, touch_on_drop: false };
     if matches!(*guard.slot, Slot::Deleted) {
-        uploads.sessions.table().remove(&key);
+        uploads.sessions.table.lock().remove(&key);
         return Err(UploadError::Unknown);
     }
     if matches!(*guard.slot, Slot::Unloaded) {
-        match uploads.store.run_io(move |store| load(store, key)).await? {
-            Some(record) => {
-                let hash = (record.offset == 0).then(HashState::new);
-                let state = SessionState {
-                    record,
-                    hash,
-                    is_record_uncertain: false,
-                    copy: runtime::random::copy_id(),
-                    empty_slot: None,
-                };
-                guard.session.publish(&state);
-                *guard.slot = Slot::Open(Box::new(state));
-            }
-            None => {
-                tracing::info!(upload_id = %key, "discarding an upload session whose record or staging file is lost");
-                delete(uploads, guard).await;
-                return Err(UploadError::Unknown);
-            }
-        }
+        let Some(record) = uploads.store.run_io(move |store| load(store, key)).await? else {
+            tracing::info!(upload_id = %key, "discarding an upload session whose record or staging file is lost");
+            delete(uploads, guard).await;
+            return Err(UploadError::Unknown);
+        };
+        let hash = (record.offset == 0).then(HashState::new);
+        let state = SessionState { hash, ..SessionState::new(record, None) };
+        guard.session.publish(&state);
+        *guard.slot = Slot::Open(Box::new(state));
     }
     guard.state()?;
     Ok(guard)
@@ -170,14 +157,14 @@ async fn acquire_without_touch(uploads: &Arc<Uploads>, session: Arc<Session>) ->
 
 /// See [`crate::Handle::announce_upload_size`].
 pub(crate) fn announce_size(uploads: &Uploads, key: SessionKey, bytes: u64) {
-    if let Some(session) = uploads.sessions.table().get(&key) {
+    if let Some(session) = uploads.sessions.table.lock().get(&key) {
         session.announced_bytes.store(bytes, Ordering::Relaxed);
     }
 }
 
 /// Works even while another request holds the session's lock.
 pub(crate) async fn status(uploads: &Arc<Uploads>, key: SessionKey) -> Result<SessionStatus, UploadError> {
-    let session = uploads.sessions.table().get(&key).cloned().ok_or(UploadError::Unknown)?;
+    let session = uploads.sessions.table.lock().get(&key).cloned().ok_or(UploadError::Unknown)?;
     if let Some(status) = session.status() {
         return Ok(status);
     }
@@ -190,14 +177,14 @@ pub(crate) async fn status(uploads: &Arc<Uploads>, key: SessionKey) -> Result<Se
     }
 }
 
+fn read_record(layout: &Layout, key: SessionKey) -> io::Result<Option<SessionRecord>> {
+    if_exists(File::open(layout.record(key)))?.map_or(Ok(None), |file| SessionRecord::read(&file))
+}
+
 /// Reads a record and repairs the session's files to match it. `None` if that is impossible. Blocks.
 fn load(store: &Store, key: SessionKey) -> io::Result<Option<SessionRecord>> {
     let layout = &store.layout;
-    let Some(record) =
-        if_exists(File::open(layout.record(key)))?.map(|file| SessionRecord::read(&file)).transpose()?.flatten()
-    else {
-        return Ok(None);
-    };
+    let Some(record) = read_record(layout, key)? else { return Ok(None) };
     if let Some(committed) = record.committed {
         return Ok(ensure_committed(store, key, &committed)?.then_some(record));
     }
@@ -223,10 +210,8 @@ pub(super) async fn reopen(uploads: &Uploads, guard: &mut SessionGuard) -> Resul
     let state = guard.state()?;
     if let Some(empty_slot) = state.empty_slot.clone() {
         let record = state.record.clone();
-        uploads
-            .store
-            .run_io(move |store| create_files(&store.layout, key, &record).and_then(|()| empty_slot.clear()))
-            .await?;
+        let create = move |store: &Store| create_files(&store.layout, key, &record).and_then(|()| empty_slot.clear());
+        uploads.store.run_io(create).await?;
         state.empty_slot = None;
     }
     if state.is_record_uncertain {
@@ -271,14 +256,14 @@ pub(super) async fn handle_io_error(uploads: &Arc<Uploads>, guard: SessionGuard,
         tracing::warn!(
             code = "upload_waiting_for_resources",
             upload_id = %guard.session.key,
-            error = %error,
+            %error,
             "upload hit a temporary resource error; the session is kept for a retry"
         );
     } else {
         tracing::error!(
             code = "upload_write_failed",
             upload_id = %guard.session.key,
-            error = %error,
+            %error,
             "upload aborted because its files could not be written"
         );
         delete(uploads, guard).await;
@@ -288,7 +273,7 @@ pub(super) async fn handle_io_error(uploads: &Arc<Uploads>, guard: SessionGuard,
 
 /// Writes the next record durably. The first update also syncs the staging directory. Blocks.
 fn write_record(layout: &Layout, key: SessionKey, next: &SessionRecord) -> io::Result<()> {
-    next.replace(&layout.record(key))?;
+    next.write(&OpenOptions::new().write(true).open(layout.record(key))?)?;
     if next.sequence == 1 { sync_directory(&layout.staging()) } else { Ok(()) }
 }
 
@@ -319,7 +304,7 @@ pub(crate) async fn delete(uploads: &Arc<Uploads>, mut guard: SessionGuard) {
     abort_upload_ahead(uploads, &guard.slot);
     let key = guard.session.key;
     // Do this before any await, in case the caller is cancelled.
-    uploads.sessions.table().remove(&key);
+    uploads.sessions.table.lock().remove(&key);
     if let Slot::Open(state) = std::mem::replace(&mut *guard.slot, Slot::Deleted)
         && let Some(empty_slot) = state.empty_slot
     {
@@ -327,13 +312,13 @@ pub(crate) async fn delete(uploads: &Arc<Uploads>, mut guard: SessionGuard) {
         drop(uploads.store.threads.start(move || empty_slot.clear()));
         return;
     }
-    uploads.sessions.hashed().retain(|other| *other != key);
+    uploads.sessions.hashed.lock().retain(|other| *other != key);
     let removed = uploads.store.run_io(move |store| remove_files(&store.layout, key));
     if let Err(error) = removed.await {
         tracing::warn!(
             code = "upload_staging_removal_failed",
             upload_id = %key,
-            error = %error,
+            %error,
             "failed to remove an upload's staging files"
         );
     }
@@ -371,7 +356,7 @@ impl Reclaimable for Uploads {
             if freed >= bytes {
                 break;
             }
-            let session = self.sessions.table().get(&key).cloned();
+            let session = self.sessions.table.lock().get(&key).cloned();
             // Skip a session that is being written.
             let Some(Ok(mut slot)) = session.map(|session| Arc::clone(&session.slot).try_lock_owned()) else {
                 continue;
@@ -380,8 +365,8 @@ impl Reclaimable for Uploads {
             let Some(staged) = if_exists(fs::metadata(self.store.layout.upload(key)))? else { continue };
             abort_upload_ahead(self, &slot);
             *slot = Slot::Deleted;
-            self.sessions.table().remove(&key);
-            self.sessions.hashed().retain(|other| *other != key);
+            self.sessions.table.lock().remove(&key);
+            self.sessions.hashed.lock().retain(|other| *other != key);
             remove_files(&self.store.layout, key)?;
             report_responsive();
             tracing::warn!(
@@ -399,7 +384,7 @@ impl Reclaimable for Uploads {
 /// Deletes sessions that made no progress for `expiry_ms`, except those being written.
 pub(crate) async fn expire(uploads: &Arc<Uploads>, now_ms: u64, expiry_ms: u64) -> usize {
     uploads.clock_ms.fetch_max(now_ms, Ordering::Relaxed);
-    let sessions: Vec<Arc<Session>> = uploads.sessions.table().values().cloned().collect();
+    let sessions: Vec<Arc<Session>> = uploads.sessions.table.lock().values().cloned().collect();
     let mut ended = 0;
     for session in sessions {
         let Ok(mut guard) = acquire_without_touch(uploads, session).await else { continue };
@@ -418,7 +403,7 @@ pub(crate) async fn expire(uploads: &Arc<Uploads>, now_ms: u64, expiry_ms: u64) 
 
 /// Waits for the session's lock, then deletes the session.
 pub(crate) async fn finish(uploads: &Arc<Uploads>, key: SessionKey) {
-    let Some(session) = uploads.sessions.table().get(&key).cloned() else { return };
+    let Some(session) = uploads.sessions.table.lock().get(&key).cloned() else { return };
     let slot = Arc::clone(&session.slot).lock_owned().await;
     delete(uploads, SessionGuard { session, slot, touch_on_drop: false }).await;
 }

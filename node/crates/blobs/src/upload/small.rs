@@ -20,17 +20,11 @@ use crate::hash::{self, ChunkHasher};
 use crate::model::{BodyFault, CommittedBlob, UploadError};
 use crate::pins::Pin;
 
-pub(super) enum BufferOutcome<E> {
-    /// The whole body is in memory.
-    Complete(Batch),
-    /// The body is too large or incomplete, or its buffer is needed elsewhere. It continues on the normal path.
-    Fallback(AppendRequest<E>),
-}
-
-/// Tries to read a whole body into one block.
-pub(super) async fn try_buffer<E: BodyFault>(uploads: &Uploads, mut request: AppendRequest<E>) -> BufferOutcome<E> {
+/// Reads a whole body into one block. Returns None if the body is too large or incomplete, or the block is needed
+/// elsewhere. The request then keeps what was read, and continues on the normal path.
+pub(super) async fn try_buffer<E: BodyFault>(uploads: &Uploads, request: &mut AppendRequest<E>) -> Option<Batch> {
     if request.length.is_some_and(|length| length > BLOCK_BYTES as u64) {
-        return BufferOutcome::Fallback(request);
+        return None;
     }
     let share = uploads.budget.join();
     let stop = uploads.store.tasks.token();
@@ -41,13 +35,13 @@ pub(super) async fn try_buffer<E: BodyFault>(uploads: &Uploads, mut request: App
                 share.fill(&mut batch, &mut chunk).await;
             }
             BodyEvent::End(BodyEnd::Complete) if request.length.is_none_or(|length| length == batch.bytes()) => {
-                return BufferOutcome::Complete(batch);
+                return Some(batch);
             }
             other => break other,
         }
     };
     request.prefetched = (batch, Some(event));
-    BufferOutcome::Fallback(request)
+    None
 }
 
 /// Finalizes an empty session with the complete blob in `batch`.
@@ -67,7 +61,7 @@ pub(super) async fn complete(
         if actual != expected {
             return Ok(Err(actual));
         }
-        let mut hasher = ChunkHasher::new();
+        let mut hasher = ChunkHasher::default();
         hasher.update(&bytes);
         let (root, _) = hasher.finish();
         let committed = CommittedBlob { digest: actual, size: bytes.len() as u64, root, copy };

@@ -3,12 +3,13 @@
 use std::collections::{HashMap, VecDeque};
 use std::fs;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use domain::fair_share::{Client, FairSharePool};
 use domain::{ReplicaId, RepositoryName};
+use parking_lot::Mutex;
 use runtime::clock::Instant;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
@@ -75,26 +76,16 @@ impl Session {
             Slot::Unloaded | Slot::Deleted => None,
         };
         let last_used = Mutex::new(runtime::clock::now());
-        Session {
-            key,
-            client,
-            announced_bytes: AtomicU64::new(0),
-            slot: Arc::new(AsyncMutex::new(slot)),
-            status: Mutex::new(status),
-            last_used,
-        }
+        let (slot, status) = (Arc::new(AsyncMutex::new(slot)), Mutex::new(status));
+        Session { key, client, announced_bytes: AtomicU64::new(0), slot, status, last_used }
     }
 
     pub(super) fn touch(&self) {
-        *self.last_used.lock().unwrap_or_else(PoisonError::into_inner) = runtime::clock::now();
-    }
-
-    fn last_used(&self) -> Instant {
-        *self.last_used.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last_used.lock() = runtime::clock::now();
     }
 
     pub(super) fn idle_time(&self) -> Duration {
-        runtime::clock::now().saturating_duration_since(self.last_used())
+        runtime::clock::now().saturating_duration_since(*self.last_used.lock())
     }
 
     /// Whether a request holds or awaits the lock. Each such request owns a reference to the slot.
@@ -108,23 +99,17 @@ impl Session {
     }
 
     pub(super) fn status(&self) -> Option<SessionStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.status.lock().clone()
     }
 
     pub(super) fn publish(&self, state: &SessionState) {
-        *self.status.lock().unwrap_or_else(PoisonError::into_inner) = Some(state.status());
+        *self.status.lock() = Some(state.status());
     }
 }
 
 impl SessionState {
-    pub(super) fn empty(record: SessionRecord, empty_slot: impl Into<Arc<EmptySlot>>) -> Self {
-        SessionState {
-            record,
-            hash: None,
-            is_record_uncertain: false,
-            copy: runtime::random::copy_id(),
-            empty_slot: Some(empty_slot.into()),
-        }
+    pub(super) fn new(record: SessionRecord, empty_slot: Option<Arc<EmptySlot>>) -> Self {
+        SessionState { record, hash: None, is_record_uncertain: false, copy: runtime::random::copy_id(), empty_slot }
     }
 
     pub(super) fn status(&self) -> SessionStatus {
@@ -169,11 +154,11 @@ type Table = HashMap<SessionKey, Arc<Session>>;
 
 /// All sessions of a store.
 pub(crate) struct Sessions {
-    table: Mutex<Table>,
+    pub(super) table: Mutex<Table>,
     pub(super) empty_sessions: EmptySessions,
     /// Sessions with hashes in memory, oldest first.
-    hashed: Mutex<VecDeque<SessionKey>>,
-    open_max: AtomicUsize,
+    pub(super) hashed: Mutex<VecDeque<SessionKey>>,
+    pub(crate) open_max: AtomicUsize,
     /// How long a session must be idle before it can be evicted.
     idle_min: Duration,
 }
@@ -206,7 +191,7 @@ impl Sessions {
                 empty_slot.clear()?;
                 continue;
             }
-            let state = SessionState::empty(record, empty_slot);
+            let state = SessionState::new(record, Some(Arc::new(empty_slot)));
             table.insert(key, Arc::new(Session::new(key, None, Slot::Open(Box::new(state)))));
         }
         // The previous process may have stopped between a session's first record and the directory sync.
@@ -215,22 +200,14 @@ impl Sessions {
         Ok(Sessions { table, empty_sessions, hashed: Mutex::default(), open_max, idle_min })
     }
 
-    pub(super) fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn open_count(&self) -> usize {
-        self.table().len()
-    }
-
-    pub(super) fn hashed(&self) -> MutexGuard<'_, VecDeque<SessionKey>> {
-        self.hashed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().len()
     }
 
     /// Adds a session, or returns the limit that it exceeds. The last slots are reserved for clients and repositories
     /// below their fair share.
     pub(super) fn insert(&self, session: Session) -> Result<(), SessionLimit> {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         if let Some(limit) = self.exceeded_limit(&table, &session) {
             return Err(limit);
         }
@@ -240,23 +217,14 @@ impl Sessions {
 
     /// Atomically swaps an evicted session for a new one, without checking limits.
     pub(super) fn replace(&self, ended: SessionKey, session: Session) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         table.remove(&ended);
         table.insert(session.key, Arc::new(session));
     }
 
-    pub(crate) fn open_max(&self) -> usize {
-        self.open_max.load(Ordering::Relaxed)
-    }
-
-    /// Lowering the limit does not close existing sessions.
-    pub(crate) fn set_open_max(&self, limit: usize) {
-        self.open_max.store(limit, Ordering::Relaxed);
-    }
-
     fn exceeded_limit(&self, table: &Table, session: &Session) -> Option<SessionLimit> {
         // Fair shares only apply once the table is half full.
-        let open_max = self.open_max();
+        let open_max = self.open_max.load(Ordering::Relaxed);
         if table.len() < open_max / 2 {
             return None;
         }
@@ -279,8 +247,13 @@ impl Sessions {
     /// The matching sessions that have been idle long enough to be evicted, longest idle first.
     pub(super) fn idle_sessions(&self, filter: impl Fn(&Session) -> bool) -> Vec<SessionKey> {
         let now = runtime::clock::now();
-        let mut idle: Vec<(Instant, SessionKey)> =
-            self.table().values().filter(|session| filter(session)).map(|s| (s.last_used(), s.key)).collect();
+        let mut idle: Vec<(Instant, SessionKey)> = self
+            .table
+            .lock()
+            .values()
+            .filter(|session| filter(session))
+            .map(|s| (*s.last_used.lock(), s.key))
+            .collect();
         idle.retain(|(last_used, _)| now.saturating_duration_since(*last_used) >= self.idle_min);
         idle.sort_unstable();
         idle.into_iter().map(|(_, key)| key).collect()
@@ -289,12 +262,12 @@ impl Sessions {
     /// Records that a session has running hashes, and drops the least recently used ones beyond the limit.
     pub(super) fn register_hashes(&self, key: SessionKey) {
         let oldest = {
-            let mut hashed = self.hashed();
+            let mut hashed = self.hashed.lock();
             hashed.retain(|other| *other != key);
             hashed.push_back(key);
             if hashed.len() > HASHES_KEPT_MAX { hashed.pop_front() } else { None }
         };
-        let session = oldest.and_then(|oldest| self.table().get(&oldest).cloned());
+        let session = oldest.and_then(|oldest| self.table.lock().get(&oldest).cloned());
         // A session that is being written registers itself again afterwards.
         if let Some(session) = session
             && let Ok(mut slot) = session.slot.try_lock()

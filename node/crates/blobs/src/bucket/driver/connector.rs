@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::fs;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,7 +77,7 @@ impl Connector {
         let completes = |pair: &str| {
             pair == "comp=blocklist" || (request.method() == Method::POST && pair.starts_with("uploadId="))
         };
-        // The uploads of a check are small, and an operator waits for it.
+        // Capability probes keep the short deadline: their uploads are small, and an operator is waiting.
         let is_long = self.interceptor.is_none() && request.uri().query().unwrap_or_default().split('&').any(completes);
         if is_long { COMPLETION_MAX } else { REQUEST_MAX }
     }
@@ -153,7 +152,7 @@ impl HttpService for Connector {
     fn call<'service, 'future>(
         &'service self,
         request: HttpRequest,
-    ) -> Pin<Box<dyn Future<Output = Result<HttpResponse, HttpError>> + Send + 'future>>
+    ) -> BoxFuture<'future, Result<HttpResponse, HttpError>>
     where
         'service: 'future,
         Self: 'future,

@@ -24,7 +24,7 @@ use super::connector::Connector;
 use crate::bucket::credentials::read_file;
 
 const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
-/// The life of an impersonated token, and the longest that any token is used.
+/// The lifetime of an impersonated token, and the longest that any token is used.
 const LIFETIME_S: u64 = 3600;
 /// The deadline for all requests of one exchange.
 const EXCHANGE_MAX: Duration = Duration::from_secs(8);
@@ -58,7 +58,7 @@ struct CachedToken {
     expires_at: Instant,
 }
 
-/// Provides access tokens, and refreshes each at half of its life.
+/// Provides access tokens, and refreshes each halfway through its lifetime.
 pub(super) struct Federation {
     account: ExternalAccount,
     connector: Connector,
@@ -79,12 +79,8 @@ impl Federation {
 
     /// The email address of the service account that is impersonated.
     pub(super) fn service_account(&self) -> Option<&str> {
-        self.account
-            .service_account_impersonation_url
-            .as_ref()?
-            .rsplit('/')
-            .next()?
-            .strip_suffix(":generateAccessToken")
+        let url = self.account.service_account_impersonation_url.as_ref()?;
+        url.rsplit('/').next()?.strip_suffix(":generateAccessToken")
     }
 
     pub(super) async fn token_at(&self, now: Instant) -> Result<Arc<GcpCredential>, String> {
@@ -179,11 +175,9 @@ impl fmt::Debug for Federation {
 impl CredentialProvider for Federation {
     type Credential = GcpCredential;
 
-    fn get_credential<'provider, 'future>(
-        &'provider self,
-    ) -> BoxFuture<'future, object_store::Result<Arc<GcpCredential>>>
+    fn get_credential<'a, 'future>(&'a self) -> BoxFuture<'future, object_store::Result<Arc<GcpCredential>>>
     where
-        'provider: 'future,
+        'a: 'future,
         Self: 'future,
     {
         Box::pin(async {

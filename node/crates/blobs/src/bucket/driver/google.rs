@@ -34,11 +34,8 @@ pub(super) fn connect(
     }
     let objects = Arc::new(builder.clone().build()?);
     let builder = builder.with_credentials(Arc::clone(objects.credentials()));
-    let mut integrity_clients = IntegrityClients::new();
-    integrity_clients.insert(
-        IntegrityMode::Checksum,
-        Arc::new(builder.with_http_connector(connector.with_hook(add_content_md5)).build()?),
-    );
+    let checksummed = builder.with_http_connector(connector.with_hook(add_content_md5)).build()?;
+    let integrity_clients = IntegrityClients::from([(IntegrityMode::Checksum, Arc::new(checksummed) as _)]);
     let signer = can_sign.then(|| objects.clone() as Arc<dyn Signer>);
     Ok(BucketClients { objects, integrity_clients, admin: AdminClient::default(), signer })
 }

@@ -46,10 +46,8 @@ pub(super) fn connect(
     let objects = Arc::new(builder.clone().build()?);
     let builder = builder.with_credentials(Arc::clone(objects.credentials()));
     let mut integrity_clients = IntegrityClients::new();
-    integrity_clients.insert(
-        IntegrityMode::Checksum,
-        Arc::new(builder.clone().with_checksum_algorithm(Checksum::CRC64NVME).build()?),
-    );
+    let checksummed = builder.clone().with_checksum_algorithm(Checksum::CRC64NVME).build()?;
+    integrity_clients.insert(IntegrityMode::Checksum, Arc::new(checksummed));
     integrity_clients.insert(IntegrityMode::Signature, Arc::new(builder.with_unsigned_payload(false).build()?));
     let admin = AdminClient(Some((objects.clone(), connector)));
     Ok(BucketClients { signer: Some(objects.clone()), objects, integrity_clients, admin })

@@ -103,7 +103,7 @@ async fn signed_url(clients: BucketClients) -> Url {
 fn put_with_checksum(scheme: &str, credentials: &str) -> String {
     let mock = Mock::accepting();
     let bucket = Bucket::connect(&mock.config(scheme, credentials)).unwrap();
-    bucket.write_settings().integrity = IntegrityMode::Checksum;
+    bucket.write_settings.lock().integrity = IntegrityMode::Checksum;
     bucket.put(&"blob".into(), "abc".into()).unwrap();
     let [request] = mock.requests().try_into().unwrap();
     request
