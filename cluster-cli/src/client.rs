@@ -5,7 +5,6 @@ pub(crate) mod membership;
 pub(crate) mod operators;
 pub(crate) mod wire;
 
-use std::future::Future;
 use std::time::Duration;
 
 use clap::Args;
@@ -145,7 +144,7 @@ impl Endpoints {
         let lines = failures.iter().map(|(endpoint, status)| format!("{endpoint}   {}", status.message())).collect();
         let next =
             "start the nodes (`cluster-cli dev` for a local cluster), or pass a running node with --endpoint host:port";
-        Err(Failure::new(Exit::Unavailable, "no node is available", next).with_details(lines))
+        Err(Failure::unavailable("no node is available", next).with_details(lines))
     }
 }
 
@@ -155,56 +154,54 @@ pub(crate) async fn node_status(endpoint: &str, deadline: Duration) -> Result<No
         let mut client = connect(endpoint).await.map_err(connect::unavailable_status)?;
         client.node_status(NodeStatusRequest {}).await
     };
-    match tokio::time::timeout(deadline, rpc).await {
-        Ok(Ok(response)) => Ok(node_from_wire(response.into_inner())),
-        Ok(Err(status)) => Err(endpoint_failure(endpoint, &status)),
-        Err(_) => Err(endpoint_failure(
-            endpoint,
-            &Status::unavailable(format!("request timed out after {} ms", deadline.as_millis())),
-        )),
-    }
+    let timed_out = |_| Err(Status::unavailable(format!("request timed out after {} ms", deadline.as_millis())));
+    let response = tokio::time::timeout(deadline, rpc).await.unwrap_or_else(timed_out);
+    Ok(node_from_wire(response.map_err(|status| endpoint_failure(endpoint, &status))?.into_inner()))
 }
 
 /// Calls one specific node, without failover.
-pub(crate) async fn call_node<T, F, R>(endpoint: &str, rpc: F) -> Result<T, Failure>
-where
-    F: FnOnce(Client) -> R,
-    R: Future<Output = Result<T, Status>>,
-{
-    call_with_deadline(endpoint, connect(endpoint).await, rpc).await
+pub(crate) async fn call_node<Q, T>(
+    endpoint: &str,
+    request: Q,
+    rpc: impl AsyncFn(&mut Client, Q) -> Result<Response<T>, Status>,
+) -> Result<T, Failure> {
+    call_with_deadline(endpoint, connect(endpoint).await, request, rpc).await
 }
 
 /// Calls an uninitialized node in plaintext, because it has no certificate yet. The node must be local unless
 /// `--insecure` is set.
-pub(crate) async fn call_uninitialized_node<T, F, R>(endpoint: &str, rpc: F) -> Result<T, Failure>
-where
-    F: FnOnce(Client) -> R,
-    R: Future<Output = Result<T, Status>>,
-{
+pub(crate) async fn call_uninitialized_node<Q, T>(
+    endpoint: &str,
+    request: Q,
+    rpc: impl AsyncFn(&mut Client, Q) -> Result<Response<T>, Status>,
+) -> Result<T, Failure> {
     if !connect::is_plaintext_allowed(endpoint) {
         let message = format!("{endpoint} is on another machine, and the request would be sent unencrypted");
         let hint = "run this command on the node's machine, or pass --insecure if you trust the network";
-        return Err(Failure::new(Exit::Usage, message, hint));
+        return Err(Failure::usage(message, hint));
     }
-    call_with_deadline(endpoint, connect::connect_plaintext(endpoint).await, rpc).await
+    call_with_deadline(endpoint, connect::connect_plaintext(endpoint).await, request, rpc).await
 }
 
-async fn call_with_deadline<T, F, R>(endpoint: &str, client: Result<Client, String>, rpc: F) -> Result<T, Failure>
-where
-    F: FnOnce(Client) -> R,
-    R: Future<Output = Result<T, Status>>,
-{
-    let client = client.map_err(|reason| {
+async fn call_with_deadline<Q, T>(
+    endpoint: &str,
+    client: Result<Client, String>,
+    request: Q,
+    rpc: impl AsyncFn(&mut Client, Q) -> Result<Response<T>, Status>,
+) -> Result<T, Failure> {
+    let mut client = client.map_err(|reason| {
         let start_hint = "start the node with `longshore-node --config FILE`, or pass its peer address with --node";
         let hint =
             hint_from_status(&connect::unavailable_status(reason.clone())).unwrap_or_else(|| start_hint.to_owned());
-        Failure::new(Exit::Unavailable, format!("cannot connect to the node at {endpoint}: {reason}"), hint)
+        Failure::unavailable(format!("cannot connect to the node at {endpoint}: {reason}"), hint)
     })?;
-    match tokio::time::timeout(WRITE_DEADLINE, rpc(client)).await {
-        Ok(response) => response.map_err(|status| node_call_failure(endpoint, &status)),
+    match tokio::time::timeout(WRITE_DEADLINE, rpc(&mut client, request)).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Err(status)) if is_transport_error(&status) => Err(endpoint_failure(endpoint, &status)),
+        Ok(Err(status)) => Err(failure_from_status(&status)),
         Err(_) => {
             let message = format!("the node at {endpoint} did not respond within {} s", WRITE_DEADLINE.as_secs());
-            Err(Failure::new(Exit::Unavailable, message, "run the same command again; it is safe to repeat"))
+            Err(Failure::unavailable(message, "run the same command again; it is safe to repeat"))
         }
     }
 }
@@ -223,10 +220,6 @@ fn is_transport_error(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
 }
 
-fn node_call_failure(endpoint: &str, status: &Status) -> Failure {
-    if is_transport_error(status) { endpoint_failure(endpoint, status) } else { failure_from_status(status) }
-}
-
 pub(crate) fn endpoint_failure(endpoint: &str, status: &Status) -> Failure {
     let mut failure = failure_from_status(status);
     failure.message = format!("{endpoint}: {}", failure.message);
@@ -235,11 +228,8 @@ pub(crate) fn endpoint_failure(endpoint: &str, status: &Status) -> Failure {
 
 pub(crate) fn failure_from_status(status: &Status) -> Failure {
     if is_transport_error(status) {
-        return Failure::new(
-            Exit::Unavailable,
-            CONNECTION_CLOSED,
-            "check that the node is running and that you use its peer port (7001 with `cluster-cli dev`)",
-        );
+        let hint = "check that the node is running and that you use its peer port (7001 with `cluster-cli dev`)";
+        return Failure::unavailable(CONNECTION_CLOSED, hint);
     }
     let exit = match status.code() {
         Code::FailedPrecondition => Exit::Refused,

@@ -209,11 +209,8 @@ impl Cluster {
 
     /// True if any reachable node accepts unauthenticated connections on its peer port.
     pub(crate) fn has_insecure_node(&self) -> bool {
-        self.regions
-            .iter()
-            .flat_map(|region| &region.nodes)
-            .filter_map(|member| member.status.as_ref())
-            .any(|node| node.insecure)
+        let members = self.regions.iter().flat_map(|region| &region.nodes);
+        members.filter_map(|member| member.status.as_ref()).any(|node| node.insecure)
     }
 }
 

@@ -1,30 +1,17 @@
 //! The CLI's error type: what failed and why, what to do next, and the exit code.
 
 use std::fmt;
-use std::process::ExitCode;
+use std::path::Path;
 
-/// The category of a failure, which determines the exit code.
+/// The category of a failure. The value is the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
-    /// 1: general failure.
-    Failed,
-    /// 2: invalid usage.
-    Usage,
-    /// 3: temporarily unavailable; a retry may succeed.
-    Unavailable,
-    /// 4: refused, because the operation would violate a guarantee.
-    Refused,
-}
-
-impl Exit {
-    pub(crate) fn code(self) -> u8 {
-        match self {
-            Exit::Failed => 1,
-            Exit::Usage => 2,
-            Exit::Unavailable => 3,
-            Exit::Refused => 4,
-        }
-    }
+    Failed = 1,
+    Usage = 2,
+    /// A retry may succeed.
+    Unavailable = 3,
+    /// The operation would violate a guarantee.
+    Refused = 4,
 }
 
 /// An error to print to the user.
@@ -48,13 +35,26 @@ impl Failure {
         Failure::new(Exit::Failed, message, hint)
     }
 
+    pub(crate) fn usage(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Failure::new(Exit::Usage, message, hint)
+    }
+
+    pub(crate) fn unavailable(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Failure::new(Exit::Unavailable, message, hint)
+    }
+
+    pub(crate) fn refused(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Failure::new(Exit::Refused, message, hint)
+    }
+
+    /// A failed file operation: `cannot ACTION PATH: REASON`.
+    pub(crate) fn io(action: &str, path: &Path, error: &std::io::Error, hint: &str) -> Self {
+        Failure::failed(format!("cannot {action} {}: {}", path.display(), describe_io_error(error)), hint)
+    }
+
     pub(crate) fn with_details(mut self, details: Vec<String>) -> Self {
         self.details = details;
         self
-    }
-
-    pub(crate) fn exit_code(&self) -> ExitCode {
-        ExitCode::from(self.exit.code())
     }
 }
 
@@ -112,6 +112,6 @@ mod tests {
         let failure = Failure::new(Exit::Refused, "tokyo holds the last copy of 3 blobs", "bring virginia back")
             .with_details(vec!["sha256:3f…   812 MB".to_owned()]);
         let expected = "error: tokyo holds the last copy of 3 blobs\n  sha256:3f…   812 MB\nnext: bring virginia back";
-        assert_eq!((failure.to_string().as_str(), failure.exit.code()), (expected, 4));
+        assert_eq!((failure.to_string().as_str(), failure.exit as u8), (expected, 4));
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use domain::KeyId;
 use domain::token::OidcLoginToken;
+use itertools::Itertools as _;
 use tls::{Key, PeerClient, PeerCredentials, PeerTrust, TrustAnchor, VerifiedServer};
 
 use crate::failure::{Failure, describe_io_error};
@@ -65,10 +66,9 @@ impl ConfigDirectory {
     /// Saves a cluster's trust anchors: its CA certificate and its node keys. The node keys remain valid across a CA
     /// rotation.
     pub(crate) fn save_trust_anchors(&self, cluster: &str, ca: &[u8], keys: &[KeyId]) -> Result<(), Failure> {
-        let file = self.0.join(CLUSTERS_DIRECTORY).join(cluster);
         let keys: String = keys.iter().map(|key| format!("{key}\n")).collect();
         for (kind, bytes) in [(NODES_EXTENSION, keys.as_bytes()), (CA_EXTENSION, ca)] {
-            let file = file.with_extension(kind);
+            let file = self.cluster_file(cluster, kind);
             if fs::read(&file).ok().as_deref() != Some(bytes) {
                 self.write_atomically(&file, bytes)?;
             }
@@ -78,17 +78,11 @@ impl ConfigDirectory {
 
     /// Saves the operator's OIDC login settings for a cluster, readable only by the owner.
     pub(crate) fn save_oidc_login(&self, cluster: &str, login: &OidcLoginToken) -> Result<(), Failure> {
-        self.write_atomically(
-            &self.0.join(CLUSTERS_DIRECTORY).join(cluster).with_extension(OIDC_LOGIN_EXTENSION),
-            login.reveal().as_bytes(),
-        )
+        self.write_atomically(&self.cluster_file(cluster, OIDC_LOGIN_EXTENSION), login.reveal().as_bytes())
     }
 
     pub(crate) fn load_oidc_login(&self, cluster: &str) -> Option<OidcLoginToken> {
-        OidcLoginToken::parse(
-            &fs::read_to_string(self.0.join(CLUSTERS_DIRECTORY).join(cluster).with_extension(OIDC_LOGIN_EXTENSION))
-                .ok()?,
-        )
+        OidcLoginToken::parse(&fs::read_to_string(self.cluster_file(cluster, OIDC_LOGIN_EXTENSION)).ok()?)
     }
 
     /// The saved keys of a cluster's current nodes.
@@ -118,12 +112,7 @@ impl ConfigDirectory {
 
     /// Replaces the endpoints of a cluster, preserving order and dropping duplicates.
     pub(crate) fn save_endpoints(&self, cluster: &str, endpoints: &[&str]) -> Result<(), Failure> {
-        let mut seen = std::collections::BTreeSet::new();
-        let lines: String = endpoints
-            .iter()
-            .filter(|endpoint| seen.insert(**endpoint))
-            .map(|endpoint| format!("{endpoint}\n"))
-            .collect();
+        let lines: String = endpoints.iter().unique().map(|endpoint| format!("{endpoint}\n")).collect();
         self.write_atomically(&self.cluster_file(cluster, ENDPOINTS_EXTENSION), lines.as_bytes())
     }
 
@@ -140,42 +129,38 @@ impl ConfigDirectory {
 
     /// Finds the cluster that an authenticated peer belongs to, by its CA or node key.
     pub(crate) fn find_cluster(&self, peer: &VerifiedServer) -> Option<String> {
-        let files =
-            fs::read_dir(self.0.join(CLUSTERS_DIRECTORY)).into_iter().flatten().flatten().map(|file| file.path());
         let matches_peer = |file: &Path| match file.extension()?.to_str()? {
             CA_EXTENSION => Some(peer.ca == Some(TrustAnchor::from_der(&fs::read(file).ok()?).ok()?.key_id())),
             _ => Some(read_node_keys(file).contains(&peer.node)),
         };
-        let found = files.into_iter().find(|file| matches_peer(file) == Some(true))?;
+        let found = self.cluster_files().find(|file| matches_peer(file) == Some(true))?;
         Some(found.file_stem()?.to_str()?.to_owned())
     }
 
-    /// Reads every cluster's file with the given extension.
-    fn read_cluster_files(&self, kind: &str) -> Vec<Vec<u8>> {
-        let files =
-            fs::read_dir(self.0.join(CLUSTERS_DIRECTORY)).into_iter().flatten().flatten().map(|file| file.path());
-        let matching = files.filter(|file| file.extension().is_some_and(|extension| extension == kind));
-        matching.filter_map(|file| fs::read(file).ok()).collect()
+    fn cluster_files(&self) -> impl Iterator<Item = PathBuf> {
+        fs::read_dir(self.0.join(CLUSTERS_DIRECTORY)).into_iter().flatten().flatten().map(|file| file.path())
     }
 
     /// The trusted node keys of all known clusters.
     fn trusted_node_keys(&self) -> Vec<KeyId> {
-        let files = fs::read_dir(self.0.join(CLUSTERS_DIRECTORY)).into_iter().flatten().flatten();
-        files.flat_map(|file| read_node_keys(&file.path())).collect()
+        self.cluster_files().flat_map(|file| read_node_keys(&file)).collect()
     }
 
     /// The CA certificates of all known clusters.
     fn trusted_cas(&self) -> Vec<TrustAnchor> {
-        self.read_cluster_files(CA_EXTENSION).iter().filter_map(|file| TrustAnchor::from_der(file).ok()).collect()
+        let files = self.cluster_files().filter(|file| file.extension() == Some(CA_EXTENSION.as_ref()));
+        files.filter_map(|file| TrustAnchor::from_der(&fs::read(file).ok()?).ok()).collect()
     }
 
     /// Builds a TLS client that presents the operator key and trusts only members of known clusters.
     pub(crate) fn client(&self) -> Result<PeerClient, Failure> {
-        let client = PeerClient::new(
-            &PeerCredentials::from_key(&self.load_or_create_key()?),
-            PeerTrust::Members(self.trusted_cas(), self.trusted_node_keys()),
-        );
-        client.map_err(|error| Failure::failed(format!("cannot use the operator key: {error}"), ""))
+        self.client_trusting(PeerTrust::Members(self.trusted_cas(), self.trusted_node_keys()))
+    }
+
+    pub(crate) fn client_trusting(&self, trust: PeerTrust) -> Result<PeerClient, Failure> {
+        let hint = format!("move {} away to generate a new key, then log in again", self.0.join(KEY_FILE).display());
+        PeerClient::new(&PeerCredentials::from_key(&self.load_or_create_key()?), trust)
+            .map_err(|error| Failure::failed(format!("cannot use the operator key: {error}"), hint))
     }
 
     fn write_atomically(&self, file: &Path, bytes: &[u8]) -> Result<(), Failure> {

@@ -29,32 +29,22 @@ use std::process::ExitCode;
 
 use crate::cli::parse_arguments;
 use crate::client::connect::accept_insecure;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 
-fn main() -> ExitCode {
+fn run() -> Result<(), Failure> {
     let arguments = parse_arguments();
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            eprintln!(
-                "{}",
-                Failure::failed(
-                    format!("cannot start the async runtime: {error}"),
-                    "check the process limits with `ulimit -a`"
-                )
-            );
-            return ExitCode::from(Exit::Failed.code());
-        }
-    };
+    let runtime = tokio::runtime::Runtime::new().map_err(|error| {
+        Failure::failed(format!("cannot start the async runtime: {error}"), "check the process limits with `ulimit -a`")
+    })?;
     accept_insecure(arguments.insecure);
     let result = runtime.block_on(commands::run(arguments.command));
     // Do not wait for a task that may still be blocked on stdin.
     runtime.shutdown_background();
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            eprintln!("{failure}");
-            failure.exit_code()
-        }
-    }
+    result
+}
+
+fn main() -> ExitCode {
+    let Err(failure) = run() else { return ExitCode::SUCCESS };
+    eprintln!("{failure}");
+    ExitCode::from(failure.exit as u8)
 }

@@ -1,8 +1,7 @@
 //! Connects to a node over mTLS or its Unix admin socket. Falls back to plaintext TCP only if the node does not use
 //! TLS, and only for a local address or with `--insecure`.
 
-use std::future::Future;
-use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _};
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -56,19 +55,15 @@ pub(crate) async fn connect_with_identity(endpoint: &str) -> Result<(Client, Opt
     match connect_mtls(&target, &client).await {
         Ok(admin) => {
             let identity = client.last_verified().and_then(|peer| {
-                Some(AuthenticatedNode {
-                    cluster: home.find_cluster(&peer)?,
-                    node: peer.node,
-                    endpoint: endpoint.to_owned(),
-                })
+                let cluster = home.find_cluster(&peer)?;
+                Some(AuthenticatedNode { cluster, node: peer.node, endpoint: endpoint.to_owned() })
             });
             Ok((admin, identity))
         }
-        Err(ConnectError::Untrusted) => Err(UNTRUSTED_NODE.to_owned()),
         Err(ConnectError::NotTls) if is_loopback(endpoint) || INSECURE.get() == Some(&true) => {
             connect_plaintext(endpoint).await.map(unauthenticated)
         }
-        Err(reason) => Err(reason.into_message()),
+        Err(reason) => Err(reason.to_string()),
     }
 }
 
@@ -78,7 +73,7 @@ pub(crate) async fn connect_plaintext(endpoint: &str) -> Result<Client, String> 
         Some(path) => Endpoint::from_shared(format!("unix://{path}")).map_err(|_| "invalid socket path".to_owned())?,
         None => tcp_endpoint(endpoint)?,
     };
-    with_connect_deadline(target.connect()).await.map(admin_client).map_err(|reason| reason.into_message())
+    with_connect_deadline(target.connect()).await.map(admin_client).map_err(|reason| reason.to_string())
 }
 
 /// Connects over mTLS, authenticating with the key of `client`.
@@ -112,26 +107,17 @@ pub(crate) fn unavailable_status(reason: String) -> Status {
     status
 }
 
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectError {
-    /// The node's certificate does not belong to a cluster that this user trusts.
+    #[error("{}", UNTRUSTED_NODE)]
     Untrusted,
-    /// The endpoint does not use TLS.
+    #[error(
+        "the endpoint does not use TLS; check that it is a peer port, or pass --insecure if the cluster runs \
+         without mTLS"
+    )]
     NotTls,
+    #[error("{0}")]
     Other(String),
-}
-
-impl ConnectError {
-    pub(crate) fn into_message(self) -> String {
-        match self {
-            ConnectError::Untrusted => UNTRUSTED_NODE.to_owned(),
-            ConnectError::NotTls => {
-                "the endpoint does not use TLS; check that it is a peer port, or pass --insecure if the cluster runs \
-                 without mTLS"
-                    .to_owned()
-            }
-            ConnectError::Other(message) => message,
-        }
-    }
 }
 
 async fn with_connect_deadline(

@@ -3,6 +3,7 @@
 use proto::admin::{Appointment, Invitation, Operator, ShowTrustRequest};
 use serde::Serialize;
 
+use super::wire::non_empty;
 use super::{Client, Endpoints, READ};
 use crate::failure::Failure;
 
@@ -47,10 +48,6 @@ pub(crate) struct OidcBinding {
     pub(crate) issuer: String,
     pub(crate) at_ms: u64,
     pub(crate) by: String,
-}
-
-pub(crate) fn non_empty(value: String) -> Option<String> {
-    (!value.is_empty()).then_some(value)
 }
 
 pub(crate) async fn operator_overview(endpoints: &Endpoints) -> Result<OperatorOverview, Failure> {

@@ -1,5 +1,6 @@
 //! Converts gRPC status responses to the CLI's own types.
 
+use itertools::Itertools as _;
 use proto::admin::{
     ClusterStatusResponse, Link as WireLink, MemberStatus, NodeStatusResponse, Phase as WirePhase, Problem,
     RegionState as WireState, RegionStatus, Scrub as WireScrub,
@@ -12,45 +13,35 @@ pub(crate) fn optional_node_id(node: u64) -> Option<u64> {
     (node != 0).then_some(node)
 }
 
+pub(crate) fn non_empty(value: String) -> Option<String> {
+    (!value.is_empty()).then_some(value)
+}
+
 pub(crate) fn cluster_from_wire(response: ClusterStatusResponse) -> Cluster {
-    let ClusterStatusResponse {
-        cluster,
-        revision,
-        answered_by,
-        writes_ok,
-        leader,
-        format_level,
-        regions,
-        members,
-        no_writes,
-        believed: _,
-        write_problem,
-    } = response;
-    let mut members: Vec<(u32, Member)> = members.into_iter().map(member_from_wire).collect();
-    let regions = regions.into_iter().map(|region| {
-        let id = region.id;
-        let region_members = members.extract_if(.., |(region, _)| *region == id).map(|(_, member)| member).collect();
-        region_from_wire(region, region_members)
+    let mut members = response.members.into_iter().map(member_from_wire).into_group_map();
+    let regions = response.regions.into_iter().map(|region| {
+        let nodes = members.remove(&region.id).unwrap_or_default();
+        region_from_wire(region, nodes)
     });
-    let regions = regions.collect();
-    let no_writes = (!no_writes.is_empty()).then_some(no_writes);
     Cluster {
-        cluster,
-        revision,
-        answered_by,
-        writes_ok,
-        no_writes,
-        no_writes_code: write_problem.map(|problem| problem.code),
-        leader: optional_node_id(leader),
-        format_level,
-        regions,
+        cluster: response.cluster,
+        revision: response.revision,
+        answered_by: response.answered_by,
+        writes_ok: response.writes_ok,
+        no_writes: non_empty(response.no_writes),
+        no_writes_code: response.write_problem.map(|problem| problem.code),
+        leader: optional_node_id(response.leader),
+        format_level: response.format_level,
+        regions: regions.collect(),
     }
 }
 
 fn member_from_wire(member: MemberStatus) -> (u32, Member) {
     let MemberStatus { node, region, peer_address, status, unreachable, votes } = member;
-    let unreachable = (!unreachable.is_empty()).then_some(unreachable);
-    (region, Member { node, peer_address, votes, status: status.map(node_from_wire), unreachable })
+    (
+        region,
+        Member { node, peer_address, votes, status: status.map(node_from_wire), unreachable: non_empty(unreachable) },
+    )
 }
 
 fn region_from_wire(region: RegionStatus, nodes: Vec<Member>) -> Region {
@@ -61,48 +52,26 @@ fn region_from_wire(region: RegionStatus, nodes: Vec<Member>) -> Region {
         WireState::Leaving => RegionState::Leaving,
         WireState::Unspecified => RegionState::Unknown,
     };
-    let RegionStatus {
-        id,
-        name,
-        state: _,
-        cordoned,
-        registry_url,
-        place: _,
-        backlog_blobs,
-        backlog_bytes,
-        lag_ms,
-        backfill_blobs_total,
-        backfill_bytes_total,
-        lost_blobs,
-        lost_bytes,
-        lost,
-        witness,
-        leaving_permille,
-        alone_blobs,
-        alone_bytes,
-        paused,
-        beside,
-    } = region;
     Region {
-        id,
-        name,
+        id: region.id,
+        name: region.name,
         state,
-        cordoned,
-        registry_url,
-        backlog_blobs,
-        backlog_bytes,
-        lag_ms,
-        backfill_blobs_total,
-        backfill_bytes_total,
-        lost_blobs,
-        lost_bytes,
-        lost,
-        witness,
-        leaving_permille,
-        alone_blobs,
-        alone_bytes,
-        paused,
-        beside,
+        cordoned: region.cordoned,
+        registry_url: region.registry_url,
+        backlog_blobs: region.backlog_blobs,
+        backlog_bytes: region.backlog_bytes,
+        lag_ms: region.lag_ms,
+        backfill_blobs_total: region.backfill_blobs_total,
+        backfill_bytes_total: region.backfill_bytes_total,
+        lost_blobs: region.lost_blobs,
+        lost_bytes: region.lost_bytes,
+        lost: region.lost,
+        witness: region.witness,
+        leaving_permille: region.leaving_permille,
+        alone_blobs: region.alone_blobs,
+        alone_bytes: region.alone_bytes,
+        paused: region.paused,
+        beside: region.beside,
         nodes,
     }
 }

@@ -5,11 +5,12 @@ pub(crate) mod rpc;
 
 use clap::{Args, Subcommand};
 use domain::RepositoryName;
+use proto::admin::RemovePrincipalRequest;
 
 use self::permissions::{Permissions, parse_permissions};
-use self::rpc::{AccessOverview, AccountInfo, GrantInfo, delete_principal, fetch_access, send_require_login};
-use crate::client::Endpoints;
-use crate::failure::{Exit, Failure};
+use self::rpc::{AccessOverview, AccountInfo, GrantInfo, fetch_access, send_require_login};
+use crate::client::{Client, Endpoints, WRITE};
+use crate::failure::Failure;
 use crate::options::{CommonArgs, Output};
 use crate::output::{self, errln, out, outln, print_json, table, units};
 use crate::value_parsers::repository;
@@ -98,14 +99,9 @@ async fn require_login(endpoints: Endpoints, required: bool) -> Result<(), Failu
     Ok(())
 }
 
-async fn show(options: CommonArgs) -> Result<(), Failure> {
-    let CommonArgs { endpoints, output } = options;
+async fn show(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let access = fetch_access(&endpoints, None).await?;
-    if output.json {
-        return print_json(&access);
-    }
-    out!("{}", render_access(&access, output::should_use_colour()));
-    Ok(())
+    output.print(&access, |colour| render_access(&access, colour))
 }
 
 fn render_access(access: &AccessOverview, colour: bool) -> String {
@@ -130,20 +126,15 @@ fn render_access(access: &AccessOverview, colour: bool) -> String {
 pub(crate) async fn list_principals(options: CommonArgs, robots: bool) -> Result<(), Failure> {
     let mut principals = fetch_access(&options.endpoints, None).await?.principals;
     principals.retain(|principal| principal.is_robot == robots);
-    if options.output.json {
-        return principals.iter().try_for_each(print_json);
-    }
-    match (principals.is_empty(), robots) {
-        (true, true) => outln!("no robots found; create one with `cluster-cli robot create NAME`"),
-        (true, false) => outln!("no users found; create one with `cluster-cli user add NAME`"),
-        (false, _) => out!("{}", principals_table(&principals, output::should_use_colour())),
-    }
-    Ok(())
+    options.output.print_each(&principals, |colour| match (principals.is_empty(), robots) {
+        (true, true) => "no robots found; create one with `cluster-cli robot create NAME`\n".to_owned(),
+        (true, false) => "no users found; create one with `cluster-cli user add NAME`\n".to_owned(),
+        (false, _) => principals_table(&principals, colour),
+    })
 }
 
 fn principals_table(principals: &[AccountInfo], colour: bool) -> String {
-    let rows: Vec<_> = principals.iter().map(principal_row).collect();
-    table::render(&["NAME", "KIND", "GROUPS", "EXPIRES IN", "SET BY"], &rows, colour)
+    table::render(&["NAME", "KIND", "GROUPS", "EXPIRES IN", "SET BY"], principals.iter().map(principal_row), colour)
 }
 
 fn principal_row(principal: &AccountInfo) -> Vec<table::Cell> {
@@ -157,13 +148,8 @@ fn principal_row(principal: &AccountInfo) -> Vec<table::Cell> {
         Some(0) => "expired".to_owned(),
         Some(remaining) => units::duration_ms(remaining),
     };
-    vec![
-        principal.name.clone().into(),
-        kind.into(),
-        principal.groups.join(" ").into(),
-        remaining.into(),
-        principal.by.clone().into(),
-    ]
+    let AccountInfo { name, groups, by, .. } = principal;
+    vec![name.into(), kind.into(), groups.join(" ").into(), remaining.into(), by.into()]
 }
 
 fn grants_table<'a>(grants: impl Iterator<Item = &'a GrantInfo>, colour: bool) -> String {
@@ -172,8 +158,7 @@ fn grants_table<'a>(grants: impl Iterator<Item = &'a GrantInfo>, colour: bool) -
         let tags = if grant.tags.is_empty() { "(all)".to_owned() } else { grant.tags.join(" ") };
         vec![grant.who.clone().into(), grant.rights.join(",").into(), prefix.into(), tags.into()]
     };
-    let rows: Vec<_> = grants.map(row).collect();
-    table::render(&["GRANTEE", "PERMISSIONS", "PREFIX", "TAGS"], &rows, colour)
+    table::render(&["GRANTEE", "PERMISSIONS", "PREFIX", "TAGS"], grants.map(row), colour)
 }
 
 pub(crate) async fn explain(options: AccessExplain) -> Result<(), Failure> {
@@ -183,7 +168,7 @@ pub(crate) async fn explain(options: AccessExplain) -> Result<(), Failure> {
     let principal = access.principals.iter().find(|principal| principal.name == name);
     if principal.is_none() && !principal_name.is_empty() {
         let hint = "run `cluster-cli access show` to list users and robots";
-        return Err(Failure::new(Exit::Usage, format!("user or robot `{name}` not found"), hint));
+        return Err(Failure::usage(format!("user or robot `{name}` not found"), hint));
     }
     if output.json {
         return print_json(&access.allowed);
@@ -207,16 +192,14 @@ pub(crate) async fn can_i(options: CanI) -> Result<(), Failure> {
     let access = fetch_access(&endpoints, Some((&name, &repository))).await?;
     if !name.is_empty() && access.principals.iter().all(|principal| principal.name != name) {
         let hint = "run `cluster-cli access show` to list users and robots";
-        return Err(Failure::new(Exit::Usage, format!("user or robot `{name}` not found"), hint));
+        return Err(Failure::usage(format!("user or robot `{name}` not found"), hint));
     }
     let (permissions, tags) = access.allowed.map(|allowed| (allowed.rights, allowed.tags)).unwrap_or_default();
     let has = |wanted: bool, permission| !wanted || permissions.contains(&permission);
     let is_allowed = has(pull, "pull") && has(push, "push") && has(delete, "delete") && has(admin, "admin");
     if access.login_required && !is_allowed {
-        return Err(Failure::failed(
-            format!("no, this permission is not granted on {repository}"),
-            "run `cluster-cli access explain NAME REPOSITORY` to see which grants apply",
-        ));
+        let hint = "run `cluster-cli access explain NAME REPOSITORY` to see which grants apply";
+        return Err(Failure::failed(format!("no, this permission is not granted on {repository}"), hint));
     }
     if access.login_required && push && !tags.is_empty() {
         outln!("yes, for tags that match {}", tags.join(" "));
@@ -244,9 +227,9 @@ fn matching_grants<'a>(
     access.grants.iter().filter(applies).collect()
 }
 
-pub(crate) async fn remove_principal(options: PrincipalRemove) -> Result<(), Failure> {
-    let PrincipalRemove { name, endpoints } = options;
-    let revision = delete_principal(&endpoints, &name).await?;
+pub(crate) async fn remove_principal(PrincipalRemove { name, endpoints }: PrincipalRemove) -> Result<(), Failure> {
+    let request = RemovePrincipalRequest { name: name.clone() };
+    let revision = endpoints.call(WRITE, &request, Client::remove_principal).await?.revision;
     outln!("{name} removed at revision {}, including all grants", units::thousands(revision));
     Ok(())
 }

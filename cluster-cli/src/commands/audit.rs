@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use domain::audit::ChainHash;
 use domain::digest::decode_hex;
 
 use self::rpc::{AuditFilter, AuditRecord, audit_records_after, audit_records_before, set_audit_retention};
@@ -75,44 +76,26 @@ pub(crate) struct Audit {
 }
 
 pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
-    let Audit {
-        last,
-        from,
-        follow,
-        actor,
-        action,
-        target,
-        verify,
-        file,
-        checkpoint,
-        keep,
-        keep_records,
-        endpoints,
-        output,
-    } = options;
+    let Audit { last, from, follow, verify, file, checkpoint, keep, keep_records, endpoints, output, .. } = options;
     if keep.is_some() || keep_records.is_some() {
         let retention = set_audit_retention(&endpoints, keep_records, keep).await?;
         if output.json {
             return print_json(&retention);
         }
         let (records, age) = (units::thousands(retention.records), units::duration_ms(retention.age_ms));
-        outln!(
-            "audit log retention set to at most {records} records and {age} at revision {}",
-            units::thousands(retention.revision)
-        );
+        let revision = units::thousands(retention.revision);
+        outln!("audit log retention set to at most {records} records and {age} at revision {revision}");
         return Ok(());
     }
     if verify {
-        let checkpoint = checkpoint
-            .map(|checkpoint| decode_hex(&checkpoint).ok_or_else(|| invalid_hash_error(&checkpoint)))
-            .transpose()?;
+        let checkpoint = checkpoint.as_deref().map(parse_chain_hash).transpose()?;
         let report = match file {
             Some(file) => tokio::task::block_in_place(|| verify_export(&file, checkpoint))?,
             None => verify_cluster_log(&endpoints, checkpoint).await?,
         };
         return print_report(&report, output.json);
     }
-    let filter = AuditFilter { actor, action, target };
+    let filter = AuditFilter { actor: options.actor, action: options.action, target: options.target };
     let mut after = from;
     if after.is_none() {
         let newest = fetch_latest(&endpoints, &filter, last).await?;
@@ -124,11 +107,8 @@ pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
     }
     if after.is_none() {
         // No existing record matches the filter, so follow from the end of the log.
-        after = audit_records_before(&endpoints, &AuditFilter::default(), None)
-            .await?
-            .records
-            .first()
-            .map(|record| record.revision);
+        let page = audit_records_before(&endpoints, &AuditFilter::default(), None).await?;
+        after = page.records.first().map(|record| record.revision);
     }
     let (endpoints, with_heading) = (endpoints.quiet(), from.is_some());
     let printing = print_records_after(&endpoints, &filter, after.unwrap_or(0), follow, output.json, with_heading);
@@ -138,12 +118,9 @@ pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
     }
 }
 
-fn invalid_hash_error(text: &str) -> Failure {
-    Failure::new(
-        Exit::Usage,
-        format!("invalid chain hash `{text}`"),
-        "use the 64 hex digits from the `link` field of `cluster-cli audit --json`",
-    )
+fn parse_chain_hash(text: &str) -> Result<ChainHash, Failure> {
+    let hint = "use the 64 hex digits from the `link` field of `cluster-cli audit --json`";
+    decode_hex(text).ok_or_else(|| Failure::usage(format!("invalid chain hash `{text}`"), hint))
 }
 
 /// Returns the `last` most recent matching records, oldest first.
@@ -197,8 +174,7 @@ fn print_records(records: &[AuditRecord], json: bool, with_heading: bool) -> Res
     if json {
         return records.iter().try_for_each(print_json);
     }
-    let rows: Vec<_> = records.iter().map(record_row).collect();
-    let text = table::render(&HEADING, &rows, output::should_use_colour());
+    let text = table::render(&HEADING, records.iter().map(record_row), output::should_use_colour());
     let text = if with_heading { text.as_str() } else { text.split_once('\n').map_or("", |(_, rows)| rows) };
     out!("{text}");
     Ok(())
@@ -211,12 +187,6 @@ fn record_row(record: &AuditRecord) -> Vec<Cell> {
     let details = record.details.iter().map(|(name, value)| format!("  {name}={value}"));
     let target = std::iter::once(record.target.clone()).chain(details).collect::<String>();
     let (revision, region) = (Cell::number(units::thousands(record.revision)), record.region.clone());
-    vec![
-        revision,
-        units::timestamp(record.at_ms).into(),
-        region.into(),
-        actor.into(),
-        record.action.clone().into(),
-        target.into(),
-    ]
+    let time = units::timestamp(record.at_ms);
+    vec![revision, time.into(), region.into(), actor.into(), record.action.clone().into(), target.into()]
 }

@@ -13,7 +13,7 @@ use tls::ClusterKey;
 use tonic::Streaming;
 
 use crate::client::{CallOptions, Client, Endpoints};
-use crate::failure::{Exit, Failure, describe_io_error};
+use crate::failure::Failure;
 use crate::options::{Output, read_text};
 use crate::output::{errln, outln, print_json, units};
 
@@ -23,6 +23,7 @@ const TRAILER_BYTES: usize = 32;
 const START_BACKUP: CallOptions = CallOptions { deadline: Duration::from_secs(10 * 60), is_write: false };
 /// Maximum wait for the next part of the stream.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_HINT: &str = "run the command again; no file was written";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
@@ -55,12 +56,11 @@ struct BackupSummary {
     has_keys: bool,
 }
 
-pub(crate) async fn backup(options: Backup) -> Result<(), Failure> {
-    let Backup { file, key_file, endpoints, output } = options;
+pub(crate) async fn backup(Backup { file, key_file, endpoints, output }: Backup) -> Result<(), Failure> {
     let key = key_file.as_deref().map(read_key).transpose()?;
     if file.exists() {
         let message = format!("{} already exists", file.display());
-        return Err(Failure::new(Exit::Usage, message, "choose a different file name"));
+        return Err(Failure::usage(message, "choose a different file name"));
     }
     let temp_file = PathBuf::from(format!("{}.part", file.display()));
     let summary = download(&endpoints, &file, &temp_file, key.as_ref()).await.inspect_err(|_| {
@@ -86,8 +86,9 @@ pub(crate) async fn backup(options: Backup) -> Result<(), Failure> {
 }
 
 fn read_key(file: &Path) -> Result<ClusterKey, Failure> {
+    let hint = "generate a key with `openssl rand -hex 32`";
     ClusterKey::for_backup(&read_text(file)?)
-        .map_err(|reason| Failure::new(Exit::Usage, format!("{}: {reason}", file.display()), ""))
+        .map_err(|reason| Failure::usage(format!("{}: {reason}", file.display()), hint))
 }
 
 async fn download(
@@ -96,19 +97,15 @@ async fn download(
     temp_file: &Path,
     key: Option<&ClusterKey>,
 ) -> Result<BackupSummary, Failure> {
-    let write_error = |error: io::Error| {
-        Failure::failed(
-            format!("cannot write {}: {}", temp_file.display(), describe_io_error(&error)),
-            "choose a different path",
-        )
-    };
+    let write_error = |error: io::Error| Failure::io("write", temp_file, &error, "choose a different path");
     // Remove any file left by an interrupted run, so that the new file gets mode 0600.
     drop(std::fs::remove_file(temp_file));
     let mut out = File::options().write(true).create_new(true).mode(0o600).open(temp_file).map_err(write_error)?;
-    let (mut incoming, mut cluster_keys) = (start_backup(endpoints, key.is_some()).await?, Vec::new());
+    let mut parts = endpoints.call(START_BACKUP, &BackupRequest { with_keys: key.is_some() }, Client::backup).await?;
+    let mut cluster_keys = Vec::new();
     let mut summary: Option<BackupSummary> = None;
     let (mut hasher, mut bytes, mut tail) = (blake3::Hasher::new(), 0, Vec::new());
-    while let Some(chunk) = incoming.next_part().await? {
+    while let Some(chunk) = next_part(&mut parts).await? {
         summary.get_or_insert_with(|| BackupSummary {
             file: file.to_owned(),
             revision: chunk.revision,
@@ -127,11 +124,7 @@ async fn download(
     }
     let verified = summary.filter(|summary| summary.bytes == bytes && *hasher.finalize().as_bytes() == tail[..]);
     let Some(mut summary) = verified else {
-        return Err(Failure::new(
-            Exit::Unavailable,
-            "the downloaded backup is incomplete or corrupt",
-            "run the command again; no file was written",
-        ));
+        return Err(Failure::unavailable("the downloaded backup is incomplete or corrupt", RETRY_HINT));
     };
     if let Some(key) = key {
         let section = key.seal_backup_section(&cluster_keys).filter(|_| !cluster_keys.is_empty());
@@ -145,29 +138,11 @@ async fn download(
     Ok(summary)
 }
 
-pub(crate) struct BackupStream {
-    parts: Streaming<BackupPart>,
-}
-
-impl BackupStream {
-    /// Returns `None` at the end of the stream.
-    pub(crate) async fn next_part(&mut self) -> Result<Option<BackupPart>, Failure> {
-        let interrupted = |reason: &str| {
-            Failure::new(
-                Exit::Unavailable,
-                format!("the backup was interrupted: {reason}"),
-                "run the command again; no file was written",
-            )
-        };
-        match tokio::time::timeout(IDLE_TIMEOUT, self.parts.message()).await {
-            Ok(Ok(part)) => Ok(part),
-            Ok(Err(status)) => Err(interrupted(status.message())),
-            Err(_) => Err(interrupted("timed out waiting for data from the node")),
-        }
+/// Returns `None` at the end of the stream.
+async fn next_part(parts: &mut Streaming<BackupPart>) -> Result<Option<BackupPart>, Failure> {
+    let interrupted = |reason: &str| Failure::unavailable(format!("the backup was interrupted: {reason}"), RETRY_HINT);
+    match tokio::time::timeout(IDLE_TIMEOUT, parts.message()).await {
+        Ok(part) => part.map_err(|status| interrupted(status.message())),
+        Err(_) => Err(interrupted("timed out waiting for data from the node")),
     }
-}
-
-/// Starts a backup on the first available node.
-async fn start_backup(endpoints: &Endpoints, with_keys: bool) -> Result<BackupStream, Failure> {
-    Ok(BackupStream { parts: endpoints.call(START_BACKUP, &BackupRequest { with_keys }, Client::backup).await? })
 }

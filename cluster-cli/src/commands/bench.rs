@@ -15,16 +15,16 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ring::rand::{SecureRandom, SystemRandom};
 use tls::Protocol;
 
 use self::args::{BenchCommand, BlobArgs, CommonArgs, ManifestArgs, PullArgs};
 use self::blob_generator::BlobGenerator;
 use self::http::Client;
 use self::report::Comparison;
-use self::target::Target;
 use self::workers::Workload;
-use crate::failure::{Failure, describe_io_error};
+use crate::commands::token::new_secret;
+use crate::failure::Failure;
+use crate::options::Output;
 use crate::output::{outln, print_json};
 
 /// Limit on the distinct blobs that a pull benchmark cycles through. More would only fill the disk.
@@ -32,42 +32,33 @@ const PULLED_BLOBS_MAX: u64 = 64;
 /// Rounds per registry when two registries are compared.
 const ROUNDS: u64 = 3;
 
-pub(crate) async fn run(bench: BenchCommand) -> Result<(), Failure> {
+pub(crate) async fn run(mut bench: BenchCommand) -> Result<(), Failure> {
+    configure_targets(match &mut bench {
+        BenchCommand::Push(options) => &mut options.common,
+        BenchCommand::Pull(options) => &mut options.blobs.common,
+        BenchCommand::Manifests(options) => &mut options.common,
+    })?;
     match bench {
-        BenchCommand::Push(mut options) => {
-            configure_targets(&mut options.common)?;
-            push(options).await
-        }
-        BenchCommand::Pull(mut options) => {
-            configure_targets(&mut options.blobs.common)?;
-            pull(options).await
-        }
-        BenchCommand::Manifests(mut options) => {
-            configure_targets(&mut options.common)?;
-            manifests(options).await
-        }
+        BenchCommand::Push(options) => push(options).await,
+        BenchCommand::Pull(options) => pull(options).await,
+        BenchCommand::Manifests(options) => manifests(options).await,
     }
 }
 
 /// Sets each target's token scope and trusted CA certificates.
 fn configure_targets(common: &mut CommonArgs) -> Result<(), Failure> {
-    common
-        .targets
-        .iter_mut()
-        .chain(&mut common.compare_with)
-        .for_each(|target| target.repository.clone_from(&common.repository));
-    let targets = || common.targets.iter().chain(&common.compare_with);
-    if !targets().any(Target::is_https) {
+    for target in common.targets.iter_mut().chain(&mut common.compare_with) {
+        target.repository.clone_from(&common.repository);
+    }
+    if !common.targets.iter().chain(&common.compare_with).any(|target| target.is_https) {
         return Ok(());
     }
     let hint = "pass a PEM CA bundle with --ca";
     let client = match &common.ca {
         Some(file) => {
-            let path = file.display();
-            let pem = std::fs::read(file)
-                .map_err(|error| Failure::failed(format!("cannot read {path}: {}", describe_io_error(&error)), hint))?;
+            let pem = std::fs::read(file).map_err(|error| Failure::io("read", file, &error, hint))?;
             tls::Client::trusting(&pem, Protocol::Http1)
-                .map_err(|error| Failure::failed(format!("{path}: {error}"), hint))?
+                .map_err(|error| Failure::failed(format!("{}: {error}", file.display()), hint))?
         }
         None => tls::Client::system(Protocol::Http1).map_err(|error| Failure::failed(error.to_string(), hint))?,
     };
@@ -79,10 +70,7 @@ async fn push(options: BlobArgs) -> Result<(), Failure> {
     let (workload, content, repository) = prepare_blob_workload(&options, "push")?;
     let pushed = run_and_report(&options.common, &workload, move |mut client: Client, number| {
         let (content, repository) = (Arc::clone(&content), Arc::clone(&repository));
-        async move {
-            requests::push_blob(&mut client, &repository, &content.blob(number)).await?;
-            Ok(client)
-        }
+        async move { requests::push_blob(&mut client, &repository, &content.blob(number)).await.map(|()| client) }
     });
     let pushed = pushed.await?;
     print_machine_throughput(&options.common, Some(pushed.bytes_per_second))
@@ -120,8 +108,7 @@ async fn pull(PullArgs { blobs: options, check }: PullArgs) -> Result<(), Failur
     print_machine_throughput(&options.common, None)
 }
 
-async fn manifests(options: ManifestArgs) -> Result<(), Failure> {
-    let ManifestArgs { common, count, gets, connections } = options;
+async fn manifests(ManifestArgs { common, count, gets, connections }: ManifestArgs) -> Result<(), Failure> {
     let repository: Arc<str> = common.repository.as_str().into();
     let run_id = generate_run_id()?;
     let (config, layer) = (Bytes::from_static(b"{}"), Bytes::from(run_id.clone().into_bytes()));
@@ -149,19 +136,13 @@ async fn manifests(options: ManifestArgs) -> Result<(), Failure> {
     let (put_repository, put_tag) = (Arc::clone(&repository), Arc::clone(&tag));
     let puts = run_and_report(&common, &workload, move |mut client: Client, number| {
         let (repository, body, tag) = (Arc::clone(&put_repository), make_manifest(number), put_tag(number));
-        async move {
-            requests::put_manifest(&mut client, &repository, &tag, body).await?;
-            Ok(client)
-        }
+        async move { requests::put_manifest(&mut client, &repository, &tag, body).await.map(|()| client) }
     });
     puts.await?;
     (workload.operation, workload.count) = ("tag gets", gets.unwrap_or(count));
     let gets = run_and_report(&common, &workload, move |mut client: Client, number| {
         let (repository, tag) = (Arc::clone(&repository), tag(number % count));
-        async move {
-            requests::get_manifest(&mut client, &repository, &tag).await?;
-            Ok(client)
-        }
+        async move { requests::get_manifest(&mut client, &repository, &tag).await.map(|()| client) }
     });
     gets.await?;
     print_machine_throughput(&common, None)
@@ -188,19 +169,13 @@ where
         }
     }
     let rounds = target_results.len() as u64;
-    let (target_results, baseline_results) = (
-        report::BenchResult::from_rounds(workload, target_results),
-        report::BenchResult::from_rounds(&baseline_workload, baseline_results),
-    );
+    let target_results = report::BenchResult::from_rounds(workload, target_results);
+    let baseline_results = report::BenchResult::from_rounds(&baseline_workload, baseline_results);
     print_result(&target_results, common)?;
     print_result(&baseline_results, common)?;
     let ratio = target_results.per_second / baseline_results.per_second;
     let comparison = Comparison { what: workload.operation, beside: baseline.url(), rounds, ratio };
-    if common.json {
-        print_json(&comparison)?;
-    } else {
-        outln!("{}", comparison.to_text());
-    }
+    Output { json: common.json }.print(&comparison, |_| comparison.to_text() + "\n")?;
     Ok(target_results)
 }
 
@@ -241,19 +216,11 @@ fn prepare_blob_workload(
 
 /// Generates a random id that keeps this run's blobs and tags distinct from those of other runs.
 fn generate_run_id() -> Result<String, Failure> {
-    let mut bytes = [0u8; 8];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| {
-        Failure::failed("the system random number generator failed", "check that /dev/urandom is readable")
-    })?;
-    Ok(domain::digest::encode_hex(&bytes))
+    Ok(domain::digest::encode_hex(&new_secret()?[..8]))
 }
 
 fn print_result(report: &report::BenchResult, common: &CommonArgs) -> Result<(), Failure> {
-    if common.json {
-        return print_json(report);
-    }
-    outln!("{}", report.to_text());
-    Ok(())
+    Output { json: common.json }.print(report, |_| report.to_text() + "\n")
 }
 
 /// Measures and prints this machine's throughput. `push_rate` is the push throughput to compare with it, in bytes per

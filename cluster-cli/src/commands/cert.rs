@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::client::{Client, Endpoints, READ, WRITE};
 use crate::failure::{Exit, Failure, describe_io_error};
-use crate::options::CommonArgs;
+use crate::options::{CommonArgs, Output};
 use crate::output::{errln, outln, print_json, units};
 
 /// Polling of an ACME order. The timeout is longer than the node's own, so that the node's error is reported.
@@ -70,17 +70,18 @@ pub(crate) struct CertSet {
 
 pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
     let read = |file: Option<PathBuf>| file.as_deref().map(read_pem).transpose().map(Option::unwrap_or_default);
-    let (common, change) = match command {
+    let (common, source) = match command {
         CertCommand::SelfSigned(options) => return self_signed::generate(options).await,
-        CertCommand::Show(common) => (common, None),
-        CertCommand::Renew(common) => (common, Some(CertChange::Renew)),
+        CertCommand::Show(common) => return print(common.output, &fetch_cert(&common.endpoints).await?),
+        CertCommand::Renew(common) => (common, None),
         CertCommand::Set(CertSet { acme: Some(directory), contact, ca_file, common, .. }) => {
             let ca_bundle = read(ca_file.clone())?;
             if let Some(file) = ca_file {
                 tls::Client::trusting(ca_bundle.as_bytes(), tls::Protocol::Http1)
                     .map_err(|error| Failure::failed(format!("{}: {error}", file.display()), "nothing was changed"))?;
             }
-            (common, Some(CertChange::Acme { directory, contact: contact.unwrap_or_default(), ca_bundle }))
+            let acme = AcmeAuthority { directory, contact: contact.unwrap_or_default(), authorities: ca_bundle };
+            (common, Some(Source::Acme(acme)))
         }
         CertCommand::Set(CertSet { chain, key, common, .. }) => {
             let (chain, key) = (read(chain)?, read(key)?);
@@ -88,40 +89,23 @@ pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
             for warning in tls::CertificatePair::parse(&chain, &key).iter().flat_map(tls::CertificatePair::warnings) {
                 errln!("warning: {warning}");
             }
-            (common, Some(CertChange::Upload { chain, key }))
+            (common, Some(Source::Given(GivenCert { chain, key })))
         }
     };
-    let endpoints = common.endpoints;
-    let cert = match change {
-        None => fetch_cert(&endpoints).await?,
-        Some(change) => {
-            let is_order = !matches!(change, CertChange::Upload { .. });
-            let revision = set_cert(&endpoints, change).await?;
-            if is_order {
-                errln!("ordering a certificate; the order continues after Ctrl-C (check with `cluster-cli cert show`)");
-            }
-            let timeout_error = |_| {
-                Failure::new(
-                    Exit::Unavailable,
-                    "timed out waiting for the ACME order",
-                    "run `cluster-cli cert show` to check its status",
-                )
-            };
-            tokio::time::timeout(ORDER_TIMEOUT, wait_for_certificate(endpoints.quiet(), revision))
-                .await
-                .map_err(timeout_error)??
-        }
-    };
-    if common.output.json {
-        return print_json(&cert);
+    let is_order = !matches!(source, Some(Source::Given(_)));
+    let revision = common.endpoints.call(WRITE, &SetCertRequest { source }, Client::set_cert).await?.revision;
+    if is_order {
+        errln!("ordering a certificate; the order continues after Ctrl-C (check with `cluster-cli cert show`)");
     }
-    print_status(&cert);
-    Ok(())
+    let cert = tokio::time::timeout(ORDER_TIMEOUT, wait_for_certificate(common.endpoints.quiet(), revision)).await;
+    let hint = "run `cluster-cli cert show` to check its status";
+    let cert = cert.map_err(|_| Failure::unavailable("timed out waiting for the ACME order", hint))??;
+    print(common.output, &cert)
 }
 
 fn read_pem(file: &Path) -> Result<String, Failure> {
     let read_error =
-        |error| Failure::new(Exit::Usage, format!("cannot read {}: {}", file.display(), describe_io_error(&error)), "");
+        |error| Failure::usage(format!("cannot read {}: {}", file.display(), describe_io_error(&error)), "");
     std::fs::read(file).map(|bytes| tls::pem_text(&bytes)).map_err(read_error)
 }
 
@@ -140,7 +124,10 @@ async fn wait_for_certificate(endpoints: Endpoints, revision: u64) -> Result<Cer
     }
 }
 
-fn print_status(cert: &CertStatus) {
+fn print(output: Output, cert: &CertStatus) -> Result<(), Failure> {
+    if output.json {
+        return print_json(cert);
+    }
     let time = |seconds: i64| units::timestamp(seconds.unsigned_abs() * 1000);
     if cert.not_after > 0 {
         outln!("certificate for {}, valid until {} UTC", cert.names.join(", "), time(cert.not_after));
@@ -160,6 +147,7 @@ fn print_status(cert: &CertStatus) {
     if !cert.is_shown {
         outln!("the queried node does not serve the cluster certificate; set http.cluster_certificate = true");
     }
+    Ok(())
 }
 
 /// See proto/certificate.proto for the meaning of each field.
@@ -176,27 +164,8 @@ pub(crate) struct CertStatus {
     is_shown: bool,
 }
 
-pub(crate) enum CertChange {
-    Upload { chain: String, key: String },
-    Acme { directory: String, contact: String, ca_bundle: String },
-    Renew,
-}
-
 async fn fetch_cert(endpoints: &Endpoints) -> Result<CertStatus, Failure> {
     let ShowCertResponse { changed, chain, names, not_after, renews_at, directory, is_due, failure, is_shown } =
         endpoints.call(READ, &ShowCertRequest {}, Client::show_cert).await?;
     Ok(CertStatus { changed, chain, names, not_after, renews_at, directory, is_due, failure, is_shown })
-}
-
-/// Uploads a certificate, configures ACME or requests a renewal. Returns the revision.
-async fn set_cert(endpoints: &Endpoints, change: CertChange) -> Result<u64, Failure> {
-    let source = match change {
-        CertChange::Upload { chain, key } => Some(Source::Given(GivenCert { chain, key })),
-        CertChange::Acme { directory, contact, ca_bundle } => {
-            Some(Source::Acme(AcmeAuthority { directory, contact, authorities: ca_bundle }))
-        }
-        CertChange::Renew => None,
-    };
-    let request = &SetCertRequest { source };
-    Ok(endpoints.call(WRITE, request, Client::set_cert).await?.revision)
 }

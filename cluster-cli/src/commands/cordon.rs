@@ -25,20 +25,13 @@ pub(crate) struct Cordon {
     pub(crate) endpoints: Endpoints,
 }
 
-pub(crate) async fn set_cordoned(options: Cordon, cordoned: bool) -> Result<(), Failure> {
-    let Cordon { region, endpoints } = options;
-    let revision = send_cordon(&endpoints, region.as_str(), cordoned).await?;
-    let revision = units::thousands(revision);
+pub(crate) async fn set_cordoned(Cordon { region, endpoints }: Cordon, cordoned: bool) -> Result<(), Failure> {
+    let request = CordonRequest { region: region.to_string(), cordoned };
+    let revision = units::thousands(endpoints.call(WRITE, &request, Client::cordon).await?.revision);
     if cordoned {
         outln!("{region} is cordoned as of revision {revision}: it keeps serving, but no new clients are routed to it");
     } else {
         outln!("{region} is uncordoned as of revision {revision}");
     }
     Ok(())
-}
-
-/// Cordons or uncordons a region and returns the revision.
-async fn send_cordon(endpoints: &Endpoints, region: &str, cordoned: bool) -> Result<u64, Failure> {
-    let request = CordonRequest { region: region.to_owned(), cordoned };
-    Ok(endpoints.call(WRITE, &request, Client::cordon).await?.revision)
 }

@@ -12,12 +12,12 @@ mod process;
 mod screen;
 
 use std::fs::File;
-use std::io::BufRead as _;
-use std::io::IsTerminal;
+use std::io::{BufRead as _, IsTerminal as _};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use itertools::Itertools as _;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -29,7 +29,7 @@ use self::screen::{Hints, RegionRow, Screen};
 use crate::client::{DEFAULT_ENDPOINTS, Endpoints};
 use crate::cluster::{Cluster, RegionState};
 use crate::commands::cert::self_signed::{CERTIFICATE_FILE, write_self_signed};
-use crate::failure::{Exit, Failure, describe_io_error};
+use crate::failure::{Failure, describe_io_error};
 use crate::output::{errln, outln, units};
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,6 +40,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(3);
 /// Records the options that the data directory was last used with.
 const SAVED_OPTIONS_FILE: &str = "dev.json";
+const DATA_HINT: &str = "choose another directory with --data";
 
 /// The state of a running `dev` command.
 struct Session {
@@ -130,12 +131,9 @@ impl Session {
     }
 
     fn headline(&self) -> String {
-        let regions = units::count(u64::from(self.options.regions), "region", "regions");
-        let stop_hint = if self.options.ephemeral {
-            "Ctrl-C stops it and removes the data"
-        } else {
-            "Ctrl-C stops it and keeps the data"
-        };
+        let regions = units::count(u64::from(self.options.regions), "region");
+        let stop_hint =
+            format!("Ctrl-C stops it and {} the data", if self.options.ephemeral { "removes" } else { "keeps" });
         format!("Longshore dev cluster · {regions} · data in {}   ({stop_hint})", self.display_data_directory())
     }
 
@@ -152,23 +150,18 @@ impl Session {
         let up: Vec<&RegionProcess> = self.regions.iter().filter(|region| region.pid().is_some()).collect();
         let registry =
             |region: Option<&&RegionProcess>| region.map_or(String::new(), |region| region.plan.registry_address());
-        let peers: Vec<String> = self.regions.iter().map(|region| region.plan.peer_address()).collect();
-        let endpoints = if DEFAULT_ENDPOINTS.starts_with(&peers.join(",")) {
-            String::new()
-        } else {
-            format!(" --endpoint {}", peers.join(","))
-        };
+        let peers = self.regions.iter().map(|region| region.plan.peer_address()).join(",");
+        let endpoints =
+            if DEFAULT_ENDPOINTS.starts_with(&peers) { String::new() } else { format!(" --endpoint {peers}") };
+        let data = self.display_data_directory();
+        let password_file = self.password_file.as_deref().and_then(Path::file_name);
         Hints {
             first_registry: registry(up.first()),
             last_registry: registry(up.last()),
-            password_file: self
-                .password_file
-                .as_ref()
-                .and_then(|path| path.file_name())
-                .map(|file| format!("{}/{}", self.display_data_directory(), file.display())),
-            certificate: format!("{}/{}", self.display_data_directory(), CERTIFICATE_FILE),
+            password_file: password_file.map(|file| format!("{data}/{}", file.display())),
+            certificate: format!("{data}/{CERTIFICATE_FILE}"),
             status_command: format!("cluster-cli status --watch{endpoints}"),
-            logs: format!("{}/*/node.log", self.display_data_directory()),
+            logs: format!("{data}/*/node.log"),
         }
     }
 
@@ -187,13 +180,8 @@ impl Session {
 
     /// Fetches the cluster status from any running node.
     async fn fetch_status(&self) -> Option<Cluster> {
-        let running: Vec<String> = self
-            .regions
-            .iter()
-            .filter(|region| region.pid().is_some())
-            .map(|region| region.plan.peer_address())
-            .collect();
-        Endpoints::new(running).quiet().cluster().await.ok()
+        let running = self.regions.iter().filter(|region| region.pid().is_some());
+        Endpoints::new(running.map(|region| region.plan.peer_address()).collect()).quiet().cluster().await.ok()
     }
 
     /// Waits until every region is ready, so that the printed example commands work immediately.
@@ -228,23 +216,11 @@ impl Session {
                 }
                 states = cluster.regions.iter().map(|row| format!("{} {}  ", row.name, row.state.as_str())).collect();
             }
-            if let Some(region) =
-                self.regions.iter_mut().find_map(|region| region.poll_exit().map(|exit_reason| (region, exit_reason)))
-            {
-                let (region, exit_reason) = region;
-                let message =
-                    format!("the node in {} went down during cluster startup ({exit_reason})", region.plan.name);
-                return Err(Failure::failed(message, "check the end of the node's log, shown above")
-                    .with_details(region.log_tail(12)));
-            }
+            bootstrap::check_running(&mut self.regions)?;
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         let message = format!("the regions are not ready after {} s: {states}", READY_TIMEOUT.as_secs());
-        Err(Failure::new(
-            Exit::Unavailable,
-            message,
-            format!("check {}, then run the command again to resume", self.hints().logs),
-        ))
+        Err(Failure::unavailable(message, format!("check {}, then run the command again to resume", self.hints().logs)))
     }
 
     /// Refreshes the dashboard until shutdown. A node that exits stays down until the user presses Enter.
@@ -280,22 +256,16 @@ impl Session {
             return Ok(());
         }
         let mut messages = Vec::new();
-        let message_sink = std::cell::RefCell::new(&mut messages);
-        let up = bootstrap::form_cluster(&mut self.regions, self.options.durability, |line| {
-            message_sink.borrow_mut().push(line.to_owned());
-        });
-        let outcome = up.await;
+        let report = |line: &str| messages.push(line.to_owned());
+        let outcome = bootstrap::form_cluster(&mut self.regions, self.options.durability, report).await;
         for line in messages {
             self.screen.print_line(&line);
         }
-        match outcome {
+        if let Err(failure) = outcome {
             // A node went down again. Report it and keep the other nodes running.
-            Err(failure) => {
-                self.screen.print_line(&failure.to_string());
-                Ok(())
-            }
-            Ok(()) => Ok(()),
+            self.screen.print_line(&failure.to_string());
         }
+        Ok(())
     }
 
     /// Stops all nodes gracefully. A second signal kills them immediately.
@@ -334,8 +304,9 @@ struct ShutdownSignals {
 
 impl ShutdownSignals {
     fn new() -> Result<Self, Failure> {
+        let hint = "check the process limits with `ulimit -a`";
         let listen = |kind| {
-            signal(kind).map_err(|error| Failure::failed(format!("cannot install signal handlers: {error}"), ""))
+            signal(kind).map_err(|error| Failure::failed(format!("cannot install signal handlers: {error}"), hint))
         };
         Ok(ShutdownSignals {
             interrupt: listen(SignalKind::interrupt())?,
@@ -374,27 +345,14 @@ fn create_data_directory(options: &Dev) -> Result<PathBuf, Failure> {
     } else {
         options.data.clone()
     };
-    std::fs::create_dir_all(&data).map_err(|error| {
-        let message = format!("cannot create directory {}: {}", data.display(), describe_io_error(&error));
-        Failure::failed(message, "choose another directory with --data")
-    })?;
+    std::fs::create_dir_all(&data).map_err(|error| Failure::io("create directory", &data, &error, DATA_HINT))?;
     // Give nodes absolute paths, so that their working directory does not matter.
-    data.canonicalize().map_err(|error| {
-        Failure::failed(
-            format!("cannot resolve {}: {}", data.display(), describe_io_error(&error)),
-            "choose another directory with --data",
-        )
-    })
+    data.canonicalize().map_err(|error| Failure::io("resolve", &data, &error, DATA_HINT))
 }
 
 fn lock_data_directory(data: &Path) -> Result<File, Failure> {
     let path = data.join("dev.lock");
-    let file = File::create(&path).map_err(|error| {
-        Failure::failed(
-            format!("cannot write {}: {}", path.display(), describe_io_error(&error)),
-            "choose another directory with --data",
-        )
-    })?;
+    let file = File::create(&path).map_err(|error| Failure::io("write", &path, &error, DATA_HINT))?;
     file.try_lock().map_err(|_| {
         let message = format!("another `cluster-cli dev` is using {}", data.display());
         Failure::failed(
@@ -421,12 +379,8 @@ fn check_saved_options(options: &Dev, data: &Path) -> Result<bool, Failure> {
 /// Saves the options for the next run. The ports must not change, because nodes store each other's addresses.
 fn save_options(options: &Dev, data: &Path) -> Result<(), Failure> {
     let path = data.join(SAVED_OPTIONS_FILE);
-    std::fs::write(&path, serde_json::json!(SavedOptions::from_options(options)).to_string()).map_err(|error| {
-        Failure::failed(
-            format!("cannot write {}: {}", path.display(), describe_io_error(&error)),
-            "choose another directory with --data",
-        )
-    })
+    std::fs::write(&path, serde_json::json!(SavedOptions::from_options(options)).to_string())
+        .map_err(|error| Failure::io("write", &path, &error, DATA_HINT))
 }
 
 /// Checks that the ports are free. On a restart, waits for the previous run's nodes to release them.

@@ -8,17 +8,16 @@ mod push;
 mod rpc;
 
 use domain::text::escape;
+use proto::admin::set_dns_request::Change;
+use proto::admin::{DnsMapping, DnsName, DnsNewKey, DnsTexts};
 
 use self::args::{DnsCommand, DnsExplain, DnsMap, DnsRemoveKey, DnsSet, DnsTxt, DnsUnmap};
-use self::rpc::{
-    DnsRegionStatus, DnsStatus, RouteCandidate, RoutingExplanation, add_dns_key, dns_status, map_networks,
-    remove_dns_key, replace_txt_records, set_hostname,
-};
+use self::rpc::{DnsRegionStatus, DnsStatus, RouteCandidate, RoutingExplanation, change_dns, dns_status};
 use crate::client::Endpoints;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::table::{self, Cell, Style};
-use crate::output::{self, out, outln, print_json, units};
+use crate::output::{outln, print_json, units};
 
 /// TTL of the NS, glue and DS records in the parent zone.
 const DELEGATION_TTL_S: u32 = 3600;
@@ -42,18 +41,14 @@ pub(crate) async fn run(command: DnsCommand) -> Result<(), Failure> {
     }
 }
 
-async fn set(options: DnsSet) -> Result<(), Failure> {
-    let DnsSet { name, ttl, regions_per_answer, issuers, endpoints } = options;
+async fn set(DnsSet { name, ttl, regions_per_answer, issuers, endpoints }: DnsSet) -> Result<(), Failure> {
     let name = name.trim_end_matches('.').to_owned();
     if name.is_empty() {
-        return Err(Failure::new(
-            Exit::Usage,
-            "the domain name is empty",
-            "specify a name such as registry.example.com",
-        ));
+        return Err(Failure::usage("the domain name is empty", "specify a name such as registry.example.com"));
     }
     let ttl_s = u32::try_from(ttl / 1000).unwrap_or(u32::MAX);
-    let revision = set_hostname(&endpoints, name.clone(), ttl_s, regions_per_answer, issuers).await?;
+    let change = Change::Name(DnsName { name: name.clone(), ttl_s, regions_per_answer, issuers });
+    let revision = change_dns(&endpoints, change).await?;
     outln!("DNS enabled for {name} at revision {}", units::thousands(revision));
     let status = dns_status(&endpoints, None).await?;
     if status.regions.iter().all(|region| region.servers.is_empty()) {
@@ -65,57 +60,45 @@ async fn set(options: DnsSet) -> Result<(), Failure> {
 }
 
 async fn stop(endpoints: Endpoints) -> Result<(), Failure> {
-    let revision = set_hostname(&endpoints, String::new(), 0, 0, Vec::new()).await?;
+    // An empty name turns DNS off.
+    let revision = change_dns(&endpoints, Change::Name(DnsName::default())).await?;
     outln!("DNS disabled at revision {}", units::thousands(revision));
     Ok(())
 }
 
 async fn show(options: CommonArgs) -> Result<(), Failure> {
     let status = dns_status(&options.endpoints, None).await?;
-    if options.output.json {
-        return print_json(&status);
-    }
-    out!("{}", render_status(&status, output::should_use_colour()));
-    Ok(())
+    options.output.print(&status, |colour| render_status(&status, colour))
 }
 
-async fn explain_routing(options: DnsExplain) -> Result<(), Failure> {
-    let DnsExplain { client, endpoints, output } = options;
+async fn explain_routing(DnsExplain { client, endpoints, output }: DnsExplain) -> Result<(), Failure> {
     let status = dns_status(&endpoints, Some(client)).await?;
     let routing = status.why.clone().unwrap_or_default();
-    if output.json {
-        return print_json(&routing);
-    }
-    out!("{}", render_routing(&client.to_string(), &status, &routing, output::should_use_colour()));
-    Ok(())
+    output.print(&routing, |colour| render_routing(&client.to_string(), &status, &routing, colour))
 }
 
-async fn map(options: DnsMap) -> Result<(), Failure> {
-    let DnsMap { region, networks, endpoints } = options;
-    let count = units::count(networks.len() as u64, "network", "networks");
+async fn map(DnsMap { region, networks, endpoints }: DnsMap) -> Result<(), Failure> {
+    let count = units::count(networks.len() as u64, "network");
     let networks = networks.iter().map(ToString::to_string).collect();
-    let revision = map_networks(&endpoints, networks, region.to_string()).await?;
+    let revision = change_dns(&endpoints, Change::Mapping(DnsMapping { networks, region: region.to_string() })).await?;
     outln!("{count} mapped to {region} at revision {}", units::thousands(revision));
     Ok(())
 }
 
-async fn unmap(options: DnsUnmap) -> Result<(), Failure> {
-    let DnsUnmap { networks, endpoints } = options;
-    let count = units::count(networks.len() as u64, "network", "networks");
+async fn unmap(DnsUnmap { networks, endpoints }: DnsUnmap) -> Result<(), Failure> {
+    let count = units::count(networks.len() as u64, "network");
     let networks = networks.iter().map(ToString::to_string).collect();
-    let revision = map_networks(&endpoints, networks, String::new()).await?;
-    outln!(
-        "{count} unmapped at revision {}; those clients are now routed to the nearest region",
-        units::thousands(revision)
-    );
+    // An empty region removes the mappings.
+    let revision = change_dns(&endpoints, Change::Mapping(DnsMapping { networks, region: String::new() })).await?;
+    let revision = units::thousands(revision);
+    outln!("{count} unmapped at revision {revision}; those clients are now routed to the nearest region");
     Ok(())
 }
 
-async fn set_txt_records(options: DnsTxt) -> Result<(), Failure> {
-    let DnsTxt { name, texts: txt_records, endpoints } = options;
-    let count = units::count(txt_records.len() as u64, "TXT record", "TXT records");
+async fn set_txt_records(DnsTxt { name, texts, endpoints }: DnsTxt) -> Result<(), Failure> {
+    let count = units::count(texts.len() as u64, "TXT record");
     let relative = if name == "@" { String::new() } else { name.clone() };
-    let revision = replace_txt_records(&endpoints, relative, txt_records).await?;
+    let revision = change_dns(&endpoints, Change::Texts(DnsTexts { name: relative, texts })).await?;
     outln!("{name} has {count} as of revision {}", units::thousands(revision));
     Ok(())
 }
@@ -127,7 +110,7 @@ async fn delegation(options: CommonArgs) -> Result<(), Failure> {
 }
 
 async fn add_key(endpoints: Endpoints) -> Result<(), Failure> {
-    let revision = add_dns_key(&endpoints).await?;
+    let revision = change_dns(&endpoints, Change::AddKey(DnsNewKey {})).await?;
     outln!("DNSSEC signing key added at revision {}", units::thousands(revision));
     outln!(
         "wait an hour for cached responses to expire, then add the output of `cluster-cli dns ds` to the parent zone"
@@ -135,49 +118,37 @@ async fn add_key(endpoints: Endpoints) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn remove_key(options: DnsRemoveKey) -> Result<(), Failure> {
-    let DnsRemoveKey { tag, ds_withdrawn, endpoints } = options;
+async fn remove_key(DnsRemoveKey { tag, ds_withdrawn, endpoints }: DnsRemoveKey) -> Result<(), Failure> {
     if dns_status(&endpoints, None).await?.keys.iter().all(|key| key.tag != tag) {
-        return Err(Failure::failed(
-            format!("DNSSEC key {tag} not found"),
-            "run `cluster-cli dns show` to list the keys",
-        ));
+        let hint = "run `cluster-cli dns show` to list the keys";
+        return Err(Failure::failed(format!("DNSSEC key {tag} not found"), hint));
     }
     if !ds_withdrawn {
         let hint = "remove its DS record from the parent zone, wait for that record's TTL, then add --ds-withdrawn";
-        return Err(Failure::new(
-            Exit::Refused,
+        return Err(Failure::refused(
             "removing this key would break DNSSEC validation for resolvers that trust no other key",
             hint,
         ));
     }
-    outln!("DNSSEC key {tag} removed at revision {}", units::thousands(remove_dns_key(&endpoints, tag).await?));
+    let revision = change_dns(&endpoints, Change::RemoveKey(tag)).await?;
+    outln!("DNSSEC key {tag} removed at revision {}", units::thousands(revision));
     Ok(())
 }
 
 async fn ds(options: CommonArgs) -> Result<(), Failure> {
     let status = dns_status(&options.endpoints, None).await?;
     let name = zone_name(&status)?;
-    let records: Vec<_> = status
-        .keys
-        .iter()
-        .filter(|key| key.signs)
-        .map(|key| Record::new(&name, DELEGATION_TTL_S, "DS", &key.ds))
-        .collect();
+    let active = status.keys.iter().filter(|key| key.signs);
+    let records: Vec<_> = active.map(|key| Record::new(&name, DELEGATION_TTL_S, "DS", &key.ds)).collect();
     if records.is_empty() {
-        return Err(Failure::new(
-            Exit::Unavailable,
-            "no DNSSEC signing key is active",
-            "run `cluster-cli dns add-key`",
-        ));
+        return Err(Failure::unavailable("no DNSSEC signing key is active", "run `cluster-cli dns add-key`"));
     }
     print_records(&records, options.output.json)
 }
 
 /// Returns the registry's domain name in lower case.
 fn zone_name(status: &DnsStatus) -> Result<String, Failure> {
-    let not_configured =
-        || Failure::new(Exit::Unavailable, "no DNS name is configured", "run `cluster-cli dns set NAME`");
+    let not_configured = || Failure::unavailable("no DNS name is configured", "run `cluster-cli dns set NAME`");
     status.name.as_deref().map(str::to_ascii_lowercase).ok_or_else(not_configured)
 }
 
@@ -224,11 +195,7 @@ fn delegation_records(status: &DnsStatus) -> Result<Vec<Record>, Failure> {
         addresses.extend(server_addresses.iter().map(|address| Record::address(&server, DELEGATION_TTL_S, address)));
     }
     if servers.is_empty() {
-        return Err(Failure::new(
-            Exit::Unavailable,
-            "no node has a DNS listener",
-            "set dns.listen on the nodes and restart them",
-        ));
+        return Err(Failure::unavailable("no node has a DNS listener", "set dns.listen on the nodes and restart them"));
     }
     Ok([servers, addresses].concat())
 }
@@ -237,7 +204,7 @@ fn render_status(status: &DnsStatus, colour: bool) -> String {
     let DnsStatus { answered_by, listen, name, ttl_s, regions_per_answer, issuers, changed, .. } = status;
     let mut page = match name {
         Some(name) => {
-            let region_count = units::count(u64::from(*regions_per_answer), "region", "regions");
+            let region_count = units::count(u64::from(*regions_per_answer), "region");
             let revision = units::thousands(*changed);
             format!("{name}: {region_count} per answer, TTL {ttl_s} s, as of revision {revision}\n")
         }
@@ -245,7 +212,7 @@ fn render_status(status: &DnsStatus, colour: bool) -> String {
     };
     let row = |region: &DnsRegionStatus| {
         let join_or_dash = |all: &[String]| if all.is_empty() { units::DASH.to_owned() } else { all.join(" ") };
-        let (text, tone) = match region.is_answered {
+        let (text, style) = match region.is_answered {
             true => ("in rotation".to_owned(), Style::Good),
             false => (region.obstacle.clone(), Style::Warn),
         };
@@ -253,11 +220,10 @@ fn render_status(status: &DnsStatus, colour: bool) -> String {
             region.region.clone().into(),
             join_or_dash(&region.addresses).into(),
             join_or_dash(&region.servers).into(),
-            Cell::styled(text, tone),
+            Cell::styled(text, style),
         ]
     };
-    let rows: Vec<_> = status.regions.iter().map(row).collect();
-    page += &table::render(&["REGION", "REGISTRY", "NAME SERVER", "STATE"], &rows, colour);
+    page += &table::render(&["REGION", "REGISTRY", "NAME SERVER", "STATE"], status.regions.iter().map(row), colour);
     for mapping in &status.mappings {
         page += &format!("clients in {} are routed to {}\n", mapping.networks.join(" "), mapping.region);
     }
@@ -299,11 +265,7 @@ fn render_routing(client: &str, status: &DnsStatus, routing: &RoutingExplanation
         let latency = route.round_trip_ms.map_or(units::DASH.to_owned(), |ms| format!("{ms} ms"));
         vec![route.region.clone().into(), Cell::number(distance), Cell::number(latency), state]
     };
-    page + &table::render(
-        &["REGION", "DISTANCE", "ROUND TRIP", "STATE"],
-        &routes.iter().map(row).collect::<Vec<_>>(),
-        colour,
-    )
+    page + &table::render(&["REGION", "DISTANCE", "ROUND TRIP", "STATE"], routes.iter().map(row), colour)
 }
 
 #[cfg(test)]

@@ -84,19 +84,16 @@ pub(crate) async fn run(options: Events) -> Result<(), Failure> {
             _ = tokio::signal::ctrl_c(), if options.follow => Ok(()),
         };
     }
-    let rules = set_event_retention(&endpoints, &options.keep).await?;
+    let EventRetention { keep: age_ms_max, keep_events: events_max, record } = options.keep;
+    let record = record.map(|kinds| EventKinds { names: kind_names(&kinds) });
+    let request = SetEventsRequest { events_max, age_ms_max, record, ..Default::default() };
+    let rules = set_events(&endpoints, &request).await?;
     if options.output.json {
         return print_json(&rules);
     }
-    outln!(
-        "event retention: at most {} events and {}",
-        units::thousands(rules.events_max),
-        units::duration_ms(rules.age_ms_max)
-    );
-    outln!(
-        "recorded event kinds: {}",
-        if rules.recorded.is_empty() { "none".to_owned() } else { rules.recorded.join(", ") }
-    );
+    let (events, age) = (units::thousands(rules.events_max), units::duration_ms(rules.age_ms_max));
+    let kinds = if rules.recorded.is_empty() { "none".to_owned() } else { rules.recorded.join(", ") };
+    outln!("event retention: at most {events} events and {age}\nrecorded event kinds: {kinds}");
     Ok(())
 }
 
@@ -191,21 +188,6 @@ async fn fetch_events(endpoints: &Endpoints, options: &Events, after: Option<Str
     let events =
         events.map_err(|error| Failure::failed(format!("cannot parse an event from the node: {error}"), ""))?;
     Ok(EventPage { events, next, more, stale })
-}
-
-/// Sets the retention limits and the event kinds to record.
-async fn set_event_retention(endpoints: &Endpoints, retention: &EventRetention) -> Result<EventSettings, Failure> {
-    let record = retention.record.as_deref().map(|kinds| EventKinds { names: kind_names(kinds) });
-    set_events(
-        endpoints,
-        &SetEventsRequest {
-            events_max: retention.keep_events,
-            age_ms_max: retention.keep,
-            record,
-            ..Default::default()
-        },
-    )
-    .await
 }
 
 pub(crate) async fn set_events(endpoints: &Endpoints, request: &SetEventsRequest) -> Result<EventSettings, Failure> {

@@ -86,11 +86,11 @@ fn describe_run(result: &RunGcResponse) -> String {
     let mut text = format!(
         "deleted {}, {} and {} ({}); unlinked {} from repositories\n\
          unreferenced blobs are kept for the grace period of {}\n",
-        units::count(result.tags, "tag", "tags"),
-        units::count(result.manifests, "manifest", "manifests"),
-        units::count(result.blobs, "blob", "blobs"),
+        units::count(result.tags, "tag"),
+        units::count(result.manifests, "manifest"),
+        units::count(result.blobs, "blob"),
         units::bytes(result.bytes),
-        units::count(result.links, "blob", "blobs"),
+        units::count(result.links, "blob"),
         units::duration_ms(result.gc_grace_ms)
     );
     if result.running {
@@ -107,19 +107,12 @@ pub(crate) fn describe_next_run(next_retention_ms: Option<u64>) -> String {
     }
 }
 
-async fn preview(options: GcPreview) -> Result<(), Failure> {
-    let GcPreview { prefix, endpoints, output } = options;
+async fn preview(GcPreview { prefix, endpoints, output }: GcPreview) -> Result<(), Failure> {
     let preview = preview_retention(&endpoints, &prefix, None).await?;
-    if output.json {
-        return print_json(&preview);
-    }
-    out!("{}", render_preview(&preview));
-    outln!("{}", describe_next_run(preview.next_retention_ms));
-    Ok(())
+    output.print(&preview, |_| render_preview(&preview) + &describe_next_run(preview.next_retention_ms) + "\n")
 }
 
-async fn report(options: GcReport) -> Result<(), Failure> {
-    let GcReport { prefix, limit, endpoints, output } = options;
+async fn report(GcReport { prefix, limit, endpoints, output }: GcReport) -> Result<(), Failure> {
     let (deletions, next_run_ms) = fetch_deletions(&endpoints, &prefix, limit as usize).await?;
     if output.json {
         return deletions.iter().try_for_each(print_json);
@@ -144,8 +137,7 @@ fn deletions_table(deletions: &[DeletionRecord], colour: bool) -> String {
         let revision = Cell::number(revision.to_string());
         vec![revision, units::timestamp(*at_ms).into(), item.into(), reason.into(), digest.clone().into()]
     };
-    let rows: Vec<_> = deletions.iter().map(row).collect();
-    table::render(&["REVISION", "TIME", "ITEM", "REASON", "DIGEST"], &rows, colour)
+    table::render(&["REVISION", "TIME", "ITEM", "REASON", "DIGEST"], deletions.iter().map(row), colour)
 }
 
 /// An item deleted by retention or garbage collection.

@@ -1,12 +1,12 @@
 //! `grant` and `revoke`: change the permissions on a repository prefix.
 
 use clap::Args;
-use proto::admin::{Actions, SetGrantRequest};
+use proto::admin::SetGrantRequest;
 
 use crate::client::{Client, Endpoints, WRITE};
 use crate::commands::access::permissions::{Permissions, parse_permissions};
 use crate::commands::access::rpc::access_for;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::output::{errln, outln, units};
 
 #[derive(Args, Clone, Debug)]
@@ -49,19 +49,17 @@ pub(crate) struct GrantRevoke {
     endpoints: Endpoints,
 }
 
-pub(crate) async fn grant(options: GrantSet) -> Result<(), Failure> {
-    let GrantSet { grantee, permissions, prefix, tags, endpoints } = options;
+pub(crate) async fn grant(GrantSet { grantee, permissions, prefix, tags, endpoints }: GrantSet) -> Result<(), Failure> {
     let revision = set_grant(&endpoints, &grantee, &prefix, permissions, tags).await?;
     outln!("permissions granted at revision {}", units::thousands(revision));
     Ok(())
 }
 
-pub(crate) async fn revoke(options: GrantRevoke) -> Result<(), Failure> {
-    let GrantRevoke { grantee, prefix, endpoints } = options;
+pub(crate) async fn revoke(GrantRevoke { grantee, prefix, endpoints }: GrantRevoke) -> Result<(), Failure> {
     let access = access_for(&endpoints, &grantee).await?;
     if !access.grants.iter().any(|grant| grant.who == grantee && grant.prefix == prefix) {
         let hint = "run `cluster-cli access show` to list the grants";
-        return Err(Failure::new(Exit::Usage, format!("{grantee} has no grant on prefix `{prefix}`"), hint));
+        return Err(Failure::usage(format!("{grantee} has no grant on prefix `{prefix}`"), hint));
     }
     let revision = set_grant(&endpoints, &grantee, &prefix, Permissions::default(), Vec::new()).await?;
     outln!("permissions revoked at revision {}", units::thousands(revision));
@@ -76,8 +74,7 @@ pub(crate) async fn set_grant(
     permissions: Permissions,
     tags: Vec<String>,
 ) -> Result<u64, Failure> {
-    let Permissions { pull, push, delete, admin } = permissions;
-    let actions = Some(Actions { pull, push, delete, admin });
+    let actions = Some(permissions);
     let request = SetGrantRequest { prefix: prefix.to_owned(), grantee: grantee.to_owned(), actions, tags };
     let response = endpoints.call(WRITE, &request, Client::set_grant).await?;
     response.warnings.iter().for_each(|warning| errln!("warning: {warning}"));

@@ -7,9 +7,9 @@ use clap::{Args, Subcommand};
 use crate::client::Endpoints;
 use crate::commands::access::rpc::{AccountInfo, access_for, fetch_access};
 use crate::commands::user::{UserGroups, set_groups};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::options::CommonArgs;
-use crate::output::{self, out, outln, print_json, table};
+use crate::output::table;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
@@ -41,23 +41,20 @@ pub(crate) async fn run(command: GroupCommand) -> Result<(), Failure> {
     }
 }
 
-async fn list_groups(options: CommonArgs) -> Result<(), Failure> {
-    let CommonArgs { endpoints, output } = options;
+async fn list_groups(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let access = fetch_access(&endpoints, None).await?;
     let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for principal in &access.principals {
         principal.groups.iter().for_each(|group| groups.entry(group).or_default().push(&principal.name));
     }
-    if output.json {
-        return print_json(&groups);
-    }
-    if groups.is_empty() {
-        outln!("no groups found");
-        return Ok(());
-    }
-    let rows: Vec<_> = groups.into_iter().map(|(group, names)| vec![group.into(), names.join(" ").into()]).collect();
-    out!("{}", table::render(&["GROUP", "MEMBERS"], &rows, output::should_use_colour()));
-    Ok(())
+    let rows = groups.iter().map(|(&group, names)| vec![group.into(), names.join(" ").into()]);
+    output.print(&groups, |colour| {
+        if groups.is_empty() {
+            "no groups found\n".to_owned()
+        } else {
+            table::render(&["GROUP", "MEMBERS"], rows, colour)
+        }
+    })
 }
 
 /// Adds a principal to a group or removes it, by reading its list of groups and writing it back.
@@ -67,10 +64,10 @@ async fn set_group_membership(options: GroupMember, is_member: bool) -> Result<(
     let hint = "run `cluster-cli access show` to list users, robots and their groups";
     let Some(AccountInfo { mut groups, .. }) = access.principals.into_iter().find(|principal| principal.name == name)
     else {
-        return Err(Failure::new(Exit::Usage, format!("user or robot `{name}` not found"), hint));
+        return Err(Failure::usage(format!("user or robot `{name}` not found"), hint));
     };
     if !is_member && !groups.contains(&group) {
-        return Err(Failure::new(Exit::Usage, format!("{name} is not a member of group `{group}`"), hint));
+        return Err(Failure::usage(format!("{name} is not a member of group `{group}`"), hint));
     }
     groups.retain(|other| *other != group);
     groups.extend(is_member.then_some(group));

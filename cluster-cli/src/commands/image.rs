@@ -9,7 +9,7 @@ use crate::client::{Client, Endpoints, READ};
 use crate::failure::Failure;
 use crate::options::Output;
 use crate::output::table::{self, Cell, Style};
-use crate::output::{self, out, print_json, units};
+use crate::output::units;
 use crate::value_parsers::repository;
 
 /// An image reference: `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
@@ -57,23 +57,13 @@ pub(crate) fn image(text: &str) -> Result<Image, String> {
 }
 
 pub(crate) async fn run(command: ImageCommand) -> Result<(), Failure> {
-    match command {
-        ImageCommand::Status(options) => status(options).await,
-    }
-}
-
-async fn status(options: ImageStatus) -> Result<(), Failure> {
-    let ImageStatus { image, endpoints, output } = options;
+    let ImageCommand::Status(ImageStatus { image, endpoints, output }) = command;
     let replication = image_replication(&endpoints, &image).await?;
-    if output.json {
-        return print_json(&replication);
-    }
-    out!("{}", render_status(&image.to_string(), &replication, output::should_use_colour()));
-    Ok(())
+    output.print(&replication, |colour| render_status(&image.to_string(), &replication, colour))
 }
 
 fn render_status(name: &str, image: &ImageReplication, colour: bool) -> String {
-    let blobs = units::count(image.blobs, "blob", "blobs");
+    let blobs = units::count(image.blobs, "blob");
     let mut page = format!("{name} · {:.19}… · {blobs} · {}\n\n", image.digest, units::bytes(image.bytes));
     let row = |region: &ImageInRegion| {
         let status = match region.complete_ms {
@@ -89,10 +79,9 @@ fn render_status(name: &str, image: &ImageReplication, colour: bool) -> String {
         let blobs = format!("{}/{}", units::thousands(region.held_blobs), units::thousands(image.blobs));
         vec![region.region.clone().into(), status, Cell::number(blobs), Cell::number(age)]
     };
-    let rows: Vec<_> = image.regions.iter().map(row).collect();
-    page.push_str(&table::render(&["REGION", "STATUS", "BLOBS", "AGE"], &rows, colour));
+    page.push_str(&table::render(&["REGION", "STATUS", "BLOBS", "AGE"], image.regions.iter().map(row), colour));
     if image.lost_blobs > 0 {
-        let lost = units::count(image.lost_blobs, "blob", "blobs");
+        let lost = units::count(image.lost_blobs, "blob");
         page.push_str(
             &Style::Bad.paint(&format!("  no active region has a replica of {lost}; push the image again"), colour),
         );

@@ -5,7 +5,7 @@ use domain::{Coordinates, Durability, RegionName};
 use proto::admin::{InitRequest, InitResponse, NodeStatusRequest, Place as WireCoordinates};
 
 use crate::client::wire::node_from_wire;
-use crate::client::{READ, call_uninitialized_node, connect, membership};
+use crate::client::{Client, READ, call_uninitialized_node, connect, membership};
 use crate::cluster::{Node, short_cluster_id};
 use crate::failure::Failure;
 use crate::keys::ConfigDirectory;
@@ -117,8 +117,8 @@ pub(crate) async fn init_node(
         operator_key: home.load_or_create_key()?.id().as_bytes().to_vec().into(),
         requires_login,
     };
-    let response = call_uninitialized_node(endpoint, |mut client| async move { client.init(request).await }).await?;
-    let InitResponse { node, believed: membership, .. } = response.into_inner();
+    let response = call_uninitialized_node(endpoint, request, Client::init).await?;
+    let InitResponse { node, believed: membership, .. } = response;
     let initialized = node_from_wire(node.unwrap_or_default());
     membership::save_and_select_cluster(&home, &initialized.cluster, endpoint, membership)?;
     Ok(initialized)

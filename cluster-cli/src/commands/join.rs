@@ -8,10 +8,10 @@ use domain::{Coordinates, RegionName, Token, TokenKind};
 use proto::admin::{JoinRequest, JoinResponse};
 
 use crate::client::wire::node_from_wire;
-use crate::client::{Endpoints, call_uninitialized_node, membership};
+use crate::client::{Client, Endpoints, call_uninitialized_node, membership};
 use crate::cluster::{Cluster, Node, Region, RegionState, short_cluster_id};
 use crate::commands::init::{coordinates_to_wire, local_node, warn_if_keys_unencrypted};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::output::progress::Progress;
 use crate::output::{outln, units};
 use crate::value_parsers::{coordinates, host_port, region_name};
@@ -92,7 +92,7 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
             return Ok(());
         }
     }
-    let watch = watch_join(region.as_str(), new_node, &members);
+    let watch = watch_join(region.as_str(), &member, new_node, &members);
     tokio::select! {
         result = watch => result,
         _ = tokio::signal::ctrl_c() => {
@@ -113,7 +113,7 @@ fn running_node_error(cluster: &Cluster, old: u64) -> Option<Failure> {
         region.name
     );
     let hint = "check the node id and stop that node first, or add --yes to replace it while it is running";
-    Some(Failure::new(Exit::Refused, message, hint))
+    Some(Failure::refused(message, hint))
 }
 
 async fn print_join_started(new_node: &Node, members: &Endpoints) {
@@ -121,25 +121,21 @@ async fn print_join_started(new_node: &Node, members: &Endpoints) {
         // The response came from the new node, which has no metadata yet.
         Ok(cluster) if cluster.regions.is_empty() => String::new(),
         Ok(cluster) => {
-            let region_count = units::count(cluster.regions.len() as u64, "region", "regions");
+            let region_count = units::count(cluster.regions.len() as u64, "region");
             format!(" ({region_count}, revision {})", units::thousands(cluster.revision))
         }
         // The details are optional.
         Err(_) => String::new(),
     };
-    outln!(
-        "joining {} to cluster {}{details} as node {}",
-        new_node.region,
-        short_cluster_id(&new_node.cluster),
-        new_node.node
-    );
+    let Node { region, cluster, node, .. } = new_node;
+    outln!("joining {region} to cluster {}{details} as node {node}", short_cluster_id(cluster));
 }
 
 /// Shows progress until the region is `ready`. Updates one line on a terminal, and otherwise prints a line per change.
 ///
 /// `new_node` is the joining node, which may also be the node being polled. A status that does not list it yet predates
 /// the join and is skipped.
-async fn watch_join(name: &str, mut new_node: Option<u64>, members: &Endpoints) -> Result<(), Failure> {
+async fn watch_join(name: &str, member: &str, mut new_node: Option<u64>, members: &Endpoints) -> Result<(), Failure> {
     let progress = Progress::stdout();
     let mut previous_line = String::new();
     let mut unreachable_for = Duration::ZERO;
@@ -160,14 +156,15 @@ async fn watch_join(name: &str, mut new_node: Option<u64>, members: &Endpoints) 
             let cluster = short_cluster_id(&cluster.cluster);
             return Err(if previous_line.is_empty() {
                 let message = format!("region {name} not found in cluster {cluster}");
-                Failure::new(Exit::Usage, message, "run `cluster-cli regions` to list the regions")
+                Failure::usage(message, "run `cluster-cli regions` to list the regions")
             } else {
-                let hint = format!("to rejoin: cluster-cli join MEMBER --node HOST:PORT --region {name} --token TOKEN");
+                let hint =
+                    format!("to rejoin: cluster-cli join {member} --node HOST:PORT --region {name} --token TOKEN");
                 Failure::failed(format!("{name} left cluster {cluster} before it was ready"), hint)
             });
         };
         unreachable_for = if region.node().is_some() { Duration::ZERO } else { unreachable_for + POLL_INTERVAL };
-        if let Some(failure) = stalled_join_error(region, unreachable_for) {
+        if let Some(failure) = stalled_join_error(member, region, unreachable_for) {
             return Err(failure);
         }
         // Regions beyond the voter limit stay learners.
@@ -197,7 +194,7 @@ async fn watch_join(name: &str, mut new_node: Option<u64>, members: &Endpoints) 
 }
 
 /// Returns an error if the region is being decommissioned or its node has been unreachable for too long.
-fn stalled_join_error(region: &Region, unreachable_for: Duration) -> Option<Failure> {
+fn stalled_join_error(member: &str, region: &Region, unreachable_for: Duration) -> Option<Failure> {
     let name = &region.name;
     if region.state == RegionState::Leaving {
         let hint = "run `cluster-cli status` to see the progress of the decommission";
@@ -209,8 +206,8 @@ fn stalled_join_error(region: &Region, unreachable_for: Duration) -> Option<Fail
     let reason = region.nodes.iter().find_map(|member| member.unreachable.as_deref()).unwrap_or("no response");
     let message = format!("the node in {name} has been unreachable for {} s: {reason}", unreachable_for.as_secs());
     let hint =
-        format!("check the node's log and restart it, then run: cluster-cli join MEMBER --attach --region {name}");
-    Some(Failure::new(Exit::Unavailable, message, hint))
+        format!("check the node's log and restart it, then run: cluster-cli join {member} --attach --region {name}");
+    Some(Failure::unavailable(message, hint))
 }
 
 /// Formats the progress of a joining region as one line.
@@ -267,8 +264,8 @@ pub(crate) async fn join_node(
         witness,
         token: token.map(Token::reveal).unwrap_or_default(),
     };
-    let response = call_uninitialized_node(endpoint, |mut client| async move { client.join(request).await }).await?;
-    let JoinResponse { node, socket } = response.into_inner();
+    let response = call_uninitialized_node(endpoint, request, Client::join).await?;
+    let JoinResponse { node, socket } = response;
     if token.is_some() {
         membership::refresh(member).await;
     }
@@ -280,6 +277,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::tests::cluster;
+    use crate::failure::Exit;
 
     #[test]
     fn replacing_running_node_needs_confirmation() {
@@ -300,13 +298,15 @@ mod tests {
     #[test]
     fn join_fails_for_leaving_or_unreachable_region() {
         let mut region = cluster().regions.remove(2);
-        assert_eq!(stalled_join_error(&region, Duration::ZERO), None);
+        assert_eq!(stalled_join_error("127.0.0.1:7001", &region, Duration::ZERO), None);
         region.nodes[0].unreachable = Some("connection refused".to_owned());
-        assert_eq!(stalled_join_error(&region, UNREACHABLE_TIMEOUT - POLL_INTERVAL), None);
-        let error = stalled_join_error(&region, UNREACHABLE_TIMEOUT).expect("an unreachable node fails the join");
+        assert_eq!(stalled_join_error("127.0.0.1:7001", &region, UNREACHABLE_TIMEOUT - POLL_INTERVAL), None);
+        let error = stalled_join_error("127.0.0.1:7001", &region, UNREACHABLE_TIMEOUT)
+            .expect("an unreachable node fails the join");
         assert!(error.exit == Exit::Unavailable && error.message.contains("connection refused"), "{error}");
         region.state = RegionState::Leaving;
-        let error = stalled_join_error(&region, Duration::ZERO).expect("a leaving region fails the join");
+        let error =
+            stalled_join_error("127.0.0.1:7001", &region, Duration::ZERO).expect("a leaving region fails the join");
         assert!(error.exit == Exit::Failed && error.message.contains("tokyo"), "{error}");
     }
 

@@ -2,17 +2,17 @@
 
 mod rpc;
 
-use std::future::Future;
 use std::io::{BufRead, IsTerminal};
 use std::time::Duration;
 
 use clap::Args;
 use domain::RegionName;
+use proto::admin::{CallOffLeaveRequest, LeaveRequest};
 
-use self::rpc::{DecommissionReport, cancel_leave, follow_leave, preview_leave, start_leave};
-use crate::client::Endpoints;
+use self::rpc::{DecommissionReport, preview_leave, send_leave};
+use crate::client::{Client, Endpoints, WRITE};
 use crate::commands::policy::rpc::{Policy, fetch_policies};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::options::Output;
 use crate::output::progress::Progress;
 use crate::output::{errln, out, outln, print_json, units};
@@ -56,12 +56,10 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
     let Leave { region, force, dry_run, cancel, yes, endpoints, output } = options;
     let name = region.as_str();
     if cancel {
-        let revision = cancel_leave(&endpoints, name).await?;
-        if output.json {
-            return print_json(&serde_json::json!({ "revision": revision }));
-        }
-        outln!("decommission of {name} cancelled at revision {}", units::thousands(revision));
-        return Ok(());
+        let request = CallOffLeaveRequest { region: name.to_owned() };
+        let revision = endpoints.call(WRITE, &request, Client::call_off_leave).await?.revision;
+        let text = format!("decommission of {name} cancelled at revision {}\n", units::thousands(revision));
+        return output.print(&serde_json::json!({ "revision": revision }), |_| text);
     }
     let progress = Progress::stderr();
     let impact = preview_leave(&endpoints, name, |replicas| progress.show(&scan_progress(name, replicas))).await?;
@@ -74,18 +72,15 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
         }
     }
     if dry_run {
-        if output.json {
-            return print_json(&impact);
-        }
-        outln!("{}", describe_impact(name, &impact, force));
-        return Ok(());
+        return output.print(&impact, |_| describe_impact(name, &impact, force) + "\n");
     }
     // In a script, `--force` implies `--yes`. On a terminal, the user must still confirm.
     let is_confirmed = yes || (force && !std::io::stdin().is_terminal());
     if !is_confirmed {
         confirm(name, &impact, force)?;
     }
-    let mut status = start_leave(&endpoints, name, force).await?;
+    let request = LeaveRequest { region: name.to_owned(), ..LeaveRequest::default() };
+    let mut status = send_leave(&endpoints, LeaveRequest { force, ..request.clone() }).await?;
     let mut last_reported = None;
     while status.in_progress {
         if last_reported != Some(status.vote_needed) && !output.json {
@@ -95,18 +90,15 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
             );
         }
         last_reported = Some(status.vote_needed);
-        let operation = follow_leave(&endpoints, name, status.revision);
-        let last =
+        let operation = send_leave(&endpoints, LeaveRequest { follow: status.revision, ..request.clone() });
+        status =
             if progress.is_visible() { with_progress(&endpoints, name, operation).await? } else { operation.await? };
-        (status.revision, status.in_progress, status.vote_needed) = (last.revision, last.in_progress, last.vote_needed);
     }
     if output.json {
         return print_json(&DecommissionReport { revision: status.revision, ..impact });
     }
-    outln!(
-        "{name} removed from the cluster at revision {}; its node can be stopped",
-        units::thousands(status.revision)
-    );
+    let revision = units::thousands(status.revision);
+    outln!("{name} removed from the cluster at revision {revision}; its node can be stopped");
     Ok(())
 }
 
@@ -132,7 +124,7 @@ async fn placement_warnings(endpoints: &Endpoints, leaving: &str) -> Result<Vec<
 }
 
 fn scan_progress(name: &str, replicas: u64) -> String {
-    format!("scanning {name} for blobs stored nowhere else: {} checked", units::count(replicas, "blob", "blobs"))
+    format!("scanning {name} for blobs stored nowhere else: {} checked", units::count(replicas, "blob"))
 }
 
 /// Prints the decommission's progress once per second until `operation` completes.
@@ -165,7 +157,7 @@ fn describe_stage(name: &str, vote_needed: bool, impact: &DecommissionReport) ->
     if vote_needed {
         format!("{name} is removed, but keep its node running: the cluster still needs its vote for quorum")
     } else if impact.last_copies > 0 {
-        let blobs = units::count(impact.last_copies, "blob", "blobs");
+        let blobs = units::count(impact.last_copies, "blob");
         format!("replicating {blobs} ({}) stored only in {name}", units::bytes(impact.last_copy_bytes))
     } else {
         format!("scanning {name} for blobs stored nowhere else")
@@ -174,7 +166,7 @@ fn describe_stage(name: &str, vote_needed: bool, impact: &DecommissionReport) ->
 
 fn describe_impact(name: &str, impact: &DecommissionReport, force: bool) -> String {
     let DecommissionReport { copies: replicas, bytes, last_copies, last_copy_bytes, .. } = impact;
-    let total = format!("{} ({})", units::count(*replicas, "blob", "blobs"), units::bytes(*bytes));
+    let total = format!("{} ({})", units::count(*replicas, "blob"), units::bytes(*bytes));
     if *replicas == 0 {
         return format!("{name} holds no blobs");
     }
@@ -182,7 +174,7 @@ fn describe_impact(name: &str, impact: &DecommissionReport, force: bool) -> Stri
         return format!("{name} holds {total}; every blob has a replica in another region");
     }
     let fate = if force { "would be lost because of --force" } else { "other regions would fetch first" };
-    let unique = format!("{} ({})", units::count(*last_copies, "blob", "blobs"), units::bytes(*last_copy_bytes));
+    let unique = format!("{} ({})", units::count(*last_copies, "blob"), units::bytes(*last_copy_bytes));
     format!(
         "{name} holds {total}, including the only replica of {unique}, which {fate}\n{}",
         example_lines(impact).join("\n")
@@ -215,9 +207,7 @@ fn affected_repositories(impact: &DecommissionReport) -> Option<String> {
 fn confirm(name: &str, impact: &DecommissionReport, force: bool) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         let message = format!("permanently removing {name} requires confirmation, but stdin is not a terminal");
-        return Err(
-            Failure::new(Exit::Usage, message, "add --yes").with_details(vec![describe_impact(name, impact, force)])
-        );
+        return Err(Failure::usage(message, "add --yes").with_details(vec![describe_impact(name, impact, force)]));
     }
     outln!("{}", describe_impact(name, impact, force));
     out!("Permanently remove {name} from the cluster? Type the region name to confirm: ");

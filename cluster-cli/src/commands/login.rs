@@ -7,7 +7,7 @@ use domain::token::OidcLoginToken;
 use domain::{Token, TokenKind};
 use proto::admin::{Believed as WireMembership, EnrolRequest, EnrolResponse};
 use serde::Serialize;
-use tls::{PeerClient, PeerCredentials, PeerTrust, sign_token_proof};
+use tls::{PeerTrust, sign_token_proof};
 use tonic::Status;
 
 use self::oidc_device_flow::fetch_id_token;
@@ -15,7 +15,7 @@ use crate::client::membership::{apply_report, save_and_select_cluster};
 use crate::client::operators::operator_overview;
 use crate::client::{Client, WRITE, connect, endpoint_failure, failure_from_status};
 use crate::cluster::short_cluster_id;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::keys::ConfigDirectory;
 use crate::options::{CommonArgs, Output};
 use crate::output::{outln, print_json, units};
@@ -50,12 +50,10 @@ pub(crate) enum LoginMethod {
 }
 
 fn login_token(text: &str) -> Result<LoginMethod, String> {
-    match OidcLoginToken::parse(text) {
-        Some(oidc_login) => Ok(LoginMethod::Oidc(oidc_login)),
-        None => {
-            Token::parse(TokenKind::Login, text).map(LoginMethod::EnrollmentToken).map_err(|error| error.to_string())
-        }
+    if let Some(token) = OidcLoginToken::parse(text) {
+        return Ok(LoginMethod::Oidc(token));
     }
+    Token::parse(TokenKind::Login, text).map(LoginMethod::EnrollmentToken).map_err(|error| error.to_string())
 }
 
 /// The JSON output of `whoami`.
@@ -66,8 +64,7 @@ struct WhoamiOutput {
     key: String,
 }
 
-pub(crate) async fn whoami(options: CommonArgs) -> Result<(), Failure> {
-    let CommonArgs { endpoints, output } = options;
+pub(crate) async fn whoami(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let key = ConfigDirectory::find()?.load_or_create_key()?.id().to_string();
     let trust = operator_overview(&endpoints).await?;
     let operator = trust.operators.into_iter().find(|operator| operator.key == key);
@@ -76,15 +73,11 @@ pub(crate) async fn whoami(options: CommonArgs) -> Result<(), Failure> {
         None if trust.has_certificates => ("local".to_owned(), "own".to_owned()),
         None => ("anybody".to_owned(), "own".to_owned()),
     };
-    if output.json {
-        return print_json(&WhoamiOutput { name, role, key });
-    }
-    outln!("{name} (role: {role})");
-    Ok(())
+    let text = format!("{name} (role: {role})\n");
+    output.print(&WhoamiOutput { name, role, key }, |_| text)
 }
 
-pub(crate) async fn login(options: Login) -> Result<(), Failure> {
-    let Login { member, token, output } = options;
+pub(crate) async fn login(Login { member, token, output }: Login) -> Result<(), Failure> {
     let home = ConfigDirectory::find()?;
     let session = match token {
         Some(LoginMethod::EnrollmentToken(token)) => log_in(&home, &member, &token).await?,
@@ -95,9 +88,7 @@ pub(crate) async fn login(options: Login) -> Result<(), Failure> {
         return print_json(&session);
     }
     let LoginResult { name, role, cluster, left_ms } = session;
-    let remaining = left_ms
-        .map(|remaining| format!("; the session expires in {}", units::duration_ms(remaining)))
-        .unwrap_or_default();
+    let remaining = left_ms.map_or(String::new(), |ms| format!("; the session expires in {}", units::duration_ms(ms)));
     outln!("logged in as {name} to cluster {} (role: {role}){remaining}", short_cluster_id(&cluster));
     outln!("commands without --endpoint now use this cluster");
     outln!("next: cluster-cli status");
@@ -153,12 +144,12 @@ async fn renew_oidc_login(home: &ConfigDirectory, member: &str) -> Result<LoginR
     let connect_failure = |reason: String| {
         let hint =
             if reason == connect::UNTRUSTED_NODE { TOKEN_REQUIRED_HINT } else { "try another node of the cluster" };
-        Failure::new(Exit::Unavailable, format!("{member}: {reason}"), hint)
+        Failure::unavailable(format!("{member}: {reason}"), hint)
     };
     let (_, identity) = connect::connect_with_identity(member).await.map_err(connect_failure)?;
     let oidc_login = identity.as_ref().and_then(|identity| home.load_oidc_login(&identity.cluster));
-    let oidc_login = oidc_login
-        .ok_or_else(|| Failure::new(Exit::Usage, "no OIDC login is saved for this cluster", TOKEN_REQUIRED_HINT))?;
+    let oidc_login =
+        oidc_login.ok_or_else(|| Failure::usage("no OIDC login is saved for this cluster", TOKEN_REQUIRED_HINT))?;
     let id_token = fetch_id_token(&oidc_login).await?;
     let (mut admin, reconnected) = connect::connect_with_identity(member).await.map_err(connect_failure)?;
     let identity =
@@ -175,20 +166,18 @@ async fn renew_oidc_login(home: &ConfigDirectory, member: &str) -> Result<LoginR
 
 /// Connects to `member` over mTLS and verifies its certificate against `trust_anchors`.
 async fn connect_to_cluster(home: &ConfigDirectory, member: &str, trust_anchors: PeerTrust) -> Result<Client, Failure> {
-    let connect_failure = |reason: String| {
-        Failure::new(Exit::Unavailable, format!("{member}: {reason}"), "try another node of the cluster")
-    };
-    let client = PeerClient::new(&PeerCredentials::from_key(&home.load_or_create_key()?), trust_anchors);
-    let client = client.map_err(|error| Failure::failed(format!("cannot use the operator key: {error}"), ""))?;
+    let connect_failure =
+        |reason: String| Failure::unavailable(format!("{member}: {reason}"), "try another node of the cluster");
+    let client = home.client_trusting(trust_anchors)?;
     match connect::connect_mtls(&connect::tcp_endpoint(member).map_err(connect_failure)?, &client).await {
         Ok(admin) => Ok(admin),
         Err(connect::ConnectError::Untrusted) => {
             let message = format!("{member} does not belong to the cluster that issued this token");
             let hint = "use a node of that cluster; if the cluster's keys were rotated after the token \
                         was issued, request a new token";
-            Err(Failure::new(Exit::Refused, message, hint))
+            Err(Failure::refused(message, hint))
         }
-        Err(reason) => Err(connect_failure(reason.into_message())),
+        Err(reason) => Err(connect_failure(reason.to_string())),
     }
 }
 

@@ -4,11 +4,10 @@ use clap::{Args, Subcommand};
 use proto::admin::{ReloadRequest, ReloadResponse};
 use serde::Serialize;
 
-use crate::client::call_node;
 use crate::client::wire::optional_node_id;
+use crate::client::{Client, call_node};
 use crate::failure::Failure;
 use crate::options::Output;
-use crate::output::{outln, print_json};
 use crate::value_parsers::host_port;
 
 #[derive(Debug, Subcommand)]
@@ -33,19 +32,11 @@ pub(crate) struct NodeReload {
 }
 
 pub(crate) async fn run(command: NodeCommand) -> Result<(), Failure> {
-    match command {
-        NodeCommand::Reload(options) => reload(options).await,
-    }
-}
-
-async fn reload(options: NodeReload) -> Result<(), Failure> {
-    let NodeReload { node, output } = options;
-    let result = reload_config(&node).await?;
-    if output.json {
-        return print_json(&result);
-    }
-    outln!("{}", describe(&result));
-    Ok(())
+    let NodeCommand::Reload(NodeReload { node, output }) = command;
+    let ReloadResponse { node, file, adopted, after_restart } =
+        call_node(&node, ReloadRequest {}, Client::reload).await?;
+    let result = ReloadResult { node: optional_node_id(node), file, adopted, after_restart };
+    output.print(&result, |_| describe(&result) + "\n")
 }
 
 fn describe(result: &ReloadResult) -> String {
@@ -69,13 +60,6 @@ pub(crate) struct ReloadResult {
     file: String,
     adopted: Vec<String>,
     after_restart: Vec<String>,
-}
-
-/// Reloads a node's configuration file.
-async fn reload_config(endpoint: &str) -> Result<ReloadResult, Failure> {
-    let response = call_node(endpoint, |mut client| async move { client.reload(ReloadRequest {}).await }).await?;
-    let ReloadResponse { node, file, adopted, after_restart } = response.into_inner();
-    Ok(ReloadResult { node: optional_node_id(node), file, adopted, after_restart })
 }
 
 #[cfg(test)]

@@ -7,14 +7,15 @@ use clap::{Args, Subcommand};
 use credentials::Federation;
 use domain::token::OidcLoginToken;
 use domain::{KeyId, Role};
+use itertools::Itertools as _;
 use proto::admin::{AppointRequest, RemoveOperatorRequest};
 use serde::Serialize;
 use tls::token_id_from_secret;
 
 use crate::client::operators::{OidcBinding, OperatorKey, OperatorOverview, operator_overview};
 use crate::client::{Client, Endpoints, WRITE};
-use crate::commands::token::{TokenOutput, issue_token_with_address, new_secret, short_id};
-use crate::failure::{Exit, Failure, describe_io_error};
+use crate::commands::token::{TokenOutput, issue_token, new_secret, parse_ca_key_id, short_id};
+use crate::failure::{Failure, describe_io_error};
 use crate::options::{CommonArgs, Output};
 use crate::output::{self, errln, out, outln, print_json, table, units};
 use crate::value_parsers::{claim, duration_ms};
@@ -134,10 +135,8 @@ pub(crate) async fn run(command: OperatorCommand) -> Result<(), Failure> {
     }
 }
 
-async fn invite_operator(options: OperatorInvite) -> Result<(), Failure> {
-    let OperatorInvite { name, role, ttl, endpoints, output } = options;
-    let (token, member) =
-        issue_token_with_address(&endpoints, Some((&name, role)), "", Duration::from_millis(ttl)).await?;
+async fn invite_operator(OperatorInvite { name, role, ttl, endpoints, output }: OperatorInvite) -> Result<(), Failure> {
+    let (token, member) = issue_token(&endpoints, Some((&name, role)), "", Duration::from_millis(ttl)).await?;
     let token = token.reveal();
     if output.json {
         return print_json(&TokenOutput { token, ttl_ms: ttl });
@@ -153,20 +152,10 @@ pub(crate) async fn recover_admin(options: RecoverAdmin) -> Result<(), Failure> 
     let RecoverAdmin { name, socket, output } = options;
     let socket = socket.canonicalize().map_err(|error| {
         let message = format!("cannot access {}: {}", socket.display(), describe_io_error(&error));
-        Failure::new(
-            Exit::Usage,
-            message,
-            "run this command on the host of a running node, as the node's user or as root",
-        )
+        Failure::usage(message, "run this command on the host of a running node, as the node's user or as root")
     })?;
     let endpoints = Endpoints::new(vec![format!("unix:{}", socket.display())]);
     invite_operator(OperatorInvite { name, role: Role::Own, ttl: TTL_MS, endpoints, output }).await
-}
-
-/// JSON output for the login token of an OIDC role binding.
-#[derive(Serialize)]
-struct OidcTokenOutput {
-    token: String,
 }
 
 async fn bind_oidc_operator(options: OperatorBind) -> Result<(), Failure> {
@@ -178,16 +167,15 @@ async fn bind_oidc_operator(options: OperatorBind) -> Result<(), Failure> {
     // Check that the printed token can be parsed back before changing anything in the cluster.
     if OidcLoginToken::parse(&login_token.reveal()).is_none() {
         let message = "the name, client id or issuer contains invalid characters";
-        return Err(Failure::new(
-            Exit::Usage,
-            message,
-            "the issuer must be a URL such as https://id.example.com/realms/staff",
-        ));
+        return Err(Failure::usage(message, "the issuer must be a URL such as https://id.example.com/realms/staff"));
     }
-    login_token.ca_key_id = send_binding(&endpoints, &login_token.name, role, &login, &secret).await?;
+    // At login, the operator needs `secret` as well as the OIDC identity.
+    let pass = token_id_from_secret(&secret).as_bytes().to_vec().into();
+    let request = AppointRequest { name: login_token.name.clone(), role: role.to_string(), kept: login.encode(), pass };
+    login_token.ca_key_id = parse_ca_key_id(&endpoints.call(WRITE, &request, Client::appoint).await?.authority)?;
     let token = login_token.reveal();
     if output.json {
-        return print_json(&OidcTokenOutput { token });
+        return print_json(&serde_json::json!({ "token": token }));
     }
     outln!("{token}");
     errln!(
@@ -199,11 +187,10 @@ async fn bind_oidc_operator(options: OperatorBind) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn list_operators(options: CommonArgs) -> Result<(), Failure> {
-    let CommonArgs { endpoints, output } = options;
+async fn list_operators(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let trust = operator_overview(&endpoints).await?;
     if output.json {
-        let oidc_bindings = trust.appointed.iter().map(OperatorOutput::Appointed);
+        let oidc_bindings = trust.appointed.iter().map(OperatorOutput::Oidc);
         return print_json(&trust.operators.iter().map(OperatorOutput::Key).chain(oidc_bindings).collect::<Vec<_>>());
     }
     out!("{}", operators_table(&trust, output::should_use_colour()));
@@ -216,35 +203,33 @@ fn operators_table(trust: &OperatorOverview, colour: bool) -> String {
                 any client that can reach a peer port has full control\n"
             .to_owned();
     }
-    let row = |operator: &OperatorKey| {
-        let (name, role, by) = (operator.name.clone(), operator.role.clone(), operator.by.clone());
-        let remaining = operator.left_ms.map(units::duration_ms).unwrap_or_default();
-        vec![
-            name.into(),
-            role.into(),
-            short_id(&operator.key).into(),
-            units::timestamp(operator.at_ms).into(),
-            remaining.into(),
-            by.into(),
-        ]
+    let row = |OperatorKey { name, role, key, at_ms, by, left_ms }: &OperatorKey| {
+        let (since, remaining) = (units::timestamp(*at_ms), left_ms.map(units::duration_ms).unwrap_or_default());
+        vec![name.into(), role.into(), short_id(key).into(), since.into(), remaining.into(), by.into()]
     };
-    let rows: Vec<_> = trust.operators.iter().map(row).collect();
-    let mut text = table::render(&["NAME", "ROLE", "KEY", "SINCE", "EXPIRES IN", "ADDED BY"], &rows, colour);
+    let mut text = table::render(
+        &["NAME", "ROLE", "KEY", "SINCE", "EXPIRES IN", "ADDED BY"],
+        trust.operators.iter().map(row),
+        colour,
+    );
     if !trust.appointed.is_empty() {
         let row = |operator: &OidcBinding| {
             let OidcBinding { name, role, issuer, at_ms, by } = operator.clone();
             vec![name.into(), role.into(), issuer.into(), units::timestamp(at_ms).into(), by.into()]
         };
-        let rows: Vec<_> = trust.appointed.iter().map(row).collect();
         text.push('\n');
-        text.push_str(&table::render(&["NAME", "ROLE", "OIDC ISSUER", "SINCE", "ADDED BY"], &rows, colour));
+        text.push_str(&table::render(
+            &["NAME", "ROLE", "OIDC ISSUER", "SINCE", "ADDED BY"],
+            trust.appointed.iter().map(row),
+            colour,
+        ));
     }
     text
 }
 
-async fn remove_operator(options: OperatorRemove) -> Result<(), Failure> {
-    let OperatorRemove { name, endpoints } = options;
-    let revision = delete_operator(&endpoints, &name).await?;
+async fn remove_operator(OperatorRemove { name, endpoints }: OperatorRemove) -> Result<(), Failure> {
+    let request = RemoveOperatorRequest { name: name.clone() };
+    let revision = endpoints.call(WRITE, &request, Client::remove_operator).await?.revision;
     outln!("operator {name} removed at revision {}", units::thousands(revision));
     let remaining =
         operator_overview(&endpoints).await.map(|trust| operators_added_by(&trust, &name)).unwrap_or_default();
@@ -262,41 +247,15 @@ async fn remove_operator(options: OperatorRemove) -> Result<(), Failure> {
 #[serde(untagged)]
 enum OperatorOutput<'a> {
     Key(&'a OperatorKey),
-    Appointed(&'a OidcBinding),
+    Oidc(&'a OidcBinding),
 }
 
 /// Returns the names and roles of the operators that `by` added.
 fn operators_added_by(trust: &OperatorOverview, by: &str) -> Vec<String> {
     let keys = trust.operators.iter().map(|operator| (&operator.name, &operator.role, &operator.by));
     let all = keys.chain(trust.appointed.iter().map(|operator| (&operator.name, &operator.role, &operator.by)));
-    let mut added: Vec<String> =
-        all.filter(|(_, _, added_by)| *added_by == by).map(|(name, role, _)| format!("{name} ({role})")).collect();
-    added.sort();
-    added.dedup();
-    added
-}
-
-/// Binds an OIDC identity to an operator. At login, the operator also needs `secret` to enroll their key. Returns
-/// the key id of the cluster CA.
-async fn send_binding(
-    endpoints: &Endpoints,
-    name: &str,
-    role: Role,
-    login: &Federation,
-    secret: &[u8; 32],
-) -> Result<KeyId, Failure> {
-    let token_id = token_id_from_secret(secret).as_bytes().to_vec().into();
-    let request =
-        AppointRequest { name: name.to_owned(), role: role.to_string(), kept: login.encode(), pass: token_id };
-    let ca_key = endpoints.call(WRITE, &request, Client::appoint).await?.authority;
-    let malformed = || Failure::failed("the node's response contains no valid CA key id", "");
-    KeyId::from_slice(&ca_key).ok_or_else(malformed)
-}
-
-/// Removes an operator and returns the revision.
-async fn delete_operator(endpoints: &Endpoints, name: &str) -> Result<u64, Failure> {
-    let request = RemoveOperatorRequest { name: name.to_owned() };
-    Ok(endpoints.call(WRITE, &request, Client::remove_operator).await?.revision)
+    let added = all.filter(|(_, _, added_by)| *added_by == by);
+    added.map(|(name, role, _)| format!("{name} ({role})")).sorted().dedup().collect()
 }
 
 #[cfg(test)]

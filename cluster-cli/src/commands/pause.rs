@@ -19,20 +19,13 @@ pub(crate) struct Pause {
     endpoints: Endpoints,
 }
 
-pub(crate) async fn set_paused(options: Pause, paused: bool) -> Result<(), Failure> {
-    let Pause { region, endpoints } = options;
-    let revision = send_pause(&endpoints, region.as_str(), paused).await?;
-    let revision = units::thousands(revision);
+pub(crate) async fn set_paused(Pause { region, endpoints }: Pause, paused: bool) -> Result<(), Failure> {
+    let request = PauseRequest { region: region.to_string(), paused };
+    let revision = units::thousands(endpoints.call(WRITE, &request, Client::pause).await?.revision);
     if paused {
         outln!("replication to {region} paused at revision {revision}; blobs that clients wait for are still fetched");
     } else {
         outln!("replication to {region} resumed at revision {revision}");
     }
     Ok(())
-}
-
-/// Pauses or resumes replication to a region and returns the revision.
-async fn send_pause(endpoints: &Endpoints, region: &str, paused: bool) -> Result<u64, Failure> {
-    let request = PauseRequest { region: region.to_owned(), paused };
-    Ok(endpoints.call(WRITE, &request, Client::pause).await?.revision)
 }

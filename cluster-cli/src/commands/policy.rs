@@ -5,9 +5,13 @@ mod overrides;
 mod placement;
 pub(crate) mod rpc;
 
+use itertools::Itertools as _;
+use proto::admin::{Places, SetPolicyRequest, SurveyPolicyRequest};
+
 use self::args::{PolicyCommand, PolicyExplain, PolicyRemove, PolicySet, PolicyShow, Quota, Sparse};
-use self::placement::{PlacementQuery, placement_report, render_scan};
-use self::rpc::{Policy, PolicyChange, PolicyList, QuotaStatus, fetch_policies, remove_policy, set_policy};
+use self::placement::{placement_report, render_scan};
+use self::rpc::{Policy, PolicyChange, PolicyList, QuotaStatus, fetch_policies, set_policy};
+use crate::client::{Client, WRITE};
 use crate::commands::gc::describe_next_run;
 use crate::commands::gc::retention::{Retention, preview_retention, render_preview};
 use crate::failure::Failure;
@@ -27,21 +31,18 @@ pub(crate) async fn run(command: PolicyCommand) -> Result<(), Failure> {
 const EVERYWHERE: &str = "everywhere";
 
 async fn set(options: PolicySet) -> Result<(), Failure> {
-    #[rustfmt::skip]
-    let PolicySet {
-        prefix, durability, sparse, immutable_tags, gc_grace, placement, quota, retention, recursive, dry_run,
-        endpoints,
-    } = options;
+    let PolicySet { prefix, durability, sparse, immutable_tags, placement, recursive, dry_run, endpoints, .. } =
+        options;
     let placement = placement.map(|regions| regions.into_iter().filter(|name| name != EVERYWHERE).collect::<Vec<_>>());
     let change = PolicyChange {
         durability,
         sparse: sparse.map(|sparse| sparse == Sparse::Accept),
         // An empty glob on the command line clears the list.
         immutable_tags: immutable_tags.map(|globs| globs.into_iter().filter(|glob| !glob.is_empty()).collect()),
-        gc_grace_ms: gc_grace,
+        gc_grace_ms: options.gc_grace,
         placement,
-        quota,
-        retention,
+        quota: options.quota,
+        retention: options.retention,
     };
     let summary = describe_change(&change);
     if dry_run {
@@ -62,19 +63,15 @@ async fn set(options: PolicySet) -> Result<(), Failure> {
     }
     if dry_run {
         let durability = change.durability.map(|durability| durability.to_string());
-        let request =
-            PlacementQuery { prefix: prefix.clone(), recursive: true, placement: change.placement, durability };
-        let scan = placement_report(&endpoints, &request).await?;
-        out!(
-            "{}",
-            render_scan(&format!("{} with {summary}", describe_prefix(&prefix)), &scan, output::should_use_colour())
-        );
+        let placement = change.placement.map(|regions| Places { regions });
+        let title = format!("{} with {summary}", describe_prefix(&prefix));
+        let request = SurveyPolicyRequest { prefix, below: true, placement, durability, ..Default::default() };
+        out!("{}", render_scan(&title, &placement_report(&endpoints, request).await?, output::should_use_colour()));
         return Ok(());
     }
-    let changes_placement = change.placement.is_some();
     let revision = set_policy(&endpoints, &prefix, change.clone()).await?;
     outln!("{}: {summary}, as of revision {}", describe_prefix(&prefix), units::thousands(revision));
-    if changes_placement {
+    if change.placement.is_some() {
         outln!("existing blobs are moved in the background; run `cluster-cli status` to see the backlog");
     }
     if recursive {
@@ -84,29 +81,23 @@ async fn set(options: PolicySet) -> Result<(), Failure> {
     }
 }
 
-async fn remove(options: PolicyRemove) -> Result<(), Failure> {
-    let PolicyRemove { prefix, endpoints } = options;
-    let revision = remove_policy(&endpoints, &prefix).await?;
+async fn remove(PolicyRemove { prefix, endpoints }: PolicyRemove) -> Result<(), Failure> {
+    let request = SetPolicyRequest { prefix: prefix.clone(), remove: true, ..Default::default() };
+    let revision = endpoints.call(WRITE, &request, Client::set_policy).await?.revision;
     outln!("{}: policy removed as of revision {}", describe_prefix(&prefix), units::thousands(revision));
     Ok(())
 }
 
-async fn explain(options: PolicyExplain) -> Result<(), Failure> {
-    let PolicyExplain { repository, endpoints, output } = options;
+async fn explain(PolicyExplain { repository, endpoints, output }: PolicyExplain) -> Result<(), Failure> {
     let PolicyList { policies, .. } = fetch_policies(&endpoints, Some(&repository)).await?;
-    let request = PlacementQuery { prefix: repository.to_string(), ..PlacementQuery::default() };
-    let scan = placement_report(&endpoints, &request).await?;
-    if output.json {
-        return print_json(&scan);
-    }
-    let policy = policies.first();
-    let title = policy.map(|policy| {
+    let request = SurveyPolicyRequest { prefix: repository.to_string(), ..Default::default() };
+    let scan = placement_report(&endpoints, request).await?;
+    let title = policies.first().map(|policy| {
         let regions = if policy.placement.is_empty() { "every region".to_owned() } else { policy.placement.join(", ") };
         let policy_scope = describe_prefix(&policy.prefix);
         format!("{repository} is stored in {regions}; durability {} (policy for {policy_scope})", policy.durability)
     });
-    out!("{}", render_scan(&title.unwrap_or_else(|| repository.to_string()), &scan, output::should_use_colour()));
-    Ok(())
+    output.print(&scan, |colour| render_scan(&title.unwrap_or_else(|| repository.to_string()), &scan, colour))
 }
 
 fn describe_change(change: &PolicyChange) -> String {
@@ -124,19 +115,15 @@ fn describe_change(change: &PolicyChange) -> String {
     });
     let quota = quota.as_ref().map(describe_quota);
     let retention = retention.as_ref().map(describe_retention);
-    [durability, sparse, immutable, grace, placement, quota, retention]
-        .into_iter()
-        .flatten()
-        .collect::<Vec<_>>()
-        .join(", ")
+    [durability, sparse, immutable, grace, placement, quota, retention].into_iter().flatten().join(", ")
 }
 
 fn describe_quota(quota: &Quota) -> String {
     let Quota { bytes, manifests, tags, repositories } = quota;
     let bytes = bytes.map(units::bytes);
-    let manifests = manifests.map(|count| units::count(count, "manifest", "manifests"));
-    let tags = tags.map(|count| units::count(count, "tag", "tags"));
-    let repositories = repositories.map(|count| units::count(count, "repository", "repositories"));
+    let manifests = manifests.map(|count| units::count(count, "manifest"));
+    let tags = tags.map(|count| units::count(count, "tag"));
+    let repositories = repositories.map(|count| units::count(count, "repository"));
     let limits: Vec<String> = [bytes, manifests, tags, repositories].into_iter().flatten().collect();
     if limits.is_empty() { "no quota".to_owned() } else { format!("at most {}", limits.join(", ")) }
 }
@@ -175,7 +162,7 @@ fn quotas_table(policies: &[Policy], colour: bool) -> String {
     if rows.is_empty() {
         return String::new();
     }
-    format!("\n{}", table::render(&["QUOTAS", "SIZE", "MANIFESTS", "TAGS", "REPOSITORIES"], &rows, colour))
+    format!("\n{}", table::render(&["QUOTAS", "SIZE", "MANIFESTS", "TAGS", "REPOSITORIES"], rows, colour))
 }
 
 /// Renders retention rules. Returns an empty string if there are none.
@@ -185,11 +172,10 @@ fn retentions_table(policies: &[Policy], colour: bool) -> String {
         Some(vec![describe_prefix(prefix).into(), describe_retention(retention).into()])
     };
     let rows: Vec<_> = policies.iter().filter_map(row).collect();
-    if rows.is_empty() { String::new() } else { format!("\n{}", table::render(&["RETENTION", ""], &rows, colour)) }
+    if rows.is_empty() { String::new() } else { format!("\n{}", table::render(&["RETENTION", ""], rows, colour)) }
 }
 
-async fn show(options: PolicyShow) -> Result<(), Failure> {
-    let PolicyShow { repository, endpoints, output } = options;
+async fn show(PolicyShow { repository, endpoints, output }: PolicyShow) -> Result<(), Failure> {
     let PolicyList { policies, moving_prefix, next_run_ms } = fetch_policies(&endpoints, repository.as_ref()).await?;
     if output.json {
         return policies.iter().try_for_each(print_json);
@@ -223,9 +209,8 @@ fn policies_table(policies: &[Policy], colour: bool) -> String {
             if policy.placement.is_empty() { EVERYWHERE.to_owned() } else { policy.placement.join(" ") }.into(),
         ]
     };
-    let rows: Vec<_> = policies.iter().map(row).collect();
     let heading = ["REPOSITORIES", "DURABILITY", "SPARSE", "IMMUTABLE TAGS", "GC GRACE", "PLACEMENT"];
-    table::render(&heading, &rows, colour)
+    table::render(&heading, policies.iter().map(row), colour)
 }
 
 #[cfg(test)]

@@ -10,10 +10,10 @@ use serde::Serialize;
 use crate::client::connect::LOGIN_HINT;
 use crate::client::{Endpoints, node_status};
 use crate::cluster::Node;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::options::Output;
 use crate::output::table::{self, Cell};
-use crate::output::{self, out, print_json, units};
+use crate::output::units;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -39,8 +39,7 @@ struct SurvivorReport {
     silent: Vec<String>,
 }
 
-pub(crate) async fn recover(options: Recover) -> Result<(), Failure> {
-    let Recover { endpoints, output } = options;
+pub(crate) async fn recover(Recover { endpoints, output }: Recover) -> Result<(), Failure> {
     let responses = join_all(endpoints.list.iter().map(|endpoint| node_status(endpoint, STATUS_TIMEOUT))).await;
     let mut report = SurvivorReport { survivors: Vec::new(), silent: Vec::new() };
     for response in responses {
@@ -56,27 +55,23 @@ pub(crate) async fn recover(options: Recover) -> Result<(), Failure> {
     }
     report.survivors.sort_by_key(|node| std::cmp::Reverse((node.last_log_term, node.last_log_index)));
     check_recoverable(&report)?;
-    if output.json {
-        return print_json(&report);
-    }
-    out!("{}", render_plan(&report, output::should_use_colour()));
-    Ok(())
+    output.print(&report, |colour| render_plan(&report, colour))
 }
 
 fn check_recoverable(report: &SurvivorReport) -> Result<(), Failure> {
     let Some(first) = report.survivors.first() else {
         let hint = "pass the peer addresses of all surviving nodes with --endpoint; if none survived, \
                     restore a backup: `longshore-node restore --help`";
-        return Err(Failure::new(Exit::Unavailable, "no region is reachable", hint).with_details(report.silent.clone()));
+        return Err(Failure::unavailable("no region is reachable", hint).with_details(report.silent.clone()));
     };
     if let Some(node) = report.survivors.iter().find(|node| node.quorum_heard) {
         let message = format!("{} has quorum: there is nothing to recover", node.region);
         let hint = "to replace an individual lost region, see `cluster-cli join --help`";
-        return Err(Failure::new(Exit::Refused, message, hint));
+        return Err(Failure::refused(message, hint));
     }
     if let Some(other) = report.survivors.iter().find(|node| node.cluster != first.cluster) {
         let message = format!("{} and {} belong to different clusters", first.region, other.region);
-        return Err(Failure::new(Exit::Usage, message, "pass only endpoints of the same cluster"));
+        return Err(Failure::usage(message, "pass only endpoints of the same cluster"));
     }
     Ok(())
 }
@@ -91,8 +86,8 @@ fn render_plan(report: &SurvivorReport, colour: bool) -> String {
             node.peer_address.clone().into(),
         ]
     };
-    let rows: Vec<_> = report.survivors.iter().map(row).collect();
-    let mut page = table::render(&["REGION", "NODE", "TERM", "LAST INDEX", "PEER"], &rows, colour);
+    let mut page =
+        table::render(&["REGION", "NODE", "TERM", "LAST INDEX", "PEER"], report.survivors.iter().map(row), colour);
     for error in &report.silent {
         page.push_str(&format!("  {error}\n"));
     }
@@ -126,6 +121,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::tests::node;
+    use crate::failure::Exit;
 
     #[test]
     fn recommends_survivor_only_without_quorum() {

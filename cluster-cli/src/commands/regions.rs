@@ -1,5 +1,6 @@
 //! `regions`: lists the cluster's regions.
 
+use itertools::Itertools as _;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, Region, RegionState};
@@ -19,8 +20,7 @@ struct RegionOutput<'a> {
     nodes: Vec<u64>,
 }
 
-pub(crate) async fn regions(options: CommonArgs) -> Result<(), Failure> {
-    let CommonArgs { endpoints, output } = options;
+pub(crate) async fn regions(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let cluster = endpoints.cluster().await?;
     if output.json {
         let line = |region: &'_ Region| -> Result<(), Failure> {
@@ -42,20 +42,10 @@ pub(crate) async fn regions(options: CommonArgs) -> Result<(), Failure> {
 
 fn regions_table(cluster: &Cluster, colour: bool) -> String {
     let row = |region: &Region| {
-        let nodes: Vec<String> =
-            region.nodes.iter().map(|member| format!("{} at {}", member.node, member.peer_address)).collect();
-        vec![
-            region.name.clone().into(),
-            state_cell(region),
-            region.registry_url.clone().into(),
-            nodes.join(", ").into(),
-        ]
+        let nodes = region.nodes.iter().map(|member| format!("{} at {}", member.node, member.peer_address)).join(", ");
+        vec![region.name.clone().into(), state_cell(region), region.registry_url.clone().into(), nodes.into()]
     };
-    table::render(
-        &["REGION", "STATE", "REGISTRY", "NODES"],
-        &cluster.regions.iter().map(row).collect::<Vec<_>>(),
-        colour,
-    )
+    table::render(&["REGION", "STATE", "REGISTRY", "NODES"], cluster.regions.iter().map(row), colour)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::client::Endpoints;
 use crate::commands::access::rpc::{PrincipalChange, access_for, set_principal};
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::options::{CommonArgs, Output};
 use crate::output::{errln, outln, print_json, units};
 use crate::value_parsers::{claim, duration_ms};
@@ -120,7 +120,7 @@ async fn set_robot_credential(options: RobotSecret, is_new: bool) -> Result<(), 
         let claims: BTreeMap<String, String> = claims.into_iter().collect();
         if claims.len() < count {
             let hint = "a token must match every claim; create a separate robot for each value";
-            return Err(Failure::new(Exit::Usage, "the same claim is specified twice", hint));
+            return Err(Failure::usage("the same claim is specified twice", hint));
         }
         let login = Federation { issuer, audience: audience.unwrap_or_default(), claims };
         let change = PrincipalChange { is_new, stored_credential: login.encode(), groups, ttl_ms: Some(ttl) };

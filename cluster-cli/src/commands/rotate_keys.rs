@@ -15,17 +15,10 @@ shared secrets:
   cluster-cli join 10.1.0.4:7000 --region tokyo --token lsj1-… --replace 3";
 
 pub(crate) async fn rotate_keys(endpoints: Endpoints) -> Result<(), Failure> {
-    let revision = rotate_secrets(&endpoints).await?;
-    outln!(
-        "key rotation requested at revision {}; the cluster's keys will be replaced within seconds",
-        units::thousands(revision)
-    );
+    let revision = endpoints.call(WRITE, &RenewSecretsRequest {}, Client::renew_secrets).await?.revision;
+    let revision = units::thousands(revision);
+    outln!("key rotation requested at revision {revision}; the cluster's keys will be replaced within seconds");
     errln!("unused join tokens become invalid; registry clients get new tokens automatically");
     errln!("node keys are not rotated: if a node's `keys` file has leaked, replace that node (join --replace)");
     Ok(())
-}
-
-/// Rotates the cluster's shared secrets and returns the revision.
-async fn rotate_secrets(endpoints: &Endpoints) -> Result<u64, Failure> {
-    Ok(endpoints.call(WRITE, &RenewSecretsRequest {}, Client::renew_secrets).await?.revision)
 }

@@ -12,7 +12,7 @@ use self::page::render_page;
 use self::problems::{Problem, health_problems, warnings};
 use crate::client::Endpoints;
 use crate::cluster::Cluster;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::options::Output;
 use crate::output::progress::Progress;
 use crate::output::{self, errln, out, print_json};
@@ -57,15 +57,10 @@ impl<'a> StatusOutput<'a> {
     }
 }
 
-pub(crate) async fn status(options: Status) -> Result<(), Failure> {
-    let Status { watch, verbose, check, endpoints, output } = options;
+pub(crate) async fn status(Status { watch, verbose, check, endpoints, output }: Status) -> Result<(), Failure> {
     if !watch {
         let cluster = endpoints.cluster().await?;
-        if output.json {
-            print_json(&StatusOutput::new(&cluster))?;
-        } else {
-            out!("{}", render_page(&cluster, verbose, output::should_use_colour()));
-        }
+        output.print(&StatusOutput::new(&cluster), |colour| render_page(&cluster, verbose, colour))?;
         return if check { check_health(&cluster) } else { Ok(()) };
     }
     let endpoints = endpoints.quiet();
@@ -82,7 +77,7 @@ fn check_health(cluster: &Cluster) -> Result<(), Failure> {
         return Ok(());
     }
     let message = "the cluster is degraded";
-    Err(Failure::new(Exit::Unavailable, message, "see docs/operating/troubleshooting.md").with_details(problems))
+    Err(Failure::unavailable(message, "see docs/operating/troubleshooting.md").with_details(problems))
 }
 
 async fn watch_status(endpoints: &Endpoints, verbose: bool, json: bool) -> Result<(), Failure> {

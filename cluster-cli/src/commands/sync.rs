@@ -7,8 +7,8 @@ use proto::admin::{ComparisonRequest, ComparisonResponse, RegionCompared, SyncRe
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::client::call_node;
 use crate::client::wire::scrub_from_wire;
+use crate::client::{Client, call_node};
 use crate::cluster::ScrubProgress;
 use crate::failure::Failure;
 use crate::options::Output;
@@ -49,20 +49,21 @@ pub(crate) struct SyncNode {
 #[derive(Serialize)]
 struct SyncOutput {
     #[serde(flatten)]
-    begun: SyncAck,
+    started: SyncAck,
     #[serde(flatten)]
     comparison: SyncReport,
 }
 
-pub(crate) async fn sync(options: SyncNode) -> Result<(), Failure> {
-    let SyncNode { node, confirm_loss, scrub, output } = options;
-    let started = start_sync(&node, confirm_loss, scrub).await?;
+pub(crate) async fn sync(SyncNode { node, confirm_loss, scrub, output }: SyncNode) -> Result<(), Failure> {
+    let request = SyncRequest { confirm_loss, read_again: scrub };
+    let SyncResponse { node: id, region, was_asked, number } = call_node(&node, request, Client::sync).await?;
+    let started = SyncAck { node: id, region, was_asked, confirmed: confirm_loss, number };
     if !output.json {
         outln!("{}", describe_start(&started));
     }
     let comparison = wait_for_comparison(&node, started.number).await?;
     if output.json {
-        return print_json(&SyncOutput { begun: started, comparison });
+        return print_json(&SyncOutput { started, comparison });
     }
     out!("{}", render_comparison(&comparison, output::should_use_colour()));
     if scrub {
@@ -109,11 +110,10 @@ fn render_comparison(comparison: &SyncReport, colour: bool) -> String {
         }
         (missing, false) => Style::Warn.paint(&format!("{} missing", units::thousands(*missing)), colour),
     };
-    let mut page =
-        format!("\n{}: {missing} ({})\n\n", units::count(*held, "replica", "replicas"), units::duration_ms(*took_ms));
+    let mut page = format!("\n{}: {missing} ({})\n\n", units::count(*held, "replica"), units::duration_ms(*took_ms));
     if !regions.is_empty() {
         let heading = ["REGION", "ONLY HERE", "ONLY THERE", "RESULT", "TRAFFIC"];
-        page.push_str(&table::render(&heading, &regions.iter().map(peer_row).collect::<Vec<_>>(), colour));
+        page.push_str(&table::render(&heading, regions.iter().map(peer_row), colour));
     }
     page
 }
@@ -140,7 +140,7 @@ fn peer_row(peer: &RegionComparison) -> Vec<Cell> {
         (true, _) => "only expected differences".to_owned(),
         (false, _) => findings.join(", "),
     };
-    let round_trips = units::count(peer.round_trips, "round trip", "round trips");
+    let round_trips = units::count(peer.round_trips, "round trip");
     vec![
         peer.region.clone().into(),
         number(peer.only_here),
@@ -195,19 +195,10 @@ pub(crate) struct RegionComparison {
     age_ms: u64,
 }
 
-/// Starts an anti-entropy run on a node. With `confirmed`, the node marks all its missing and corrupt blobs as lost.
-async fn start_sync(endpoint: &str, confirmed: bool, scrub: bool) -> Result<SyncAck, Failure> {
-    let request = SyncRequest { confirm_loss: confirmed, read_again: scrub };
-    let response = call_node(endpoint, |mut client| async move { client.sync(request).await }).await?;
-    let SyncResponse { node, region, was_asked, number } = response.into_inner();
-    Ok(SyncAck { node, region, was_asked, confirmed, number })
-}
-
 /// Returns the result of a node's latest anti-entropy run.
 async fn last_sync_report(endpoint: &str) -> Result<SyncReport, Failure> {
-    let response =
-        call_node(endpoint, |mut client| async move { client.comparison(ComparisonRequest {}).await }).await?;
-    let ComparisonResponse { number, held, missing, took_ms, regions, scrub, confirm_loss } = response.into_inner();
+    let response = call_node(endpoint, ComparisonRequest {}, Client::comparison).await?;
+    let ComparisonResponse { number, held, missing, took_ms, regions, scrub, confirm_loss } = response;
     let regions = regions.into_iter().map(comparison_from_wire).collect();
     let scrub = scrub_from_wire(scrub.unwrap_or_default());
     Ok(SyncReport { number, held, missing, took_ms, confirm_loss, regions, scrub })

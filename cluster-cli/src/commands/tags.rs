@@ -5,11 +5,12 @@ use domain::{RepositoryName, Tag};
 use proto::admin::{RollbackTagRequest, RollbackTagResponse, TagHistoryRequest, TagMove as WireMove};
 use serde::Serialize;
 
+use crate::client::wire::non_empty;
 use crate::client::{Client, Endpoints, READ, WRITE};
 use crate::failure::Failure;
 use crate::options::Output;
 use crate::output::table::{self, Cell, Style};
-use crate::output::{self, out, outln, print_json, units};
+use crate::output::units;
 use crate::value_parsers::{repository, tag};
 
 #[derive(Debug, Subcommand)]
@@ -71,24 +72,22 @@ pub(crate) async fn run(command: TagsCommand) -> Result<(), Failure> {
     }
 }
 
-async fn history(options: TagsHistory) -> Result<(), Failure> {
-    let TagsHistory { repository, tag, limit, endpoints, output } = options;
-    let moves = tag_history(&endpoints, &repository, &tag, limit).await?;
-    if output.json {
-        return moves.iter().try_for_each(print_json);
-    }
-    out!("{}", history_table(&moves, output::should_use_colour()));
-    Ok(())
+async fn history(TagsHistory { repository, tag, limit, endpoints, output }: TagsHistory) -> Result<(), Failure> {
+    let request = TagHistoryRequest { repository: repository.to_string(), tag: tag.to_string(), limit };
+    let from_wire = |wire| {
+        let WireMove { revision, digest, stored, at_ms, actor, region } = wire;
+        TagMove { revision, digest: non_empty(digest), stored, at_ms, actor, region }
+    };
+    let response = endpoints.call(READ, &request, Client::tag_history).await?;
+    let moves: Vec<_> = response.moves.into_iter().map(from_wire).collect();
+    output.print_each(&moves, |colour| history_table(&moves, colour))
 }
 
-async fn rollback(options: TagsRollback) -> Result<(), Failure> {
-    let TagsRollback { repository, tag, to, endpoints, output } = options;
-    let result = tag_rollback(&endpoints, &repository, &tag, to).await?;
-    if output.json {
-        return print_json(&result);
-    }
-    outln!("{repository}:{tag}: {}", describe_rollback(&result));
-    Ok(())
+async fn rollback(TagsRollback { repository, tag, to, endpoints, output }: TagsRollback) -> Result<(), Failure> {
+    let request = RollbackTagRequest { repository: repository.to_string(), tag: tag.to_string(), to };
+    let RollbackTagResponse { revision, from, to } = endpoints.call(WRITE, &request, Client::rollback_tag).await?;
+    let result = RollbackResult { revision, from: non_empty(from), to };
+    output.print(&result, |_| format!("{repository}:{tag}: {}\n", describe_rollback(&result)))
 }
 
 fn describe_rollback(RollbackResult { revision, from, to }: &RollbackResult) -> String {
@@ -111,8 +110,7 @@ fn history_table(moves: &[TagMove], colour: bool) -> String {
         let revision = Cell::number(revision.to_string());
         vec![revision, units::timestamp(*at_ms).into(), actor.clone().into(), region.clone().into(), digest]
     };
-    let rows: Vec<_> = moves.iter().map(row).collect();
-    table::render(&["REVISION", "TIME", "ACTOR", "REGION", "DIGEST"], &rows, colour)
+    table::render(&["REVISION", "TIME", "ACTOR", "REGION", "DIGEST"], moves.iter().map(row), colour)
 }
 
 /// One entry in a tag's history.
@@ -134,37 +132,6 @@ pub(crate) struct RollbackResult {
     /// The digest before the rollback. `None` if the tag had been deleted.
     from: Option<String>,
     to: String,
-}
-
-/// Returns up to `limit` history entries, newest first.
-async fn tag_history(
-    endpoints: &Endpoints,
-    repository: &RepositoryName,
-    tag: &Tag,
-    limit: u32,
-) -> Result<Vec<TagMove>, Failure> {
-    let request = TagHistoryRequest { repository: repository.to_string(), tag: tag.to_string(), limit };
-    let from_wire = |WireMove { revision, digest, stored, at_ms, actor, region }| TagMove {
-        revision,
-        digest: (!digest.is_empty()).then_some(digest),
-        stored,
-        at_ms,
-        actor,
-        region,
-    };
-    Ok(endpoints.call(READ, &request, Client::tag_history).await?.moves.into_iter().map(from_wire).collect())
-}
-
-/// Restores a tag as of revision `to` or, if `None`, to its previous manifest.
-async fn tag_rollback(
-    endpoints: &Endpoints,
-    repository: &RepositoryName,
-    tag: &Tag,
-    to: Option<u64>,
-) -> Result<RollbackResult, Failure> {
-    let request = RollbackTagRequest { repository: repository.to_string(), tag: tag.to_string(), to };
-    let RollbackTagResponse { revision, from, to } = endpoints.call(WRITE, &request, Client::rollback_tag).await?;
-    Ok(RollbackResult { revision, from: (!from.is_empty()).then_some(from), to })
 }
 
 #[cfg(test)]

@@ -9,11 +9,12 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::Serialize;
 use tls::token_id_from_secret;
 
-use crate::client::operators::{OperatorOverview, PendingToken, non_empty, operator_overview};
+use crate::client::operators::{OperatorOverview, PendingToken, operator_overview};
+use crate::client::wire::non_empty;
 use crate::client::{Client, Endpoints, WRITE};
 use crate::failure::Failure;
 use crate::options::{CommonArgs, Output};
-use crate::output::{self, errln, out, outln, print_json, table, units};
+use crate::output::{errln, outln, print_json, table, units};
 use crate::value_parsers::{duration_ms, region_name};
 
 #[derive(Debug, Subcommand)]
@@ -74,10 +75,9 @@ pub(crate) struct TokenOutput {
     pub(crate) ttl_ms: u64,
 }
 
-async fn create_token(options: TokenCreate) -> Result<(), Failure> {
-    let TokenCreate { join: _, region, ttl, endpoints, output } = options;
+async fn create_token(TokenCreate { join: _, region, ttl, endpoints, output }: TokenCreate) -> Result<(), Failure> {
     let region = region.map(|region| region.to_string()).unwrap_or_default();
-    let (token, member) = issue_token_with_address(&endpoints, None, &region, Duration::from_millis(ttl)).await?;
+    let (token, member) = issue_token(&endpoints, None, &region, Duration::from_millis(ttl)).await?;
     let token = token.reveal();
     if output.json {
         return print_json(&TokenOutput { token, ttl_ms: ttl });
@@ -92,21 +92,15 @@ async fn create_token(options: TokenCreate) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn revoke_token(options: TokenRevoke) -> Result<(), Failure> {
-    let TokenRevoke { id, endpoints } = options;
-    let revision = send_revoke(&endpoints, &id).await?;
+async fn revoke_token(TokenRevoke { id, endpoints }: TokenRevoke) -> Result<(), Failure> {
+    let revision = endpoints.call(WRITE, &UninviteRequest { id }, Client::uninvite).await?.revision;
     outln!("token revoked at revision {}", units::thousands(revision));
     Ok(())
 }
 
-async fn list_tokens(options: CommonArgs) -> Result<(), Failure> {
-    let CommonArgs { endpoints, output } = options;
+async fn list_tokens(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let trust = operator_overview(&endpoints).await?;
-    if output.json {
-        return print_json(&trust.invitations);
-    }
-    out!("{}", tokens_table(&trust, output::should_use_colour()));
-    Ok(())
+    output.print(&trust.invitations, |colour| tokens_table(&trust, colour))
 }
 
 pub(crate) fn tokens_table(trust: &OperatorOverview, colour: bool) -> String {
@@ -119,15 +113,10 @@ pub(crate) fn tokens_table(trust: &OperatorOverview, colour: bool) -> String {
             (None, Some(region)) => format!("a node in {region}"),
             (_, None) => "any node".to_owned(),
         };
-        vec![
-            short_id(&token.id).into(),
-            purpose.into(),
-            units::duration_ms(token.left_ms).into(),
-            token.by.clone().into(),
-        ]
+        let remaining = units::duration_ms(token.left_ms);
+        vec![short_id(&token.id).into(), purpose.into(), remaining.into(), token.by.clone().into()]
     };
-    let rows: Vec<_> = trust.invitations.iter().map(row).collect();
-    table::render(&["ID", "FOR", "EXPIRES IN", "CREATED BY"], &rows, colour)
+    table::render(&["ID", "FOR", "EXPIRES IN", "CREATED BY"], trust.invitations.iter().map(row), colour)
 }
 
 /// Abbreviates an id for display.
@@ -138,23 +127,14 @@ pub(crate) fn short_id(id: &str) -> String {
 pub(crate) fn new_secret() -> Result<[u8; 32], Failure> {
     let mut secret = [0; 32];
     let random = SystemRandom::new().fill(&mut secret);
-    random.map_err(|_| Failure::failed("the system random number generator failed", ""))?;
+    let hint = "check that /dev/urandom is readable";
+    random.map_err(|_| Failure::failed("the system random number generator failed", hint))?;
     Ok(secret)
 }
 
-/// Creates an enrollment token if `operator` is given. Otherwise creates a join token for `region`, or for any
-/// region if that is empty. The secret is generated locally and is never sent to the cluster.
+/// Creates an enrollment token if `operator` is given, or else a join token for `region` (empty means any region).
+/// Also returns the address of a node that accepts it. The secret is generated here and never sent to the cluster.
 pub(crate) async fn issue_token(
-    endpoints: &Endpoints,
-    operator: Option<(&str, Role)>,
-    region: &str,
-    ttl: Duration,
-) -> Result<Token, Failure> {
-    issue_token_with_address(endpoints, operator, region, ttl).await.map(|(token, _)| token)
-}
-
-/// Like `create_token`, but also returns the peer address of a node that accepts the token.
-pub(crate) async fn issue_token_with_address(
     endpoints: &Endpoints,
     operator: Option<(&str, Role)>,
     region: &str,
@@ -172,13 +152,10 @@ pub(crate) async fn issue_token_with_address(
     };
     let InviteResponse { authority: ca_key, peer_address, .. } =
         endpoints.call(WRITE, &request, Client::invite).await?;
-    let malformed = || Failure::failed("the node's response contains no valid CA key id", "");
     let member = non_empty(peer_address).unwrap_or_else(|| "MEMBER".to_owned());
-    Ok((Token { ca_key_id: KeyId::from_slice(&ca_key).ok_or_else(malformed)?, ..token }, member))
+    Ok((Token { ca_key_id: parse_ca_key_id(&ca_key)?, ..token }, member))
 }
 
-/// Revokes an unused token and returns the revision.
-async fn send_revoke(endpoints: &Endpoints, id: &str) -> Result<u64, Failure> {
-    let request = UninviteRequest { id: id.to_owned() };
-    Ok(endpoints.call(WRITE, &request, Client::uninvite).await?.revision)
+pub(crate) fn parse_ca_key_id(bytes: &[u8]) -> Result<KeyId, Failure> {
+    KeyId::from_slice(bytes).ok_or_else(|| Failure::failed("the node's response contains no valid CA key id", ""))
 }

@@ -17,10 +17,9 @@ pub(crate) struct TransferLeader {
     endpoints: Endpoints,
 }
 
-pub(crate) async fn transfer(options: TransferLeader) -> Result<(), Failure> {
-    let TransferLeader { to, endpoints } = options;
-    let leader = transfer_leader(&endpoints, to.as_deref().unwrap_or("")).await?;
-    match leader {
+pub(crate) async fn transfer(TransferLeader { to, endpoints }: TransferLeader) -> Result<(), Failure> {
+    let request = TransferLeaderRequest { to: to.unwrap_or_default() };
+    match optional_node_id(endpoints.call(WRITE, &request, Client::transfer_leader).await?.leader) {
         Some(node) => {
             // The transfer has succeeded even if the region's name is unavailable.
             let cluster = endpoints.quiet().cluster().await.ok();
@@ -30,10 +29,4 @@ pub(crate) async fn transfer(options: TransferLeader) -> Result<(), Failure> {
         None => outln!("leadership transfer started; run `cluster-cli status --verbose` to see the new leader"),
     }
     Ok(())
-}
-
-/// Transfers leadership and returns the leader's node id afterwards, if known.
-async fn transfer_leader(endpoints: &Endpoints, to: &str) -> Result<Option<u64>, Failure> {
-    let request = TransferLeaderRequest { to: to.to_owned() };
-    Ok(optional_node_id(endpoints.call(WRITE, &request, Client::transfer_leader).await?.leader))
 }

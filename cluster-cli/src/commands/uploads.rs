@@ -4,11 +4,11 @@ use clap::{Args, Subcommand};
 use proto::admin::{CancelUploadsRequest, ListUploadsRequest, Upload};
 use serde::Serialize;
 
-use crate::client::call_node;
-use crate::failure::{Exit, Failure};
+use crate::client::{Client, call_node};
+use crate::failure::Failure;
 use crate::options::Output;
 use crate::output::table::{self, Cell};
-use crate::output::{self, out, outln, print_json, units};
+use crate::output::{outln, units};
 use crate::value_parsers::host_port;
 
 #[derive(Debug, Subcommand)]
@@ -54,26 +54,20 @@ pub(crate) async fn run(command: UploadsCommand) -> Result<(), Failure> {
     }
 }
 
-async fn list(options: UploadsList) -> Result<(), Failure> {
-    let UploadsList { node, output } = options;
+async fn list(UploadsList { node, output }: UploadsList) -> Result<(), Failure> {
     let uploads = fetch_uploads(&node).await?;
-    if output.json {
-        return uploads.iter().try_for_each(print_json);
-    }
-    out!("{}", uploads_table(&uploads, output::should_use_colour()));
-    Ok(())
+    output.print_each(&uploads, |colour| uploads_table(&uploads, colour))
 }
 
-async fn cancel(options: UploadsCancel) -> Result<(), Failure> {
-    let UploadsCancel { uuids, node } = options;
+async fn cancel(UploadsCancel { uuids, node }: UploadsCancel) -> Result<(), Failure> {
     let requested = uuids.len();
-    let unknown = cancel_uploads(&node, uuids).await?;
-    outln!("{} cancelled", units::count((requested - unknown.len().min(requested)) as u64, "upload", "uploads"));
+    let unknown = call_node(&node, CancelUploadsRequest { uuids }, Client::cancel_uploads).await?.unknown;
+    outln!("{} cancelled", units::count((requested - unknown.len().min(requested)) as u64, "upload"));
     if unknown.is_empty() {
         return Ok(());
     }
     let hint = "upload sessions belong to one node; list them with `cluster-cli uploads list`";
-    Err(Failure::new(Exit::Usage, "upload not found on this node", hint).with_details(unknown))
+    Err(Failure::usage("upload not found on this node", hint).with_details(unknown))
 }
 
 fn uploads_table(uploads: &[UploadSession], colour: bool) -> String {
@@ -82,8 +76,7 @@ fn uploads_table(uploads: &[UploadSession], colour: bool) -> String {
         let client = client.as_deref().unwrap_or("–");
         vec![uuid.clone().into(), Cell::number(units::bytes(*bytes)), idle, client.into(), repository.clone().into()]
     };
-    let rows: Vec<_> = uploads.iter().map(row).collect();
-    table::render(&["UPLOAD", "BYTES", "IDLE", "CLIENT", "REPOSITORY"], &rows, colour)
+    table::render(&["UPLOAD", "BYTES", "IDLE", "CLIENT", "REPOSITORY"], uploads.iter().map(row), colour)
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -109,8 +102,7 @@ async fn fetch_uploads(endpoint: &str) -> Result<Vec<UploadSession>, Failure> {
     let (mut all, mut from) = (Vec::new(), String::new());
     loop {
         let request = ListUploadsRequest { from: Some(from.clone()) };
-        let page =
-            call_node(endpoint, |mut client| async move { client.list_uploads(request).await }).await?.into_inner();
+        let page = call_node(endpoint, request, Client::list_uploads).await?;
         all.extend(page.uploads.into_iter().map(from_wire));
         if page.next <= from {
             all.sort_by_key(|upload| upload.silent_ms);
@@ -118,15 +110,6 @@ async fn fetch_uploads(endpoint: &str) -> Result<Vec<UploadSession>, Failure> {
         }
         from = page.next;
     }
-}
-
-/// Cancels upload sessions and returns the ids that the node did not find.
-async fn cancel_uploads(endpoint: &str, uuids: Vec<String>) -> Result<Vec<String>, Failure> {
-    let request = CancelUploadsRequest { uuids };
-    Ok(call_node(endpoint, |mut client| async move { client.cancel_uploads(request).await })
-        .await?
-        .into_inner()
-        .unknown)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use credentials::hash_password;
 use crate::client::Endpoints;
 use crate::commands::access::rpc::{PrincipalChange, set_principal};
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::{errln, outln, units};
 
@@ -95,28 +95,24 @@ fn read_password(name: &str, from_stdin: bool) -> Result<String, Failure> {
         domain::text::first_line(&text).to_owned()
     } else {
         if !io::stdin().is_terminal() {
-            return Err(Failure::new(
-                Exit::Usage,
-                "cannot prompt for a password: stdin is not a terminal",
-                "use --password-stdin",
-            ));
+            let hint = "use --password-stdin";
+            return Err(Failure::usage("cannot prompt for a password: stdin is not a terminal", hint));
         }
         let first = rpassword::prompt_password(format!("Password for {name}: ")).map_err(read_error)?;
         if first != rpassword::prompt_password("Confirm password: ").map_err(read_error)? {
-            return Err(Failure::new(Exit::Usage, "the passwords do not match", "run the command again"));
+            return Err(Failure::usage("the passwords do not match", "run the command again"));
         }
         first
     };
     if password.chars().count() < PASSWORD_CHARACTERS_MIN || password.len() as u64 > PASSWORD_BYTES_MAX {
         let message =
             format!("the password must have at least {PASSWORD_CHARACTERS_MIN} characters and at most 1024 bytes");
-        return Err(Failure::new(Exit::Usage, message, "choose a different password"));
+        return Err(Failure::usage(message, "choose a different password"));
     }
     Ok(password)
 }
 
-async fn add_user(options: UserAdd) -> Result<(), Failure> {
-    let UserAdd { name, groups, password_stdin, endpoints } = options;
+async fn add_user(UserAdd { name, groups, password_stdin, endpoints }: UserAdd) -> Result<(), Failure> {
     let credential = hash_password(&read_password(&name, password_stdin)?);
     let change = PrincipalChange { is_new: true, stored_credential: credential, groups: Some(groups), ttl_ms: None };
     let (revision, _) = set_principal(&endpoints, &name, change).await?;
@@ -125,8 +121,7 @@ async fn add_user(options: UserAdd) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn set_password(options: UserPasswd) -> Result<(), Failure> {
-    let UserPasswd { name, password_stdin, endpoints } = options;
+async fn set_password(UserPasswd { name, password_stdin, endpoints }: UserPasswd) -> Result<(), Failure> {
     let credential = hash_password(&read_password(&name, password_stdin)?);
     let change = PrincipalChange { stored_credential: credential, ..PrincipalChange::default() };
     let (revision, _) = set_principal(&endpoints, &name, change).await?;
@@ -134,8 +129,7 @@ async fn set_password(options: UserPasswd) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) async fn set_groups(options: UserGroups) -> Result<(), Failure> {
-    let UserGroups { name, groups, endpoints } = options;
+pub(crate) async fn set_groups(UserGroups { name, groups, endpoints }: UserGroups) -> Result<(), Failure> {
     let group_list = if groups.is_empty() { "no group".to_owned() } else { groups.join(", ") };
     let change = PrincipalChange { groups: Some(groups), ..PrincipalChange::default() };
     let (revision, _) = set_principal(&endpoints, &name, change).await?;

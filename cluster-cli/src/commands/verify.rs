@@ -7,10 +7,10 @@ use proto::admin::{VerifyRequest, VerifyResponse};
 use serde::Serialize;
 
 use crate::client::{CallOptions, Client, Endpoints, READ};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::options::Output;
 use crate::output::progress::Progress;
-use crate::output::{outln, print_json, units};
+use crate::output::{outln, units};
 
 /// The deadline is long because the regions read every blob in a page before the node responds.
 const DEEP_VERIFY: CallOptions = CallOptions { deadline: Duration::from_secs(15 * 60), is_write: false };
@@ -50,21 +50,13 @@ pub(crate) async fn verify(options: Verify) -> Result<(), Failure> {
         }
         progress.show(&summary(partial));
     };
-    let report = scan_integrity(&options.endpoints, &options, on_progress).await?;
+    let report = scan_integrity(&options, on_progress).await?;
     drop(progress);
     if report.repositories == 0 && !options.repo.is_empty() {
         let message = format!("no repository matches {0} or {0}/*", options.repo);
-        return Err(Failure::new(
-            Exit::Usage,
-            message,
-            "specify a repository name or a prefix of complete path segments",
-        ));
+        return Err(Failure::usage(message, "specify a repository name or a prefix of complete path segments"));
     }
-    if options.output.json {
-        print_json(&report)?;
-    } else {
-        outln!("{}", summary(&report));
-    }
+    options.output.print(&report, |_| summary(&report) + "\n")?;
     check_report(&report, options.repair)
 }
 
@@ -77,18 +69,18 @@ fn format_problem(problem: &IntegrityProblem) -> String {
 fn summary(report: &VerifyReport) -> String {
     format!(
         "{}, {}, {}, {}, {} in all regions: {}",
-        units::count(report.repositories, "repository", "repositories"),
-        units::count(report.tags, "tag", "tags"),
-        units::count(report.manifests, "manifest", "manifests"),
-        units::count(report.blobs, "blob", "blobs"),
-        units::count(report.copies, "replica", "replicas"),
+        units::count(report.repositories, "repository"),
+        units::count(report.tags, "tag"),
+        units::count(report.manifests, "manifest"),
+        units::count(report.blobs, "blob"),
+        units::count(report.copies, "replica"),
         if report.broken == 0 { "intact".to_owned() } else { format!("{} broken", units::thousands(report.broken)) },
     )
 }
 
 fn check_report(report: &VerifyReport, repair: bool) -> Result<(), Failure> {
     if report.broken > 0 {
-        let message = format!("verification found {}", units::count(report.broken, "problem", "problems"));
+        let message = format!("verification found {}", units::count(report.broken, "problem"));
         let hint = if repair {
             "blobs with an intact replica are being repaired; rerun `cluster-cli verify` when the backlog is empty"
         } else {
@@ -98,11 +90,7 @@ fn check_report(report: &VerifyReport, repair: bool) -> Result<(), Failure> {
     }
     if !report.silent.is_empty() {
         let message = format!("could not verify the replicas in {}", report.silent.join(" and "));
-        return Err(Failure::new(
-            Exit::Unavailable,
-            message,
-            "retry when `cluster-cli status` shows that all regions are up",
-        ));
+        return Err(Failure::unavailable(message, "retry when `cluster-cli status` shows that all regions are up"));
     }
     Ok(())
 }
@@ -135,24 +123,19 @@ pub(crate) struct IntegrityProblem {
 impl VerifyReport {
     /// Merges a page into the report and returns that page's problems.
     fn add_page(&mut self, page: VerifyResponse) -> Vec<IntegrityProblem> {
-        #[rustfmt::skip]
-        let VerifyResponse {
-            revision, repositories, tags, manifests, blobs, copies, broken, breaks: problems,
-            silent: unreachable_regions, next: _,
-        } = page;
-        self.revision = revision;
-        self.repositories += repositories;
-        self.tags += tags;
-        self.manifests += manifests;
-        self.blobs += blobs;
-        self.copies += copies;
-        self.broken += broken;
-        for region in unreachable_regions {
+        self.revision = page.revision;
+        self.repositories += page.repositories;
+        self.tags += page.tags;
+        self.manifests += page.manifests;
+        self.blobs += page.blobs;
+        self.copies += page.copies;
+        self.broken += page.broken;
+        for region in page.silent {
             if !self.silent.contains(&region) {
                 self.silent.push(region);
             }
         }
-        let problems = problems.into_iter().map(|problem| {
+        let problems = page.breaks.into_iter().map(|problem| {
             let proto::admin::Break { repository, digest, region, what } = problem;
             IntegrityProblem { repository, digest, region: (!region.is_empty()).then_some(region), what }
         });
@@ -165,11 +148,10 @@ impl VerifyReport {
 
 /// Runs an integrity check. Calls `on_progress` after each page with the report so far and that page's problems.
 async fn scan_integrity(
-    endpoints: &Endpoints,
     options: &Verify,
     mut on_progress: impl FnMut(&VerifyReport, &[IntegrityProblem]),
 ) -> Result<VerifyReport, Failure> {
-    let Verify { repo, deep, repair, .. } = options;
+    let Verify { repo, deep, repair, endpoints, .. } = options;
     let mut request = VerifyRequest { prefix: repo.clone(), deep: *deep, repair: *repair, ..Default::default() };
     let mut report = VerifyReport::default();
     loop {
@@ -187,6 +169,7 @@ async fn scan_integrity(
 mod tests {
 
     use super::*;
+    use crate::failure::Exit;
 
     #[test]
     fn exit_code_reflects_result() {

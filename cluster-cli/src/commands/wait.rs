@@ -65,8 +65,7 @@ fn condition(text: &str) -> Result<Condition, String> {
     }
 }
 
-pub(crate) async fn wait(options: Wait) -> Result<(), Failure> {
-    let Wait { condition, timeout, endpoints } = options;
+pub(crate) async fn wait(Wait { condition, timeout, endpoints }: Wait) -> Result<(), Failure> {
     let endpoints = endpoints.quiet();
     let started = Instant::now();
     let deadline = started + Duration::from_millis(timeout);
@@ -84,7 +83,7 @@ pub(crate) async fn wait(options: Wait) -> Result<(), Failure> {
         let delay = (started.elapsed() / 10).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX);
         if Instant::now() + delay > deadline {
             let message = format!("timed out after {}: {reason}", units::duration_ms(timeout));
-            return Err(Failure::new(Exit::Unavailable, message, "increase --timeout, or check `cluster-cli status`"));
+            return Err(Failure::unavailable(message, "increase --timeout, or check `cluster-cli status`"));
         }
         tokio::time::sleep(delay).await;
     }
@@ -115,7 +114,7 @@ async fn check_condition(endpoints: &Endpoints, condition: &Condition) -> Result
 }
 
 fn unknown_region_error(region: &str) -> Failure {
-    Failure::new(Exit::Usage, format!("region {region} not found"), "run `cluster-cli regions` to list the regions")
+    Failure::usage(format!("region {region} not found"), "run `cluster-cli regions` to list the regions")
 }
 
 fn check_complete(image: &ImageReplication, region: Option<&str>) -> Result<Option<String>, Failure> {
@@ -123,7 +122,7 @@ fn check_complete(image: &ImageReplication, region: Option<&str>) -> Result<Opti
     let mut selected = selected.peekable();
     if selected.peek().is_none() {
         let hint = "set a placement with `cluster-cli policy set PREFIX --placement REGION`";
-        let unplaced = || Failure::new(Exit::Usage, "the image's placement contains no active region", hint);
+        let unplaced = || Failure::usage("the image's placement contains no active region", hint);
         return Err(region.map_or_else(unplaced, unknown_region_error));
     }
     let lagging = selected.find(|status| status.complete_ms.is_none());
@@ -150,7 +149,7 @@ fn check_synced(cluster: &Cluster, region: Option<&str>) -> Result<Option<String
     let selected = cluster.regions.iter().filter(|status| region.is_none_or(|region| region == status.name));
     let lagging = selected.max_by_key(|status| status.backlog_blobs).filter(|status| status.backlog_blobs > 0);
     Ok(lagging.map(|status| {
-        let blobs = units::count(status.backlog_blobs, "blob", "blobs");
+        let blobs = units::count(status.backlog_blobs, "blob");
         format!("{} has {blobs} ({}) to fetch", status.name, units::bytes(status.backlog_bytes))
     }))
 }

@@ -5,14 +5,13 @@ mod rpc;
 
 use domain::event::{Format, Kind, Kinds};
 use domain::text::escape;
+use proto::admin::change_webhook_request::Change;
+use proto::admin::{AddWebhook, RedeliverEvents, SetEventsRequest, WebhookEgress, WebhookSettings};
 
 use self::args::{Preset, WebhookAdd, WebhookAllow, WebhookCommand, WebhookSelector};
-use self::rpc::{
-    DeliveryAttempt, DeliverySettings, WebhookAction, WebhookStatus, change_webhook, fetch_webhooks,
-    update_webhook_allowlist,
-};
-use crate::commands::events::kind_names;
-use crate::failure::{Exit, Failure};
+use self::rpc::{DeliveryAttempt, WebhookStatus, change_webhook, fetch_webhooks};
+use crate::commands::events::{kind_names, set_events};
+use crate::failure::Failure;
 use crate::options::{CommonArgs, read_text};
 use crate::output::table::{self, Cell, Style};
 use crate::output::{self, out, outln, print_json, units};
@@ -27,25 +26,26 @@ pub(crate) async fn run(command: WebhookCommand) -> Result<(), Failure> {
         WebhookCommand::Allow(options) => return update_allowlist(options, false).await,
         WebhookCommand::Forbid(options) => return update_allowlist(options, true).await,
         WebhookCommand::Add(options) => (options.hook.clone(), build_add_request(*options)?, "is configured"),
-        WebhookCommand::Ping(hook) => (hook, WebhookAction::Ping, ""),
+        WebhookCommand::Ping(hook) => (hook, Change::Ping(true), ""),
         WebhookCommand::Redeliver { hook, events } => {
-            (hook, WebhookAction::Redeliver(events), "has events queued for redelivery")
+            let events = events.iter().map(ToString::to_string).collect();
+            (hook, Change::Redeliver(RedeliverEvents { events }), "has events queued for redelivery")
         }
-        WebhookCommand::Discard(hook) => (hook, WebhookAction::Discard, "has no dead-lettered events or gaps"),
+        WebhookCommand::Discard(hook) => (hook, Change::Discard(true), "has no dead-lettered events or gaps"),
         WebhookCommand::Replay { hook, from } => {
-            (hook, WebhookAction::Replay(from), "replays events from the given position")
+            (hook, Change::ReplayFrom(from), "replays events from the given position")
         }
-        WebhookCommand::Pause(hook) => (hook, WebhookAction::Pause(true), "is paused"),
-        WebhookCommand::Resume(hook) => (hook, WebhookAction::Pause(false), "is resumed"),
+        WebhookCommand::Pause(hook) => (hook, Change::Pause(true), "is paused"),
+        WebhookCommand::Resume(hook) => (hook, Change::Pause(false), "is resumed"),
         WebhookCommand::RotateSecret { hook, finish } => {
             let outcome = if finish {
                 "signs with only the new secret"
             } else {
                 "signs with both secrets (until you pass --finish)"
             };
-            (hook, WebhookAction::Rotate { finish }, outcome)
+            (hook, Change::FinishRotation(finish), outcome)
         }
-        WebhookCommand::Remove(hook) => (hook, WebhookAction::Remove, "is removed"),
+        WebhookCommand::Remove(hook) => (hook, Change::Remove(true), "is removed"),
     };
     let response = change_webhook(&common.endpoints, &name, request).await?;
     if common.output.json {
@@ -79,7 +79,7 @@ fn resolve_format_and_kinds(options: &WebhookAdd) -> (Format, Vec<Kind>) {
     (format, kinds)
 }
 
-fn build_add_request(options: WebhookAdd) -> Result<WebhookAction, Failure> {
+fn build_add_request(options: WebhookAdd) -> Result<Change, Failure> {
     let (format, kinds) = resolve_format_and_kinds(&options);
     let mut headers = Vec::new();
     for header in options.headers {
@@ -89,7 +89,7 @@ fn build_add_request(options: WebhookAdd) -> Result<WebhookAction, Failure> {
             None => headers.push(header),
         }
     }
-    let settings = Box::new(DeliverySettings {
+    let settings = Some(WebhookSettings {
         format: format.name().to_owned(),
         kinds: kind_names(&kinds),
         prefix: options.prefix.map(|prefix| prefix.to_string()).unwrap_or_default(),
@@ -100,12 +100,16 @@ fn build_add_request(options: WebhookAdd) -> Result<WebhookAction, Failure> {
         backoff_ms: options.backoff,
         skip_backfill: options.skip_backfill,
     });
-    let ca_bundle = options.ca_file.as_deref().map(read_text).transpose()?.unwrap_or_default();
-    Ok(WebhookAction::Add { url: options.url, headers, ca_bundle, settings, replace: options.replace })
+    let authorities = options.ca_file.as_deref().map(read_text).transpose()?.unwrap_or_default();
+    Ok(Change::Add(AddWebhook { url: options.url, headers, authorities, settings, replace: options.replace }))
 }
 
 async fn update_allowlist(options: WebhookAllow, forbid: bool) -> Result<(), Failure> {
-    let rules = update_webhook_allowlist(&options.common.endpoints, &options, forbid).await?;
+    let networks = options.networks.iter().map(ToString::to_string).collect();
+    let ports = options.ports.into_iter().map(u32::from).collect();
+    let egress = Some(WebhookEgress { networks, ports, plain: options.plain });
+    let request = SetEventsRequest { egress, forbid, ..Default::default() };
+    let rules = set_events(&options.common.endpoints, &request).await?;
     if options.common.output.json {
         return print_json(&rules);
     }
@@ -140,14 +144,13 @@ async fn list(common: CommonArgs) -> Result<(), Failure> {
         labels.into_iter().chain([state]).chain(numbers).collect()
     };
     let heading = ["NAME", "RECEIVER", "FORMAT", "SENT FROM", "STATE", "PENDING", "DELIVERED", "DEAD-LETTERED", "GAPS"];
-    out!("{}", table::render(&heading, &hooks.iter().map(row).collect::<Vec<_>>(), output::should_use_colour()));
+    out!("{}", table::render(&heading, hooks.iter().map(row), output::should_use_colour()));
     Ok(())
 }
 
 async fn history(WebhookSelector { name, common }: WebhookSelector) -> Result<(), Failure> {
     let hook = fetch_webhooks(&common.endpoints).await?.into_iter().find(|hook| hook.name == name);
-    let not_found =
-        || Failure::new(Exit::Usage, format!("webhook `{name}` not found"), "see `cluster-cli webhook list`");
+    let not_found = || Failure::usage(format!("webhook `{name}` not found"), "see `cluster-cli webhook list`");
     let WebhookStatus { attempts, parked: dead_letters, .. } = hook.ok_or_else(not_found)?;
     if common.output.json {
         return attempts.iter().try_for_each(print_json);
@@ -160,8 +163,14 @@ async fn history(WebhookSelector { name, common }: WebhookSelector) -> Result<()
             Cell::styled(result, if delivered { Style::Good } else { Style::Bad }),
         ]
     };
-    let rows: Vec<_> = attempts.into_iter().map(row).collect();
-    out!("{}", table::render(&["EVENT", "TIME", "DURATION", "RESULT"], &rows, output::should_use_colour()));
+    out!(
+        "{}",
+        table::render(
+            &["EVENT", "TIME", "DURATION", "RESULT"],
+            attempts.into_iter().map(row),
+            output::should_use_colour()
+        )
+    );
     if !dead_letters.is_empty() {
         let more = if dead_letters.len() > DEAD_LETTERS_LISTED_MAX { " …" } else { "" };
         outln!("dead-lettered: {}{more}", dead_letters[..dead_letters.len().min(DEAD_LETTERS_LISTED_MAX)].join(" "));

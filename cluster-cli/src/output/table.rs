@@ -64,14 +64,15 @@ impl<T: Into<String>> From<T> for Cell {
 }
 
 /// Renders rows under a heading, each line indented by two spaces.
-pub(crate) fn render(heading: &[&str], rows: &[Vec<Cell>], colour: bool) -> String {
+pub(crate) fn render(heading: &[&str], rows: impl IntoIterator<Item = Vec<Cell>>, colour: bool) -> String {
+    let rows = Vec::from_iter(rows);
     let heading = heading.iter().enumerate().map(|(column, title)| Cell {
         align_right: rows.first().and_then(|row| row.get(column)).is_some_and(|cell| cell.align_right),
         ..Cell::styled(*title, Style::Dim)
     });
     let mut table = Table::new();
     table.load_style(presets::NOTHING).force_no_tty();
-    for row in std::iter::once(&heading.collect::<Vec<_>>()).chain(rows) {
+    for row in std::iter::once(&heading.collect::<Vec<_>>()).chain(&rows) {
         table.add_row(row.iter().map(|cell| {
             let alignment = if cell.align_right { CellAlignment::Right } else { CellAlignment::Left };
             comfy_table::Cell::new(cell.style.paint(&cell.text, colour)).set_alignment(alignment)
@@ -93,7 +94,7 @@ mod tests {
             vec!["paris".into(), Cell::number("128"), "–".into()],
             vec!["virginia".into(), Cell::number("7"), "2 · 61.4 MB".into()],
         ];
-        let table = render(&["REGION", "REVISION", "BACKLOG"], &rows, false);
+        let table = render(&["REGION", "REVISION", "BACKLOG"], rows, false);
         let expected = "  REGION    REVISION  BACKLOG\n  paris          128  –\n  virginia         7  2 · 61.4 MB\n";
         assert_eq!(table, expected);
     }
@@ -101,13 +102,13 @@ mod tests {
     #[test]
     fn colour_does_not_affect_column_width() {
         let rows = vec![vec![Cell::styled("down", Style::Bad), "x".into()], vec!["ready".into(), "y".into()]];
-        let table = render(&["STATE", "Z"], &rows, true);
+        let table = render(&["STATE", "Z"], rows, true);
         assert!(table.contains("\x1b[31mdown\x1b[0m   x\n  ready  y\n"), "{table:?}");
     }
 
     #[test]
     fn columns_use_the_display_width_of_escaped_text() {
         let rows = ["東京", "e\u{301}", "a\nb"].map(|name| vec![name.into(), "x".into()]);
-        assert_eq!(render(&["A", "B"], &rows, false), "  A     B\n  東京  x\n  e\u{301}     x\n  a\\nb  x\n");
+        assert_eq!(render(&["A", "B"], rows, false), "  A     B\n  東京  x\n  e\u{301}     x\n  a\\nb  x\n");
     }
 }

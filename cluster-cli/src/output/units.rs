@@ -61,9 +61,13 @@ pub(crate) fn percent(part: u64, total: u64) -> String {
     if total == 0 { DASH.to_owned() } else { format!("{:.0} %", part as f64 * 100.0 / total as f64) }
 }
 
-/// Formats a count with its noun: `1 blob`, `3,000 blobs`.
-pub(crate) fn count(number: u64, singular: &str, plural: &str) -> String {
-    format!("{} {}", thousands(number), if number == 1 { singular } else { plural })
+/// Formats a count with its noun: `1 blob`, `3,000 blobs`, `2 repositories`.
+pub(crate) fn count(number: u64, noun: &str) -> String {
+    match (number, noun) {
+        (1, _) => format!("1 {noun}"),
+        (_, "repository") => format!("{} repositories", thousands(number)),
+        _ => format!("{} {noun}s", thousands(number)),
+    }
 }
 
 /// Placeholder for a missing value.
@@ -97,6 +101,6 @@ mod tests {
         assert_eq!(actual[3..], ["2024-12-31 23:59:59", "2025-11-21 20:34:56"]);
         assert_eq!([percent(61, 100), percent(1, 0)], ["61 %", "–"]);
         assert_eq!([rate(0.0), rate(84e6)], ["–", "84.0 MB/s"]);
-        assert_eq!([count(1, "blob", "blobs"), count(3000, "blob", "blobs")], ["1 blob", "3,000 blobs"]);
+        assert_eq!([count(1, "blob"), count(3000, "blob")], ["1 blob", "3,000 blobs"]);
     }
 }

@@ -1,12 +1,6 @@
 //! Repository permissions and their command-line syntax.
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Permissions {
-    pub(crate) pull: bool,
-    pub(crate) push: bool,
-    pub(crate) delete: bool,
-    pub(crate) admin: bool,
-}
+pub(crate) use proto::admin::Actions as Permissions;
 
 pub(crate) fn parse_permissions(text: &str) -> Result<Permissions, String> {
     let mut permissions = Permissions::default();

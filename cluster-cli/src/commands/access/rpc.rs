@@ -2,8 +2,8 @@
 
 use domain::RepositoryName;
 use proto::admin::{
-    Actions, Grant, Groups, Principal, RemovePrincipalRequest, RequireLoginRequest, RequireLoginResponse,
-    SetPrincipalRequest, SetPrincipalResponse, ShowAccessRequest,
+    Actions, Grant, Groups, Principal, RequireLoginRequest, RequireLoginResponse, SetPrincipalRequest,
+    SetPrincipalResponse, ShowAccessRequest,
 };
 use serde::Serialize;
 
@@ -83,12 +83,6 @@ pub(crate) async fn set_principal(
     let request = SetPrincipalRequest { name: name.to_owned(), is_new, kept: stored_credential, groups, ttl_ms };
     let SetPrincipalResponse { revision, service } = endpoints.call(WRITE, &request, Client::set_principal).await?;
     Ok((revision, service))
-}
-
-/// Deletes a user or robot and returns the revision.
-pub(crate) async fn delete_principal(endpoints: &Endpoints, name: &str) -> Result<u64, Failure> {
-    let request = RemovePrincipalRequest { name: name.to_owned() };
-    Ok(endpoints.call(WRITE, &request, Client::remove_principal).await?.revision)
 }
 
 /// Returns one user, robot or grantee, and the grants that apply to it.

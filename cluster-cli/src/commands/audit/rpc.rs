@@ -5,9 +5,7 @@ use std::time::Duration;
 use domain::Revision;
 use domain::audit::{ChainHash, Record};
 use domain::digest::encode_hex;
-use proto::admin::{
-    AuditDetail, AuditRecord as WireRecord, AuditRequest, AuditResponse, KeepAuditRequest, KeepAuditResponse,
-};
+use proto::admin::{AuditDetail, AuditRecord as WireRecord, AuditRequest, KeepAuditRequest, KeepAuditResponse};
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Client, Endpoints, READ, WRITE};
@@ -102,17 +100,13 @@ async fn audit_page(
     let AuditFilter { actor, action, target } = filter.clone();
     let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
     let request = AuditRequest { after, before, actor, action, target, wait_ms };
-    let AuditResponse {
-        records, looked_at: last_scanned, more: has_more, before: base_hash, newest: latest_hash, ..
-    } = endpoints.call(READ, &request, Client::audit).await?;
-    let link = |raw: &[u8]| ChainHash::try_from(raw).unwrap_or_default();
-    let (base_hash, latest_hash) = (link(&base_hash), link(&latest_hash));
+    let page = endpoints.call(READ, &request, Client::audit).await?;
     Ok(AuditPage {
-        records: records.into_iter().map(record_from_wire).collect(),
-        last_scanned,
-        has_more,
-        base_hash,
-        latest_hash,
+        records: page.records.into_iter().map(record_from_wire).collect(),
+        last_scanned: page.looked_at,
+        has_more: page.more,
+        base_hash: ChainHash::try_from(&page.before[..]).unwrap_or_default(),
+        latest_hash: ChainHash::try_from(&page.newest[..]).unwrap_or_default(),
     })
 }
 

@@ -41,15 +41,8 @@ struct ChainVerifier {
 impl ChainVerifier {
     /// Starts the chain after `link`. If `link` is `None`, the first record is trusted without a check.
     fn new(link: Option<ChainHash>, checkpoint: Option<ChainHash>) -> Self {
-        ChainVerifier {
-            report: ChainReport {
-                noted: checkpoint.map(|checkpoint| Some(checkpoint) == link),
-                ..ChainReport::default()
-            },
-            link,
-            checkpoint,
-            seen: HashMap::new(),
-        }
+        let report = ChainReport { noted: checkpoint.map(|hash| Some(hash) == link), ..ChainReport::default() };
+        ChainVerifier { report, link, checkpoint, seen: HashMap::new() }
     }
 
     fn add_record(&mut self, record: &AuditRecord) {
@@ -124,7 +117,7 @@ pub(crate) fn print_report(report: &ChainReport, json: bool) -> Result<(), Failu
         print_json(report)?;
     } else if let (Some(first), Some(last)) = (first, last) {
         let (first, last) = (units::thousands(*first), units::thousands(*last));
-        outln!("{}, revisions {first} to {last}", units::count(*records, "record", "records"));
+        outln!("{}, revisions {first} to {last}", units::count(*records, "record"));
         outln!("latest chain hash: {link}");
     } else {
         outln!("the audit log is empty");
@@ -199,8 +192,7 @@ mod tests {
 
     #[test]
     fn renders_record_on_one_line() {
-        let rows: Vec<_> = test_records().iter().take(1).map(record_row).collect();
-        let text = table::render(&HEADING, &rows, false);
+        let text = table::render(&HEADING, test_records().iter().take(1).map(record_row), false);
         assert!(text.contains("ada (192.0.2.1)  manifest.push  team/api@sha256:11  tags=v1"), "{text}");
     }
 }

@@ -14,13 +14,13 @@ use super::login;
 use super::target::Target;
 use crate::failure::{Exit, Failure};
 
-/// A request body.
 pub(crate) type Body = BoxBody<Bytes, std::convert::Infallible>;
 
 /// Longer than any of the registry's own timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Limit on how much of a response body is quoted in an error.
 const ERROR_BODY_BYTES_MAX: usize = 300;
+pub(crate) const LOG_HINT: &str = "check the registry's log";
 
 /// One connection to a registry.
 pub(crate) struct Client {
@@ -43,10 +43,8 @@ impl Client {
         headers: &[(&str, &str)],
         body: Body,
     ) -> Result<Response<WebBody>, Failure> {
-        let needs_login = self
-            .authorization
-            .as_ref()
-            .is_none_or(|(_, refresh_at)| refresh_at.is_some_and(|refresh_at| refresh_at <= Instant::now()));
+        let needs_login =
+            self.authorization.as_ref().is_none_or(|(_, due)| due.is_some_and(|due| due <= Instant::now()));
         if let Some(secret) = self.target.authorization.as_ref().filter(|_| needs_login) {
             Box::pin(self.log_in(secret.clone())).await?;
         }
@@ -144,23 +142,16 @@ impl Client {
 
     fn status_error(&self, method: &str, path: &str, status: StatusCode, text: &[u8]) -> Failure {
         let text = String::from_utf8_lossy(&text[..text.len().min(ERROR_BODY_BYTES_MAX)]).into_owned();
-        let exit = if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
-            Exit::Unavailable
-        } else {
-            Exit::Failed
-        };
+        let is_temporary = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+        let exit = if is_temporary { Exit::Unavailable } else { Exit::Failed };
         let message = format!("{} returned {status} for {method} {path}", self.target.url());
-        Failure::new(exit, message, "check the registry's log").with_details(vec![text.trim().to_owned()])
+        Failure::new(exit, message, LOG_HINT).with_details(vec![text.trim().to_owned()])
     }
 }
 
 fn connection_error(target: &Target, reason: &str) -> Failure {
     let message = format!("{}: {reason}", target.url());
-    Failure::new(
-        Exit::Unavailable,
-        message,
-        "check the URL, or start the registry (`cluster-cli dev` starts a local cluster)",
-    )
+    Failure::unavailable(message, "check the URL, or start the registry (`cluster-cli dev` starts a local cluster)")
 }
 
 pub(crate) fn empty() -> Body {

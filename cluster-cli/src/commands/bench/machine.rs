@@ -9,7 +9,7 @@ use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 
 use super::report::MachineThroughput;
-use crate::failure::{Failure, describe_io_error};
+use crate::failure::Failure;
 
 const CHUNK_BYTES: usize = 1024 * 1024;
 const HASHED_CHUNKS: usize = 256;
@@ -27,9 +27,12 @@ pub(crate) fn measure(directory: &Path) -> Result<MachineThroughput, Failure> {
         std::hint::black_box(blake3::hash(&chunk));
     });
     let write_and_fsync = measure_write_rate(directory, &chunk).map_err(|error| {
-        let message =
-            format!("cannot measure disk throughput in {}: {}", directory.display(), describe_io_error(&error));
-        Failure::failed(message, "pass a writable directory with --directory, or add --no-machine")
+        Failure::io(
+            "measure disk throughput in",
+            directory,
+            &error,
+            "pass a writable directory with --directory, or add --no-machine",
+        )
     })?;
     Ok(MachineThroughput { sha256, blake3, write_and_fsync })
 }

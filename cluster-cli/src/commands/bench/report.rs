@@ -63,19 +63,12 @@ impl BenchResult {
 
     pub(crate) fn to_text(&self) -> String {
         let BenchResult {
-            what,
-            targets,
-            connections,
-            count,
-            size_bytes,
-            seconds,
-            per_second,
-            bytes_per_second,
-            latency_ms,
+            what, targets, connections, count, size_bytes, seconds, per_second, bytes_per_second, ..
         } = self;
-        let Latency { p50, p95, p99, slowest } = latency_ms;
+        let Latency { p50, p95, p99, slowest } = self.latency_ms;
+        let [p50, p95, p99, slowest] = [p50, p95, p99, slowest].map(format_ms);
         let size = units::bytes(*size_bytes);
-        let connection_count = units::count(u64::from(*connections), "connection", "connections");
+        let connection_count = units::count(u64::from(*connections), "connection");
         // Report bytes per second for large payloads, and operations per second for small ones.
         let speed = if *size_bytes >= 64 * 1024 {
             units::rate(*bytes_per_second)
@@ -84,13 +77,9 @@ impl BenchResult {
         };
         format!(
             "{what}: {speed}\n  {} of {size} in {seconds:.2} s over {connection_count} to {}\n  \
-             latency   p50 {}   p95 {}   p99 {}   slowest {}",
+             latency   p50 {p50}   p95 {p95}   p99 {p99}   slowest {slowest}",
             units::thousands(*count),
             targets.join(", "),
-            format_ms(*p50),
-            format_ms(*p95),
-            format_ms(*p99),
-            format_ms(*slowest),
         )
     }
 }
@@ -127,13 +116,8 @@ pub(crate) struct MachineThroughput {
 
 impl MachineThroughput {
     pub(crate) fn to_text(self) -> String {
-        let MachineThroughput { sha256, blake3, write_and_fsync } = self;
-        format!(
-            "this machine, one thread: sha256 {} · blake3 {} · write+fsync {}",
-            units::rate(sha256),
-            units::rate(blake3),
-            units::rate(write_and_fsync)
-        )
+        let [sha256, blake3, write] = [self.sha256, self.blake3, self.write_and_fsync].map(units::rate);
+        format!("this machine, one thread: sha256 {sha256} · blake3 {blake3} · write+fsync {write}")
     }
 
     /// Push throughput relative to the slower of hashing and writing, which limits a push.

@@ -5,7 +5,7 @@ use http::{StatusCode, header};
 use ring::digest::{Context, SHA256};
 
 use super::blob_generator::{Blob, finish_digest};
-use super::http::{Body, Client, empty, full};
+use super::http::{Body, Client, LOG_HINT, empty, full};
 use super::target::path_and_query;
 use crate::failure::Failure;
 
@@ -19,7 +19,7 @@ async fn push(client: &mut Client, repository: &str, digest: &str, size: usize, 
     let headers = client.send_expecting("POST", &start_path, &length, empty(), StatusCode::ACCEPTED).await?;
     let location = headers.get(header::LOCATION).and_then(|value| value.to_str().ok());
     let location = location
-        .ok_or_else(|| Failure::failed("the registry started an upload but returned no Location header", ""))?;
+        .ok_or_else(|| Failure::failed("the registry started an upload but returned no Location header", LOG_HINT))?;
     let path = path_and_query(location);
     let separator = if path.contains('?') { '&' } else { '?' };
     let complete_path = format!("{path}{separator}digest={digest}");
@@ -49,7 +49,7 @@ pub(crate) async fn pull_blob(client: &mut Client, repository: &str, blob: &Blob
     }
     Err(Failure::failed(
         format!("size mismatch for blob {}: received {length} bytes, expected {}", blob.digest, blob.size()),
-        "",
+        LOG_HINT,
     ))
 }
 
@@ -61,7 +61,7 @@ pub(crate) async fn pull_and_verify_blob(client: &mut Client, repository: &str, 
     if digest == blob.digest {
         return Ok(());
     }
-    Err(Failure::failed(format!("digest mismatch: expected {}, received {digest}", blob.digest), ""))
+    Err(Failure::failed(format!("digest mismatch: expected {}, received {digest}", blob.digest), LOG_HINT))
 }
 
 pub(crate) async fn put_manifest(client: &mut Client, repository: &str, tag: &str, body: Bytes) -> Result<(), Failure> {

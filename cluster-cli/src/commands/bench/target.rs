@@ -4,7 +4,7 @@
 pub(crate) struct Target {
     /// `host:port`.
     pub(crate) authority: String,
-    is_https: bool,
+    pub(crate) is_https: bool,
     /// The Basic `Authorization` header value, if the URL contains credentials.
     pub(crate) authorization: Option<String>,
     /// The repository that tokens are scoped to.
@@ -40,10 +40,6 @@ impl Target {
     /// Sets the TLS configuration. Has no effect on a plain HTTP target.
     pub(crate) fn set_tls(&mut self, client: &tls::Client) {
         self.tls = self.is_https.then(|| client.clone());
-    }
-
-    pub(crate) fn is_https(&self) -> bool {
-        self.is_https
     }
 
     pub(crate) fn url(&self) -> String {

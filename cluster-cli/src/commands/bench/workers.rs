@@ -1,6 +1,5 @@
 //! Runs a workload with one task per connection and shows a progress line.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

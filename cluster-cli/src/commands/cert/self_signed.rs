@@ -9,7 +9,7 @@ use std::time::UNIX_EPOCH;
 use clap::Args;
 use tls::{SelfSignedCertificate, generate_self_signed};
 
-use crate::failure::{Exit, Failure, describe_io_error};
+use crate::failure::Failure;
 use crate::output::{errln, outln};
 
 /// Names of the files that [`write_self_signed`] creates.
@@ -35,12 +35,11 @@ pub(crate) struct Certificate {
     pub(crate) out: PathBuf,
 }
 
-pub(crate) async fn generate(options: Certificate) -> Result<(), Failure> {
-    let Certificate { names, days, out } = options;
+pub(crate) async fn generate(Certificate { names, days, out }: Certificate) -> Result<(), Failure> {
     for file in [CERTIFICATE_FILE, KEY_FILE].map(|name| out.join(name)) {
         if file.exists() {
             let hint = "move the file, or choose a different directory with --out";
-            return Err(Failure::new(Exit::Refused, format!("{} already exists", file.display()), hint));
+            return Err(Failure::refused(format!("{} already exists", file.display()), hint));
         }
     }
     let (certificate, key) = write_self_signed(&out, &names, days)?;
@@ -59,7 +58,7 @@ pub(crate) fn write_self_signed(directory: &Path, names: &[String], days: u32) -
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     let SelfSignedCertificate { certificate, key } = generate_self_signed(names, now, days).map_err(|error| {
         let hint = "specify the host names or IP addresses that clients connect to, such as registry.example.com";
-        Failure::new(Exit::Usage, format!("cannot generate the certificate: {error}"), hint)
+        Failure::usage(format!("cannot generate the certificate: {error}"), hint)
     })?;
     let files = (directory.join(CERTIFICATE_FILE), directory.join(KEY_FILE));
     let write_files = || {
@@ -68,8 +67,7 @@ pub(crate) fn write_self_signed(directory: &Path, names: &[String], days: u32) -
         write_file(&files.0, &certificate, 0o644)
     };
     write_files().map_err(|error: io::Error| {
-        let message = format!("cannot write the certificate to {}: {}", directory.display(), describe_io_error(&error));
-        Failure::failed(message, "choose a different directory with --out")
+        Failure::io("write the certificate to", directory, &error, "choose a different directory with --out")
     })?;
     Ok(files)
 }

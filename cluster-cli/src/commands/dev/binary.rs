@@ -41,14 +41,10 @@ async fn build(cargo: &Path, current_exe: &Path) -> Result<(), Failure> {
             command.env_remove(&name);
         }
     }
-    let status = command.status().await;
-    match status {
+    match command.status().await {
         Ok(status) if status.success() => Ok(()),
         Ok(_) => Err(Failure::failed("cannot build longshore-node", "see the compiler output above")),
-        Err(error) => Err(Failure::failed(
-            format!("cannot run {}: {}", cargo.display(), crate::failure::describe_io_error(&error)),
-            "add --node-binary FILE",
-        )),
+        Err(error) => Err(Failure::io("run", cargo, &error, "add --node-binary FILE")),
     }
 }
 

@@ -49,15 +49,11 @@ fn next_step(phases: &[Option<Phase>]) -> Step {
 pub(crate) async fn form_cluster(
     regions: &mut [RegionProcess],
     durability: Durability,
-    report: impl Fn(&str),
+    mut report: impl FnMut(&str),
 ) -> Result<(), Failure> {
     let started = tokio::time::Instant::now();
     loop {
-        for region in regions.iter_mut() {
-            if let Some(exit_reason) = region.poll_exit() {
-                return Err(node_exited_error(region, &exit_reason));
-            }
-        }
+        check_running(regions)?;
         let phases = fetch_phases(regions).await;
         match next_step(&phases) {
             Step::Done => return Ok(()),
@@ -68,7 +64,11 @@ pub(crate) async fn form_cluster(
                 report(&format!("{} is initializing a new cluster", region.name));
                 init_node(&region.peer_address(), region.name, None, durability, OPERATOR, false).await?;
             }
-            Step::Join { new, member } => join(regions, new, member, &report).await?,
+            Step::Join { new, member } => match join(regions, new, member, &mut report).await {
+                // Joining is idempotent, so the next iteration can retry.
+                Err(failure) if failure.exit == Exit::Unavailable => tokio::time::sleep(POLL_INTERVAL).await,
+                result => result?,
+            },
         }
     }
 }
@@ -77,41 +77,28 @@ pub(crate) async fn form_cluster(
 const OPERATOR: &str = "dev";
 const JOIN_TOKEN_TTL: Duration = Duration::from_secs(600);
 
-async fn join(regions: &[RegionProcess], new: usize, member: usize, report: &impl Fn(&str)) -> Result<(), Failure> {
+async fn join(
+    regions: &[RegionProcess],
+    new: usize,
+    member: usize,
+    mut report: impl FnMut(&str),
+) -> Result<(), Failure> {
     let region = &regions[new].plan;
     let member = regions[member].plan.peer_address();
-    let replace = match Endpoints::new(vec![member.clone()]).quiet().cluster().await {
-        Ok(cluster) => node_to_replace(&cluster, region.name),
-        Err(failure) if failure.exit == Exit::Unavailable => {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            return Ok(());
-        }
-        Err(failure) => return Err(failure),
-    };
+    let endpoints = Endpoints::new(vec![member.clone()]).quiet();
+    let replace = node_to_replace(&endpoints.cluster().await?, region.name);
     match replace {
         Some(node) => report(&format!("{} lost its data and is rejoining to replace node {node}", region.name)),
         None => report(&format!("{} is joining", region.name)),
     }
-    let joining = async {
-        let endpoints = Endpoints::new(vec![member.clone()]).quiet();
-        let token = if region.is_insecure {
-            None
-        } else {
-            Some(issue_token(&endpoints, None, region.name, JOIN_TOKEN_TTL).await?)
-        };
-        let request =
-            JoinOptions { region: region.name, coordinates: None, replace, witness: false, token: token.as_ref() };
-        join_node(&region.peer_address(), &member, request).await
+    let token = if region.is_insecure {
+        None
+    } else {
+        Some(issue_token(&endpoints, None, region.name, JOIN_TOKEN_TTL).await?.0)
     };
-    match joining.await {
-        Ok(_) => Ok(()),
-        // Joining is idempotent, so the caller's loop can retry.
-        Err(failure) if failure.exit == Exit::Unavailable => {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            Ok(())
-        }
-        Err(failure) => Err(failure),
-    }
+    let request =
+        JoinOptions { region: region.name, coordinates: None, replace, witness: false, token: token.as_ref() };
+    join_node(&region.peer_address(), &member, request).await.map(drop)
 }
 
 /// The id of the region's newest registered node, which a wiped node must replace.
@@ -128,18 +115,22 @@ async fn fetch_phases(regions: &[RegionProcess]) -> Vec<Option<Phase>> {
     statuses.into_iter().map(|node| node.map(|node| node.phase)).collect()
 }
 
-fn node_exited_error(region: &RegionProcess, exit_reason: &str) -> Failure {
-    let message = format!("the node in {} went down during cluster startup ({exit_reason})", region.plan.name);
-    let hint = format!("see the full log in {}", region.plan.log_file().display());
-    Failure::failed(message, hint).with_details(region.log_tail(12))
+pub(crate) fn check_running(regions: &mut [RegionProcess]) -> Result<(), Failure> {
+    for region in regions {
+        if let Some(reason) = region.poll_exit() {
+            let message = format!("the node in {} went down during cluster startup ({reason})", region.plan.name);
+            let hint = format!("see the full log in {}", region.plan.log_file().display());
+            return Err(Failure::failed(message, hint).with_details(region.log_tail(12)));
+        }
+    }
+    Ok(())
 }
 
 fn startup_timeout_error(regions: &[RegionProcess], phases: &[Option<Phase>]) -> Failure {
     let waiting = regions.iter().zip(phases).filter(|(_, phase)| !matches!(phase, Some(Phase::Member)));
     let lines = waiting.map(|(region, _)| format!("{}   log: {}", region.plan.name, region.plan.log_file().display()));
     let message = format!("some nodes did not start within {} s", STARTUP_TIMEOUT.as_secs());
-    Failure::new(Exit::Unavailable, message, "check the logs, then run the command again to resume")
-        .with_details(lines.collect())
+    Failure::unavailable(message, "check the logs, then run the command again to resume").with_details(lines.collect())
 }
 
 #[cfg(test)]

@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 
 use credentials::new_robot_secret;
 
+use super::DATA_HINT;
 use crate::client::Endpoints;
 use crate::commands::access::permissions::Permissions;
 use crate::commands::access::rpc::{PrincipalChange, fetch_access, send_require_login, set_principal};
 use crate::commands::grant::set_grant;
-use crate::failure::{Failure, describe_io_error};
+use crate::failure::Failure;
 
 pub(crate) const USERNAME: &str = "dev";
 /// Relative to the data directory.
@@ -31,21 +32,12 @@ pub(crate) async fn configure(endpoints: &Endpoints, data: &Path, open: bool) ->
     let account_exists = access.principals.iter().any(|principal| principal.name == USERNAME);
     if !account_exists || !path.exists() {
         let (secret, secret_hash) = new_robot_secret();
-        write_secret(&path, &secret).map_err(|error| {
-            let message = format!("cannot write {}: {}", path.display(), describe_io_error(&error));
-            Failure::failed(message, "choose another directory with --data")
-        })?;
+        write_secret(&path, &secret).map_err(|error| Failure::io("write", &path, &error, DATA_HINT))?;
         let change =
             PrincipalChange { is_new: !account_exists, stored_credential: secret_hash, ..PrincipalChange::default() };
         set_principal(endpoints, USERNAME, change).await?;
-        set_grant(
-            endpoints,
-            USERNAME,
-            "",
-            Permissions { pull: true, push: true, delete: true, admin: false },
-            Vec::new(),
-        )
-        .await?;
+        let permissions = Permissions { pull: true, push: true, delete: true, admin: false };
+        set_grant(endpoints, USERNAME, "", permissions, Vec::new()).await?;
     }
     if !access.login_required {
         send_require_login(endpoints, true).await?;

@@ -1,13 +1,12 @@
 //! Derives a dev cluster's regions, ports and node configuration from the command-line options.
 
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::args::Dev;
 use crate::commands::cert::self_signed::{CERTIFICATE_FILE, KEY_FILE};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 
 /// Region names and coordinates, in the order they are assigned.
 const REGIONS: [(&str, &str); 7] = [
@@ -79,7 +78,7 @@ pub(crate) fn check_port_ranges(options: &Dev) -> Result<(), Failure> {
         "with {} regions, the port ranges starting at {} and {} overlap",
         options.regions, options.http_port, options.peer_port
     );
-    Err(Failure::new(Exit::Usage, message, "choose --http-port and --peer-port further apart"))
+    Err(Failure::usage(message, "choose --http-port and --peer-port further apart"))
 }
 
 pub(crate) fn regions(options: &Dev, data: &Path) -> Vec<RegionPlan> {
@@ -113,8 +112,7 @@ impl RegionPlan {
 
     /// Renders the node's TOML configuration.
     pub(crate) fn render_config(&self, profile: &str) -> String {
-        let mut text = String::from("# Written by `cluster-cli dev` at every start.\n");
-        // JSON strings are TOML strings; writing to a String cannot fail.
+        // JSON strings are TOML strings.
         let quote = |path: &Path| serde_json::Value::from(path.display().to_string()).to_string();
         let data = quote(&self.directory.join("data"));
         let blobs = quote(&self.directory.join("blobs"));
@@ -122,17 +120,16 @@ impl RegionPlan {
         let shared_file = |name| quote(&self.directory.with_file_name(name));
         let (certificate, key) = (shared_file(CERTIFICATE_FILE), shared_file(KEY_FILE));
         let insecure = if self.is_insecure { "insecure = true\n" } else { "" };
-        let _infallible = write!(
-            text,
-            "[http]\nlisten = \"{}\"\ncertificate = {certificate}\nkey = {key}\nplain = true\n\n\
+        format!(
+            "# Written by `cluster-cli dev` at every start.\n\
+             [http]\nlisten = \"{}\"\ncertificate = {certificate}\nkey = {key}\nplain = true\n\n\
              [operator]\nlisten = \"127.0.0.1:0\"\n\n[peer]\nlisten = \"{}\"\n{insecure}\n[region]\nplace = \"{}\"\n\n\
              [storage]\ndata = {data}\nblobs = {blobs}\nprefixes_ms_max = 0\n\n[raft]\nprofile = \"{profile}\"\n\n\
              [shutdown]\nlame_duck_ms = 0\nhandover_ms_max = 0\n",
             self.registry_address(),
             self.peer_address(),
             self.coordinates,
-        );
-        text
+        )
     }
 }
 
@@ -143,6 +140,7 @@ mod tests {
     use super::*;
     use crate::cli::Arguments;
     use crate::commands::CliCommand;
+    use crate::failure::Exit;
 
     fn options(arguments: &[&str]) -> Dev {
         let all = ["cluster-cli", "dev"].iter().chain(arguments);

@@ -125,10 +125,9 @@ fn spawn(plan: &RegionPlan, binary: &Path, profile: &str) -> Result<RunningNode,
             command.env_remove(key);
         }
     }
-    let mut child = command.spawn().map_err(|error| {
-        let message = format!("cannot run {}: {}", binary.display(), describe_io_error(&error));
-        Failure::failed(message, "pass a working binary with --node-binary")
-    })?;
+    let mut child = command
+        .spawn()
+        .map_err(|error| Failure::io("run", binary, &error, "pass a working binary with --node-binary"))?;
     let stdin = child.stdin.take();
     Ok(RunningNode { child, _stdin: stdin })
 }

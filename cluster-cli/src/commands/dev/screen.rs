@@ -3,6 +3,7 @@
 use super::login::USERNAME;
 use crate::cluster::{Cluster, RegionState};
 use crate::commands::status::page::{format_backlog, format_lag};
+use crate::commands::status::problems::no_writes_reason;
 use crate::output::progress::Progress;
 use crate::output::table::{Cell, Style, render};
 use crate::output::units::{self, DASH};
@@ -52,23 +53,23 @@ fn render_table(lines: &[RegionRow], cluster: Option<&Cluster>, colour: bool) ->
         let region = cluster.and_then(|cluster| cluster.region(line.region));
         let node = region.and_then(|region| region.node()).filter(|_| line.exit_reason.is_none());
         let role = role(line, cluster);
-        let tone = match role.as_str() {
+        let style = match role.as_str() {
             "leader" => Style::Good,
             "voter" => Style::Plain,
-            label if label.starts_with("down") => Style::Bad,
+            _ if line.exit_reason.is_some() => Style::Bad,
             _ => Style::Warn,
         };
         vec![
             line.region.into(),
             line.registry.clone().into(),
             line.pid.map_or(DASH.to_owned(), |pid| pid.to_string()).into(),
-            Cell::styled(role, tone),
+            Cell::styled(role, style),
             Cell::number(node.map_or(DASH.to_owned(), |node| units::thousands(node.applied))),
             region.map_or(DASH.to_owned(), format_backlog).into(),
             region.zip(cluster).map_or(DASH.to_owned(), |(region, cluster)| format_lag(region, cluster)).into(),
         ]
     };
-    render(&heading, &lines.iter().map(row).collect::<Vec<_>>(), colour)
+    render(&heading, lines.iter().map(row), colour)
 }
 
 /// Renders the example commands.
@@ -102,7 +103,7 @@ fn render_dashboard(lines: &[RegionRow], cluster: Option<&Cluster>, colour: bool
         text.push_str("Press Enter to restart the regions that are down.\n");
     }
     if let Some(cluster) = cluster.filter(|cluster| !cluster.writes_ok) {
-        let reason = cluster.no_writes.as_deref().unwrap_or("a majority of the regions is unreachable");
+        let reason = no_writes_reason(cluster);
         text.push_str(&format!("Writes are unavailable: {reason}. Pulls still work.\n"));
     }
     let is_leader = |line: &&RegionRow| role(line, cluster) == "leader";

@@ -56,8 +56,7 @@ struct ExpectedZone {
     mapped_clients: Vec<(IpAddr, Vec<String>)>,
 }
 
-pub(crate) async fn run(options: DnsCheck) -> Result<(), Failure> {
-    let DnsCheck { parents, resolver, port, endpoints, output } = options;
+pub(crate) async fn run(DnsCheck { parents, resolver, port, endpoints, output }: DnsCheck) -> Result<(), Failure> {
     let expected = &ExpectedZone::fetch(&endpoints).await?;
     let parents = if parents.is_empty() { find_parents(&expected.name, resolver).await } else { Ok(parents) };
     let parent = |address| async move {
@@ -162,8 +161,7 @@ impl ExpectedZone {
         }
         let unused_keys = status.keys.iter().filter(|key| !soa.data(name, Rtype::RRSIG).contains(&key.tag.to_string()));
         problems.extend(unused_keys.map(|key| format!("no signature from DNSSEC key {}", key.tag)));
-        let healthy: Vec<_> =
-            status.regions.iter().filter(|region| region.is_answered).map(|region| region.region.clone()).collect();
+        let healthy: Vec<_> = status.healthy_regions().map(|region| region.region.clone()).collect();
         for (client, regions) in
             self.mapped_clients.iter().map(|(client, regions)| (Some(*client), regions)).chain([(None, &healthy)])
         {
@@ -171,12 +169,8 @@ impl ExpectedZone {
             for rtype in [Rtype::A, Rtype::AAAA] {
                 addresses.extend(server.query(name, rtype, client).await?.data(name, rtype));
             }
-            let is_expected = |address| {
-                status
-                    .regions
-                    .iter()
-                    .any(|region| regions.contains(&region.region) && region.addresses.contains(address))
-            };
+            let expected = status.regions.iter().filter(|region| regions.contains(&region.region));
+            let is_expected = |address| expected.clone().any(|region| region.addresses.contains(address));
             if addresses.is_empty() || !addresses.iter().all(is_expected) {
                 let client = client.map_or("this machine".to_owned(), |client| client.to_string());
                 let addresses = if addresses.is_empty() { "no address".to_owned() } else { addresses.join(", ") };

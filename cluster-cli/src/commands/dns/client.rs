@@ -9,6 +9,7 @@ use dns_wire::base::message_builder::QuestionBuilder;
 use dns_wire::base::{Message, MessageBuilder, Name};
 use dns_wire::rdata::AllRecordData;
 use domain::digest::encode_hex;
+use itertools::Itertools as _;
 use ring::rand::{SystemRandom, generate};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
@@ -51,9 +52,7 @@ impl Response {
     /// Returns the sorted data of all records with this name and type.
     pub(super) fn data(&self, name: &str, rtype: Rtype) -> Vec<String> {
         let matching = self.records.iter().filter(|record| record.name == name && record.kind == rtype.to_string());
-        let mut data: Vec<_> = matching.map(|record| record.data.clone()).collect();
-        data.sort_unstable();
-        data
+        matching.map(|record| record.data.clone()).sorted().collect()
     }
 }
 

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::rpc::{DnsStatus, current_dns_status};
 use super::{Record, print_records, zone_name};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::print_json;
 
@@ -33,14 +33,10 @@ pub(crate) async fn run(options: CommonArgs) -> Result<(), Failure> {
 /// subdomain. Fails if the registry's name would have no address.
 pub(crate) fn address_records(status: &DnsStatus) -> Result<Vec<Record>, Failure> {
     let name = zone_name(status)?;
-    let healthy: BTreeSet<_> =
-        status.regions.iter().filter(|region| region.is_answered).flat_map(|region| &region.addresses).collect();
+    let healthy: BTreeSet<_> = status.healthy_regions().flat_map(|region| &region.addresses).collect();
     if healthy.is_empty() {
-        return Err(Failure::new(
-            Exit::Unavailable,
-            "no region is available for DNS routing",
-            "run `cluster-cli dns show` to see why",
-        ));
+        let hint = "run `cluster-cli dns show` to see why";
+        return Err(Failure::unavailable("no region is available for DNS routing", hint));
     }
     let mut records: Vec<_> =
         healthy.into_iter().map(|address| Record::address(&name, status.ttl_s, address)).collect();
@@ -82,6 +78,7 @@ fn change_batch(records: &[Record]) -> Value {
 mod tests {
 
     use super::*;
+    use crate::failure::Exit;
 
     #[test]
     fn txt_values_are_escaped_and_split() {

@@ -17,7 +17,7 @@ use super::client::{NameServer, name_server, new_message, parse_name};
 use super::rpc::current_dns_status;
 use super::{Record, export};
 use crate::client::Endpoints;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::options::read_text;
 use crate::output::{errln, outln};
 
@@ -58,10 +58,9 @@ struct ExternalZone {
     owners: BTreeSet<String>,
 }
 
-pub(crate) async fn run(options: DnsPush) -> Result<(), Failure> {
-    let DnsPush { server, zone, key_file, follow, endpoints } = options;
+pub(crate) async fn run(DnsPush { server, zone, key_file, follow, endpoints }: DnsPush) -> Result<(), Failure> {
     let hint = "the key file must contain one line such as hmac-sha256:NAME:BASE64";
-    let key_error = |reason: &str| Failure::new(Exit::Usage, format!("{}: {reason}", key_file.display()), hint);
+    let key_error = |reason: &str| Failure::usage(format!("{}: {reason}", key_file.display()), hint);
     let text = read_text(&key_file)?;
     let key = parse_key(&text).ok_or_else(|| key_error("no valid TSIG key found"))?;
     let server = NameServer { address: server, over_tcp: true, recursion_desired: false };
@@ -94,17 +93,10 @@ impl ExternalZone {
         let status = current_dns_status(endpoints).await?;
         let records = export::address_records(&status)?;
         if records != self.pushed {
-            let (address, hint) = (
-                self.server.address,
-                "check --zone and the TSIG key, and that the server allows the key to update these names",
-            );
+            let address = self.server.address;
+            let hint = "check --zone and the TSIG key, and that the server allows the key to update these names";
             self.push(records).await.map_err(|reason| Failure::failed(format!("{address}: {reason}"), hint))?;
-            let healthy: Vec<_> = status
-                .regions
-                .iter()
-                .filter(|region| region.is_answered)
-                .map(|region| region.region.as_str())
-                .collect();
+            let healthy: Vec<_> = status.healthy_regions().map(|region| region.region.as_str()).collect();
             outln!("{address} now routes clients to {}", healthy.join(", "));
         }
         Ok(())

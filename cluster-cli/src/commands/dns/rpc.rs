@@ -2,7 +2,7 @@
 
 use proto::admin::set_dns_request::Change;
 use proto::admin::{
-    DnsKey as WireKey, DnsMapping as WireMapping, DnsName as WireName, DnsNewKey, DnsRegion as WireRegion,
+    DnsKey as WireKey, DnsMapping as WireMapping, DnsName as WireName, DnsRegion as WireRegion,
     DnsTexts as WireTxtRecords, DnsWay as WireCandidate, DnsWhy as WireExplanation, SetDnsRequest, ShowDnsRequest,
     ShowDnsResponse,
 };
@@ -32,6 +32,13 @@ pub(crate) struct DnsStatus {
     pub(crate) keys: Vec<DnssecKey>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) why: Option<RoutingExplanation>,
+}
+
+impl DnsStatus {
+    /// The regions that DNS responses include.
+    pub(crate) fn healthy_regions(&self) -> impl Iterator<Item = &DnsRegionStatus> {
+        self.regions.iter().filter(|region| region.is_answered)
+    }
 }
 
 /// A region's addresses, and whether DNS responses include them.
@@ -105,6 +112,7 @@ fn status_from_wire(response: ShowDnsResponse) -> DnsStatus {
         is_answered,
         obstacle,
     };
+    let mapping = |WireMapping { networks, region }| NetworkMapping { region, networks };
     DnsStatus {
         answered_by,
         listen,
@@ -114,10 +122,7 @@ fn status_from_wire(response: ShowDnsResponse) -> DnsStatus {
         issuers,
         changed,
         regions: regions.into_iter().map(region).collect(),
-        mappings: mappings
-            .into_iter()
-            .map(|WireMapping { networks, region }| NetworkMapping { region, networks })
-            .collect(),
+        mappings: mappings.into_iter().map(mapping).collect(),
         texts: texts.into_iter().map(|WireTxtRecords { name, texts }| TxtRecords { name, texts }).collect(),
         keys: keys.into_iter().map(|WireKey { tag, ds, signs }| DnssecKey { tag, ds, signs }).collect(),
         why: explanation.map(explanation_from_wire),
@@ -139,42 +144,8 @@ async fn show_dns(endpoints: &Endpoints, request: ShowDnsRequest) -> Result<DnsS
     Ok(status_from_wire(endpoints.call(READ, &request, Client::show_dns).await?))
 }
 
-async fn change_dns(endpoints: &Endpoints, change: Change) -> Result<u64, Failure> {
+/// Returns the revision of the change.
+pub(crate) async fn change_dns(endpoints: &Endpoints, change: Change) -> Result<u64, Failure> {
     let request = SetDnsRequest { change: Some(change) };
     Ok(endpoints.call(WRITE, &request, Client::set_dns).await?.revision)
-}
-
-/// Sets the registry's hostname and returns the revision. An empty name turns DNS off.
-pub(crate) async fn set_hostname(
-    endpoints: &Endpoints,
-    name: String,
-    ttl_s: u32,
-    regions_per_answer: u32,
-    issuers: Vec<String>,
-) -> Result<u64, Failure> {
-    change_dns(endpoints, Change::Name(WireName { name, ttl_s, regions_per_answer, issuers })).await
-}
-
-/// Routes networks to a region and returns the revision. An empty region removes their mappings.
-pub(crate) async fn map_networks(endpoints: &Endpoints, networks: Vec<String>, region: String) -> Result<u64, Failure> {
-    change_dns(endpoints, Change::Mapping(WireMapping { networks, region })).await
-}
-
-/// Generates an additional DNSSEC key and returns the revision.
-pub(crate) async fn add_dns_key(endpoints: &Endpoints) -> Result<u64, Failure> {
-    change_dns(endpoints, Change::AddKey(DnsNewKey {})).await
-}
-
-/// Deletes a DNSSEC key and returns the revision.
-pub(crate) async fn remove_dns_key(endpoints: &Endpoints, tag: u32) -> Result<u64, Failure> {
-    change_dns(endpoints, Change::RemoveKey(tag)).await
-}
-
-/// Replaces the TXT records of a name and returns the revision.
-pub(crate) async fn replace_txt_records(
-    endpoints: &Endpoints,
-    name: String,
-    texts: Vec<String>,
-) -> Result<u64, Failure> {
-    change_dns(endpoints, Change::Texts(WireTxtRecords { name, texts })).await
 }

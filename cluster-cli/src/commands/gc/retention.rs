@@ -56,9 +56,9 @@ pub(crate) fn retention(text: &str) -> Result<Retention, String> {
 /// Lists what would be deleted, grouped by repository.
 pub(crate) fn render_preview(preview: &RetentionPreview) -> String {
     let sum = |count: fn(&RetentionCandidates) -> u64| preview.repositories.iter().map(count).sum::<u64>();
-    let tags = units::count(sum(|expiring| expiring.tags.len() as u64), "tag", "tags");
-    let manifests = units::count(sum(|expiring| expiring.manifests.len() as u64), "manifest", "manifests");
-    let scanned = units::count(preview.looked_at, "repository", "repositories");
+    let tags = units::count(sum(|expiring| expiring.tags.len() as u64), "tag");
+    let manifests = units::count(sum(|expiring| expiring.manifests.len() as u64), "manifest");
+    let scanned = units::count(preview.looked_at, "repository");
     let mut page = format!("{tags} and {manifests} would be deleted now ({scanned} scanned)\n");
     for RetentionCandidates { repository, tags, manifests, untagged } in &preview.repositories {
         page.push_str(&format!("\n{repository}\n"));
@@ -73,7 +73,7 @@ pub(crate) fn render_preview(preview: &RetentionPreview) -> String {
             page.push_str(&format!("  and {more} more; --json lists them\n"));
         }
         if *untagged > 0 {
-            let untagged = units::count(*untagged, "manifest", "manifests");
+            let untagged = units::count(*untagged, "manifest");
             page.push_str(&format!("  {untagged} without a tag will be deleted after the retention period\n"));
         }
     }
@@ -134,7 +134,7 @@ pub(crate) async fn preview_retention(
             return Ok(preview);
         }
         request.after = next;
-        progress.show(&format!("scanned {}", units::count(preview.looked_at, "repository", "repositories")));
+        progress.show(&format!("scanned {}", units::count(preview.looked_at, "repository")));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Admin API calls for `leave`.
 
-use proto::admin::{CallOffLeaveRequest, LeaveRequest, LeaveResponse};
+use proto::admin::{LeaveRequest, LeaveResponse};
 use serde::Serialize;
 
 use crate::client::{Client, Endpoints, WRITE};
@@ -34,35 +34,20 @@ pub(crate) struct DecommissionReport {
 
 impl DecommissionReport {
     pub(crate) fn merge_page(&mut self, page: DecommissionReport) {
-        #[rustfmt::skip]
-        let DecommissionReport {
-            revision, copies, bytes, last_copies, last_copy_bytes, examples, repositories, repositories_total,
-            in_progress: _, vote_needed: _, next_cursor,
-        } = page;
-        self.revision = revision;
-        self.copies += copies;
-        self.bytes += bytes;
-        self.last_copies += last_copies;
-        self.last_copy_bytes += last_copy_bytes;
-        self.examples.extend(examples);
+        self.revision = page.revision;
+        self.copies += page.copies;
+        self.bytes += page.bytes;
+        self.last_copies += page.last_copies;
+        self.last_copy_bytes += page.last_copy_bytes;
+        self.examples.extend(page.examples);
         // Keep the largest blobs across all pages.
         self.examples.sort_by(|left, right| (right.1, &right.0).cmp(&(left.1, &left.0)));
         self.examples.truncate(LISTED_MAX);
-        self.repositories.extend(repositories);
+        self.repositories.extend(page.repositories);
         self.repositories.truncate(LISTED_MAX);
-        self.repositories_total += repositories_total;
-        self.next_cursor = next_cursor;
+        self.repositories_total += page.repositories_total;
+        self.next_cursor = page.next_cursor;
     }
-}
-
-/// Starts decommissioning a region. With `force`, removes it even if blobs are lost.
-pub(crate) async fn start_leave(
-    endpoints: &Endpoints,
-    region: &str,
-    force: bool,
-) -> Result<DecommissionReport, Failure> {
-    let request = LeaveRequest { region: region.to_owned(), force, ..LeaveRequest::default() };
-    send_leave(endpoints, request).await
 }
 
 /// Counts the blobs that removing a region would affect. Calls `on_progress` between pages with the number of
@@ -85,17 +70,7 @@ pub(crate) async fn preview_leave(
     }
 }
 
-/// Continues waiting for the decommission that started at `start_revision`.
-pub(crate) async fn follow_leave(
-    endpoints: &Endpoints,
-    region: &str,
-    start_revision: u64,
-) -> Result<DecommissionReport, Failure> {
-    let request = LeaveRequest { region: region.to_owned(), follow: start_revision, ..LeaveRequest::default() };
-    send_leave(endpoints, request).await
-}
-
-async fn send_leave(endpoints: &Endpoints, request: LeaveRequest) -> Result<DecommissionReport, Failure> {
+pub(crate) async fn send_leave(endpoints: &Endpoints, request: LeaveRequest) -> Result<DecommissionReport, Failure> {
     #[rustfmt::skip]
     let LeaveResponse {
         revision, copies, bytes, last_copies, last_copy_bytes, examples, repositories, repositories_total,
@@ -108,10 +83,4 @@ async fn send_leave(endpoints: &Endpoints, request: LeaveRequest) -> Result<Deco
         vote_needed, next_cursor: next.to_vec(),
     };
     Ok(decommission)
-}
-
-/// Cancels a decommission and returns the revision.
-pub(crate) async fn cancel_leave(endpoints: &Endpoints, region: &str) -> Result<u64, Failure> {
-    let request = CallOffLeaveRequest { region: region.to_owned() };
-    Ok(endpoints.call(WRITE, &request, Client::call_off_leave).await?.revision)
 }

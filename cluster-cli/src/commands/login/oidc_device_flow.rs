@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use tls::{Client, HttpsClient, HttpsLimits, Protocol};
 use tokio::time::Instant;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 
 const LIMITS: HttpsLimits = HttpsLimits { body_bytes_max: 256 * 1024, timeout: Duration::from_secs(10) };
 /// Some providers, such as Google, require a client secret even for installed applications.
@@ -67,7 +67,7 @@ fn poll_action(error: &str) -> PollAction {
 }
 
 fn temporary_failure(issuer: &str, reason: impl std::fmt::Display) -> Failure {
-    Failure::new(Exit::Unavailable, format!("{issuer}: {reason}"), "run the command again")
+    Failure::unavailable(format!("{issuer}: {reason}"), "run the command again")
 }
 
 fn parse_response<T: DeserializeOwned>(issuer: &str, body: &[u8]) -> Result<T, Failure> {
@@ -85,7 +85,7 @@ fn rejection_failure(issuer: &str, body: &[u8]) -> Failure {
     let hint = format!(
         "allow the device flow for this client at the issuer; if the client has a secret, set {SECRET_VARIABLE}"
     );
-    Failure::new(Exit::Refused, format!("{issuer}: {}", sanitize(&reason)), hint)
+    Failure::refused(format!("{issuer}: {}", sanitize(&reason)), hint)
 }
 
 /// Runs the device flow and returns the ID token. Prints login instructions to standard error.
@@ -102,7 +102,7 @@ pub(crate) async fn fetch_id_token(oidc_login: &OidcLoginToken) -> Result<String
     let (Some(device_url), Some(token_url)) = (discovery.device_authorization_endpoint, discovery.token_endpoint)
     else {
         let hint = "log in with an enrollment token from `cluster-cli operator invite NAME`";
-        return Err(Failure::new(Exit::Refused, format!("{issuer} does not support the OIDC device flow"), hint));
+        return Err(Failure::refused(format!("{issuer} does not support the OIDC device flow"), hint));
     };
     let (pkce, secret) = (Pkce::generate(), std::env::var(SECRET_VARIABLE).unwrap_or_default());
     let secret = Some(("client_secret", text::first_line(&secret))).filter(|(_, secret)| !secret.is_empty());
@@ -157,7 +157,7 @@ async fn poll_for_token(
             PollAction::Abort => return Err(rejection_failure(issuer, &response.body)),
         }
     }
-    Err(Failure::new(Exit::Unavailable, "login timed out before the code was entered", "run the command again"))
+    Err(Failure::unavailable("login timed out before the code was entered", "run the command again"))
 }
 
 #[cfg(test)]

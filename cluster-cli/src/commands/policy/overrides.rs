@@ -20,20 +20,15 @@ fn is_below(prefix: &str, other: &str) -> bool {
 fn find_overrides(policies: &[Policy], prefix: &str, change: &PolicyChange) -> Vec<(String, PolicyChange)> {
     let set = |names: &[String]| names.iter().cloned().collect::<BTreeSet<_>>();
     let overridden = |policy: &Policy| {
-        let parent = policies
-            .iter()
-            .filter(|other| is_below(&other.prefix, &policy.prefix))
-            .max_by_key(|other| other.prefix.len());
+        let ancestors = policies.iter().filter(|other| is_below(&other.prefix, &policy.prefix));
+        let parent = ancestors.max_by_key(|other| other.prefix.len());
         let has_own_placement = parent.is_none_or(|parent| parent.placement != policy.placement);
         let overridden = PolicyChange {
             durability: change.durability.filter(|new| new.to_string() != policy.durability),
             sparse: change.sparse.filter(|new| *new != policy.sparse),
             immutable_tags: change.immutable_tags.clone().filter(|new| set(new) != set(&policy.immutable_tags)),
             placement: change.placement.clone().filter(|new| has_own_placement && set(new) != set(&policy.placement)),
-            retention: change
-                .retention
-                .clone()
-                .filter(|new| policy.retention.as_ref().is_some_and(|current| current != new)),
+            retention: change.retention.clone().filter(|new| policy.retention.as_ref().is_some_and(|own| own != new)),
             // These settings apply to everything under the prefix and cannot be overridden.
             gc_grace_ms: None,
             quota: None,
@@ -51,11 +46,11 @@ pub(crate) async fn report(
     recursive: bool,
 ) -> Result<(), Failure> {
     let overridden = find_overrides(&fetch_policies(endpoints, None).await?.policies, prefix, change);
-    for (child_prefix, overridden) in &overridden {
+    for (child, overridden) in &overridden {
         if recursive {
-            outln!("{} would also be set to: {}", describe_prefix(child_prefix), describe_change(overridden));
+            outln!("{} would also be set to: {}", describe_prefix(child), describe_change(overridden));
         } else {
-            errln!("warning: {child_prefix} has its own policy and does not inherit: {}", describe_change(overridden));
+            errln!("warning: {child} has its own policy and does not inherit: {}", describe_change(overridden));
         }
     }
     if !recursive && !overridden.is_empty() {
@@ -70,17 +65,15 @@ pub(crate) async fn apply(endpoints: &Endpoints, prefix: &str, change: &PolicyCh
     loop {
         // Reload each time, because changing a placement reveals which child prefixes do not inherit it.
         let PolicyList { policies, moving_prefix, .. } = fetch_policies(endpoints, None).await?;
-        let pending = find_overrides(&policies, prefix, change)
-            .into_iter()
-            .find(|(child_prefix, _)| !done.contains(child_prefix));
-        let Some((child_prefix, overridden)) = pending else { return Ok(()) };
+        let pending = find_overrides(&policies, prefix, change).into_iter().find(|(child, _)| !done.contains(child));
+        let Some((child, overridden)) = pending else { return Ok(()) };
         if overridden.placement.is_some() && moving_prefix.is_some() {
             tokio::time::sleep(PLACEMENT_POLL_INTERVAL).await;
             continue;
         }
         let summary = describe_change(&overridden);
-        set_policy(endpoints, &child_prefix, overridden).await?;
-        outln!("{}: {summary}", describe_prefix(&child_prefix));
-        done.insert(child_prefix);
+        set_policy(endpoints, &child, overridden).await?;
+        outln!("{}: {summary}", describe_prefix(&child));
+        done.insert(child);
     }
 }

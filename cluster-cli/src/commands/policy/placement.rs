@@ -1,6 +1,6 @@
 //! Reports which blobs each region stores, has to fetch and has to drop.
 
-use proto::admin::{Places, RegionSurvey as WireRegionPlacement, SurveyPolicyRequest, SurveyPolicyResponse};
+use proto::admin::{RegionSurvey as WireRegionPlacement, SurveyPolicyRequest, SurveyPolicyResponse};
 use serde::Serialize;
 
 use crate::client::{Client, Endpoints, READ};
@@ -14,7 +14,7 @@ const EXAMPLES_MAX: usize = 20;
 
 /// Shows how many blobs each region stores, has to fetch and has to drop.
 pub(crate) fn render_scan(title: &str, scan: &PlacementReport, colour: bool) -> String {
-    let all = format!("{} · {}", units::count(scan.blobs, "blob", "blobs"), units::bytes(scan.bytes));
+    let all = format!("{} · {}", units::count(scan.blobs, "blob"), units::bytes(scan.bytes));
     let amount = |blobs: u64, bytes: u64| match blobs {
         0 => units::DASH.to_owned(),
         blobs => format!("{} · {}", units::thousands(blobs), units::bytes(bytes)),
@@ -28,11 +28,10 @@ pub(crate) fn render_scan(title: &str, scan: &PlacementReport, colour: bool) -> 
             Cell::number(amount(region.drop_blobs, region.drop_bytes)),
         ]
     };
-    let rows: Vec<_> = scan.regions.iter().map(row).collect();
     let heading = ["REGION", "MODE", "STORED", "TO FETCH", "TO DROP"];
-    let mut page = format!("{title}\n{all}\n\n{}", table::render(&heading, &rows, colour));
+    let mut page = format!("{title}\n{all}\n\n{}", table::render(&heading, scan.regions.iter().map(row), colour));
     if scan.below_blobs > 0 {
-        let blobs = units::count(scan.below_blobs, "blob", "blobs");
+        let blobs = units::count(scan.below_blobs, "blob");
         let bytes = units::bytes(scan.below_bytes);
         page.push_str(&format!("  {blobs} ({bytes}) would be under-replicated until replication catches up\n"));
         for image in &scan.below {
@@ -72,26 +71,15 @@ pub(crate) struct RegionPlacement {
 
 impl PlacementReport {
     fn add_page(&mut self, page: SurveyPolicyResponse) {
-        let SurveyPolicyResponse {
-            revision,
-            repositories,
-            blobs,
-            bytes,
-            regions,
-            below_blobs,
-            below_bytes,
-            below,
-            next: _,
-        } = page;
-        self.revision = revision;
-        self.repositories += repositories;
-        self.blobs += blobs;
-        self.bytes += bytes;
-        self.below_blobs += below_blobs;
-        self.below_bytes += below_bytes;
-        self.below.extend(below);
+        self.revision = page.revision;
+        self.repositories += page.repositories;
+        self.blobs += page.blobs;
+        self.bytes += page.bytes;
+        self.below_blobs += page.below_blobs;
+        self.below_bytes += page.below_bytes;
+        self.below.extend(page.below);
         self.below.truncate(EXAMPLES_MAX);
-        for counts in regions {
+        for counts in page.regions {
             match self.regions.iter_mut().find(|region| region.region == counts.region) {
                 Some(region) => region.add_page(&counts),
                 None => {
@@ -116,27 +104,11 @@ impl RegionPlacement {
     }
 }
 
-/// Selects the repositories and the policy for a placement report.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct PlacementQuery {
-    pub(crate) prefix: String,
-    /// Also include repositories under the prefix.
-    pub(crate) recursive: bool,
-    /// Placement to simulate. `None` uses the current placement.
-    pub(crate) placement: Option<Vec<String>>,
-    /// Durability to simulate. `None` uses the current durability.
-    pub(crate) durability: Option<String>,
-}
-
-/// Counts the affected blobs per region.
+/// Counts the affected blobs per region. A placement or durability in the request is simulated.
 pub(crate) async fn placement_report(
     endpoints: &Endpoints,
-    query: &PlacementQuery,
+    mut request: SurveyPolicyRequest,
 ) -> Result<PlacementReport, Failure> {
-    let PlacementQuery { prefix, recursive, placement, durability } = query.clone();
-    let placement = placement.map(|regions| Places { regions });
-    let mut request =
-        SurveyPolicyRequest { prefix, below: recursive, placement, durability, ..SurveyPolicyRequest::default() };
     let mut report = PlacementReport::default();
     let progress = Progress::stderr();
     loop {
@@ -146,6 +118,6 @@ pub(crate) async fn placement_report(
         if request.after.is_empty() {
             return Ok(report);
         }
-        progress.show(&format!("scanned {}", units::count(report.blobs, "blob", "blobs")));
+        progress.show(&format!("scanned {}", units::count(report.blobs, "blob")));
     }
 }

@@ -65,31 +65,20 @@ pub(crate) struct Usage {
     pub(crate) repositories: u64,
 }
 
-fn quota_to_wire(Quota { bytes, manifests, tags, repositories }: Quota) -> WireQuota {
-    WireQuota { bytes, manifests, tags, repositories }
-}
-
 fn policy_from_wire(policy: WirePolicy) -> Policy {
-    #[rustfmt::skip]
-    let WirePolicy {
-        prefix, durability, sparse, immutable_tags, gc_grace_ms, regions, quotas, retention, retention_prefix,
-    } = policy;
-    let retention = retention.map(|WireRetention { last, pushed_ms, pulled_ms, matching, untagged_ms }| Retention {
-        last,
-        pushed_ms,
-        pulled_ms,
-        matching,
-        untagged_ms,
+    let retention = policy.retention.map(|wire| {
+        let WireRetention { last, pushed_ms, pulled_ms, matching, untagged_ms } = wire;
+        Retention { last, pushed_ms, pulled_ms, matching, untagged_ms }
     });
     Policy {
-        prefix,
-        durability,
-        sparse,
-        immutable_tags,
-        gc_grace_ms,
-        placement: regions,
-        quotas: quotas.into_iter().map(quota_from_wire).collect(),
-        retention_prefix: retention.is_some().then_some(retention_prefix),
+        prefix: policy.prefix,
+        durability: policy.durability,
+        sparse: policy.sparse,
+        immutable_tags: policy.immutable_tags,
+        gc_grace_ms: policy.gc_grace_ms,
+        placement: policy.regions,
+        quotas: policy.quotas.into_iter().map(quota_from_wire).collect(),
+        retention_prefix: retention.is_some().then_some(policy.retention_prefix),
         retention,
     }
 }
@@ -112,19 +101,15 @@ pub(crate) async fn set_policy(endpoints: &Endpoints, prefix: &str, change: Poli
         immutable_tags: immutable_tags.map(|globs| Globs { globs }),
         gc_grace_ms,
         placement: placement.map(|regions| Places { regions }),
-        quota: quota.map(quota_to_wire),
+        quota: quota.map(|Quota { bytes, manifests, tags, repositories }| WireQuota {
+            bytes,
+            manifests,
+            tags,
+            repositories,
+        }),
         retention: retention.map(retention_to_wire),
         remove: false,
     };
-    send_policy(endpoints, request).await
-}
-
-pub(crate) async fn remove_policy(endpoints: &Endpoints, prefix: &str) -> Result<u64, Failure> {
-    send_policy(endpoints, SetPolicyRequest { prefix: prefix.to_owned(), remove: true, ..SetPolicyRequest::default() })
-        .await
-}
-
-async fn send_policy(endpoints: &Endpoints, request: SetPolicyRequest) -> Result<u64, Failure> {
     Ok(endpoints.call(WRITE, &request, Client::set_policy).await?.revision)
 }
 

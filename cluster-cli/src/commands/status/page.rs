@@ -57,7 +57,7 @@ fn render_regions(cluster: &Cluster, colour: bool) -> String {
             disk_free_cell(node),
         ]
     };
-    render(&heading, &cluster.regions.iter().map(row).collect::<Vec<_>>(), colour)
+    render(&heading, cluster.regions.iter().map(row), colour)
 }
 
 /// The STATE column. Shows `down` if none of the region's nodes is reachable.
@@ -72,12 +72,12 @@ pub(crate) fn state_cell(region: &Region) -> Cell {
         return Cell::styled(format!("down{flags}"), Style::Bad);
     }
     let flags = if region.paused { format!("{flags}, paused") } else { flags.to_owned() };
-    let tone = match region.state {
+    let style = match region.state {
         RegionState::Ready if region.cordoned || region.paused => Style::Warn,
         RegionState::Ready => Style::Good,
         RegionState::Joining | RegionState::Backfilling | RegionState::Leaving | RegionState::Unknown => Style::Warn,
     };
-    Cell::styled(format!("{}{flags}", region.state.as_str()), tone)
+    Cell::styled(format!("{}{flags}", region.state.as_str()), style)
 }
 
 /// The LAG column: the age of the oldest blob in the backlog, or else the number of unapplied revisions.
@@ -89,7 +89,7 @@ pub(crate) fn format_lag(region: &Region, cluster: &Cluster) -> String {
     if region.lag_ms > 0 && should_show {
         units::duration_ms(region.lag_ms)
     } else if behind > 0 {
-        units::count(behind, "revision", "revisions")
+        units::count(behind, "revision")
     } else {
         DASH.to_owned()
     }
@@ -121,7 +121,7 @@ pub(crate) fn render_links(cluster: &Cluster, colour: bool) -> String {
             ]);
         }
     }
-    render(&["REGION", "FETCHES FROM", "ROUND TRIP", "THROUGHPUT", "FETCHED"], &rows, colour)
+    render(&["REGION", "FETCHES FROM", "ROUND TRIP", "THROUGHPUT", "FETCHED"], rows, colour)
 }
 
 fn disk_free_cell(node: Option<&Node>) -> Cell {
@@ -153,7 +153,7 @@ fn render_nodes(cluster: &Cluster, colour: bool) -> String {
             ]);
         }
     }
-    render(&heading, &rows, colour)
+    render(&heading, rows, colour)
 }
 
 /// The SCRUBBED column: progress of the current scrub, or the time since the last one finished.

@@ -1,9 +1,10 @@
 //! Finds the problems and warnings in a cluster status.
 
 use clap::ValueEnum;
+use itertools::Itertools as _;
 use serde::Serialize;
 
-use crate::cluster::{Cluster, Member, Node, NodeProblem, Region, RegionState};
+use crate::cluster::{Cluster, Member, NodeProblem, Region, RegionState};
 use crate::output::units;
 
 /// Under-replicated blobs are reported once any region lags by this much.
@@ -80,7 +81,7 @@ fn under_replication_warnings(cluster: &Cluster) -> Vec<Problem> {
     let is_lagging = cluster.regions.iter().any(|region| region.lag_ms >= UNDER_REPLICATED_LAG_MS_MIN);
     let sole_holders = cluster.regions.iter().filter(|region| is_lagging && region.alone_blobs > 0);
     let format_warning = |region: &Region| {
-        let (blobs, bytes) = (units::count(region.alone_blobs, "blob", "blobs"), units::bytes(region.alone_bytes));
+        let (blobs, bytes) = (units::count(region.alone_blobs, "blob"), units::bytes(region.alone_bytes));
         let message = format!("{blobs} ({bytes}) not yet replicated, and would be lost with this region");
         Problem::in_region(Code::UnderReplicated, &region.name, message)
     };
@@ -120,14 +121,10 @@ pub(crate) fn warnings(cluster: &Cluster) -> Vec<Problem> {
 /// Names each region's `raft.profile` if they are not all the same.
 fn mixed_profiles_warning(cluster: &Cluster) -> Option<String> {
     let nodes: Vec<_> = cluster.regions.iter().filter_map(Region::node).collect();
-    let each: Vec<String> = nodes.iter().map(|node| format!("{} {}", node.region, node.profile)).collect();
-    let differ = nodes.iter().any(|node| node.profile != nodes[0].profile);
-    differ.then(|| {
-        format!(
-            "raft.profile differs ({}): this is safe, but causes needless elections; set the same profile everywhere",
-            each.join(", ")
-        )
-    })
+    let each = nodes.iter().map(|node| format!("{} {}", node.region, node.profile)).join(", ");
+    let differ = !nodes.iter().map(|node| &node.profile).all_equal();
+    let advice = "this is safe, but causes needless elections; set the same profile everywhere";
+    differ.then(|| format!("raft.profile differs ({each}): {advice}"))
 }
 
 /// One warning for each set of regions that share a bucket.
@@ -135,7 +132,7 @@ fn shared_bucket_warnings(cluster: &Cluster) -> impl Iterator<Item = String> {
     let names: Vec<&String> = cluster.regions.iter().map(|region| &region.name).collect();
     cluster.regions.iter().enumerate().filter_map(move |(position, region)| {
         let is_first = !region.beside.is_empty() && !names[..position].iter().any(|name| region.beside.contains(name));
-        let all = || std::iter::once(&region.name).chain(&region.beside).cloned().collect::<Vec<String>>().join(", ");
+        let all = || std::iter::once(&region.name).chain(&region.beside).join(", ");
         is_first.then(|| format!("{}: these regions share a bucket and count as one replica", all()))
     })
 }
@@ -182,7 +179,7 @@ fn region_problems(cluster: &Cluster) -> Vec<Problem> {
 fn lost_blobs_warning(cluster: &Cluster) -> Option<String> {
     let region =
         cluster.regions.iter().max_by_key(|region| region.lost_blobs).filter(|region| region.lost_blobs > 0)?;
-    let (count, bytes) = (units::count(region.lost_blobs, "blob", "blobs"), units::bytes(region.lost_bytes));
+    let (count, bytes) = (units::count(region.lost_blobs, "blob"), units::bytes(region.lost_bytes));
     let (are, them) = if region.lost_blobs == 1 { ("is", "it") } else { ("are", "them") };
     let first = region.lost.first().map_or(String::new(), |first| format!(", starting with {first}"));
     Some(format!("{count} ({bytes}) {are} lost (no active region has a replica): push {them} again{first}"))
@@ -190,17 +187,11 @@ fn lost_blobs_warning(cluster: &Cluster) -> Option<String> {
 
 /// Reports two nodes with different state hashes at the same log index, which must never happen.
 fn divergence_warning(cluster: &Cluster) -> Option<String> {
-    let nodes: Vec<&Node> = cluster.regions.iter().filter_map(Region::node).collect();
-    for (position, one) in nodes.iter().enumerate() {
-        for other in &nodes[position + 1..] {
-            if one.state_hash_index == other.state_hash_index && one.state_hash != other.state_hash {
-                let index = one.state_hash_index;
-                return Some(format!(
-                    "the metadata of {} and {} has diverged at revision {index}",
-                    one.region, other.region
-                ));
-            }
-        }
-    }
-    None
+    let nodes = cluster.regions.iter().filter_map(Region::node);
+    let (one, other) = nodes
+        .clone()
+        .cartesian_product(nodes)
+        .find(|(one, other)| one.state_hash_index == other.state_hash_index && one.state_hash != other.state_hash)?;
+    let index = one.state_hash_index;
+    Some(format!("the metadata of {} and {} has diverged at revision {index}", one.region, other.region))
 }

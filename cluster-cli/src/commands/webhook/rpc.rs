@@ -1,16 +1,12 @@
 //! Admin API calls for `webhook`.
 
-use domain::event::Position;
 use proto::admin::change_webhook_request::Change;
 use proto::admin::{
-    AddWebhook, ChangeWebhookRequest, ChangeWebhookResponse, RedeliverEvents, SetEventsRequest, ShowWebhooksRequest,
-    Webhook, WebhookAttempt, WebhookEgress, WebhookSettings,
+    ChangeWebhookRequest, ChangeWebhookResponse, ShowWebhooksRequest, Webhook, WebhookAttempt, WebhookSettings,
 };
 use serde::Serialize;
 
-use super::args::WebhookAllow;
 use crate::client::{Client, Endpoints, READ, WRITE};
-use crate::commands::events::{EventSettings, set_events};
 use crate::failure::Failure;
 
 /// A webhook's format, filters and retry settings.
@@ -55,17 +51,6 @@ pub(crate) struct DeliveryAttempt {
     pub(crate) result: String,
 }
 
-pub(crate) enum WebhookAction {
-    Add { url: String, headers: Vec<String>, ca_bundle: String, settings: Box<DeliverySettings>, replace: bool },
-    Remove,
-    Pause(bool),
-    Replay(u64),
-    Redeliver(Vec<Position>),
-    Discard,
-    Rotate { finish: bool },
-    Ping,
-}
-
 #[derive(Serialize)]
 pub(crate) struct WebhookActionResult {
     pub(crate) revision: u64,
@@ -93,69 +78,16 @@ fn webhook_from_wire(wire: Webhook) -> WebhookStatus {
     WebhookStatus { name, receiver, settings, state, owner, cursor, behind, delivered, failed, gaps, parked, attempts }
 }
 
-/// Adds entries to the webhook egress allowlist, or removes them if `forbid` is set.
-pub(crate) async fn update_webhook_allowlist(
-    endpoints: &Endpoints,
-    entries: &WebhookAllow,
-    forbid: bool,
-) -> Result<EventSettings, Failure> {
-    let networks = entries.networks.iter().map(ToString::to_string).collect();
-    let egress =
-        WebhookEgress { networks, ports: entries.ports.iter().copied().map(u32::from).collect(), plain: entries.plain };
-    set_events(endpoints, &SetEventsRequest { egress: Some(egress), forbid, ..Default::default() }).await
-}
-
 pub(crate) async fn fetch_webhooks(endpoints: &Endpoints) -> Result<Vec<WebhookStatus>, Failure> {
-    Ok(endpoints
-        .call(READ, &ShowWebhooksRequest {}, Client::show_webhooks)
-        .await?
-        .webhooks
-        .into_iter()
-        .map(webhook_from_wire)
-        .collect())
+    let response = endpoints.call(READ, &ShowWebhooksRequest {}, Client::show_webhooks).await?;
+    Ok(response.webhooks.into_iter().map(webhook_from_wire).collect())
 }
 
 pub(crate) async fn change_webhook(
     endpoints: &Endpoints,
     name: &str,
-    action: WebhookAction,
+    change: Change,
 ) -> Result<WebhookActionResult, Failure> {
-    let change = match action {
-        WebhookAction::Add { url, headers, ca_bundle, settings, replace } => {
-            let DeliverySettings {
-                format,
-                kinds,
-                prefix,
-                tags,
-                region,
-                timeout_ms,
-                threshold,
-                backoff_ms,
-                skip_backfill,
-            } = *settings;
-            let settings = WebhookSettings {
-                format,
-                kinds,
-                prefix,
-                tags,
-                region,
-                timeout_ms,
-                threshold,
-                backoff_ms,
-                skip_backfill,
-            };
-            Change::Add(AddWebhook { url, headers, authorities: ca_bundle, settings: Some(settings), replace })
-        }
-        WebhookAction::Remove => Change::Remove(true),
-        WebhookAction::Pause(is_paused) => Change::Pause(is_paused),
-        WebhookAction::Replay(from) => Change::ReplayFrom(from),
-        WebhookAction::Redeliver(events) => {
-            Change::Redeliver(RedeliverEvents { events: events.iter().map(ToString::to_string).collect() })
-        }
-        WebhookAction::Discard => Change::Discard(true),
-        WebhookAction::Rotate { finish } => Change::FinishRotation(finish),
-        WebhookAction::Ping => Change::Ping(true),
-    };
     let request = &ChangeWebhookRequest { name: name.to_owned(), change: Some(change) };
     let ChangeWebhookResponse { revision, secret, pinged } =
         endpoints.call(WRITE, request, Client::change_webhook).await?;
