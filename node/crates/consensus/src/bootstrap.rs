@@ -32,9 +32,10 @@ pub use self::backup::Backup;
 pub use self::compact::{CompactedFile, compact};
 pub use self::crash_marker::record_panic;
 pub use self::dump::{LogPayload, LogRecord, dump};
+use self::identity_file::IdentityFile;
 use self::leftover::LeftoverFiles;
 pub use self::recover::{BACKUP_TRAILER_BYTES, LostSecrets, RecoveryReport, ResetReport, recover, reset, restore};
-use crate::model::Config;
+use crate::model::{Config, rejoin_hint};
 use crate::propose::Proposer;
 use crate::read::Reader;
 
@@ -47,12 +48,9 @@ pub(crate) struct RunningMember {
 /// A failure to initialize, join or start a node.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A file is missing or belongs to another cluster, node, store or incarnation.
+    /// A file is missing or belongs to another cluster, node, store or incarnation. `detail` includes the remedy.
     #[error("{detail}")]
-    Identity {
-        /// The problem and how to fix it.
-        detail: String,
-    },
+    Identity { detail: String },
     /// The node is already a member. Exit code 4.
     #[error("this node already belongs to cluster {cluster} as node {node}")]
     AlreadyMember { cluster: ClusterId, node: NodeId },
@@ -97,14 +95,12 @@ pub(crate) async fn open(
     let store = store.map(|store| store.id);
     if store != Some(identity.store) {
         let found = store.map_or("none".to_owned(), |store| store.to_string());
-        return Err(Error::Identity {
-            detail: format!(
-                "the blob store has id {found}, but this node's identity file expects {}; mount the right disk, or \
-                 empty the data directory and rejoin with `cluster-cli join --replace {} MEMBER --region NAME \
-                 --token TOKEN`",
-                identity.store, identity.node
-            ),
-        });
+        let (expected, hint) = (identity.store, rejoin_hint(identity.node));
+        let detail = format!(
+            "the blob store has id {found}, but this node's identity file expects {expected}; mount the right disk, \
+             or {hint}"
+        );
+        return Err(Error::Identity { detail });
     }
     let (data, had_crash_marker) = (config.data.clone(), crash_marker::exists(&config.data));
     let keys = files::load_keys(&config, &identity)?;
@@ -136,7 +132,7 @@ pub(crate) async fn init(
     let region = RegionId(1);
     let store = format_store(format, cluster, region).await?;
     config.bucket = store.bucket;
-    let identity = identity_file::IdentityFile {
+    let identity = IdentityFile {
         cluster,
         incarnation: Incarnation(1),
         node: NodeId(1),
@@ -157,9 +153,7 @@ pub(crate) async fn init(
     Ok(handle)
 }
 
-/// Joins a cluster through `member`, the peer address (`host:port`) of any member. Safe to retry after a crash.
-///
-/// Returns once the node is admitted and Raft is running. Promotion to voter and backfill continue in the background.
+/// See [`crate::Handle::join`].
 pub(crate) async fn join(
     mut config: Config,
     member: String,
@@ -187,7 +181,7 @@ pub(crate) async fn join(
     }
     let store = format_store(format, admission.cluster, admission.region).await?;
     config.bucket = store.bucket;
-    let identity = identity_file::IdentityFile {
+    let identity = IdentityFile {
         cluster: admission.cluster,
         incarnation: admission.incarnation,
         node: admission.node,
@@ -232,7 +226,7 @@ pub fn read_region_and_node(data: &Path) -> Result<Option<(domain::RegionName, N
     Ok(identity_file::read(data)?.map(|identity| (identity.region_name, identity.node)))
 }
 
-fn node_name(identity: &identity_file::IdentityFile) -> NodeName {
+fn node_name(identity: &IdentityFile) -> NodeName {
     NodeName { cluster: identity.cluster, incarnation: identity.incarnation, node: identity.node }
 }
 

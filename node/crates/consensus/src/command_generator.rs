@@ -240,7 +240,7 @@ fn random_cluster_command(rng: &mut SeededRng, model: &ClusterModel) -> Command 
         30 => Command::CountUsage { prefix: String::new() },
         27 => Command::RaiseFormat { level: 1 + u32::try_from(rng.below(3)).unwrap() },
         24..=26 => decommission(rng, model, region),
-        // `AdvanceMove` is not generated, because the leader proposes it after a placement change.
+        // `AdvancePlacementMove` is not generated, because the leader proposes it after a placement change.
         28 | 29 => Command::CancelDecommission { region },
         _ => Command::Genesis {
             cluster: ClusterId([1; 16]),

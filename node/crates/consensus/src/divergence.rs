@@ -20,8 +20,8 @@ pub(crate) use self::snapshot_check::run_snapshot_checks;
 use self::verdict::{Verdict, compare_hashes};
 use crate::member::Member;
 use crate::model::{ChannelClass, DivergenceStatus, StateHash, format_nodes};
+use crate::network::calls;
 use crate::network::responses::RecordedHash;
-use crate::network::{calls, client};
 use crate::repair::{self, VerifyOutcome};
 use crate::state_machine::DivergenceMarker;
 
@@ -31,11 +31,11 @@ const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duratio
 /// Returns the hash recorded at `index` to a peer that wants to compare. A mismatch also starts a divergence check on
 /// this node.
 pub(crate) fn handle_compare(member: &Member, from: NodeId, index: Revision, theirs: StateHash) -> RecordedHash {
-    let file = member.state_file();
+    let file = &member.state_file;
     let recorded = file.recorded_hashes().into_iter().find(|(at, _)| *at == index);
     match recorded {
         // A matching hash is still reported: it was correct when recorded, even if a row has become corrupt since.
-        Some((_, ours)) if ours != theirs && *file.corrupt().borrow() => RecordedHash::Corrupt,
+        Some((_, ours)) if ours != theirs && *file.corrupt.borrow() => RecordedHash::Corrupt,
         Some((_, ours)) => {
             if ours != theirs {
                 tracing::warn!(
@@ -44,7 +44,7 @@ pub(crate) fn handle_compare(member: &Member, from: NodeId, index: Revision, the
                     node = %from,
                     "state hash differs from a peer's"
                 );
-                file.hash_mismatch().send_replace(Some(Divergence { index, ours, theirs }));
+                file.hash_mismatch.send_replace(Some(Divergence { index, ours, theirs }));
             }
             RecordedHash::Hash(ours)
         }
@@ -55,29 +55,21 @@ pub(crate) fn handle_compare(member: &Member, from: NodeId, index: Revision, the
 
 /// Resolves each reported hash mismatch, until shutdown.
 pub(crate) async fn run(member: Member) {
-    let token = member.tasks().token();
-    let mut mismatches = member.state_file().hash_mismatch().subscribe();
+    let mut mismatches = member.state_file.hash_mismatch.subscribe();
     // Log replay may already have found a mismatch. One found before the restart is rediscovered by querying the peers.
     let mut mismatch = *mismatches.borrow_and_update();
     if mismatch.is_none() {
-        mismatch = tokio::select! {
-            found = compare_at_start(&member) => found,
-            () = token.cancelled() => return,
-        };
+        mismatch = compare_at_start(&member).await;
     }
     let mut resolved_through = Revision(0);
     loop {
         if let Some(mismatch) = mismatch.filter(|mismatch| mismatch.index > resolved_through)
             && !member.is_diverged()
         {
-            resolved_through = tokio::select! {
-                index = resolve_mismatch(&member, mismatch) => index.max(resolved_through),
-                () = token.cancelled() => return,
-            };
+            resolved_through = resolve_mismatch(&member, mismatch).await.max(resolved_through);
         }
-        tokio::select! {
-            changed = mismatches.changed() => if changed.is_err() { return },
-            () = token.cancelled() => return,
+        if mismatches.changed().await.is_err() {
+            return;
         }
         mismatch = *mismatches.borrow_and_update();
     }
@@ -85,7 +77,7 @@ pub(crate) async fn run(member: Member) {
 
 /// Compares the latest tick's hash with the voters once, because a restart does not resolve a divergence.
 async fn compare_at_start(member: &Member) -> Option<Divergence> {
-    let (index, ours) = member.state_file().last_tick()?;
+    let (index, ours) = member.state_file.last_tick()?;
     let votes = poll_voters(member, index, ours).await.hashes;
     let theirs = *votes.values().find(|theirs| **theirs != ours)?;
     Some(Divergence { index, ours, theirs })
@@ -93,12 +85,12 @@ async fn compare_at_start(member: &Member) -> Option<Divergence> {
 
 /// Polls the voters until it is clear which state is correct. Returns the index that was compared last.
 async fn resolve_mismatch(member: &Member, mismatch: Divergence) -> Revision {
-    let me = member.identity().node;
+    let me = member.identity.node;
     let mut backoff = Backoff::new(RETRY_BACKOFF.0, RETRY_BACKOFF.1);
     let (mut index, mut ours) = (mismatch.index, mismatch.ours);
     let mut dissenters = BTreeSet::new();
     loop {
-        if *member.state_file().corrupt().borrow() {
+        if *member.state_file.corrupt.borrow() {
             // Local corruption explains the mismatch. Repair will replace this state with a peer's.
             resume_writes(member);
             return index;
@@ -128,7 +120,7 @@ async fn resolve_mismatch(member: &Member, mismatch: Divergence) -> Revision {
         }
         tokio::time::sleep(backoff.next_delay()).await;
         // Peers keep only recent hashes. Comparing at a later tick works too, because a diverged state stays diverged.
-        (index, ours) = member.state_file().last_tick().unwrap_or((index, ours));
+        (index, ours) = member.state_file.last_tick().unwrap_or((index, ours));
     }
 }
 
@@ -151,25 +143,20 @@ impl HashResponses {
 }
 
 async fn poll_voters(member: &Member, index: Revision, ours: StateHash) -> HashResponses {
-    let me = member.identity().node;
-    let timeout = member.timing().election_max;
+    let me = member.identity.node;
+    let timeout = member.timing.election_max;
     let requests = member.membership().voters().into_iter().filter(|node| *node != me).map(|node| async move {
-        let client = client::connect(member.peers(), node, ChannelClass::Heartbeat)?;
-        let response = tokio::time::timeout(timeout, calls::compare_hash(client, me, index, ours)).await;
-        match response {
-            Ok(Ok(RecordedHash::Hash(hash))) => Some((node, Some(hash))),
-            Ok(Ok(RecordedHash::Corrupt)) => Some((node, None)),
-            other => {
-                tracing::debug!(peer = %node, log_index = %index, response = ?other, "peer returned no state hash");
-                None
-            }
-        }
+        let client = member.peers.client(node, ChannelClass::Heartbeat)?;
+        Some((node, calls::within(timeout, node, "compare hash", calls::compare_hash(client, me, index, ours)).await?))
     });
     let mut responses = HashResponses::default();
     for (node, hash) in join_all(requests).await.into_iter().flatten() {
         match hash {
-            Some(hash) => drop(responses.hashes.insert(node, hash)),
-            None => drop(responses.corrupt.insert(node)),
+            RecordedHash::Hash(hash) => drop(responses.hashes.insert(node, hash)),
+            RecordedHash::Corrupt => drop(responses.corrupt.insert(node)),
+            RecordedHash::NotReached | RecordedHash::NotRecorded => {
+                tracing::debug!(peer = %node, log_index = %index, "peer returned no state hash")
+            }
         }
     }
     responses
@@ -192,7 +179,7 @@ fn continue_with_majority(member: &Member, index: Revision, diverged: &BTreeSet<
 
 /// Undoes [`suspend_writes`]. Returns false if writes were not suspended.
 fn resume_writes(member: &Member) -> bool {
-    member.state_file().divergence_status().send_if_modified(|status| {
+    member.state_file.divergence_status.send_if_modified(|status| {
         let suspended = matches!(status, DivergenceStatus::NoMajority { .. });
         if suspended {
             *status = DivergenceStatus::InSync;
@@ -204,11 +191,11 @@ fn resume_writes(member: &Member) -> bool {
 /// Takes this node out of service immediately, and permanently unless disk corruption caused the mismatch. Returns
 /// false if the caller must retry.
 async fn stop_serving(member: &Member, marker: DivergenceMarker) -> bool {
-    let file = member.state_file().clone();
+    let file = member.state_file.clone();
     let details = marker.clone();
     let suspension = {
         let (file, marker) = (file.clone(), marker.clone());
-        member.state_file().threads().start(move || file.mark_diverged_in_memory(&marker))
+        member.state_file.threads.start(move || file.mark_diverged_in_memory(&marker))
     };
     // A snapshot has replaced the state, so compare again.
     if matches!(suspension.await, Ok(Ok(false))) {
@@ -226,17 +213,17 @@ async fn stop_serving(member: &Member, marker: DivergenceMarker) -> bool {
         // verifies.
         VerifyOutcome::Unknown => return member.has_stopped(),
     }
-    let marking = member.state_file().threads().start(move || file.mark_diverged(&marker)).await;
+    let marking = member.state_file.threads.start(move || file.mark_diverged(&marker)).await;
     match marking {
         Ok(Ok(true)) => {
-            let DivergenceMarker { index, ours, theirs, majority: right } = details;
+            let DivergenceMarker { index, ours, theirs, majority } = details;
             let (ours, theirs) = (domain::digest::encode_hex(&ours), domain::digest::encode_hex(&theirs));
             tracing::error!(
                 code = "node_diverged",
-                log_index = %index, %ours, %theirs, majority = format_nodes(right.iter()),
+                log_index = %index, %ours, %theirs, majority = format_nodes(&majority),
                 "state has diverged from the majority and this node has stopped serving; stop it, empty its data \
                  directory and rejoin with `cluster-cli join --replace {} MEMBER --region NAME --token TOKEN`",
-                member.identity().node
+                member.identity.node
             );
             true
         }
@@ -244,12 +231,8 @@ async fn stop_serving(member: &Member, marker: DivergenceMarker) -> bool {
         Ok(Ok(false)) => false,
         Ok(Err(error)) => {
             // A failed commit is never retried on the same file. The in-memory marker lasts until the process exits.
-            tracing::error!(
-                code = "divergence_marker_write_failed",
-                %error,
-                "failed to persist the divergence marker"
-            );
-            member.state_file().has_failed()
+            tracing::error!(code = "divergence_marker_write_failed", %error, "failed to persist the divergence marker");
+            member.state_file.has_failed()
         }
         Err(_) => false,
     }
@@ -260,14 +243,14 @@ fn suspend_writes(member: &Member, index: Revision, unreachable: &BTreeSet<NodeI
         tracing::error!(
             code = "state_diverged_without_majority",
             log_index = %index,
-            unreachable = format_nodes(unreachable.iter()),
+            unreachable = format_nodes(unreachable),
             "regions have diverged and no state has a majority; refusing writes"
         );
         // Check whether local corruption is the cause.
-        member.state_file().check_requested().notify_one();
+        member.state_file.check_requested.notify_one();
     }
     let detected_at = member.applied();
-    member.state_file().divergence_status().send_if_modified(|status| match status {
+    member.state_file.divergence_status.send_if_modified(|status| match status {
         DivergenceStatus::InSync => {
             *status = DivergenceStatus::NoMajority { index, detected_at, since: clock::now() };
             true
@@ -290,9 +273,9 @@ mod tests {
         let tick = state::Command::Tick { elapsed_ms: 0, hash_index: Revision(0), hash: [0; 32] };
         handle.propose(Origin::new("test"), tick).await.unwrap();
         let member = handle.member();
-        let (index, ours) = member.state_file().last_tick().unwrap();
+        let (index, ours) = member.state_file.last_tick().unwrap();
         let local_rows =
-            || member.state_file().read().unwrap().scan_all(TABLES[1]).unwrap().map(Result::unwrap).collect::<Vec<_>>();
+            || member.state_file.read().unwrap().scan_all(TABLES[1]).unwrap().map(Result::unwrap).collect::<Vec<_>>();
         let before = local_rows();
         assert!(!before.is_empty(), "the table holds the identity header");
         tasks.cancel();

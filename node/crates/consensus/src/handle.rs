@@ -65,11 +65,11 @@ pub enum OpenOutcome {
 impl From<RunningMember> for Handle {
     fn from(running: RunningMember) -> Self {
         let RunningMember { proposer, reader } = running;
-        let member = proposer.member().clone();
+        let member = proposer.member.clone();
         Handle {
             reads: Reads { reader },
             writes: Writes { proposer },
-            peers: PeerChannels { peers: member.peers().clone() },
+            peers: PeerChannels { peers: member.peers.clone() },
             security: Security { member },
         }
     }
@@ -113,17 +113,12 @@ impl Handle {
     }
 
     pub(crate) fn member(&self) -> &Member {
-        self.writes.proposer.member()
-    }
-
-    #[cfg(test)]
-    pub(crate) fn reader(&self) -> &crate::read::Reader {
-        &self.reads.reader
+        &self.writes.proposer.member
     }
 
     /// Term and index of the last log entry. The node with the greater pair has the more up-to-date log.
     pub fn log_end(&self) -> (u64, Revision) {
-        self.member().log().last().map_or((0, Revision(0)), |id| (id.committed_leader_id().term, Revision(id.index)))
+        self.member().log.last().map_or((0, Revision(0)), |id| (id.committed_leader_id().term, Revision(id.index)))
     }
 
     /// Starts a backup of the locally applied state.
@@ -136,13 +131,13 @@ impl Handle {
         let member = self.member();
         // The background task may not have recorded the loss yet. Readiness would then fail, and recover a moment
         // later.
-        member.quorum().refresh();
-        member.quorum().lost_for().is_some_and(|lost| lost < member.timing().failover_wait / 2)
+        member.quorum.refresh();
+        member.quorum.lost_for().is_some_and(|lost| lost < member.timing.failover_wait / 2)
     }
 
     /// Records whether the blob disk responds, which this crate cannot observe itself.
     pub fn set_blob_disk_responsive(&self, is_responsive: bool) {
-        self.member().disks().set_blob_disk_responsive(is_responsive);
+        self.member().disks.set_blob_disk_responsive(is_responsive);
     }
 
     /// Whether these nodes are a majority of the voters.
@@ -152,8 +147,8 @@ impl Handle {
 
     /// Asks the leader to poll all members, and returns the voters and reachable nodes. Waits for the slowest member.
     pub async fn reachability(&self) -> Result<Reachability, ReadError> {
-        let detail = || self.member().quorum().loss_reason();
-        self.member().leader_check().reachability().await.ok_or_else(|| ReadError::Unavailable { detail: detail() })
+        let detail = || self.member().quorum.loss_reason();
+        self.member().leader_check.reachability().await.ok_or_else(|| ReadError::Unavailable { detail: detail() })
     }
 
     /// True if any of `nodes` is in the latest known Raft membership, and may therefore be needed for quorum.
@@ -161,14 +156,9 @@ impl Handle {
         self.member().membership().contains_any(nodes)
     }
 
-    /// True while reads fall back to possibly stale local state.
-    pub fn is_stale(&self) -> bool {
-        self.reads.reader.is_stale()
-    }
-
     /// Bytes of the Raft log on disk.
     pub fn log_bytes(&self) -> u64 {
-        self.member().log().bytes()
+        self.member().log.bytes()
     }
 
     /// Verifies every row of the state, and starts the repair if one is corrupt. Call it before serving clients: the
@@ -180,7 +170,7 @@ impl Handle {
     /// Asks the peers whether the cluster was recovered without this node, which then counts as removed. Call it before
     /// serving clients. Unreachable peers delay it by at most an election timeout.
     pub async fn check_for_recovery(&self) {
-        fencing::check(self.member(), self.member().timing().election_max).await;
+        fencing::check(self.member(), self.member().timing.election_max).await;
     }
 
     /// Repeats [`Handle::check_for_recovery`] until the node stops.
@@ -190,14 +180,14 @@ impl Handle {
 
     /// Nodes from before a recovery that are running again, and were told to stop serving.
     pub fn fenced_nodes(&self) -> Vec<NodeId> {
-        self.member().fenced().running()
+        self.member().fenced.running()
     }
 
     /// True if the CA is about to be rotated, which invalidates all join and enrollment tokens.
     pub fn is_ca_rotation_pending(&self) -> Result<bool, view::Error> {
         let view = self.local_view()?;
         let (Some(keys), Some(ca)) = (self.keys(), view.ca()?) else { return Ok(false) };
-        let is_recovering = view.meta()?.is_some_and(|meta| meta.incarnation < self.member().incarnation().0);
+        let is_recovering = view.meta()?.is_some_and(|meta| meta.incarnation < self.member().incarnation.0);
         // A rotation waits for as long as Raft still needs a removed node.
         let removed = view.nodes()?.into_iter().filter(|node| node.removed).map(|node| node.id).collect();
         let is_due = view.secrets_exposed_since()?.is_some() && !self.has_any_raft_member(&removed);
@@ -206,22 +196,22 @@ impl Handle {
 
     /// True if the local state is corrupt and has not been replaced yet.
     pub fn is_state_corrupt(&self) -> bool {
-        *self.member().state_file().corrupt().borrow()
+        *self.member().state_file.corrupt.borrow()
     }
 
     /// Number of corrupt Raft log entries found since startup.
     pub fn corrupt_log_entries(&self) -> u64 {
-        self.member().log().repair().corrupt_count()
+        self.member().log.repair.corrupt_count()
     }
 
     /// Latency of this node's proposals, from submission until they were applied.
     pub fn commit_latency(&self) -> HistogramSnapshot {
-        self.writes.proposer.commit_latency().snapshot()
+        self.writes.proposer.commit_latency.snapshot()
     }
 
     /// Snapshot transfer statistics since startup.
     pub fn snapshot_stats(&self) -> SnapshotStats {
-        self.member().spools().stats()
+        self.member().spools.stats()
     }
 
     pub fn is_voter(&self) -> bool {
@@ -235,12 +225,12 @@ impl Handle {
 
     /// This node's keys and certificate, or `None` in a cluster without mTLS.
     pub fn keys(&self) -> Option<&Keys> {
-        self.member().peers().keys()
+        self.member().peers.keys()
     }
 
     /// Identifies the caller of a peer connection from the local state.
     pub fn identify(&self, caller: &Caller) -> Result<CallerIdentity, view::Error> {
-        self.member().authenticator().identify(caller)
+        self.member().authenticator.identify(caller)
     }
 
     /// Adds the gRPC services for Raft, forwarded proposals and joins to the peer listener.
@@ -251,7 +241,7 @@ impl Handle {
     /// Transfers leadership to `to`, or to the most up-to-date voter. Waits for the new leader and returns it. Fails on
     /// a follower.
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
-        self.member().transfer().run(to).await
+        self.member().transfer.run(to).await
     }
 
     /// Transfers leadership, stops Raft and makes the state durable.

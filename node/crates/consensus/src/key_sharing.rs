@@ -12,7 +12,7 @@ use runtime::clock;
 
 use crate::member::Member;
 use crate::model::ChannelClass;
-use crate::network::{calls, client};
+use crate::network::calls;
 
 /// How long a peer may take to persist the keys.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
@@ -21,10 +21,10 @@ const STRAGGLER_WAIT: Duration = Duration::from_millis(200);
 
 /// Persists the cluster keys that this node does not have yet.
 pub(crate) async fn import(member: &Member, keys: &Keys, cluster_keys: Vec<Vec<u8>>) -> io::Result<()> {
-    let (files, keys) = (member.config().secrets(), keys.clone());
+    let (files, keys) = (member.config.secrets(), keys.clone());
     member
-        .state_file()
-        .threads()
+        .state_file
+        .threads
         .start(move || keys.import_cluster_keys(&files, &cluster_keys))
         .await
         .map_err(io::Error::other)?
@@ -32,9 +32,9 @@ pub(crate) async fn import(member: &Member, keys: &Keys, cluster_keys: Vec<Vec<u
 
 /// Imports the cluster keys of every reachable peer.
 pub(crate) async fn fetch_from_peers(member: &Member, keys: &Keys) -> io::Result<()> {
-    let others = member.peers().node_ids().into_iter().filter(|node| *node != member.identity().node);
+    let others = member.peers.node_ids().into_iter().filter(|node| *node != member.identity.node);
     for node in others {
-        let Some(client) = client::connect(member.peers(), node, ChannelClass::Raft) else { continue };
+        let Some(client) = member.peers.client(node, ChannelClass::Raft) else { continue };
         let request = calls::share_keys(client, Vec::new(), Revision(0));
         if let Ok(Ok(cluster_keys)) = tokio::time::timeout(RESPONSE_TIMEOUT, request).await {
             import(member, keys, cluster_keys).await?;
@@ -53,12 +53,12 @@ pub(crate) async fn distribute(
 ) -> io::Result<bool> {
     let mut cluster_keys = keys.export_cluster_keys();
     cluster_keys.push(new_key.to_vec());
-    let (me, as_of) = (member.identity().node, member.applied());
+    let (me, as_of) = (member.identity.node, member.applied());
     let mut requests: FuturesUnordered<_> = nodes
         .iter()
         .filter(|node| **node != me)
         .map(|node| async {
-            let client = client::connect(member.peers(), *node, ChannelClass::Raft)?;
+            let client = member.peers.client(*node, ChannelClass::Raft)?;
             calls::share_keys(client, cluster_keys.clone(), as_of).await.ok().map(|_| *node)
         })
         .collect();
@@ -75,7 +75,7 @@ pub(crate) async fn distribute(
         }
     }
     drop(requests);
-    member.state_file().sync_off_thread().await?;
+    member.state_file.sync_off_thread().await?;
     import(member, keys, cluster_keys).await?;
     Ok(true)
 }

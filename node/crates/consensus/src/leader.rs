@@ -21,13 +21,13 @@ use runtime::random;
 use state::command::{AuthChange, Command};
 use state::outcome::{Outcome, Refusal};
 use state::rows;
-use state::view::{self, Freshness, View};
+use state::view::{self, View};
 
 use self::action::{Action, Description, region_name};
 use self::plan::{RaftMembers, level_to_raise, plan, plan_policy_work, protect_stores_in_handover};
 use crate::key_sharing;
 use crate::member::Member;
-use crate::model::{AppliedProposal, Origin, ProposeError};
+use crate::model::{Origin, ProposeError};
 use crate::propose::Proposer;
 use crate::raft::types::RaftMetrics;
 
@@ -50,15 +50,15 @@ const LAG_ENTRIES_MAX: u64 = 200;
 
 /// The tick interval that the shortest retention period needs. Expiry can be up to two ticks late.
 fn retention_tick(member: &Member) -> Duration {
-    let shortest = member.local_view(Freshness::Local).and_then(|view| view.shortest_retention_ms());
+    let shortest = member.local_view().and_then(|view| view.shortest_retention_ms());
     shortest.ok().flatten().map_or(TICK_IDLE, |age_ms| Duration::from_millis(age_ms / 4))
 }
 
 /// Runs the reconcile loop whenever this node is the leader.
 pub(crate) async fn run(proposer: Proposer) {
-    let member = proposer.member();
-    let token = member.tasks().token();
-    let mut quorum = member.quorum().watch();
+    let member = &proposer.member;
+    let token = member.tasks.token();
+    let mut quorum = member.quorum.watch();
     let mut reconciler = Reconciler::new();
     let mut pause = RECONCILE_INTERVAL;
     loop {
@@ -68,7 +68,7 @@ pub(crate) async fn run(proposer: Proposer) {
             () = token.cancelled() => return,
         }
         pause = RECONCILE_INTERVAL;
-        let status = member.quorum().status();
+        let status = member.quorum.status();
         if !status.is_leader || !status.has_quorum {
             reconciler = Reconciler::new();
             continue;
@@ -83,7 +83,7 @@ pub(crate) async fn run(proposer: Proposer) {
             // A proposal may fail from the shutdown before this loop sees the cancellation.
             Err(_) if token.is_cancelled() => return,
             // The loss of quorum has already been logged as a warning.
-            Err(Error::Propose(error)) if !member.quorum().status().has_quorum => {
+            Err(Error::Propose(error)) if !member.quorum.status().has_quorum => {
                 tracing::info!(%error, "leader reconciliation paused until quorum returns")
             }
             Err(error) => {
@@ -135,9 +135,9 @@ async fn rotate_secrets(
     let current = view.ca()?;
     if is_exposed && current.as_ref().is_some_and(|row| !keys.can_unseal_ca(row)) {
         // The current CA has to sign its successor.
-        key_sharing::fetch_from_peers(proposer.member(), keys).await.map_err(Error::Keys)?;
+        key_sharing::fetch_from_peers(&proposer.member, keys).await.map_err(Error::Keys)?;
     }
-    if is_exposed && !key_sharing::distribute(proposer.member(), keys, members, next_key).await.map_err(Error::Keys)? {
+    if is_exposed && !key_sharing::distribute(&proposer.member, keys, members, next_key).await.map_err(Error::Keys)? {
         return Err(Error::Keys(std::io::Error::other("the new key has not reached a majority of the nodes yet")));
     }
     if view.signing_key()?.is_none() || is_exposed {
@@ -175,35 +175,35 @@ impl Reconciler {
 
     /// Performs the next action. Returns true if another page of it may follow immediately.
     async fn step(&mut self, proposer: &Proposer) -> Result<bool, Error> {
-        let member = proposer.member();
-        let view = member.local_view(Freshness::Local)?;
+        let member = &proposer.member;
+        let view = member.local_view()?;
         let Some(meta) = view.meta()? else { return Ok(false) };
         self.tick(proposer).await?;
         let members = self.members(member);
         let nodes = view.nodes()?;
         let is_removed = |id: &NodeId| nodes.iter().any(|node| node.id == *id && node.removed);
-        if let Some(keys) = member.peers().keys() {
+        if let Some(keys) = member.peers.keys() {
             // A restored node first records its new CA. That cancels a pending key rotation, so `Recover` has to follow
             // it.
             let is_recorded =
-                |node: &rows::Node| node.id == member.identity().node && contains_key(&node.certificate, keys.id());
-            if member.incarnation().0 > meta.incarnation && !nodes.iter().any(is_recorded) {
+                |node: &rows::Node| node.id == member.identity.node && contains_key(&node.certificate, keys.id());
+            if member.incarnation.0 > meta.incarnation && !nodes.iter().any(is_recorded) {
                 return Ok(false);
             }
             let all: BTreeSet<NodeId> = members.voters.union(&members.learners).copied().collect();
             let has_removed_member = all.iter().any(is_removed);
             if let Err(error) =
                 rotate_secrets(proposer, keys, &view, &all, has_removed_member, &mut self.next_key).await
-                && !member.tasks().token().is_cancelled()
+                && !member.tasks.token().is_cancelled()
             {
                 // The next step retries. Other actions must not wait for the rotation.
                 tracing::warn!(code = "key_rotation_failed", %error, "key rotation failed; will retry");
             }
         }
-        let local = (member.identity().node, member.incarnation().0);
+        let (me, incarnation) = (member.identity.node, member.incarnation.0);
         let action = match level_to_raise(&nodes, &members.voters, meta.format_level) {
             // Recovery comes first, because the state still lists the lost nodes.
-            _ if local.1 > meta.incarnation => Some(Action::Recover(local.0, local.1)),
+            _ if incarnation > meta.incarnation => Some(Action::Recover(me, incarnation)),
             Some(raise) => Some(raise),
             None => {
                 let regions = view.regions()?;
@@ -227,7 +227,7 @@ impl Reconciler {
         };
         let description = action.as_ref().map(|action| action.describe(&view));
         drop(view);
-        if matches!(action, Some(Action::Decommission(..))) && self.started.elapsed() < member.timing().election_max {
+        if matches!(action, Some(Action::Decommission(..))) && self.started.elapsed() < member.timing.election_max {
             // A new leader cannot tell yet which regions are unreachable.
             return Ok(false);
         }
@@ -235,18 +235,16 @@ impl Reconciler {
             new.log();
         }
         self.last_logged = description;
-        match action {
-            Some(action) => match action.command() {
-                Some(command) => propose_action(proposer, &action, command).await,
-                None => membership::perform(member, action).await.map(|()| false).map_err(Error::Membership),
-            },
-            None => Ok(false),
+        let Some(action) = action else { return Ok(false) };
+        match action.command() {
+            Some(command) => propose_action(proposer, &action, command).await,
+            None => membership::perform(member, action).await.map(|()| false).map_err(Error::Membership),
         }
     }
 
     /// Advances cluster time from the monotonic clock.
     async fn tick(&mut self, proposer: &Proposer) -> Result<(), Error> {
-        let member = proposer.member();
+        let member = &proposer.member;
         let now = clock::now();
         let applied = member.applied();
         let Some((at, index)) = self.last_tick else {
@@ -258,7 +256,7 @@ impl Reconciler {
         if elapsed < TICK_FIRST || elapsed < due.min(retention_tick(member)) {
             return Ok(());
         }
-        let (hash_index, hash) = member.state_file().last_tick().unwrap_or((Revision(0), [0; 32]));
+        let (hash_index, hash) = member.state_file.last_tick().unwrap_or((Revision(0), [0; 32]));
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         // Restart the interval even if the proposal fails. It may still be applied, and cluster time must never run
         // ahead.
@@ -270,8 +268,8 @@ impl Reconciler {
     }
 
     fn members(&mut self, member: &Member) -> RaftMembers {
-        let reachable = member.quorum().reachable_nodes();
-        let metrics = member.raft().metrics();
+        let reachable = member.quorum.reachable_nodes();
+        let metrics = member.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let mut members = RaftMembers {
@@ -284,18 +282,18 @@ impl Reconciler {
         let now = clock::now();
         self.caught_up_since.retain(|node, _| members.learners.contains(node));
         for &node in &members.learners {
-            match learner_state(&metrics, node) {
-                LearnerProgress::Complete => {
-                    members.caught_up.insert(node);
+            let is_caught_up = match lag(&metrics, node) {
+                // A learner that has the entire log is promoted without waiting.
+                Some(0) => true,
+                Some(1..=LAG_ENTRIES_MAX) => {
+                    now.duration_since(*self.caught_up_since.entry(node).or_insert(now)) >= PROMOTION_DELAY
                 }
-                LearnerProgress::Close => {
-                    let since = *self.caught_up_since.entry(node).or_insert(now);
-                    if now.duration_since(since) >= PROMOTION_DELAY {
-                        members.caught_up.insert(node);
-                    }
+                _ => {
+                    self.caught_up_since.remove(&node);
+                    false
                 }
-                LearnerProgress::Behind => drop(self.caught_up_since.remove(&node)),
-            }
+            };
+            members.caught_up.extend(is_caught_up.then_some(node));
         }
         members
     }
@@ -309,42 +307,24 @@ fn elapsed_by_wall(start: Instant) -> Duration {
     start.elapsed() + ahead
 }
 
-enum LearnerProgress {
-    /// The learner has the entire log, and can be promoted without waiting.
-    Complete,
-    Close,
-    Behind,
-}
-
-fn learner_state(metrics: &RaftMetrics, node: NodeId) -> LearnerProgress {
-    let last = metrics.last_log_index.unwrap_or(0);
-    let matched = metrics
-        .replication
-        .as_ref()
-        .and_then(|replication| replication.get(&node.0))
-        .and_then(|matched| matched.as_ref().map(|id| id.index));
-    match matched {
-        Some(index) if index >= last => LearnerProgress::Complete,
-        Some(index) if index + LAG_ENTRIES_MAX >= last => LearnerProgress::Close,
-        _ => LearnerProgress::Behind,
-    }
+/// The number of log entries that `node` lacks, or `None` if it has acknowledged none.
+fn lag(metrics: &RaftMetrics, node: NodeId) -> Option<u64> {
+    let matched = metrics.replication.as_ref()?.get(&node.0)?.as_ref()?;
+    Some(metrics.last_log_index.unwrap_or(0).saturating_sub(matched.index))
 }
 
 /// Proposes the action's command. Returns true if more pages may follow.
 async fn propose_action(proposer: &Proposer, action: &Action, command: Command) -> Result<bool, Error> {
-    match (proposer.propose(Origin::system(), command).await, action) {
-        (
-            Ok(AppliedProposal { outcome: Outcome::DecommissionAborted(reason), .. }),
-            Action::Decommission(region, ..),
-        ) => {
+    match (proposer.propose(Origin::system(), command).await.map(|applied| applied.outcome), action) {
+        (Ok(Outcome::DecommissionAborted(reason)), Action::Decommission(region, ..)) => {
             let first = if let Refusal::LastReplicas { digests, .. } = &reason { digests.first() } else { None };
             let first = first.map(Digest::to_string);
-            let view = proposer.member().local_view(Freshness::Local);
+            let view = proposer.member.local_view();
             let region = view.map_or_else(|_| region.to_string(), |view| region_name(&view, *region));
             tracing::warn!(
                 code = "region_leave_blocked",
                 %region,
-                reason = %reason,
+                %reason,
                 first,
                 "decommission cancelled because it would lose data"
             );

@@ -11,7 +11,7 @@
 //! bootstrap, server                   init, join, startup and recovery; gRPC services for peers
 //! leader, maintenance                 the leader's reconcile loop; background tasks of every node
 //! divergence, step_down, key_sharing  state hash checks; unfit leaders; distribution of cluster keys
-//! admission, removal                  admitting new nodes; detecting this node's removal
+//! removal                             detecting this node's removal
 //! propose, read, repair               writes; linearizable reads; replacing a corrupt state
 //! member                              the running Raft instance: leadership, quorum and shutdown
 //! network                             peer connections and RPC clients
@@ -21,7 +21,6 @@
 //! simulated, command_generator        for tests only: the simulated network; random commands
 //! ```
 
-mod admission;
 pub mod bootstrap;
 #[cfg(any(test, feature = "simulated"))]
 pub mod command_generator;

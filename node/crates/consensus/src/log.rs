@@ -43,12 +43,13 @@ const READS_MAX: usize = 32;
 /// The Raft log. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct LogStore {
-    database: Database,
+    pub(crate) database: Database,
     shared: Arc<SharedLog>,
     requests: mpsc::Sender<WriteRequest>,
-    repair: Arc<LogRepair>,
-    threads: ThreadPool,
-    free_space: Arc<FreeSpace>,
+    pub(crate) repair: Arc<LogRepair>,
+    /// The thread pool reserved for log reads.
+    pub(crate) threads: ThreadPool,
+    pub(crate) free_space: Arc<FreeSpace>,
 }
 
 impl LogStore {
@@ -135,30 +136,9 @@ impl LogStore {
         self.shared.progress.stalled_for()
     }
 
-    pub(crate) fn free_space(&self) -> &Arc<FreeSpace> {
-        &self.free_space
-    }
-
     /// The write error that disabled the log, if any.
     pub(crate) fn write_error(&self) -> Option<String> {
         self.shared.lock().write_error.clone()
-    }
-
-    /// The thread pool reserved for log reads.
-    pub(crate) fn threads(&self) -> &ThreadPool {
-        &self.threads
-    }
-
-    pub(crate) fn database(&self) -> &Database {
-        &self.database
-    }
-
-    fn shared(&self) -> &SharedLog {
-        &self.shared
-    }
-
-    pub(crate) fn repair(&self) -> &LogRepair {
-        &self.repair
     }
 
     pub(crate) async fn enqueue(&self, request: WriteRequest) -> io::Result<()> {

@@ -37,30 +37,38 @@ use self::transfer::LeadershipTransfer;
 pub(crate) use self::transfer::Successors;
 use self::vote_lease::VoteLease;
 
-/// A running member. Cheap to clone. Dereferences to its [`Context`].
+/// A running member. Cheap to clone. Dereferences to its [`Components`], and through them to its [`Context`].
 #[derive(Clone)]
 pub(crate) struct Member(Arc<Components>);
 
-struct Components {
+pub(crate) struct Components {
     context: Arc<Context>,
-    disks: Arc<DiskHealth>,
-    quorum: Arc<QuorumTracker>,
-    leader_check: LeaderCheck,
-    vote_lease: VoteLease,
-    transfer: LeadershipTransfer,
-    topology: Arc<TopologyCache>,
-    log_replicas: LogReplicas,
-    access: Arc<AccessCache>,
-    authenticator: PeerAuthenticator,
-    fenced: FencedNodes,
-    claims: watch::Sender<Option<StoreClaim>>,
+    pub(crate) disks: Arc<DiskHealth>,
+    pub(crate) quorum: Arc<QuorumTracker>,
+    pub(crate) leader_check: LeaderCheck,
+    pub(crate) vote_lease: VoteLease,
+    pub(crate) transfer: LeadershipTransfer,
+    pub(crate) topology: Arc<TopologyCache>,
+    pub(crate) log_replicas: LogReplicas,
+    pub(crate) access: Arc<AccessCache>,
+    pub(crate) authenticator: PeerAuthenticator,
+    pub(crate) fenced: FencedNodes,
+    pub(crate) claims: watch::Sender<Option<StoreClaim>>,
 }
 
 impl Deref for Member {
+    type Target = Components;
+
+    fn deref(&self) -> &Components {
+        &self.0
+    }
+}
+
+impl Deref for Components {
     type Target = Context;
 
     fn deref(&self) -> &Context {
-        &self.0.context
+        &self.context
     }
 }
 
@@ -72,7 +80,7 @@ impl Member {
         let quorum = Arc::new(QuorumTracker::new(context.clone(), disks.clone()));
         let leader_check = LeaderCheck { context: context.clone(), quorum: quorum.clone() };
         let topology = Arc::new(TopologyCache::new(context.clone()));
-        let access = Arc::new(AccessCache::new(context.state_file().clone(), context.peers().keys().cloned()));
+        let access = Arc::new(AccessCache::new(context.state_file.clone(), context.peers.keys().cloned()));
         Member(Arc::new(Components {
             transfer: LeadershipTransfer { context: context.clone(), disks: disks.clone(), quorum: quorum.clone() },
             log_replicas: LogReplicas { context: context.clone(), quorum: quorum.clone(), topology: topology.clone() },
@@ -87,49 +95,5 @@ impl Member {
             topology,
             access,
         }))
-    }
-
-    pub(crate) fn disks(&self) -> &DiskHealth {
-        &self.0.disks
-    }
-
-    pub(crate) fn quorum(&self) -> &QuorumTracker {
-        &self.0.quorum
-    }
-
-    pub(crate) fn leader_check(&self) -> &LeaderCheck {
-        &self.0.leader_check
-    }
-
-    pub(crate) fn vote_lease(&self) -> &VoteLease {
-        &self.0.vote_lease
-    }
-
-    pub(crate) fn transfer(&self) -> &LeadershipTransfer {
-        &self.0.transfer
-    }
-
-    pub(crate) fn topology(&self) -> &TopologyCache {
-        &self.0.topology
-    }
-
-    pub(crate) fn log_replicas(&self) -> &LogReplicas {
-        &self.0.log_replicas
-    }
-
-    pub(crate) fn access(&self) -> &AccessCache {
-        &self.0.access
-    }
-
-    pub(crate) fn authenticator(&self) -> &PeerAuthenticator {
-        &self.0.authenticator
-    }
-
-    pub(crate) fn fenced(&self) -> &FencedNodes {
-        &self.0.fenced
-    }
-
-    pub(crate) fn claims(&self) -> &watch::Sender<Option<StoreClaim>> {
-        &self.0.claims
     }
 }

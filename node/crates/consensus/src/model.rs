@@ -22,8 +22,8 @@ pub use reading::{ReadConsistency, ReadError, WatchTopic};
 pub use settings::{Config, Profile};
 pub use traffic::{ChannelClass, SnapshotStats};
 
-pub(crate) use disk::IoProgress;
+pub(crate) use disk::{IoProgress, ignore_not_found};
 pub(crate) use free_space::FreeSpace;
-pub(crate) use node_status::{StateHash, format_nodes};
+pub(crate) use node_status::{StateHash, format_nodes, rejoin_hint};
 pub(crate) use reachability::is_majority;
 pub(crate) use timing::Timing;

@@ -3,7 +3,6 @@
 pub(crate) mod address_book;
 mod appends;
 pub(crate) mod calls;
-pub(crate) mod client;
 pub(crate) mod correlation;
 mod errors;
 pub(crate) mod forward;

@@ -13,6 +13,7 @@ use runtime::{DurationHistogram, correlation, random};
 use state::command::{Command, Proposal, ProposalSource};
 use state::outcome::{Outcome, Refusal};
 use state::wire;
+use tokio::sync::Semaphore;
 
 use crate::member::Member;
 use crate::model::{AppliedProposal, Origin, ProposeError};
@@ -30,40 +31,20 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Submits commands to the current leader. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Proposer {
-    member: Member,
-    in_flight: Arc<InFlightLimits>,
-    commit_latency: Arc<DurationHistogram>,
-}
-
-/// Limits the bytes of in-flight proposals, to bound memory use.
-struct InFlightLimits {
-    /// For proposals that originate on this node.
-    node: tokio::sync::Semaphore,
-    /// For proposals that this node appends as the leader.
-    leader: tokio::sync::Semaphore,
-}
-
-impl Default for InFlightLimits {
-    fn default() -> Self {
-        InFlightLimits {
-            node: tokio::sync::Semaphore::new(limits::PROPOSAL_BYTES_NODE_MAX),
-            leader: tokio::sync::Semaphore::new(limits::PROPOSAL_BYTES_LEADER_MAX),
-        }
-    }
+    pub(crate) member: Member,
+    /// Limits the bytes of in-flight proposals that originate on this node, to bound memory use.
+    node_budget: Arc<Semaphore>,
+    /// The same, for proposals that this node appends as the leader.
+    leader_budget: Arc<Semaphore>,
+    /// Latency of the proposals that originated on this node.
+    pub(crate) commit_latency: Arc<DurationHistogram>,
 }
 
 impl Proposer {
     pub(crate) fn new(member: Member) -> Self {
-        Proposer { member, in_flight: Arc::default(), commit_latency: Arc::default() }
-    }
-
-    pub(crate) fn member(&self) -> &Member {
-        &self.member
-    }
-
-    /// Latency of the proposals that originated on this node.
-    pub(crate) fn commit_latency(&self) -> &DurationHistogram {
-        &self.commit_latency
+        let node_budget = Arc::new(Semaphore::new(limits::PROPOSAL_BYTES_NODE_MAX));
+        let leader_budget = Arc::new(Semaphore::new(limits::PROPOSAL_BYTES_LEADER_MAX));
+        Proposer { member, node_budget, leader_budget, commit_latency: Arc::default() }
     }
 
     fn proposal(&self, origin: Origin, command: Command) -> Proposal {
@@ -72,7 +53,7 @@ impl Proposer {
             as_of: self.member.applied(),
             wall_ms: clock::wall_ms(),
             actor: origin.actor,
-            region: self.member.identity().region,
+            region: self.member.identity.region,
             source: ProposalSource {
                 address: origin.address,
                 request: correlation::current().map(|id| id.to_string()).unwrap_or_default(),
@@ -83,7 +64,7 @@ impl Proposer {
 
     /// Retries until the outcome is known or `PROPOSAL_TIMEOUT` expires. See [`crate::Writes::propose`].
     pub(crate) async fn propose(&self, origin: Origin, command: Command) -> Result<AppliedProposal, ProposeError> {
-        let (needed, active) = (command.level(), self.member.state_file().format_level());
+        let (needed, active) = (command.level(), self.member.state_file.format_level());
         if needed > active && active > 0 {
             // Nodes on an older release could not decode the command.
             return Err(Refusal::LevelNotActive { needed, active }.into());
@@ -93,8 +74,8 @@ impl Proposer {
         // All attempts share one request id, so that the state machine deduplicates them.
         let encoded = wire::encode_proposal(&proposal);
         let bytes = u32::try_from(encoded.len()).unwrap_or(u32::MAX);
-        let _permit = self.in_flight.node.try_acquire_many(bytes).map_err(|_| ProposeError::Busy)?;
-        let (started, stopping) = (clock::now(), self.member.tasks().token());
+        let _permit = self.node_budget.try_acquire_many(bytes).map_err(|_| ProposeError::Busy)?;
+        let (started, stopping) = (clock::now(), self.member.tasks.token());
         let mut may_be_applied = false;
         loop {
             // Security control: revoked-credential-write
@@ -126,7 +107,7 @@ impl Proposer {
                 () = tokio::time::sleep(RETRY_PAUSE) => {}
                 // No further attempt can succeed, and waiting would delay shutdown.
                 () = stopping.cancelled() => {
-                    let detail = format!("the node in region {} is stopping", self.member.identity().region_name);
+                    let detail = format!("the node in region {} is stopping", self.member.identity.region_name);
                     let unavailable = ProposeError::Unavailable { detail };
                     return Err(if may_be_applied { ProposeError::Unknown } else { unavailable });
                 }
@@ -137,7 +118,7 @@ impl Proposer {
     /// True if the client's credential has been revoked or replaced. `apply` cannot check this, because it sees only
     /// the name.
     fn is_credential_revoked(&self, actor: &str, generation: Revision) -> bool {
-        let is_revoked = |name| self.member.access().get().is_ok_and(|access| !access.is_current(name, generation));
+        let is_revoked = |name| self.member.access.get().is_ok_and(|access| !access.is_current(name, generation));
         state::access::client_name(actor).is_some_and(is_revoked)
     }
 
@@ -145,10 +126,10 @@ impl Proposer {
     /// it.
     pub(crate) async fn propose_via_any_peer(&self, origin: Origin, command: Command) -> bool {
         let proposal = wire::encode_proposal(&self.proposal(origin, command));
-        let others = self.member.peers().node_ids().into_iter().filter(|node| *node != self.member.identity().node);
+        let others = self.member.peers.node_ids().into_iter().filter(|node| *node != self.member.identity.node);
         for node in others {
-            let cancel = tokio::time::sleep(self.member.timing().failover_wait);
-            let attempt = forward::propose(self.member.peers(), node, proposal.clone(), cancel).await;
+            let cancel = tokio::time::sleep(self.member.timing.failover_wait);
+            let attempt = forward::propose(&self.member.peers, node, proposal.clone(), cancel).await;
             if matches!(attempt, ProposeAttempt::Applied { outcome: Outcome::Done, .. }) {
                 return true;
             }
@@ -159,7 +140,7 @@ impl Proposer {
     /// The error for a write that was definitely not appended.
     fn unavailable_error(&self) -> ProposeError {
         ProposeError::Unavailable {
-            detail: self.member.unavailable_reason().unwrap_or_else(|| self.member.quorum().loss_reason()),
+            detail: self.member.unavailable_reason().unwrap_or_else(|| self.member.quorum.loss_reason()),
         }
     }
 
@@ -171,10 +152,10 @@ impl Proposer {
 
     /// True once the request, the loss of quorum or the write suspension has lasted longer than a failover.
     fn has_failover_timed_out(&self, started: Instant, is_maintenance: bool) -> bool {
-        let wait = self.member.timing().failover_wait;
+        let wait = self.member.timing.failover_wait;
         let exceeds = |since: Option<Duration>| since.is_some_and(|since| since >= wait);
         exceeds(Some(started.elapsed()))
-            || exceeds(self.member.quorum().lost_for())
+            || exceeds(self.member.quorum.lost_for())
             || !is_maintenance && exceeds(self.member.writes_suspended_for())
     }
 
@@ -196,22 +177,19 @@ impl Proposer {
     }
 
     async fn attempt(&self, proposal: &Bytes, is_maintenance: bool, started: Instant) -> ProposeAttempt {
-        let quorum = self.member.quorum().status();
+        let quorum = self.member.quorum.status();
         if !quorum.has_quorum || self.is_suspended(is_maintenance) {
             return ProposeAttempt::NotLeader(None);
         }
+        let remaining = PROPOSAL_TIMEOUT.saturating_sub(started.elapsed());
         match quorum.leader {
             None => ProposeAttempt::NotLeader(None),
-            Some(node) if node == self.member.identity().node => {
+            Some(node) if node == self.member.identity.node => {
                 // A partitioned leader keeps the write pending until it learns of a new leader, so bound the wait.
-                let remaining = PROPOSAL_TIMEOUT.saturating_sub(started.elapsed());
                 let submitted = tokio::time::timeout(remaining, self.submit(proposal.clone(), is_maintenance)).await;
                 submitted.unwrap_or(ProposeAttempt::Unknown)
             }
-            Some(node) => {
-                let remaining = PROPOSAL_TIMEOUT.saturating_sub(started.elapsed());
-                self.forward(node, proposal.clone(), remaining).await
-            }
+            Some(node) => self.forward(node, proposal.clone(), remaining).await,
         }
     }
 
@@ -221,8 +199,8 @@ impl Proposer {
             return ProposeAttempt::NotLeader(None);
         }
         let bytes = u32::try_from(proposal.len()).unwrap_or(u32::MAX);
-        let Ok(_permit) = self.in_flight.leader.try_acquire_many(bytes) else { return ProposeAttempt::Busy };
-        match self.member.raft().client_write(EntryData(proposal)).await {
+        let Ok(_permit) = self.leader_budget.try_acquire_many(bytes) else { return ProposeAttempt::Busy };
+        match self.member.raft.client_write(EntryData(proposal)).await {
             Ok(written) => match written.data {
                 ApplyResponse::Applied(revision, outcome) => {
                     ProposeAttempt::Applied { index: Revision(written.log_id.index), revision, outcome }
@@ -240,7 +218,7 @@ impl Proposer {
             Err(RaftError::Fatal(error)) => {
                 tracing::error!(
                     code = "proposal_after_raft_stopped",
-                    error = %error,
+                    %error,
                     "proposal failed because Raft has stopped"
                 );
                 ProposeAttempt::Unknown
@@ -249,13 +227,10 @@ impl Proposer {
     }
 
     async fn forward(&self, leader: NodeId, proposal: Bytes, timeout: Duration) -> ProposeAttempt {
-        let mut changed = self.member.quorum().watch();
+        let mut changed = self.member.quorum.watch();
         changed.borrow_and_update();
         let leader_lost = async {
-            loop {
-                if changed.changed().await.is_err() {
-                    return;
-                }
+            while changed.changed().await.is_ok() {
                 let quorum = changed.borrow_and_update().clone();
                 if !quorum.has_quorum || quorum.leader != Some(leader) {
                     return;
@@ -264,6 +239,6 @@ impl Proposer {
         };
         // After a leader change, the next attempt goes to the new leader with the same request id.
         let cancel = async { drop(tokio::time::timeout(timeout, leader_lost).await) };
-        forward::propose(self.member.peers(), leader, proposal, cancel).await
+        forward::propose(&self.member.peers, leader, proposal, cancel).await
     }
 }

@@ -18,8 +18,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::member::Member;
 use crate::model::{ChannelClass, ReadConsistency, ReadError};
+use crate::network::calls;
 use crate::network::responses::ReadIndexError;
-use crate::network::{calls, client};
 
 /// Capacity of the queue of waiting readers.
 const ROUND_WAITERS_MAX: usize = 16 * 1024;
@@ -36,7 +36,7 @@ pub(crate) type Waiter = oneshot::Sender<Result<Revision, String>>;
 /// Serves views of the state at a requested consistency. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Reader {
-    member: Member,
+    pub(crate) member: Member,
     fallback: Arc<StaleFallback>,
     waiters: mpsc::Sender<Waiter>,
 }
@@ -60,20 +60,12 @@ impl RoundScheduler {
 }
 
 /// Tracks whether pulls are being served from stale local state.
+#[derive(Default)]
 struct StaleFallback {
     active: tokio::sync::watch::Sender<bool>,
     /// True once this process has caught up with a read index. Until then its state may be older than what it served
     /// before the restart, because the commit index is only persisted with the next entry.
     has_completed_read_index: AtomicBool,
-}
-
-impl Default for StaleFallback {
-    fn default() -> Self {
-        StaleFallback {
-            active: tokio::sync::watch::Sender::new(false),
-            has_completed_read_index: AtomicBool::new(false),
-        }
-    }
 }
 
 impl StaleFallback {
@@ -104,19 +96,10 @@ impl StaleFallback {
 }
 
 impl Reader {
-    pub(crate) fn member(&self) -> &Member {
-        &self.member
-    }
-
     /// Returns the reader and the queue to pass to [`Reader::run_rounds`].
     pub(crate) fn new(member: Member) -> (Self, mpsc::Receiver<Waiter>) {
         let (waiters, waiting) = mpsc::channel(ROUND_WAITERS_MAX);
         (Reader { member, fallback: Arc::default(), waiters }, waiting)
-    }
-
-    /// True while pulls fall back to local state.
-    pub(crate) fn is_stale(&self) -> bool {
-        self.fallback.is_active()
     }
 
     /// See [`crate::Reads::has_completed_read_index`].
@@ -133,7 +116,7 @@ impl Reader {
         tokio::select! {
             biased;
             view = self.wait_for_view(consistency, min_revision) => view,
-            () = self.member.tasks().cancelled() => {
+            () = self.member.tasks.cancelled() => {
                 Err(ReadError::Unavailable { detail: "this node is stopping".to_owned() })
             }
         }
@@ -155,12 +138,12 @@ impl Reader {
             ReadConsistency::Local if self.has_completed_read_index() => Freshness::Local,
             ReadConsistency::Local | ReadConsistency::Pull => self.confirm_or_fall_back().await,
             ReadConsistency::Linearizable => {
-                self.confirm_within(self.member.timing().failover_wait, true).await?;
+                self.confirm_within(self.member.timing.failover_wait, true).await?;
                 Freshness::Linearizable
             }
         };
         if let Some(min_revision) = min_revision
-            && !self.member.wait_applied(min_revision, self.member.timing().failover_wait).await
+            && !self.member.wait_applied(min_revision, self.member.timing.failover_wait).await
         {
             return Err(ReadError::Unavailable {
                 detail: format!("revision {min_revision} has not been replicated to this region yet"),
@@ -168,7 +151,7 @@ impl Reader {
         }
         // Divergence or removal may have been detected during the wait.
         self.ensure_in_service()?;
-        Ok(self.member.local_view(freshness)?)
+        Ok(self.member.state_file.view(freshness)?)
     }
 
     fn ensure_in_service(&self) -> Result<(), ReadError> {
@@ -176,7 +159,7 @@ impl Reader {
             return Ok(());
         }
         Err(ReadError::Unavailable {
-            detail: self.member.unavailable_reason().unwrap_or_else(|| self.member.quorum().loss_reason()),
+            detail: self.member.unavailable_reason().unwrap_or_else(|| self.member.quorum.loss_reason()),
         })
     }
 
@@ -184,7 +167,7 @@ impl Reader {
         if self.fallback.is_active() {
             return Freshness::Stale;
         }
-        match self.confirm_within(self.member.timing().read_wait, false).await {
+        match self.confirm_within(self.member.timing.read_wait, false).await {
             Ok(()) => Freshness::Linearizable,
             Err(_) => {
                 self.fallback.activate();
@@ -199,7 +182,7 @@ impl Reader {
         if is_active(Bug::ReadLocally) {
             return Ok(());
         }
-        if self.member.leader_check().single_node_read_index().is_some_and(|index| self.member.applied() >= index)
+        if self.member.leader_check.single_node_read_index().is_some_and(|index| self.member.applied() >= index)
             && self.has_completed_read_index()
         {
             return Ok(());
@@ -214,9 +197,9 @@ impl Reader {
             let detail = match tokio::time::timeout_at(deadline, self.confirm(deadline)).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(detail)) => detail,
-                Err(_) => self.member.quorum().loss_reason(),
+                Err(_) => self.member.quorum.loss_reason(),
             };
-            let is_long_outage = fail_fast && self.member.quorum().lost_for().is_some_and(|since| since >= timeout);
+            let is_long_outage = fail_fast && self.member.quorum.lost_for().is_some_and(|since| since >= timeout);
             if clock::now() + RETRY_PAUSE >= deadline || is_long_outage {
                 return Err(ReadError::Unavailable { detail });
             }
@@ -225,7 +208,7 @@ impl Reader {
     }
 
     async fn confirm(&self, deadline: Instant) -> Result<(), String> {
-        let index = match self.member.leader_check().single_node_read_index() {
+        let index = match self.member.leader_check.single_node_read_index() {
             Some(index) => index,
             None => {
                 let (sender, receiver) = oneshot::channel();
@@ -243,7 +226,7 @@ impl Reader {
 
     /// Runs rounds until shutdown. Slow rounds overlap, so that a reader that just missed one does not wait for two.
     pub(crate) async fn run_rounds(self, mut waiters: mpsc::Receiver<Waiter>) {
-        let token = self.member.tasks().token();
+        let token = self.member.tasks.token();
         let mut running = FuturesUnordered::new();
         let mut scheduler = RoundScheduler { last_start: clock::now(), last_duration: Duration::ZERO };
         loop {
@@ -268,11 +251,9 @@ impl Reader {
     /// Runs one round for `waiters`, and returns its duration.
     async fn run_round(&self, waiters: Vec<Waiter>) -> Duration {
         let started = clock::now();
-        let timeout = self.member.timing().read_wait;
-        let round = match tokio::time::timeout(timeout, self.fetch_read_index()).await {
-            Ok(round) => round,
-            Err(_) => Err(self.member.quorum().loss_reason()),
-        };
+        let timeout = self.member.timing.read_wait;
+        let round = tokio::time::timeout(timeout, self.fetch_read_index()).await;
+        let round = round.unwrap_or_else(|_| Err(self.member.quorum.loss_reason()));
         for waiter in waiters {
             // The reader may have been cancelled.
             drop(waiter.send(round.clone()));
@@ -283,37 +264,32 @@ impl Reader {
     /// Turns the stale-read fallback off once a read index is both obtained and applied. Turning it off while the
     /// region is still catching up would make every reader time out.
     pub(crate) async fn run_probe(self) {
-        let token = self.member.tasks().token();
+        let token = self.member.tasks.token();
         loop {
             tokio::select! {
                 () = self.fallback.wait_until_active() => {}
                 () = token.cancelled() => return,
             }
-            let deadline = clock::now() + self.member.timing().read_wait;
+            let deadline = clock::now() + self.member.timing.read_wait;
             if self.confirm(deadline).await.is_ok() {
                 self.fallback.deactivate();
             } else {
-                tokio::time::sleep(self.member.timing().heartbeat).await;
+                tokio::time::sleep(self.member.timing.heartbeat).await;
             }
         }
     }
 
     async fn fetch_read_index(&self) -> Result<Revision, String> {
-        let quorum = self.member.quorum().status();
-        let leader = match quorum.leader {
-            Some(leader) => leader,
-            None => return Err(self.member.quorum().loss_reason()),
-        };
-        if leader == self.member.identity().node {
+        let no_quorum = || self.member.quorum.loss_reason();
+        let leader = self.member.quorum.status().leader.ok_or_else(no_quorum)?;
+        if leader == self.member.identity.node {
             return self.leader_read_index().await.map_err(|error| match error {
-                ReadIndexError::NotLeader(_) => self.member.quorum().loss_reason(),
+                ReadIndexError::NotLeader(_) => no_quorum(),
                 ReadIndexError::Unavailable(detail) => detail,
             });
         }
-        let Some(client) = client::connect(self.member.peers(), leader, ChannelClass::Heartbeat) else {
-            return Err(self.member.quorum().loss_reason());
-        };
-        calls::read_index(client).await.map_err(|detail| detail.unwrap_or_else(|| self.member.quorum().loss_reason()))
+        let client = self.member.peers.client(leader, ChannelClass::Heartbeat).ok_or_else(no_quorum)?;
+        calls::read_index(client).await.map_err(|detail| detail.unwrap_or_else(no_quorum))
     }
 
     /// Returns the index that a linearizable read must wait for. Fails on a follower.
@@ -321,29 +297,23 @@ impl Reader {
     /// Reads the commit index first, then confirms leadership with the lease or a heartbeat round. `network::lease`
     /// explains why the order matters.
     pub(crate) async fn leader_read_index(&self) -> Result<Revision, ReadIndexError> {
-        if is_active(Bug::KeepLease) && self.member.quorum().status().is_leader {
-            return Ok(self.member.quorum().status().committed);
+        if is_active(Bug::KeepLease) && self.member.quorum.status().is_leader {
+            return Ok(self.member.quorum.status().committed);
         }
         // A newly elected leader waits for its first heartbeat round.
-        let option = LinearizerOption::new(None, true).with_wait_timeout(self.member.timing().read_wait);
-        match self.member.raft().get_read_linearizer(option).await {
+        let option = LinearizerOption::new(None, true).with_wait_timeout(self.member.timing.read_wait);
+        let no_quorum = || ReadIndexError::Unavailable(self.member.quorum.loss_reason());
+        match self.member.raft.get_read_linearizer(option).await {
             Ok(linearizer) => {
                 let read = *linearizer.read_log_id().log_id();
-                let is_leader = self.member.config().lease_reads
-                    && self.member.leader_check().has_lease(read.leader_id)
-                    || self.member.leader_check().confirm(read.leader_id).await;
-                if is_leader {
-                    Ok(Revision(read.index))
-                } else {
-                    Err(ReadIndexError::Unavailable(self.member.quorum().loss_reason()))
-                }
+                let is_leader = self.member.config.lease_reads && self.member.leader_check.has_lease(read.leader_id)
+                    || self.member.leader_check.confirm(read.leader_id).await;
+                if is_leader { Ok(Revision(read.index)) } else { Err(no_quorum()) }
             }
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(ReadIndexError::NotLeader(forward.leader_id.map(NodeId)))
             }
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-                Err(ReadIndexError::Unavailable(self.member.quorum().loss_reason()))
-            }
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(no_quorum()),
             Err(RaftError::Fatal(error)) => Err(ReadIndexError::Unavailable(error.to_string())),
         }
     }

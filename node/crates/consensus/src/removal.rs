@@ -11,11 +11,10 @@ use std::time::Duration;
 
 use domain::NodeId;
 use futures_util::future::join_all;
-use openraft::async_runtime::watch::WatchReceiver;
 use runtime::Backoff;
 use runtime::clock::{self, Instant};
 use state::rows;
-use state::view::{self, Freshness};
+use state::view;
 
 use crate::member::Member;
 use crate::model::{ChannelClass, Removal};
@@ -40,36 +39,23 @@ pub(crate) fn lookup(member: &Member, node: NodeId) -> Result<Option<Removal>, v
     if member.is_diverged() {
         return Ok(None);
     }
-    let members = {
-        let metrics = member.raft().metrics();
-        let metrics = metrics.borrow_watched();
-        let newest = metrics.membership_config.membership();
-        let committed = metrics.committed_membership_config.membership();
-        let ids = [newest, committed]
-            .into_iter()
-            .flat_map(|membership| membership.voter_ids().chain(membership.learner_ids()));
-        ids.map(NodeId).collect()
-    };
-    let view = member.local_view(Freshness::Local)?;
-    let (revision, reported_by) = (view.revision(), member.identity().node);
+    let members = member.membership().latest_and_committed_nodes();
+    let view = member.local_view()?;
+    let (revision, reported_by) = (view.revision(), member.identity.node);
     let status = removal_status(&view.nodes()?, &members, node);
     Ok(status.map(|successor| Removal { successor, revision, reported_by }))
 }
 
 /// Polls the peers while there is no quorum, until shutdown or until the removal is confirmed.
 pub(crate) async fn run(member: Member) {
-    let token = member.tasks().token();
-    let mut backoff = Backoff::new(member.timing().election_max, POLL_INTERVAL_MAX);
+    let token = member.tasks.token();
+    let mut backoff = Backoff::new(member.timing.election_max, POLL_INTERVAL_MAX);
     let mut reported_since = None;
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(backoff.next_delay()) => {}
-            () = token.cancelled() => return,
-        }
+    while member.sleep(backoff.next_delay()).await {
         if member.removal().is_some() {
             return;
         }
-        if member.quorum().status().has_quorum {
+        if member.quorum.status().has_quorum {
             backoff.reset();
             reported_since = None;
             continue;
@@ -89,25 +75,19 @@ pub(crate) async fn run(member: Member) {
 /// Checks the local state, then the peers. `reported_since` tracks how long peers have continuously reported the
 /// removal.
 async fn detect(member: &Member, reported_since: &mut Option<Instant>) -> Result<Option<Removal>, view::Error> {
-    let me = member.identity().node;
+    let me = member.identity.node;
     if let Some(removal) = lookup(member, me)? {
         return Ok(Some(removal));
     }
-    let view = member.local_view(Freshness::Local)?;
+    let view = member.local_view()?;
     let (applied, is_removed) = (view.revision(), view.node(me)?.is_some_and(|row| row.removed));
     drop(view);
-    let timeout = member.timing().election_max;
-    let others: Vec<NodeId> = member.peers().node_ids().into_iter().filter(|node| *node != me).collect();
+    let timeout = member.timing.election_max;
+    let others: Vec<NodeId> = member.peers.node_ids().into_iter().filter(|node| *node != me).collect();
     let requests = others.iter().copied().map(|node| async move {
-        let channel = member.peers().channel(node, ChannelClass::Heartbeat)?;
-        let request = calls::check_removal(channel, member.identity().cluster, member.incarnation(), me);
-        match tokio::time::timeout(timeout, request).await {
-            Ok(Ok(reported)) => reported,
-            other => {
-                tracing::debug!(peer = %node, response = ?other, "failed to query peer about this node's removal");
-                None
-            }
-        }
+        let channel = member.peers.channel(node, ChannelClass::Heartbeat)?;
+        let request = calls::check_removal(channel, member.identity.cluster, member.incarnation, me);
+        calls::within(timeout, node, "check removal", request).await?
     });
     let reports = join_all(requests).await.into_iter().flatten();
     // Ignore reports that the local state contradicts at the same or a later revision.
@@ -126,21 +106,13 @@ fn confirmed_removal(mut reports: Vec<Removal>, others: usize, has_timed_out: bo
 
 /// Persists the removal, so that a restart needs no peer to learn of it, and stops Raft.
 async fn accept_removal(member: &Member, removal: Removal) {
-    let file = member.state_file().clone();
-    let marking = member.state_file().threads().start(move || file.mark_removed(removal)).await;
+    let file = member.state_file.clone();
+    let marking = member.state_file.threads.start(move || file.mark_removed(removal)).await;
     if let Ok(Err(error)) = marking {
-        tracing::error!(
-            code = "removal_marker_write_failed",
-            %error,
-            "failed to persist the removal marker"
-        );
+        tracing::error!(code = "removal_marker_write_failed", %error, "failed to persist the removal marker");
     }
-    let reason = removal.describe(member.identity().node);
-    tracing::warn!(
-        code = "node_removed",
-        reason = %reason,
-        "this node was removed from the cluster and has stopped serving"
-    );
+    let reason = removal.describe(member.identity.node);
+    tracing::warn!(code = "node_removed", %reason, "this node was removed from the cluster and has stopped serving");
     member.retire().await;
 }
 

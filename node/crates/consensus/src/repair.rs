@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::log::LogStore;
 use crate::member::Member;
 use crate::model::ChannelClass;
-use crate::network::{calls, client};
+use crate::network::calls;
 use crate::state_machine::{StagedState, StateFile};
 
 /// Interval between background verifications. A read that hits corruption triggers one immediately.
@@ -33,11 +33,11 @@ const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::f
 
 /// Verifies the state periodically and on request.
 pub(crate) async fn run_verification(member: Member) {
-    let token = member.tasks().token();
+    let token = member.tasks.token();
     loop {
         tokio::select! {
             () = tokio::time::sleep(VERIFY_INTERVAL) => {}
-            () = member.state_file().check_requested().notified() => {}
+            () = member.state_file.check_requested.notified() => {}
             () = token.cancelled() => return,
         }
         // The repair task watches the corruption flag that this sets.
@@ -57,30 +57,28 @@ pub(crate) enum VerifyOutcome {
 
 /// Verifies all rows, slowly enough not to disturb clients.
 pub(crate) async fn verify_throttled(member: &Member) -> VerifyOutcome {
-    verify(member, throttle(member.tasks().token())).await
+    verify(member, throttle(member.tasks.token())).await
 }
 
 /// Verifies all rows at full speed, for a node that serves no clients yet.
 pub(crate) async fn verify_at_start(member: &Member) -> VerifyOutcome {
-    let token = member.tasks().token();
+    let token = member.tasks.token();
     verify(member, move |_| !token.is_cancelled()).await
 }
 
 async fn verify(member: &Member, should_continue: impl FnMut(usize) -> bool + Send + 'static) -> VerifyOutcome {
-    let (file, started) = (member.state_file().clone(), clock::now());
-    if *file.corrupt().borrow() {
+    let (file, started) = (member.state_file.clone(), clock::now());
+    if *file.corrupt.borrow() {
         return VerifyOutcome::Corrupt;
     }
     let installed = file.install_count();
-    let verification = {
-        let file = file.clone();
-        member.state_file().threads().start(move || file.verify_hash(should_continue))
-    };
+    let verifying = file.clone();
+    let verification = file.threads.start(move || verifying.verify_hash(should_continue));
     let (outcome, reason) = classify(verification.await);
     if outcome != VerifyOutcome::Corrupt {
         tracing::debug!(
             elapsed_ms = clock::elapsed_ms(started),
-            outcome = ?outcome,
+            completed = outcome == VerifyOutcome::Intact,
             "state verification found no corruption"
         );
         return if file.install_count() == installed { outcome } else { VerifyOutcome::Unknown };
@@ -89,7 +87,8 @@ async fn verify(member: &Member, should_continue: impl FnMut(usize) -> bool + Se
     if member.has_stopped() || !file.mark_corrupt(installed) {
         return VerifyOutcome::Unknown;
     }
-    tracing::error!(code = "state_rows_corrupt", reason, "state is corrupt; requesting a snapshot from a peer");
+    let action = if member.is_awaiting_repair() { "requesting a snapshot from a peer" } else { "restore a backup" };
+    tracing::error!(code = "state_rows_corrupt", reason, "state is corrupt; {action}");
     VerifyOutcome::Corrupt
 }
 
@@ -122,47 +121,32 @@ fn throttle(token: CancellationToken) -> impl FnMut(usize) -> bool {
 
 /// Requests snapshots from peers whenever the state is corrupt.
 pub(crate) async fn run(member: Member) {
-    let token = member.tasks().token();
-    let mut corrupt = member.state_file().corrupt().subscribe();
+    let mut corrupt = member.state_file.corrupt.subscribe();
     let mut backoff = Backoff::new(RETRY_BACKOFF.0, RETRY_BACKOFF.1);
-    loop {
-        tokio::select! {
-            changed = corrupt.wait_for(|corrupt| *corrupt) => if changed.is_err() { return },
-            () = token.cancelled() => return,
-        }
-        tokio::select! {
-            () = repair_from_peers(&member) => {}
-            () = token.cancelled() => return,
-        }
+    while corrupt.wait_for(|corrupt| *corrupt).await.is_ok() {
+        repair_from_peers(&member).await;
         if !*corrupt.borrow() {
             tracing::info!("replaced corrupt state with a peer's state");
             backoff.reset();
             continue;
         }
-        tokio::select! {
-            () = tokio::time::sleep(backoff.next_delay()) => {}
-            () = token.cancelled() => return,
-        }
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
 /// Tries each voter in turn until the state is replaced.
 async fn repair_from_peers(member: &Member) {
-    let me = member.identity().node;
+    let me = member.identity.node;
     // Try the leader last, because it is the busiest.
     let mut others: Vec<NodeId> = member.membership().voters().into_iter().filter(|node| *node != me).collect();
     others.sort_by_key(|node| Some(*node) == member.raft_leader());
     for node in others {
-        let Some(client) = client::connect(member.peers(), node, ChannelClass::Raft) else { continue };
-        let request = tokio::time::timeout(member.timing().election_max, calls::request_snapshot(client, me));
-        match request.await {
-            Ok(Ok(refused)) if refused.is_empty() => {}
-            response => {
-                tracing::debug!(peer = %node, response = ?response, "peer did not accept the snapshot request");
-                continue;
-            }
-        }
-        if wait_for_replacement(member).await {
+        let Some(client) = member.peers.client(node, ChannelClass::Raft) else { continue };
+        let (request, timeout) = (calls::request_snapshot(client, me), member.timing.election_max);
+        let Some(refusal) = calls::within(timeout, node, "request snapshot", request).await else { continue };
+        if !refusal.is_empty() {
+            tracing::debug!(peer = %node, reason = refusal, "peer did not accept the snapshot request");
+        } else if wait_for_replacement(member).await {
             return;
         }
     }
@@ -170,8 +154,8 @@ async fn repair_from_peers(member: &Member) {
 
 /// Waits until the state is replaced. Returns false if the transfer stalls.
 async fn wait_for_replacement(member: &Member) -> bool {
-    let mut corrupt = member.state_file().corrupt().subscribe();
-    let progress = || member.spools().traffic.progress.load(Ordering::Relaxed);
+    let mut corrupt = member.state_file.corrupt.subscribe();
+    let progress = || member.spools.traffic.progress.load(Ordering::Relaxed);
     let mut last = progress();
     loop {
         let replaced = corrupt.wait_for(|corrupt| !*corrupt);
@@ -188,10 +172,10 @@ async fn wait_for_replacement(member: &Member) -> bool {
 
 /// Brings a received state up to the applied index from the local log, then installs it.
 pub(crate) async fn replace(member: &Member, received: &Path) -> io::Result<()> {
-    let file = member.state_file().clone();
+    let file = member.state_file.clone();
     let staging = {
         let (file, received) = (file.clone(), received.to_path_buf());
-        member.state_file().threads().start(move || file.stage(&received))
+        member.state_file.threads.start(move || file.stage(&received))
     };
     let staged = Arc::new(staging.await.map_err(io::Error::other)??);
     let next = staged.next_index()?;
@@ -199,28 +183,28 @@ pub(crate) async fn replace(member: &Member, received: &Path) -> io::Result<()> 
     if !member.wait_applied(Revision(next.saturating_sub(1)), STALL_TIMEOUT).await {
         return Err(io::Error::other("timed out catching up with the received state"));
     }
-    catch_up(&staged, member.log(), &file).await?;
-    let log = member.log().clone();
+    catch_up(&staged, &member.log, &file).await?;
+    let log = member.log.clone();
     let finish = async move {
         // This runs on the state machine's task, so no entry is applied concurrently.
         catch_up(&staged, &log, &file).await?;
         let staged = Arc::into_inner(staged).ok_or_else(|| io::Error::other("the staged state is still in use"))?;
-        let threads = file.threads().clone();
+        let threads = file.threads.clone();
         threads.start(move || file.replace(staged)).await.map_err(io::Error::other)?
     };
-    member.raft().with_state_machine(|_| Box::pin(finish)).await.map_err(io::Error::other)?
+    member.raft.with_state_machine(|_| Box::pin(finish)).await.map_err(io::Error::other)?
 }
 
 /// Replays the log into the staged state, up to the applied index.
 async fn catch_up(staged: &Arc<StagedState>, log: &LogStore, file: &StateFile) -> io::Result<()> {
     let mut next = staged.next_index()?;
-    while next <= *file.applied().borrow() {
-        let end = *file.applied().borrow() + 1;
+    while next <= *file.applied.borrow() {
+        let end = *file.applied.borrow() + 1;
         let entries = log.read_batch(next, end).await?;
         next += entries.len() as u64;
         let staged = staged.clone();
         let applying = move || entries.chunks(limits::BATCH_ENTRIES_MAX).try_for_each(|chunk| staged.apply(chunk));
-        file.threads().start(applying).await.map_err(io::Error::other)??;
+        file.threads.start(applying).await.map_err(io::Error::other)??;
     }
     Ok(())
 }

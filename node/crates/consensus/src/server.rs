@@ -18,12 +18,12 @@ use crate::read::Reader;
 
 /// Registers the services on the peer listener.
 pub(crate) fn add_services(routes: &mut RoutesBuilder, proposer: &Proposer, reader: &Reader) {
-    let service = Service { proposer: proposer.clone(), reader: reader.clone() };
+    let service = Service { member: proposer.member.clone(), proposer: proposer.clone(), reader: reader.clone() };
     let metadata = MetadataServer::new(service.clone())
         .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(limits::PEER_MESSAGE_BYTES_MAX);
-    let identity = service.member().identity();
-    let expected = header(identity.cluster, service.member().incarnation(), identity.node);
+    let identity = &service.member.identity;
+    let expected = header(identity.cluster, service.member.incarnation, identity.node);
     let check = move |request: Request<()>| -> Result<Request<()>, Status> {
         if request.metadata().get(CLUSTER_HEADER) == Some(&expected) {
             Ok(request)
@@ -37,12 +37,7 @@ pub(crate) fn add_services(routes: &mut RoutesBuilder, proposer: &Proposer, read
 
 #[derive(Clone)]
 struct Service {
+    member: Member,
     proposer: Proposer,
     reader: Reader,
-}
-
-impl Service {
-    fn member(&self) -> &Member {
-        self.proposer.member()
-    }
 }

@@ -5,7 +5,6 @@
 //! short read transaction into a compressed file, the spool. Interrupted transfers resume from that file.
 
 mod integrity;
-mod integrity_status;
 mod markers;
 mod spool;
 mod spool_manager;
@@ -13,13 +12,14 @@ mod state_file;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use domain::injected::{Bug, is_active};
 use domain::limits;
 use futures_util::{Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use parking_lot::Mutex;
 
 pub(crate) use self::integrity::{StagedState, quarantine};
 pub(crate) use self::markers::DivergenceMarker;
@@ -30,6 +30,7 @@ use crate::raft::storage_error;
 use crate::raft::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotSource>;
 
 /// The snapshot handle that is passed through openraft.
 #[derive(Clone)]
@@ -53,14 +54,9 @@ impl StateMachine {
         StateMachine { file, spools, latest_snapshot: Arc::default() }
     }
 
-    fn latest_snapshot(&self) -> MutexGuard<'_, Option<SnapshotMeta>> {
-        // Poisoning is harmless: the value is replaced in one assignment.
-        self.latest_snapshot.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a snapshot unless a newer one exists. A build can finish after a newer snapshot was installed.
     fn record_snapshot(&self, meta: &SnapshotMeta) {
-        let mut latest_snapshot = self.latest_snapshot();
+        let mut latest_snapshot = self.latest_snapshot.lock();
         if latest_snapshot.as_ref().is_none_or(|latest_snapshot| latest_snapshot.last_log_id <= meta.last_log_id) {
             *latest_snapshot = Some(meta.clone());
         }
@@ -99,7 +95,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 return Ok(());
             }
             let file = self.file.clone();
-            let responses = self.file.threads().start(move || file.apply(&batch)).await.map_err(storage_error)??;
+            let responses = self.file.threads.start(move || file.apply(&batch)).await.map_err(storage_error)??;
             for (responder, response) in responders.into_iter().zip(responses) {
                 if let Some(responder) = responder {
                     responder.send(response);
@@ -118,36 +114,32 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             return Ok(());
         };
         let file = self.file.clone();
-        self.file.threads().start(move || file.install(&path)).await.map_err(storage_error)??;
+        self.file.threads.start(move || file.install(&path)).await.map_err(storage_error)??;
         self.record_snapshot(meta);
         Ok(())
     }
 
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> Result<Option<openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotSource>>, io::Error> {
-        let latest_snapshot = self.latest_snapshot().clone();
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+        let latest_snapshot = self.latest_snapshot.lock().clone();
         // Prefer the snapshot of an active transfer, so that a concurrent build does not restart the transfer.
         let meta = self.spools.active_snapshot().or(latest_snapshot);
-        Ok(meta.map(|meta| openraft::storage::Snapshot { meta, snapshot: SnapshotSource::Local(self.spools.clone()) }))
+        Ok(meta.map(|meta| Snapshot { meta, snapshot: SnapshotSource::Local(self.spools.clone()) }))
     }
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotSource;
 
-    async fn build_snapshot(
-        &mut self,
-    ) -> Result<openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotSource>, io::Error> {
+    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         // Read the metadata first, so that the sync covers everything it describes.
         let meta = StateFile::read_meta(&self.file.read().map_err(storage_error)?)?;
         let file = self.file.clone();
         let syncing = move || file.database().sync().map_err(storage_error);
         if !is_active(Bug::PurgeEarly) {
-            self.file.threads().start(syncing).await.map_err(storage_error)??;
+            self.file.threads.start(syncing).await.map_err(storage_error)??;
         }
         self.record_snapshot(&meta);
-        Ok(openraft::storage::Snapshot { meta, snapshot: SnapshotSource::Local(self.spools.clone()) })
+        Ok(Snapshot { meta, snapshot: SnapshotSource::Local(self.spools.clone()) })
     }
 }
 

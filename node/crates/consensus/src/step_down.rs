@@ -13,7 +13,7 @@ use runtime::random;
 
 use crate::member::{Member, Successors};
 use crate::model::{ChannelClass, DiskFault, DivergenceStatus, WatchTopic};
-use crate::network::{calls, client};
+use crate::network::calls;
 
 /// An unfit node campaigns only after this many election timeouts without a leader.
 const LEADERLESS_TIMEOUTS: u32 = 4;
@@ -62,15 +62,15 @@ impl StepDown {
 }
 
 fn unfit_reason(member: &Member) -> Option<UnfitReason> {
-    if let DivergenceStatus::Diverged { majority: preferred, .. } = &*member.state_file().divergence_status().borrow() {
+    if let DivergenceStatus::Diverged { majority: preferred, .. } = &*member.state_file.divergence_status.borrow() {
         return Some(UnfitReason::State(preferred.clone()));
     }
     if member.is_awaiting_repair() {
         return Some(UnfitReason::State(member.membership().voters()));
     }
     let avoids_leading =
-        || member.topology().get().is_ok_and(|topology| topology.last_resort_leaders.contains(&member.identity().node));
-    member.disks().fault().map(UnfitReason::Disk).or_else(|| avoids_leading().then_some(UnfitReason::CordonedOrWitness))
+        || member.topology.get().is_ok_and(|topology| topology.last_resort_leaders.contains(&member.identity.node));
+    member.disks.fault().map(UnfitReason::Disk).or_else(|| avoids_leading().then_some(UnfitReason::CordonedOrWitness))
 }
 
 /// True if this node can accept a leadership transfer.
@@ -80,15 +80,15 @@ pub(crate) fn is_fit_to_lead(member: &Member) -> bool {
 
 /// Keeps this node from leading while it is unfit, and while a vote lease from before its restart may still be active.
 pub(crate) async fn run(member: Member) {
-    let token = member.tasks().token();
+    let token = member.tasks.token();
     let started = clock::now();
     // Jitter keeps nodes that start together from campaigning at the same moment.
-    let jitter = member.timing().election_min * u32::from(random::bytes::<1>()[0]) / 256;
-    let mut status = member.state_file().divergence_status().subscribe();
-    let mut corrupt = member.state_file().corrupt().subscribe();
-    let mut disks = member.disks().watch();
-    let mut quorum = member.quorum().watch();
-    let mut cluster = member.state_file().watch(WatchTopic::Cluster);
+    let jitter = member.timing.election_min * u32::from(random::bytes::<1>()[0]) / 256;
+    let mut status = member.state_file.divergence_status.subscribe();
+    let mut corrupt = member.state_file.corrupt.subscribe();
+    let mut disks = member.disks.watch();
+    let mut quorum = member.quorum.watch();
+    let mut cluster = member.state_file.watch(WatchTopic::Cluster);
     let mut step_down = StepDown::default();
     loop {
         status.mark_unchanged();
@@ -97,16 +97,16 @@ pub(crate) async fn run(member: Member) {
         quorum.mark_unchanged();
         cluster.mark_unchanged();
         let reason = unfit_reason(&member);
-        let is_leader = member.raft_leader() == Some(member.identity().node);
-        let config = member.raft().runtime_config();
-        let lease_expiry = started + member.timing().election_max + jitter;
-        let has_vote_lease = member.vote_lease().voted_for_another() && clock::now() < lease_expiry;
-        let is_due = step_down.is_due(is_leader && reason.is_some(), clock::now(), member.timing().election_max);
+        let is_leader = member.raft_leader() == Some(member.identity.node);
+        let config = member.raft.runtime_config();
+        let lease_expiry = started + member.timing.election_max + jitter;
+        let has_vote_lease = member.vote_lease.voted_for_another() && clock::now() < lease_expiry;
+        let is_due = step_down.is_due(is_leader && reason.is_some(), clock::now(), member.timing.election_max);
         if let Some(reason) = &reason {
-            let leaderless_for = member.quorum().time_since_leader_contact().unwrap_or_else(|| started.elapsed());
+            let leaderless_for = member.quorum.time_since_leader_contact().unwrap_or_else(|| started.elapsed());
             // With a stalled log the node could not persist its own vote, and would wait forever.
             let can_persist_vote = !matches!(reason, UnfitReason::Disk(disk) if disk.blocks_log());
-            config.elect(can_persist_vote && leaderless_for >= member.timing().election_max * LEADERLESS_TIMEOUTS);
+            config.elect(can_persist_vote && leaderless_for >= member.timing.election_max * LEADERLESS_TIMEOUTS);
             // Heartbeats stop at the first attempt, so the other voters hold an election if the transfer fails.
             if is_due && let Some(to) = choose_successor(&member, reason, &step_down).await {
                 match reason {
@@ -129,7 +129,7 @@ pub(crate) async fn run(member: Member) {
                         tracing::info!(%to, "region is cordoned or a witness; transferring leadership");
                     }
                 }
-                member.transfer().start(Some(to)).await;
+                member.transfer.start(Some(to)).await;
                 step_down.record_transfer(clock::now());
             }
         } else {
@@ -142,14 +142,14 @@ pub(crate) async fn run(member: Member) {
             changed = cluster.changed() => if changed.is_err() { return },
             changed = quorum.changed(), if reason.is_some() && !is_leader => if changed.is_err() { return },
             () = tokio::time::sleep_until(lease_expiry), if has_vote_lease => {}
-            () = tokio::time::sleep(member.timing().election_max), if reason.is_some() => {}
+            () = tokio::time::sleep(member.timing.election_max), if reason.is_some() => {}
             () = token.cancelled() => return,
         }
     }
 }
 
 async fn choose_successor(member: &Member, reason: &UnfitReason, step_down: &StepDown) -> Option<NodeId> {
-    let successors = member.transfer().successors();
+    let successors = member.transfer.successors();
     match reason {
         UnfitReason::State(preferred) => next_candidate(preferred, &successors, step_down.attempts),
         UnfitReason::CordonedOrWitness => {
@@ -157,7 +157,7 @@ async fn choose_successor(member: &Member, reason: &UnfitReason, step_down: &Ste
         }
         UnfitReason::Disk(disk) => {
             let healthy = healthy_followers(member, &successors).await;
-            let force = step_down.should_force_transfer(clock::now(), member.timing().election_max);
+            let force = step_down.should_force_transfer(clock::now(), member.timing.election_max);
             successor_for_stalled_disk(*disk, force, &healthy, successors, step_down.attempts)
         }
     }
@@ -180,9 +180,9 @@ fn successor_for_stalled_disk(
 
 /// Returns the followers that report being fit to lead.
 async fn healthy_followers(member: &Member, successors: &Successors) -> BTreeSet<NodeId> {
-    let timeout = member.timing().election_max;
+    let timeout = member.timing.election_max;
     let requests = successors.followers.keys().map(|node| async move {
-        let client = client::connect(member.peers(), *node, ChannelClass::Heartbeat)?;
+        let client = member.peers.client(*node, ChannelClass::Heartbeat)?;
         let response = tokio::time::timeout(timeout, calls::is_fit_to_lead(client)).await;
         matches!(response, Ok(Ok(true))).then_some(*node)
     });

@@ -20,10 +20,10 @@ pub struct Backup {
 impl Backup {
     /// Takes a snapshot of this node's applied state.
     pub(crate) async fn begin(member: &Member) -> io::Result<Backup> {
-        let spools = member.spools().clone();
-        let threads = member.state_file().threads().clone();
+        let spools = member.spools.clone();
+        let threads = member.state_file.threads.clone();
         let spooling = move || {
-            let meta = StateFile::read_meta(&spools.state().read().map_err(storage_error)?)?;
+            let meta = StateFile::read_meta(&spools.file.read().map_err(storage_error)?)?;
             spools.acquire(&meta)
         };
         let spool = threads.start(spooling).await.map_err(io::Error::other)??;
@@ -32,7 +32,7 @@ impl Backup {
 
     /// The last revision included in the backup.
     pub fn revision(&self) -> Revision {
-        Revision(self.spool.file.meta.last_log_id.as_ref().map_or(0, |id| id.index))
+        Revision(self.spool.file.index())
     }
 
     /// Total size, including the trailing hash.

@@ -1,11 +1,11 @@
 //! Compacts the database files of a stopped node to reclaim disk space.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use kv::database::{self, Database};
 
 use super::Error;
-use super::files::{log_path, state_path, storage_error};
+use super::files::{file_error, log_path, state_path, storage_error};
 use crate::log::layout;
 use crate::model::Config;
 use crate::state_machine;
@@ -27,7 +27,7 @@ pub struct CompactedFile {
 /// Fails with `Identity` if the files are missing, and with `Storage` if they are in use or the disk fails.
 pub fn compact(config: &Config) -> Result<Vec<CompactedFile>, Error> {
     let compact = |(mut database, file): (Database, PathBuf)| {
-        let (before, _) = database.compact(&file).map_err(|error| database_error(&file, &error))?;
+        let (before, _) = database.compact(&file).map_err(|error| file_error(&file, error))?;
         // Closing the database writes to it, so measure afterwards.
         drop(database);
         let after = std::fs::metadata(&file).map_err(storage_error)?.len();
@@ -48,20 +48,13 @@ pub(super) fn lock_databases(config: &Config) -> Result<[(Database, PathBuf); 2]
             let detail = format!("{} is missing; check that this is a node's data directory", path.display());
             return Err(Error::Identity { detail });
         }
-        Ok((open(&path, config.state_cache_bytes, tables)?, path))
+        match Database::open(&path, config.state_cache_bytes, tables) {
+            Ok(database) => Ok((database, path)),
+            Err(database::Error::InUse) => {
+                Err(storage_error(format!("{} is in use by a running node; stop it first", path.display())))
+            }
+            Err(error) => Err(file_error(&path, error)),
+        }
     };
     Ok([open(state_path(config), state_machine::TABLES)?, open(log_path(config), layout::TABLES)?])
-}
-
-fn open(path: &Path, cache_bytes: usize, tables: &[&'static str]) -> Result<Database, Error> {
-    Database::open(path, cache_bytes, tables).map_err(|error| match error {
-        database::Error::InUse => {
-            Error::Storage { detail: format!("{} is in use by a running node; stop it first", path.display()) }
-        }
-        error => database_error(path, &error),
-    })
-}
-
-fn database_error(path: &Path, error: &database::Error) -> Error {
-    Error::Storage { detail: format!("{}: {error}", path.display()) }
 }

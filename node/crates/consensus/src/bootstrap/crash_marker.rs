@@ -47,10 +47,19 @@ pub(super) async fn find_corruption(path: &Path, tables: &'static [&'static str]
         let path = path.to_owned();
         move || Database::open(&path, CACHE_BYTES, tables)?.check()
     };
-    match ThreadPool::new("check", 1).start(check).await {
-        Ok(Ok(())) => Ok(None),
+    Ok(catch_corruption("check", path, check).await?.err())
+}
+
+/// Runs `read` on its own thread, because redb panics on some kinds of corruption. The inner error describes it.
+pub(super) async fn catch_corruption<T: Send + 'static>(
+    thread: &'static str,
+    path: &Path,
+    read: impl FnOnce() -> Result<T, database::Error> + Send + 'static,
+) -> Result<Result<T, String>, Error> {
+    match ThreadPool::new(thread, 1).start(read).await {
+        Ok(Ok(value)) => Ok(Ok(value)),
         Ok(Err(database::Error::Corrupt { detail } | database::Error::Format { detail }))
-        | Err(JobError::Panicked(detail)) => Ok(Some(detail)),
+        | Err(JobError::Panicked(detail)) => Ok(Err(detail)),
         Ok(Err(error)) => Err(Error::Storage { detail: format!("{}: {error}", path.display()) }),
         Err(lost) => Err(Error::Storage { detail: lost.to_string() }),
     }

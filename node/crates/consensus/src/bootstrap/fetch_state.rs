@@ -19,8 +19,7 @@ use super::Error;
 use super::files::{open_state, state_path};
 use super::identity_file::IdentityFile;
 use crate::log;
-use crate::model::{ChannelClass, Config};
-use crate::network::client::connect;
+use crate::model::{ChannelClass, Config, rejoin_hint};
 use crate::network::peers::Peers;
 use crate::network::{address_book, calls};
 use crate::state_machine::{self, TABLES, TempStateFile, quarantine, write_identity_header};
@@ -38,13 +37,15 @@ pub(super) struct FetchContext<'a> {
     pub(super) peers: &'a Peers,
     /// The local log, which must continue from the fetched state without a gap.
     pub(super) log: &'a Database,
-    /// Describes the corruption of the local state.
-    pub(super) corruption: &'a str,
 }
 
 /// Fetches a peer's state and installs it. The corrupt file is quarantined.
-pub(super) async fn replace_from_peers(context: &FetchContext<'_>, tasks: &Tasks) -> Result<Database, Error> {
-    let FetchContext { config, identity, peers, corruption, .. } = *context;
+pub(super) async fn replace_from_peers(
+    context: &FetchContext<'_>,
+    corruption: &str,
+    tasks: &Tasks,
+) -> Result<Database, Error> {
+    let FetchContext { config, identity, peers, .. } = *context;
     let path = state_path(config);
     tracing::error!(
         code = "state_unreadable",
@@ -73,19 +74,15 @@ pub(super) async fn replace_from_peers(context: &FetchContext<'_>, tasks: &Tasks
                 Err(reason) => failures.insert(*node, reason),
             };
         }
-        tokio::select! {
-            () = tokio::time::sleep(backoff.next_delay()) => {}
-            () = token.cancelled() => {}
-        }
+        token.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await;
     }
     let details: String = failures.iter().map(|(node, reason)| format!("; node {node}: {reason}")).collect();
     Err(Error::Unavailable {
         detail: format!(
             "{} is corrupt ({corruption}), and no peer could supply its state{details}; start another region's node \
-             and try again, or empty the data directory and rejoin with `cluster-cli join --replace {} MEMBER --region \
-             NAME --token TOKEN`",
+             and try again, or {}",
             path.display(),
-            identity.node
+            rejoin_hint(identity.node)
         ),
     })
 }
@@ -97,7 +94,7 @@ async fn fetch(context: &FetchContext<'_>, node: NodeId) -> Result<(), String> {
     // After a crash, the next start removes every file with `.state` in its name.
     let target = TempStateFile(dir.join("lost.state"));
     let part = TempStateFile(dir.join("lost.state.part"));
-    let client = connect(peers, node, ChannelClass::Bulk).ok_or("address unknown")?;
+    let client = peers.client(node, ChannelClass::Bulk).ok_or("address unknown")?;
     let response = tokio::time::timeout(IDLE_TIMEOUT, calls::fetch_state(client, identity.node)).await;
     let mut chunks = response.map_err(|_| "request timed out")?.map_err(|status| status.message().to_owned())?;
     let threads = ThreadPool::new("state-fetch", 1);
@@ -129,7 +126,9 @@ async fn fetch(context: &FetchContext<'_>, node: NodeId) -> Result<(), String> {
         state_machine::build_state_file(&part.0, u64::MAX, hash, &target.0, &AtomicU64::new(0))?;
         // Write the identity header before the rename, or a crash could leave a state file that the next start rejects.
         write_identity_header(&Database::open(&target.0, 0, TABLES).map_err(io::Error::other)?, &header)?;
-        install(&target.0, &path, &data)
+        quarantine(&path, &data);
+        fs::rename(&target.0, &path)?;
+        fs::File::open(&data)?.sync_all()
     };
     threads.start(build_and_install).await.map_err(error_text)?.map_err(error_text)
 }
@@ -145,13 +144,4 @@ fn append(path: &Path, offset: u64, data: &[u8]) -> io::Result<()> {
         return fs::File::create(path)?.write_all(data);
     }
     fs::File::options().append(true).open(path)?.write_all(data)
-}
-
-/// Quarantines the corrupt state and renames the received one over it. Blocking.
-fn install(received: &Path, path: &Path, data: &Path) -> io::Result<()> {
-    if let Err(error) = quarantine(path, &data.join("damaged")) {
-        tracing::warn!(code = "corrupt_state_backup_failed", %error, "failed to quarantine the corrupt state file");
-    }
-    fs::rename(received, path)?;
-    fs::File::open(data)?.sync_all()
 }

@@ -1,18 +1,16 @@
 //! Creates, opens and validates a node's log, state and key files.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use identity::Keys;
 use kv::database::{self, CommitMode, Database};
-use runtime::ThreadPool;
-use runtime::threads::JobError;
 
 use super::Error;
 use super::crash_marker;
 use super::identity_file::IdentityFile;
 use crate::log::layout::{self, IDENTITY_HEADER, METADATA};
-use crate::model::{Config, FreeSpace};
+use crate::model::{Config, FreeSpace, rejoin_hint};
 use crate::state_machine::{self, write_identity_header};
 
 /// Minimum state cache size on a full disk. Startup replays changes that were not yet durable, and redb writes to disk
@@ -36,7 +34,7 @@ pub(super) fn state_path(config: &Config) -> PathBuf {
 
 pub(super) fn open_log(config: &Config) -> Result<Database, Error> {
     Database::open(&log_path(config), config.log_cache_bytes, layout::TABLES)
-        .map_err(|error| Error::Storage { detail: format!("{}: {error}", log_path(config).display()) })
+        .map_err(|error| file_error(&log_path(config), error))
 }
 
 fn try_open_state(config: &Config) -> Result<Database, database::Error> {
@@ -44,12 +42,12 @@ fn try_open_state(config: &Config) -> Result<Database, database::Error> {
     Database::open(&state_path(config), config.state_cache_bytes.max(on_full_disk), state_machine::TABLES)
 }
 
-fn state_error(config: &Config, error: impl std::fmt::Display) -> Error {
-    Error::Storage { detail: format!("{}: {error}", state_path(config).display()) }
+pub(super) fn file_error(path: &Path, error: impl std::fmt::Display) -> Error {
+    Error::Storage { detail: format!("{}: {error}", path.display()) }
 }
 
 pub(super) fn open_state(config: &Config) -> Result<Database, Error> {
-    try_open_state(config).map_err(|error| state_error(config, error))
+    try_open_state(config).map_err(|error| file_error(&state_path(config), error))
 }
 
 pub(super) fn read_identity_header(database: &Database, table: &str) -> Result<Option<Vec<u8>>, Error> {
@@ -58,19 +56,14 @@ pub(super) fn read_identity_header(database: &Database, table: &str) -> Result<O
 
 /// Loads the node's keys. They may be absent only if the peer address is loopback or `peer.insecure` is set.
 pub(super) fn load_keys(config: &Config, identity: &IdentityFile) -> Result<Option<Keys>, Error> {
-    let remedy = format!(
-        "restore it, or empty the data directory and rejoin with `cluster-cli join --replace {} MEMBER --region NAME \
-         --token TOKEN`",
-        identity.node
-    );
+    let remedy = format!("restore it, or {}", rejoin_hint(identity.node));
     let path = config.data.join("keys");
     super::version::ensure_supported(&path)?;
     let keys = Keys::read(&config.secrets()).map_err(|error| {
         let remedy = match error.kind() {
             // The file is intact, so there is no need to rejoin.
-            io::ErrorKind::PermissionDenied => {
-                "provide the key that it was sealed with, or make it readable by the node's user"
-            }
+            io::ErrorKind::PermissionDenied if error.raw_os_error().is_some() => "make it readable by the node's user",
+            io::ErrorKind::PermissionDenied => "provide the key that it was sealed with",
             _ => &remedy,
         };
         Error::Identity { detail: format!("{} cannot be used ({error}); {remedy}", path.display()) }
@@ -88,8 +81,7 @@ pub(super) fn load_keys(config: &Config, identity: &IdentityFile) -> Result<Opti
         );
         return Err(Error::Identity { detail });
     };
-    let name = keys.name();
-    if (name.cluster, name.incarnation, name.node) == (identity.cluster, identity.incarnation, identity.node) {
+    if keys.name() == super::node_name(identity) {
         return Ok(Some(keys));
     }
     Err(Error::Identity {
@@ -131,14 +123,7 @@ async fn probe_state(config: &Config) -> Result<Result<Database, String>, Error>
             Ok(state)
         }
     };
-    // redb panics on some kinds of corruption, so use a separate thread.
-    match ThreadPool::new("state-open", 1).start(opening).await {
-        Ok(Ok(state)) => Ok(Ok(state)),
-        Ok(Err(database::Error::Corrupt { detail } | database::Error::Format { detail }))
-        | Err(JobError::Panicked(detail)) => Ok(Err(detail)),
-        Ok(Err(error)) => Err(state_error(config, error)),
-        Err(lost) => Err(storage_error(lost)),
-    }
+    crash_marker::catch_corruption("state-open", &state_path(config), opening).await
 }
 
 /// Opens and validates a member's log and state. A corrupt state is returned as the inner error, because a peer can
@@ -147,11 +132,7 @@ pub(super) async fn open_and_validate(
     config: &Config,
     identity: &IdentityFile,
 ) -> Result<(Database, Result<Database, String>), Error> {
-    let remedy = format!(
-        "restore it, or empty the data directory and rejoin with `cluster-cli join --replace {} MEMBER --region NAME \
-         --token TOKEN`",
-        identity.node
-    );
+    let remedy = format!("restore it, or {}", rejoin_hint(identity.node));
     for path in [log_path(config), state_path(config)] {
         if !path.exists() {
             let detail =
@@ -169,14 +150,12 @@ pub(super) async fn open_and_validate(
         );
         return Err(Error::Identity { detail });
     }
-    let corruption = if has_crash_marker {
-        crash_marker::find_corruption(&state_path(config), state_machine::TABLES).await?
+    let state = if has_crash_marker
+        && let Some(corruption) = crash_marker::find_corruption(&state_path(config), state_machine::TABLES).await?
+    {
+        Err(corruption)
     } else {
-        None
-    };
-    let state = match corruption {
-        Some(corruption) => Err(corruption),
-        None => probe_state(config).await?,
+        probe_state(config).await?
     };
     let log = open_log(config)?;
     let mut headers = vec![(read_identity_header(&log, METADATA)?, log_path(config))];
@@ -199,10 +178,10 @@ fn prefetch_state(config: &Config) {
     let path = state_path(config);
     let reading = async move {
         if let Err(error) = kv::database::read_ahead(&path, PREFETCH_BYTES_MAX) {
-            tracing::debug!(path = %path.display(), error = %error, "failed to prefetch the state file");
+            tracing::debug!(path = %path.display(), %error, "failed to prefetch the state file");
         }
     };
     if let Err(error) = runtime::threads::spawn_dedicated("state-ahead", reading) {
-        tracing::debug!(error = %error, "failed to start the state prefetch thread");
+        tracing::debug!(%error, "failed to start the state prefetch thread");
     }
 }

@@ -10,7 +10,6 @@ use openraft::impls::BasicNode;
 use runtime::random;
 use state::command::{AuthChange, Command, NewNode};
 use state::outcome::Refusal;
-use state::view::Freshness;
 
 use super::Error;
 use super::files::storage_error;
@@ -25,19 +24,18 @@ const GENESIS_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) async fn run(
     proposer: &Proposer,
     reader: &Reader,
-    address: &str,
     node: NewNode,
     durability: Durability,
 ) -> Result<(), Error> {
-    let member = proposer.member();
-    let me = member.identity().node.0;
-    let members = BTreeMap::from([(me, BasicNode::new(address))]);
-    match member.raft().initialize(members).await {
+    let member = &proposer.member;
+    let me = member.identity.node.0;
+    let members = BTreeMap::from([(me, BasicNode::new(&member.config.peer_address))]);
+    match member.raft.initialize(members).await {
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
         Err(error) => return Err(storage_error(error)),
     }
     let elected = async {
-        let mut metrics = member.raft().metrics();
+        let mut metrics = member.raft.metrics();
         while metrics.borrow_watched().current_leader != Some(me) {
             if metrics.changed().await.is_err() {
                 return;
@@ -51,17 +49,17 @@ pub(super) async fn run(
     let index = tokio::time::timeout(GENESIS_TIMEOUT, reader.leader_read_index()).await.map_err(|_| timeout_error())?;
     let index = index.map_err(|_| timeout_error())?;
     member.wait_applied(index, GENESIS_TIMEOUT).await;
-    let meta = member.local_view(Freshness::Local).and_then(|view| view.meta()).map_err(storage_error)?;
+    let meta = member.local_view().and_then(|view| view.meta()).map_err(storage_error)?;
     if meta.is_some() {
         return Ok(());
     }
     let command = Command::Genesis {
-        cluster: member.identity().cluster,
+        cluster: member.identity.cluster,
         mac_key: random::bytes(),
         node,
         durability,
-        format_level: member.config().format_level_max,
-        login: member.config().login,
+        format_level: member.config.format_level_max,
+        login: member.config.login,
     };
     let applied = match proposer.propose(Origin::new("operator"), command).await {
         Ok(applied) => applied.revision,
@@ -70,8 +68,8 @@ pub(super) async fn run(
     };
     member.wait_applied(applied.max(Revision(1)), GENESIS_TIMEOUT).await;
     let require_login = Command::Auth(AuthChange::RequireLogin(true));
-    let is_required = member.access().get().map_err(storage_error)?.is_login_required;
-    if member.config().login && !is_required && require_login.level() <= member.config().format_level_max {
+    let is_required = member.access.get().map_err(storage_error)?.is_login_required;
+    if member.config.login && !is_required && require_login.level() <= member.config.format_level_max {
         // At older format levels, `Genesis` does not enable the login requirement.
         let required = proposer.propose(Origin::new("operator"), require_login).await;
         required.map_err(|error| Error::Unavailable { detail: error.to_string() })?;

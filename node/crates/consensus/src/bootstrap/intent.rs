@@ -14,6 +14,7 @@ use identity::SecretFiles;
 use tls::Key;
 
 use super::{Error, identity_file};
+use crate::model::ignore_not_found;
 
 const INIT_FILE: &str = "birth";
 const JOIN_FILE: &str = "join";
@@ -37,12 +38,7 @@ pub(super) fn cluster_id(
     let cluster = match std::fs::read_to_string(&path) {
         Ok(text) => {
             let (id, saved_settings) = text.split_once('\n').unwrap_or((&text, ""));
-            let cluster = ClusterId::from_hex(id).ok_or_else(|| Error::Identity {
-                detail: format!(
-                    "{} is corrupt; this node was never initialized, so empty its data directory and retry",
-                    path.display()
-                ),
-            })?;
+            let cluster = ClusterId::from_hex(id).ok_or_else(|| corrupt(&path, "was never initialized"))?;
             if saved_settings == settings {
                 return Ok(cluster);
             }
@@ -71,12 +67,7 @@ pub(super) fn cluster_id(
 pub(super) fn join_attempt_id(data: &Path) -> Result<JoinAttemptId, Error> {
     let path = data.join(JOIN_FILE);
     match std::fs::read_to_string(&path) {
-        Ok(text) => JoinAttemptId::from_hex(text.trim_end()).ok_or_else(|| Error::Identity {
-            detail: format!(
-                "{} is corrupt; this node never joined, so empty its data directory and retry",
-                path.display()
-            ),
-        }),
+        Ok(text) => JoinAttemptId::from_hex(text.trim_end()).ok_or_else(|| corrupt(&path, "never joined")),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             std::fs::create_dir_all(data).map_err(|error| identity_file::io_error(data, &error))?;
             let attempt = runtime::random::join_attempt_id();
@@ -93,24 +84,22 @@ pub(super) fn join_key(files: &SecretFiles) -> Result<Key, Error> {
     let path = files.dir.join(JOIN_KEY_FILE);
     let read = files.read(JOIN_KEY_FILE).map_err(|error| identity_file::io_error(&path, &error))?;
     if let Some(text) = read {
-        return Key::from_pem(&text).map_err(|_| Error::Identity {
-            detail: format!(
-                "{} is corrupt; this node never joined, so empty its data directory and retry",
-                path.display()
-            ),
-        });
+        return Key::from_pem(&text).map_err(|_| corrupt(&path, "never joined"));
     }
     let key = Key::generate();
     files.write(JOIN_KEY_FILE, &key.to_pem()).map_err(|error| identity_file::io_error(&path, &error))?;
     Ok(key)
 }
 
+fn corrupt(path: &Path, status: &str) -> Error {
+    let detail = format!("{} is corrupt; this node {status}, so empty its data directory and retry", path.display());
+    Error::Identity { detail }
+}
+
 /// Removes the intent files. Call it after the identity file is written.
 pub(super) fn clear(data: &Path) {
     for name in [INIT_FILE, JOIN_FILE, JOIN_KEY_FILE] {
-        if let Err(error) = std::fs::remove_file(data.join(name))
-            && error.kind() != ErrorKind::NotFound
-        {
+        if let Err(error) = ignore_not_found(std::fs::remove_file(data.join(name))) {
             tracing::debug!(name, %error, "failed to remove bootstrap intent file");
         }
     }

@@ -86,24 +86,16 @@ pub(crate) async fn send(config: &Config, member: &str, join: JoinRequest<'_>) -
         .map_err(|_| unavailable("timed out; try again".to_owned()))?
         .map_err(|status| unavailable(describe_status(&status)))?
         .into_inner();
-    let AdmitReply {
-        cluster,
-        incarnation,
-        node,
-        region,
-        refused,
-        unavailable: unavailable_reason,
-        handed: credentials,
-    } = reply;
+    let AdmitReply { cluster, incarnation, node, region, refused, unavailable: reason, handed } = reply;
     if !refused.is_empty() {
         return Err(Error::Refused { detail: refused });
     }
-    if !unavailable_reason.is_empty() {
-        return Err(unavailable(unavailable_reason));
+    if !reason.is_empty() {
+        return Err(unavailable(reason));
     }
     let cluster =
         ClusterId::from_slice(&cluster).ok_or_else(|| unavailable("sent a malformed cluster id".to_owned()))?;
-    let credentials = credentials.map(decode_credentials);
+    let credentials = handed.map(decode_credentials);
     if node_key.is_some() && credentials.is_none() {
         return Err(unavailable("issued no certificate for this node's key".to_owned()));
     }

@@ -12,7 +12,7 @@ use super::files::{log_path, open_log, open_state, read_identity_header, state_p
 use super::identity_file::IdentityFile;
 use super::{Error, intent};
 use crate::log::layout::{METADATA, has_raft_data};
-use crate::model::Config;
+use crate::model::{Config, rejoin_hint};
 
 /// A log or state file that already has an identity header.
 #[derive(Debug)]
@@ -31,10 +31,7 @@ impl LeftoverFiles {
         let mut leftover = None;
         if state_path(config).exists() {
             let state = open_state(config)?;
-            let applied = state
-                .read()
-                .map_err(storage_error)
-                .and_then(|rows| View::last_applied(&rows).map_err(storage_error))?;
+            let applied = View::last_applied(&state.read().map_err(storage_error)?).map_err(storage_error)?;
             let header = read_identity_header(&state, "stamp")?;
             leftover =
                 header.map(|header| LeftoverFiles { header, has_raft_data: applied.is_some(), file: "state.redb" });
@@ -67,16 +64,10 @@ impl LeftoverFiles {
         if !self.has_raft_data || intent::has_unfinished_init(data) {
             return Ok(());
         }
-        let remedy = match self.header_field(2) {
-            Some(node) => {
-                format!("rejoin with `cluster-cli join --replace {node} MEMBER --region NAME --token TOKEN`")
-            }
-            None => "rejoin".to_owned(),
-        };
+        let remedy = rejoin_hint(self.header_field(2).unwrap_or("NODE"));
         Err(Error::Identity {
             detail: format!(
-                "{} is missing, but {} holds Raft data of {}; restore the identity file, or empty the data directory \
-                 and {remedy}",
+                "{} is missing, but {} holds Raft data of {}; restore the identity file, or {remedy}",
                 data.join("identity").display(),
                 self.file,
                 self.describe_owner()
@@ -97,11 +88,8 @@ impl LeftoverFiles {
     /// For `join`: fails if the files belong to another cluster. Files of the same cluster hold no Raft data yet, so a
     /// retry may reuse them under a different node id.
     pub(super) fn ensure_same_cluster(&self, cluster: ClusterId) -> Result<(), Error> {
-        if self.header_field(0).and_then(ClusterId::from_hex) == Some(cluster) {
-            Ok(())
-        } else {
-            Err(self.unfinished_error())
-        }
+        let owner = self.header_field(0).and_then(ClusterId::from_hex);
+        if owner == Some(cluster) { Ok(()) } else { Err(self.unfinished_error()) }
     }
 
     /// For `init`: fails unless the files match the `identity` being created.

@@ -5,13 +5,14 @@
 //! to repeat: the identity file is written last, and the node cannot start before that.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File as DiskFile;
+use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 
 use domain::{ClusterId, Incarnation, NodeId, RegionName, Revision};
 use identity::{Keys, contains_key};
+use itertools::Itertools as _;
 use kv::database::{CommitMode, Database};
 use openraft::impls::BasicNode;
 use runtime::clock;
@@ -25,7 +26,7 @@ use super::identity_file::{self, IdentityFile};
 use super::leftover::LeftoverFiles;
 use super::{Error, FormatStore, ensure_not_member, key_error, node_name};
 use crate::log;
-use crate::model::{Config, DivergenceStatus};
+use crate::model::{Config, DivergenceStatus, ignore_not_found};
 use crate::raft::types::{Entry, Membership, StoredMembership};
 use crate::raft::wire;
 use crate::state_machine::{self, StateFile, write_identity_header};
@@ -123,10 +124,10 @@ fn apply_log(
     let (path, header) = (state_path(config), identity.identity_header());
     let state =
         StateFile::new(path, config.state_cache_bytes, state.clone(), local_ids, header).map_err(storage_error)?;
-    if let Some(removal) = *state.removal().borrow() {
+    if let Some(removal) = *state.removal.borrow() {
         return Err(Error::Identity { detail: removal.describe(identity.node) });
     }
-    if !matches!(*state.divergence_status().borrow(), DivergenceStatus::InSync) {
+    if !matches!(*state.divergence_status.borrow(), DivergenceStatus::InSync) {
         let detail = "this node's state has diverged; recover from another node".to_owned();
         return Err(Error::Identity { detail });
     }
@@ -259,10 +260,7 @@ pub fn restore(
     std::fs::create_dir_all(&config.data).map_err(storage_error)?;
     identity_file::write_synced(&config.data, RESTORE_MARKER, "a backup is being restored\n")?;
     for path in [state_path(config), log_path(config)] {
-        match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(storage_error(error)),
-            _ => {}
-        }
+        ignore_not_found(std::fs::remove_file(&path)).map_err(storage_error)?;
     }
     state_machine::build_state_file(backup, state_bytes, hash, &state_path(config), &AtomicU64::new(0))
         .map_err(|error| refused(error.to_string()))?;
@@ -274,12 +272,8 @@ pub fn restore(
     let node_of = |region: &rows::Region| nodes.iter().find(|node| node.region == region.id && !node.removed);
     let Some((row, node)) = regions.iter().find(|row| row.name == *region).and_then(|row| Some((row, node_of(row)?)))
     else {
-        let names: Vec<String> =
-            regions.iter().filter(|row| node_of(row).is_some()).map(|row| row.name.to_string()).collect();
-        return Err(refused(format!(
-            "the backup has no region {region} with a node; choose one of: {}",
-            names.join(", ")
-        )));
+        let names = regions.iter().filter(|row| node_of(row).is_some()).map(|row| &row.name).join(", ");
+        return Err(refused(format!("the backup has no region {region} with a node; choose one of: {names}")));
     };
     let store = format(meta.cluster, row.id).map_err(|detail| Error::Storage { detail })?.id;
     if let Some(other) = view.store(store).map_err(storage_error)?.filter(|store| store.region != row.id) {
@@ -315,7 +309,7 @@ struct Trailer {
 fn read_trailer(backup: &Path) -> std::io::Result<Trailer> {
     /// Enough for the hash plus the largest key section.
     const TAIL_BYTES: u64 = 128 * 1024;
-    let (mut file, mut tail) = (DiskFile::open(backup)?, Vec::new());
+    let (mut file, mut tail) = (File::open(backup)?, Vec::new());
     let start = file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
     file.take(TAIL_BYTES).read_to_end(&mut tail)?;
     let (rest, sealed_keys) = ClusterKey::split_backup_section(&tail).unzip();
@@ -344,12 +338,9 @@ pub fn reset(config: &Config) -> Result<ResetReport, Error> {
     drop(locks);
     // Move the identity last. After an interruption, startup then reports which file is missing.
     for name in ["snapshots", "raft.redb", "state.redb", "keys", "identity"] {
-        match std::fs::rename(config.data.join(name), dir.join(name)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(storage_error(error)),
-            _ => {}
-        }
+        ignore_not_found(std::fs::rename(config.data.join(name), dir.join(name))).map_err(storage_error)?;
     }
-    DiskFile::open(&config.data).and_then(|dir| dir.sync_all()).map_err(storage_error)?;
+    File::open(&config.data).and_then(|dir| dir.sync_all()).map_err(storage_error)?;
     Ok(ResetReport { folder: dir, former })
 }
 

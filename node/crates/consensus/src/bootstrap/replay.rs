@@ -10,7 +10,7 @@ use domain::{NodeId, limits};
 use super::Error;
 use super::files::{log_path, state_path, storage_error};
 use crate::log::{LogError, LogStore};
-use crate::model::Config;
+use crate::model::{Config, rejoin_hint};
 use crate::state_machine::StateFile;
 
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +43,7 @@ pub(super) async fn run(log: &LogStore, file: &Arc<StateFile>) -> Result<(), Rep
         };
         for chunk in entries.chunks(limits::BATCH_ENTRIES_MAX) {
             let (applying, chunk) = (file.clone(), chunk.to_vec());
-            file.threads().start(move || applying.apply(&chunk)).await.map_err(io::Error::other)??;
+            file.threads.start(move || applying.apply(&chunk)).await.map_err(io::Error::other)??;
         }
         next = last + 1;
     }
@@ -54,29 +54,29 @@ pub(super) async fn run(log: &LogStore, file: &Arc<StateFile>) -> Result<(), Rep
 pub(super) fn startup_error(failure: ReplayError, config: &Config, node: NodeId) -> Error {
     let (log, state) = (log_path(config), state_path(config));
     let (log, state) = (log.display(), state.display());
-    let rejoin_hint = format!(
-        "empty the data directory and rejoin with `cluster-cli join --replace {node} MEMBER --region NAME --token \
-         TOKEN`"
-    );
-    let detail = match failure {
+    let rejoin_hint = rejoin_hint(node);
+    let log_error = match failure {
         ReplayError::State(error) => return storage_error(error),
-        ReplayError::Log(LogError::Unreadable { detail }) => return storage_error(format!("{log}: {detail}")),
-        ReplayError::Log(log_error @ (LogError::Purged { .. } | LogError::Missing { .. })) => format!(
+        ReplayError::Log(error) => error,
+    };
+    let detail = match &log_error {
+        LogError::Unreadable { detail } => return storage_error(format!("{log}: {detail}")),
+        LogError::Purged { .. } | LogError::Missing { .. } => format!(
             "{log} does not continue from {state}: {log_error}. This happens if only one file was restored, or if they \
              were copied from a running node; restore both from one copy of the stopped node, or {rejoin_hint}"
         ),
-        ReplayError::Log(log_error @ LogError::Corrupt { .. }) => {
+        LogError::Corrupt { .. } => {
             format!("{log} is corrupt: {log_error}; start another region's node and try again, or {rejoin_hint}")
         }
         // This node may have acknowledged the entry, and a leader that is now down may have committed it on that basis.
-        ReplayError::Log(log_error @ LogError::CorruptTail { .. }) => format!(
+        LogError::CorruptTail { .. } => format!(
             "{log} is corrupt: {log_error}; start the other regions' nodes and try again. If they accept writes and \
              this node still fails to start, {rejoin_hint}"
         ),
-        ReplayError::Log(log_error @ (LogError::UnknownVersion { .. } | LogError::NotMigrated)) => {
+        LogError::UnknownVersion { .. } | LogError::NotMigrated => {
             format!("{log}: {log_error}")
         }
-        ReplayError::Log(log_error @ LogError::CorruptMetadata { .. }) => {
+        LogError::CorruptMetadata { .. } => {
             format!("{log} is corrupt: {log_error}; {rejoin_hint}")
         }
     };

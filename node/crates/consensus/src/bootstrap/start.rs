@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use domain::Durability;
+use futures_util::FutureExt as _;
 use identity::Keys;
 use runtime::{TaskKind, Tasks};
 use state::command::NewNode;
@@ -10,7 +11,6 @@ use state::command::NewNode;
 use super::fetch_state::FetchContext;
 use super::files::{self, storage_error};
 use super::identity_file::IdentityFile;
-use super::start_raft::RaftFiles;
 use super::{Error, RunningMember, crash_marker, fetch_state, genesis, migrate, publish_ca, start_raft};
 use crate::member::{Context, Member};
 use crate::model::{Config, Identity, Timing};
@@ -38,30 +38,23 @@ pub(super) async fn start(
     if let StartMode::Genesis(..) = &mode {
         files::create(&config, &identity)?;
     }
-    let address = config.peer_address.clone();
     let member = open_member(config, identity, keys.clone(), tasks.clone()).await?;
     let proposer = Proposer::new(member.clone());
     let (reader, waiting) = Reader::new(member.clone());
     tasks.spawn(TaskKind::Raft, "quorum-monitor", member.clone().monitor_quorum());
     tasks.spawn(TaskKind::Raft, "read-rounds", reader.clone().run_rounds(waiting));
     tasks.spawn(TaskKind::Raft, "read-probe", reader.clone().run_probe());
-    tasks.spawn(
-        TaskKind::Raft,
-        "state-commits",
-        member.state_file().clone().run_commits(member.log().free_space().clone(), tasks.clone()),
-    );
-    tasks.spawn(TaskKind::Raft, "divergence-check", divergence::run(member.clone()));
+    let commits = member.state_file.clone().run_commits(member.log.free_space.clone(), tasks.clone());
+    tasks.spawn(TaskKind::Raft, "state-commits", commits);
+    spawn_cancellable(&tasks, TaskKind::Raft, "divergence-check", divergence::run(member.clone()));
     tasks.spawn(TaskKind::Raft, "step-down", step_down::run(member.clone()));
-    tasks.spawn(TaskKind::Raft, "snapshot-check", divergence::run_snapshot_checks(proposer.clone()));
+    spawn_cancellable(&tasks, TaskKind::Raft, "snapshot-check", divergence::run_snapshot_checks(proposer.clone()));
     if let Some(keys) = &keys {
-        tasks.spawn(
-            TaskKind::Worker,
-            "certificate-renewal",
-            maintenance::renew_on_ca_rotation(member.clone(), keys.clone()),
-        );
+        let renewal = maintenance::renew_on_ca_rotation(member.clone(), keys.clone());
+        tasks.spawn(TaskKind::Worker, "certificate-renewal", renewal);
     }
     if let StartMode::Genesis(node, durability) = mode {
-        genesis::run(&proposer, &reader, &address, node, durability).await?;
+        genesis::run(&proposer, &reader, node, durability).await?;
         if let Some(keys) = &keys {
             // Wait here, because no node can join until the cluster can issue certificates.
             publish_ca::run(proposer.clone(), keys.clone()).await;
@@ -75,15 +68,20 @@ pub(super) async fn start(
         return Ok(RunningMember { proposer, reader });
     }
     tasks.spawn(TaskKind::Worker, "state-verification", repair::run_verification(member.clone()));
-    tasks.spawn(TaskKind::Worker, "state-repair", repair::run(member.clone()));
+    spawn_cancellable(&tasks, TaskKind::Worker, "state-repair", repair::run(member.clone()));
     tasks.spawn(TaskKind::Worker, "removal-check", removal::run(member.clone()));
     tasks.spawn(TaskKind::Worker, "leader", leader::run(proposer.clone()));
     tasks.spawn(TaskKind::Worker, "log-maintenance", maintenance::maintain_log(member.clone()));
     tasks.spawn(TaskKind::Worker, "addresses", maintenance::sync_peer_addresses(member.clone()));
     tasks.spawn(TaskKind::Worker, "publish-address", maintenance::publish_own_address(proposer.clone()));
-    tasks.spawn(TaskKind::Worker, "round-trips", maintenance::measure_round_trips(member));
-    tasks.spawn(TaskKind::Worker, "open-store", maintenance::open_store(proposer.clone()));
+    spawn_cancellable(&tasks, TaskKind::Worker, "round-trips", maintenance::measure_round_trips(member));
+    spawn_cancellable(&tasks, TaskKind::Worker, "open-store", maintenance::open_store(proposer.clone()));
     Ok(RunningMember { proposer, reader })
+}
+
+/// Spawns a task that shutdown may drop at any await point.
+fn spawn_cancellable(tasks: &Tasks, kind: TaskKind, name: &'static str, task: impl Future + Send + 'static) {
+    tasks.spawn(kind, name, tasks.token().run_until_cancelled_owned(task).map(drop));
 }
 
 /// Opens the log and state, migrating or replacing them if necessary, and starts Raft.
@@ -106,14 +104,8 @@ async fn open_member(
     let state = match state {
         Ok(state) => state,
         Err(corruption) => {
-            let context = FetchContext {
-                config: &config,
-                identity: &identity,
-                peers: &peers,
-                log: &log,
-                corruption: &corruption,
-            };
-            fetch_state::replace_from_peers(&context, &tasks).await?
+            let context = FetchContext { config: &config, identity: &identity, peers: &peers, log: &log };
+            fetch_state::replace_from_peers(&context, &corruption, &tasks).await?
         }
     };
     crash_marker::clear(&config.data);
@@ -124,8 +116,7 @@ async fn open_member(
     let file = Arc::new(file);
     let spools = Arc::new(SpoolManager::new(file.clone(), config.data.join("snapshots")));
     check_format(&file, config.format_level_max)?;
-    let raft_files = RaftFiles { log, file: &file, spools: &spools, is_received };
-    let (raft, log) = start_raft::start(&config, &identity, raft_files, &peers).await?;
+    let (raft, log) = start_raft::start(&config, &identity, log, &spools, &peers, is_received).await?;
     let IdentityFile { cluster, incarnation, node, region, region_name, store } = identity;
     let identity = Identity { node, region, region_name, cluster, store };
     let member = Member::new(Context {
@@ -135,13 +126,13 @@ async fn open_member(
         config,
         timing,
         peers,
-        file,
+        state_file: file,
         spools,
         log,
         tasks,
         stopping: false.into(),
     });
-    member.raft().runtime_config().elect(member.vote_lease().holder().is_none());
+    member.raft.runtime_config().elect(member.vote_lease.holder().is_none());
     Ok(member)
 }
 

@@ -15,7 +15,6 @@ use super::{Error, replay};
 use crate::log::{EntryFetcher, LogRepair, LogStore, PeerEntry, set_vote_lease_duration};
 use crate::model::{ChannelClass, Config, FreeSpace, Timing};
 use crate::network::calls;
-use crate::network::client::connect;
 use crate::network::peers::Peers;
 use crate::network::transport::NetworkFactory;
 use crate::raft::config::raft_config;
@@ -24,30 +23,23 @@ use crate::state_machine::{Raft, SpoolManager, StateFile, StateMachine};
 /// Timeout for fetching one log entry, of up to 4 MiB, from a peer.
 const ENTRY_FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The log and state that Raft starts from.
-pub(super) struct RaftFiles<'a> {
-    pub(super) log: Database,
-    pub(super) file: &'a Arc<StateFile>,
-    pub(super) spools: &'a Arc<SpoolManager>,
-    /// True if the state was just fetched from a peer, so the log may not line up with it.
-    pub(super) is_received: bool,
-}
-
+/// `is_received` means that the state was just fetched from a peer, so the log may not line up with it.
 pub(super) async fn start(
     config: &Config,
     identity: &IdentityFile,
-    files: RaftFiles<'_>,
+    log: Database,
+    spools: &Arc<SpoolManager>,
     peers: &Peers,
+    is_received: bool,
 ) -> Result<(Raft, LogStore), Error> {
-    let RaftFiles { log, file, spools, is_received } = files;
+    let file = &spools.file;
     let to_start_error = |failure| replay::startup_error(failure, config, identity.node);
     // Log repair may need the peers before Raft is running and can supply their addresses.
     for node in file.view(Freshness::Local).and_then(|view| view.nodes()).map_err(storage_error)? {
         peers.add_address(node.id, &node.peer_address);
     }
-    set_vote_lease_duration(&log, Timing::from_config(config).election_max)
-        .await
-        .map_err(|error| to_start_error(error.into()))?;
+    let timing = Timing::from_config(config);
+    set_vote_lease_duration(&log, timing.election_max).await.map_err(|error| to_start_error(error.into()))?;
     let repair = LogRepair::new(Some(config.data.join("damaged")), entry_fetcher(peers.clone(), identity.node));
     let free_space = FreeSpace::new(config.data.clone(), config.state_cache_bytes);
     let mut log = LogStore::open(log, repair, free_space).map_err(|error| to_start_error(error.into()))?;
@@ -60,7 +52,7 @@ pub(super) async fn start(
     replay::run(&log, file).await.map_err(to_start_error)?;
     log.advance_committed(applied()?);
     log.repair_tail().await.map_err(|error| to_start_error(error.into()))?;
-    let raft_config = raft_config(&Timing::from_config(config), identity.cluster.to_string()).map_err(storage_error)?;
+    let raft_config = raft_config(&timing, identity.cluster.to_string()).map_err(storage_error)?;
     let new_raft = async || {
         let factory = NetworkFactory { peers: peers.clone() };
         let machine = StateMachine::new(file.clone(), spools.clone());
@@ -69,7 +61,7 @@ pub(super) async fn start(
     let result = new_raft().await;
     let raft = match (result, applied()?) {
         // A corrupt entry that no peer can supply may be purged if it is already applied.
-        (Err(_), Some(applied)) if (1..=applied.index).contains(&log.repair().unrepaired_index()) => {
+        (Err(_), Some(applied)) if (1..=applied.index).contains(&log.repair.unrepaired_index()) => {
             file.sync_off_thread().await.map_err(storage_error)?;
             log.clone().purge(applied).await.map_err(storage_error)?;
             new_raft().await?
@@ -85,20 +77,12 @@ fn entry_fetcher(peers: Peers, me: NodeId) -> EntryFetcher {
         let peers = peers.clone();
         let others = futures_util::stream::iter(peers.node_ids()).filter(move |node| std::future::ready(*node != me));
         let entries = others.filter_map(move |node| {
-            let client = connect(&peers, node, ChannelClass::Raft);
+            let client = peers.client(node, ChannelClass::Raft);
             async move {
-                match tokio::time::timeout(ENTRY_FETCH_TIMEOUT, calls::fetch_entry(client?, index)).await {
-                    Ok(Ok(found)) => found.map(|(entry, is_committed)| PeerEntry { entry, is_committed }),
-                    other => {
-                        tracing::debug!(
-                            peer = %node,
-                            log_index = index,
-                            response = ?other,
-                            "failed to fetch log entry from peer"
-                        );
-                        None
-                    }
-                }
+                let request = calls::fetch_entry(client?, index);
+                let (entry, is_committed) =
+                    calls::within(ENTRY_FETCH_TIMEOUT, node, "fetch log entry", request).await??;
+                Some(PeerEntry { entry, is_committed })
             }
         });
         entries.boxed()

@@ -38,35 +38,27 @@ fn classify(verdict: &Verdict, ours: StateHash, votes: &BTreeMap<NodeId, StateHa
 
 /// Verifies the state each time a snapshot transfer requests it, until shutdown.
 pub(crate) async fn run_snapshot_checks(proposer: Proposer) {
-    let member = proposer.member().clone();
-    let token = member.tasks().token();
-    let (mut requests, verified) = member.state_file().snapshot_check_channels();
+    let file = &proposer.member.state_file;
+    let (mut requests, verified) = (file.requested_index.subscribe(), &file.verified_index);
     loop {
         let requested = *requests.borrow_and_update();
-        let compared = async {
-            while *verified.borrow() < requested {
-                if verify_with_voters(&proposer, Revision(requested)).await {
-                    verified.send_replace(requested);
-                } else {
-                    tokio::time::sleep(RETRY_BACKOFF.0).await;
-                }
+        while *verified.borrow() < requested {
+            if verify_with_voters(&proposer, Revision(requested)).await {
+                verified.send_replace(requested);
+            } else {
+                tokio::time::sleep(RETRY_BACKOFF.0).await;
             }
-        };
-        tokio::select! {
-            () = compared => {}
-            () = token.cancelled() => return,
         }
-        tokio::select! {
-            changed = requests.changed() => if changed.is_err() { return },
-            () = token.cancelled() => return,
+        if requests.changed().await.is_err() {
+            return;
         }
     }
 }
 
 /// Compares the state at `index` or later with the voters. True if a majority confirms it or no voter contradicts it.
 async fn verify_with_voters(proposer: &Proposer, index: Revision) -> bool {
-    let member = proposer.member();
-    let file = member.state_file();
+    let member = &proposer.member;
+    let file = &member.state_file;
     if !file.is_healthy() {
         return false;
     }
@@ -75,7 +67,7 @@ async fn verify_with_voters(proposer: &Proposer, index: Revision) -> bool {
         // A tick makes every node record its state hash. Without quorum it cannot commit, so the previous tick is used.
         let (hash_index, hash) = tick.unwrap_or_default();
         let ticking = proposer.propose(Origin::system(), Command::Tick { elapsed_ms: 0, hash_index, hash });
-        let timeout = member.timing().failover_wait;
+        let timeout = member.timing.failover_wait;
         if let Ok(Ok(applied)) = tokio::time::timeout(timeout, ticking).await {
             member.wait_applied(applied.revision, timeout).await;
             tick = file.last_tick();
@@ -84,11 +76,8 @@ async fn verify_with_voters(proposer: &Proposer, index: Revision) -> bool {
     let Some((at, ours)) = tick else { return true };
     for _ in 0..ROUNDS {
         let votes = poll_voters(member, at, ours).await.hashes;
-        match classify(
-            &compare_hashes((member.identity().node, ours), &votes, &member.membership().voters()),
-            ours,
-            &votes,
-        ) {
+        let verdict = compare_hashes((member.identity.node, ours), &votes, &member.membership().voters());
+        match classify(&verdict, ours, &votes) {
             Confirmation::Confirmed => return true,
             Confirmation::Mismatch(theirs) => {
                 tracing::warn!(
@@ -96,11 +85,11 @@ async fn verify_with_voters(proposer: &Proposer, index: Revision) -> bool {
                     log_index = %at,
                     "state differs from a peer's; withholding snapshot"
                 );
-                file.hash_mismatch().send_replace(Some(Divergence { index: at, ours, theirs }));
+                file.hash_mismatch.send_replace(Some(Divergence { index: at, ours, theirs }));
                 return false;
             }
             // The voters may not have applied the tick yet.
-            Confirmation::Pending => tokio::time::sleep(member.timing().heartbeat).await,
+            Confirmation::Pending => tokio::time::sleep(member.timing.heartbeat).await,
         }
     }
     // The other voters are unreachable. The last remaining region must still be able to send its state.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use domain::Revision;
-use state::view::{self, Freshness, View};
+use state::view::{self, View};
 use tokio::sync::watch;
 
 use crate::model::{
@@ -14,7 +14,7 @@ use crate::read::Reader;
 /// Reads the state, and the node status that tells how current it is. Cheap to clone.
 #[derive(Clone)]
 pub struct Reads {
-    pub(super) reader: Reader,
+    pub(crate) reader: Reader,
 }
 
 impl Reads {
@@ -25,31 +25,31 @@ impl Reads {
 
     /// Returns the local state without contacting the leader. It may be stale.
     pub fn local_view(&self) -> Result<View, view::Error> {
-        self.reader.member().local_view(Freshness::Local)
+        self.reader.member.local_view()
     }
 
     /// Subscribes to changes of one topic. Installing a snapshot notifies all topics.
     pub fn watch(&self, topic: WatchTopic) -> watch::Receiver<u64> {
-        self.reader.member().state_file().watch(topic)
+        self.reader.member.state_file.watch(topic)
     }
 
     pub fn identity(&self) -> &Identity {
-        self.reader.member().identity()
+        &self.reader.member.identity
     }
 
     /// The active format level, according to the local state.
     pub fn format_level(&self) -> u32 {
-        self.reader.member().state_file().format_level()
+        self.reader.member.state_file.format_level()
     }
 
     /// The number of regions in the local state.
     pub fn region_count(&self) -> Result<usize, view::Error> {
-        Ok(self.reader.member().topology().get()?.region_count)
+        Ok(self.reader.member.topology.get()?.region_count)
     }
 
     /// True once the local state contains this node's own row. Until then the state predates the join.
     pub fn has_applied_own_join(&self) -> bool {
-        self.reader.member().authenticator().has_applied_own_join()
+        self.reader.member.authenticator.has_applied_own_join()
     }
 
     /// True once this process has caught up with a read index. Until then, its state may be older than what it served
@@ -60,69 +60,69 @@ impl Reads {
 
     /// The last index purged from the Raft log, or 0. A peer that is further behind needs a snapshot.
     pub fn log_purged(&self) -> Revision {
-        Revision(self.reader.member().log().purged().unwrap_or(0))
+        Revision(self.reader.member.log.purged().unwrap_or(0))
     }
 
     /// Reports an invalid row. This triggers a verification of the entire state, and a repair if it is corrupt.
     pub fn request_state_check(&self) {
-        self.reader.member().state_file().check_requested().notify_one();
+        self.reader.member.state_file.check_requested.notify_one();
     }
 
     /// The current leader and quorum status.
     pub fn quorum(&self) -> QuorumStatus {
-        self.reader.member().quorum().status()
+        self.reader.member.quorum.status()
     }
 
     /// Time since quorum contact was lost, or `None` while the node has quorum.
     pub fn quorum_lost_for(&self) -> Option<Duration> {
-        self.reader.member().quorum().lost_for()
+        self.reader.member.quorum.lost_for()
     }
 
     /// True if the node had quorum within `max_age`. Contact before a restart does not count, because the wall clock is
     /// not trusted. A node that has just started waits for quorum as it would during a failover.
     pub async fn had_quorum_within(&self, max_age: Duration) -> bool {
-        self.reader.member().quorum().had_quorum_within(max_age).await
+        self.reader.member.quorum.had_quorum_within(max_age).await
     }
 
     /// Waits for quorum until `failover_wait` has passed since contact was lost. Returns false immediately if that time
     /// is over, or if only a restart can restore contact.
     pub async fn wait_for_quorum(&self) -> bool {
-        self.reader.member().quorum().wait().await
+        self.reader.member.quorum.wait().await
     }
 
     /// Explains why this node has no quorum, as a clause for an error message.
     pub fn no_quorum_reason(&self) -> String {
-        self.reader.member().quorum().loss_reason()
+        self.reader.member.quorum.loss_reason()
     }
 
     /// The longest wait for a failover. Callers can use it to bound their own waits.
     pub fn failover_wait(&self) -> Duration {
-        self.reader.member().timing().failover_wait
+        self.reader.member.timing.failover_wait
     }
 
     /// Whether this node's state matches that of its peers.
     pub fn divergence_status(&self) -> DivergenceStatus {
-        self.reader.member().state_file().divergence_status().borrow().clone()
+        self.reader.member.state_file.divergence_status.borrow().clone()
     }
 
     /// True if Raft has stopped because the log or state could not be written. Only a restart recovers from this.
     pub fn has_stopped(&self) -> bool {
-        self.reader.member().has_stopped()
+        self.reader.member.has_stopped()
     }
 
     /// Reports a stalled or full disk. While there is one, the node leaves leadership to others if possible.
     pub fn disk_fault(&self) -> Option<DiskFault> {
-        self.reader.member().disks().fault()
+        self.reader.member.disks.fault()
     }
 
     /// Set once this node learns that it was removed from the cluster. It then stops serving, even across restarts.
     pub fn removal(&self) -> Option<Removal> {
-        self.reader.member().removal()
+        self.reader.member.removal()
     }
 
     /// Waits until [`Reads::removal`] is set.
     pub async fn wait_for_removal(&self) -> Removal {
-        let mut removals = self.reader.member().state_file().removal().subscribe();
+        let mut removals = self.reader.member.state_file.removal.subscribe();
         loop {
             if let Some(removal) = *removals.borrow_and_update() {
                 return removal;

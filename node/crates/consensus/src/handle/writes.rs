@@ -25,12 +25,12 @@ impl Writes {
 
     /// This node's claim on its blob store, or `None` until its `OpenStore` command is applied locally.
     pub fn claim(&self) -> Option<StoreClaim> {
-        *self.proposer.member().claims().borrow()
+        *self.proposer.member.claims.borrow()
     }
 
     /// Waits until [`Writes::claim`] is available.
     pub async fn wait_for_claim(&self) -> StoreClaim {
-        let mut claims = self.proposer.member().claims().subscribe();
+        let mut claims = self.proposer.member.claims.subscribe();
         loop {
             if let Some(claim) = *claims.borrow_and_update() {
                 return claim;
@@ -45,11 +45,11 @@ impl Writes {
     /// The number of regions that must persist a write to `repository`, or `None` if a Raft commit already satisfies
     /// its policy.
     pub fn required_log_replicas(&self, repository: &RepositoryName) -> Result<Option<u32>, view::Error> {
-        self.proposer.member().log_replicas().required(repository)
+        self.proposer.member.log_replicas.required(repository)
     }
 
     /// Waits until a log entry is durable in `required` regions. At the deadline, fails with the last known count.
     pub async fn wait_for_log_replicas(&self, index: Revision, required: u32, deadline: Instant) -> Result<(), u32> {
-        self.proposer.member().log_replicas().wait_for(index, required, deadline).await
+        self.proposer.member.log_replicas.wait_for(index, required, deadline).await
     }
 }

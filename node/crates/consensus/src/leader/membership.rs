@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::future::Future;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::impls::BasicNode;
 
 use super::action::Action;
@@ -15,8 +13,8 @@ use crate::model::{Reachability, format_nodes};
 
 /// Applies a membership change. Does nothing for actions that are state machine commands.
 pub(super) async fn perform(member: &Member, action: Action) -> Result<(), String> {
-    let raft = member.raft();
-    let timeout = member.timing().failover_wait;
+    let raft = &member.raft;
+    let timeout = member.timing.failover_wait;
     match action {
         Action::AddLearner(node, address) => {
             with_timeout(timeout, raft.add_learner(node.0, BasicNode::new(address), false)).await
@@ -38,28 +36,21 @@ pub(super) async fn perform(member: &Member, action: Action) -> Result<(), Strin
                 tracing::info!("voter removal deferred: the remaining voters would have no quorum");
                 return Ok(());
             }
-            if nodes.contains(&member.identity().node) {
+            if nodes.contains(&member.identity.node) {
                 // A removed node must not lead. The next leader performs the change.
-                member.transfer().start(None).await;
+                member.transfer.start(None).await;
                 return Ok(());
             }
             let ids: BTreeSet<u64> = nodes.iter().map(|node| node.0).collect();
-            let voters: BTreeSet<u64> = {
-                let metrics = raft.metrics();
-                let metrics = metrics.borrow_watched();
-                metrics.membership_config.voter_ids().filter(|id| ids.contains(id)).collect()
-            };
+            let voters: BTreeSet<u64> =
+                member.membership().latest().voter_ids().filter(|id| ids.contains(id)).collect();
             let change =
                 if voters.is_empty() { ChangeMembers::RemoveNodes(ids) } else { ChangeMembers::RemoveVoters(voters) };
             with_timeout(timeout, raft.change_membership(change, false)).await
         }
         Action::LeaveJoint => {
-            let target: BTreeSet<u64> = {
-                let metrics = raft.metrics();
-                let metrics = metrics.borrow_watched();
-                let config = metrics.membership_config.membership().get_joint_config();
-                config.last().cloned().unwrap_or_default()
-            };
+            let latest = member.membership().latest();
+            let target = latest.membership().get_joint_config().last().cloned().unwrap_or_default();
             with_timeout(timeout, raft.change_membership(target, false)).await
         }
         Action::Backfill(_)
@@ -76,15 +67,13 @@ pub(super) async fn perform(member: &Member, action: Action) -> Result<(), Strin
 /// Checks reachability right before a change. Nodes may have failed since it was requested, even while the leader's
 /// lease is valid.
 async fn poll_members(member: &Member) -> Result<Reachability, String> {
-    member.leader_check().poll_members().await.ok_or_else(|| "this node is no longer the leader".to_owned())
+    member.leader_check.poll_members().await.ok_or_else(|| "this node is no longer the leader".to_owned())
 }
 
-async fn with_timeout<T, E: Display>(
+async fn with_timeout<T>(
     timeout: Duration,
-    change: impl Future<Output = Result<T, E>>,
+    change: impl Future<Output = Result<T, impl Display>>,
 ) -> Result<(), String> {
-    match tokio::time::timeout(timeout, change).await {
-        Ok(changed) => changed.map(drop).map_err(|error| error.to_string()),
-        Err(_) => Err("no quorum within the deadline".to_owned()),
-    }
+    let changed = tokio::time::timeout(timeout, change).await.map_err(|_| "no quorum within the deadline")?;
+    changed.map(drop).map_err(|error| error.to_string())
 }

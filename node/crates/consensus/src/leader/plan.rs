@@ -90,12 +90,12 @@ pub(crate) fn plan(
     }
     let joining = |region: &&rows::Region| region.state == RegionState::Joining;
     for region in regions.iter().filter(joining) {
-        let has_joined = |node: &&&rows::Node| {
+        let has_joined = |node: &&rows::Node| {
             node.region == region.id
                 && (members.voters.contains(&node.id)
                     || votes >= limits::VOTERS_MAX && members.learners.contains(&node.id))
         };
-        if desired.values().find(has_joined).is_some() {
+        if desired.values().any(has_joined) {
             return Some(Action::Backfill(region.id));
         }
     }
@@ -107,12 +107,12 @@ pub(crate) fn plan(
         regions.iter().find(is_drained).map(|region| Action::FinishRemoval(region.id))
     };
     let decommission = || {
-        let (region, departure) = regions.iter().find_map(|region| Some((region.id, region.decommission.as_ref()?)))?;
+        let (region, progress) = regions.iter().find_map(|region| Some((region.id, region.decommission.as_ref()?)))?;
         let is_reachable = |region: RegionId| {
             desired.values().any(|node| node.region == region && members.reachable.contains(&node.id))
         };
         let unreachable = regions.iter().map(|region| region.id).filter(|region| !is_reachable(*region)).collect();
-        Some(Action::Decommission(region, departure.next, unreachable))
+        Some(Action::Decommission(region, progress.next, unreachable))
     };
     forgotten.map(|store| Action::ForgetStore(store.id)).or_else(finish_removal).or_else(decommission)
 }

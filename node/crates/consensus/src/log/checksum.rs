@@ -21,11 +21,7 @@ fn compute(key: &[u8], value: &[u8]) -> [u8; CHECKSUM_BYTES] {
 
 /// Prefixes `value` with the version and checksum.
 pub(crate) fn encode(key: &[u8], value: &[u8]) -> Vec<u8> {
-    let mut encoded = Vec::with_capacity(HEADER_BYTES + value.len());
-    encoded.push(VERSION);
-    encoded.extend_from_slice(&compute(key, value));
-    encoded.extend_from_slice(value);
-    encoded
+    [&[VERSION][..], &compute(key, value), value].concat()
 }
 
 /// Verifies a stored value and returns its payload, or `None` if it is corrupt.

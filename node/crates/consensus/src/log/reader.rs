@@ -20,11 +20,7 @@ use crate::raft::wire;
 pub(crate) enum LogError {
     /// The entry was purged. Only a snapshot that includes it can replace it.
     #[error("log entry {index} is needed, but the log is purged through {purged}")]
-    Purged {
-        index: u64,
-        /// The last purged index.
-        purged: u64,
-    },
+    Purged { index: u64, purged: u64 },
     /// The log has a gap at this index.
     #[error("log entry {index} is missing")]
     Missing { index: u64 },
@@ -38,10 +34,7 @@ pub(crate) enum LogError {
     CorruptMetadata { name: String },
     /// A newer release wrote the file.
     #[error("the log has format version {version}, which this release cannot read; install a newer release")]
-    UnknownVersion {
-        /// The version byte of a value.
-        version: u8,
-    },
+    UnknownVersion { version: u8 },
     /// The file is in the legacy format.
     #[error("the log was written by an older release; start the node once to migrate it")]
     NotMigrated,
@@ -101,7 +94,7 @@ impl LogStore {
             return Ok(found);
         }
         let store = self.clone();
-        let reading = self.threads().start(move || store.read_disk(start, end));
+        let reading = self.threads.start(move || store.read_disk(start, end));
         match reading.await.map_err(LogError::unreadable)?? {
             ReadOutcome::Entries(entries) => Ok(entries),
             ReadOutcome::Corrupt(value) => {
@@ -121,12 +114,9 @@ impl LogStore {
 
     fn read_cached(&self, start: u64, end: u64) -> Result<Option<Vec<Entry>>, LogError> {
         let found: Vec<Bytes> = {
-            let state = self.shared().lock();
-            match state.recent.front() {
-                Some((first, _)) if *first <= start => {}
-                _ => return Ok(None),
-            }
-            let skip = usize::try_from(start - state.recent[0].0).unwrap_or(usize::MAX);
+            let state = self.shared.lock();
+            let Some((first, _)) = state.recent.front().filter(|(first, _)| *first <= start) else { return Ok(None) };
+            let skip = usize::try_from(start - first).unwrap_or(usize::MAX);
             let mut bytes = 0;
             let within = |(index, value): &&(u64, Bytes)| {
                 let fits = bytes == 0 || bytes + value.len() <= limits::BATCH_BYTES_MAX;
@@ -135,11 +125,8 @@ impl LogStore {
             };
             state.recent.iter().skip(skip).take_while(within).map(|(_, value)| value.clone()).collect()
         };
-        found
-            .into_iter()
-            .map(|value| wire::decode_entry(value).map_err(LogError::unreadable))
-            .collect::<Result<_, _>>()
-            .map(Some)
+        let entries: Result<_, _> = found.into_iter().map(wire::decode_entry).collect();
+        entries.map(Some).map_err(LogError::unreadable)
     }
 
     pub(super) fn read_disk(&self, start: u64, end: u64) -> Result<ReadOutcome, LogError> {
@@ -153,16 +140,13 @@ impl LogStore {
                 return Ok(ReadOutcome::Entries(found));
             }
         }
-        match self.missing_entry_error(start) {
-            Some(error) => Err(error),
-            None => Ok(ReadOutcome::Entries(Vec::new())),
-        }
+        self.missing_entry_error(start).map_or(Ok(ReadOutcome::Entries(Vec::new())), Err)
     }
 
     /// Reads the file from `start` up to the first missing or corrupt entry. Returns `None` if `start` itself is
     /// missing.
     fn scan(&self, start: u64, end: u64) -> Result<Option<ReadOutcome>, LogError> {
-        let snapshot = self.database().read().map_err(LogError::unreadable)?;
+        let snapshot = self.database.read().map_err(LogError::unreadable)?;
         let (first, last) = (start.to_be_bytes(), end.to_be_bytes());
         let bounds = (Bound::Included(&first[..]), Bound::Excluded(&last[..]));
         let mut entries = Vec::new();
@@ -186,7 +170,7 @@ impl LogStore {
 
     /// Explains why `index` is absent, or returns `None` if it is past the end of the log.
     fn missing_entry_error(&self, index: u64) -> Option<LogError> {
-        let state = self.shared().lock();
+        let state = self.shared.lock();
         match (&state.purged, &state.last) {
             (Some(purged), _) if purged.index >= index => Some(LogError::Purged { index, purged: purged.index }),
             (_, Some(last)) if last.index >= index => Some(LogError::Missing { index }),

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use tokio::sync::oneshot;
 
@@ -67,11 +67,6 @@ impl LogRepair {
         (self.fetch)(index)
     }
 
-    fn last_failure(&self) -> std::sync::MutexGuard<'_, Option<(u64, bool, Instant)>> {
-        // Poisoning is harmless: the value is replaced in one assignment.
-        self.last_failure.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn save_corrupt_entry(&self, index: u64, corrupt: &[u8]) {
         let count = self.corrupt_count.fetch_add(1, Ordering::Relaxed);
         let Some(dir) = self.quarantine_dir.as_ref().filter(|_| count < QUARANTINED_MAX) else { return };
@@ -92,7 +87,7 @@ impl LogStore {
     /// Fetches a replacement for a corrupt entry, queues it for writing and returns it.
     pub(crate) async fn repair_entry(&self, index: u64, corrupt: Bytes) -> Result<Bytes, LogError> {
         let is_committed = self.committed().is_some_and(|committed| index <= committed.index);
-        let last_failure = self.repair().last_failure().filter(|(last_failure, ..)| *last_failure == index);
+        let last_failure = self.repair.last_failure.lock().filter(|(failed_index, ..)| *failed_index == index);
         if last_failure
             .is_some_and(|(_, was_committed, at)| was_committed == is_committed && at.elapsed() < RETRY_DELAY)
         {
@@ -101,7 +96,7 @@ impl LogStore {
         if last_failure.is_none() {
             self.quarantine(index, &corrupt).await?;
         }
-        let mut candidates = self.repair().fetch_from_peers(index);
+        let mut candidates = self.repair.fetch_from_peers(index);
         while let Some(candidate) = candidates.next().await {
             if can_replace(index, &corrupt, is_committed, &candidate) {
                 tracing::info!(log_index = index, "replaced corrupt log entry with a peer's copy");
@@ -112,8 +107,8 @@ impl LogStore {
                 return Ok(entry);
             }
         }
-        self.repair().unrepaired_index.fetch_max(index, Ordering::Relaxed);
-        *self.repair().last_failure() = Some((index, is_committed, clock::now()));
+        self.repair.unrepaired_index.fetch_max(index, Ordering::Relaxed);
+        *self.repair.last_failure.lock() = Some((index, is_committed, clock::now()));
         Err(LogError::Corrupt { index })
     }
 
@@ -121,7 +116,7 @@ impl LogStore {
     pub(super) async fn quarantine(&self, index: u64, corrupt: &Bytes) -> Result<(), LogError> {
         tracing::error!(code = "log_entry_corrupt", log_index = index, "log entry is corrupt; fetching it from peers");
         let (repair, corrupt) = (self.repair.clone(), corrupt.clone());
-        self.threads().start(move || repair.save_corrupt_entry(index, &corrupt)).await.map_err(LogError::unreadable)
+        self.threads.start(move || repair.save_corrupt_entry(index, &corrupt)).await.map_err(LogError::unreadable)
     }
 }
 

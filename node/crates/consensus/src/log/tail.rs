@@ -33,7 +33,7 @@ impl LogStore {
             return Ok(());
         }
         let (start, end) = {
-            let state = self.shared().lock();
+            let state = self.shared.lock();
             let after = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
             (after(state.committed.max(state.purged)), after(state.last))
         };
@@ -55,7 +55,7 @@ impl LogStore {
 
     async fn read_without_repair(&self, start: u64, end: u64) -> Result<ReadOutcome, LogError> {
         let store = self.clone();
-        self.threads().start(move || store.read_disk(start, end)).await.map_err(LogError::unreadable)?
+        self.threads.start(move || store.read_disk(start, end)).await.map_err(LogError::unreadable)?
     }
 
     /// Repairs the entry at `index`, or truncates the log and returns `Break`. The entries in `start..index` must be
@@ -63,7 +63,7 @@ impl LogStore {
     async fn repair_tail_entry(&self, start: u64, index: u64, corrupt: Bytes) -> Result<ControlFlow<()>, LogError> {
         self.quarantine(index, &corrupt).await?;
         let next = self.leader_after(index).await?;
-        let mut candidates = self.repair().fetch_from_peers(index);
+        let mut candidates = self.repair.fetch_from_peers(index);
         while let Some(candidate) = candidates.next().await {
             match choose_action(index, &corrupt, next, &candidate)? {
                 Some(TailAction::Replace) => {
@@ -100,7 +100,7 @@ impl LogStore {
         while low < high {
             let middle = low + (high - low) / 2;
             let mut candidates =
-                self.repair().fetch_from_peers(middle).filter(|candidate| std::future::ready(candidate.is_committed));
+                self.repair.fetch_from_peers(middle).filter(|candidate| std::future::ready(candidate.is_committed));
             match candidates.next().await {
                 None => high = middle,
                 Some(candidate) if decode(&candidate)?.log_id != self.log_id_at(middle).await? => {
@@ -114,7 +114,7 @@ impl LogStore {
 
     async fn log_id_at(&self, index: u64) -> Result<LogId, LogError> {
         let known = {
-            let state = self.shared().lock();
+            let state = self.shared.lock();
             [state.committed, state.purged].into_iter().flatten().find(|id| id.index == index)
         };
         if let Some(known) = known {

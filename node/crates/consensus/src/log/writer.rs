@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,13 +11,14 @@ use domain::injected::{Bug, is_active};
 use domain::limits;
 use kv::database::{CommitMode, Database, Error, Table};
 use openraft::storage::IOFlushed;
+use parking_lot::Mutex;
 use runtime::threads::between_steps;
 use tokio::sync::{mpsc, oneshot};
 
 use super::layout::{BYTES, COMMITTED, ENTRIES, LAST, METADATA, PURGED, VOTE, put_entry, put_metadata};
 use crate::model::{FreeSpace, IoProgress};
 use crate::raft::types::{LogId, TypeConfig, Vote};
-use crate::raft::wire;
+use crate::raft::{storage_error, wire};
 
 /// How often a full disk is checked for free space.
 const FULL_DISK_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -31,15 +32,30 @@ pub(crate) const QUEUE_CAPACITY: usize = 1024;
 /// A request to the writer. Requests take effect in the order they were sent.
 pub(crate) enum WriteRequest {
     /// Append encoded entries.
-    Append { entries: Vec<(LogId, Bytes)>, flushed: IOFlushed<TypeConfig> },
+    Append {
+        entries: Vec<(LogId, Bytes)>,
+        flushed: IOFlushed<TypeConfig>,
+    },
     /// Remove every entry after `last`.
-    Truncate { last: Option<LogId>, done: oneshot::Sender<io::Result<()>> },
+    Truncate {
+        last: Option<LogId>,
+        done: oneshot::Sender<io::Result<()>>,
+    },
     /// Remove entries up to `upto`, in steps.
-    Purge { upto: LogId },
+    Purge {
+        upto: LogId,
+    },
     /// Replace a corrupt entry, unless the stored value has changed since it was read.
-    Repair { index: u64, corrupt: Bytes, entry: Bytes, done: oneshot::Sender<io::Result<()>> },
-    /// Save the vote.
-    Vote { vote: Vote, done: oneshot::Sender<io::Result<()>> },
+    Repair {
+        index: u64,
+        corrupt: Bytes,
+        entry: Bytes,
+        done: oneshot::Sender<io::Result<()>>,
+    },
+    Vote {
+        vote: Vote,
+        done: oneshot::Sender<io::Result<()>>,
+    },
 }
 
 /// In-memory log state, shared by the writer and the readers.
@@ -81,9 +97,8 @@ pub(crate) struct SharedState {
 }
 
 impl SharedLog {
-    pub(crate) fn lock(&self) -> std::sync::MutexGuard<'_, SharedState> {
-        // Poisoning is harmless: updates are simple assignments.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn lock(&self) -> parking_lot::MutexGuard<'_, SharedState> {
+        self.state.lock()
     }
 }
 
@@ -139,10 +154,8 @@ pub(crate) async fn run(
     loop {
         let mut batch = Vec::new();
         if purging.is_none() {
-            match requests.recv().await {
-                Some(request) => batch.push(request),
-                None => return,
-            }
+            let Some(request) = requests.recv().await else { return };
+            batch.push(request);
         }
         if is_busy {
             // Threads waiting for a CPU are likely to add entries to this batch. If there are none, yielding costs
@@ -172,7 +185,7 @@ pub(crate) async fn run(
         if let Err(error) = &outcome {
             tracing::error!(
                 code = "log_write_failed",
-                error = %error,
+                %error,
                 "failed to write the Raft log; this node no longer accepts writes"
             );
             shared.lock().write_error = Some(error.to_string());
@@ -199,10 +212,7 @@ fn request_bytes(request: &WriteRequest) -> usize {
 }
 
 fn complete_requests(shared: &SharedLog, batch: Vec<WriteRequest>, outcome: &Result<(), Error>) {
-    let result = || match outcome {
-        Ok(()) => Ok(()),
-        Err(error) => Err(io::Error::other(error.to_string())),
-    };
+    let result = || outcome.clone().map_err(storage_error);
     for request in batch {
         match request {
             WriteRequest::Append { entries, flushed } => {

@@ -4,11 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use domain::{KeyId, NodeId};
-use openraft::async_runtime::watch::WatchReceiver;
 use runtime::Backoff;
 use state::command::Command;
 use state::rows;
-use state::view::Freshness;
 
 use crate::member::Member;
 use crate::model::{Origin, WatchTopic};
@@ -23,8 +21,8 @@ fn addresses(nodes: Vec<rows::Node>, members: &BTreeSet<NodeId>) -> BTreeMap<Nod
 
 /// Saves the addresses for a start with an unreadable state.
 async fn save_addresses(member: &Member, addresses: BTreeMap<NodeId, String>) {
-    let data = member.config().data.clone();
-    let writing = member.state_file().threads().start(move || address_book::write(&data, &addresses)).await;
+    let data = member.config.data.clone();
+    let writing = member.state_file.threads.start(move || address_book::write(&data, &addresses)).await;
     if let Err(error) = writing.map_err(std::io::Error::other).flatten() {
         tracing::warn!(code = "peer_addresses_write_failed", %error, "failed to save the peer addresses");
     }
@@ -33,18 +31,17 @@ async fn save_addresses(member: &Member, addresses: BTreeMap<NodeId, String>) {
 /// Updates this node's address in the state after it moved or was restored on another machine. The leader may still
 /// dial the old address, so the node tries every peer.
 pub(crate) async fn publish_own_address(proposer: Proposer) {
-    let member = proposer.member().clone();
-    let (node, peer_address) = (member.identity().node, member.config().peer_address.clone());
-    let (token, mut backoff) =
-        (member.tasks().token(), Backoff::new(Duration::from_millis(200), Duration::from_secs(5)));
+    let member = proposer.member.clone();
+    let (node, peer_address) = (member.identity.node, member.config.peer_address.clone());
+    let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
     while !peer_address.is_empty() && member.removal().is_none() {
-        let row = member.local_view(Freshness::Local).and_then(|view| view.node(node));
+        let row = member.local_view().and_then(|view| view.node(node));
         match row {
             Ok(Some(row)) if row.removed || row.peer_address == peer_address => return,
             Ok(Some(_)) => {
                 let change = Command::SetNodeAddress { node, peer_address: peer_address.clone() };
                 if proposer.propose_via_any_peer(Origin::system(), change.clone()).await
-                    || member.quorum().status().is_leader && proposer.propose(Origin::system(), change).await.is_ok()
+                    || member.quorum.status().is_leader && proposer.propose(Origin::system(), change).await.is_ok()
                 {
                     tracing::info!("published this node's new peer address");
                 }
@@ -52,42 +49,33 @@ pub(crate) async fn publish_own_address(proposer: Proposer) {
             // The local state does not contain this node yet.
             Ok(None) | Err(_) => {}
         }
-        tokio::select! {
-            () = tokio::time::sleep(backoff.next_delay()) => {}
-            () = token.cancelled() => return,
+        if !member.sleep(backoff.next_delay()).await {
+            return;
         }
     }
 }
 
 /// Updates the connection pool whenever peer addresses or keys change.
 pub(crate) async fn sync_peer_addresses(member: Member) {
-    let token = member.tasks().token();
-    let mut changes = member.state_file().watch(WatchTopic::Cluster);
+    let token = member.tasks.token();
+    let mut changes = member.state_file.watch(WatchTopic::Cluster);
     loop {
-        match member.local_view(Freshness::Local).and_then(|view| view.nodes()) {
+        match member.local_view().and_then(|view| view.nodes()) {
             // A state that predates this node's join may list nodes that were removed since.
-            Ok(nodes) if nodes.iter().any(|node| node.id == member.identity().node) => {
-                let members = {
-                    let metrics = member.raft().metrics();
-                    let metrics = metrics.borrow_watched();
-                    let membership = metrics.membership_config.membership();
-                    membership.voter_ids().chain(membership.learner_ids()).map(NodeId).collect()
-                };
+            Ok(nodes) if nodes.iter().any(|node| node.id == member.identity.node) => {
+                let latest = member.membership().latest();
+                let members = latest.voter_ids().chain(latest.membership().learner_ids()).map(NodeId).collect();
                 // Without mTLS, nodes have no keys.
                 let node_keys =
                     nodes.iter().map(|node| (node.id, KeyId::decode_list(&node.certificate).collect::<Vec<_>>()));
-                member.peers().set_keys(node_keys.filter(|(_, keys)| !keys.is_empty()).collect());
+                member.peers.set_keys(node_keys.filter(|(_, keys)| !keys.is_empty()).collect());
                 let addresses = addresses(nodes, &members);
-                member.peers().set_addresses(addresses.clone());
+                member.peers.set_addresses(addresses.clone());
                 save_addresses(&member, addresses).await;
             }
             Ok(_) => {}
             Err(error) => {
-                tracing::warn!(
-                    code = "peer_addresses_unreadable",
-                    error = %error,
-                    "failed to read the peer addresses"
-                )
+                tracing::warn!(code = "peer_addresses_unreadable", %error, "failed to read the peer addresses")
             }
         }
         tokio::select! {

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use identity::{Keys, contains_key};
-use state::view::{self, Freshness};
+use state::view;
 
 use crate::key_sharing;
 use crate::member::Member;
@@ -16,8 +16,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Renews the certificate whenever the CA in the state changes.
 pub(crate) async fn renew_on_ca_rotation(member: Member, keys: Keys) {
-    let token = member.tasks().token();
-    let mut changes = member.state_file().watch(WatchTopic::Cluster);
+    let token = member.tasks.token();
+    let mut changes = member.state_file.watch(WatchTopic::Cluster);
     loop {
         let renewed = renew(&member, &keys).await;
         if let Err(error) = &renewed {
@@ -37,10 +37,10 @@ pub(crate) async fn renew_on_ca_rotation(member: Member, keys: Keys) {
 
 async fn renew(member: &Member, keys: &Keys) -> io::Result<()> {
     let read = || {
-        let view = member.local_view(Freshness::Local)?;
+        let view = member.local_view()?;
         // If the state lacks this node's key, the node was just restored and is about to publish its own CA.
         let has_node_key =
-            view.node(member.identity().node)?.is_some_and(|node| contains_key(&node.certificate, keys.id()));
+            view.node(member.identity.node)?.is_some_and(|node| contains_key(&node.certificate, keys.id()));
         Ok::<_, view::Error>(view.ca()?.filter(|_| has_node_key))
     };
     let row = read().map_err(storage_error)?;
@@ -49,13 +49,8 @@ async fn renew(member: &Member, keys: &Keys) -> io::Result<()> {
         // This node was offline when the new cluster key was distributed.
         key_sharing::fetch_from_peers(member, keys).await?;
     }
-    let (files, keys) = (member.config().secrets(), keys.clone());
-    member
-        .state_file()
-        .threads()
-        .start(move || keys.renew_certificate(&files, &row))
-        .await
-        .map_err(io::Error::other)??;
+    let (files, keys) = (member.config.secrets(), keys.clone());
+    member.state_file.threads.start(move || keys.renew_certificate(&files, &row)).await.map_err(io::Error::other)??;
     tracing::info!("node certificate renewed under the new CA");
     Ok(())
 }

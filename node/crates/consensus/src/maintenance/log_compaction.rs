@@ -10,25 +10,20 @@ use crate::raft::types::LogId;
 
 /// Takes snapshots and purges the entries that they cover. Runs on every node.
 pub(crate) async fn maintain_log(member: Member) {
-    let token = member.tasks().token();
     // The target of the last forced purge. openraft may have deferred it for a lagging peer.
     let mut forced_index = 0;
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(Duration::from_secs(1)) => {}
-            () = token.cancelled() => return,
-        }
+    while member.sleep(Duration::from_secs(1)).await {
         if member.removal().is_some() {
             return;
         }
-        let free_space = member.log().free_space().clone();
+        let free_space = member.log.free_space.clone();
         // Snapshots and purges both write to disk, so they wait for free space.
-        if member.log().threads().start(move || free_space.check_full()).await.unwrap_or(false) {
+        if member.log.threads.start(move || free_space.check_full()).await.unwrap_or(false) {
             continue;
         }
-        let config = member.config();
+        let config = &member.config;
         let (applied, purged, snapshot) = {
-            let metrics = member.raft().metrics();
+            let metrics = member.raft.metrics();
             let metrics = metrics.borrow_watched();
             let index = |id: &Option<LogId>| id.as_ref().map_or(0, |id| id.index);
             (index(&metrics.last_applied), index(&metrics.purged), index(&metrics.snapshot))
@@ -37,9 +32,9 @@ pub(crate) async fn maintain_log(member: Member) {
             applied,
             purged,
             snapshot,
-            is_too_big: member.log().bytes() > config.log_bytes_max,
-            unrepaired_index: member.log().repair().unrepaired_index(),
-            transfer_index: member.spools().purge_limit(),
+            is_too_big: member.log.bytes() > config.log_bytes_max,
+            unrepaired_index: member.log.repair.unrepaired_index(),
+            transfer_index: member.spools.purge_limit(),
             is_awaiting_repair: member.is_awaiting_repair(),
         };
         let PurgePlan { build, purge, force } = PurgePlan::new(&log, config.log_entries_kept, config.snapshot_every);
@@ -51,18 +46,18 @@ pub(crate) async fn maintain_log(member: Member) {
                     reason = if log.is_too_big { "the log is too large" } else { "a log entry is corrupt" },
                     "forcing a log purge; lagging peers will need a snapshot"
                 );
-                member.peers().purge_index().send_replace(upto);
+                member.peers.purge_index().send_replace(upto);
             }
-            member.spools().record_purge(upto);
+            member.spools.record_purge(upto);
             forced_index = upto;
         }
-        let trigger = member.raft().trigger();
+        let trigger = member.raft.trigger();
         for step in [
             if build { trigger.snapshot().await } else { Ok(()) },
             if let Some(upto) = purge { trigger.purge_log(upto).await } else { Ok(()) },
         ] {
             if let Err(error) = step {
-                tracing::warn!(code = "log_purge_failed", error = %error, "failed to purge the log");
+                tracing::warn!(code = "log_purge_failed", %error, "failed to purge the log");
             }
         }
     }

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use crate::member::Member;
 use crate::model::ChannelClass;
-use crate::network::{calls, client};
+use crate::network::calls;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The first sample includes connection setup, so the next ones follow quickly.
@@ -15,24 +15,16 @@ const INITIAL_INTERVALS: [Duration; 3] =
 
 /// Pings all peers periodically, until shutdown.
 pub(crate) async fn measure_round_trips(member: Member) {
-    let token = member.tasks().token();
-    let me = member.identity().node;
-    let mut pauses = INITIAL_INTERVALS.into_iter().chain(std::iter::repeat(INTERVAL));
-    loop {
-        let peers = member.peers();
+    let me = member.identity.node;
+    for pause in INITIAL_INTERVALS.into_iter().chain(std::iter::repeat(INTERVAL)) {
+        let peers = &member.peers;
         let pings = peers.node_ids().into_iter().filter(|node| *node != me).map(|node| async move {
-            let client = client::connect(peers, node, ChannelClass::Heartbeat)?;
+            let client = peers.client(node, ChannelClass::Heartbeat)?;
             let round_trip = tokio::time::timeout(INTERVAL, calls::ping(client)).await.ok()?.ok()?;
             peers.record_round_trip(node, round_trip);
             Some(())
         });
-        tokio::select! {
-            _ = join_all(pings) => {}
-            () = token.cancelled() => return,
-        }
-        tokio::select! {
-            () = tokio::time::sleep(pauses.next().unwrap_or(INTERVAL)) => {}
-            () = token.cancelled() => return,
-        }
+        join_all(pings).await;
+        tokio::time::sleep(pause).await;
     }
 }

@@ -15,34 +15,26 @@ use crate::propose::Proposer;
 /// Proposes `OpenStore` until it is applied. The resulting claim carries a new fencing token, which invalidates
 /// commands from earlier runs.
 pub(crate) async fn open_store(proposer: Proposer) {
-    let member = proposer.member();
-    let token = member.tasks().token();
-    let identity = member.identity().clone();
+    let member = &proposer.member;
+    let identity = member.identity.clone();
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
     while member.removal().is_none() {
         let command = Command::OpenStore {
             store: identity.store,
             node: identity.node,
             region: identity.region,
-            format_level_max: member.config().format_level_max,
-            bucket: member.config().bucket,
+            format_level_max: member.config.format_level_max,
+            bucket: member.config.bucket,
         };
-        let proposed = tokio::select! {
-            proposed = proposer.propose(Origin::system(), command) => proposed,
-            () = token.cancelled() => return,
-        };
-        match proposed {
+        match proposer.propose(Origin::system(), command).await {
             Ok(applied) => {
                 if let Outcome::StoreOpened { boot } = applied.outcome {
                     // Publish the claim only after the local apply. Otherwise the disk would be compared with outdated
                     // metadata.
-                    tokio::select! {
-                        () = wait_for_local_apply(member, applied.revision) => {}
-                        () = token.cancelled() => return,
-                    }
+                    wait_for_local_apply(member, applied.revision).await;
                     let claim = StoreClaim { store: identity.store, node: identity.node, boot };
                     tracing::info!(store = %identity.store, boot = boot.0, "blob store registered");
-                    member.claims().send_replace(Some(claim));
+                    member.claims.send_replace(Some(claim));
                     return;
                 }
             }
@@ -58,17 +50,10 @@ pub(crate) async fn open_store(proposer: Proposer) {
                 );
             }
             Err(error) => {
-                tracing::debug!(
-                    error = %error,
-                    attempt = backoff.attempts(),
-                    "blob store registration failed; will retry"
-                )
+                tracing::debug!(%error, attempt = backoff.attempts(), "blob store registration failed; will retry")
             }
         }
-        tokio::select! {
-            () = tokio::time::sleep(backoff.next_delay()) => {}
-            () = token.cancelled() => return,
-        }
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use domain::NodeId;
 use identity::{Keys, contains_key};
-use openraft::async_runtime::watch::WatchReceiver;
 use state::view;
 use tls::Caller;
 
@@ -28,16 +27,8 @@ impl PeerAuthenticator {
 
     /// Identifies the caller of a peer connection. Fails if the state is unreadable.
     pub(crate) fn identify(&self, caller: &Caller) -> Result<CallerIdentity, view::Error> {
-        let Some(keys) = self.context.peers().keys() else { return Ok(CallerIdentity::Unknown) };
-        let is_raft_member = |node: NodeId| {
-            let metrics = self.context.raft().metrics();
-            let metrics = metrics.borrow_watched();
-            let newest = metrics.membership_config.membership();
-            let committed = metrics.committed_membership_config.membership();
-            [newest, committed]
-                .iter()
-                .any(|membership| membership.voter_ids().chain(membership.learner_ids()).any(|id| id == node.0))
-        };
+        let Some(keys) = self.context.peers.keys() else { return Ok(CallerIdentity::Unknown) };
+        let is_raft_member = |node: NodeId| self.context.membership().latest_and_committed_nodes().contains(&node);
         let topology = self.topology.get()?;
         let has_applied_own_join = topology.keys.has_node(keys.name().node);
         let identity = if has_applied_own_join || keys.initial_peers().is_empty() {
@@ -62,7 +53,7 @@ impl PeerAuthenticator {
     /// True once the local state contains this node's own row. An earlier state may list nodes, operators and clients
     /// that have since been revoked.
     pub(crate) fn has_applied_own_join(&self) -> bool {
-        self.topology.get().is_ok_and(|topology| topology.keys.has_node(self.context.identity().node))
+        self.topology.get().is_ok_and(|topology| topology.keys.has_node(self.context.identity.node))
     }
 }
 

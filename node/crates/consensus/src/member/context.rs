@@ -23,7 +23,7 @@ pub(crate) struct Context {
     pub(crate) config: Config,
     pub(crate) timing: Timing,
     pub(crate) peers: Peers,
-    pub(crate) file: Arc<StateFile>,
+    pub(crate) state_file: Arc<StateFile>,
     pub(crate) spools: Arc<SpoolManager>,
     pub(crate) log: LogStore,
     pub(crate) tasks: Tasks,
@@ -32,61 +32,20 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn raft(&self) -> &Raft {
-        &self.raft
-    }
-
-    pub(crate) fn identity(&self) -> &Identity {
-        &self.identity
-    }
-
-    pub(crate) fn incarnation(&self) -> Incarnation {
-        self.incarnation
-    }
-
-    pub(crate) fn config(&self) -> &Config {
-        &self.config
-    }
-
-    pub(crate) fn timing(&self) -> &Timing {
-        &self.timing
-    }
-
-    pub(crate) fn peers(&self) -> &Peers {
-        &self.peers
-    }
-
-    pub(crate) fn state_file(&self) -> &Arc<StateFile> {
-        &self.file
-    }
-
-    pub(crate) fn spools(&self) -> &Arc<SpoolManager> {
-        &self.spools
-    }
-
-    pub(crate) fn log(&self) -> &LogStore {
-        &self.log
-    }
-
-    pub(crate) fn tasks(&self) -> &Tasks {
-        &self.tasks
-    }
-
     /// True if a majority has a different state, so that this node must not serve.
     pub(crate) fn is_diverged(&self) -> bool {
-        matches!(*self.state_file().divergence_status().borrow(), DivergenceStatus::Diverged { .. })
+        matches!(*self.state_file.divergence_status.borrow(), DivergenceStatus::Diverged { .. })
     }
 
     /// True if the state is corrupt and another voter can replace it. Until then the node must not base a refusal or
     /// decision on it. A sole voter has no repair to wait for.
     pub(crate) fn is_awaiting_repair(&self) -> bool {
-        *self.state_file().corrupt().borrow()
-            && self.membership().voters().iter().any(|node| *node != self.identity().node)
+        *self.state_file.corrupt.borrow() && self.membership().voters().iter().any(|node| *node != self.identity.node)
     }
 
     /// How long writes have been suspended by a divergence without a majority, if they are.
     pub(crate) fn writes_suspended_for(&self) -> Option<Duration> {
-        match &*self.state_file().divergence_status().borrow() {
+        match &*self.state_file.divergence_status.borrow() {
             DivergenceStatus::NoMajority { since, .. } => Some(since.elapsed()),
             DivergenceStatus::InSync | DivergenceStatus::Diverged { .. } => None,
         }
@@ -94,19 +53,19 @@ impl Context {
 
     /// Explains why removal or divergence blocks requests, if it does.
     pub(crate) fn unavailable_reason(&self) -> Option<String> {
-        let me = self.identity().node;
+        let me = self.identity.node;
         let removed = self.removal().map(|removal| removal.describe(me));
-        removed.or_else(|| self.state_file().divergence_status().borrow().problem(me))
+        removed.or_else(|| self.state_file.divergence_status.borrow().problem(me))
     }
 
     /// The leader according to openraft, even if it is unreachable.
     pub(crate) fn raft_leader(&self) -> Option<NodeId> {
-        self.raft().metrics().borrow_watched().current_leader.map(NodeId)
+        self.raft.metrics().borrow_watched().current_leader.map(NodeId)
     }
 
     /// The last locally applied index.
     pub(crate) fn applied(&self) -> Revision {
-        Revision(*self.state_file().applied().borrow())
+        Revision(*self.state_file.applied.borrow())
     }
 
     /// Waits until `index` is applied locally. Returns false on timeout.
@@ -114,19 +73,24 @@ impl Context {
         if self.applied() >= index {
             return true;
         }
-        let mut applied = self.state_file().applied().subscribe();
+        let mut applied = self.state_file.applied.subscribe();
         let reached = applied.wait_for(|applied| *applied >= index.0);
         matches!(tokio::time::timeout(timeout, reached).await, Ok(Ok(_)))
     }
 
     /// Returns a view of the locally applied state.
-    pub(crate) fn local_view(&self, freshness: Freshness) -> Result<View, view::Error> {
-        self.state_file().view(freshness)
+    pub(crate) fn local_view(&self) -> Result<View, view::Error> {
+        self.state_file.view(Freshness::Local)
+    }
+
+    /// Sleeps for `duration`. Returns false if the node shuts down first.
+    pub(crate) async fn sleep(&self, duration: Duration) -> bool {
+        self.tasks.token().run_until_cancelled(tokio::time::sleep(duration)).await.is_some()
     }
 
     /// Set once this node learns that it was removed from the cluster.
     pub(crate) fn removal(&self) -> Option<Removal> {
-        *self.state_file().removal().borrow()
+        *self.state_file.removal.borrow()
     }
 
     pub(crate) fn is_out_of_service(&self) -> bool {
@@ -135,14 +99,14 @@ impl Context {
 
     /// True if Raft stopped unexpectedly, after a storage failure or a violated invariant.
     pub(crate) fn has_stopped(&self) -> bool {
-        let metrics = self.raft().metrics();
+        let metrics = self.raft.metrics();
         let stopped = metrics.borrow_watched().running_state.is_err();
         !self.stopping.load(Ordering::Acquire) && (stopped || self.has_failed_storage())
     }
 
     /// True if a write to the log or state failed. The process cannot guarantee durability after that.
     pub(super) fn has_failed_storage(&self) -> bool {
-        self.log().write_error().is_some() || self.state_file().has_failed()
+        self.log.write_error().is_some() || self.state_file.has_failed()
     }
 
     pub(crate) fn membership(&self) -> Membership<'_> {

@@ -51,12 +51,12 @@ impl DiskHealth {
 
     /// Re-evaluates the disks and publishes any change.
     pub(super) fn refresh(&self) {
-        let threshold = if is_active(Bug::TrustHungDisk) { Duration::MAX } else { self.context.timing().stall_timeout };
-        let fault = if self.context.log().free_space().is_full() {
+        let threshold = if is_active(Bug::TrustHungDisk) { Duration::MAX } else { self.context.timing.stall_timeout };
+        let fault = if self.context.log.free_space.is_full() {
             Some(DiskFault::Full)
-        } else if self.context.log().stalled_for() >= threshold {
+        } else if self.context.log.stalled_for() >= threshold {
             Some(DiskFault::Log)
-        } else if self.context.state_file().stalled_for() >= threshold {
+        } else if self.context.state_file.stalled_for() >= threshold {
             Some(DiskFault::State)
         } else {
             self.blob_disk_stalled.load(Ordering::Acquire).then_some(DiskFault::Blobs)

@@ -1,13 +1,13 @@
 //! Nodes of an earlier incarnation that are running again, for `status` to report.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use domain::{KeyId, NodeId};
 use identity::contains_key;
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
-use state::view::Freshness;
 
 use super::context::Context;
 
@@ -27,14 +27,14 @@ impl FencedNodes {
 
     /// Records a call from a node of an earlier incarnation, if the caller authenticated with that node's key.
     pub(crate) fn record_call(&self, node: NodeId, key: Option<KeyId>) {
-        let Ok(Some(row)) = self.context.local_view(Freshness::Local).and_then(|view| view.node(node)) else { return };
-        if self.context.peers().keys().is_none() || key.is_some_and(|key| contains_key(&row.certificate, key)) {
-            self.calls.lock().unwrap_or_else(PoisonError::into_inner).insert(node, clock::now());
+        let Ok(Some(row)) = self.context.local_view().and_then(|view| view.node(node)) else { return };
+        if self.context.peers.keys().is_none() || key.is_some_and(|key| contains_key(&row.certificate, key)) {
+            self.calls.lock().insert(node, clock::now());
         }
     }
 
     pub(crate) fn running(&self) -> Vec<NodeId> {
-        let calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let calls = self.calls.lock();
         calls.iter().filter(|(_, at)| at.elapsed() < IDLE_MAX).map(|(node, _)| *node).collect()
     }
 }

@@ -14,8 +14,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::context::Context;
 use super::quorum::QuorumTracker;
 use crate::model::{ChannelClass, Reachability};
+use crate::network::calls;
 use crate::network::lease::ClockReading;
-use crate::network::{calls, client};
 use crate::raft::types::LeaderId;
 
 /// Lower bound of the poll timeout, so that a busy node is not considered unreachable.
@@ -29,9 +29,9 @@ pub(crate) struct LeaderCheck {
 impl LeaderCheck {
     /// Asks all members whether they accept this node as leader. Returns `None` on a follower.
     pub(crate) async fn poll_members(&self) -> Option<Reachability> {
-        let me = self.context.identity().node;
+        let me = self.context.identity.node;
         let (leader, members) = {
-            let metrics = self.context.raft().metrics();
+            let metrics = self.context.raft.metrics();
             let metrics = metrics.borrow_watched();
             let membership = metrics.membership_config.membership();
             let members: Vec<NodeId> = membership.nodes().map(|(id, _)| NodeId(*id)).collect();
@@ -46,7 +46,7 @@ impl LeaderCheck {
                 return Some(node);
             }
             let response =
-                tokio::time::timeout(timeout, calls::accepts_leader(self.context.peers(), node, leader)).await;
+                tokio::time::timeout(timeout, calls::accepts_leader(&self.context.peers, node, leader)).await;
             matches!(response, Ok(true)).then_some(node)
         });
         let reachable = join_all(requests).await.into_iter().flatten().collect();
@@ -57,16 +57,16 @@ impl LeaderCheck {
     pub(crate) fn has_lease(&self, leader: LeaderId) -> bool {
         let voters = self.context.membership().voter_sets();
         let now = ClockReading::now();
-        self.context.peers().leader_lease().is_valid(leader, self.context.identity().node, &voters, now)
+        self.context.peers.leader_lease().is_valid(leader, self.context.identity.node, &voters, now)
     }
 
     /// The commit index, if this node is the leader and only member. openraft's metrics can lag behind what it has sent
     /// to peers, so this shortcut is only safe without peers.
     pub(crate) fn single_node_read_index(&self) -> Option<Revision> {
-        let metrics = self.context.raft().metrics();
+        let metrics = self.context.raft.metrics();
         let metrics = metrics.borrow_watched();
         let committed = metrics.local_committed.as_ref()?;
-        let me = self.context.identity().node.0;
+        let me = self.context.identity.node.0;
         // Once an entry of this term is committed, the index covers all writes acknowledged in earlier terms.
         let is_leader = metrics.running_state.is_ok()
             && metrics.current_leader == Some(me)
@@ -78,11 +78,11 @@ impl LeaderCheck {
 
     /// Confirms leadership with a fresh round of requests. Returns as soon as a majority accepts.
     pub(crate) async fn confirm(&self, leader: LeaderId) -> bool {
-        let me = self.context.identity().node;
+        let me = self.context.identity.node;
         let mut accepted = BTreeSet::from([me]);
         let others = self.context.membership().voters().into_iter().filter(|node| *node != me);
         let mut requests: FuturesUnordered<_> = others
-            .map(|node| async move { (node, calls::accepts_leader(self.context.peers(), node, leader).await) })
+            .map(|node| async move { (node, calls::accepts_leader(&self.context.peers, node, leader).await) })
             .collect();
         while !self.context.membership().is_majority(&accepted) {
             match requests.next().await {
@@ -97,16 +97,16 @@ impl LeaderCheck {
     /// Has the leader poll all members. Returns `None` if no leader is reachable.
     pub(crate) async fn reachability(&self) -> Option<Reachability> {
         let leader = self.quorum.status().leader?;
-        if leader == self.context.identity().node {
+        if leader == self.context.identity.node {
             return self.poll_members().await;
         }
-        let client = client::connect(self.context.peers(), leader, ChannelClass::Heartbeat)?;
+        let client = self.context.peers.client(leader, ChannelClass::Heartbeat)?;
         // Allow extra time, because the leader waits for the slowest member.
         let response = tokio::time::timeout(self.poll_timeout() * 2, calls::poll_members(client)).await;
         response.ok()?.ok()?
     }
 
     fn poll_timeout(&self) -> Duration {
-        self.context.timing().election_max.max(POLL_TIMEOUT_MIN)
+        self.context.timing.election_max.max(POLL_TIMEOUT_MIN)
     }
 }

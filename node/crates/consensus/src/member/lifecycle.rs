@@ -6,16 +6,17 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::Member;
+use crate::model::ignore_not_found;
 
 impl Member {
     /// Refreshes the disk and quorum status until Raft stops.
     pub(crate) async fn monitor_quorum(self) {
-        let token = self.tasks().token();
-        let step = self.timing().heartbeat / 4;
-        let mut metrics = self.raft().server_metrics();
+        let token = self.tasks.token();
+        let step = self.timing.heartbeat / 4;
+        let mut metrics = self.raft.server_metrics();
         loop {
-            self.disks().refresh();
-            self.quorum().refresh();
+            self.disks.refresh();
+            self.quorum.refresh();
             if self.has_stopped() && !token.is_cancelled() {
                 self.exit_when_storage_recovers().await;
                 return;
@@ -37,29 +38,24 @@ impl Member {
     /// supervisor restarts the node with a working Raft.
     async fn exit_when_storage_recovers(&self) {
         tracing::error!(code = "raft_stopped", "Raft has stopped; refusing writes and serving pulls marked as stale");
-        self.quorum().record(&self.quorum().status());
-        self.disks().clear();
+        self.quorum.record(&self.quorum.status());
+        self.disks.clear();
         // If only the state failed, Raft would otherwise remain the leader.
-        self.transfer().start(None).await;
-        if let Err(error) = self.raft().shutdown().await {
-            tracing::debug!(error = %error, "Raft had already stopped");
+        self.transfer.start(None).await;
+        if let Err(error) = self.raft.shutdown().await {
+            tracing::debug!(%error, "Raft had already stopped");
         }
-        let token = self.tasks().token();
         let mut last_error = String::new();
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep(Duration::from_secs(5)) => {}
-                () = token.cancelled() => return,
-            }
-            let dir = self.config().data.clone();
-            let probe = self.state_file().threads().start(move || probe_storage(&dir)).await;
+        while self.sleep(Duration::from_secs(5)).await {
+            let dir = self.config.data.clone();
+            let probe = self.state_file.threads.start(move || probe_storage(&dir)).await;
             match probe {
                 Ok(Ok(())) => {
                     tracing::error!(
                         code = "exiting_for_restart",
                         "storage recovered; exiting so that the node can be restarted"
                     );
-                    self.tasks().fail();
+                    self.tasks.fail();
                     return;
                 }
                 Ok(Err(error)) => {
@@ -77,31 +73,31 @@ impl Member {
 
     /// Transfers leadership, stops Raft and makes the state durable.
     pub(crate) async fn shutdown(&self) {
-        if self.quorum().status().is_leader && self.transfer().start(None).await {
-            let mut changes = self.quorum().watch();
+        if self.quorum.status().is_leader && self.transfer.start(None).await {
+            let mut changes = self.quorum.watch();
             let moved = changes.wait_for(|quorum| !quorum.is_leader);
             // If the transfer times out, the other voters hold an election.
-            drop(tokio::time::timeout(self.timing().election_max, moved).await);
+            drop(tokio::time::timeout(self.timing.election_max, moved).await);
         }
         self.stopping.store(true, Ordering::Release);
         let retired = self.removal().is_some();
-        if let Err(error) = self.raft().shutdown().await
+        if let Err(error) = self.raft.shutdown().await
             && !retired
         {
-            tracing::warn!(code = "raft_shutdown_failed", error = %error, "Raft did not stop cleanly");
+            tracing::warn!(code = "raft_shutdown_failed", %error, "Raft did not stop cleanly");
         }
-        if let Err(error) = self.state_file().sync_unless_full(self.log().free_space()).await {
-            tracing::error!(code = "state_sync_failed", error = %error, "failed to sync the state to disk");
+        if let Err(error) = self.state_file.sync_unless_full(&self.log.free_space).await {
+            tracing::error!(code = "state_sync_failed", %error, "failed to sync the state to disk");
         }
     }
 
     /// Stops Raft, drops peer connections and releases the store claim after this node's removal.
     pub(crate) async fn retire(&self) {
         self.stopping.store(true, Ordering::Release);
-        self.peers().retire();
-        self.claims().send_replace(None);
-        if let Err(error) = self.raft().shutdown().await {
-            tracing::debug!(error = %error, "Raft had already stopped");
+        self.peers.retire();
+        self.claims.send_replace(None);
+        if let Err(error) = self.raft.shutdown().await {
+            tracing::debug!(%error, "Raft had already stopped");
         }
     }
 }
@@ -118,9 +114,6 @@ fn probe_storage(dir: &std::path::Path) -> std::io::Result<()> {
     };
     match write() {
         Err(error) if error.kind() != std::io::ErrorKind::StorageFull => Err(error),
-        Ok(()) | Err(_) => std::fs::remove_file(&path).or_else(|error| match error.kind() {
-            std::io::ErrorKind::NotFound => Ok(()),
-            _ => Err(error),
-        }),
+        Ok(()) | Err(_) => ignore_not_found(std::fs::remove_file(&path)),
     }
 }

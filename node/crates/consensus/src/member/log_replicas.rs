@@ -15,7 +15,7 @@ use super::context::Context;
 use super::quorum::QuorumTracker;
 use super::topology::TopologyCache;
 use crate::model::ChannelClass;
-use crate::network::{calls, client};
+use crate::network::calls;
 
 /// How long the leader holds a request open. The caller then retries with the current leader.
 const LONG_POLL_MAX: Duration = Duration::from_secs(2);
@@ -52,7 +52,7 @@ impl LogReplicas {
         }
         let topology = self.topology.get().ok()?;
         let deadline = clock::now() + LONG_POLL_MAX;
-        let mut metrics = self.context.raft().data_metrics();
+        let mut metrics = self.context.raft.data_metrics();
         loop {
             let replicas = {
                 let metrics = metrics.borrow_and_update();
@@ -74,23 +74,20 @@ impl LogReplicas {
         }
     }
 
+    async fn ask_leader(&self, index: Revision, required: u32) -> Option<u32> {
+        let leader = self.quorum.status().leader?;
+        if leader == self.context.identity.node {
+            return self.count(index, required).await;
+        }
+        let client = self.context.peers.client(leader, ChannelClass::Heartbeat)?;
+        tokio::time::timeout(LONG_POLL_MAX * 2, calls::count_log_replicas(client, index, required)).await.ok()?.ok()?
+    }
+
     /// See [`crate::Writes::wait_for_log_replicas`].
     pub(crate) async fn wait_for(&self, index: Revision, required: u32, deadline: Instant) -> Result<(), u32> {
         let mut replicas = 0;
         loop {
-            let reported = match self.quorum.status().leader {
-                Some(leader) if leader == self.context.identity().node => self.count(index, required).await,
-                Some(leader) => match client::connect(self.context.peers(), leader, ChannelClass::Heartbeat) {
-                    Some(client) => {
-                        let response =
-                            tokio::time::timeout(LONG_POLL_MAX * 2, calls::count_log_replicas(client, index, required))
-                                .await;
-                        response.ok().and_then(Result::ok).flatten()
-                    }
-                    None => None,
-                },
-                None => None,
-            };
+            let reported = self.ask_leader(index, required).await;
             replicas = reported.unwrap_or(replicas);
             if replicas >= required {
                 return Ok(());

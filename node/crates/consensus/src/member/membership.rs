@@ -1,51 +1,57 @@
 //! Queries on Raft's membership.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use domain::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::model::is_majority;
+use crate::raft::types::StoredMembership;
 use crate::state_machine::Raft;
 
 /// The voters and learners. Each call reads openraft's current metrics.
 pub(crate) struct Membership<'a>(pub(super) &'a Raft);
 
 impl Membership<'_> {
-    /// The voters of the latest membership. In a joint configuration, the union of both sets.
-    pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
+    /// The latest membership, which may not be committed yet.
+    pub(crate) fn latest(&self) -> Arc<StoredMembership> {
+        self.0.metrics().borrow_watched().membership_config.clone()
+    }
+
+    /// The voters and learners of both the latest and the committed membership.
+    pub(crate) fn latest_and_committed_nodes(&self) -> BTreeSet<NodeId> {
         let metrics = self.0.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.membership_config.voter_ids().map(NodeId).collect()
+        let both = [metrics.membership_config.membership(), metrics.committed_membership_config.membership()];
+        both.iter().flat_map(|config| config.voter_ids().chain(config.learner_ids())).map(NodeId).collect()
+    }
+
+    /// The voters of the latest membership. In a joint configuration, the union of both sets.
+    pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
+        self.latest().voter_ids().map(NodeId).collect()
     }
 
     /// The voters of the latest committed membership. In a joint configuration, only nodes in both sets, because the
     /// change is not final yet.
     pub(crate) fn committed_voters(&self) -> BTreeSet<NodeId> {
-        let metrics = self.0.metrics();
-        let metrics = metrics.borrow_watched();
-        intersection(metrics.committed_membership_config.membership().get_joint_config())
+        intersection(self.0.metrics().borrow_watched().committed_membership_config.membership().get_joint_config())
     }
 
     /// Whether these nodes are a majority of the voters; in a joint membership, of both sets.
     pub(crate) fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        let metrics = self.0.metrics();
-        let metrics = metrics.borrow_watched();
-        is_joint_majority(metrics.membership_config.membership().get_joint_config(), nodes)
+        is_joint_majority(self.latest().membership().get_joint_config(), nodes)
     }
 
     pub(super) fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
-        let metrics = self.0.metrics();
-        let metrics = metrics.borrow_watched();
-        let sets = metrics.membership_config.membership().get_joint_config().iter();
+        let latest = self.latest();
+        let sets = latest.membership().get_joint_config().iter();
         sets.map(|set| set.iter().copied().map(NodeId).collect()).collect()
     }
 
     /// True if any of `nodes` is a voter or learner in the latest known membership.
     pub(crate) fn contains_any(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        let metrics = self.0.metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.membership_config.membership().nodes().any(|(id, _)| nodes.contains(&NodeId(*id)))
+        self.latest().membership().nodes().any(|(id, _)| nodes.contains(&NodeId(*id)))
     }
 }
 

@@ -1,12 +1,13 @@
 //! Tracks contact with the leader and the quorum, and notifies watchers of changes.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use domain::{NodeId, Revision};
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use tokio::sync::watch;
 
@@ -39,74 +40,61 @@ pub(crate) struct QuorumTracker {
 
 impl QuorumTracker {
     pub(super) fn new(context: Arc<Context>, disks: Arc<DiskHealth>) -> Self {
-        let status = QuorumStatus {
-            leader: None,
-            is_leader: false,
-            has_quorum: false,
-            term: 0,
-            applied: Revision(0),
-            committed: Revision(0),
-        };
         QuorumTracker {
             // Security control: stale-permissions-after-restart
             contact: Mutex::new(Contact { lost_since: Some(clock::now()), ..Contact::default() }),
-            status: watch::Sender::new(status),
+            status: watch::Sender::default(),
             context,
             disks,
         }
     }
 
-    fn contact(&self) -> std::sync::MutexGuard<'_, Contact> {
-        // Poisoning is harmless: updates are simple assignments.
-        self.contact.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn record_leader_contact(&self, leader: NodeId) {
-        self.contact().leader = Some((leader, clock::now()));
+        self.contact.lock().leader = Some((leader, clock::now()));
     }
 
     /// Records a heartbeat, and whether its leader has quorum.
     pub(crate) fn record_heartbeat(&self, leader: NodeId, leader_lacks_quorum: bool) {
-        let mut contact = self.contact();
+        let mut contact = self.contact.lock();
         contact.leader = Some((leader, clock::now()));
         contact.leader_without_quorum = leader_lacks_quorum.then_some(leader);
     }
 
     /// Updates the quorum flag in outgoing heartbeats. Winning an election counts as quorum contact.
     fn refresh_heartbeats(&self, quorum: &QuorumStatus) {
-        let lease = self.context.timing().election_max;
-        let has_quorum = leads_with_quorum(&self.context.raft().metrics().borrow_watched(), lease);
-        let mut contact = self.contact();
+        let lease = self.context.timing.election_max;
+        let has_quorum = leads_with_quorum(&self.context.raft.metrics().borrow_watched(), lease);
+        let mut contact = self.contact.lock();
         let same_term = contact.elected.filter(|(term, _)| *term == quorum.term);
         contact.elected = quorum.is_leader.then(|| same_term.unwrap_or((quorum.term, clock::now())));
         let lacks_quorum = !has_quorum && contact.elected.is_some_and(|(_, at)| at.elapsed() >= lease);
-        self.context.peers().set_leader_lacks_quorum(lacks_quorum);
+        self.context.peers.set_leader_lacks_quorum(lacks_quorum);
     }
 
     /// Time since the last message from a leader, or `None` if there has been none.
     pub(crate) fn time_since_leader_contact(&self) -> Option<Duration> {
-        self.contact().leader.map(|(_, at)| at.elapsed())
+        self.contact.lock().leader.map(|(_, at)| at.elapsed())
     }
 
     /// Computes the current leader and quorum status.
     pub(crate) fn status(&self) -> QuorumStatus {
-        let metrics = self.context.raft().metrics();
+        let metrics = self.context.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let me = self.context.identity().node;
+        let me = self.context.identity.node;
         let leader = metrics.current_leader.map(NodeId);
         let is_leader = leader == Some(me);
-        let lease = self.context.timing().election_max;
+        let lease = self.context.timing.election_max;
         // Writes appended by a stalled leader would have an unknown outcome. A node with a full disk cannot receive
         // commits.
         let is_blocked = self.disks.write_blocking_fault().is_some_and(|disk| is_leader || disk == DiskFault::Full);
         let is_healthy = !self.context.has_failed_storage() && !self.context.is_out_of_service() && !is_blocked;
         let running = metrics.running_state.is_ok() && is_healthy;
-        let in_contact = running
+        let has_quorum = running
             && match leader {
                 None => false,
                 Some(_) if is_leader => leads_with_quorum(&metrics, lease),
                 Some(leader) => {
-                    let contact = self.contact();
+                    let contact = self.contact.lock();
                     contact.leader_without_quorum != Some(leader)
                         && contact.leader.is_some_and(|(sender, at)| sender == leader && at.elapsed() < lease)
                 }
@@ -114,7 +102,7 @@ impl QuorumTracker {
         QuorumStatus {
             leader,
             is_leader,
-            has_quorum: in_contact,
+            has_quorum,
             term: metrics.current_term,
             applied: self.context.applied(),
             committed: Revision(metrics.local_committed.as_ref().map_or(0, |id| id.index)),
@@ -123,12 +111,12 @@ impl QuorumTracker {
 
     /// Nodes that responded to this leader within the lease duration, including itself.
     pub(crate) fn reachable_nodes(&self) -> BTreeSet<NodeId> {
-        let metrics = self.context.raft().metrics();
+        let metrics = self.context.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let lease = self.context.timing().election_max;
+        let lease = self.context.timing.election_max;
         let responses = metrics.heartbeat.iter().flatten();
         let recent = responses.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < lease));
-        recent.map(|(node, _)| NodeId(*node)).chain([self.context.identity().node]).collect()
+        recent.map(|(node, _)| NodeId(*node)).chain([self.context.identity.node]).collect()
     }
 
     /// Subscribes to changes of the leader, term or quorum contact.
@@ -138,13 +126,13 @@ impl QuorumTracker {
 
     /// Time since quorum was lost, or `None` while the node has quorum.
     pub(crate) fn lost_for(&self) -> Option<Duration> {
-        self.contact().lost_since.map(|since| since.elapsed())
+        self.contact.lock().lost_since.map(|since| since.elapsed())
     }
 
     /// See [`crate::Reads::had_quorum_within`].
     pub(crate) async fn had_quorum_within(&self, max_age: Duration) -> bool {
         let (had_quorum, lost_since) = {
-            let contact = self.contact();
+            let contact = self.contact.lock();
             (contact.had_quorum, contact.lost_since)
         };
         if had_quorum { lost_since.is_none_or(|since| since.elapsed() <= max_age) } else { self.wait().await }
@@ -153,7 +141,7 @@ impl QuorumTracker {
     /// Publishes the current status to watchers. Returns true if the node has quorum.
     pub(crate) fn refresh(&self) -> bool {
         let quorum = self.status();
-        let in_contact = quorum.has_quorum;
+        let has_quorum = quorum.has_quorum;
         self.record(&quorum);
         self.refresh_heartbeats(&quorum);
         self.status.send_if_modified(|current| {
@@ -162,7 +150,7 @@ impl QuorumTracker {
             *current = quorum;
             changed
         });
-        in_contact
+        has_quorum
     }
 
     /// See [`crate::Reads::wait_for_quorum`].
@@ -175,17 +163,17 @@ impl QuorumTracker {
             return false;
         }
         let lost_for = self.lost_for().unwrap_or_default();
-        let remaining = self.context.timing().failover_wait.saturating_sub(lost_for);
+        let remaining = self.context.timing.failover_wait.saturating_sub(lost_for);
         if remaining.is_zero() {
             return false;
         }
         let mut changes = self.watch();
-        let in_contact = changes.wait_for(|quorum| quorum.has_quorum);
-        matches!(tokio::time::timeout(remaining, in_contact).await, Ok(Ok(_)))
+        let regained = changes.wait_for(|quorum| quorum.has_quorum);
+        matches!(tokio::time::timeout(remaining, regained).await, Ok(Ok(_)))
     }
 
     pub(super) fn record(&self, quorum: &QuorumStatus) {
-        let mut contact = self.contact();
+        let mut contact = self.contact.lock();
         match (quorum.has_quorum, contact.lost_since) {
             (true, Some(since)) => {
                 tracing::info!(
@@ -211,11 +199,8 @@ impl QuorumTracker {
 
     /// See [`crate::Reads::no_quorum_reason`].
     pub(crate) fn loss_reason(&self) -> String {
-        describe_no_quorum(
-            self.context.identity().region_name.as_str(),
-            self.context.has_stopped(),
-            self.disks.write_blocking_fault(),
-        )
+        let region = self.context.identity.region_name.as_str();
+        describe_no_quorum(region, self.context.has_stopped(), self.disks.write_blocking_fault())
     }
 }
 

@@ -1,12 +1,13 @@
 //! Caches the cluster's regions, nodes and policies, because every write needs them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use domain::{Durability, NodeId, RegionId, RepositoryName};
+use parking_lot::Mutex;
 use state::View;
 use state::rows::{Node, Placement, Policy};
-use state::view::{self, Freshness};
+use state::view;
 
 use super::context::Context;
 use super::key_directory::KeyDirectory;
@@ -73,15 +74,15 @@ impl TopologyCache {
 
     /// The topology according to the local state.
     pub(crate) fn get(&self) -> Result<Arc<Topology>, view::Error> {
-        let version = self.context.state_file().cache_version(WatchTopic::Cluster)?;
-        let mut cache = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let version = self.context.state_file.cache_version(WatchTopic::Cluster)?;
+        let mut cache = self.cached.lock();
         if let Some((cached_version, topology)) = &*cache
             && version.is_some()
             && *cached_version == version
         {
             return Ok(topology.clone());
         }
-        let topology = Arc::new(Topology::from_view(&self.context.local_view(Freshness::Local)?)?);
+        let topology = Arc::new(Topology::from_view(&self.context.local_view()?)?);
         *cache = Some((version, topology.clone()));
         Ok(topology)
     }
@@ -102,7 +103,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let (handle, _tasks) = start_single_node(dir.path(), |_| {}).await;
         let durability = |name: &str| {
-            let topology = handle.member().topology().get().expect("state is readable");
+            let topology = handle.member().topology.get().expect("state is readable");
             topology.durability(&RepositoryName::parse(name).expect("valid"))
         };
         for (prefix, setting, expected) in [

@@ -64,17 +64,17 @@ pub(crate) struct LeadershipTransfer {
 impl LeadershipTransfer {
     /// See [`crate::Handle::transfer_leadership`].
     pub(crate) async fn run(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
-        let me = self.context.identity().node;
+        let me = self.context.identity.node;
         let node = choose_target(me, &self.quorum.status(), &self.successors(), to)?;
         if node == me {
             return Ok(me);
         }
-        if self.context.raft().trigger().transfer_leader(node.0).await.is_err() {
+        if self.context.raft.trigger().transfer_leader(node.0).await.is_err() {
             return Err(TransferError::TimedOut(node));
         }
         let mut changes = self.quorum.watch();
         let elected = changes.wait_for(|quorum| quorum.leader == Some(node));
-        match tokio::time::timeout(self.context.timing().failover_wait, elected).await {
+        match tokio::time::timeout(self.context.timing.failover_wait, elected).await {
             Ok(Ok(_)) => Ok(node),
             Ok(Err(_)) | Err(_) => Err(TransferError::TimedOut(node)),
         }
@@ -84,14 +84,14 @@ impl LeadershipTransfer {
     /// Raft has stopped.
     pub(crate) async fn start(&self, to: Option<NodeId>) -> bool {
         match to.or_else(|| self.successors().most_advanced()) {
-            Some(node) => self.context.raft().trigger().transfer_leader(node.0).await.is_ok(),
+            Some(node) => self.context.raft.trigger().transfer_leader(node.0).await.is_ok(),
             None => false,
         }
     }
 
     pub(crate) fn successors(&self) -> Successors {
         let (me, voters, reachable) =
-            (self.context.identity().node, self.context.membership().voters(), self.quorum.reachable_nodes());
+            (self.context.identity.node, self.context.membership().voters(), self.quorum.reachable_nodes());
         // Reading the state from a stalled disk would block the transfer.
         let ineligible =
             if self.disks.write_blocking_fault().is_some() { Ok(BTreeSet::new()) } else { self.ineligible_nodes() };
@@ -99,7 +99,7 @@ impl LeadershipTransfer {
             tracing::debug!(%error, "failed to read which nodes are ineligible to lead");
             BTreeSet::new()
         });
-        let metrics = self.context.raft().metrics();
+        let metrics = self.context.raft.metrics();
         let metrics = metrics.borrow_watched();
         let matched_index = |node: &NodeId| {
             let matched = metrics.replication.as_ref().and_then(|matched| matched.get(&node.0))?.as_ref()?;
@@ -112,7 +112,7 @@ impl LeadershipTransfer {
 
     /// Nodes that are removed or replaced, or whose region is leaving, cordoned or a witness.
     fn ineligible_nodes(&self) -> Result<BTreeSet<NodeId>, view::Error> {
-        let view = self.context.local_view(view::Freshness::Local)?;
+        let view = self.context.local_view()?;
         let regions = view.regions()?;
         let is_ineligible = |region| {
             let row = regions.iter().find(|row| row.id == region);
@@ -120,12 +120,8 @@ impl LeadershipTransfer {
                 row.state == RegionState::Leaving || row.decommission.is_some() || row.cordoned || row.witness
             })
         };
-        Ok(view
-            .nodes()?
-            .into_iter()
-            .filter(|node| node.removed || is_ineligible(node.region))
-            .map(|node| node.id)
-            .collect())
+        let nodes = view.nodes()?.into_iter();
+        Ok(nodes.filter(|node| node.removed || is_ineligible(node.region)).map(|node| node.id).collect())
     }
 }
 

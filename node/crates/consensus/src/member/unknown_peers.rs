@@ -4,13 +4,14 @@
 //! peer's key.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use domain::{KeyId, NodeId};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use identity::contains_key;
+use parking_lot::Mutex;
 use runtime::TaskKind;
 use runtime::clock::{self, Instant};
 
@@ -46,21 +47,16 @@ impl UnknownPeers {
         UnknownPeers { context, lookups: Mutex::default(), last_untrusted_lookup: Mutex::default() }
     }
 
-    fn lookups(&self) -> std::sync::MutexGuard<'_, HashMap<(NodeId, KeyId), Lookup>> {
-        // Poisoning is harmless: entries are never partly updated.
-        self.lookups.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether the peer is confirmed, or `None` if the caller should start a lookup.
     fn check(&self, peer: (NodeId, KeyId), is_signed: bool) -> Option<bool> {
-        let mut lookups = self.lookups();
+        let mut lookups = self.lookups.lock();
         match lookups.get(&peer) {
             Some(Lookup::Confirmed) => return Some(true),
             Some(Lookup::Started(at)) if at.elapsed() < RETRY_INTERVAL => return Some(false),
             _ => {}
         }
         if !is_signed {
-            let mut last = self.last_untrusted_lookup.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last = self.last_untrusted_lookup.lock();
             if last.is_some_and(|last| last.elapsed() < UNTRUSTED_LOOKUP_INTERVAL) {
                 return Some(false);
             }
@@ -83,23 +79,23 @@ impl UnknownPeers {
             return is_confirmed;
         }
         let this = self.clone();
-        self.context.tasks().spawn(TaskKind::Raft, "peer-key-lookup", async move {
+        self.context.tasks.spawn(TaskKind::Raft, "peer-key-lookup", async move {
             if this.confirm_with_members(node, key).await {
                 tracing::info!(peer = %node, "confirmed a peer that is not in the local state yet");
-                this.lookups().insert((node, key), Lookup::Confirmed);
+                this.lookups.lock().insert((node, key), Lookup::Confirmed);
             }
         });
         false
     }
 
     async fn confirm_with_members(&self, node: NodeId, key: KeyId) -> bool {
-        let (me, timeout) = (self.context.identity().node, self.context.timing().election_max);
-        let others = self.context.peers().node_ids().into_iter().filter(|other| *other != me && *other != node);
+        let (me, timeout) = (self.context.identity.node, self.context.timing.election_max);
+        let others = self.context.peers.node_ids().into_iter().filter(|other| *other != me && *other != node);
         let mut responses: FuturesUnordered<_> = others
             .map(|other| async move {
-                let channel = self.context.peers().channel(other, ChannelClass::Heartbeat)?;
+                let channel = self.context.peers.channel(other, ChannelClass::Heartbeat)?;
                 let request =
-                    calls::fetch_node_keys(channel, self.context.identity().cluster, self.context.incarnation(), node);
+                    calls::fetch_node_keys(channel, self.context.identity.cluster, self.context.incarnation, node);
                 tokio::time::timeout(timeout, request).await.ok()?.ok()
             })
             .collect();

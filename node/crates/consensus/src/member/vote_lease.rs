@@ -25,7 +25,7 @@ pub(crate) struct VoteLease {
 
 impl VoteLease {
     pub(super) fn new(context: Arc<Context>) -> Self {
-        VoteLease { voted_for: context.log().voted_for(), started: clock::now(), context }
+        VoteLease { voted_for: context.log.voted_for(), started: clock::now(), context }
     }
 
     /// The only node that this one may vote for, while a lease from before the restart may still be active.
@@ -34,22 +34,22 @@ impl VoteLease {
             return None;
         }
         let leader = self.voted_for.filter(|_| self.voted_for_another())?;
-        (self.started.elapsed() < self.context.timing().election_max).then_some(leader)
+        (self.started.elapsed() < self.context.timing.election_max).then_some(leader)
     }
 
     /// True if the vote stored at startup was for another node.
     pub(crate) fn voted_for_another(&self) -> bool {
-        self.voted_for.is_some_and(|leader| leader != self.context.identity().node)
+        self.voted_for.is_some_and(|leader| leader != self.context.identity.node)
     }
 
     /// True if this node accepted the leader's vote after `received_at`, and has persisted it.
     pub(crate) async fn has_accepted(&self, vote: Vote, received_at: Instant) -> bool {
-        let accepted = self.context.raft().with_raft_state(move |state| {
+        let accepted = self.context.raft.with_raft_state(move |state| {
             // Measure this age first. A pause then makes the acceptance look older, which is the safe direction.
             let age = received_at.elapsed();
             *state.vote_ref() == vote && state.vote_last_modified().is_some_and(|accepted| accepted.elapsed() <= age)
         });
         // openraft's metrics report the persisted vote.
-        accepted.await.unwrap_or(false) && self.context.raft().metrics().borrow_watched().vote == vote
+        accepted.await.unwrap_or(false) && self.context.raft.metrics().borrow_watched().vote == vote
     }
 }

@@ -1,8 +1,9 @@
 //! Disk faults, and the progress tracker that detects stalls.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::io;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 
 /// Which storage is stalled or full. The log, state and blobs may share one physical disk.
@@ -40,6 +41,10 @@ impl DiskFault {
     }
 }
 
+pub(crate) fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
 /// Tracks the operations on one file. They can block each other, so the disk counts as responsive while any of them
 /// makes progress.
 #[derive(Debug, Default)]
@@ -58,13 +63,8 @@ struct ProgressState {
 pub(crate) struct IoGuard<'a>(&'a IoProgress);
 
 impl IoProgress {
-    fn state(&self) -> MutexGuard<'_, ProgressState> {
-        // Poisoning is harmless: updates are simple assignments.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn begin(&self) -> IoGuard<'_> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.active == 0 {
             state.last_progress = Some(clock::now());
         }
@@ -73,12 +73,12 @@ impl IoProgress {
     }
 
     pub(crate) fn record_progress(&self) {
-        self.state().last_progress = Some(clock::now());
+        self.state.lock().last_progress = Some(clock::now());
     }
 
     /// How long no active operation has made progress. Zero when idle.
     pub(crate) fn stalled_for(&self) -> Duration {
-        let state = self.state();
+        let state = self.state.lock();
         let last = state.last_progress.filter(|_| state.active > 0);
         last.map_or(Duration::ZERO, |last| last.elapsed())
     }
@@ -92,7 +92,7 @@ impl IoGuard<'_> {
 
 impl Drop for IoGuard<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         state.active -= 1;
         state.last_progress = Some(clock::now());
     }

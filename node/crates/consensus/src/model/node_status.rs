@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use domain::{NodeId, RegionId, Revision};
+use itertools::Itertools as _;
 use runtime::clock::Instant;
 
 pub(crate) type StateHash = [u8; 32];
@@ -20,7 +21,15 @@ pub struct Identity {
 
 /// Formats node ids for a log field.
 pub(crate) fn format_nodes<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
-    nodes.into_iter().map(NodeId::to_string).collect::<Vec<_>>().join(",")
+    nodes.into_iter().join(",")
+}
+
+/// The remedy for a node whose metadata is unusable.
+pub(crate) fn rejoin_hint(node: impl std::fmt::Display) -> String {
+    format!(
+        "empty the data directory and rejoin with `cluster-cli join --replace {node} MEMBER --region NAME --token \
+         TOKEN`"
+    )
 }
 
 /// Whether this node's state matches that of its peers.

@@ -45,10 +45,7 @@ pub enum ProposeError {
     Busy,
     /// There is no leader or quorum. The command had no effect and can be retried. HTTP 503.
     #[error("{detail}")]
-    Unavailable {
-        /// A human-readable reason.
-        detail: String,
-    },
+    Unavailable { detail: String },
     /// The command may have been applied, or may be applied later. HTTP 504 with `Longshore-Outcome: unknown`.
     #[error("the outcome of the write is not known yet")]
     Unknown,

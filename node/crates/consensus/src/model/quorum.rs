@@ -3,7 +3,7 @@
 use domain::{NodeId, Revision};
 
 /// This node's view of the leader and the quorum.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QuorumStatus {
     pub leader: Option<NodeId>,
     pub is_leader: bool,

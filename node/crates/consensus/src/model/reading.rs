@@ -18,10 +18,7 @@ pub enum ReadConsistency {
 pub enum ReadError {
     /// The requested consistency is not available right now. HTTP 503, retryable.
     #[error("{detail}")]
-    Unavailable {
-        /// A human-readable reason.
-        detail: String,
-    },
+    Unavailable { detail: String },
     /// The state cannot be read.
     #[error(transparent)]
     State(#[from] view::Error),

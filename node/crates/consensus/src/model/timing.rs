@@ -48,12 +48,8 @@ impl Timing {
                 windows: (32 << 20, 64 << 20),
             },
         };
-        if let Some(wait) = config.strict_wait_ms_max {
-            timing.read_wait = ms(wait);
-        }
-        if let Some(wait) = config.failover_wait_ms_max {
-            timing.failover_wait = ms(wait);
-        }
+        timing.read_wait = config.strict_wait_ms_max.map_or(timing.read_wait, ms);
+        timing.failover_wait = config.failover_wait_ms_max.map_or(timing.failover_wait, ms);
         timing
     }
 }

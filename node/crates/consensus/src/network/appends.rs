@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -11,14 +11,15 @@ use futures_util::task::AtomicWaker;
 use futures_util::{Stream, StreamExt};
 use openraft::base::BoxStream;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use parking_lot::Mutex;
 use prost::Message as _;
 use proto::raft as pb;
 use runtime::clock;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::client::Client;
 use super::errors::{RECONNECT_DELAY, from_status, malformed, unreachable};
+use super::peers::Client;
 use crate::raft::types::{RpcError, TypeConfig};
 use crate::raft::wire;
 
@@ -51,35 +52,25 @@ struct PendingRequests {
 }
 
 impl FlowControl {
-    fn outstanding(&self) -> std::sync::MutexGuard<'_, PendingRequests> {
-        // Poisoning is harmless: nothing can panic between the two field updates.
-        self.outstanding.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn is_full(&self) -> bool {
-        let outstanding = self.outstanding();
+        let outstanding = self.outstanding.lock();
         outstanding.sizes.len() >= APPENDS_IN_FLIGHT_MAX || outstanding.bytes >= APPEND_BYTES_IN_FLIGHT_MAX
     }
 
     /// Size of the oldest unacknowledged request.
     fn oldest_bytes(&self) -> Option<usize> {
-        self.outstanding().sizes.front().copied()
-    }
-
-    fn matched(&self) -> std::sync::MutexGuard<'_, Option<u64>> {
-        // Poisoning is harmless: the value is replaced in one assignment.
-        self.matched.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outstanding.lock().sizes.front().copied()
     }
 
     fn record_request(&self, bytes: usize) {
-        let mut outstanding = self.outstanding();
+        let mut outstanding = self.outstanding.lock();
         outstanding.sizes.push_back(bytes);
         outstanding.bytes += bytes;
     }
 
     /// Releases the oldest request, because replies arrive in order.
     fn record_reply(&self) {
-        let mut outstanding = self.outstanding();
+        let mut outstanding = self.outstanding.lock();
         let bytes = outstanding.sizes.pop_front().unwrap_or(0);
         outstanding.bytes -= bytes;
         drop(outstanding);
@@ -103,7 +94,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Requ
         }
         let request = ready!(self.input.poll_next_unpin(context));
         Poll::Ready(request.map(|request| {
-            self.flow.matched().get_or_insert(request.prev_log_id.as_ref().map_or(0, |id| id.index));
+            self.flow.matched.lock().get_or_insert(request.prev_log_id.as_ref().map_or(0, |id| id.index));
             let message = wire::append_to_wire(request);
             self.flow.record_request(message.encoded_len());
             message
@@ -121,12 +112,9 @@ where
 {
     let flow = Arc::new(FlowControl::default());
     let requests = RequestStream { input, flow: flow.clone() };
-    let opening = tokio::time::timeout(APPEND_TIMEOUT, client.append(requests));
-    let replies = match opening.await {
-        Ok(Ok(response)) => response.into_inner(),
-        Ok(Err(status)) => return Err(from_status(&status)),
-        Err(_) => return Err(unreachable("the peer did not open the append stream in time")),
-    };
+    let opened = tokio::time::timeout(APPEND_TIMEOUT, client.append(requests)).await;
+    let opened = opened.map_err(|_| unreachable("the peer did not open the append stream in time"))?;
+    let replies = opened.map_err(|status| from_status(&status))?.into_inner();
     Ok(Box::pin(futures_util::stream::unfold(Some(replies), move |replies| {
         let (flow, purge) = (flow.clone(), purge.clone());
         async move {
@@ -183,14 +171,14 @@ async fn next_reply(
 ) -> Option<Result<StreamAppendResult<TypeConfig>, RpcError>> {
     let mut waiting_since = clock::now();
     loop {
-        if flow.matched().is_some_and(|matched| matched < *purge.borrow()) {
+        if flow.matched.lock().is_some_and(|matched| matched < *purge.borrow()) {
             return Some(Err(unreachable("the log was purged past the peer's position; it needs a snapshot")));
         }
         match tokio::time::timeout(Duration::from_millis(500), replies.message()).await {
             Ok(Ok(Some(reply))) => {
                 let reply = wire::stream_result_from_wire(reply).map_err(|error| malformed(&error));
                 if let Ok(Ok(Some(matched))) = &reply {
-                    *flow.matched() = Some(matched.index);
+                    *flow.matched.lock() = Some(matched.index);
                 }
                 return Some(reply);
             }

@@ -7,15 +7,27 @@ use domain::{ClusterId, Incarnation, NodeId, Revision};
 use prost::Message as _;
 use proto::raft as pb;
 use runtime::clock;
+use tonic::Status;
 use tonic::transport::Channel;
 
-use super::client::{Client, connect};
 use super::join_protocol::{JoinClient, NodeStatusReply, NodeStatusRequest};
 use super::lease::ClockReading;
-use super::peers::Peers;
+use super::peers::{Client, Peers};
 use super::responses::RecordedHash;
 use crate::model::{ChannelClass, Reachability, Removal, StateHash};
 use crate::raft::types::LeaderId;
+
+/// Awaits a call to `peer`. A failure or timeout is logged at debug level, because peers are often offline.
+pub(crate) async fn within<T>(
+    timeout: Duration,
+    peer: NodeId,
+    rpc: &str,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Option<T> {
+    let reply = tokio::time::timeout(timeout, call).await;
+    let reply = reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
+    reply.inspect_err(|status| tracing::debug!(%peer, rpc, error = status.message(), "peer call failed")).ok()
+}
 
 /// Requests a read index from the leader. The error holds the leader's reason, if it gave one.
 pub(crate) async fn read_index(mut client: Client) -> Result<Revision, Option<String>> {
@@ -29,7 +41,7 @@ pub(crate) async fn read_index(mut client: Client) -> Result<Revision, Option<St
 
 /// Sends a heartbeat as `leader`. True if the peer responds and has not seen a higher vote.
 pub(crate) async fn accepts_leader(peers: &Peers, node: NodeId, leader: LeaderId) -> bool {
-    let Some(mut client) = connect(peers, node, ChannelClass::Heartbeat) else { return false };
+    let Some(mut client) = peers.client(node, ChannelClass::Heartbeat) else { return false };
     let vote = pb::Vote { term: leader.term, node: leader.node_id, committed: true };
     let leader_lacks_quorum = peers.leader_lacks_quorum();
     let request = pb::AppendRequest { vote: Some(vote), leader_lacks_quorum, ..pb::AppendRequest::default() };
@@ -44,11 +56,7 @@ pub(crate) async fn accepts_leader(peers: &Peers, node: NodeId, leader: LeaderId
 }
 
 /// Asks the leader how many regions have persisted an entry. Returns `None` if the peer is not the leader.
-pub(crate) async fn count_log_replicas(
-    mut client: Client,
-    index: Revision,
-    need: u32,
-) -> Result<Option<u32>, tonic::Status> {
+pub(crate) async fn count_log_replicas(mut client: Client, index: Revision, need: u32) -> Result<Option<u32>, Status> {
     let pb::CopiesReply { leads: is_leader, have } =
         client.copies(pb::CopiesRequest { index: index.0, need }).await?.into_inner();
     Ok(is_leader.then_some(have))
@@ -59,27 +67,27 @@ pub(crate) async fn share_keys(
     mut client: Client,
     keys: Vec<Vec<u8>>,
     as_of: Revision,
-) -> Result<Vec<Vec<u8>>, tonic::Status> {
+) -> Result<Vec<Vec<u8>>, Status> {
     let keys = keys.into_iter().map(Bytes::from).collect();
     let reply = client.share_keys(pb::ShareKeysRequest { keys, as_of: as_of.0 }).await?;
     Ok(reply.into_inner().keys.iter().map(|key| key.to_vec()).collect())
 }
 
 /// Measures the round-trip time to a peer.
-pub(crate) async fn ping(mut client: Client) -> Result<Duration, tonic::Status> {
+pub(crate) async fn ping(mut client: Client) -> Result<Duration, Status> {
     let sent = clock::now();
     client.ping(pb::PingRequest {}).await?;
     Ok(sent.elapsed())
 }
 
 /// Asks a peer whether it can accept leadership.
-pub(crate) async fn is_fit_to_lead(mut client: Client) -> Result<bool, tonic::Status> {
+pub(crate) async fn is_fit_to_lead(mut client: Client) -> Result<bool, Status> {
     let pb::PingReply { stands_aside } = client.ping(pb::PingRequest {}).await?.into_inner();
     Ok(!stands_aside)
 }
 
 /// Asks the leader to poll all members. Returns `None` if the peer is not the leader.
-pub(crate) async fn poll_members(mut client: Client) -> Result<Option<Reachability>, tonic::Status> {
+pub(crate) async fn poll_members(mut client: Client) -> Result<Option<Reachability>, Status> {
     let pb::RollReply { voters, heard: reachable } = client.roll(pb::RollRequest {}).await?.into_inner();
     if voters.is_empty() {
         return Ok(None);
@@ -95,38 +103,35 @@ pub(crate) async fn compare_hash(
     me: NodeId,
     index: Revision,
     ours: StateHash,
-) -> Result<RecordedHash, tonic::Status> {
+) -> Result<RecordedHash, Status> {
     use pb::compare_reply::Result as Wire;
     let request = pb::CompareRequest { node: me.0, index: index.0, hash: Bytes::copy_from_slice(&ours) };
     let pb::CompareReply { result } = client.compare(request).await?.into_inner();
     match result {
         Some(Wire::Hash(hash)) => match hash.as_ref().try_into() {
             Ok(hash) => Ok(RecordedHash::Hash(hash)),
-            Err(_) => Err(tonic::Status::internal("the peer's hash is not 32 bytes")),
+            Err(_) => Err(Status::internal("the peer's hash is not 32 bytes")),
         },
         Some(Wire::NotReached(_)) => Ok(RecordedHash::NotReached),
         Some(Wire::Forgotten(_)) => Ok(RecordedHash::NotRecorded),
         Some(Wire::Damaged(_)) => Ok(RecordedHash::Corrupt),
-        None => Err(tonic::Status::internal("unrecognized response; the peer may run a different release")),
+        None => Err(Status::internal("unrecognized response; the peer may run a different release")),
     }
 }
 
 /// Asks a peer to push a snapshot to this node. Returns its reason for refusing, or an empty string on success.
-pub(crate) async fn request_snapshot(mut client: Client, me: NodeId) -> Result<String, tonic::Status> {
+pub(crate) async fn request_snapshot(mut client: Client, me: NodeId) -> Result<String, Status> {
     let pb::StateReply { refused } = client.ask_state(pb::StateRequest { node: me.0 }).await?.into_inner();
     Ok(refused)
 }
 
 /// Downloads a peer's snapshot. The first chunk carries the header.
-pub(crate) async fn fetch_state(
-    mut client: Client,
-    me: NodeId,
-) -> Result<tonic::Streaming<pb::SnapshotChunk>, tonic::Status> {
+pub(crate) async fn fetch_state(mut client: Client, me: NodeId) -> Result<tonic::Streaming<pb::SnapshotChunk>, Status> {
     Ok(client.fetch_state(pb::StateRequest { node: me.0 }).await?.into_inner())
 }
 
 /// Fetches an encoded log entry and whether it is committed. Returns `None` if the peer does not have it.
-pub(crate) async fn fetch_entry(mut client: Client, index: u64) -> Result<Option<(Bytes, bool)>, tonic::Status> {
+pub(crate) async fn fetch_entry(mut client: Client, index: u64) -> Result<Option<(Bytes, bool)>, Status> {
     let pb::EntryReply { entry, committed } = client.fetch_entry(pb::EntryRequest { index }).await?.into_inner();
     Ok(entry.map(|entry| (entry.encode_to_vec().into(), committed)))
 }
@@ -137,7 +142,7 @@ pub(crate) async fn fetch_node_keys(
     cluster: ClusterId,
     incarnation: Incarnation,
     node: NodeId,
-) -> Result<Bytes, tonic::Status> {
+) -> Result<Bytes, Status> {
     let cluster = Bytes::copy_from_slice(cluster.as_bytes());
     let request = NodeStatusRequest { cluster, incarnation: incarnation.0, node: node.0 };
     Ok(JoinClient::new(channel).standing(request).await?.into_inner().keys)
@@ -149,7 +154,7 @@ pub(crate) async fn check_removal(
     cluster: ClusterId,
     incarnation: Incarnation,
     node: NodeId,
-) -> Result<Option<Removal>, tonic::Status> {
+) -> Result<Option<Removal>, Status> {
     let cluster = Bytes::copy_from_slice(cluster.as_bytes());
     let request = NodeStatusRequest { cluster, incarnation: incarnation.0, node: node.0 };
     let reply = JoinClient::new(channel).standing(request).await?.into_inner();

@@ -4,11 +4,12 @@
 //! or is cancelled, the proposal was never sent, whatever the error says. Emptying the slot then guarantees that it
 //! never will be.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
 use domain::{NodeId, Revision, limits};
+use parking_lot::Mutex;
 use proto::raft as pb;
 use state::wire;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -23,7 +24,7 @@ const PROPOSE: &str = "/longshore.raft.v1.Metadata/Propose";
 type Slot = Arc<Mutex<Option<pb::ProposeRequest>>>;
 
 fn take(slot: &Slot) -> Option<pb::ProposeRequest> {
-    slot.lock().unwrap_or_else(PoisonError::into_inner).take()
+    slot.lock().take()
 }
 
 /// Sends an encoded proposal to `leader`, and waits for the outcome or until `cancel` completes.
@@ -64,11 +65,7 @@ fn reply_to_attempt(reply: pb::ProposeReply) -> ProposeAttempt {
         Some(Wire::Applied(pb::Applied { index, revision, outcome })) => match wire::decode_outcome(outcome) {
             Ok(outcome) => ProposeAttempt::Applied { index: Revision(index), revision: Revision(revision), outcome },
             Err(error) => {
-                tracing::error!(
-                    code = "malformed_leader_response",
-                    error = %error,
-                    "leader returned a malformed outcome"
-                );
+                tracing::error!(code = "malformed_leader_response", %error, "leader returned a malformed outcome");
                 ProposeAttempt::Unknown
             }
         },

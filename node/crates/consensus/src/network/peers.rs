@@ -1,17 +1,21 @@
 //! The connection pool: each peer's address and keys, and one channel per traffic class.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use domain::limits::PEER_MESSAGE_BYTES_MAX;
 use domain::{ClusterId, Incarnation, KeyId, NodeId};
 use identity::Keys;
+use parking_lot::Mutex;
+use proto::raft::metadata_client::MetadataClient;
 use runtime::clock::{self, Instant};
 use tls::{NodeName, PeerClient};
 use tokio::sync::watch;
 use tonic::metadata::{AsciiMetadataValue, MetadataValue};
 use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
 use super::correlation;
@@ -27,11 +31,12 @@ const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(30);
 /// Only the minimum of this many samples is used, because slower ones queued behind transfers.
 const ROUND_TRIP_SAMPLES: usize = 12;
 
+type ClusterChannel = InterceptedService<Channel, ClusterHeader>;
+pub(crate) type Client = MetadataClient<ClusterChannel>;
+
 /// The pool of peer connections. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Peers {
-    inner: Arc<Inner>,
-}
+pub(crate) struct Peers(Arc<Inner>);
 
 struct Inner {
     cluster: ClusterId,
@@ -74,67 +79,56 @@ impl Peers {
             addresses: members().map(|(node, peer)| (*node, peer.address.clone())).collect(),
             ..PoolState::default()
         };
-        Peers {
-            inner: Arc::new(Inner {
-                cluster,
-                incarnation,
-                via,
-                timing,
-                keys,
-                state: Mutex::new(state),
-                leader_lease: Mutex::default(),
-                leader_lacks_quorum: AtomicBool::new(false),
-                purge_index: watch::Sender::new(0),
-            }),
-        }
+        Peers(Arc::new(Inner {
+            cluster,
+            incarnation,
+            via,
+            timing,
+            keys,
+            state: Mutex::new(state),
+            leader_lease: Mutex::default(),
+            leader_lacks_quorum: AtomicBool::new(false),
+            purge_index: watch::Sender::new(0),
+        }))
     }
 
     /// This node's keys, or `None` in a cluster without mTLS.
     pub(crate) fn keys(&self) -> Option<&Keys> {
-        self.inner.keys.as_ref()
+        self.0.keys.as_ref()
     }
 
     /// Creates a lazy channel. With mTLS, it accepts only `node` as the server.
     fn connect(&self, node: NodeId, pinned_keys: Option<&Vec<KeyId>>, endpoint: &Endpoint) -> Channel {
-        match self.keys() {
-            Some(keys) => {
-                let client = match pinned_keys {
-                    Some(pinned_keys) => keys.client().pinned(pinned_keys.clone()),
-                    // The peer is not in the local state yet, so verify it against the CA.
-                    None => keys.client(),
-                };
-                endpoint.connect_with_connector_lazy(client.dialer(Some(NodeName { node, ..keys.name() })))
-            }
-            None => endpoint.connect_lazy(),
-        }
+        let Some(keys) = self.keys() else { return endpoint.connect_lazy() };
+        let client = match pinned_keys {
+            Some(pinned_keys) => keys.client().pinned(pinned_keys.clone()),
+            // The peer is not in the local state yet, so verify it against the CA.
+            None => keys.client(),
+        };
+        endpoint.connect_with_connector_lazy(client.dialer(Some(NodeName { node, ..keys.name() })))
     }
 
     /// Routes connections through a simulated network.
     #[cfg(feature = "simulated")]
     pub(crate) fn set_dialer(&self, dial: Option<crate::simulated::Dial>) {
-        self.state().dial = dial;
+        self.0.state.lock().dial = dial;
     }
 
     /// The index through which the log must be purged. Append streams to peers behind it are closed.
     pub(crate) fn purge_index(&self) -> &watch::Sender<u64> {
-        &self.inner.purge_index
-    }
-
-    fn state(&self) -> std::sync::MutexGuard<'_, PoolState> {
-        // Poisoning is harmless: the maps are never partly updated.
-        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
+        &self.0.purge_index
     }
 
     /// Replaces the addresses with those from the replicated state.
     pub(crate) fn set_addresses(&self, addresses: BTreeMap<NodeId, String>) {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         state.channels.retain(|(node, _), _| addresses.contains_key(node));
         state.addresses = addresses;
     }
 
     /// Pins the peers' keys, which are then checked instead of the CA. Drops channels to peers whose keys changed.
     pub(crate) fn set_keys(&self, keys: BTreeMap<NodeId, Vec<KeyId>>) {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         let before = std::mem::replace(&mut state.keys, keys.clone());
         state.channels.retain(|(node, _), _| before.get(node) == keys.get(node));
     }
@@ -142,38 +136,35 @@ impl Peers {
     /// Adds an address unless one is known. Used for peers that are not in the local state yet.
     pub(crate) fn add_address(&self, node: NodeId, address: &str) {
         if !address.is_empty() {
-            self.state().addresses.entry(node).or_insert_with(|| address.to_owned());
+            self.0.state.lock().addresses.entry(node).or_insert_with(|| address.to_owned());
         }
     }
 
     /// All nodes with a known address.
     pub(crate) fn node_ids(&self) -> BTreeSet<NodeId> {
-        self.state().addresses.keys().chain(self.inner.via.keys()).copied().collect()
+        self.0.state.lock().addresses.keys().chain(self.0.via.keys()).copied().collect()
     }
 
     /// Drops all channels. Afterwards only `Forward` channels can be opened, for operator requests.
     pub(crate) fn retire(&self) {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         state.retired = true;
         state.channels.clear();
     }
 
     /// Returns a lazily connected channel, or `None` for an unknown node.
     pub(crate) fn channel(&self, node: NodeId, class: ChannelClass) -> Option<Channel> {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         if state.retired && class != ChannelClass::Forward {
             return None;
         }
-        let address = match self.inner.via.get(&node) {
-            Some(via) => via.clone(),
-            None => state.addresses.get(&node)?.clone(),
-        };
+        let address = self.0.via.get(&node).or_else(|| state.addresses.get(&node))?.clone();
         if let Some((cached_address, channel)) = state.channels.get(&(node, class))
             && *cached_address == address
         {
             return Some(channel.clone());
         }
-        let endpoint = endpoint(&address, class, &self.inner.timing)?;
+        let endpoint = endpoint(&address, class, &self.0.timing)?;
         #[cfg(not(feature = "simulated"))]
         let channel = self.connect(node, state.keys.get(&node), &endpoint);
         #[cfg(feature = "simulated")]
@@ -188,53 +179,47 @@ impl Peers {
     /// A new channel to whichever node listens at the address of `node`, if `client` trusts it. Works after
     /// [`Peers::retire`] too.
     pub(crate) fn probe_channel(&self, node: NodeId, address: &str, client: Option<&PeerClient>) -> Option<Channel> {
-        let address = self.inner.via.get(&node).map_or(address, String::as_str);
-        let endpoint = endpoint(address, ChannelClass::Heartbeat, &self.inner.timing)?;
+        let address = self.0.via.get(&node).map_or(address, String::as_str);
+        let endpoint = endpoint(address, ChannelClass::Heartbeat, &self.0.timing)?;
         Some(client.map_or_else(
             || endpoint.connect_lazy(),
             |client| endpoint.connect_with_connector_lazy(client.dialer(None)),
         ))
     }
 
-    /// An interceptor that adds the cluster, incarnation and recipient to each request.
-    pub(crate) fn header_interceptor(&self, to: NodeId) -> ClusterHeader {
-        ClusterHeader(header(self.inner.cluster, self.inner.incarnation, to))
+    /// Like [`Peers::channel`], but requests carry the cluster header.
+    pub(crate) fn channel_with_header(&self, node: NodeId, class: ChannelClass) -> Option<ClusterChannel> {
+        let header = ClusterHeader(header(self.0.cluster, self.0.incarnation, node));
+        Some(InterceptedService::new(self.channel(node, class)?, header))
     }
 
-    /// Like [`Peers::channel`], but requests carry the cluster header.
-    pub(crate) fn channel_with_header(
-        &self,
-        node: NodeId,
-        class: ChannelClass,
-    ) -> Option<tonic::service::interceptor::InterceptedService<Channel, ClusterHeader>> {
-        Some(tonic::service::interceptor::InterceptedService::new(
-            self.channel(node, class)?,
-            self.header_interceptor(node),
-        ))
+    /// A lazily connected client of the peer's `Metadata` service, or `None` for an unknown node.
+    pub(crate) fn client(&self, node: NodeId, class: ChannelClass) -> Option<Client> {
+        let client = MetadataClient::new(self.channel_with_header(node, class)?);
+        Some(client.max_decoding_message_size(PEER_MESSAGE_BYTES_MAX).max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
     }
 
     /// The vote leases that peers have granted to this node.
-    pub(crate) fn leader_lease(&self) -> std::sync::MutexGuard<'_, LeaderLease> {
-        // Poisoning is harmless: entries are never partly updated.
-        self.inner.leader_lease.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn leader_lease(&self) -> parking_lot::MutexGuard<'_, LeaderLease> {
+        self.0.leader_lease.lock()
     }
 
     /// Records that a node accepted the heartbeat sent at `sent`.
     pub(crate) fn record_heartbeat_ack(&self, leader: LeaderId, node: NodeId, sent: ClockReading, vote_lease_ms: u64) {
-        self.leader_lease().record(leader, node, VoteLease::from_reply(sent, vote_lease_ms, &self.inner.timing));
+        self.leader_lease().record(leader, node, VoteLease::from_reply(sent, vote_lease_ms, &self.0.timing));
     }
 
     /// True if this node is the leader but has no quorum. Heartbeats pass this on to the followers.
     pub(crate) fn leader_lacks_quorum(&self) -> bool {
-        self.inner.leader_lacks_quorum.load(Ordering::Relaxed)
+        self.0.leader_lacks_quorum.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_leader_lacks_quorum(&self, lacks: bool) {
-        self.inner.leader_lacks_quorum.store(lacks, Ordering::Relaxed);
+        self.0.leader_lacks_quorum.store(lacks, Ordering::Relaxed);
     }
 
     pub(crate) fn record_round_trip(&self, node: NodeId, measured: Duration) {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         let (measured_at, samples) = state.round_trips.entry(node).or_insert_with(|| (clock::now(), VecDeque::new()));
         *measured_at = clock::now();
         samples.push_back(measured);
@@ -245,7 +230,7 @@ impl Peers {
 
     /// The minimum recent round-trip time, or `None` if the last measurement is too old.
     pub(crate) fn round_trip(&self, node: NodeId) -> Option<Duration> {
-        let state = self.state();
+        let state = self.0.state.lock();
         let (measured_at, samples) = state.round_trips.get(&node)?;
         samples.iter().min().copied().filter(|_| measured_at.elapsed() < ROUND_TRIP_AGE_MAX)
     }
@@ -279,13 +264,7 @@ pub(crate) fn endpoint(address: &str, class: ChannelClass, timing: &Timing) -> O
         .keep_alive_timeout(Duration::from_secs(5))
         .keep_alive_while_idle(true);
     Some(match class {
-        ChannelClass::Bulk
-        | ChannelClass::ExtraBulk(_)
-        | ChannelClass::Direct
-        | ChannelClass::Raft
-        | ChannelClass::Forward => {
-            endpoint.initial_stream_window_size(stream).initial_connection_window_size(connection)
-        }
         ChannelClass::Heartbeat => endpoint,
+        _ => endpoint.initial_stream_window_size(stream).initial_connection_window_size(connection),
     })
 }

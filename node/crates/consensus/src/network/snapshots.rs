@@ -13,7 +13,7 @@ use proto::raft as pb;
 use runtime::clock;
 use tonic::Status;
 
-use super::client::Client;
+use super::peers::Client;
 use crate::raft::types::{SnapshotMeta, Vote};
 use crate::raft::wire;
 use crate::state_machine::{SnapshotSource, SpoolFile, SpoolGuard, SpoolManager};
@@ -24,7 +24,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(3 * 60);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-fn internal(error: impl std::fmt::Display) -> Status {
+pub(crate) fn internal(error: impl std::fmt::Display) -> Status {
     Status::internal(format!("snapshot: {error}"))
 }
 
@@ -47,19 +47,11 @@ pub(crate) async fn send(
         Ok(Err(status)) => return Err(status),
         Err(_) => return Err(Status::deadline_exceeded("the peer did not respond")),
     }
-    let guard = acquire_spool(&spools, meta).await?;
+    let guard = acquire_spool(&spools, meta, target).await?;
     let file = guard.file.clone();
-    let index = file.meta.last_log_id.as_ref().map_or(0, |id| id.index);
-    if !spools.state().wait_until_sendable(target, index, VERIFY_TIMEOUT).await {
-        return Err(Status::unavailable("this node's state has not been verified with its peers"));
-    }
     let head = snapshot_header(vote.as_ref(), &file);
-    let offering = client.offer_snapshot(head.clone());
-    let offset = tokio::time::timeout(RESPONSE_TIMEOUT, offering)
-        .await
-        .map_err(|_| Status::deadline_exceeded("the snapshot offer timed out"))??
-        .into_inner()
-        .offset;
+    let offer = tokio::time::timeout(RESPONSE_TIMEOUT, client.offer_snapshot(head.clone())).await;
+    let offset = offer.map_err(|_| Status::deadline_exceeded("the snapshot offer timed out"))??.into_inner().offset;
     tracing::info!(peer = %target, bytes = file.bytes, offset, "snapshot transfer started");
     let chunks = chunks(spools.clone(), file.path.clone(), head, offset);
     let opening = tokio::time::timeout(RESPONSE_TIMEOUT, client.send_snapshot(chunks));
@@ -79,13 +71,17 @@ pub(crate) async fn send(
     Ok(vote.map(wire::vote_from_wire))
 }
 
-/// Returns a spool that is at least as new as `minimum`.
-async fn acquire_spool(spools: &Arc<SpoolManager>, minimum: SnapshotMeta) -> Result<SpoolGuard, Status> {
+/// Returns a spool that is at least as new as `minimum`, once its state may be sent to the peer.
+async fn acquire_spool(spools: &Arc<SpoolManager>, minimum: SnapshotMeta, to: NodeId) -> Result<SpoolGuard, Status> {
     let acquire = {
         let spools = spools.clone();
         move || spools.acquire(&minimum)
     };
-    spools.state().threads().start(acquire).await.map_err(internal)?.map_err(internal)
+    let guard = spools.file.threads.start(acquire).await.map_err(internal)?.map_err(internal)?;
+    if !spools.file.wait_until_sendable(to, guard.file.index(), VERIFY_TIMEOUT).await {
+        return Err(Status::unavailable("this node's state has not been verified with its peers"));
+    }
+    Ok(guard)
 }
 
 /// Streams a spool from `offset`, with the header in the first chunk. A read error ends the stream early.
@@ -98,18 +94,12 @@ fn chunks(
     futures_util::stream::unfold((Some(head), offset), move |(head, offset)| {
         let (path, spools) = (path.clone(), spools.clone());
         async move {
-            let reading = spools.state().threads().start(move || read_chunk(&path, offset));
-            let data = reading
-                .await
-                .ok()?
-                .inspect_err(|error| {
-                    tracing::warn!(
-                        code = "spooled_snapshot_unreadable",
-                        %error,
-                        "failed to read the snapshot file"
-                    )
-                })
-                .ok()?;
+            let reading = spools.file.threads.start(move || read_chunk(&path, offset));
+            let read = reading.await.ok()?;
+            if let Err(error) = &read {
+                tracing::warn!(code = "spooled_snapshot_unreadable", %error, "failed to read the snapshot file");
+            }
+            let data = read.ok()?;
             if data.is_empty() && head.is_none() {
                 return None;
             }
@@ -125,11 +115,7 @@ pub(crate) async fn stream_state(
     spools: Arc<SpoolManager>,
     target: NodeId,
 ) -> Result<impl Stream<Item = Result<pb::SnapshotChunk, Status>> + Send + 'static, Status> {
-    let guard = acquire_spool(&spools, SnapshotMeta::default()).await?;
-    let index = guard.file.meta.last_log_id.as_ref().map_or(0, |id| id.index);
-    if !spools.state().wait_until_sendable(target, index, VERIFY_TIMEOUT).await {
-        return Err(Status::unavailable("this node's state has not been verified with its peers"));
-    }
+    let guard = acquire_spool(&spools, SnapshotMeta::default(), target).await?;
     let (path, head) = (guard.file.path.clone(), snapshot_header(None, &guard.file));
     tracing::info!(peer = %target, bytes = head.bytes, "sending snapshot to a peer with an unreadable state");
     // Move the guard into the stream, so that the file outlives the download.

@@ -1,6 +1,5 @@
 //! Implements openraft's network traits: appends, heartbeats, votes, snapshots and leadership transfers.
 
-use std::future::Future;
 use std::time::Duration;
 
 use domain::NodeId;
@@ -9,22 +8,21 @@ use futures_util::{Stream, StreamExt as _};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout};
 use openraft::impls::BasicNode;
-use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, VoteRequest, VoteResponse,
+    TransferLeaderRequest,
 };
 use proto::raft as pb;
 
-use super::client::{Client, connect};
 use super::errors::{RECONNECT_DELAY, from_status, malformed, unreachable};
 use super::lease::ClockReading;
-use super::peers::Peers;
+use super::peers::{Client, Peers};
 use super::{appends, snapshots};
 use crate::model::ChannelClass;
-use crate::raft::types::{RpcError, TypeConfig, Vote};
+use crate::raft::types::{RpcError, TypeConfig, Vote, VoteRequest, VoteResponse};
 use crate::raft::wire;
-use crate::state_machine::SnapshotSource;
+use crate::state_machine::{Snapshot, SnapshotSource};
 
 /// Creates openraft's peer connections.
 pub(crate) struct NetworkFactory {
@@ -60,7 +58,7 @@ pub(crate) struct PeerConnection {
 
 impl PeerConnection {
     fn client(&self, class: ChannelClass) -> Result<Client, RpcError> {
-        connect(&self.peers, self.target, class).ok_or_else(|| unreachable("no address is known for the node"))
+        self.peers.client(self.target, class).ok_or_else(|| unreachable("no address is known for the node"))
     }
 
     /// Sends a heartbeat, which openraft passes as a stream of one append. Uses a separate connection, so that it does
@@ -105,7 +103,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         let (leader, sent) = (rpc.vote.leader_id, ClockReading::now());
         let request =
             pb::AppendRequest { leader_lacks_quorum: self.peers.leader_lacks_quorum(), ..wire::append_to_wire(rpc) };
-        let reply = with_timeout(option.hard_ttl(), client.heartbeat(request)).await?;
+        let reply = with_timeout(RPCTypes::AppendEntries, option.hard_ttl(), client.heartbeat(request)).await?;
         let lease_ms = reply.promise_ms;
         let response = wire::heartbeat_reply_from_wire(reply).map_err(|error| malformed(&error))?;
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
@@ -141,30 +139,24 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         })
     }
 
-    async fn vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+    async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
         let mut client = self.priority_client()?;
-        let reply = with_timeout(option.hard_ttl(), client.vote(wire::vote_request_to_wire(&rpc))).await?;
+        let reply =
+            with_timeout(RPCTypes::Vote, option.hard_ttl(), client.vote(wire::vote_request_to_wire(&rpc))).await?;
         wire::vote_reply_from_wire(reply).map_err(|error| malformed(&error))
     }
 
-    async fn pre_vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+    async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
         let mut client = self.priority_client()?;
-        let reply = with_timeout(option.hard_ttl(), client.pre_vote(wire::vote_request_to_wire(&rpc))).await?;
+        let reply =
+            with_timeout(RPCTypes::Vote, option.hard_ttl(), client.pre_vote(wire::vote_request_to_wire(&rpc))).await?;
         wire::vote_reply_from_wire(reply).map_err(|error| malformed(&error))
     }
 
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotSource>,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
@@ -204,7 +196,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
             to: *req.to_node_id(),
             last: req.last_log_id().map(wire::log_id_to_wire),
         };
-        let pb::TransferReply { refused } = with_timeout(option.hard_ttl(), client.transfer_leader(request)).await?;
+        let pb::TransferReply { refused } =
+            with_timeout(RPCTypes::TransferLeader, option.hard_ttl(), client.transfer_leader(request)).await?;
         if refused.is_empty() { Ok(Ok(())) } else { Err(unreachable(&refused)) }
     }
 
@@ -215,18 +208,14 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
 
 /// Awaits a unary reply within a deadline.
 async fn with_timeout<T>(
+    action: RPCTypes,
     timeout: Duration,
     reply: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, RpcError> {
     match tokio::time::timeout(timeout, reply).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(from_status(&status)),
-        Err(_) => Err(RPCError::Timeout(Timeout {
-            action: openraft::network::RPCTypes::AppendEntries,
-            id: 0,
-            target: 0,
-            timeout,
-        })),
+        Err(_) => Err(RPCError::Timeout(Timeout { action, id: 0, target: 0, timeout })),
     }
 }
 

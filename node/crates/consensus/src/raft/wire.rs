@@ -59,12 +59,9 @@ fn require_vote(wire: Option<pb::Vote>, what: &'static str) -> Result<Vote, Erro
 }
 
 pub(crate) fn membership_to_wire(membership: &Membership) -> pb::Membership {
+    let sets = membership.get_joint_config().iter();
     pb::Membership {
-        voters: membership
-            .get_joint_config()
-            .iter()
-            .map(|set| pb::VoterSet { nodes: set.iter().copied().collect() })
-            .collect(),
+        voters: sets.map(|set| pb::VoterSet { nodes: set.iter().copied().collect() }).collect(),
         members: membership.nodes().map(|(&node, basic)| pb::Member { node, address: basic.addr.clone() }).collect(),
     }
 }

@@ -24,9 +24,9 @@ async fn lagging_region_delays_only_first_pull() {
         config.strict_wait_ms_max = strict_wait_ms_max;
     })
     .await;
-    let (member, reader) = (handle.member().clone(), handle.reader().clone());
+    let (member, reader) = (handle.member().clone(), handle.reads.reader.clone());
     // Holding the write transaction blocks the state machine.
-    let database = member.state_file().database();
+    let database = member.state_file.database();
     let transaction = tokio::task::spawn_blocking(move || database.write()).await.expect("runs").expect("begins");
     let writer = handle.clone();
     let (written, writing) = oneshot::channel();
@@ -35,7 +35,7 @@ async fn lagging_region_delays_only_first_pull() {
         drop(written.send(writer.propose(Origin::new("test"), command).await));
     });
     let committed = async {
-        while member.quorum().status().committed <= member.applied() {
+        while member.quorum.status().committed <= member.applied() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

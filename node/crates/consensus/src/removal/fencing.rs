@@ -10,7 +10,7 @@ use domain::KeyId;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use state::rows;
-use state::view::{self, Freshness};
+use state::view;
 use tls::{PeerClient, PeerTrust};
 
 use super::accept_removal;
@@ -29,7 +29,7 @@ pub(crate) async fn run(member: Member) {
             check(&member, PROBE_TIMEOUT).await;
         }
     };
-    member.tasks().token().run_until_cancelled(probing).await;
+    member.tasks.token().run_until_cancelled(probing).await;
 }
 
 /// Probes once, and stops serving if a later incarnation responds.
@@ -43,11 +43,11 @@ pub(crate) async fn check(member: &Member, timeout: Duration) {
 
 async fn probe(member: &Member) -> Option<Removal> {
     let (nodes, client) = targets(member).ok()?;
-    let identity = member.identity();
+    let identity = &member.identity;
     let mut replies: FuturesUnordered<_> = nodes
         .iter()
-        .filter_map(|node| member.peers().probe_channel(node.id, &node.peer_address, client.as_ref()))
-        .map(|channel| calls::check_removal(channel, identity.cluster, member.incarnation(), identity.node))
+        .filter_map(|node| member.peers.probe_channel(node.id, &node.peer_address, client.as_ref()))
+        .map(|channel| calls::check_removal(channel, identity.cluster, member.incarnation, identity.node))
         .collect();
     while let Some(reply) = replies.next().await {
         if let Some(removal) = reply.ok().flatten().filter(Removal::is_superseded) {
@@ -59,17 +59,16 @@ async fn probe(member: &Member) -> Option<Removal> {
 
 /// The peers that have not responded recently, and a TLS client that accepts a later incarnation at their addresses.
 fn targets(member: &Member) -> Result<(Vec<rows::Node>, Option<PeerClient>), view::Error> {
-    let view = member.local_view(Freshness::Local)?;
+    let view = member.local_view()?;
     let mut nodes = view.nodes()?;
     // Until a joining node has applied its own row, its state still lists nodes that were removed since.
-    nodes.retain(|node| {
-        !node.removed && node.id != member.identity().node && member.authenticator().has_applied_own_join()
-    });
+    nodes
+        .retain(|node| !node.removed && node.id != member.identity.node && member.authenticator.has_applied_own_join());
     let node_keys = nodes.iter().flat_map(|node| KeyId::decode_list(&node.certificate)).collect();
-    let has_quorum = member.quorum().status().has_quorum;
-    nodes.retain(|node| !has_quorum || member.peers().round_trip(node.id).is_none());
+    let has_quorum = member.quorum.status().has_quorum;
+    nodes.retain(|node| !has_quorum || member.peers.round_trip(node.id).is_none());
     let ca = view.ca()?;
-    let client = member.peers().keys().map(|keys| match ca {
+    let client = member.peers.keys().map(|keys| match ca {
         Some(row) => keys.client().trusting(PeerTrust::MembersOrRestored(keys.anchor(), node_keys, row.sealed_key)),
         None => keys.client(),
     });

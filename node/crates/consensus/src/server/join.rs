@@ -1,29 +1,30 @@
-//! The gRPC service that non-members may call. It admits joining nodes and tells removed nodes of their
-//! removal.
+//! The gRPC service that non-members may call. It admits joining nodes and tells removed nodes of their removal.
 
 use bytes::Bytes;
 use domain::{InvitationId, JoinAttemptId, KeyId, NodeId};
 use identity::{InitialPeer, Keys, contains_key};
 use proto::raft as pb;
 use state::command::Command;
-use state::outcome::InvalidCommand;
+use state::outcome::{InvalidCommand, Outcome};
 use state::rows;
-use state::view::{self, Freshness, View};
+use state::view::{self, View};
 use tls::{Caller, PublicKey, verify_token_proof};
 use tonic::{Request, Response, Status};
 
 use super::Service;
-use crate::admission::{self, AdmissionOutcome};
-use crate::model::{ReadConsistency, Removal};
+use crate::model::{Origin, ProposeError, ReadConsistency, Removal};
 use crate::network::join_protocol::{
     AdmitReply, AdmitRequest, IssuedCredentials, JoinService, NodeStatusReply, NodeStatusRequest,
 };
 use crate::removal;
 
+/// Size limit of a join request, which any host that reaches the peer port can send.
+const JOIN_REQUEST_BYTES_MAX: usize = 4096;
+
 impl Service {
     /// Issues a certificate and the cluster keys to an admitted node.
     fn issue_credentials(&self, keys: &Keys, node: NodeId, holder: &PublicKey) -> Result<IssuedCredentials, String> {
-        let view = self.member().local_view(Freshness::Local).map_err(|error| error.to_string())?;
+        let view = self.member.local_view().map_err(|error| error.to_string())?;
         let ca = view.ca().map_err(|error| error.to_string())?;
         let ca = ca.ok_or("the cluster has no CA yet")?;
         let nodes = view.nodes().map_err(|error| error.to_string())?;
@@ -43,12 +44,7 @@ impl Service {
             members: credentials.members.into_iter().map(member).collect(),
         })
     }
-}
 
-/// Size limit of a join request, which any host that reaches the peer port can send.
-const JOIN_REQUEST_BYTES_MAX: usize = 4096;
-
-impl Service {
     /// Requires a valid join token or a retry of an admitted join, so that unauthenticated callers cannot write to the
     /// log.
     async fn authorize_join(
@@ -68,7 +64,7 @@ impl Service {
             })
         };
         let failed = |error: &dyn std::fmt::Display| Status::unavailable(error.to_string());
-        let local = self.member().local_view(Freshness::Local).map_err(|error| failed(&error))?;
+        let local = self.member.local_view().map_err(|error| failed(&error))?;
         if is_authorized(&local).map_err(|error| failed(&error))? {
             return Ok(invitation);
         }
@@ -98,13 +94,10 @@ impl JoinService for Service {
             return Err(invalid("the proposal is not a join command".to_owned()));
         };
         // Reject control characters, because these values appear in tables and logs.
-        if ![&node.peer_address, &node.public_url]
-            .into_iter()
-            .all(|text| text.bytes().all(|byte| byte.is_ascii_graphic()))
-        {
+        if !node.peer_address.bytes().chain(node.public_url.bytes()).all(|byte| byte.is_ascii_graphic()) {
             return Err(invalid("the peer address and registry URL must be printable ASCII without spaces".to_owned()));
         }
-        let keys = self.member().peers().keys();
+        let keys = self.member.peers.keys();
         // Use the key from the TLS handshake, not the one in the request.
         let authenticated = match (keys, holder) {
             (Some(keys), Some(holder)) => Some((keys, holder)),
@@ -119,14 +112,17 @@ impl JoinService for Service {
         };
         let command =
             Command::AdmitNode { node, replace, format_level_max, join_attempt: attempt, witness, token: invitation };
-        Ok(Response::new(match admission::admit(&self.proposer, command).await {
-            AdmissionOutcome::Admitted(node, region) => {
+        // Any member can propose this. A retried join gets the same ids.
+        let outcome = self.proposer.propose(Origin::new("join"), command).await.map(|applied| applied.outcome);
+        let refusal = |refused| AdmitReply { refused, ..AdmitReply::default() };
+        Ok(Response::new(match outcome {
+            Ok(Outcome::NodeAdmitted { node, region }) => {
                 let credentials =
                     authenticated.map(|(keys, holder)| self.issue_credentials(keys, node, &holder)).transpose();
                 match credentials {
                     Ok(credentials) => AdmitReply {
-                        cluster: Bytes::copy_from_slice(self.member().identity().cluster.as_bytes()),
-                        incarnation: self.member().incarnation().0,
+                        cluster: Bytes::copy_from_slice(self.member.identity.cluster.as_bytes()),
+                        incarnation: self.member.incarnation.0,
                         node: node.0,
                         region: region.0,
                         handed: credentials,
@@ -136,29 +132,26 @@ impl JoinService for Service {
                     Err(unavailable) => AdmitReply { unavailable, ..AdmitReply::default() },
                 }
             }
-            AdmissionOutcome::Refused(refused) => AdmitReply { refused, ..AdmitReply::default() },
-            AdmissionOutcome::Unavailable(unavailable) => AdmitReply { unavailable, ..AdmitReply::default() },
+            Ok(_) => refusal("unexpected outcome of the join command".to_owned()),
+            Err(ProposeError::Refused(reason)) => refusal(reason.to_string()),
+            Err(error) => AdmitReply { unavailable: error.to_string(), ..AdmitReply::default() },
         }))
     }
 
     async fn standing(&self, request: Request<NodeStatusRequest>) -> Result<Response<NodeStatusReply>, Status> {
         let key = request.extensions().get::<Caller>().and_then(|caller| caller.public_key.as_ref().map(PublicKey::id));
         let NodeStatusRequest { cluster, incarnation, node } = request.into_inner();
-        let local_cluster = self.member().identity().cluster;
-        if cluster.as_ref() == local_cluster.as_bytes() && incarnation < self.member().incarnation().0 {
-            self.member().fenced().record_call(NodeId(node), key);
-            let reported_by = self.member().identity().node.0;
-            return Ok(Response::new(NodeStatusReply {
-                superseded: true,
-                told_by: reported_by,
-                ..NodeStatusReply::default()
-            }));
+        let local_cluster = self.member.identity.cluster;
+        if cluster.as_ref() == local_cluster.as_bytes() && incarnation < self.member.incarnation.0 {
+            self.member.fenced.record_call(NodeId(node), key);
+            let told_by = self.member.identity.node.0;
+            return Ok(Response::new(NodeStatusReply { superseded: true, told_by, ..NodeStatusReply::default() }));
         }
-        if cluster.as_ref() != local_cluster.as_bytes() || incarnation != self.member().incarnation().0 {
+        if cluster.as_ref() != local_cluster.as_bytes() || incarnation != self.member.incarnation.0 {
             return Err(Status::failed_precondition("this node belongs to another cluster or incarnation"));
         }
         let removal =
-            removal::lookup(self.member(), NodeId(node)).map_err(|error| Status::internal(error.to_string()))?;
+            removal::lookup(&self.member, NodeId(node)).map_err(|error| Status::internal(error.to_string()))?;
         let reply = match removal {
             Some(Removal { successor, revision, reported_by }) => NodeStatusReply {
                 removed: true,
@@ -168,7 +161,7 @@ impl JoinService for Service {
                 ..NodeStatusReply::default()
             },
             None => {
-                let row = self.member().local_view(Freshness::Local).and_then(|view| view.node(NodeId(node)));
+                let row = self.member.local_view().and_then(|view| view.node(NodeId(node)));
                 let row = row.map_err(|error| Status::internal(error.to_string()))?;
                 let keys = row.filter(|row| !row.removed).map(|row| row.certificate.into()).unwrap_or_default();
                 NodeStatusReply { keys, ..NodeStatusReply::default() }

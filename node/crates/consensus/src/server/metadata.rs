@@ -30,7 +30,7 @@ fn fatal(error: impl std::fmt::Display) -> Status {
 impl Service {
     /// Refuses to vote while a vote lease from before the restart may still be active.
     fn check_vote_lease(&self, candidate: u64) -> Result<(), Status> {
-        if self.member().vote_lease().holder().is_some_and(|leader| leader != NodeId(candidate)) {
+        if self.member.vote_lease.holder().is_some_and(|leader| leader != NodeId(candidate)) {
             return Err(Status::unavailable(
                 "this node restarted recently and cannot vote until its vote lease expires",
             ));
@@ -40,7 +40,7 @@ impl Service {
 
     /// Rejects requests while the disk is full. openraft would block on the write and stop responding to all callers.
     fn ensure_free_space(&self) -> Result<(), Status> {
-        if self.member().log().free_space().is_full() {
+        if self.member.log.free_space.is_full() {
             Err(Status::unavailable(DiskFault::Full.description()))
         } else {
             Ok(())
@@ -50,7 +50,7 @@ impl Service {
     /// A transfer overrides only the lease of the leader that started it. A later leader may rely on this node's vote
     /// lease.
     fn refuse_late_transfer(&self, candidate: &Vote) -> Result<(), Status> {
-        if has_newer_leader(&self.member().raft().metrics().borrow_watched().vote, candidate) {
+        if has_newer_leader(&self.member.raft.metrics().borrow_watched().vote, candidate) {
             return Err(Status::unavailable("another node has become the leader since the transfer started"));
         }
         Ok(())
@@ -73,7 +73,7 @@ impl Metadata for Service {
 
     async fn append(&self, request: Request<tonic::Streaming<pb::AppendRequest>>) -> Result<Response<Replies>, Status> {
         self.ensure_free_space()?;
-        let (member, free_space) = (self.member().clone(), self.member().log().free_space().clone());
+        let (member, free_space) = (self.member.clone(), self.member.log.free_space.clone());
         // All requests on a stream come from the same leader.
         let leader = Arc::new(AtomicU64::new(0));
         let sender = leader.clone();
@@ -81,27 +81,23 @@ impl Metadata for Service {
         let requests = request.into_inner().map(move |message| {
             let message = message.ok().filter(|_| !free_space.is_full())?;
             let request = wire::append_from_wire(message)
-                .inspect_err(|error| {
-                    tracing::warn!(
-                        code = "malformed_append_request",
-                        error = %error,
-                        "malformed append request"
-                    )
-                })
+                .inspect_err(
+                    |error| tracing::warn!(code = "malformed_append_request", %error, "malformed append request"),
+                )
                 .ok()?;
             sender.store(request.vote.leader_id.node_id, Ordering::Relaxed);
             Some(request)
         });
         // An idle leader may send nothing for a minute, which must not delay shutdown.
-        let stopping = self.member().tasks().token().cancelled_owned();
+        let stopping = self.member.tasks.token().cancelled_owned();
         let requests = requests
             .take_while(|request| std::future::ready(request.is_some()))
             .filter_map(std::future::ready)
             .take_until(Box::pin(stopping));
-        let replies = self.member().raft().stream_append(requests).map(move |reply| {
+        let replies = self.member.raft.stream_append(requests).map(move |reply| {
             // Count only an accepted leader as contact. A deposed one keeps sending for a while.
             if !matches!(reply, Ok(Err(StreamAppendError::HigherVote(_))) | Err(_)) {
-                member.quorum().record_leader_contact(NodeId(leader.load(Ordering::Relaxed)));
+                member.quorum.record_leader_contact(NodeId(leader.load(Ordering::Relaxed)));
             }
             reply.map(wire::stream_result_to_wire).map_err(fatal)
         });
@@ -118,10 +114,10 @@ impl Metadata for Service {
         // is known sooner.
         let response = tokio::select! {
             biased;
-            response = self.member().raft().append_entries(request) => response.map_err(fatal)?,
-            true = self.member().vote_lease().has_accepted(vote, received_at) => {
-                if self.member().disks().fault() == Some(DiskFault::Log) {
-                    self.member().quorum().record_heartbeat(leader, leader_lacks_quorum);
+            response = self.member.raft.append_entries(request) => response.map_err(fatal)?,
+            true = self.member.vote_lease.has_accepted(vote, received_at) => {
+                if self.member.disks.fault() == Some(DiskFault::Log) {
+                    self.member.quorum.record_heartbeat(leader, leader_lacks_quorum);
                     // Do not acknowledge. A leader that counted this node for quorum would accept writes that cannot
                     // commit.
                     return Err(Status::unavailable(DiskFault::Log.description()));
@@ -130,9 +126,9 @@ impl Metadata for Service {
             }
         };
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            self.member().quorum().record_heartbeat(leader, leader_lacks_quorum);
+            self.member.quorum.record_heartbeat(leader, leader_lacks_quorum);
         }
-        let promise_ms = u64::try_from(self.member().timing().election_max.as_millis()).unwrap_or(0);
+        let promise_ms = u64::try_from(self.member.timing.election_max.as_millis()).unwrap_or(0);
         Ok(Response::new(pb::HeartbeatReply { promise_ms, ..wire::heartbeat_reply_to_wire(response) }))
     }
 
@@ -144,7 +140,7 @@ impl Metadata for Service {
         } else {
             self.check_vote_lease(request.vote.leader_id.node_id)?;
         }
-        let response = self.member().raft().vote(request).await.map_err(fatal)?;
+        let response = self.member.raft.vote(request).await.map_err(fatal)?;
         Ok(Response::new(wire::vote_reply_to_wire(&response)))
     }
 
@@ -152,7 +148,7 @@ impl Metadata for Service {
         self.ensure_free_space()?;
         let request = wire::vote_request_from_wire(request.into_inner())?;
         self.check_vote_lease(request.vote.leader_id.node_id)?;
-        let response = self.member().raft().pre_vote(request).await.map_err(fatal)?;
+        let response = self.member.raft.pre_vote(request).await.map_err(fatal)?;
         Ok(Response::new(wire::vote_reply_to_wire(&response)))
     }
 
@@ -161,24 +157,23 @@ impl Metadata for Service {
         request: Request<pb::TransferRequest>,
     ) -> Result<Response<pb::TransferReply>, Status> {
         let pb::TransferRequest { from_leader, to, last } = request.into_inner();
-        let is_unfit = self.member().is_diverged() || self.member().is_awaiting_repair();
+        let is_unfit = self.member.is_diverged() || self.member.is_awaiting_repair();
         let refused = is_unfit.then_some("this node's state is diverged or corrupt");
-        if let Some(refused) =
-            refused.or_else(|| self.member().disks().write_blocking_fault().map(DiskFault::description))
-            && to == self.member().identity().node.0
+        if let Some(refused) = refused.or_else(|| self.member.disks.write_blocking_fault().map(DiskFault::description))
+            && to == self.member.identity.node.0
         {
             return Ok(Response::new(pb::TransferReply { refused: refused.to_owned() }));
         }
         let from = from_leader.map(wire::vote_from_wire).ok_or_else(|| Status::invalid_argument("vote is missing"))?;
         let request = TransferLeaderRequest::new(from, to, last.map(wire::log_id_from_wire));
-        let accepted = self.member().raft().handle_transfer_leader(request).await.map_err(fatal)?;
+        let accepted = self.member.raft.handle_transfer_leader(request).await.map_err(fatal)?;
         let refused = accepted.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(pb::TransferReply { refused }))
     }
 
     async fn offer_snapshot(&self, request: Request<pb::SnapshotHead>) -> Result<Response<pb::SnapshotOffset>, Status> {
         self.ensure_free_space()?;
-        let offset = snapshot::handle_offer(self.member(), request.into_inner()).await?;
+        let offset = snapshot::handle_offer(&self.member, request.into_inner()).await?;
         Ok(Response::new(pb::SnapshotOffset { offset }))
     }
 
@@ -188,12 +183,12 @@ impl Metadata for Service {
         &self,
         request: Request<tonic::Streaming<pb::SnapshotChunk>>,
     ) -> Result<Response<snapshot::Replies>, Status> {
-        Ok(Response::new(snapshot::receive(self.member(), request.into_inner())?))
+        Ok(Response::new(snapshot::receive(&self.member, request.into_inner())?))
     }
 
     async fn ask_state(&self, request: Request<pb::StateRequest>) -> Result<Response<pb::StateReply>, Status> {
         let pb::StateRequest { node } = request.into_inner();
-        let refused = snapshot::handle_state_request(self.member(), NodeId(node));
+        let refused = snapshot::handle_state_request(&self.member, NodeId(node));
         Ok(Response::new(pb::StateReply { refused }))
     }
 
@@ -201,7 +196,7 @@ impl Metadata for Service {
 
     async fn fetch_state(&self, request: Request<pb::StateRequest>) -> Result<Response<snapshot::ChunkStream>, Status> {
         let pb::StateRequest { node } = request.into_inner();
-        Ok(Response::new(snapshot::stream_state(self.member(), NodeId(node)).await?))
+        Ok(Response::new(snapshot::stream_state(&self.member, NodeId(node)).await?))
     }
 
     async fn propose(&self, request: Request<pb::ProposeRequest>) -> Result<Response<pb::ProposeReply>, Status> {
@@ -223,10 +218,7 @@ impl Metadata for Service {
         Ok(Response::new(pb::ProposeReply { result: Some(result) }))
     }
 
-    async fn read_index(
-        &self,
-        _request: Request<pb::ReadIndexRequest>,
-    ) -> Result<Response<pb::ReadIndexReply>, Status> {
+    async fn read_index(&self, _: Request<pb::ReadIndexRequest>) -> Result<Response<pb::ReadIndexReply>, Status> {
         use pb::read_index_reply::Result as Wire;
         let result = match self.reader.leader_read_index().await {
             Ok(index) => Wire::Index(index.0),
@@ -238,24 +230,21 @@ impl Metadata for Service {
 
     async fn copies(&self, request: Request<pb::CopiesRequest>) -> Result<Response<pb::CopiesReply>, Status> {
         let pb::CopiesRequest { index, need } = request.into_inner();
-        let have = self.member().log_replicas().count(Revision(index), need).await;
+        let have = self.member.log_replicas.count(Revision(index), need).await;
         Ok(Response::new(pb::CopiesReply { leads: have.is_some(), have: have.unwrap_or(0) }))
     }
 
     async fn share_keys(&self, request: Request<pb::ShareKeysRequest>) -> Result<Response<pb::ShareKeysReply>, Status> {
         let pb::ShareKeysRequest { keys, as_of } = request.into_inner();
-        let local_keys = self
-            .member()
-            .peers()
-            .keys()
-            .ok_or_else(|| Status::failed_precondition("this cluster does not use mTLS"))?;
-        if !self.member().wait_applied(Revision(as_of), SHARE_WAIT_MAX).await {
+        let local_keys = self.member.peers.keys();
+        let local_keys = local_keys.ok_or_else(|| Status::failed_precondition("this cluster does not use mTLS"))?;
+        if !self.member.wait_applied(Revision(as_of), SHARE_WAIT_MAX).await {
             return Err(Status::unavailable("this node has not applied the requested revision yet"));
         }
         // Sync first. Otherwise a crash could leave the new keys with a state that still trusts the removed node.
-        self.member().state_file().sync_off_thread().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        self.member.state_file.sync_off_thread().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let imported =
-            key_sharing::import(self.member(), local_keys, keys.iter().map(|key| key.to_vec()).collect()).await;
+            key_sharing::import(&self.member, local_keys, keys.iter().map(|key| key.to_vec()).collect()).await;
         imported.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(pb::ShareKeysReply {
             keys: local_keys.export_cluster_keys().into_iter().map(Into::into).collect(),
@@ -263,13 +252,13 @@ impl Metadata for Service {
     }
 
     async fn ping(&self, _: Request<pb::PingRequest>) -> Result<Response<pb::PingReply>, Status> {
-        Ok(Response::new(pb::PingReply { stands_aside: !step_down::is_fit_to_lead(self.member()) }))
+        Ok(Response::new(pb::PingReply { stands_aside: !step_down::is_fit_to_lead(&self.member) }))
     }
 
-    async fn roll(&self, _request: Request<pb::RollRequest>) -> Result<Response<pb::RollReply>, Status> {
+    async fn roll(&self, _: Request<pb::RollRequest>) -> Result<Response<pb::RollReply>, Status> {
         let ids = |nodes: BTreeSet<NodeId>| nodes.into_iter().map(|node| node.0).collect();
         let reply =
-            self.member().leader_check().poll_members().await.map(|Reachability { voters, reachable }| pb::RollReply {
+            self.member.leader_check.poll_members().await.map(|Reachability { voters, reachable }| pb::RollReply {
                 voters: voters.into_iter().map(|set| pb::VoterSet { nodes: ids(set) }).collect(),
                 heard: ids(reachable),
             });
@@ -280,7 +269,7 @@ impl Metadata for Service {
         use pb::compare_reply::Result as Wire;
         let pb::CompareRequest { node, index, hash } = request.into_inner();
         let hash = hash.as_ref().try_into().map_err(|_| Status::invalid_argument("hash is not 32 bytes"))?;
-        let result = match divergence::handle_compare(self.member(), NodeId(node), Revision(index), hash) {
+        let result = match divergence::handle_compare(&self.member, NodeId(node), Revision(index), hash) {
             RecordedHash::Hash(hash) => Wire::Hash(Bytes::copy_from_slice(&hash)),
             RecordedHash::NotReached => Wire::NotReached(true),
             RecordedHash::NotRecorded => Wire::Forgotten(true),
@@ -291,8 +280,8 @@ impl Metadata for Service {
 
     async fn fetch_entry(&self, request: Request<pb::EntryRequest>) -> Result<Response<pb::EntryReply>, Status> {
         let pb::EntryRequest { index } = request.into_inner();
-        let log = self.member().log().clone();
-        let local_entry = self.member().log().threads().start(move || log.local_entry(index)).await.map_err(fatal)?;
+        let log = self.member.log.clone();
+        let local_entry = self.member.log.threads.start(move || log.local_entry(index)).await.map_err(fatal)?;
         let reply = local_entry
             .map(|(entry, committed)| pb::EntryReply { entry: Some(wire::entry_to_wire(&entry)), committed });
         Ok(Response::new(reply.unwrap_or_default()))

@@ -15,12 +15,12 @@ use futures_util::Stream;
 use openraft::async_runtime::watch::WatchReceiver;
 use proto::raft as pb;
 use runtime::{TaskKind, clock, random};
-use tokio::sync::oneshot;
+use tokio::sync::{TryLockError, oneshot};
 use tonic::Status;
 
 use crate::member::Member;
 use crate::model::ChannelClass;
-use crate::network::{client, snapshots};
+use crate::network::snapshots::{self, internal};
 use crate::raft::types::{SnapshotMeta, Vote};
 use crate::raft::wire;
 use crate::repair;
@@ -30,8 +30,8 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often progress is reported to the sender.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-fn internal(error: impl std::fmt::Display) -> Status {
-    Status::internal(format!("snapshot: {error}"))
+fn already_receiving(_: TryLockError) -> Status {
+    Status::unavailable("another snapshot is being received")
 }
 
 struct DownloadFiles {
@@ -58,24 +58,22 @@ impl DownloadFiles {
 
 /// The paths of the partial download and of the hash that identifies it.
 fn download_files(member: &Member) -> DownloadFiles {
-    let dir = member.spools().dir();
+    let dir = &member.spools.dir;
     DownloadFiles { part: dir.join("incoming.part"), hash_file: dir.join("incoming.blake3") }
 }
 
 /// Returns how many bytes of the offered snapshot this node already has.
 pub(crate) async fn handle_offer(member: &Member, head: pb::SnapshotHead) -> Result<u64, Status> {
-    let Ok(_guard) = member.spools().receive_lock.try_lock() else {
-        return Err(Status::unavailable("another snapshot is being received"));
-    };
+    let _guard = member.spools.receive_lock.try_lock().map_err(already_receiving)?;
     if head.blake3.is_empty() {
         return Err(Status::invalid_argument("the snapshot offer has no hash"));
     }
     if is_applied(member, &head) {
         return Ok(head.bytes);
     }
-    let (dir, files) = (member.spools().dir().to_path_buf(), download_files(member));
+    let (dir, files) = (member.spools.dir.to_path_buf(), download_files(member));
     let find_offset = move || files.resume_offset(&dir, &head);
-    member.state_file().threads().start(find_offset).await.map_err(internal)?.map_err(internal)
+    member.state_file.threads.start(find_offset).await.map_err(internal)?.map_err(internal)
 }
 
 /// True if a leader's snapshot is already applied. This happens when an install finishes after the leader timed out.
@@ -92,30 +90,28 @@ pub(crate) type Replies = Pin<Box<dyn Stream<Item = Result<pb::SnapshotReply, St
 /// The work runs in its own task. If the sender disconnects, openraft never sees a half-built file, and a complete
 /// snapshot is still installed.
 pub(crate) fn receive(member: &Member, chunks: tonic::Streaming<pb::SnapshotChunk>) -> Result<Replies, Status> {
-    let Ok(guard) = member.spools().receive_lock.clone().try_lock_owned() else {
-        return Err(Status::unavailable("another snapshot is being received"));
-    };
+    let guard = member.spools.receive_lock.clone().try_lock_owned().map_err(already_receiving)?;
     let (done, installed) = oneshot::channel();
     let owner = member.clone();
-    member.tasks().spawn(TaskKind::Transfer, "snapshot-install", async move {
+    member.tasks.spawn(TaskKind::Transfer, "snapshot-install", async move {
         let result = receive_and_install(&owner, chunks).await;
         drop(guard);
         // The sender may have disconnected.
         drop(done.send(result));
     });
-    Ok(Box::pin(replies(member.spools().clone(), installed)))
+    Ok(Box::pin(replies(member.spools.clone(), installed)))
 }
 
 /// Starts sending a snapshot to a peer with a corrupt state. Returns the reason for refusing, or an empty string.
 pub(crate) fn handle_state_request(member: &Member, node: NodeId) -> String {
-    if !member.state_file().is_healthy() {
+    if !member.state_file.is_healthy() {
         return "this node's state is corrupt or differs from a peer's".to_owned();
     }
-    let Some(client) = client::connect(member.peers(), node, ChannelClass::Bulk) else {
+    let Some(client) = member.peers.client(node, ChannelClass::Bulk) else {
         return "the requesting node's address is unknown".to_owned();
     };
-    let spools = member.spools().clone();
-    member.tasks().spawn(TaskKind::Transfer, "state-sent", async move {
+    let spools = member.spools.clone();
+    member.tasks.spawn(TaskKind::Transfer, "snapshot-send", async move {
         let sent = snapshots::send(client, node, None, SnapshotMeta::default(), SnapshotSource::Local(spools)).await;
         if let Err(error) = sent {
             tracing::info!(peer = %node, %error, "failed to send the requested snapshot");
@@ -128,10 +124,10 @@ pub(crate) type ChunkStream = Pin<Box<dyn Stream<Item = Result<pb::SnapshotChunk
 
 /// Streams a snapshot to a peer that cannot start because its state is unreadable.
 pub(crate) async fn stream_state(member: &Member, node: NodeId) -> Result<ChunkStream, Status> {
-    if !member.state_file().is_healthy() {
+    if !member.state_file.is_healthy() {
         return Err(Status::unavailable("this node's state is corrupt or differs from a peer's"));
     }
-    Ok(Box::pin(snapshots::stream_state(member.spools().clone(), node).await?))
+    Ok(Box::pin(snapshots::stream_state(member.spools.clone(), node).await?))
 }
 
 /// Reports progress whenever it changes, and finally the result.
@@ -147,8 +143,7 @@ fn replies(
                 if let Ok(result) = tokio::time::timeout(PROGRESS_INTERVAL, &mut installed).await {
                     let result = result.unwrap_or_else(|_| Err(Status::unavailable("this node is stopping")));
                     let vote = |vote: Option<Vote>| vote.as_ref().map(wire::vote_to_wire);
-                    let last =
-                        result.map(|reported| pb::SnapshotReply { vote: vote(reported), progress: 0, done: true });
+                    let last = result.map(|local| pb::SnapshotReply { vote: vote(local), progress: 0, done: true });
                     return Some((last, None));
                 }
                 let progress = spools.traffic.progress.load(Ordering::Relaxed);
@@ -168,7 +163,7 @@ async fn receive_and_install(
     let first = next_chunk(&mut chunks).await?.ok_or_else(|| Status::invalid_argument("the stream is empty"))?;
     let head = first.head.clone().ok_or_else(|| Status::invalid_argument("the first chunk has no snapshot header"))?;
     if is_applied(member, &head) {
-        return Ok(Some(member.raft().metrics().borrow_watched().vote));
+        return Ok(Some(member.raft.metrics().borrow_watched().vote));
     }
     download(member, &head, first, &mut chunks).await?;
     install(member, head).await
@@ -186,11 +181,11 @@ async fn install(member: &Member, head: pb::SnapshotHead) -> Result<Option<Vote>
     let files = download_files(member);
     // Use a unique name, because openraft may still hold the path from an earlier attempt.
     let name = domain::digest::encode_hex(&random::bytes::<8>());
-    let target = member.spools().dir().join(format!("{name}.state"));
+    let target = member.spools.dir.join(format!("{name}.state"));
     // Dropped after openraft responds. By then the file is either installed or no longer needed.
     let _cleanup = TempStateFile(target.clone());
     let built = {
-        let (part, target, spools) = (files.part.clone(), target.clone(), member.spools().clone());
+        let (part, target, spools) = (files.part.clone(), target.clone(), member.spools.clone());
         let building = move || {
             let built = state_machine::build_state_file(&part, u64::MAX, blake3, &target, &spools.traffic.progress);
             // Keep the download after a disk error, so that a retry can reuse it. Invalid data must be downloaded
@@ -201,30 +196,29 @@ async fn install(member: &Member, head: pb::SnapshotHead) -> Result<Option<Vote>
             }
             built
         };
-        member.state_file().threads().start(building).await.map_err(internal)?
+        member.state_file.threads.start(building).await.map_err(internal)?
     };
-    built
-        .inspect_err(|error| {
-            tracing::warn!(
-                code = "received_snapshot_unusable",
-                %error,
-                "failed to build the state from the received snapshot"
-            )
-        })
-        .map_err(internal)?;
+    if let Err(error) = built {
+        tracing::warn!(
+            code = "received_snapshot_unusable",
+            %error,
+            "failed to build the state from the received snapshot"
+        );
+        return Err(internal(error));
+    }
     tracing::info!(bytes, elapsed_ms = clock::elapsed_ms(started), "snapshot received and verified");
     let Some(vote) = vote.map(wire::vote_from_wire) else {
         repair::replace(member, &target).await.map_err(internal)?;
         return Ok(None);
     };
     let meta = if is_active(Bug::KeepOldVoters) {
-        let last_membership = (*member.raft().metrics().borrow_watched().membership_config).clone();
+        let last_membership = (*member.raft.metrics().borrow_watched().membership_config).clone();
         SnapshotMeta { last_membership, ..meta }
     } else {
         meta
     };
     let snapshot = openraft::storage::Snapshot { meta, snapshot: SnapshotSource::Received(target) };
-    let response = member.raft().install_full_snapshot(vote, snapshot).await.map_err(internal)?;
+    let response = member.raft.install_full_snapshot(vote, snapshot).await.map_err(internal)?;
     Ok(Some(response.vote))
 }
 
@@ -242,14 +236,14 @@ async fn download(
     chunks: &mut tonic::Streaming<pb::SnapshotChunk>,
 ) -> Result<(), Status> {
     let path = download_files(member).part;
-    let threads = member.state_file().threads();
+    let threads = &member.state_file.threads;
     let open = move || -> io::Result<_> {
         let part = fs::File::options().append(true).open(path)?;
         let length = part.metadata()?.len();
         Ok((Arc::new(part), length))
     };
     let (part, mut length) = threads.start(open).await.map_err(internal)?.map_err(internal)?;
-    let traffic = &member.spools().traffic;
+    let traffic = &member.spools.traffic;
     traffic.resumed_bytes.fetch_add(length, Ordering::Relaxed);
     let mut chunk = Some(first);
     while let Some(pb::SnapshotChunk { head: _, offset, data }) = chunk {

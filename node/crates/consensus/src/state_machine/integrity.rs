@@ -2,7 +2,6 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -10,10 +9,9 @@ use domain::NodeId;
 use domain::injected::{Bug, is_active};
 use kv::database::Database;
 use state::view::Freshness;
-use tokio::sync::{Notify, watch};
 
-use super::state_file::{StateFile, TABLES, apply_to, write_identity_header};
-use crate::model::DivergenceStatus;
+use super::state_file::{StateFile, TABLES, apply_to, report_corruption, write_identity_header};
+use crate::model::{DivergenceStatus, ignore_not_found};
 use crate::raft::storage_error;
 use crate::raft::types::{Entry, LogId};
 
@@ -38,16 +36,6 @@ impl StagedState {
 }
 
 impl StateFile {
-    /// True from the detection of corruption until a peer's state is installed.
-    pub(crate) fn corrupt(&self) -> &watch::Sender<bool> {
-        &self.integrity.corrupt
-    }
-
-    /// Notify this to request a verification of all rows.
-    pub(crate) fn check_requested(&self) -> &Notify {
-        &self.integrity.check_requested
-    }
-
     /// Recomputes the state hash in one read transaction, and returns whether it matches the stored hash.
     /// `should_continue` receives each row's size and can abort the scan, which returns `None`. Blocks for a long time.
     pub(crate) fn verify_hash(&self, should_continue: impl FnMut(usize) -> bool) -> io::Result<Option<bool>> {
@@ -58,17 +46,17 @@ impl StateFile {
 
     /// True if the state is neither corrupt nor in conflict with a peer's.
     pub(crate) fn is_healthy(&self) -> bool {
-        !*self.integrity.corrupt.borrow() && *self.divergence_status.borrow() == DivergenceStatus::InSync
+        !*self.corrupt.borrow() && *self.divergence_status.borrow() == DivergenceStatus::InSync
     }
 
     /// Marks the state as corrupt. `installed` is the install count from before the check. Returns false if the state
     /// was replaced since.
     pub(crate) fn mark_corrupt(&self, installed: u64) -> bool {
         // The lock prevents a concurrent install.
-        let _guard = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.database.read();
         let is_same_state = self.install_count() == installed;
         if is_same_state {
-            self.integrity.corrupt.send_replace(true);
+            self.corrupt.send_replace(true);
         }
         is_same_state
     }
@@ -76,14 +64,13 @@ impl StateFile {
     /// Waits until the state at `index` may be sent to `target`, or returns false on timeout. The state must either
     /// pass the comparison with the voters or have been chosen by the operator.
     pub(crate) async fn wait_until_sendable(&self, target: NodeId, index: u64, timeout: Duration) -> bool {
-        self.integrity.requested_index.send_if_modified(|requested| {
+        self.requested_index.send_if_modified(|requested| {
             let is_new = *requested < index;
             *requested = index.max(*requested);
             is_new
         });
-        let (mut verified, mut status) =
-            (self.integrity.verified_index.subscribe(), self.divergence_status.subscribe());
-        let mut applied = self.applied().subscribe();
+        let (mut verified, mut status) = (self.verified_index.subscribe(), self.divergence_status.subscribe());
+        let mut applied = self.applied.subscribe();
         let allowed = async {
             while !(*verified.borrow_and_update() >= index && self.is_healthy() || self.is_chosen_for(target)) {
                 // The senders live as long as self.
@@ -113,12 +100,7 @@ impl StateFile {
             // This node's own replacement must get its state from another node.
             Ok(has_joined_here && is_learner && row.is_some_and(|row| row.region != region))
         };
-        !*self.integrity.corrupt.borrow() && read().unwrap_or(false)
-    }
-
-    /// The requested and the verified index, for the task that serves [`StateFile::wait_until_sendable`].
-    pub(crate) fn snapshot_check_channels(&self) -> (watch::Receiver<u64>, &watch::Sender<u64>) {
-        (self.integrity.requested_index.subscribe(), &self.integrity.verified_index)
+        !*self.corrupt.borrow() && read().unwrap_or(false)
     }
 
     /// Opens a received state, which can catch up with the log before it is installed. Blocking.
@@ -143,10 +125,8 @@ impl StateFile {
         let StagedState { path, database } = staged;
         database.sync().map_err(storage_error)?;
         let dir = self.path.parent().unwrap_or(Path::new("."));
-        if *self.integrity.corrupt.borrow()
-            && let Err(error) = quarantine(&self.path, &dir.join("damaged"))
-        {
-            tracing::warn!(code = "corrupt_state_backup_failed", %error, "failed to quarantine the corrupt state file");
+        if *self.corrupt.borrow() {
+            quarantine(&self.path, dir);
         }
         std::fs::rename(path, &self.path)?;
         // A failure here is fatal: the old file is unlinked, so further changes to it would be lost.
@@ -162,12 +142,12 @@ impl StateFile {
         let index =
             StateFile::read_meta(&database.read().map_err(storage_error)?)?.last_log_id.map_or(0, |id| id.index);
         let old = {
-            let mut current = self.database.write().unwrap_or_else(PoisonError::into_inner);
+            let mut current = self.database.write();
             // Divergence and corruption applied only to the old file.
             self.divergence_status.send_replace(DivergenceStatus::InSync);
             self.install_count.fetch_add(1, Ordering::Relaxed);
-            self.integrity.corrupt.send_replace(false);
-            std::mem::replace(&mut *current, self.integrity.monitor(database))
+            self.corrupt.send_replace(false);
+            std::mem::replace(&mut *current, report_corruption(database, &self.check_requested))
         };
         self.refresh_format_level()?;
         self.dirty.send_replace(0);
@@ -177,12 +157,13 @@ impl StateFile {
     }
 }
 
-/// Hard-links a state file into `dir` before it is replaced. Overwrites any previously quarantined state.
-pub(crate) fn quarantine(file: &Path, dir: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(dir)?;
-    let link = dir.join("state.redb");
-    match std::fs::remove_file(&link) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => std::fs::hard_link(file, link),
+/// Hard-links a state file into `data/damaged` before it is replaced. Overwrites any previously quarantined state.
+pub(crate) fn quarantine(file: &Path, data: &Path) {
+    let (dir, link) = (data.join("damaged"), data.join("damaged/state.redb"));
+    let linked = std::fs::create_dir_all(dir)
+        .and_then(|()| ignore_not_found(std::fs::remove_file(&link)))
+        .and_then(|()| std::fs::hard_link(file, link));
+    if let Err(error) = linked {
+        tracing::warn!(code = "corrupt_state_backup_failed", %error, "failed to quarantine the corrupt state file");
     }
 }

@@ -31,6 +31,13 @@ pub(crate) struct SpoolFile {
     pub(crate) blake3: [u8; 32],
 }
 
+impl SpoolFile {
+    /// The last log index that the snapshot includes.
+    pub(crate) fn index(&self) -> u64 {
+        self.meta.last_log_id.map_or(0, |id| id.index)
+    }
+}
+
 /// Counts and hashes the bytes written through it.
 struct HashingWriter<W> {
     inner: W,
@@ -69,20 +76,20 @@ pub(super) fn write(state: &StateFile, dir: &Path) -> io::Result<SpoolFile> {
     let mut encoder = FrameEncoder::new(writer);
     encoder.write_all(MAGIC)?;
     let mut rows: u64 = 0;
-    let mut recount = StateHasher::default();
+    let mut state_hasher = StateHasher::default();
     let report_corruption = |reason: String| {
-        state.check_requested().notify_one();
+        state.check_requested.notify_one();
         drop(std::fs::remove_file(&path));
         io::Error::new(io::ErrorKind::InvalidData, format!("this node's state is corrupt: {reason}"))
     };
     for row in snapshot.scan_all(TABLE).map_err(storage_error)? {
         let (key, value) = row.map_err(|error| report_corruption(error.to_string()))?;
-        recount.add(&key, &value);
+        state_hasher.add(&key, &value);
         write_field(&mut encoder, &key)?;
         write_field(&mut encoder, &value)?;
         rows += 1;
     }
-    if recount.hash() != View::stored_hash(&snapshot).map_err(storage_error)? {
+    if state_hasher.hash() != View::stored_hash(&snapshot).map_err(storage_error)? {
         return Err(report_corruption("its contents do not match the state hash".to_owned()));
     }
     // An empty key terminates the rows. Real keys are never empty.
@@ -190,29 +197,25 @@ pub(crate) fn build_state_file(
 /// Verifies that the rows of a received state match its stored state hash.
 fn check_hash(database: &Database, report_progress: impl FnMut(usize) -> bool) -> io::Result<()> {
     let view = View::new(database.read().map_err(storage_error)?, Revision(0), Freshness::Local);
-    if view.recompute_hash_while(report_progress).map_err(storage_error)?
-        == Some(view.state_hash().map_err(storage_error)?)
-    {
-        Ok(())
-    } else {
-        Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot's contents do not match its state hash"))
+    let computed = view.recompute_hash_while(report_progress).map_err(storage_error)?;
+    if computed != Some(view.state_hash().map_err(storage_error)?) {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot's contents do not match its state hash"));
     }
+    Ok(())
 }
 
 /// Rejects an unsupported format level, at which this node would apply commands differently from its peers.
 fn check_format(database: &Database) -> io::Result<()> {
     let view = View::new(database.read().map_err(storage_error)?, Revision(0), Freshness::Local);
-    match view.meta().map_err(storage_error)? {
-        Some(meta) if meta.format_level > FORMAT_LEVEL => Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!(
-                "the snapshot is at format level {}, but this release supports only {FORMAT_LEVEL}; install a newer \
-                 release",
-                meta.format_level
-            ),
-        )),
-        _ => Ok(()),
+    let level = view.meta().map_err(storage_error)?.map_or(0, |meta| meta.format_level);
+    if level > FORMAT_LEVEL {
+        let detail = format!(
+            "the snapshot is at format level {level}, but this release supports only {FORMAT_LEVEL}; install a newer \
+             release"
+        );
+        return Err(io::Error::new(io::ErrorKind::InvalidData, detail));
     }
+    Ok(())
 }
 
 /// Deletes a partial or uninstalled state file on drop, so that a failed install does not use up the space for the next

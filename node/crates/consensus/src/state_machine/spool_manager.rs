@@ -2,10 +2,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 
 use super::spool::{self, SpoolFile};
@@ -18,8 +19,9 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// Owns at most one spool at a time, which all outgoing transfers share.
 pub(crate) struct SpoolManager {
-    file: Arc<StateFile>,
-    dir: PathBuf,
+    pub(crate) file: Arc<StateFile>,
+    /// The directory for outgoing and incoming snapshots.
+    pub(crate) dir: PathBuf,
     current: Mutex<Option<ActiveSpool>>,
     write_lock: Mutex<()>,
     purged_index: AtomicU64,
@@ -54,7 +56,7 @@ pub(crate) struct SpoolGuard {
 
 impl Drop for SpoolGuard {
     fn drop(&mut self) {
-        let mut current = self.spools.current();
+        let mut current = self.spools.current.lock();
         if let Some(active) = current.as_mut()
             && active.file.path == self.file.path
         {
@@ -89,44 +91,27 @@ impl SpoolManager {
         }
     }
 
-    pub(crate) fn state(&self) -> &Arc<StateFile> {
-        &self.file
-    }
-
-    /// The directory for outgoing and incoming snapshots.
-    pub(crate) fn dir(&self) -> &Path {
-        &self.dir
-    }
-
-    fn current(&self) -> std::sync::MutexGuard<'_, Option<ActiveSpool>> {
-        // Poisoning is harmless: updates are simple assignments.
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the snapshot of an active or recently interrupted transfer, and deletes an expired one. Peers are
     /// offered this snapshot so that they can resume. The log must not be purged past it.
     pub(crate) fn active_snapshot(&self) -> Option<SnapshotMeta> {
-        let mut current = self.current();
+        let mut current = self.current.lock();
         let minimum = self.purged_index.load(Ordering::Relaxed);
         let is_needed = |active: &ActiveSpool| {
-            let index = active.file.meta.last_log_id.as_ref().map_or(0, |id| id.index);
-            active.users > 0 || index >= minimum && active.idle_since.elapsed() < IDLE_MAX
+            active.users > 0 || active.file.index() >= minimum && active.idle_since.elapsed() < IDLE_MAX
         };
-        match current.as_ref() {
-            Some(active) if is_needed(active) => Some(active.file.meta.clone()),
-            Some(active) => {
-                drop(std::fs::remove_file(&active.file.path));
-                *current = None;
-                None
-            }
-            None => None,
+        let active = current.as_ref()?;
+        if is_needed(active) {
+            return Some(active.file.meta.clone());
         }
+        drop(std::fs::remove_file(&active.file.path));
+        *current = None;
+        None
     }
 
     /// The highest index that may be purged, if a transfer limits it. Returns 0 while a spool is being written, because
     /// its index is not known yet.
     pub(crate) fn purge_limit(&self) -> Option<u64> {
-        if matches!(self.write_lock.try_lock(), Err(TryLockError::WouldBlock)) {
+        if self.write_lock.is_locked() {
             return Some(0);
         }
         self.active_snapshot().map(|meta| meta.last_log_id.map_or(0, |id| id.index))
@@ -139,7 +124,7 @@ impl SpoolManager {
 
     /// Deletes the spool after a completed transfer, unless another transfer uses it.
     pub(crate) fn finish(&self, path: &Path) {
-        let mut current = self.current();
+        let mut current = self.current.lock();
         if current.as_ref().is_some_and(|active| active.file.path == path && active.users <= 1) {
             drop(std::fs::remove_file(path));
             *current = None;
@@ -149,8 +134,8 @@ impl SpoolManager {
     /// Returns a spool at least as new as `minimum`, writing one if necessary. openraft assumes that the peer has
     /// `minimum` after the transfer. Blocking.
     pub(crate) fn acquire(self: &Arc<Self>, minimum: &SnapshotMeta) -> io::Result<SpoolGuard> {
-        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(active) = self.current().as_mut()
+        let _guard = self.write_lock.lock();
+        if let Some(active) = self.current.lock().as_mut()
             && active.file.meta.last_log_id >= minimum.last_log_id
         {
             active.users += 1;
@@ -160,7 +145,7 @@ impl SpoolManager {
         if file.meta.last_log_id < minimum.last_log_id {
             return Err(io::Error::other("the state is older than the requested snapshot"));
         }
-        *self.current() = Some(ActiveSpool { file: file.clone(), idle_since: clock::now(), users: 1 });
+        *self.current.lock() = Some(ActiveSpool { file: file.clone(), idle_since: clock::now(), users: 1 });
         Ok(SpoolGuard { spools: self.clone(), file })
     }
 }

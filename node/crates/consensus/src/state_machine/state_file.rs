@@ -3,21 +3,21 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use domain::injected::{Bug, is_active};
 use domain::{NodeId, RegionId, Revision, StoreId};
 use kv::database::{CommitMode, Database, Snapshot};
 use openraft::EntryPayload;
+use parking_lot::RwLock;
 use runtime::{Tasks, ThreadPool, clock};
 use state::codec::Row;
 use state::view::{self, Freshness, View};
 use state::{Batch, ChangeSummary, Divergence, TABLE};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
-use super::integrity_status::IntegrityStatus;
 use super::markers::{DIVERGED, DivergenceMarker, REMOVED};
 use crate::model::{DivergenceStatus, FreeSpace, IoProgress, Removal, WatchTopic};
 use crate::raft::types::{ApplyResponse, Entry, LogId, SnapshotMeta, StoredMembership};
@@ -38,20 +38,33 @@ pub(crate) struct StateFile {
     pub(super) cache_bytes: usize,
     pub(super) identity_header: Vec<u8>,
     pub(super) database: RwLock<Database>,
-    applied: watch::Sender<u64>,
+    /// The last applied index.
+    pub(crate) applied: watch::Sender<u64>,
+    /// The index of the last change of each other topic. See [`StateFile::sender`].
     watches: [watch::Sender<u64>; 4],
     pub(super) local_ids: (NodeId, RegionId, StoreId),
+    /// Bytes changed since the last durable commit.
     pub(super) dirty: watch::Sender<u64>,
     /// Set when a durable commit fails. redb rejects further writes after that.
     pub(super) failed: AtomicBool,
-    hash_mismatch: watch::Sender<Option<Divergence>>,
-    pub(super) divergence_status: watch::Sender<DivergenceStatus>,
-    removal: watch::Sender<Option<Removal>>,
+    /// The latest state hash mismatch, detected by a tick or by a peer's comparison request.
+    pub(crate) hash_mismatch: watch::Sender<Option<Divergence>>,
+    pub(crate) divergence_status: watch::Sender<DivergenceStatus>,
+    /// Set once this node learns that it was removed from the cluster.
+    pub(crate) removal: watch::Sender<Option<Removal>>,
     pub(super) install_count: AtomicU64,
-    pub(super) integrity: IntegrityStatus,
+    /// True from the detection of corruption until a peer's state is installed.
+    pub(crate) corrupt: watch::Sender<bool>,
+    /// Notify this to request a verification of all rows.
+    pub(crate) check_requested: Arc<Notify>,
+    /// The highest index that a snapshot transfer wants verified with the voters. `verified_index` follows it.
+    pub(crate) requested_index: watch::Sender<u64>,
+    pub(crate) verified_index: watch::Sender<u64>,
     /// The active format level, or 0 before the cluster is initialized.
     format_level: AtomicU32,
-    threads: ThreadPool,
+    /// The thread pool for blocking state access. It is dedicated, so that applying never waits for another crate's
+    /// disk.
+    pub(crate) threads: ThreadPool,
     /// Detects a stall while applying entries.
     apply_progress: Arc<IoProgress>,
     /// Detects a stalled flush. It is separate because entries can still be applied in memory while the disk hangs.
@@ -78,12 +91,12 @@ impl StateFile {
         let view = View::new(snapshot, Revision(applied), Freshness::Local);
         let format_level = AtomicU32::new(view.meta().map_err(storage_error)?.map_or(0, |meta| meta.format_level));
         drop(view);
-        let integrity = IntegrityStatus::default();
+        let check_requested = Arc::default();
         Ok(StateFile {
             path,
             cache_bytes,
             identity_header: header,
-            database: RwLock::new(integrity.monitor(database)),
+            database: RwLock::new(report_corruption(database, &check_requested)),
             applied: watch::Sender::new(applied),
             watches: std::array::from_fn(|_| watch::Sender::new(applied)),
             local_ids,
@@ -93,7 +106,10 @@ impl StateFile {
             divergence_status: watch::Sender::new(divergence_status),
             removal: watch::Sender::new(removal),
             install_count: AtomicU64::new(0),
-            integrity,
+            corrupt: watch::Sender::new(false),
+            check_requested,
+            requested_index: watch::Sender::new(0),
+            verified_index: watch::Sender::new(0),
             format_level,
             threads: ThreadPool::new("raft-state", THREADS_MAX),
             apply_progress: Arc::default(),
@@ -101,20 +117,14 @@ impl StateFile {
         })
     }
 
-    /// The thread pool for blocking state access. It is dedicated, so that applying never waits for another crate's
-    /// disk.
-    pub(crate) fn threads(&self) -> &ThreadPool {
-        &self.threads
-    }
-
     /// The current database. Installing a snapshot replaces it.
     pub(crate) fn database(&self) -> Database {
-        self.database.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.database.read().clone()
     }
 
     /// Opens a read transaction on the applied state.
     pub(crate) fn read(&self) -> Result<Snapshot, kv::database::Error> {
-        self.database.read().unwrap_or_else(PoisonError::into_inner).read()
+        self.database.read().read()
     }
 
     /// Returns a view of the applied state.
@@ -123,11 +133,6 @@ impl StateFile {
         let snapshot = self.read().map_err(|error| failed(error.to_string()))?;
         let revision = read_revision(&snapshot).map_err(|error| failed(error.to_string()))?;
         Ok(View::new(snapshot, revision, freshness))
-    }
-
-    /// The last applied index.
-    pub(crate) fn applied(&self) -> &watch::Sender<u64> {
-        &self.applied
     }
 
     /// The active format level, or 0 before the cluster is initialized.
@@ -141,51 +146,38 @@ impl StateFile {
         Ok(())
     }
 
-    /// The latest state hash mismatch, detected by a tick or by a peer's comparison request.
-    pub(crate) fn hash_mismatch(&self) -> &watch::Sender<Option<Divergence>> {
-        &self.hash_mismatch
-    }
-
-    pub(crate) fn divergence_status(&self) -> &watch::Sender<DivergenceStatus> {
-        &self.divergence_status
-    }
-
     /// The indexes and hashes of recent ticks, oldest first. Empty if they cannot be read.
     pub(crate) fn recorded_hashes(&self) -> Vec<(Revision, [u8; 32])> {
-        let read = self.view(Freshness::Local).and_then(|view| view.recorded_hashes());
-        read.inspect_err(|error| {
-            tracing::warn!(
-                code = "state_hashes_unreadable",
-                %error,
-                "failed to read the recorded state hashes"
-            )
+        self.view(Freshness::Local).and_then(|view| view.recorded_hashes()).unwrap_or_else(|error| {
+            tracing::warn!(code = "state_hashes_unreadable", %error, "failed to read the recorded state hashes");
+            Vec::new()
         })
-        .unwrap_or_default()
     }
 
     /// Durably takes this state out of service. Only a peer's snapshot or a rejoin clears the marker, by replacing the
     /// file. Returns false and does nothing if the state was replaced since the comparison. Blocking.
     pub(crate) fn mark_diverged(&self, marker: &DivergenceMarker) -> io::Result<bool> {
         // Hold the lock until the marker is written, so that a newly installed snapshot cannot be marked by accident.
-        let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let database = self.database.read();
         // Mark in memory first, so that the node stops serving even if the write fails.
         if !self.set_diverged_if_current(&database, marker)? {
             return Ok(false);
         }
+        self.write_marker(&database, DIVERGED, &marker.encode()).map(|()| true)
+    }
+
+    /// A failed sync is never retried. The node detects its divergence or removal again after a restart.
+    fn write_marker(&self, database: &Database, key: &[u8], marker: &[u8]) -> io::Result<()> {
         let write = database.write().map_err(storage_error)?;
-        write.table(LOCAL_TABLE).map_err(storage_error)?.put(DIVERGED, &marker.encode()).map_err(storage_error)?;
-        // A failed sync is never retried. The divergence is detected again after a restart.
-        write
-            .commit(CommitMode::Durable)
-            .inspect_err(|_| self.failed.store(true, Ordering::Release))
-            .map_err(storage_error)?;
-        Ok(true)
+        write.table(LOCAL_TABLE).map_err(storage_error)?.put(key, marker).map_err(storage_error)?;
+        let committed = write.commit(CommitMode::Durable).map_err(storage_error);
+        committed.inspect_err(|_| self.failed.store(true, Ordering::Release))
     }
 
     /// Takes this state out of service until [`StateFile::clear_divergence`] or a restart. Returns false and does
     /// nothing if the state was replaced since the comparison. Blocking.
     pub(crate) fn mark_diverged_in_memory(&self, marker: &DivergenceMarker) -> io::Result<bool> {
-        self.set_diverged_if_current(&self.database.read().unwrap_or_else(PoisonError::into_inner), marker)
+        self.set_diverged_if_current(&self.database.read(), marker)
     }
 
     fn set_diverged_if_current(&self, database: &Database, marker: &DivergenceMarker) -> io::Result<bool> {
@@ -209,21 +201,11 @@ impl StateFile {
         });
     }
 
-    /// Set once this node learns that it was removed from the cluster.
-    pub(crate) fn removal(&self) -> &watch::Sender<Option<Removal>> {
-        &self.removal
-    }
-
     /// Persists the removal marker. Blocking.
     pub(crate) fn mark_removed(&self, removal: Removal) -> io::Result<()> {
-        let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let database = self.database.read();
         self.removal.send_replace(Some(removal));
-        let write = database.write().map_err(storage_error)?;
-        write.table(LOCAL_TABLE).map_err(storage_error)?.put(REMOVED, &removal.encode()).map_err(storage_error)?;
-        write
-            .commit(CommitMode::Durable)
-            .inspect_err(|_| self.failed.store(true, Ordering::Release))
-            .map_err(storage_error)
+        self.write_marker(&database, REMOVED, &removal.encode())
     }
 
     /// Index and hash recorded at the newest tick.
@@ -233,7 +215,17 @@ impl StateFile {
 
     /// The index of the last change that was published for `topic`.
     pub(crate) fn last_change(&self, topic: WatchTopic) -> u64 {
-        *watch_slot(topic).map_or(&self.applied, |slot| &self.watches[slot]).borrow()
+        *self.sender(topic).borrow()
+    }
+
+    fn sender(&self, topic: WatchTopic) -> &watch::Sender<u64> {
+        match topic {
+            WatchTopic::Applied => &self.applied,
+            WatchTopic::Wanted => &self.watches[0],
+            WatchTopic::Condemned => &self.watches[1],
+            WatchTopic::Holders => &self.watches[2],
+            WatchTopic::Cluster => &self.watches[3],
+        }
     }
 
     /// A cache key for data read from `topic`. While it is unchanged, cached data is at least as new as any earlier
@@ -248,20 +240,15 @@ impl StateFile {
 
     /// See [`crate::Reads::watch`].
     pub(crate) fn watch(&self, topic: WatchTopic) -> watch::Receiver<u64> {
-        match watch_slot(topic) {
-            None => self.applied.subscribe(),
-            Some(slot) => self.watches[slot].subscribe(),
-        }
+        self.sender(topic).subscribe()
     }
 
     /// Reads the last applied log id and the membership.
     pub(crate) fn read_meta(snapshot: &Snapshot) -> io::Result<SnapshotMeta> {
         let last = View::last_applied(snapshot).map_err(storage_error)?;
         let membership = View::membership(snapshot).map_err(storage_error)?;
-        let last_membership = match membership {
-            Some(raw) => wire::decode_stored_membership(&raw)?,
-            None => StoredMembership::default(),
-        };
+        let last_membership =
+            membership.map(|raw| wire::decode_stored_membership(&raw)).transpose()?.unwrap_or_default();
         let last_log_id = last.map(|raw| wire::decode_log_id(&raw)).transpose()?;
         Ok(SnapshotMeta { last_log_id, last_membership })
     }
@@ -294,19 +281,15 @@ impl StateFile {
     }
 
     fn notify(&self, index: u64, touched: &ChangeSummary) {
-        let changed = |topic| match topic {
-            WatchTopic::Applied => true,
-            WatchTopic::Wanted => touched.wanted.contains(&self.local_ids.1),
-            WatchTopic::Condemned => touched.condemned.contains(&self.local_ids.2),
-            WatchTopic::Holders => touched.holders,
-            WatchTopic::Cluster => touched.cluster,
-        };
-        for topic in [WatchTopic::Wanted, WatchTopic::Condemned, WatchTopic::Holders, WatchTopic::Cluster] {
-            if changed(topic)
-                && let Some(slot) = watch_slot(topic)
-            {
-                self.watches[slot].send_replace(index);
-            }
+        let (_, region, store) = &self.local_ids;
+        let topics = [
+            (WatchTopic::Wanted, touched.wanted.contains(region)),
+            (WatchTopic::Condemned, touched.condemned.contains(store)),
+            (WatchTopic::Holders, touched.holders),
+            (WatchTopic::Cluster, touched.cluster),
+        ];
+        for (topic, _) in topics.into_iter().filter(|(_, changed)| *changed) {
+            self.sender(topic).send_replace(index);
         }
         if let Some(divergence) = touched.divergence {
             self.hash_mismatch.send_replace(Some(divergence));
@@ -337,10 +320,8 @@ impl StateFile {
     fn flush(&self, sync: CommitMode) -> io::Result<()> {
         // An apply may be blocked on this flush, so report progress for both.
         let trackers = [self.apply_progress.clone(), self.flush_progress.clone()];
-        let flush = self
-            .database()
-            .with_progress_hook(move || trackers.iter().for_each(|progress| progress.record_progress()))
-            .flush();
+        let record_progress = move || trackers.iter().for_each(|progress| progress.record_progress());
+        let flush = self.database().with_progress_hook(record_progress).flush();
         let _io_guard = self.flush_progress.begin();
         flush.commit(sync).map_err(storage_error)
     }
@@ -398,18 +379,14 @@ impl StateFile {
                     () = token.cancelled() => break,
                 },
                 Err(error) => {
-                    tracing::error!(
-                        code = "state_sync_failed",
-                        error = %error,
-                        "failed to sync the state to disk"
-                    );
+                    tracing::error!(code = "state_sync_failed", %error, "failed to sync the state to disk");
                     self.failed.store(true, Ordering::Release);
                     return;
                 }
             }
         }
         if let Err(error) = self.sync_unless_full(&free_space).await {
-            tracing::error!(code = "state_sync_failed", error = %error, "failed to sync the state to disk");
+            tracing::error!(code = "state_sync_failed", %error, "failed to sync the state to disk");
         }
     }
 
@@ -433,6 +410,12 @@ impl StateFile {
         let file = self.clone();
         self.threads.start(move || file.sync()).await.map_err(storage_error)?
     }
+}
+
+/// Makes any read that hits corruption request a full state check.
+pub(super) fn report_corruption(database: Database, check_requested: &Arc<Notify>) -> Database {
+    let check_requested = check_requested.clone();
+    database.on_corruption(move || check_requested.notify_one())
 }
 
 /// Applies entries, ending at `last`, in one transaction. Returns the responses, the number of changed bytes and the
@@ -473,16 +456,6 @@ pub(crate) fn write_identity_header(database: &Database, header: &[u8]) -> io::R
     let write = database.write().map_err(storage_error)?;
     write.table(LOCAL_TABLE).map_err(storage_error)?.put(b"stamp", header).map_err(storage_error)?;
     write.commit(CommitMode::Durable).map_err(storage_error)
-}
-
-fn watch_slot(topic: WatchTopic) -> Option<usize> {
-    match topic {
-        WatchTopic::Applied => None,
-        WatchTopic::Wanted => Some(0),
-        WatchTopic::Condemned => Some(1),
-        WatchTopic::Holders => Some(2),
-        WatchTopic::Cluster => Some(3),
-    }
 }
 
 fn apply_one(batch: &mut Batch, entry: &Entry) -> io::Result<ApplyResponse> {

@@ -57,7 +57,7 @@ async fn spooling_corrupt_state_fails_and_requests_check() {
     write.commit(CommitMode::Visible).unwrap();
     let refused = spooled().unwrap_err();
     assert_eq!(refused.kind(), std::io::ErrorKind::InvalidData, "{refused}");
-    let check_requested = machine.file.check_requested().notified();
+    let check_requested = machine.file.check_requested.notified();
     tokio::time::timeout(std::time::Duration::ZERO, check_requested).await.expect("a state check is requested");
     assert_eq!(std::fs::read_dir(dir.path().join("snapshots")).unwrap().count(), 0, "no file is left");
 }

@@ -128,15 +128,15 @@ async fn corrupt_entry_is_repaired_from_peer() {
         LogError::Corrupt { index: 4 },
         "the peer's entry cannot be matched to the original"
     );
-    assert_eq!((log.repair().corrupt_count(), log.repair().unrepaired_index()), (2, 4));
+    assert_eq!((log.repair.corrupt_count(), log.repair.unrepaired_index()), (2, 4));
     let log = LogStore::open(database.clone(), with_peer(true), Arc::default()).unwrap();
-    log.shared().lock().committed = Some(log_id(3));
+    log.shared.lock().committed = Some(log_id(3));
     assert_eq!(
         log.read_batch(4, 6).await.unwrap_err(),
         LogError::Corrupt { index: 4 },
         "the uncommitted local entry may be a different one"
     );
-    log.shared().lock().committed = Some(log_id(4));
+    log.shared.lock().committed = Some(log_id(4));
     assert_eq!(log.read_batch(4, 6).await.unwrap(), [entry(4)]);
     // The writer persists repairs asynchronously.
     let deadline = runtime::clock::now() + std::time::Duration::from_secs(60);
@@ -159,7 +159,7 @@ async fn unrepairable_entry_is_never_returned() {
     let applied: Vec<io::Result<Entry>> = log.entries_stream(4..6).await.collect().await;
     let [Ok(_), Err(_)] = &applied[..] else { panic!("{applied:?}") };
     assert!(log.limited_get_log_entries(5, 6).await.unwrap().is_empty());
-    assert_eq!(log.repair().unrepaired_index(), 5);
+    assert_eq!(log.repair.unrepaired_index(), 5);
 }
 
 /// Replication retries the read every few milliseconds.
@@ -177,7 +177,7 @@ async fn failed_repair_is_not_retried_immediately() {
     for _ in 0..10 {
         assert_eq!(log.read_batch(5, 6).await.unwrap_err(), LogError::Corrupt { index: 5 });
     }
-    assert_eq!((fetches.load(Ordering::Relaxed), log.repair().corrupt_count()), (1, 1));
+    assert_eq!((fetches.load(Ordering::Relaxed), log.repair.corrupt_count()), (1, 1));
 }
 
 #[test]

@@ -23,8 +23,8 @@ async fn uninstalled_snapshots_leave_no_files() {
     let dir = tempfile::tempdir().expect("folder");
     let (handle, tasks) = crate::tests::single_node::start_single_node(dir.path(), |_| {}).await;
     let member = handle.member().clone();
-    let spools = member.spools().clone();
-    let snapshots = spools.dir().to_path_buf();
+    let spools = member.spools.clone();
+    let snapshots = spools.dir.to_path_buf();
     let meta = tokio::task::spawn_blocking(move || {
         let guard = spools.acquire(&SnapshotMeta::default()).expect("spooled");
         guard.file.clone()

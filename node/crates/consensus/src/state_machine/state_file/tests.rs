@@ -32,7 +32,7 @@ fn marker(file: &StateFile, index: u64) -> DivergenceMarker {
 }
 
 fn status(file: &StateFile) -> DivergenceStatus {
-    file.divergence_status().borrow().clone()
+    file.divergence_status.borrow().clone()
 }
 
 fn diverged(index: u64) -> DivergenceStatus {
@@ -79,9 +79,9 @@ fn stale_corruption_report_is_ignored_after_install() {
     drop(state_with_tick(dir.path(), "received.state", 9));
     let file = state_with_tick(dir.path(), "state.redb", 5);
     let before = file.install_count();
-    assert!(file.mark_corrupt(before) && *file.corrupt().borrow());
+    assert!(file.mark_corrupt(before) && *file.corrupt.borrow());
     file.install(&dir.path().join("received.state")).unwrap();
-    assert!(!file.mark_corrupt(before) && !*file.corrupt().borrow());
+    assert!(!file.mark_corrupt(before) && !*file.corrupt.borrow());
 }
 
 /// The old file is already unlinked, so entries applied to it would be lost at the next start.
@@ -188,7 +188,7 @@ async fn without_majority_only_admitting_leader_sends_snapshot() {
     let file = state_with_tick(dir.path(), "state.redb", 5);
     let no_majority =
         DivergenceStatus::NoMajority { index: Revision(5), detected_at: Revision(5), since: runtime::clock::now() };
-    file.divergence_status().send_replace(no_majority);
+    file.divergence_status.send_replace(no_majority);
     for (leader, index, expected) in [(2, 7, true), (3, 7, false), (2, 5, false)] {
         add_learner(&file, leader, index);
         assert_eq!(
