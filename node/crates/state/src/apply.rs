@@ -6,7 +6,7 @@
 
 mod access;
 mod audit;
-pub(crate) mod auth;
+mod auth;
 mod backfill;
 mod blobs;
 mod cluster;
@@ -146,27 +146,16 @@ pub(crate) use decommission::decommission_blocker;
 pub(crate) use takeover::is_takeover_pending;
 
 /// The reason a command did not complete.
+#[derive(derive_more::From)]
 enum ApplyError {
     Refused(Refusal),
     /// Reading or writing the state failed.
     Storage(Error),
 }
 
-impl From<Refusal> for ApplyError {
-    fn from(refusal: Refusal) -> Self {
-        ApplyError::Refused(refusal)
-    }
-}
-
 impl From<InvalidCommand> for ApplyError {
     fn from(invalid: InvalidCommand) -> Self {
         ApplyError::Refused(Refusal::Invalid(invalid))
-    }
-}
-
-impl From<Error> for ApplyError {
-    fn from(error: Error) -> Self {
-        ApplyError::Storage(error)
     }
 }
 
@@ -197,11 +186,6 @@ impl ApplyContext<'_> {
     /// Returns the current cluster time.
     fn now_ms(&self) -> u64 {
         self.meta.cluster_time_ms
-    }
-
-    /// Returns the region that received the request.
-    fn origin_region(&self) -> RegionId {
-        self.proposal.region
     }
 
     fn execute(&mut self, command: &Command) -> ApplyResult {

@@ -1,7 +1,11 @@
 //! The binary encoding of row values: a version byte, then the fields in order. Integers are big-endian, and lengths
 //! are `u32`.
 
+mod field;
+
 use domain::{Digest, Revision};
+
+pub(crate) use self::field::{Field, impl_row};
 
 /// Describes why a value cannot be decoded, such as truncation, trailing bytes or an unknown version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,8 +3,6 @@
 //! Outcomes are stored in the state, so they must not contain prose: a reworded message would make two releases
 //! diverge. The messages in this file are only rendered for logs and API responses, and are never stored.
 
-use std::fmt;
-
 use domain::units::format_duration_ms;
 use domain::{Boot, Digest, NodeId, RegionId, ReplicaId, Revision, StoreId};
 
@@ -77,7 +75,7 @@ pub enum Refusal {
         "quota exceeded for `{prefix}`: the limit is {allowed} {resource}, with {used} used and {requested} requested"
     )]
     QuotaExceeded { prefix: String, resource: QuotaResource, used: u64, requested: u64, allowed: u64 },
-    #[error("the blob is still referenced by a manifest in the repository")]
+    #[error("the content is still referenced by a manifest in the repository")]
     Referenced,
     /// The claim comes from an earlier process, or its store is closed.
     #[error("stale store claim: the store has been reopened or closed")]
@@ -153,7 +151,7 @@ pub enum InvalidCommand {
     /// The replica was condemned before this report was applied.
     #[error("replica {replica} of blob `{digest}` is marked for deletion")]
     Condemned { digest: Digest, replica: ReplicaId },
-    #[error("invalid prefix: it must consist of complete path components of a repository name")]
+    #[error("invalid prefix: it is not a repository path, or it has no policy that can be removed")]
     Prefix,
     #[error("glob {position} is invalid or not allowed here; globs may contain only tag characters, `*` and `?`")]
     Glob {
@@ -221,90 +219,73 @@ pub enum InvalidCommand {
     EmptyPlacement { prefix: String },
 }
 
-/// Identifies a limit of the format level. The `Display` implementation describes each one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Identifies a limit of the format level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum LimitKind {
+    #[display("replicas or pulls in one report")]
     Replicas,
+    #[display("bytes in the manifest")]
     ManifestBytes,
+    #[display("descriptors in the manifest")]
     Children,
+    #[display("tags in one push")]
     Tags,
+    #[display("tag globs")]
     Globs,
+    #[display("tags on one manifest")]
     TagsPerManifest,
+    #[display("tags to retain")]
     RetainedTags,
+    #[display("operator keys")]
     Operators,
+    #[display("unused join and enrollment tokens")]
     Tokens,
+    #[display("groups for one user or robot")]
     Groups,
+    #[display("accounts with failed logins")]
     FailedLogins,
+    #[display("users and robots")]
     Principals,
+    #[display("grants")]
     Grants,
+    #[display("robots for one user")]
     RobotsPerUser,
+    #[display("grants to one user's robots")]
     RobotGrantsPerUser,
+    #[display("grants created by one user")]
     GrantsPerAuthor,
+    #[display("comparisons between tags and the globs in your grants")]
     GlobMatches,
+    #[display("bytes of certificates and keys")]
     CertificateBytes,
+    #[display("events in one request")]
     Events,
+    #[display("webhooks")]
     Webhooks,
+    #[display("bytes in the webhook's URL, headers and CA bundle")]
     WebhookBytes,
+    #[display("networks and ports in the webhook allowlist")]
     Egress,
+    #[display("addresses for one region")]
     DnsAddresses,
+    #[display("DNSSEC keys")]
     DnsKeys,
+    #[display("networks mapped to regions")]
     DnsNetworks,
     /// TXT records per name, or names with TXT records.
+    #[display("TXT records")]
     DnsTxtRecords,
+    #[display("bytes of TXT records for one name")]
     DnsTxtBytes,
 }
 
 /// A resource that a quota limits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum QuotaResource {
     Bytes,
     Manifests,
     Tags,
     /// Repositories that are not empty.
     Repositories,
-}
-
-impl fmt::Display for QuotaResource {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            QuotaResource::Bytes => "bytes",
-            QuotaResource::Manifests => "manifests",
-            QuotaResource::Tags => "tags",
-            QuotaResource::Repositories => "repositories",
-        })
-    }
-}
-
-impl fmt::Display for LimitKind {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            LimitKind::Replicas => "replicas in one report",
-            LimitKind::ManifestBytes => "bytes in the manifest",
-            LimitKind::Children => "descriptors in the manifest",
-            LimitKind::Tags => "tags in one push",
-            LimitKind::Globs => "tag globs",
-            LimitKind::TagsPerManifest => "tags on one manifest",
-            LimitKind::RetainedTags => "tags to retain",
-            LimitKind::Operators => "operator keys",
-            LimitKind::Tokens => "unused join and enrollment tokens",
-            LimitKind::Groups => "groups for one user or robot",
-            LimitKind::FailedLogins => "accounts with failed logins",
-            LimitKind::Principals => "users and robots",
-            LimitKind::Grants => "grants",
-            LimitKind::RobotsPerUser => "robots for one user",
-            LimitKind::RobotGrantsPerUser => "grants to one user's robots",
-            LimitKind::GrantsPerAuthor => "grants created by one user",
-            LimitKind::GlobMatches => "comparisons between tags and the globs in your grants",
-            LimitKind::CertificateBytes => "bytes of certificates and keys",
-            LimitKind::Events => "events in one request",
-            LimitKind::Webhooks => "webhooks",
-            LimitKind::WebhookBytes => "bytes in the webhook's URL, headers and CA bundle",
-            LimitKind::Egress => "networks and ports in the webhook allowlist",
-            LimitKind::DnsAddresses => "addresses for one region",
-            LimitKind::DnsKeys => "DNSSEC keys",
-            LimitKind::DnsNetworks => "networks mapped to regions",
-            LimitKind::DnsTxtRecords => "TXT records",
-            LimitKind::DnsTxtBytes => "bytes of TXT records for one name",
-        })
-    }
 }

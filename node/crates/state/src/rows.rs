@@ -11,7 +11,6 @@ mod retention;
 mod shared_bucket;
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use domain::{
     Blake3Root, Boot, ClusterId, Coordinates, Digest, Durability, JoinAttemptId, NodeId, RegionId, RegionName,
@@ -69,7 +68,8 @@ impl Meta {
 }
 
 /// The lifecycle state of a region.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum RegionState {
     /// The node has been admitted and is catching up with the log.
     Joining,
@@ -79,17 +79,6 @@ pub enum RegionState {
     Ready,
     /// The region has been removed, and its rows are being deleted.
     Leaving,
-}
-
-impl fmt::Display for RegionState {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            RegionState::Joining => "joining",
-            RegionState::Backfilling => "backfilling",
-            RegionState::Ready => "ready",
-            RegionState::Leaving => "leaving",
-        })
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

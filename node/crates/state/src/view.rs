@@ -25,13 +25,13 @@ pub use retention::{RetentionCandidates, UntaggedManifest, scan_retention};
 use crate::apply;
 use crate::command::PutManifest;
 use crate::outcome::Refusal;
-use crate::rows;
+use crate::rows::{self, BacklogEntry, TagMove};
 use crate::table;
 use crate::table::cluster::HashRow;
 use crate::table::content::{ChildKind, CondemnedRow, HeldRow, ReferrerRow, TagMoveRow};
 use crate::table::hash::StateHasher;
-use crate::table::read::{Direction, ReadState, decode, key_parts, row_error};
-use crate::table::space::{self, KeyBuilder, Space};
+use crate::table::read::{Direction, ReadState, decode, parse_key};
+use crate::table::space::{self, KeyBuilder, KeyPart, Space};
 
 /// The consistency guarantee of a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,28 +104,11 @@ impl View {
         Ok(row.unwrap_or_default().recorded)
     }
 
-    fn list<T>(
-        &self,
-        prefix: &[u8],
-        last: Option<Vec<u8>>,
-        limit: usize,
-        decode_entry: impl Fn(&[u8], &[u8]) -> Result<T, table::Error>,
-    ) -> Result<Vec<T>, Error> {
-        let entries = self.rows.entries_with_prefix(prefix, last.as_deref(), limit)?;
-        entries.iter().map(|(key, value)| decode_entry(key, value)).collect::<Result<_, _>>().map_err(Error::from)
-    }
-
-    fn list_before<T>(
-        &self,
-        prefix: &[u8],
-        before: &[u8],
-        limit: usize,
-        decode_entry: impl Fn(&[u8]) -> Result<T, table::Error>,
-    ) -> Result<Vec<T>, Error> {
-        let upper = [prefix, before].concat();
-        let entries =
-            self.rows.entries(Bound::Included(prefix), Bound::Excluded(&upper), Direction::Ascending, limit)?;
-        entries.iter().map(|(key, _)| decode_entry(key)).collect::<Result<_, _>>().map_err(Error::from)
+    /// Lists up to `limit` items from before `before_ms` in an index whose keys start with a timestamp, oldest first.
+    fn list_before<K: KeyPart>(&self, index: Space, before_ms: u64, limit: usize) -> Result<Vec<K>, table::Error> {
+        let (first, end) = (space::root(index), KeyBuilder::new(index).u64(before_ms).build());
+        let entries = self.rows.entries(Bound::Included(&first), Bound::Excluded(&end), Direction::Ascending, limit)?;
+        entries.iter().map(|(key, _)| parse_key(key, end.len())).collect()
     }
 
     /// Panics if the state violates an invariant. Set `store_reopened` if a lost store may have been reopened.
@@ -180,7 +163,7 @@ impl View {
         let prefix = space::root(Space::Repositories);
         // Names in keys end with 0x00, so this skips `last` but not the names that extend it.
         let last = last.map(|last| KeyBuilder::new(Space::Repositories).raw(last.as_bytes()).raw(&[0]).build());
-        self.list(&prefix, last, limit, |key, _| key_parts(key, 1)?.repository().map_err(row_error(key)))
+        Ok(self.rows.keys(&prefix, last, limit)?)
     }
     /// Returns the next repository after `last` that equals `prefix` or is under it. The empty prefix matches all
     /// repositories.
@@ -194,26 +177,14 @@ impl View {
     pub fn tags(&self, repository: &RepositoryName, last: Option<&str>, limit: usize) -> Result<rows::TagPage, Error> {
         let prefix = KeyBuilder::new(Space::Tags).repository(repository).build();
         let last = last.map(|last| [&prefix[..], last.as_bytes()].concat());
-        self.list(&prefix, last, limit, |key, value| {
-            Ok((key_parts(key, prefix.len())?.tag().map_err(row_error(key))?, decode(key, value)?))
-        })
+        Ok(self.rows.list(&prefix, last, limit)?)
     }
     /// Lists up to `limit` moves of a tag, newest first.
-    pub fn tag_history(
-        &self,
-        repository: &RepositoryName,
-        tag: &Tag,
-        limit: usize,
-    ) -> Result<Vec<rows::TagMove>, Error> {
+    pub fn tag_history(&self, repository: &RepositoryName, tag: &Tag, limit: usize) -> Result<Vec<TagMove>, Error> {
         let prefix = space::history_prefix(repository, tag);
-        let end = prefix_end(&prefix);
-        let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let entries = self.rows.entries(Bound::Included(&prefix), upper, Direction::Descending, limit)?;
-        let decode_entry = |(key, value): &Entry| {
-            let revision = Revision(key_parts(key, prefix.len())?.u64().map_err(row_error(key))?);
-            Ok(decode::<TagMoveRow>(key, value)?.into_move(revision))
-        };
-        entries.iter().map(decode_entry).collect::<Result<_, table::Error>>().map_err(Error::from)
+        let read =
+            |(key, value): &Entry| Ok(decode::<TagMoveRow>(key, value)?.into_move(parse_key(key, prefix.len())?));
+        self.rows.entries_descending(&prefix, None, limit)?.iter().map(read).collect()
     }
     pub fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<rows::Manifest>, Error> {
         Ok(self.rows.manifest(repository, digest)?)
@@ -227,7 +198,7 @@ impl View {
     ) -> Result<Vec<Digest>, Error> {
         let prefix = KeyBuilder::new(Space::Manifests).repository(repository).build();
         let last = last.map(|last| space::manifest(repository, last));
-        self.list(&prefix, last, limit, |key, _| key_parts(key, prefix.len())?.digest().map_err(row_error(key)))
+        Ok(self.rows.keys(&prefix, last, limit)?)
     }
     /// The exact bytes of a manifest: up to `limits::MANIFEST_BYTES_MAX`.
     pub fn manifest_body(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Bytes>, Error> {
@@ -240,13 +211,11 @@ impl View {
     }
     /// Lists up to `limit` manifests in the repository that reference `child`.
     pub fn parents(&self, repository: &RepositoryName, child: &Digest, limit: usize) -> Result<Vec<Digest>, Error> {
-        let prefix = space::parents_prefix(repository, child);
-        self.list(&prefix, None, limit, |key, _| key_parts(key, prefix.len())?.digest().map_err(row_error(key)))
+        Ok(self.rows.keys(&space::parents_prefix(repository, child), None, limit)?)
     }
     /// Lists up to `limit` tags that point to a manifest.
     pub fn tags_of(&self, repository: &RepositoryName, digest: &Digest, limit: usize) -> Result<Vec<Tag>, Error> {
-        let prefix = space::tagged_prefix(repository, digest);
-        self.list(&prefix, None, limit, |key, _| key_parts(key, prefix.len())?.tag().map_err(row_error(key)))
+        Ok(self.rows.keys(&space::tagged_prefix(repository, digest), None, limit)?)
     }
     /// Returns the refusal that `apply` would give on this state, if any. This lets a push wait for durability without
     /// sending its body through the log.
@@ -270,7 +239,7 @@ impl View {
         let skip = prefix.len();
         Ok(entries.map(move |item| {
             let (key, value) = item?;
-            let digest = key_parts(&key, skip)?.digest().map_err(row_error(&key))?;
+            let digest = parse_key(&key, skip)?;
             Ok(decode::<ReferrerRow>(&key, &value)?.into_referrer(digest))
         }))
     }
@@ -286,9 +255,7 @@ impl View {
     ) -> Result<Vec<(Digest, rows::Link)>, Error> {
         let prefix = KeyBuilder::new(Space::Links).repository(repository).build();
         let last = last.map(|digest| space::link(repository, digest));
-        self.list(&prefix, last, limit, |key, value| {
-            Ok((key_parts(key, prefix.len())?.digest().map_err(row_error(key))?, decode(key, value)?))
-        })
+        Ok(self.rows.list(&prefix, last, limit)?)
     }
     pub fn blob(&self, digest: &Digest) -> Result<Option<rows::Blob>, Error> {
         Ok(self.rows.blob(digest)?)
@@ -302,7 +269,9 @@ impl View {
         let mut digests = Vec::new();
         for algorithm in [Algorithm::Sha256, Algorithm::Sha512] {
             let prefix = KeyBuilder::new(Space::Blobs).raw(&[algorithm as u8]).raw(first).build();
-            digests.extend(self.list(&prefix, None, 16, |key, _| key_parts(key, 1)?.digest().map_err(row_error(key)))?);
+            for (key, _) in self.rows.entries_with_prefix(&prefix, None, 16)? {
+                digests.push(parse_key(&key, 1)?);
+            }
         }
         Ok(digests)
     }
@@ -330,12 +299,7 @@ impl View {
         Ok(rows.into_iter().map(|(digest, HeldRow(replica))| (digest, replica)).collect())
     }
     /// Lists up to `limit` entries of a region's backlog after `last`.
-    pub fn wanted(
-        &self,
-        region: RegionId,
-        last: Option<&Digest>,
-        limit: usize,
-    ) -> Result<Vec<rows::BacklogEntry>, Error> {
+    pub fn wanted(&self, region: RegionId, last: Option<&Digest>, limit: usize) -> Result<Vec<BacklogEntry>, Error> {
         Ok(self.rows.wanted_rows(region, last, limit)?)
     }
     /// True if the blob is in the region's backlog.
@@ -348,32 +312,18 @@ impl View {
     }
     /// Lists up to `limit` replicas that the store must delete.
     pub fn condemned(&self, store: StoreId, limit: usize) -> Result<Vec<rows::CondemnedReplica>, Error> {
-        let prefix = space::condemned_prefix(store);
-        self.list(&prefix, None, limit, |key, value| {
-            let mut parts = key_parts(key, prefix.len())?;
-            let (digest, replica) = (parts.digest().map_err(row_error(key))?, parts.replica().map_err(row_error(key))?);
-            let CondemnedRow(index) = decode(key, value)?;
-            Ok(rows::CondemnedReplica { digest, replica, index })
-        })
+        let rows = self.rows.list(&space::condemned_prefix(store), None, limit)?;
+        let entry = |((digest, replica), CondemnedRow(index))| rows::CondemnedReplica { digest, replica, index };
+        Ok(rows.into_iter().map(entry).collect())
     }
     /// Lists garbage that has been unreferenced since before cluster time `before_ms`, up to `limit` items of each
     /// kind.
     pub fn gc_candidates(&self, before_ms: u64, limit: usize) -> Result<GcCandidates, Error> {
-        let links = space::root(Space::IdleLinks);
-        let blobs = space::root(Space::IdleBlobs);
-        let before = before_ms.to_be_bytes();
-        // The index keys start with the timestamp, so the scan returns the oldest items first and stops at the cutoff.
-        let links = self.list_before(&links, &before, limit, |key| {
-            let mut parts = key_parts(key, 9)?;
-            Ok((parts.repository().map_err(row_error(key))?, parts.digest().map_err(row_error(key))?))
-        })?;
-        let blobs =
-            self.list_before(&blobs, &before, limit, |key| key_parts(key, 9)?.digest().map_err(row_error(key)))?;
-        let tags = self.list_before(&space::root(Space::DeletedTags), &before, limit, |key| {
-            let mut parts = key_parts(key, 9)?;
-            Ok((parts.repository().map_err(row_error(key))?, parts.tag().map_err(row_error(key))?))
-        })?;
-        Ok(GcCandidates { links, blobs, tags })
+        Ok(GcCandidates {
+            links: self.list_before(Space::IdleLinks, before_ms, limit)?,
+            blobs: self.list_before(Space::IdleBlobs, before_ms, limit)?,
+            tags: self.list_before(Space::DeletedTags, before_ms, limit)?,
+        })
     }
 }
 

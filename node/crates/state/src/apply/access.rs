@@ -11,8 +11,7 @@ use crate::level::{IDENTITY_LEVEL, SAFEGUARDS_LEVEL};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal};
 use crate::rows::{Actions, Grant, Permissions, Policy, Principal, TagFilter};
 use crate::table::Error;
-use crate::table::access::{GrantAuthor, PrincipalRow, SealedSecret};
-use crate::table::cluster::Marker;
+use crate::table::access::{GrantAuthor, PrincipalRow};
 use crate::table::read::{ReadState, decode};
 use crate::table::space::{self, Space};
 
@@ -21,40 +20,7 @@ const PUSH: Actions = Actions::PUSH;
 const DELETE: Actions = Actions::DELETE;
 
 impl ApplyContext<'_> {
-    /// Handles registry access and audit commands. Returns `None` for any other [`AuthChange`].
-    pub(super) fn change_access(&mut self, change: &AuthChange) -> Option<ApplyResult> {
-        Some(match change {
-            AuthChange::RequireLogin(required) => self.require_login(*required),
-            AuthChange::SetSigningKey(sealed) => self.set_signing_key(sealed),
-            AuthChange::SetPrincipal(set) => self.set_principal(set),
-            AuthChange::RemovePrincipal { name } => self.remove_principal(name),
-            AuthChange::Grant { prefix, grantee, grant } => self.set_grant(prefix, grantee, grant.as_ref()),
-            AuthChange::SetAuditRetention(retention) => self.set_audit_retention(*retention),
-            AuthChange::FailedLogins(failures) => {
-                check_limit(LimitKind::FailedLogins, failures.len(), self.rules.failed_logins_max)
-                    .map(|()| Outcome::Done)
-            }
-            // This command only produces an audit record.
-            AuthChange::AuditOnly { .. } => Ok(Outcome::Done),
-            _ => return None,
-        })
-    }
-
-    fn require_login(&mut self, required: bool) -> ApplyResult {
-        let key = space::root(Space::LoginRequired);
-        match required {
-            true => self.state.put(key, &Marker)?,
-            false => self.state.delete(key)?,
-        }
-        Ok(Outcome::Done)
-    }
-
-    fn set_signing_key(&mut self, sealed: &[u8]) -> ApplyResult {
-        self.state.put(space::root(Space::SigningKey), &SealedSecret(sealed.to_vec()))?;
-        Ok(Outcome::Done)
-    }
-
-    fn set_principal(&mut self, set: &SetPrincipal) -> ApplyResult {
+    pub(super) fn set_principal(&mut self, set: &SetPrincipal) -> ApplyResult {
         let SetPrincipal { name, credential, groups, ttl_ms } = set;
         let owner = self.robot_owner(name);
         if owner.is_none() && !is_operator_name(name) {
@@ -94,7 +60,7 @@ impl ApplyContext<'_> {
         Ok(Outcome::Done)
     }
 
-    fn remove_principal(&mut self, name: &str) -> ApplyResult {
+    pub(super) fn remove_principal(&mut self, name: &str) -> ApplyResult {
         let key = space::principal(name);
         if !self.state.contains_key(&key)? {
             return Err(InvalidCommand::UnknownPrincipal.into());
@@ -139,7 +105,7 @@ impl ApplyContext<'_> {
         check_limit(LimitKind::RobotsPerUser, robots + usize::from(is_new), self.rules.robots_per_user_max)
     }
 
-    fn set_grant(&mut self, prefix: &str, grantee: &str, grant: Option<&Grant>) -> ApplyResult {
+    pub(super) fn set_grant(&mut self, prefix: &str, grantee: &str, grant: Option<&Grant>) -> ApplyResult {
         if !prefix.is_empty() && !names::is_repository(prefix) {
             return Err(InvalidCommand::Prefix.into());
         }

@@ -19,7 +19,7 @@ use crate::rows::{AuditChain, AuditRetention, Certificate, Placement, Quota, Ret
 use crate::table::Error;
 use crate::table::audit::AuditRow;
 use crate::table::auth::OperatorRow;
-use crate::table::read::{ReadState, decode, key_parts, row_error};
+use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::space::{self, Space};
 
 /// The command-specific part of an audit record.
@@ -54,11 +54,11 @@ impl AuditRecord {
 }
 
 fn describe_failed_logins(failures: &[LoginFailures]) -> AuditRecord {
-    let total: u64 = failures.iter().map(|one| one.count).sum();
-    let one = |LoginFailures { name, address, count }: &LoginFailures| {
+    let total: u64 = failures.iter().map(|account| account.count).sum();
+    let describe = |LoginFailures { name, address, count }: &LoginFailures| {
         format!("{}@{address}*{count}", if name.is_empty() { "?" } else { name })
     };
-    AuditRecord::new("login.failed", total).with_list("from", failures.iter().map(one))
+    AuditRecord::new("login.failed", total).with_list("from", failures.iter().map(describe))
 }
 
 /// Formats the empty prefix as `*`.
@@ -119,9 +119,7 @@ impl ApplyContext<'_> {
         // Evict up to two records per append, so that an oversized log shrinks to its limit.
         let surplus = chain.records.saturating_sub(chain.retention.records).min(2);
         if surplus > 0 {
-            for (key, value) in
-                self.state.entries_with_prefix(&space::root(Space::Audit), None, 2)?.into_iter().take(surplus as usize)
-            {
+            for (key, value) in self.state.entries_with_prefix(&space::root(Space::Audit), None, surplus as usize)? {
                 self.evict_record(&mut chain, key, &value)?;
             }
         }
@@ -160,10 +158,7 @@ impl ApplyContext<'_> {
                 record.with_optional("witness", witness.then_some(true)).with("address", &node.peer_address)
             }
             // A repeated push that changed nothing is not audited.
-            Command::PutManifest(_) if !matches!(outcome, Outcome::ManifestPut { revision } if *revision == self.index) =>
-            {
-                return Ok(None);
-            }
+            Command::PutManifest(_) if *outcome != (Outcome::ManifestPut { revision: self.index }) => return Ok(None),
             Command::PutManifest(put) => {
                 AuditRecord::new("manifest.push", format!("{}@{}", put.repository, put.digest))
                     .with_list("tags", &put.tags)
@@ -308,7 +303,7 @@ impl ApplyContext<'_> {
         for (key, value) in
             self.state.entries_with_prefix(&space::root(Space::Audit), None, self.rules.command_rows_max)?
         {
-            if key_parts(&key, 1)?.u64().map_err(row_error(&key))? > cutoff.0 {
+            if parse_key::<u64>(&key, 1)? > cutoff.0 {
                 break;
             }
             self.evict_record(&mut chain, key, &value)?;
@@ -387,8 +382,8 @@ fn describe_policy(change: &SetPolicy) -> AuditRecord {
             .with("quota", "set")
             .with_optional("bytes", *bytes)
             .with_optional("manifests", *manifests)
-            .with_optional("tags", *tags);
-        record = record.with_optional("repositories", *repositories);
+            .with_optional("tags", *tags)
+            .with_optional("repositories", *repositories);
     }
     if let Some(Retention { last, pushed_ms, pulled_ms, matching, untagged_ms }) = retention {
         record = record

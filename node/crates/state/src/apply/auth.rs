@@ -4,24 +4,22 @@ use domain::role::is_operator_name;
 use domain::{InvitationId, KeyId, NodeId, RegionName, Revision, Role};
 
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
+use crate::codec::Row;
 use crate::command::AuthChange;
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
 use crate::rows::{CaRow, Certificate, TokenPurpose};
 use crate::table::Error;
+use crate::table::access::SealedSecret;
 use crate::table::auth::{ExposureRow, OidcBindingRow, OperatorRow, SessionRow, TokenRow};
-use crate::table::read::{ReadState, decode, key_parts, row_error};
+use crate::table::cluster::Marker;
+use crate::table::read::{ReadState, decode};
 use crate::table::space::{self, Space};
 
 impl ApplyContext<'_> {
     pub(super) fn change_auth(&mut self, change: &AuthChange) -> ApplyResult {
-        if let Some(result) = self.change_access(change) {
-            return result;
-        }
         match change {
             AuthChange::SetCa { certificate, sealed_key, node, key } => {
-                let Some(mut row) = self.state.node(*node)?.filter(|row| !row.removed) else {
-                    return Err(InvalidCommand::UnknownNode(*node).into());
-                };
+                let mut row = self.require_node(*node)?;
                 row.certificate = key.as_bytes().to_vec();
                 self.state.put(space::node(*node), &row)?;
                 let row = CaRow { certificate: certificate.to_vec(), sealed_key: sealed_key.to_vec() };
@@ -34,9 +32,7 @@ impl ApplyContext<'_> {
                 let row = CaRow { certificate: certificate.to_vec(), sealed_key: sealed_key.to_vec() };
                 self.rotate_ca(&row, *exposed_since)?;
             }
-            AuthChange::RotateSecrets => {
-                self.mark_secrets_exposed()?;
-            }
+            AuthChange::RotateSecrets => self.mark_secrets_exposed()?,
             AuthChange::CreateToken { token, purpose, ttl_ms } => self.create_token(*token, purpose, *ttl_ms)?,
             AuthChange::RevokeToken { token } => {
                 let key = space::token(*token);
@@ -61,16 +57,18 @@ impl ApplyContext<'_> {
                 self.log_in(name, *binding_revision, *key, *ttl_ms)?
             }
             AuthChange::RemoveOperator { name } => self.remove_operator(name)?,
-            AuthChange::RequireLogin(_)
-            | AuthChange::SetSigningKey(_)
-            | AuthChange::SetPrincipal(_)
-            | AuthChange::RemovePrincipal { .. }
-            | AuthChange::Grant { .. }
-            | AuthChange::SetAuditRetention(_)
-            | AuthChange::FailedLogins(_)
-            | AuthChange::AuditOnly { .. } => {
-                unreachable!("`change_access` handles these variants")
+            AuthChange::RequireLogin(on) => self.state.set(space::root(Space::LoginRequired), on.then_some(&Marker))?,
+            AuthChange::SetSigningKey(key) => {
+                self.state.put(space::root(Space::SigningKey), &SealedSecret(key.to_vec()))?
             }
+            AuthChange::SetPrincipal(set) => return self.set_principal(set),
+            AuthChange::RemovePrincipal { name } => return self.remove_principal(name),
+            AuthChange::Grant { prefix, grantee, grant } => return self.set_grant(prefix, grantee, grant.as_ref()),
+            AuthChange::SetAuditRetention(retention) => return self.set_audit_retention(*retention),
+            AuthChange::FailedLogins(failures) => {
+                check_limit(LimitKind::FailedLogins, failures.len(), self.rules.failed_logins_max)?
+            }
+            AuthChange::AuditOnly { .. } => {}
         }
         Ok(Outcome::Done)
     }
@@ -115,24 +113,26 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    fn operators(&self) -> Result<Vec<(Vec<u8>, OperatorRow)>, ApplyError> {
-        let rows = self.state.entries_with_prefix(&space::root(Space::Operators), None, usize::MAX)?;
-        let read = |(key, value): (Vec<u8>, Vec<u8>)| Ok((key.clone(), decode(&key, &value)?));
-        rows.into_iter().map(read).collect()
+    /// Returns the rows of a key space with their raw keys.
+    fn keyed_rows<R: Row>(&self, space: Space) -> Result<Vec<(Vec<u8>, R)>, Error> {
+        let rows = self.state.entries_with_prefix(&space::root(space), None, usize::MAX)?;
+        rows.into_iter().map(|(key, value)| decode(&key, &value).map(|row| (key, row))).collect()
     }
 
     fn add_operator(&mut self, key: KeyId, name: &str, role: Role) -> Result<(), ApplyError> {
         if !is_operator_name(name) {
             return Err(InvalidCommand::OperatorName.into());
         }
-        check_limit(LimitKind::Operators, self.operators()?.len() + 1, self.rules.operators_max)?;
+        let existing = self.keyed_rows::<OperatorRow>(Space::Operators)?.len();
+        check_limit(LimitKind::Operators, existing + 1, self.rules.operators_max)?;
         let (at_ms, actor) = (self.proposal.wall_ms, self.proposal.actor.clone());
         self.state.put(space::operator(key), &OperatorRow { name: name.to_owned(), role, at_ms, actor })?;
         Ok(())
     }
 
     fn remove_operator(&mut self, name: &str) -> Result<(), ApplyError> {
-        let keys: Vec<_> = self.operators()?.into_iter().filter(|(_, row)| row.name == *name).collect();
+        let mut keys = self.keyed_rows::<OperatorRow>(Space::Operators)?;
+        keys.retain(|(_, row)| row.name == name);
         let binding_key = space::oidc_binding(name);
         let has_binding = self.state.contains_key(&binding_key)?;
         if keys.is_empty() && !has_binding {
@@ -146,8 +146,7 @@ impl ApplyContext<'_> {
             self.end_sessions(name)?;
         }
         // Revoke tokens issued to or by the operator, who could otherwise use them to regain access.
-        for (key, value) in self.state.entries_with_prefix(&space::root(Space::Tokens), None, usize::MAX)? {
-            let row: TokenRow = decode(&key, &value)?;
+        for (key, row) in self.keyed_rows::<TokenRow>(Space::Tokens)? {
             let is_recipient =
                 matches!(&row.purpose, TokenPurpose::Enroll { name: recipient, .. } if recipient == name);
             if is_recipient || row.actor == *name {
@@ -174,10 +173,8 @@ impl ApplyContext<'_> {
             check_limit(LimitKind::Operators, others + 1, self.rules.operators_max)?;
         }
         let (since, at_ms, actor) = (self.index, self.proposal.wall_ms, self.proposal.actor.clone());
-        self.state.put(
-            key,
-            &OidcBindingRow { role, oidc_config: oidc_config.to_owned(), secret_hash, since, at_ms, actor },
-        )?;
+        let row = OidcBindingRow { role, oidc_config: oidc_config.to_owned(), secret_hash, since, at_ms, actor };
+        self.state.put(key, &row)?;
         // Security control: oidc-rebinding-ends-sessions
         self.end_sessions(name)
     }
@@ -195,7 +192,8 @@ impl ApplyContext<'_> {
         }
         let (now_ms, session_key) = (self.now_ms(), space::session(key));
         let mut others = Vec::new();
-        for (key, row) in self.sessions()?.into_iter().filter(|(key, _)| *key != session_key) {
+        let sessions = self.keyed_rows::<SessionRow>(Space::Sessions)?;
+        for (key, row) in sessions.into_iter().filter(|(key, _)| *key != session_key) {
             if row.until_ms <= now_ms {
                 self.state.delete(key)?;
             } else if row.name == name {
@@ -213,16 +211,11 @@ impl ApplyContext<'_> {
     }
 
     fn end_sessions(&mut self, name: &str) -> Result<(), ApplyError> {
-        for (key, _) in self.sessions()?.into_iter().filter(|(_, row)| row.name == name) {
+        for (key, _) in self.keyed_rows::<SessionRow>(Space::Sessions)?.into_iter().filter(|(_, row)| row.name == name)
+        {
             self.state.delete(key)?;
         }
         Ok(())
-    }
-
-    fn sessions(&self) -> Result<Vec<(Vec<u8>, SessionRow)>, ApplyError> {
-        let rows = self.state.entries_with_prefix(&space::root(Space::Sessions), None, usize::MAX)?;
-        let read = |(key, value): (Vec<u8>, Vec<u8>)| Ok((key.clone(), decode(&key, &value)?));
-        rows.into_iter().map(read).collect()
     }
 
     /// Creates a join or enrollment token, and deletes expired ones.
@@ -235,16 +228,10 @@ impl ApplyContext<'_> {
             return Err(InvalidCommand::OperatorName.into());
         }
         let now_ms = self.now_ms();
-        let rows = self.state.entries_with_prefix(&space::root(Space::Tokens), None, usize::MAX)?;
-        let mut expired = Vec::new();
-        for (key, value) in &rows {
-            let row: TokenRow = decode(key, value)?;
-            if row.expires_ms <= now_ms {
-                expired.push(key.clone());
-            }
-        }
-        check_limit(LimitKind::Tokens, rows.len() - expired.len() + 1, self.rules.tokens_max)?;
-        for key in expired {
+        let (expired, live): (Vec<_>, Vec<_>) =
+            self.keyed_rows::<TokenRow>(Space::Tokens)?.into_iter().partition(|(_, row)| row.expires_ms <= now_ms);
+        check_limit(LimitKind::Tokens, live.len() + 1, self.rules.tokens_max)?;
+        for (key, _) in expired {
             self.state.delete(key)?;
         }
         let (purpose, actor) = (purpose.clone(), self.proposal.actor.clone());
@@ -291,9 +278,4 @@ impl ApplyContext<'_> {
             Err(InvalidCommand::KeyMismatch { node }.into())
         }
     }
-}
-
-/// Extracts the key id from the row key of an operator or session.
-pub(crate) fn operator_key(key: &[u8]) -> Result<KeyId, crate::table::Error> {
-    key_parts(key, 1)?.key().map_err(row_error(key))
 }

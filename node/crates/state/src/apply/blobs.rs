@@ -122,10 +122,8 @@ impl ApplyContext<'_> {
             let event = EventData::for_name(Kind::CopyDamaged, &region);
             self.events.push(EventData { digest: Some(*digest), size: Some(blob.size), ..event });
             for reader in readers.iter().filter(|reader| reader.store == affected_store) {
-                self.handle_replica_loss(
-                    reader,
-                    BlobInfo { digest, size: blob.size, is_counted: reader.access != ReplicaAccess::Local },
-                )?;
+                let is_counted = reader.access != ReplicaAccess::Local;
+                self.handle_replica_loss(reader, BlobInfo { digest, size: blob.size, is_counted })?;
             }
         }
         Ok(Outcome::Done)

@@ -2,7 +2,6 @@
 
 use domain::event::{Kind, Position};
 use domain::{Durability, JoinAttemptId, NodeId, RegionId, Revision};
-use std::ops::Bound;
 
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit, glob, names};
 use crate::command::{NewNode, SetPolicy};
@@ -10,7 +9,7 @@ use crate::level::{AUDIT_LEVEL, EVENTS_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SAFE
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
 use crate::rows::{EventData, Meta, Policy, RegionState};
 use crate::table::cluster::{NodeRow, RegionRow, TimeMark};
-use crate::table::read::{Direction, ReadState, decode, key_parts, row_error};
+use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
 use crate::table::{Batch, Error};
 
@@ -57,19 +56,13 @@ impl ApplyContext<'_> {
         self.state.compare_hash(hash_index, hash);
         self.meta.cluster_time_ms += elapsed_ms.min(self.rules.tick_ms_max);
         let now_ms = self.meta.cluster_time_ms;
-        let prefix = space::root(Space::TimeMarks);
-        let mut marks = Vec::new();
-        for (key, value) in self.state.entries_with_prefix(&prefix, None, usize::MAX)? {
-            let index = key_parts(&key, 1)?.u64().map_err(row_error(&key))?;
-            let TimeMark(time_ms) = decode(&key, &value)?;
-            marks.push((index, time_ms));
-        }
-        if marks.last().is_none_or(|(_, time_ms)| time_ms + self.rules.mark_ms_min <= now_ms) {
+        let marks: Vec<(u64, TimeMark)> = self.state.all(Space::TimeMarks)?;
+        if marks.last().is_none_or(|(_, TimeMark(time_ms))| time_ms + self.rules.mark_ms_min <= now_ms) {
             self.state.put(space::time_mark(self.index.0), &TimeMark(now_ms))?;
         }
         // The newest mark outside the deduplication window becomes the horizon. Earlier marks are no longer needed.
         let horizon_ms = self.rules.dedup_window_ms;
-        if let Some(&(horizon, _)) = marks.iter().rfind(|(_, time_ms)| time_ms + horizon_ms <= now_ms) {
+        if let Some(&(horizon, _)) = marks.iter().rfind(|(_, TimeMark(time_ms))| time_ms + horizon_ms <= now_ms) {
             self.meta.dedup_horizon = self.meta.dedup_horizon.max(Revision(horizon));
             for (index, _) in marks.iter().take_while(|(index, _)| *index < horizon) {
                 self.state.delete(space::time_mark(*index))?;
@@ -235,8 +228,6 @@ impl ApplyContext<'_> {
 
     /// Returns the entry with the highest key under a prefix.
     pub(super) fn last_with_prefix(&self, prefix: &[u8]) -> Result<Option<kv::database::Entry>, Error> {
-        let end = kv::database::prefix_end(prefix);
-        let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        Ok(self.state.entries(Bound::Included(prefix), upper, Direction::Descending, 1)?.pop())
+        Ok(self.state.entries_descending(prefix, None, 1)?.pop())
     }
 }

@@ -95,11 +95,7 @@ impl ApplyContext<'_> {
         }
         check_limit(LimitKind::DnsNetworks, networks.len(), self.rules.command_rows_max)?;
         for network in networks {
-            let key = space::dns_network(*network);
-            match region {
-                Some(region) => self.state.put(key, &NetworkRow(region))?,
-                None => self.state.delete(key)?,
-            }
+            self.state.set(space::dns_network(*network), region.map(NetworkRow).as_ref())?;
         }
         Ok(())
     }

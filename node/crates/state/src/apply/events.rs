@@ -5,21 +5,21 @@
 //! tag. Replication also uses pending tags to prioritize the backlog, so they are written even if `region-ready` events
 //! are disabled.
 
-use domain::event::{Kind, Kinds, Position};
+use domain::event::{Kind, Position};
 use domain::{NodeId, RegionId, RepositoryName, Revision, Tag};
 
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
 use crate::access::display_actor;
 use crate::command::{Arrival, EventsChange, ProposalSource};
 use crate::level::EVENTS_LEVEL;
-use crate::outcome::{InvalidCommand, LimitKind, Outcome};
+use crate::outcome::{LimitKind, Outcome};
 use crate::rows::{EventData, EventLog, EventOrigin, RegionState, TagRow};
 use crate::table::Error;
 use crate::table::events::{
-    EventsRow, PendingTagRow, TagScanRow, event_log, events_after, events_key, parse_tag_key, pending_tag_key,
-    pending_tags_prefix, tag_scan_key,
+    EventsRow, PendingTagRow, TagScanRow, event_log, events_after, events_key, pending_tag_key, pending_tags_prefix,
+    tag_scan_key,
 };
-use crate::table::read::{ReadState, decode};
+use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::space::{self, Space};
 
 fn last_position(revision: Revision, events: &[EventData]) -> Position {
@@ -29,9 +29,11 @@ fn last_position(revision: Revision, events: &[EventData]) -> Position {
 impl ApplyContext<'_> {
     pub(super) fn change_events(&mut self, change: &EventsChange) -> ApplyResult {
         match change {
-            EventsChange::SetRetention { events_max, age_ms_max, kinds } => {
-                self.set_event_retention(*events_max, *age_ms_max, *kinds)?
-            }
+            EventsChange::SetRetention { events_max, age_ms_max, kinds } => self.change_event_log(|log| {
+                log.events_max = events_max.unwrap_or(log.events_max);
+                log.age_ms_max = age_ms_max.unwrap_or(log.age_ms_max);
+                log.kinds = kinds.unwrap_or(log.kinds);
+            })?,
             EventsChange::SetEgress(egress) => self.set_egress(egress)?,
             EventsChange::Webhook(name, change) => self.change_webhook(name, change)?,
             EventsChange::Claim(node, names) => self.claim_webhooks(*node, names)?,
@@ -53,19 +55,6 @@ impl ApplyContext<'_> {
         let mut log = event_log(self.state)?;
         change(&mut log);
         self.state.put(space::root(Space::EventLog), &log)
-    }
-
-    fn set_event_retention(
-        &mut self,
-        events: Option<u64>,
-        age_ms: Option<u64>,
-        kinds: Option<Kinds>,
-    ) -> Result<(), Error> {
-        self.change_event_log(|log| {
-            log.events_max = events.unwrap_or(log.events_max);
-            log.age_ms_max = age_ms.unwrap_or(log.age_ms_max);
-            log.kinds = kinds.unwrap_or(log.kinds);
-        })
     }
 
     /// Appends this entry's events to the event log.
@@ -90,7 +79,7 @@ impl ApplyContext<'_> {
             incarnation: self.meta.incarnation,
             at_ms: self.proposal.wall_ms,
             actor: display_actor(&self.proposal.actor),
-            region: self.state.region(self.origin_region())?.map(|row| row.name.to_string()).unwrap_or_default(),
+            region: self.state.region(self.proposal.region)?.map(|row| row.name.to_string()).unwrap_or_default(),
             address,
             request,
         };
@@ -154,7 +143,7 @@ impl ApplyContext<'_> {
 
     fn record_arrivals(&mut self, node: NodeId, arrivals: &[Arrival]) -> Result<(), ApplyError> {
         check_limit(LimitKind::Events, arrivals.len(), self.rules.arrivals_max)?;
-        let region = self.state.node(node)?.filter(|row| !row.removed).ok_or(InvalidCommand::UnknownNode(node))?.region;
+        let region = self.require_node(node)?.region;
         let name = self.require_region(region)?.name;
         for Arrival { repository, tag, since, is_complete } in arrivals {
             let key = pending_tag_key(region, repository, tag);
@@ -195,7 +184,7 @@ impl ApplyContext<'_> {
             self.state.entries_with_prefix(&space::root(Space::Tags), last.as_deref(), self.rules.arrivals_max)?;
         for (key, value) in &page {
             if decode::<TagRow>(key, value)?.revision < since {
-                let (repository, tag) = parse_tag_key(key, 1)?;
+                let (repository, tag) = parse_key(key, 1)?;
                 self.state.put(pending_tag_key(region, &repository, &tag), &PendingTagRow(self.index))?;
             }
         }

@@ -9,7 +9,7 @@ use super::{ApplyContext, ApplyResult};
 use crate::outcome::Outcome;
 use crate::rows::RemovedItem;
 use crate::table::content::DeletedTagRow;
-use crate::table::read::{Direction, ReadState, decode, key_parts, row_error};
+use crate::table::read::{Direction, ReadState, decode, parse_key};
 use crate::table::space::{self, KeyBuilder, Space};
 use crate::table::{Batch, Error};
 
@@ -72,14 +72,10 @@ impl ApplyContext<'_> {
             if budget < 2 {
                 break;
             }
-            let mut key_reader = key_parts(&key, 9)?;
-            let (repository, tag) =
-                (key_reader.repository().map_err(row_error(&key))?, key_reader.tag().map_err(row_error(&key))?);
+            let (repository, tag) = parse_key(&key, end.len())?;
             let DeletedTagRow(deletion) = decode(&key, &value)?;
             let history = space::history_prefix(&repository, &tag);
-            let newest = self
-                .last_with_prefix(&history)?
-                .map(|(key, _)| key_parts(&key, history.len())?.u64().map_err(row_error(&key)));
+            let newest = self.last_with_prefix(&history)?.map(|(key, _)| parse_key::<u64>(&key, history.len()));
             if newest.transpose()? == Some(deletion.0) {
                 let moves = self.state.entries_with_prefix(&history, None, budget - 1)?;
                 let has_more = moves.len() == budget - 1;

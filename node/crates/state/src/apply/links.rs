@@ -85,10 +85,7 @@ impl ApplyContext<'_> {
                 self.rewind_decommission(digest)?;
             }
         }
-        match after {
-            Some(link) => self.state.put(space::link(repository, digest), link),
-            None => self.state.delete(space::link(repository, digest)),
-        }
+        self.state.set(space::link(repository, digest), after)
     }
 
     /// Links an existing blob, or restarts the grace period of its link.
@@ -141,11 +138,8 @@ impl ApplyContext<'_> {
             self.link_blob(to, digest)?;
         }
         let name = from.map(ToString::to_string).unwrap_or_default();
-        self.events.push(EventData {
-            size: Some(blob.size),
-            name,
-            ..EventData::for_content(Kind::BlobMounted, to, digest)
-        });
+        let event = EventData::for_content(Kind::BlobMounted, to, digest);
+        self.events.push(EventData { size: Some(blob.size), name, ..event });
         Ok(Outcome::Done)
     }
 

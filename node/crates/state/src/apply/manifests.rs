@@ -15,12 +15,12 @@ use crate::outcome::{Outcome, Refusal};
 use crate::rows::{EventData, Manifest, Policy};
 use crate::table::Error;
 use crate::table::content::{BodyRow, ChildKind, ReferrerRow};
-use crate::table::read::{ReadState, key_parts, row_error};
+use crate::table::read::ReadState;
 use crate::table::space;
 
 impl ApplyContext<'_> {
     pub(super) fn put_manifest(&mut self, put: &PutManifest) -> ApplyResult {
-        let mut validated = validate_put(self.state, put, self.origin_region(), self.rules)?;
+        let mut validated = validate_put(self.state, put, self.proposal.region, self.rules)?;
         if let Some(legacy) = self.legacy {
             validated.annotations.clone_from(&legacy.annotations);
         }
@@ -175,13 +175,8 @@ impl ApplyContext<'_> {
         }
         let row = self.state.manifest(repository, digest)?.ok_or(Refusal::UnknownManifest)?;
         let (prefix, policy) = self.state.effective_policy(repository.as_str())?;
-        let tagged = space::tagged_prefix(repository, digest);
-        let mut tags = Vec::new();
-        for (key, _) in self.state.entries_with_prefix(&tagged, None, usize::MAX)? {
-            let tag = key_parts(&key, tagged.len())?.tag().map_err(row_error(&key))?;
-            check_mutable(&tag, &prefix, &policy)?;
-            tags.push(tag);
-        }
+        let tags = self.state.tags_of(repository, digest)?;
+        tags.iter().try_for_each(|tag| check_mutable(tag, &prefix, &policy))?;
         if self.meta.format_level >= AUDIT_LEVEL && !policy.immutable_tags.is_empty() {
             self.check_ancestors_mutable(repository, digest, &prefix, &policy)?;
         }
@@ -204,8 +199,7 @@ impl ApplyContext<'_> {
         let (mut seen, mut pending) = (BTreeSet::from([*digest]), vec![*digest]);
         while let Some(child) = pending.pop() {
             let parents = space::parents_prefix(repository, &child);
-            for (key, _) in self.state.entries_with_prefix(&parents, None, self.rules.command_rows_max)? {
-                let parent = key_parts(&key, parents.len())?.digest().map_err(row_error(&key))?;
+            for parent in self.state.keys::<Digest>(&parents, None, self.rules.command_rows_max)? {
                 if !seen.insert(parent) {
                     continue;
                 }
@@ -244,12 +238,8 @@ impl ApplyContext<'_> {
         self.state.delete(space::body(repository, digest))?;
         self.change_repository(repository, |row| row.manifests -= 1)?;
         self.count_manifest(repository, digest, -i128::from(row.size))?;
-        let (media_type, size) = (row.media_type.clone(), Some(row.size));
-        self.events.push(EventData {
-            media_type,
-            size,
-            ..EventData::for_content(Kind::ManifestDeleted, repository, digest)
-        });
+        let event = EventData::for_content(Kind::ManifestDeleted, repository, digest);
+        self.events.push(EventData { media_type: row.media_type.clone(), size: Some(row.size), ..event });
         self.clear_retention_state(repository, digest, untagged_since_ms)
     }
 }

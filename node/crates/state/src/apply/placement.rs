@@ -25,7 +25,7 @@ use crate::rows::{Blob, Link, Placement, PlacementMove, Policy, RegionState, Rep
 use crate::table::Error;
 use crate::table::content::CondemnedRow;
 use crate::table::placement::BlobPlacementRow;
-use crate::table::read::{Direction, ReadState, decode, key_parts, row_error};
+use crate::table::read::{Direction, ReadState, decode, parse_key};
 use crate::table::space::{self, Space};
 
 /// Row budget for moving one link. Covers its placement row and the backlog, counter and holder rows of several
@@ -67,10 +67,7 @@ impl ApplyContext<'_> {
 
     /// Stores a blob's new target regions, and updates backlogs and replicas to match.
     fn set_target_regions(&mut self, blob: BlobInfo<'_>, link_counts: &BlobPlacementRow) -> Result<(), Error> {
-        match link_counts.links {
-            0 => self.state.delete(space::blob_placement(blob.digest))?,
-            _ => self.state.put(space::blob_placement(blob.digest), link_counts)?,
-        }
+        self.state.set(space::blob_placement(blob.digest), (link_counts.links > 0).then_some(link_counts))?;
         self.schedule_replication(blob, |_| true)?;
         let targets = self.state.target_regions(blob.digest)?;
         for (region, _) in self.state.regions()? {
@@ -251,9 +248,7 @@ impl ApplyContext<'_> {
                 continue;
             }
             for (key, value) in self.state.entries(lower, upper, Direction::Ascending, limit - page.len())? {
-                let mut key_reader = key_parts(&key, 1)?;
-                let (repository, digest) =
-                    (key_reader.repository().map_err(row_error(&key))?, key_reader.digest().map_err(row_error(&key))?);
+                let (repository, digest) = parse_key(&key, 1)?;
                 page.push((repository, digest, decode(&key, &value)?));
             }
         }

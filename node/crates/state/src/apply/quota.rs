@@ -15,7 +15,7 @@ use crate::level::{QUOTA_LEVEL, SAFEGUARDS_LEVEL};
 use crate::outcome::{Outcome, QuotaResource, Refusal};
 use crate::rows::{Link, Manifest, Policy, Quota, QuotaRow, Repository, Usage, UsageCursor};
 use crate::table::Error;
-use crate::table::read::{ReadState, decode, key_parts, row_error};
+use crate::table::read::ReadState;
 use crate::table::space::{self, KeyBuilder, Space};
 
 /// Refuses `added` if it would exceed any quota that covers the repository.
@@ -59,11 +59,10 @@ impl ApplyContext<'_> {
 
     /// Restarts the usage scan of every quota after a format upgrade changed what is counted.
     pub(super) fn recount_quotas(&mut self) -> Result<(), Error> {
-        for (key, value) in self.state.entries_with_prefix(&space::root(Space::Quotas), None, usize::MAX)? {
-            let prefix = key_parts(&key, 1)?.text().map_err(row_error(&key))?;
-            let mut row = QuotaRow { used: Usage::default(), ..decode(&key, &value)? };
-            self.begin_counting(&mut row, self.state.next_repository_under(prefix, None)?)?;
-            self.state.put(space::quota(prefix), &row)?;
+        for (prefix, mut row) in self.state.all::<String, QuotaRow>(Space::Quotas)? {
+            row.used = Usage::default();
+            self.begin_counting(&mut row, self.state.next_repository_under(&prefix, None)?)?;
+            self.state.put(space::quota(&prefix), &row)?;
         }
         Ok(())
     }
@@ -164,21 +163,16 @@ impl ApplyContext<'_> {
         let mut sizes: BTreeMap<Digest, u64> = BTreeMap::new();
         let links = KeyBuilder::new(Space::Links).repository(repository).build();
         let after = last.map(|last| space::link(repository, &last));
-        for (key, value) in self.state.entries_with_prefix(&links, after.as_deref(), limit)? {
-            let digest = key_parts(&key, links.len())?.digest().map_err(row_error(&key))?;
-            let blob = if decode::<Link>(&key, &value)?.present { self.state.blob(&digest)? } else { None };
+        for (digest, link) in self.state.list::<Digest, Link>(&links, after, limit)? {
+            let blob = if link.present { self.state.blob(&digest)? } else { None };
             sizes.insert(digest, blob.map_or(0, |blob| blob.size));
         }
         let manifests = KeyBuilder::new(Space::Manifests).repository(repository).build();
         let after = last.map(|last| space::manifest(repository, &last));
-        let page = if self.has_extended_quotas() {
-            self.state.entries_with_prefix(&manifests, after.as_deref(), limit)?
-        } else {
-            Vec::new()
-        };
-        for (key, value) in page {
-            let digest = key_parts(&key, manifests.len())?.digest().map_err(row_error(&key))?;
-            *sizes.entry(digest).or_default() += decode::<Manifest>(&key, &value)?.size;
+        if self.has_extended_quotas() {
+            for (digest, manifest) in self.state.list::<Digest, Manifest>(&manifests, after, limit)? {
+                *sizes.entry(digest).or_default() += manifest.size;
+            }
         }
         Ok(sizes.into_iter().take(limit).collect())
     }

@@ -26,6 +26,10 @@ impl ApplyContext<'_> {
         Ok(self.state.region(region)?.ok_or(InvalidCommand::UnknownRegion(region))?)
     }
 
+    pub(super) fn require_node(&self, node: NodeId) -> Result<NodeRow, ApplyError> {
+        Ok(self.state.node(node)?.filter(|row| !row.removed).ok_or(InvalidCommand::UnknownNode(node))?)
+    }
+
     pub(super) fn admit_node(
         &mut self,
         node: &NewNode,
@@ -41,8 +45,7 @@ impl ApplyContext<'_> {
         let has_attempt_id = self.legacy.is_none();
         let join_attempt = if has_attempt_id { join_attempt } else { JoinAttemptId(self.meta.cluster.0) };
         let regions = self.state.regions()?;
-        let is_joining =
-            |region_id: RegionId| regions.iter().any(|(id, row)| *id == region_id && row.state == RegionState::Joining);
+        let is_joining = |region| regions.iter().any(|(id, row)| *id == region && row.state == RegionState::Joining);
         let existing = regions.iter().find(|(_, row)| row.name == node.region);
         let region = existing.map_or(RegionId(self.meta.next_region), |(id, _)| *id);
         let mut nodes = self.state.nodes()?;
@@ -58,16 +61,7 @@ impl ApplyContext<'_> {
             self.state.put(space::node(*id), &node_row(node, region, format_level_max, join_attempt))?;
             return Ok(Outcome::NodeAdmitted { node: *id, region });
         }
-        if let Some((id, row)) = existing
-            && (row.state == RegionState::Leaving || self.state.decommission(*id)?.is_some())
-        {
-            return Err(InvalidCommand::Leaving(*id).into());
-        }
-        if let Some(node) = replace
-            && self.state.node(node)?.is_none_or(|row| row.region != region)
-        {
-            return Err(InvalidCommand::NodeNotInRegion { node }.into());
-        }
+        self.check_join_target(region, existing.map(|(_, row)| row.state), replace)?;
         // Retire the id of a node that was wiped before it opened a store, because it may have voted or acknowledged
         // entries. Also retire the id of an interrupted join that now resumes for a different region.
         let stores = self.state.stores()?;
@@ -110,6 +104,26 @@ impl ApplyContext<'_> {
         Ok(Outcome::NodeAdmitted { node: id, region })
     }
 
+    /// Refuses to join a leaving region, or to replace a node of another region. `state` is `None` for a new region.
+    fn check_join_target(
+        &self,
+        region: RegionId,
+        state: Option<RegionState>,
+        replace: Option<NodeId>,
+    ) -> Result<(), ApplyError> {
+        if let Some(state) = state
+            && (state == RegionState::Leaving || self.state.decommission(region)?.is_some())
+        {
+            return Err(InvalidCommand::Leaving(region).into());
+        }
+        if let Some(node) = replace
+            && self.state.node(node)?.is_none_or(|row| row.region != region)
+        {
+            return Err(InvalidCommand::NodeNotInRegion { node }.into());
+        }
+        Ok(())
+    }
+
     /// Marks a node as removed and its stores as lost.
     fn remove_node(&mut self, node: NodeId) -> Result<(), Error> {
         if let Some(mut row) = self.state.node(node)? {
@@ -135,9 +149,7 @@ impl ApplyContext<'_> {
     /// Removes every node except `node` for disaster recovery. Their regions wait for replacement nodes, as after a
     /// disk loss. The store rows stay, so the replicas count again when a new node reopens a store.
     pub(super) fn recover(&mut self, node: NodeId, incarnation: u32) -> ApplyResult {
-        let Some(survivor) = self.state.node(node)?.filter(|row| !row.removed) else {
-            return Err(InvalidCommand::UnknownNode(node).into());
-        };
+        let survivor = self.require_node(node)?;
         if incarnation <= self.meta.incarnation {
             return Ok(Outcome::Done);
         }
@@ -169,14 +181,9 @@ impl ApplyContext<'_> {
     }
 
     pub(super) fn set_node_address(&mut self, node: NodeId, peer_address: &str) -> ApplyResult {
-        match self.state.node(node)? {
-            Some(mut row) if !row.removed => {
-                row.peer_address = peer_address.to_owned();
-                self.state.put(space::node(node), &row)?;
-                Ok(Outcome::Done)
-            }
-            _ => Err(InvalidCommand::UnknownNode(node).into()),
-        }
+        let row = NodeRow { peer_address: peer_address.to_owned(), ..self.require_node(node)? };
+        self.state.put(space::node(node), &row)?;
+        Ok(Outcome::Done)
     }
 
     pub(super) fn set_region_state(&mut self, region: RegionId, state: RegionState) -> ApplyResult {
@@ -217,10 +224,7 @@ impl ApplyContext<'_> {
 
     pub(super) fn set_paused(&mut self, region: RegionId, paused: bool) -> ApplyResult {
         self.require_region(region)?;
-        match paused {
-            true => self.state.put(space::paused(region), &Marker)?,
-            false => self.state.delete(space::paused(region))?,
-        }
+        self.state.set(space::paused(region), paused.then_some(&Marker))?;
         Ok(Outcome::Done)
     }
 

@@ -187,14 +187,9 @@ impl ApplyContext<'_> {
     /// Deletes a blob, removes it from all backlogs and condemns its replicas.
     pub(super) fn condemn(&mut self, digest: &Digest, blob: &Blob) -> Result<(), Error> {
         let holders = self.state.holders(digest)?;
-        for (region, row) in self.state.regions()? {
-            if self.remove_from_backlog(region, digest)? || holders.iter().any(|holder| holder.is_local_to(region)) {
-                continue;
-            }
-            let mut counters = self.state.region_counters(region)?;
-            if Self::is_ahead_of_cursor(row.state, &counters, digest) {
-                counters.remaining.subtract_leaving_one(blob.size);
-                self.state.put(space::region_counters(region), &counters)?;
+        for (region, _) in self.state.regions()? {
+            if !self.remove_from_backlog(region, digest)? && !holders.iter().any(|holder| holder.is_local_to(region)) {
+                self.decrement_backfill(region, digest, blob.size)?;
             }
         }
         for (store, holder) in self.state.holder_rows(digest)? {
@@ -236,9 +231,6 @@ impl ApplyContext<'_> {
             }
             self.state.put(space::root(Space::Totals), &totals)?;
         }
-        match after {
-            Some(blob) => self.state.put(space::blob(digest), blob),
-            None => self.state.delete(space::blob(digest)),
-        }
+        self.state.set(space::blob(digest), after)
     }
 }

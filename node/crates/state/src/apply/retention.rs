@@ -17,7 +17,7 @@ use crate::level::{PULL_REPORTS_PER_WINDOW, QUOTA_LEVEL, SAFEGUARDS_LEVEL};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
 use crate::rows::{Manifest, Meta, RemovedItem, Retention, RetentionRow, TagRow};
 use crate::table::Error;
-use crate::table::read::{ReadState, decode, key_parts, row_error};
+use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::retention::{AgeRow, RemovalRow, RenewalRow, TimestampRow};
 use crate::table::space::{self, Space};
 
@@ -330,8 +330,7 @@ impl ApplyContext<'_> {
         self.orphan_companions(repository, deleted)?;
         let referrers = space::referrers_prefix(repository, deleted);
         // One page is enough: real images have far fewer referrers.
-        for (key, _) in self.state.entries_with_prefix(&referrers, None, self.rules.command_rows_max)? {
-            let referrer = key_parts(&key, referrers.len())?.digest().map_err(row_error(&key))?;
+        for referrer in self.state.keys::<Digest>(&referrers, None, self.rules.command_rows_max)? {
             self.reset_untagged_mark(repository, &referrer, since_ms)?;
         }
         Ok(())
@@ -358,7 +357,7 @@ impl ApplyContext<'_> {
         let tags = space::KeyBuilder::new(Space::Tags).repository(repository).build();
         let prefix = [&tags, image.to_string().replace(':', "-").as_bytes()].concat();
         for (key, value) in self.state.entries_with_prefix(&prefix, None, COMPANIONS_MAX)? {
-            let tag = key_parts(&key, tags.len())?.tag().map_err(row_error(&key))?;
+            let tag = parse_key(&key, tags.len())?;
             let pushed = last_push(self.state, repository, &tag, &decode(&key, &value)?)?;
             self.state.put(space::tag_renewal(repository, &tag), &RenewalRow { pushed, is_orphaned: true })?;
         }
@@ -389,7 +388,7 @@ impl ApplyContext<'_> {
     /// divides `n`. Ages stay accurate to about 3%.
     pub(super) fn record_age_sample(&mut self) -> Result<(), Error> {
         let newest = self.last_with_prefix(&space::root(Space::Ages))?;
-        let newest = newest.map(|(key, _)| key_parts(&key, 1)?.u64().map_err(row_error(&key))).transpose()?;
+        let newest = newest.map(|(key, _)| parse_key::<u64>(&key, 1)).transpose()?;
         let number = newest.unwrap_or(0) + 1;
         let lifetime = AGE_SAMPLES.checked_shl(number.trailing_zeros()).unwrap_or(u64::MAX);
         if let Some(old) = number.checked_sub(lifetime).filter(|old| *old > 0) {

@@ -9,7 +9,6 @@ use super::ApplyContext;
 use super::replicas::BlobInfo;
 use crate::rows::RegionState;
 use crate::table::Error;
-use crate::table::content::WantedRow;
 use crate::table::read::ReadState;
 
 /// Number of replicas to inspect when checking whether a takeover is pending.
@@ -82,8 +81,7 @@ pub(crate) fn is_takeover_pending(state: &impl ReadState, store: StoreId) -> Res
             return Ok(false);
         }
         for region in dependents.regions {
-            let wanted: Option<WantedRow> = state.wanted(region, digest)?;
-            if wanted.is_none() {
+            if state.wanted(region, digest)?.is_none() {
                 return Ok(false);
             }
         }

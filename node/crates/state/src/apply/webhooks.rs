@@ -109,7 +109,7 @@ impl ApplyContext<'_> {
 
     pub(super) fn claim_webhooks(&mut self, node: NodeId, names: &[String]) -> Result<(), ApplyError> {
         check_limit(LimitKind::Webhooks, names.len(), self.rules.webhooks_max)?;
-        self.state.node(node)?.filter(|row| !row.removed).ok_or(InvalidCommand::UnknownNode(node))?;
+        self.require_node(node)?;
         for name in names {
             if let Some(hook) = self.state.row(&webhook_key(name))? {
                 self.fence_webhook(name, hook, Some(node))?;

@@ -38,8 +38,9 @@ fn digest_references<'a>(items: impl IntoIterator<Item = &'a (RepositoryName, Di
     list(items.into_iter().map(|(repository, digest)| format!("{repository}@{digest}")))
 }
 
-fn replica_fields(claim: &StoreClaim, copies: &[ReplicaRef]) -> Fields {
-    fields![store: claim.store, node: claim.node, boot: claim.boot, digests: list(copies.iter().map(|copy| copy.digest))]
+fn replica_fields(claim: &StoreClaim, replicas: &[ReplicaRef]) -> Fields {
+    let digests = list(replicas.iter().map(|replica| replica.digest));
+    fields![store: claim.store, node: claim.node, boot: claim.boot, digests: digests]
 }
 
 fn node(node: &NewNode) -> Fields {
@@ -83,6 +84,7 @@ fn policy(policy: &SetPolicy) -> Fields {
         placement: list(policy.placement.iter().flat_map(format_placement)),
         quota: list(policy.quota.iter().flat_map(quota)),
         retention: list(policy.retention.iter().flat_map(retention)),
+        remove: list(policy.remove.then_some("yes")),
     ]
 }
 

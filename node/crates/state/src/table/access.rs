@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use domain::Revision;
 
-use crate::codec::{DecodeError, Reader, Row, Writer};
+use crate::codec::{DecodeError, Reader, Row, Writer, impl_row};
 use crate::rows::{Actions, Grant, Principal};
 
 /// A principal without its name, which is in the key.
@@ -49,15 +49,7 @@ impl Row for PrincipalRow {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SealedSecret(pub(crate) Vec<u8>);
 
-impl Row for SealedSecret {
-    fn write(&self, writer: &mut Writer) {
-        writer.bytes(&self.0);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(SealedSecret(reader.bytes()?.to_vec()))
-    }
-}
+impl_row!(SealedSecret(_));
 
 impl Row for Grant {
     fn write(&self, writer: &mut Writer) {
@@ -81,12 +73,4 @@ impl Row for Grant {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GrantAuthor(pub(crate) String);
 
-impl Row for GrantAuthor {
-    fn write(&self, writer: &mut Writer) {
-        writer.str(&self.0);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.string().map(GrantAuthor)
-    }
-}
+impl_row!(GrantAuthor(_));

@@ -3,7 +3,7 @@
 use domain::Revision;
 use domain::audit::{ChainHash, Record};
 
-use crate::codec::{DecodeError, Reader, Row, Writer};
+use crate::codec::{DecodeError, Reader, Row, Writer, impl_row};
 use crate::rows::{AuditChain, AuditEntry, AuditRetention};
 
 /// An audit entry without its revision, which is in the key.
@@ -59,18 +59,5 @@ impl Row for AuditRow {
     }
 }
 
-impl Row for AuditChain {
-    fn write(&self, writer: &mut Writer) {
-        let AuditChain { retention: AuditRetention { records: records_max, age_ms }, records, before, newest } = self;
-        for number in [records_max, age_ms, records] {
-            writer.u64(*number);
-        }
-        writer.raw(before);
-        writer.raw(newest);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let retention = AuditRetention { records: reader.u64()?, age_ms: reader.u64()? };
-        Ok(AuditChain { retention, records: reader.u64()?, before: reader.array()?, newest: reader.array()? })
-    }
-}
+impl_row!(AuditChain { retention, records, before, newest });
+impl_row!(AuditRetention { records, age_ms });

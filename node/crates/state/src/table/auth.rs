@@ -2,35 +2,27 @@
 
 use domain::{InvitationId, RegionName, Revision, Role};
 
-use crate::codec::{DecodeError, Reader, Row, Writer};
+use crate::codec::{DecodeError, Field, Reader, Row, Writer, impl_row};
 use crate::rows::{CaRow, TokenPurpose};
 
-impl Row for CaRow {
-    fn write(&self, writer: &mut Writer) {
-        let CaRow { certificate, sealed_key } = self;
-        writer.bytes(certificate);
-        writer.bytes(sealed_key);
+impl_row!(CaRow { certificate, sealed_key });
+
+impl Field for Role {
+    fn write_field(&self, writer: &mut Writer) {
+        writer.u8(match self {
+            Role::View => 1,
+            Role::Operate => 2,
+            Role::Own => 3,
+        });
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(CaRow { certificate: reader.bytes()?.to_vec(), sealed_key: reader.bytes()?.to_vec() })
-    }
-}
-
-fn write_role(writer: &mut Writer, role: Role) {
-    writer.u8(match role {
-        Role::View => 1,
-        Role::Operate => 2,
-        Role::Own => 3,
-    });
-}
-
-fn read_role(reader: &mut Reader<'_>) -> Result<Role, DecodeError> {
-    match reader.u8()? {
-        1 => Ok(Role::View),
-        2 => Ok(Role::Operate),
-        3 => Ok(Role::Own),
-        _ => Err(DecodeError("unknown role")),
+    fn read_field(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        match reader.u8()? {
+            1 => Ok(Role::View),
+            2 => Ok(Role::Operate),
+            3 => Ok(Role::Own),
+            _ => Err(DecodeError("unknown role")),
+        }
     }
 }
 
@@ -43,24 +35,7 @@ pub(crate) struct OperatorRow {
     pub(crate) actor: String,
 }
 
-impl Row for OperatorRow {
-    fn write(&self, writer: &mut Writer) {
-        let OperatorRow { name, role, at_ms, actor } = self;
-        writer.str(name);
-        write_role(writer, *role);
-        writer.u64(*at_ms);
-        writer.str(actor);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(OperatorRow {
-            name: reader.string()?,
-            role: read_role(reader)?,
-            at_ms: reader.u64()?,
-            actor: reader.string()?,
-        })
-    }
-}
+impl_row!(OperatorRow { name, role, at_ms, actor });
 
 /// An OIDC binding without the operator's name, which is in the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,28 +48,7 @@ pub(crate) struct OidcBindingRow {
     pub(crate) actor: String,
 }
 
-impl Row for OidcBindingRow {
-    fn write(&self, writer: &mut Writer) {
-        let OidcBindingRow { role, oidc_config, secret_hash, since, at_ms, actor } = self;
-        write_role(writer, *role);
-        writer.str(oidc_config);
-        writer.raw(secret_hash.as_bytes());
-        writer.u64(since.0);
-        writer.u64(*at_ms);
-        writer.str(actor);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(OidcBindingRow {
-            role: read_role(reader)?,
-            oidc_config: reader.string()?,
-            secret_hash: InvitationId(reader.array()?),
-            since: reader.revision()?,
-            at_ms: reader.u64()?,
-            actor: reader.string()?,
-        })
-    }
-}
+impl_row!(OidcBindingRow { role, oidc_config, secret_hash, since, at_ms, actor });
 
 /// An operator's OIDC session.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,18 +58,7 @@ pub(crate) struct SessionRow {
     pub(crate) until_ms: u64,
 }
 
-impl Row for SessionRow {
-    fn write(&self, writer: &mut Writer) {
-        let SessionRow { name, at_ms, until_ms } = self;
-        writer.str(name);
-        writer.u64(*at_ms);
-        writer.u64(*until_ms);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(SessionRow { name: reader.string()?, at_ms: reader.u64()?, until_ms: reader.u64()? })
-    }
-}
+impl_row!(SessionRow { name, at_ms, until_ms });
 
 /// A join or enrollment token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,7 +79,7 @@ impl Row for TokenRow {
             TokenPurpose::Enroll { name, role } => {
                 writer.u8(2);
                 writer.str(name);
-                write_role(writer, *role);
+                role.write_field(writer);
             }
         }
         writer.u64(*expires_ms);
@@ -148,7 +91,7 @@ impl Row for TokenRow {
             1 => TokenPurpose::Join(reader.option(|reader| {
                 RegionName::parse(reader.str()?).map_err(|_| DecodeError("region name is malformed"))
             })?),
-            2 => TokenPurpose::Enroll { name: reader.string()?, role: read_role(reader)? },
+            2 => TokenPurpose::Enroll { name: reader.string()?, role: Role::read_field(reader)? },
             _ => return Err(DecodeError("unknown token purpose")),
         };
         Ok(TokenRow { purpose, expires_ms: reader.u64()?, actor: reader.string()? })
@@ -159,12 +102,4 @@ impl Row for TokenRow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ExposureRow(pub(crate) Revision);
 
-impl Row for ExposureRow {
-    fn write(&self, writer: &mut Writer) {
-        writer.u64(self.0.0);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.revision().map(ExposureRow)
-    }
-}
+impl_row!(ExposureRow(_));

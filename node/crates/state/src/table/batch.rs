@@ -13,7 +13,7 @@ use kv::database::{CommitMode, Database, Entry, Snapshot, Writer};
 
 use super::cluster::HashRow;
 use super::hash::{self, HashSum};
-use super::read::{Direction, ReadState, key_parts};
+use super::read::{Direction, ReadState, parse_key};
 use super::space::{self, Space};
 use super::{Error, TABLE};
 use crate::codec::Row;
@@ -139,12 +139,12 @@ impl Batch {
 
     /// Stores the last applied log id, in the caller's encoding, atomically with this batch.
     pub fn set_last_applied(&mut self, raw: &[u8]) -> Result<(), Error> {
-        self.put_value(space::root(Space::LastApplied), raw.to_vec())
+        self.change(space::root(Space::LastApplied), Some(raw.to_vec()))
     }
 
     /// Stores the Raft membership in the caller's encoding. It is part of the state hash.
     pub fn set_membership(&mut self, raw: &[u8]) -> Result<(), Error> {
-        self.put_value(space::root(Space::Membership), raw.to_vec())
+        self.change(space::root(Space::Membership), Some(raw.to_vec()))
     }
 
     /// Returns the size of the changed keys and values, so that the caller can decide when to sync.
@@ -169,15 +169,16 @@ impl Batch {
     }
 
     pub(crate) fn put<R: Row>(&mut self, key: Vec<u8>, row: &R) -> Result<(), Error> {
-        self.put_value(key, row.encode())
+        self.change(key, Some(row.encode()))
     }
 
     pub(crate) fn delete(&mut self, key: Vec<u8>) -> Result<(), Error> {
         self.change(key, None)
     }
 
-    fn put_value(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<(), Error> {
-        self.change(key, Some(value))
+    /// Writes the row, or deletes it if `row` is `None`.
+    pub(crate) fn set<R: Row>(&mut self, key: Vec<u8>, row: Option<&R>) -> Result<(), Error> {
+        self.change(key, row.map(Row::encode))
     }
 
     fn change(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) -> Result<(), Error> {
@@ -209,11 +210,9 @@ impl Batch {
         let Some(&space) = key.first() else { return Ok(()) };
         self.space_cache.get_mut().remove(&space);
         if space == Space::Wanted as u8 {
-            let region = key_parts(key, 1)?.u32().map_err(super::read::row_error(key))?;
-            self.summary.wanted.insert(RegionId(region));
+            self.summary.wanted.insert(parse_key(key, 1)?);
         } else if space == Space::Condemned as u8 {
-            let store = key_parts(key, 1)?.store().map_err(super::read::row_error(key))?;
-            self.summary.condemned.insert(store);
+            self.summary.condemned.insert(parse_key(key, 1)?);
         } else if space == Space::Meta as u8 {
             self.summary.meta = true;
         } else if space == Space::Holders as u8 {

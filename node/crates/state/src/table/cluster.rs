@@ -1,50 +1,23 @@
 //! Row encodings for cluster metadata, regions, nodes, stores, policies and counters.
 
-use domain::{Boot, ClusterId, Coordinates, Digest, Durability, JoinAttemptId, NodeId, RegionId, RegionName, Revision};
+use domain::{Boot, Coordinates, Digest, Durability, JoinAttemptId, NodeId, RegionId, RegionName, Revision};
 
-use crate::codec::{DecodeError, Reader, Row, Writer};
+use crate::codec::{DecodeError, Reader, Row, Writer, impl_row};
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{Decommission, Meta, Policy, RegionState};
 use crate::wire;
 
-impl Row for Meta {
-    fn write(&self, writer: &mut Writer) {
-        let Meta {
-            cluster,
-            incarnation,
-            format_level,
-            cluster_time_ms,
-            dedup_horizon,
-            next_region,
-            next_node,
-            mac_key,
-            gc_grace_ms,
-        } = self;
-        writer.raw(cluster.as_bytes());
-        writer.u32(*incarnation);
-        writer.u32(*format_level);
-        writer.u64(*cluster_time_ms);
-        writer.u64(dedup_horizon.0);
-        writer.u32(*next_region);
-        writer.u64(*next_node);
-        writer.raw(mac_key);
-        writer.u64(*gc_grace_ms);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Meta {
-            cluster: ClusterId(reader.array()?),
-            incarnation: reader.u32()?,
-            format_level: reader.u32()?,
-            cluster_time_ms: reader.u64()?,
-            dedup_horizon: reader.revision()?,
-            next_region: reader.u32()?,
-            next_node: reader.u64()?,
-            mac_key: reader.array()?,
-            gc_grace_ms: reader.u64()?,
-        })
-    }
-}
+impl_row!(Meta {
+    cluster,
+    incarnation,
+    format_level,
+    cluster_time_ms,
+    dedup_horizon,
+    next_region,
+    next_node,
+    mac_key,
+    gc_grace_ms
+});
 
 /// The state hash, and the hashes recorded at the last ticks, newest last.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,35 +26,13 @@ pub(crate) struct HashRow {
     pub(crate) recorded: Vec<(Revision, [u8; 32])>,
 }
 
-impl Row for HashRow {
-    fn write(&self, writer: &mut Writer) {
-        writer.raw(&self.hash);
-        writer.list(&self.recorded, |writer, (index, hash)| {
-            writer.u64(index.0);
-            writer.raw(hash);
-        });
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let hash = reader.array()?;
-        let recorded = reader.list(|reader| Ok((reader.revision()?, reader.array()?)))?;
-        Ok(HashRow { hash, recorded })
-    }
-}
+impl_row!(HashRow { hash, recorded });
 
 /// The cluster time at a log index, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TimeMark(pub(crate) u64);
 
-impl Row for TimeMark {
-    fn write(&self, writer: &mut Writer) {
-        writer.u64(self.0);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.u64().map(TimeMark)
-    }
-}
+impl_row!(TimeMark(_));
 
 /// The recorded outcome of a request, for deduplication.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,16 +88,7 @@ impl BlobTotals {
     }
 }
 
-impl Row for BlobTotals {
-    fn write(&self, writer: &mut Writer) {
-        writer.u64(self.blobs);
-        writer.u64(self.bytes);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(BlobTotals { blobs: reader.u64()?, bytes: reader.u64()? })
-    }
-}
+impl_row!(BlobTotals { blobs, bytes });
 
 /// A region, without its counters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -200,37 +142,9 @@ pub(crate) struct RegionCounters {
     pub(crate) total: BlobTotals,
 }
 
-impl Row for RegionCounters {
-    fn write(&self, writer: &mut Writer) {
-        let RegionCounters { wanted, cursor, remaining, total } = self;
-        wanted.write(writer);
-        writer.option(cursor.as_ref(), Writer::digest);
-        remaining.write(writer);
-        total.write(writer);
-    }
+impl_row!(RegionCounters { wanted, cursor, remaining, total });
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(RegionCounters {
-            wanted: BlobTotals::read(reader)?,
-            cursor: reader.option(Reader::digest)?,
-            remaining: BlobTotals::read(reader)?,
-            total: BlobTotals::read(reader)?,
-        })
-    }
-}
-
-impl Row for Decommission {
-    fn write(&self, writer: &mut Writer) {
-        let Decommission { next, unreachable } = self;
-        writer.option(next.as_ref(), Writer::digest);
-        writer.list(unreachable, |writer, region| writer.u32(region.0));
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let next = reader.option(Reader::digest)?;
-        Ok(Decommission { next, unreachable: reader.list(|reader| reader.u32().map(RegionId))? })
-    }
-}
+impl_row!(Decommission { next, unreachable });
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NodeRow {
@@ -242,28 +156,7 @@ pub(crate) struct NodeRow {
     pub(crate) join_attempt: JoinAttemptId,
 }
 
-impl Row for NodeRow {
-    fn write(&self, writer: &mut Writer) {
-        let NodeRow { region, peer_address, certificate, format_level_max, removed, join_attempt } = self;
-        writer.u32(region.0);
-        writer.str(peer_address);
-        writer.bytes(certificate);
-        writer.u32(*format_level_max);
-        writer.bool(*removed);
-        writer.raw(join_attempt.as_bytes());
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(NodeRow {
-            region: RegionId(reader.u32()?),
-            peer_address: reader.string()?,
-            certificate: reader.bytes()?.to_vec(),
-            format_level_max: reader.u32()?,
-            removed: reader.bool()?,
-            join_attempt: JoinAttemptId(reader.array()?),
-        })
-    }
-}
+impl_row!(NodeRow { region, peer_address, certificate, format_level_max, removed, join_attempt });
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StoreRow {
@@ -273,24 +166,7 @@ pub(crate) struct StoreRow {
     pub(crate) open: bool,
 }
 
-impl Row for StoreRow {
-    fn write(&self, writer: &mut Writer) {
-        let StoreRow { region, node, boot, open } = self;
-        writer.u32(region.0);
-        writer.u64(node.0);
-        writer.u64(boot.0);
-        writer.bool(*open);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(StoreRow {
-            region: RegionId(reader.u32()?),
-            node: NodeId(reader.u64()?),
-            boot: Boot(reader.u64()?),
-            open: reader.bool()?,
-        })
-    }
-}
+impl_row!(StoreRow { region, node, boot, open });
 
 impl Row for Policy {
     fn write(&self, writer: &mut Writer) {

@@ -1,29 +1,12 @@
 //! Row encodings for repositories, manifests, tags, links, blobs and replicas.
 
 use bytes::Bytes;
-use domain::{Blake3Root, Digest, RegionId, ReplicaId, Revision};
+use domain::{Digest, RegionId, ReplicaId, Revision};
 
-use crate::codec::{DecodeError, Reader, Row, Writer};
+use crate::codec::{DecodeError, Field as _, Reader, Row, Writer, impl_row};
 use crate::rows::{Blob, Link, Manifest, Referrer, Repository, TagMove, TagRow};
 
-impl Row for Repository {
-    fn write(&self, writer: &mut Writer) {
-        let Repository { created, manifests, tags, links } = self;
-        writer.u64(created.0);
-        writer.u64(*manifests);
-        writer.u64(*tags);
-        writer.u64(*links);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Repository {
-            created: reader.revision()?,
-            manifests: reader.u64()?,
-            tags: reader.u64()?,
-            links: reader.u64()?,
-        })
-    }
-}
+impl_row!(Repository { created, manifests, tags, links });
 
 /// How a manifest references a child. The same digest can be both a manifest and a blob.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,32 +33,7 @@ impl Row for ChildKind {
     }
 }
 
-impl Row for Manifest {
-    fn write(&self, writer: &mut Writer) {
-        let Manifest { media_type, size, subject, artifact_type, revision, pushed_at_ms, actor, region } = self;
-        writer.str(media_type);
-        writer.u64(*size);
-        writer.option(subject.as_ref(), Writer::digest);
-        writer.option(artifact_type.as_deref(), Writer::str);
-        writer.u64(revision.0);
-        writer.u64(*pushed_at_ms);
-        writer.str(actor);
-        writer.u32(region.0);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Manifest {
-            media_type: reader.string()?,
-            size: reader.u64()?,
-            subject: reader.option(Reader::digest)?,
-            artifact_type: reader.option(Reader::string)?,
-            revision: reader.revision()?,
-            pushed_at_ms: reader.u64()?,
-            actor: reader.string()?,
-            region: RegionId(reader.u32()?),
-        })
-    }
-}
+impl_row!(Manifest { media_type, size, subject, artifact_type, revision, pushed_at_ms, actor, region });
 
 /// A manifest's body, and the child list that is needed to delete it. This can be megabytes, so it is stored apart from
 /// the metadata.
@@ -87,59 +45,18 @@ pub(crate) struct BodyRow {
 
 impl Row for BodyRow {
     fn write(&self, writer: &mut Writer) {
-        let BodyRow { children, body } = self;
-        writer.list(children, |writer, (digest, kind)| {
-            writer.digest(digest);
-            kind.write(writer);
-        });
-        writer.bytes(body);
+        self.children.write_field(writer);
+        writer.bytes(&self.body);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(BodyRow {
-            children: reader.list(|reader| Ok((reader.digest()?, ChildKind::read(reader)?)))?,
-            body: Bytes::copy_from_slice(reader.bytes()?),
-        })
+        Ok(BodyRow { children: Vec::read_field(reader)?, body: Bytes::copy_from_slice(reader.bytes()?) })
     }
 }
 
-impl Row for Link {
-    fn write(&self, writer: &mut Writer) {
-        let Link { present, references, unreferenced_since_ms } = self;
-        writer.bool(*present);
-        writer.u64(*references);
-        writer.option(*unreferenced_since_ms, Writer::u64);
-    }
+impl_row!(Link { present, references, unreferenced_since_ms });
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Link {
-            present: reader.bool()?,
-            references: reader.u64()?,
-            unreferenced_since_ms: reader.option(Reader::u64)?,
-        })
-    }
-}
-
-impl Row for TagRow {
-    fn write(&self, writer: &mut Writer) {
-        let TagRow { digest, revision, at_ms, actor, region } = self;
-        writer.digest(digest);
-        writer.u64(revision.0);
-        writer.u64(*at_ms);
-        writer.str(actor);
-        writer.u32(region.0);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(TagRow {
-            digest: reader.digest()?,
-            revision: reader.revision()?,
-            at_ms: reader.u64()?,
-            actor: reader.string()?,
-            region: RegionId(reader.u32()?),
-        })
-    }
-}
+impl_row!(TagRow { digest, revision, at_ms, actor, region });
 
 /// A tag history entry. `number` is a sequence number from 1, which gives the history's length without counting rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,26 +75,7 @@ impl TagMoveRow {
     }
 }
 
-impl Row for TagMoveRow {
-    fn write(&self, writer: &mut Writer) {
-        let TagMoveRow { number, digest, at_ms, actor, region } = self;
-        writer.u64(*number);
-        writer.option(digest.as_ref(), Writer::digest);
-        writer.u64(*at_ms);
-        writer.str(actor);
-        writer.u32(region.0);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(TagMoveRow {
-            number: reader.u64()?,
-            digest: reader.option(Reader::digest)?,
-            at_ms: reader.u64()?,
-            actor: reader.string()?,
-            region: RegionId(reader.u32()?),
-        })
-    }
-}
+impl_row!(TagMoveRow { number, digest, at_ms, actor, region });
 
 /// A referrer without its digest, which is in the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -195,43 +93,9 @@ impl ReferrerRow {
     }
 }
 
-impl Row for ReferrerRow {
-    fn write(&self, writer: &mut Writer) {
-        let ReferrerRow { media_type, size, artifact_type, annotations } = self;
-        writer.str(media_type);
-        writer.u64(*size);
-        writer.option(artifact_type.as_deref(), Writer::str);
-        writer.option(annotations.as_deref(), Writer::str);
-    }
+impl_row!(ReferrerRow { media_type, size, artifact_type, annotations });
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(ReferrerRow {
-            media_type: reader.string()?,
-            size: reader.u64()?,
-            artifact_type: reader.option(Reader::string)?,
-            annotations: reader.option(Reader::string)?,
-        })
-    }
-}
-
-impl Row for Blob {
-    fn write(&self, writer: &mut Writer) {
-        let Blob { size, root, references, unreferenced_since_ms } = self;
-        writer.u64(*size);
-        writer.raw(root.as_bytes());
-        writer.u64(*references);
-        writer.option(*unreferenced_since_ms, Writer::u64);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Blob {
-            size: reader.u64()?,
-            root: Blake3Root(reader.array()?),
-            references: reader.u64()?,
-            unreferenced_since_ms: reader.option(Reader::u64)?,
-        })
-    }
-}
+impl_row!(Blob { size, root, references, unreferenced_since_ms });
 
 /// A replica of a blob in a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -241,31 +105,13 @@ pub(crate) struct HolderRow {
     pub(crate) since_ms: u64,
 }
 
-impl Row for HolderRow {
-    fn write(&self, writer: &mut Writer) {
-        let HolderRow { replica, since_ms } = self;
-        writer.raw(replica.as_bytes());
-        writer.u64(*since_ms);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(HolderRow { replica: ReplicaId(reader.array()?), since_ms: reader.u64()? })
-    }
-}
+impl_row!(HolderRow { replica, since_ms });
 
 /// The inverse of a [`HolderRow`], keyed by store first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HeldRow(pub(crate) ReplicaId);
 
-impl Row for HeldRow {
-    fn write(&self, writer: &mut Writer) {
-        writer.raw(self.0.as_bytes());
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(HeldRow(ReplicaId(reader.array()?)))
-    }
-}
+impl_row!(HeldRow(_));
 
 /// A backlog row without its digest, which is in the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -274,42 +120,16 @@ pub(crate) struct WantedRow {
     pub(crate) since_ms: u64,
 }
 
-impl Row for WantedRow {
-    fn write(&self, writer: &mut Writer) {
-        let WantedRow { size, since_ms } = self;
-        writer.u64(*size);
-        writer.u64(*since_ms);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(WantedRow { size: reader.u64()?, since_ms: reader.u64()? })
-    }
-}
+impl_row!(WantedRow { size, since_ms });
 
 /// Revision at which a tag was deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DeletedTagRow(pub(crate) Revision);
 
-impl Row for DeletedTagRow {
-    fn write(&self, writer: &mut Writer) {
-        writer.u64(self.0.0);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.revision().map(DeletedTagRow)
-    }
-}
+impl_row!(DeletedTagRow(_));
 
 /// Log index at which a replica was condemned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CondemnedRow(pub(crate) Revision);
 
-impl Row for CondemnedRow {
-    fn write(&self, writer: &mut Writer) {
-        writer.u64(self.0.0);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.revision().map(CondemnedRow)
-    }
-}
+impl_row!(CondemnedRow(_));

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use domain::RegionId;
 
-use super::retention::read_repository;
-use crate::codec::{DecodeError, Reader, Row, Writer};
+use crate::codec::{DecodeError, Field as _, Reader, Row, Writer, impl_row};
 use crate::rows::{Placement, PlacementMove};
 
 impl Row for Placement {
@@ -23,25 +22,7 @@ impl Row for Placement {
     }
 }
 
-impl Row for PlacementMove {
-    fn write(&self, writer: &mut Writer) {
-        let PlacementMove { prefix, before, last } = self;
-        writer.str(prefix);
-        before.write(writer);
-        writer.option(last.as_ref(), |writer, (repository, digest)| {
-            writer.str(repository.as_str());
-            writer.digest(digest);
-        });
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(PlacementMove {
-            prefix: reader.string()?,
-            before: Placement::read(reader)?,
-            last: reader.option(|reader| Ok((read_repository(reader)?, reader.digest()?)))?,
-        })
-    }
-}
+impl_row!(PlacementMove { prefix, before, last });
 
 /// Counts a blob's links whose placement lists regions. If the blob has any other link, all regions store it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -82,10 +63,7 @@ impl Row for BlobPlacementRow {
         let BlobPlacementRow { links, regions } = self;
         writer.u64(*links);
         let regions: Vec<(RegionId, u64)> = regions.iter().map(|(region, count)| (*region, *count)).collect();
-        writer.list(&regions, |writer, (region, count)| {
-            writer.u32(region.0);
-            writer.u64(*count);
-        });
+        regions.write_field(writer);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {

@@ -1,6 +1,6 @@
 //! Typed reads that work on both a snapshot and an uncommitted batch.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use domain::{Digest, NodeId, RegionId, RepositoryName, Revision, StoreId, Tag};
@@ -11,13 +11,13 @@ use super::content::{BodyRow, HeldRow, HolderRow, WantedRow};
 use super::placement::BlobPlacementRow;
 use super::retention::AgeRow;
 use super::shared_bucket::{Buckets, SharedBucketRow};
-use super::space::{self, KeyBuilder, KeyReader, Space};
+use super::space::{self, KeyBuilder, KeyPart, Space};
 use super::{Error, TABLE};
 use crate::codec::{DecodeError, Reader, Row, UNKNOWN_VERSION};
 use crate::level::FORMAT_LEVEL;
 use crate::rows::{
-    self, Blob, Decommission, FailureDomains, Holder, Link, Manifest, Meta, Placement, PlacementMove, Policy, QuotaRow,
-    ReplicaAccess, Repository, RetentionRow, TagRow,
+    BacklogEntry, Blob, Decommission, FailureDomains, Holder, Link, Manifest, Meta, Placement, PlacementMove, Policy,
+    QuotaRow, ReplicaAccess, Repository, RetentionRow, TagRow,
 };
 
 /// The key order of a scan.
@@ -57,6 +57,39 @@ pub(crate) trait ReadState {
         self.entries(lower, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded), Direction::Ascending, limit)
     }
 
+    /// Returns up to `limit` entries that start with `prefix`, in descending order from below the full key `before`.
+    fn entries_descending(&self, prefix: &[u8], before: Option<Vec<u8>>, limit: usize) -> Result<Vec<Entry>, Error> {
+        let end = before.or_else(|| prefix_end(prefix));
+        let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        self.entries(Bound::Included(prefix), upper, Direction::Descending, limit)
+    }
+
+    /// Like `entries_with_prefix`, but decodes each row and the part of its key after `prefix`.
+    fn list<K: KeyPart, R: Row>(&self, prefix: &[u8], last: Option<Vec<u8>>, max: usize) -> Result<Vec<(K, R)>, Error> {
+        decode_entries(&self.entries_with_prefix(prefix, last.as_deref(), max)?, prefix.len())
+    }
+
+    /// Like `list`, without the rows.
+    fn keys<K: KeyPart>(&self, prefix: &[u8], last: Option<Vec<u8>>, limit: usize) -> Result<Vec<K>, Error> {
+        let entries = self.entries_with_prefix(prefix, last.as_deref(), limit)?;
+        entries.iter().map(|(key, _)| parse_key(key, prefix.len())).collect()
+    }
+
+    /// Decodes a whole key space, in key order.
+    fn all<K: KeyPart, R: Row>(&self, space: Space) -> Result<Vec<(K, R)>, Error> {
+        self.list(&space::root(space), None, usize::MAX)
+    }
+
+    /// Returns the longest prefix of `name` that has a row under `key`, and that row.
+    fn effective<R: Row + Default>(&self, name: &str, key: fn(&str) -> Vec<u8>) -> Result<(String, R), Error> {
+        for prefix in Policy::prefixes(name) {
+            if let Some(row) = self.row(&key(prefix))? {
+                return Ok((prefix.to_owned(), row));
+            }
+        }
+        Ok((String::new(), R::default()))
+    }
+
     fn meta(&self) -> Result<Option<Meta>, Error> {
         let key = space::root(Space::Meta);
         let Some(value) = self.value(&key)? else { return Ok(None) };
@@ -77,9 +110,7 @@ pub(crate) trait ReadState {
 
     /// Returns the tags that point to a manifest.
     fn tags_of(&self, repository: &RepositoryName, digest: &Digest) -> Result<Vec<Tag>, Error> {
-        let prefix = space::tagged_prefix(repository, digest);
-        let keys = self.entries_with_prefix(&prefix, None, usize::MAX)?.into_iter().map(|(key, _)| key);
-        keys.map(|key| key_parts(&key, prefix.len())?.tag().map_err(row_error(&key))).collect()
+        self.keys(&space::tagged_prefix(repository, digest), None, usize::MAX)
     }
 
     fn tag(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<TagRow>, Error> {
@@ -108,11 +139,7 @@ pub(crate) trait ReadState {
 
     /// Returns the decommission in progress. There is at most one.
     fn active_decommission(&self) -> Result<Option<(RegionId, Decommission)>, Error> {
-        let entries = self.entries_with_prefix(&space::root(Space::Decommissions), None, 1)?;
-        let decode_entry = |(key, value): &Entry| {
-            Ok((RegionId(key_parts(key, 1)?.u32().map_err(row_error(key))?), decode(key, value)?))
-        };
-        entries.first().map(decode_entry).transpose()
+        Ok(self.list(&space::root(Space::Decommissions), None, 1)?.pop())
     }
 
     fn node(&self, node: NodeId) -> Result<Option<NodeRow>, Error> {
@@ -145,58 +172,36 @@ pub(crate) trait ReadState {
 
     /// Returns all regions, sorted by id.
     fn regions(&self) -> Result<Vec<(RegionId, RegionRow)>, Error> {
-        let entries = self.entries_with_prefix(&space::root(Space::Regions), None, usize::MAX)?;
-        entries
-            .iter()
-            .map(|(key, value)| Ok((RegionId(key_parts(key, 1)?.u32().map_err(row_error(key))?), decode(key, value)?)))
-            .collect()
+        self.all(Space::Regions)
     }
 
     /// Returns all nodes, including removed ones, sorted by id.
     fn nodes(&self) -> Result<Vec<(NodeId, NodeRow)>, Error> {
-        let entries = self.entries_with_prefix(&space::root(Space::Nodes), None, usize::MAX)?;
-        entries
-            .iter()
-            .map(|(key, value)| Ok((NodeId(key_parts(key, 1)?.u64().map_err(row_error(key))?), decode(key, value)?)))
-            .collect()
+        self.all(Space::Nodes)
     }
 
     /// Returns all stores, including lost ones, sorted by id.
     fn stores(&self) -> Result<Vec<(StoreId, StoreRow)>, Error> {
-        let entries = self.entries_with_prefix(&space::root(Space::Stores), None, usize::MAX)?;
-        entries
-            .iter()
-            .map(|(key, value)| Ok((key_parts(key, 1)?.store().map_err(row_error(key))?, decode(key, value)?)))
-            .collect()
+        self.all(Space::Stores)
     }
 
     /// Returns a blob's holder rows, including those of closed stores.
     fn holder_rows(&self, digest: &Digest) -> Result<Vec<(StoreId, HolderRow)>, Error> {
-        let prefix = space::holders_prefix(digest);
-        let entries = self.entries_with_prefix(&prefix, None, usize::MAX)?;
-        let decode_entry = |(key, value): &Entry| {
-            Ok((key_parts(key, prefix.len())?.store().map_err(row_error(key))?, decode(key, value)?))
-        };
-        entries.iter().map(decode_entry).collect()
+        self.list(&space::holders_prefix(digest), None, usize::MAX)
     }
 
     fn buckets(&self) -> Result<Buckets, Error> {
-        let entries = self.entries_with_prefix(&space::root(Space::SharedBuckets), None, usize::MAX)?;
-        let decode_entry = |(key, value): &Entry| {
-            let SharedBucketRow(bucket) = decode(key, value)?;
-            Ok((key_parts(key, 1)?.store().map_err(row_error(key))?, bucket))
-        };
-        Ok(Buckets(entries.iter().map(decode_entry).collect::<Result<_, Error>>()?))
+        let rows = self.all(Space::SharedBuckets)?;
+        Ok(Buckets(rows.into_iter().map(|(store, SharedBucketRow(bucket))| (store, bucket)).collect()))
     }
 
     /// Maps each region to its store or shared bucket.
     fn failure_domains(&self) -> Result<FailureDomains, Error> {
-        let (buckets, mut domains) = (self.buckets()?, BTreeMap::new());
+        let buckets = self.buckets()?;
         let mut stores = self.stores()?;
         // Sort open stores last, so that they override a region's lost stores.
         stores.sort_by_key(|(_, row)| row.open);
-        domains.extend(stores.into_iter().map(|(store, row)| (row.region, buckets.root_store(store))));
-        Ok(FailureDomains(domains))
+        Ok(FailureDomains(stores.into_iter().map(|(store, row)| (row.region, buckets.root_store(store))).collect()))
     }
 
     /// Returns the regions that can read a blob, from their own open store or from a shared bucket.
@@ -204,14 +209,8 @@ pub(crate) trait ReadState {
         let (buckets, mut holders) = (self.buckets()?, Vec::new());
         for (store, HolderRow { replica, since_ms }) in self.holder_rows(digest)? {
             let Some(owner) = self.store(store)? else { continue };
-            let holder = |StoreRow { region, node, boot: _, open: _ }, access| Holder {
-                store,
-                region,
-                node,
-                access,
-                replica,
-                since_ms,
-            };
+            let holder =
+                |StoreRow { region, node, .. }, access| Holder { store, region, node, access, replica, since_ms };
             if owner.open {
                 holders.push(holder(owner, ReplicaAccess::Local));
             }
@@ -227,31 +226,14 @@ pub(crate) trait ReadState {
 
     /// Returns a page of a store's replicas after `last`.
     fn held_rows(&self, store: StoreId, last: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, HeldRow)>, Error> {
-        let prefix = space::held_prefix(store);
-        let last = last.map(|digest| space::held(store, digest));
-        let entries = self.entries_with_prefix(&prefix, last.as_deref(), limit)?;
-        let decode_entry = |(key, value): &Entry| {
-            Ok((key_parts(key, prefix.len())?.digest().map_err(row_error(key))?, decode(key, value)?))
-        };
-        entries.iter().map(decode_entry).collect()
+        self.list(&space::held_prefix(store), last.map(|digest| space::held(store, digest)), limit)
     }
 
     /// Returns a page of a region's backlog after `last`.
-    fn wanted_rows(
-        &self,
-        region: RegionId,
-        last: Option<&Digest>,
-        limit: usize,
-    ) -> Result<Vec<rows::BacklogEntry>, Error> {
-        let prefix = space::wanted_prefix(region);
-        let last = last.map(|digest| space::wanted(region, digest));
-        let entries = self.entries_with_prefix(&prefix, last.as_deref(), limit)?;
-        let decode_entry = |(key, value): &Entry| {
-            let digest = key_parts(key, prefix.len())?.digest().map_err(row_error(key))?;
-            let WantedRow { size, since_ms } = decode(key, value)?;
-            Ok(rows::BacklogEntry { digest, size, since_ms })
-        };
-        entries.iter().map(decode_entry).collect()
+    fn wanted_rows(&self, region: RegionId, last: Option<&Digest>, limit: usize) -> Result<Vec<BacklogEntry>, Error> {
+        let rows = self.list(&space::wanted_prefix(region), last.map(|digest| space::wanted(region, digest)), limit)?;
+        let entry = |(digest, WantedRow { size, since_ms })| BacklogEntry { digest, size, since_ms };
+        Ok(rows.into_iter().map(entry).collect())
     }
 
     /// Returns a page of blobs that starts at `first`, inclusive.
@@ -260,39 +242,20 @@ pub(crate) trait ReadState {
         let lower = first.map_or_else(|| prefix.clone(), space::blob);
         let end = prefix_end(&prefix);
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let entries = self.entries(Bound::Included(&lower), upper, Direction::Ascending, limit)?;
-        let decode_entry =
-            |(key, value): &Entry| Ok((key_parts(key, 1)?.digest().map_err(row_error(key))?, decode(key, value)?));
-        entries.iter().map(decode_entry).collect()
+        decode_entries(&self.entries(Bound::Included(&lower), upper, Direction::Ascending, limit)?, 1)
     }
 
     /// Returns a page of blobs after `last`.
     fn blob_rows(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, Blob)>, Error> {
-        let last = last.map(space::blob);
-        let entries = self.entries_with_prefix(&space::root(Space::Blobs), last.as_deref(), limit)?;
-        let decode_entry =
-            |(key, value): &Entry| Ok((key_parts(key, 1)?.digest().map_err(row_error(key))?, decode(key, value)?));
-        entries.iter().map(decode_entry).collect()
+        self.list(&space::root(Space::Blobs), last.map(space::blob), limit)
     }
 
-    /// Returns the longest prefix of `name` that has a policy, and that policy.
     fn effective_policy(&self, name: &str) -> Result<(String, Policy), Error> {
-        for prefix in Policy::prefixes(name) {
-            if let Some(policy) = self.row(&space::policy(prefix))? {
-                return Ok((prefix.to_owned(), policy));
-            }
-        }
-        Ok((String::new(), Policy::default()))
+        self.effective(name, space::policy)
     }
 
-    /// Returns the longest prefix of `name` that has a placement, and that placement.
     fn effective_placement(&self, name: &str) -> Result<(String, Placement), Error> {
-        for prefix in Policy::prefixes(name) {
-            if let Some(placement) = self.row(&space::placement(prefix))? {
-                return Ok((prefix.to_owned(), placement));
-            }
-        }
-        Ok((String::new(), Placement::default()))
+        self.effective(name, space::placement)
     }
 
     /// Returns the placement change in progress.
@@ -314,11 +277,7 @@ pub(crate) trait ReadState {
 
     /// Returns all placements, sorted by prefix.
     fn placements(&self) -> Result<Vec<(String, Placement)>, Error> {
-        let entries = self.entries_with_prefix(&KeyBuilder::new(Space::Placements).build(), None, usize::MAX)?;
-        let decode_entry = |(key, value): &Entry| {
-            Ok((key_parts(key, 1)?.text().map_err(row_error(key))?.to_owned(), decode(key, value)?))
-        };
-        entries.iter().map(decode_entry).collect()
+        self.all(Space::Placements)
     }
 
     fn is_witness(&self, region: RegionId) -> Result<bool, Error> {
@@ -331,9 +290,7 @@ pub(crate) trait ReadState {
 
     /// Returns the regions that should store a blob.
     fn target_regions(&self, digest: &Digest) -> Result<TargetRegions, Error> {
-        let witnesses = self.entries_with_prefix(&space::root(Space::Witnesses), None, usize::MAX)?;
-        let witness = |(key, _): &Entry| Ok(RegionId(key_parts(key, 1)?.u32().map_err(row_error(key))?));
-        let witnesses = witnesses.iter().map(witness).collect::<Result<_, Error>>()?;
+        let witnesses = self.keys(&space::root(Space::Witnesses), None, usize::MAX)?;
         let link_counts: Option<BlobPlacementRow> = self.row(&space::blob_placement(digest))?;
         let listed = match link_counts {
             // Any link without a region list targets all regions.
@@ -354,14 +311,8 @@ pub(crate) trait ReadState {
         Ok(!self.entries_with_prefix(&space::root(Space::Quotas), None, 1)?.is_empty())
     }
 
-    /// Returns the longest prefix of `name` that has a retention policy, and that policy.
     fn effective_retention(&self, name: &str) -> Result<(String, RetentionRow), Error> {
-        for prefix in Policy::prefixes(name) {
-            if let Some(row) = self.row(&space::retention(prefix))? {
-                return Ok((prefix.to_owned(), row));
-            }
-        }
-        Ok((String::new(), RetentionRow::default()))
+        self.effective(name, space::retention)
     }
 
     /// Returns the newest revision that is known to be at least `age_ms` old.
@@ -372,11 +323,8 @@ pub(crate) trait ReadState {
     /// Returns the newest age sample that is at least `age_ms` old.
     fn tick_older_than(&self, now_ms: u64, age_ms: u64) -> Result<Option<AgeRow>, Error> {
         let Some(cutoff_ms) = now_ms.checked_sub(age_ms) else { return Ok(None) };
-        let ages = space::root(Space::Ages);
-        let end = prefix_end(&ages);
-        let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         // There are only a few hundred samples.
-        for (key, value) in self.entries(Bound::Included(&ages), upper, Direction::Descending, usize::MAX)? {
+        for (key, value) in self.entries_descending(&space::root(Space::Ages), None, usize::MAX)? {
             let tick: AgeRow = decode(&key, &value)?;
             if tick.time_ms <= cutoff_ms {
                 return Ok(Some(tick));
@@ -399,19 +347,13 @@ pub(crate) trait ReadState {
         let after = last.filter(|last| *last > below.as_str()).unwrap_or(&below);
         // Names in keys end with 0x00, so this skips `after` but not the names that extend it.
         let after = KeyBuilder::new(Space::Repositories).raw(after.as_bytes()).raw(&[0]).build();
-        let next = self.entries_with_prefix(&space::root(Space::Repositories), Some(&after), 1)?;
-        let name = |(key, _): &Entry| key_parts(key, 1)?.repository().map_err(row_error(key));
-        let next = next.first().map(name).transpose()?;
+        let next = self.keys::<RepositoryName>(&space::root(Space::Repositories), Some(after), 1)?.pop();
         Ok(next.filter(|next| next.as_str().starts_with(&below)))
     }
 
     /// Returns all policies, sorted by prefix.
     fn policies(&self) -> Result<Vec<(String, Policy)>, Error> {
-        let entries = self.entries_with_prefix(&KeyBuilder::new(Space::Policies).build(), None, usize::MAX)?;
-        let decode_entry = |(key, value): &Entry| {
-            Ok((key_parts(key, 1)?.text().map_err(row_error(key))?.to_owned(), decode(key, value)?))
-        };
-        entries.iter().map(decode_entry).collect()
+        self.all(Space::Policies)
     }
 }
 
@@ -461,9 +403,14 @@ pub(crate) fn decode<R: Row>(key: &[u8], value: &[u8]) -> Result<R, Error> {
     R::decode(value).map_err(row_error(key))
 }
 
-/// Returns a reader for the key after its first `skip` bytes.
-pub(crate) fn key_parts(key: &[u8], skip: usize) -> Result<KeyReader<'_>, Error> {
-    KeyReader::after(key, skip).map_err(row_error(key))
+/// Parses the key after its first `skip` bytes.
+pub(crate) fn parse_key<K: KeyPart>(key: &[u8], skip: usize) -> Result<K, Error> {
+    let rest = key.get(skip..).ok_or(DecodeError("key is truncated"));
+    rest.and_then(|mut rest| K::parse(&mut rest)).map_err(row_error(key))
+}
+
+fn decode_entries<K: KeyPart, R: Row>(entries: &[Entry], skip: usize) -> Result<Vec<(K, R)>, Error> {
+    entries.iter().map(|(key, value)| Ok((parse_key(key, skip)?, decode(key, value)?))).collect()
 }
 
 impl ReadState for Snapshot {

@@ -4,21 +4,13 @@ use std::collections::BTreeMap;
 
 use domain::StoreId;
 
-use crate::codec::{DecodeError, Reader, Row, Writer};
+use crate::codec::impl_row;
 
 /// A store's shared bucket, identified by the store at the bucket's root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SharedBucketRow(pub(crate) StoreId);
 
-impl Row for SharedBucketRow {
-    fn write(&self, writer: &mut Writer) {
-        writer.raw(self.0.as_bytes());
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(SharedBucketRow(StoreId(reader.array()?)))
-    }
-}
+impl_row!(SharedBucketRow(_));
 
 /// Maps each store in a shared bucket to the bucket's root store.
 pub(crate) struct Buckets(pub(crate) BTreeMap<StoreId, StoreId>);

@@ -55,7 +55,9 @@ pub(crate) enum Space {
     Untagged = 0x1b,
     /// `repository ‖ digest` → time of the last pull, if retention needs it.
     Pulls = 0x1c,
+    /// `repository ‖ tag` → revision of the last push.
     TagRenewals = 0x1d,
+    /// `repository ‖ digest` → revision of the last push.
     ManifestRenewals = 0x1e,
     /// `digest` → blob.
     Blobs = 0x20,
@@ -137,6 +139,7 @@ pub(crate) enum Space {
     DnsTxtRecords = 0x56,
     /// `{}` → DNSSEC keys.
     DnsKeys = 0x57,
+    /// `prefix ‖ 0 ‖ grantee` → user who created the grant.
     GrantAuthors = 0x58,
     /// `revision` → events of that log entry.
     Events = 0x60,
@@ -446,69 +449,105 @@ pub(crate) fn parse_grant_key(key: &[u8]) -> Option<(&str, &str)> {
     std::str::from_utf8(key.get(1..)?).ok()?.split_once('\0')
 }
 
-/// Parses the parts of a key in order.
-pub(crate) struct KeyReader<'a>(&'a [u8]);
+/// A typed part of a key. A tuple parses its parts in order.
+pub(crate) trait KeyPart: Sized {
+    /// Consumes the part from the front of `key`.
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError>;
+}
 
-impl<'a> KeyReader<'a> {
-    /// Starts reading after the first `skip` bytes.
-    pub(crate) fn after(key: &'a [u8], skip: usize) -> Result<Self, DecodeError> {
-        key.get(skip..).map(KeyReader).ok_or(DecodeError("key is truncated"))
+fn take<const N: usize>(key: &mut &[u8]) -> Result<[u8; N], DecodeError> {
+    let (front, rest) = key.split_first_chunk().ok_or(DecodeError("key is truncated"))?;
+    *key = rest;
+    Ok(*front)
+}
+
+impl KeyPart for u64 {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        take(key).map(u64::from_be_bytes)
     }
+}
 
-    fn take(&mut self, length: usize) -> Result<&'a [u8], DecodeError> {
-        let (front, rest) = self.0.split_at_checked(length).ok_or(DecodeError("key is truncated"))?;
-        self.0 = rest;
-        Ok(front)
+impl KeyPart for Revision {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        u64::parse(key).map(Revision)
     }
+}
 
-    pub(crate) fn u32(&mut self) -> Result<u32, DecodeError> {
-        Ok(u32::from_be_bytes(self.take(4)?.try_into().map_err(|_| DecodeError("key is truncated"))?))
+impl KeyPart for NodeId {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        u64::parse(key).map(NodeId)
     }
+}
 
-    pub(crate) fn u64(&mut self) -> Result<u64, DecodeError> {
-        Ok(u64::from_be_bytes(self.take(8)?.try_into().map_err(|_| DecodeError("key is truncated"))?))
+impl KeyPart for RegionId {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        take(key).map(u32::from_be_bytes).map(RegionId)
     }
+}
 
-    pub(crate) fn digest(&mut self) -> Result<Digest, DecodeError> {
-        let (digest, rest) = Digest::split_key(self.0).map_err(|_| DecodeError("digest in key is malformed"))?;
-        self.0 = rest;
+impl KeyPart for StoreId {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        take(key).map(StoreId)
+    }
+}
+
+impl KeyPart for ReplicaId {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        take(key).map(ReplicaId)
+    }
+}
+
+impl KeyPart for KeyId {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        take(key).map(KeyId)
+    }
+}
+
+impl KeyPart for Digest {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        let (digest, rest) = Digest::split_key(key).map_err(|_| DecodeError("digest in key is malformed"))?;
+        *key = rest;
         Ok(digest)
     }
+}
 
-    pub(crate) fn store(&mut self) -> Result<StoreId, DecodeError> {
-        StoreId::from_slice(self.take(16)?).ok_or(DecodeError("key is truncated"))
+impl KeyPart for Network {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        let (first, [length]) = (u128::from_be_bytes(take(key)?), take(key)?);
+        Network::from_parts(first, length).ok_or(DecodeError("network in key is malformed"))
     }
+}
 
-    pub(crate) fn replica(&mut self) -> Result<ReplicaId, DecodeError> {
-        ReplicaId::from_slice(self.take(16)?).ok_or(DecodeError("key is truncated"))
-    }
-
-    pub(crate) fn key(&mut self) -> Result<KeyId, DecodeError> {
-        KeyId::from_slice(self.take(32)?).ok_or(DecodeError("key is truncated"))
-    }
-
-    pub(crate) fn network(&mut self) -> Result<Network, DecodeError> {
-        let first = self.take(16)?.try_into().map_err(|_| DecodeError("key is truncated"))?;
-        Network::from_parts(u128::from_be_bytes(first), self.take(1)?[0])
-            .ok_or(DecodeError("network in key is malformed"))
-    }
-
-    pub(crate) fn repository(&mut self) -> Result<RepositoryName, DecodeError> {
-        let end = self.0.iter().position(|&byte| byte == 0).ok_or(DecodeError("repository in key is unterminated"))?;
-        let name = std::str::from_utf8(self.take(end)?).map_err(|_| DecodeError("repository in key is not UTF-8"))?;
-        self.take(1)?;
+impl KeyPart for RepositoryName {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        let end = key.iter().position(|&byte| byte == 0).ok_or(DecodeError("repository in key is unterminated"))?;
+        let name = std::str::from_utf8(&key[..end]).map_err(|_| DecodeError("repository in key is not UTF-8"))?;
+        *key = &key[end + 1..];
         RepositoryName::parse(name).map_err(|_| DecodeError("repository in key is malformed"))
     }
+}
 
-    pub(crate) fn tag(&mut self) -> Result<Tag, DecodeError> {
-        let text = std::str::from_utf8(self.0).map_err(|_| DecodeError("tag in key is not UTF-8"))?;
-        self.0 = &[];
+impl KeyPart for Tag {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        let text = std::str::from_utf8(std::mem::take(key)).map_err(|_| DecodeError("tag in key is not UTF-8"))?;
         Tag::parse(text).map_err(|_| DecodeError("tag in key is malformed"))
     }
+}
 
-    pub(crate) fn text(&mut self) -> Result<&'a str, DecodeError> {
-        let text = std::str::from_utf8(self.0).map_err(|_| DecodeError("text in key is not UTF-8"))?;
-        self.0 = &[];
-        Ok(text)
+impl KeyPart for String {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        String::from_utf8(std::mem::take(key).to_vec()).map_err(|_| DecodeError("text in key is not UTF-8"))
+    }
+}
+
+impl<A: KeyPart, B: KeyPart> KeyPart for (A, B) {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        Ok((A::parse(key)?, B::parse(key)?))
+    }
+}
+
+impl<A: KeyPart, B: KeyPart, C: KeyPart> KeyPart for (A, B, C) {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        Ok((A::parse(key)?, B::parse(key)?, C::parse(key)?))
     }
 }

@@ -4,16 +4,14 @@ use domain::{InvitationId, KeyId, Revision};
 
 use super::{Error, View};
 use crate::access::AccessControl;
-use crate::apply::auth::operator_key;
 use crate::codec::DecodeError;
 use crate::rows::{self, TokenPurpose};
 use crate::table::access::{PrincipalRow, SealedSecret};
 use crate::table::auth::{ExposureRow, OidcBindingRow, OperatorRow, SessionRow, TokenRow};
-use crate::table::read::{ReadState, decode, key_parts, row_error};
+use crate::table::read::{ReadState, decode, row_error};
 use crate::table::space::{self, Space};
 
-fn operator(key: KeyId, row: OperatorRow) -> rows::Operator {
-    let OperatorRow { name, role, at_ms, actor } = row;
+fn operator((key, OperatorRow { name, role, at_ms, actor }): (KeyId, OperatorRow)) -> rows::Operator {
     rows::Operator { key, name, role, at_ms, actor, until_ms: None }
 }
 
@@ -41,14 +39,9 @@ impl View {
 
     /// Returns all operator keys, including OIDC sessions, which may have expired.
     pub fn operators(&self) -> Result<Vec<rows::Operator>, Error> {
-        let prefix = space::root(Space::Operators);
-        let mut operators: Vec<rows::Operator> =
-            self.list(&prefix, None, usize::MAX, |key, value| Ok(operator(operator_key(key)?, decode(key, value)?)))?;
+        let mut operators: Vec<_> = self.rows.all(Space::Operators)?.into_iter().map(operator).collect();
         let bound = self.oidc_bindings()?;
-        let sessions = self.list(&space::root(Space::Sessions), None, usize::MAX, |key, value| {
-            Ok((operator_key(key)?, decode::<SessionRow>(key, value)?))
-        })?;
-        for (key, SessionRow { name, at_ms, until_ms }) in sessions {
+        for (key, SessionRow { name, at_ms, until_ms }) in self.rows.all(Space::Sessions)? {
             if let Some(bound) = bound.iter().find(|bound| bound.name == name) {
                 let (role, actor) = (bound.role, bound.actor.clone());
                 operators.push(rows::Operator { key, name, role, at_ms, actor, until_ms: Some(until_ms) });
@@ -63,10 +56,7 @@ impl View {
     }
 
     pub fn oidc_bindings(&self) -> Result<Vec<rows::OidcBinding>, Error> {
-        let prefix = space::root(Space::OidcBindings);
-        self.list(&prefix, None, usize::MAX, |key, value| {
-            Ok(oidc_binding(key_parts(key, 1)?.text().map_err(row_error(key))?.to_owned(), decode(key, value)?))
-        })
+        Ok(self.rows.all(Space::OidcBindings)?.into_iter().map(|(name, row)| oidc_binding(name, row)).collect())
     }
 
     pub fn oidc_binding(&self, name: &str) -> Result<Option<rows::OidcBinding>, Error> {
@@ -80,9 +70,7 @@ impl View {
             now_ms: self.meta()?.map_or(0, |meta| meta.cluster_time_ms),
             ..AccessControl::default()
         };
-        for (key, value) in self.rows.entries_with_prefix(&space::root(Space::Principals), None, usize::MAX)? {
-            let name = key_parts(&key, 1)?.text().map_err(row_error(&key))?.to_owned();
-            let row: PrincipalRow = decode(&key, &value)?;
+        for (name, row) in self.rows.all::<String, PrincipalRow>(Space::Principals)? {
             access.principals.insert(name.clone(), row.into_principal(&name));
         }
         for (key, value) in self.rows.entries_with_prefix(&space::root(Space::Grants), None, usize::MAX)? {
@@ -108,11 +96,10 @@ impl View {
 
     /// Returns all join and enrollment tokens, which may include expired ones.
     pub fn tokens(&self) -> Result<Vec<rows::AdmissionToken>, Error> {
-        let prefix = space::root(Space::Tokens);
-        self.list(&prefix, None, usize::MAX, |key, value| {
-            let id = InvitationId(key_parts(key, 1)?.key().map_err(row_error(key))?.0);
-            let TokenRow { purpose, expires_ms, actor } = decode(key, value)?;
-            Ok(rows::AdmissionToken { id, purpose, expires_ms, actor })
-        })
+        let mut tokens = Vec::new();
+        for (KeyId(id), TokenRow { purpose, expires_ms, actor }) in self.rows.all(Space::Tokens)? {
+            tokens.push(rows::AdmissionToken { id: InvitationId(id), purpose, expires_ms, actor });
+        }
+        Ok(tokens)
     }
 }

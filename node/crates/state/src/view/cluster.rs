@@ -22,8 +22,25 @@ impl View {
     }
     /// Combines a region row with its counters, decommission and witness flag.
     fn load_region(&self, id: RegionId, row: RegionRow) -> Result<rows::Region, Error> {
-        let region = region(id, row, self.rows.region_counters(id)?, self.rows.decommission(id)?);
-        Ok(rows::Region { witness: self.rows.is_witness(id)?, ..region })
+        let RegionRow { name, location, public_url, state, cordoned } = row;
+        let RegionCounters { wanted, cursor, remaining, total } = self.rows.region_counters(id)?;
+        Ok(rows::Region {
+            id,
+            name,
+            location,
+            public_url,
+            state,
+            cordoned,
+            backfill_cursor: cursor,
+            backfill_blobs: remaining.blobs,
+            backfill_bytes: remaining.bytes,
+            backfill_blobs_total: total.blobs,
+            backfill_bytes_total: total.bytes,
+            wanted_blobs: wanted.blobs,
+            wanted_bytes: wanted.bytes,
+            decommission: self.rows.decommission(id)?,
+            witness: self.rows.is_witness(id)?,
+        })
     }
     /// True if an operator has paused the region's background replication.
     pub fn is_paused(&self, region: RegionId) -> Result<bool, Error> {
@@ -101,33 +118,6 @@ impl View {
     /// Returns all policies, sorted by prefix.
     pub fn policies(&self) -> Result<Vec<(String, rows::Policy)>, Error> {
         Ok(self.rows.policies()?)
-    }
-}
-
-fn region(
-    id: RegionId,
-    row: RegionRow,
-    counters: RegionCounters,
-    decommission: Option<rows::Decommission>,
-) -> rows::Region {
-    let RegionRow { name, location, public_url, state, cordoned } = row;
-    let RegionCounters { wanted, cursor, remaining, total } = counters;
-    rows::Region {
-        id,
-        name,
-        location,
-        public_url,
-        state,
-        cordoned,
-        backfill_cursor: cursor,
-        backfill_blobs: remaining.blobs,
-        backfill_bytes: remaining.bytes,
-        backfill_blobs_total: total.blobs,
-        backfill_bytes_total: total.bytes,
-        wanted_blobs: wanted.blobs,
-        wanted_bytes: wanted.bytes,
-        decommission,
-        witness: false,
     }
 }
 

@@ -5,7 +5,7 @@ use domain::{Network, RegionId};
 use super::{Error, View};
 use crate::rows::{DnsKey, DnsRegion, DnsZone};
 use crate::table::dns::{KeysRow, NetworkRow, TxtRow};
-use crate::table::read::{ReadState, decode, key_parts, row_error};
+use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
 
 impl View {
@@ -26,17 +26,12 @@ impl View {
 
     /// Returns the networks that are mapped to a region, in address order.
     pub fn dns_networks(&self) -> Result<Vec<(Network, RegionId)>, Error> {
-        self.list(&space::root(Space::DnsNetworks), None, usize::MAX, |key, value| {
-            let NetworkRow(region) = decode(key, value)?;
-            Ok((key_parts(key, 1)?.network().map_err(row_error(key))?, region))
-        })
+        let rows = self.rows.all(Space::DnsNetworks)?;
+        Ok(rows.into_iter().map(|(network, NetworkRow(region))| (network, region)).collect())
     }
 
     /// Returns the TXT records by name. Names are relative to the zone.
     pub fn dns_txt_records(&self) -> Result<Vec<(String, Vec<String>)>, Error> {
-        self.list(&space::root(Space::DnsTxtRecords), None, usize::MAX, |key, value| {
-            let TxtRow(records) = decode(key, value)?;
-            Ok((key_parts(key, 1)?.text().map_err(row_error(key))?.to_owned(), records))
-        })
+        Ok(self.rows.all(Space::DnsTxtRecords)?.into_iter().map(|(name, TxtRow(records))| (name, records)).collect())
     }
 }

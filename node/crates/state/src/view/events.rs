@@ -10,10 +10,10 @@ use crate::access::covers;
 use crate::apply::glob;
 use crate::rows::{Deliveries, Egress, Event, EventData, EventLog, Subscription, Webhook};
 use crate::table::events::{
-    EventsRow, PendingTagRow, deliveries_key, event_log, events_after, parse_tag_key, pending_tag_key,
-    pending_tags_prefix, tag_scan_key, webhook_key, webhooks,
+    EventsRow, PendingTagRow, deliveries_key, event_log, events_after, pending_tag_key, pending_tags_prefix,
+    tag_scan_key, webhook_key, webhooks,
 };
-use crate::table::read::{ReadState, decode};
+use crate::table::read::ReadState;
 use crate::table::space::{self, KeyBuilder, Space};
 
 /// The replication status of an image in a region.
@@ -98,12 +98,9 @@ impl View {
         last: Option<&(RepositoryName, Tag)>,
         limit: usize,
     ) -> Result<Vec<(RepositoryName, Tag, Revision)>, Error> {
-        let (prefix, last) =
-            (pending_tags_prefix(region), last.map(|(repository, tag)| pending_tag_key(region, repository, tag)));
-        self.list(&prefix, last, limit, |key, value| {
-            let ((repository, tag), PendingTagRow(since)) = (parse_tag_key(key, prefix.len())?, decode(key, value)?);
-            Ok((repository, tag, since))
-        })
+        let last = last.map(|(repository, tag)| pending_tag_key(region, repository, tag));
+        let rows = self.rows.list(&pending_tags_prefix(region), last, limit)?;
+        Ok(rows.into_iter().map(|((repository, tag), PendingTagRow(since))| (repository, tag, since)).collect())
     }
 
     /// Returns the blobs that a region lacks for its pending tags, up to `blobs_max` per repository. Covers the next
@@ -121,7 +118,7 @@ impl View {
             let last = after
                 .as_ref()
                 .map(|name| KeyBuilder::new(Space::PendingTags).region(region).repository(name).raw(&[0xff]).build());
-            let tags = self.list(&prefix, last, blobs_max, |key, _| parse_tag_key(key, prefix.len()))?;
+            let tags: Vec<(RepositoryName, Tag)> = self.rows.keys(&prefix, last, blobs_max)?;
             let repository = match tags.first() {
                 Some((repository, _)) if !missing.contains_key(repository) => repository,
                 None if after.take().is_some() => continue,

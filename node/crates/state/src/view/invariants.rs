@@ -5,16 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use domain::{Digest, RegionId, ReplicaId, RepositoryName, Revision, StoreId, Tag};
 use kv::database::{Entry, Snapshot};
 
+use crate::codec::Row;
 use crate::rows::{
     Blob, Decommission, Holder, Link, Manifest, Policy, QuotaRow, RegionState, ReplicaAccess, Repository, TagRow, Usage,
 };
 use crate::table::TABLE;
 use crate::table::cluster::BlobTotals;
 use crate::table::content::{BodyRow, ChildKind, DeletedTagRow, HeldRow, HolderRow, TagMoveRow, WantedRow};
-use crate::table::events::{EventsRow, event_log, parse_tag_key};
+use crate::table::events::{EventsRow, event_log};
 use crate::table::placement::BlobPlacementRow;
-use crate::table::read::{ReadState, decode, key_parts};
-use crate::table::space::{KeyReader, Space, root};
+use crate::table::read::{ReadState, decode};
+use crate::table::space::{KeyPart, Space, root};
 use crate::view::{Freshness, View};
 
 type RepositoryCounts<T> = BTreeMap<(RepositoryName, T), u64>;
@@ -26,13 +27,12 @@ impl Rows<'_> {
         self.0.scan_prefix(TABLE, &root(space)).unwrap().collect::<Result<_, _>>().unwrap()
     }
 
-    fn map<K: Ord, V>(
-        &self,
-        space: Space,
-        decode_entry: impl Fn(&mut KeyReader<'_>, &[u8], &[u8]) -> (K, V),
-    ) -> BTreeMap<K, V> {
-        let entries = self.in_space(space);
-        entries.iter().map(|(key, value)| decode_entry(&mut key_parts(key, 1).unwrap(), key, value)).collect()
+    fn map<K: KeyPart + Ord, R: Row>(&self, space: Space) -> BTreeMap<K, R> {
+        self.0.all(space).unwrap().into_iter().collect()
+    }
+
+    fn keys<K: KeyPart + Ord>(&self, space: Space) -> BTreeSet<K> {
+        self.0.keys(&root(space), None, usize::MAX).unwrap().into_iter().collect()
     }
 }
 
@@ -60,41 +60,31 @@ pub(crate) fn check(snapshot: Snapshot, store_reopened: bool) {
 fn check_events(rows: &Rows<'_>) {
     let log = event_log(rows.0).unwrap();
     let mut count = log.written - log.retained;
-    for (key, value) in rows.in_space(Space::Events) {
-        let row: EventsRow = decode(&key, &value).unwrap();
-        assert!(
-            key_parts(&key, 1).unwrap().u64().unwrap() > log.dropped.revision.0,
-            "an evicted event is still stored"
-        );
+    for (revision, row) in rows.map::<u64, EventsRow>(Space::Events) {
+        assert!(revision > log.dropped.revision.0, "an evicted event is still stored");
         assert_eq!(row.earlier, count, "count of earlier events");
         count += row.events.len() as u64;
     }
     assert_eq!(count, log.written, "total event count");
-    for (key, _) in rows.in_space(Space::PendingTags) {
-        let (region, (repository, tag)) =
-            (RegionId(key_parts(&key, 1).unwrap().u32().unwrap()), parse_tag_key(&key, 5).unwrap());
+    for (region, repository, tag) in rows.keys::<(RegionId, RepositoryName, Tag)>(Space::PendingTags) {
         let exists = rows.0.region(region).unwrap().is_some() && rows.0.tag(&repository, &tag).unwrap().is_some();
         assert!(exists, "pending tag {repository}:{tag} in region {region} is dangling");
     }
 }
 
 fn all_links(rows: &Rows<'_>) -> BTreeMap<(RepositoryName, Digest), Link> {
-    rows.map(Space::Links, |parts, key, value| {
-        ((parts.repository().unwrap(), parts.digest().unwrap()), decode(key, value).unwrap())
-    })
+    rows.map(Space::Links)
 }
 
 fn all_blobs(rows: &Rows<'_>) -> BTreeMap<Digest, Blob> {
-    rows.map(Space::Blobs, |parts, key, value| (parts.digest().unwrap(), decode(key, value).unwrap()))
+    rows.map(Space::Blobs)
 }
 
 fn check_links(rows: &Rows<'_>) {
     let (links, blobs) = (all_links(rows), all_blobs(rows));
     let mut references: RepositoryCounts<Digest> = BTreeMap::new();
-    for (key, value) in rows.in_space(Space::Children) {
-        let mut parts = key_parts(&key, 1).unwrap();
-        let (repository, child) = (parts.repository().unwrap(), parts.digest().unwrap());
-        if decode::<ChildKind>(&key, &value).unwrap().blob {
+    for ((repository, child, _), kind) in rows.map::<(_, _, Digest), ChildKind>(Space::Children) {
+        if kind.blob {
             *references.entry((repository, child)).or_default() += 1;
         }
     }
@@ -118,10 +108,7 @@ fn check_links(rows: &Rows<'_>) {
         }
     }
     assert!(references.is_empty(), "children without links: {references:?}");
-    let indexed: BTreeMap<_, ()> = rows.map(Space::IdleLinks, |parts, _, _| {
-        ((parts.u64().unwrap(), parts.repository().unwrap(), parts.digest().unwrap()), ())
-    });
-    assert_eq!(indexed.into_keys().collect::<BTreeSet<_>>(), idle, "index of idle links");
+    assert_eq!(rows.keys(Space::IdleLinks), idle, "index of idle links");
 
     let mut idle = BTreeSet::new();
     let mut totals = BlobTotals::default();
@@ -133,19 +120,13 @@ fn check_links(rows: &Rows<'_>) {
         }
         totals.add(blob.size);
     }
-    let indexed: BTreeMap<_, ()> =
-        rows.map(Space::IdleBlobs, |parts, _, _| ((parts.u64().unwrap(), parts.digest().unwrap()), ()));
-    assert_eq!(indexed.into_keys().collect::<BTreeSet<_>>(), idle, "index of idle blobs");
+    assert_eq!(rows.keys(Space::IdleBlobs), idle, "index of idle blobs");
     assert_eq!(rows.0.totals().unwrap(), totals, "totals");
 }
 
 fn check_manifests(rows: &Rows<'_>) {
-    let manifests: BTreeMap<(RepositoryName, Digest), Manifest> = rows.map(Space::Manifests, |parts, key, value| {
-        ((parts.repository().unwrap(), parts.digest().unwrap()), decode(key, value).unwrap())
-    });
-    let mut bodies: BTreeMap<(RepositoryName, Digest), BodyRow> = rows.map(Space::Bodies, |parts, key, value| {
-        ((parts.repository().unwrap(), parts.digest().unwrap()), decode(key, value).unwrap())
-    });
+    let manifests: BTreeMap<(RepositoryName, Digest), Manifest> = rows.map(Space::Manifests);
+    let mut bodies: BTreeMap<(RepositoryName, Digest), BodyRow> = rows.map(Space::Bodies);
     let mut children = BTreeMap::new();
     let mut referrers = BTreeSet::new();
     for ((repository, digest), row) in &manifests {
@@ -159,19 +140,14 @@ fn check_manifests(rows: &Rows<'_>) {
         }
     }
     assert!(bodies.is_empty(), "bodies without manifests: {:?}", bodies.keys());
-    let stored: BTreeMap<_, ChildKind> = rows.map(Space::Children, |parts, key, value| {
-        let ids = (parts.repository().unwrap(), parts.digest().unwrap(), parts.digest().unwrap());
-        (ids, decode(key, value).unwrap())
-    });
-    assert_eq!(stored, children, "child rows differ from the manifests' child lists");
-    let stored: BTreeMap<_, ()> = rows.map(Space::Referrers, |parts, _, _| {
-        ((parts.repository().unwrap(), parts.digest().unwrap(), parts.digest().unwrap()), ())
-    });
-    assert_eq!(stored.into_keys().collect::<BTreeSet<_>>(), referrers, "referrers");
+    assert_eq!(
+        rows.map::<_, ChildKind>(Space::Children),
+        children,
+        "child rows differ from the manifests' child lists"
+    );
+    assert_eq!(rows.keys(Space::Referrers), referrers, "referrers");
     let links = all_links(rows);
-    for (key, _) in rows.in_space(Space::Repositories) {
-        let name = key_parts(&key, 1).unwrap().repository().unwrap();
-        let row = rows.0.repository(&name).unwrap().unwrap();
+    for (name, row) in rows.map::<RepositoryName, Repository>(Space::Repositories) {
         let count = |names: Vec<&RepositoryName>| names.into_iter().filter(|other| **other == name).count() as u64;
         assert_eq!(row.manifests, count(manifests.keys().map(|(name, _)| name).collect()), "manifests of {name}");
         assert_eq!(row.links, count(links.keys().map(|(name, _)| name).collect()), "links of {name}");
@@ -179,14 +155,9 @@ fn check_manifests(rows: &Rows<'_>) {
 }
 
 fn check_tags(rows: &Rows<'_>) {
-    let tags: BTreeMap<(RepositoryName, Tag), TagRow> = rows.map(Space::Tags, |parts, key, value| {
-        ((parts.repository().unwrap(), parts.tag().unwrap()), decode(key, value).unwrap())
-    });
-    let tagged: BTreeMap<_, ()> = rows.map(Space::Tagged, |parts, _, _| {
-        ((parts.repository().unwrap(), parts.digest().unwrap(), parts.tag().unwrap()), ())
-    });
+    let tags: BTreeMap<(RepositoryName, Tag), TagRow> = rows.map(Space::Tags);
     let expected: BTreeSet<_> = tags.iter().map(|((name, tag), row)| (name.clone(), row.digest, tag.clone())).collect();
-    assert_eq!(tagged.into_keys().collect::<BTreeSet<_>>(), expected, "the tag index differs from the tags");
+    assert_eq!(rows.keys(Space::Tagged), expected, "the tag index differs from the tags");
     let mut counts: BTreeMap<&RepositoryName, u64> = BTreeMap::new();
     for ((name, tag), row) in &tags {
         *counts.entry(name).or_default() += 1;
@@ -214,24 +185,17 @@ fn check_tags(rows: &Rows<'_>) {
             "the history of {name} would never be pruned"
         );
     }
-    for (key, _) in rows.in_space(Space::Repositories) {
-        let name = key_parts(&key, 1).unwrap().repository().unwrap();
-        let row = rows.0.repository(&name).unwrap().unwrap();
+    for (name, row) in rows.map::<RepositoryName, Repository>(Space::Repositories) {
         assert_eq!(row.tags, counts.get(&name).copied().unwrap_or(0), "tags of {name}");
     }
 }
 
 fn check_replicas(rows: &Rows<'_>) {
     let blobs = all_blobs(rows);
-    let holders: BTreeMap<(Digest, StoreId), ReplicaId> = rows.map(Space::Holders, |parts, key, value| {
-        let HolderRow { replica, since_ms: _ } = decode(key, value).unwrap();
-        ((parts.digest().unwrap(), parts.store().unwrap()), replica)
-    });
-    let held: BTreeMap<(Digest, StoreId), ReplicaId> = rows.map(Space::Held, |parts, key, value| {
-        let HeldRow(replica) = decode(key, value).unwrap();
-        let store = parts.store().unwrap();
-        ((parts.digest().unwrap(), store), replica)
-    });
+    let holders: BTreeMap<(Digest, StoreId), ReplicaId> =
+        rows.map(Space::Holders).into_iter().map(|(key, HolderRow { replica, .. })| (key, replica)).collect();
+    let held: BTreeMap<(Digest, StoreId), ReplicaId> =
+        rows.map(Space::Held).into_iter().map(|((store, digest), HeldRow(id))| ((digest, store), id)).collect();
     assert_eq!(holders, held, "holder rows differ from their inverse index");
     let mut store_totals: BTreeMap<StoreId, BlobTotals> = BTreeMap::new();
     for (digest, store) in holders.keys() {
@@ -245,10 +209,7 @@ fn check_replicas(rows: &Rows<'_>) {
             assert_eq!(rows.0.store_counters(store).unwrap(), totals, "counters of store {store}");
         }
     }
-    for (key, _) in rows.in_space(Space::Condemned) {
-        let mut parts = key_parts(&key, 1).unwrap();
-        let store = parts.store().unwrap();
-        let (digest, replica) = (parts.digest().unwrap(), parts.replica().unwrap());
+    for (store, digest, replica) in rows.keys::<(StoreId, Digest, ReplicaId)>(Space::Condemned) {
         assert_ne!(holders.get(&(digest, store)), Some(&replica), "replica {replica} is both held and condemned");
     }
 }
@@ -259,8 +220,7 @@ fn check_placements(rows: &Rows<'_>) {
     for ((repository, digest), _) in all_links(rows).iter().filter(|(_, link)| link.present) {
         expected.entry(*digest).or_default().add(&rows.0.placement_of_link(repository, digest).unwrap());
     }
-    let link_counts: BTreeMap<Digest, BlobPlacementRow> =
-        rows.map(Space::BlobPlacements, |parts, key, value| (parts.digest().unwrap(), decode(key, value).unwrap()));
+    let link_counts: BTreeMap<Digest, BlobPlacementRow> = rows.map(Space::BlobPlacements);
     for (digest, blob) in all_blobs(rows).iter().filter(|(_, blob)| blob.references > 0) {
         let expected = expected.remove(digest).filter(|link_counts| link_counts.links > 0);
         assert_eq!(
@@ -270,9 +230,7 @@ fn check_placements(rows: &Rows<'_>) {
             blob.references
         );
     }
-    for (key, _) in rows.in_space(Space::Wanted) {
-        let mut parts = key_parts(&key, 1).unwrap();
-        let (region, digest) = (RegionId(parts.u32().unwrap()), parts.digest().unwrap());
+    for (region, digest) in rows.keys::<(RegionId, Digest)>(Space::Wanted) {
         assert!(
             rows.0.target_regions(&digest).unwrap().includes(region),
             "region {region} wants {digest} but is not a target"
@@ -282,27 +240,22 @@ fn check_placements(rows: &Rows<'_>) {
 
 /// Each quota's usage matches the content that its scan has covered.
 fn check_quotas(rows: &Rows<'_>) {
-    let quotas: BTreeMap<String, QuotaRow> =
-        rows.map(Space::Quotas, |parts, key, value| (parts.text().unwrap().to_owned(), decode(key, value).unwrap()));
+    let quotas: BTreeMap<String, QuotaRow> = rows.map(Space::Quotas);
     let (links, blobs) = (all_links(rows), all_blobs(rows));
     let counts_all = rows.0.meta().unwrap().is_some_and(|meta| meta.format_level >= crate::SAFEGUARDS_LEVEL);
     for (prefix, row) in quotas {
         let mut used = Usage::default();
         let is_below = |name: &RepositoryName| Policy::prefixes(name.as_str()).any(|other| other == prefix);
-        for (key, value) in rows.in_space(Space::Repositories) {
-            let name = key_parts(&key, 1).unwrap().repository().unwrap();
-            let counters: Repository = decode(&key, &value).unwrap();
+        for (name, counters) in rows.map::<RepositoryName, Repository>(Space::Repositories) {
             if is_below(&name) && row.has_counted(&name, None) {
                 used.manifests += counters.manifests;
                 used.tags += counters.tags;
                 used.repositories += u64::from(counts_all && counters.manifests + counters.links > 0);
             }
         }
-        for (key, value) in rows.in_space(Space::Manifests) {
-            let mut parts = key_parts(&key, 1).unwrap();
-            let (name, digest) = (parts.repository().unwrap(), parts.digest().unwrap());
+        for ((name, digest), manifest) in rows.map::<(RepositoryName, Digest), Manifest>(Space::Manifests) {
             if counts_all && is_below(&name) && row.has_counted(&name, Some(&digest)) {
-                used.bytes += decode::<crate::rows::Manifest>(&key, &value).unwrap().size;
+                used.bytes += manifest.size;
             }
         }
         for ((name, digest), _) in links.iter().filter(|(_, link)| link.present) {
@@ -317,9 +270,7 @@ fn check_quotas(rows: &Rows<'_>) {
 /// Retention rows are deleted with their manifest.
 fn check_untagged(rows: &Rows<'_>) {
     for space in [Space::Untagged, Space::Pulls, Space::ManifestRenewals] {
-        for (key, _) in rows.in_space(space) {
-            let mut parts = key_parts(&key, 1).unwrap();
-            let (name, digest) = (parts.repository().unwrap(), parts.digest().unwrap());
+        for (name, digest) in rows.keys::<(RepositoryName, Digest)>(space) {
             assert!(
                 rows.0.manifest(&name, &digest).unwrap().is_some(),
                 "{space:?} row for deleted manifest {name} {digest}"
@@ -330,8 +281,7 @@ fn check_untagged(rows: &Rows<'_>) {
 
 /// The leaving region holds no last replica before the cursor. Replicas in unreachable regions do not count.
 fn check_decommissions(rows: &Rows<'_>) {
-    let decommissions: BTreeMap<RegionId, Decommission> = rows
-        .map(Space::Decommissions, |parts, key, value| (RegionId(parts.u32().unwrap()), decode(key, value).unwrap()));
+    let decommissions: BTreeMap<RegionId, Decommission> = rows.map(Space::Decommissions);
     assert!(decommissions.len() <= 1, "more than one decommission: {decommissions:?}");
     for (region, decommission) in decommissions {
         let row = rows.0.region(region).unwrap().expect("the decommissioned region exists");
@@ -350,10 +300,7 @@ fn check_decommissions(rows: &Rows<'_>) {
 fn check_backlogs(rows: &Rows<'_>, store_reopened: bool) {
     let blobs = all_blobs(rows);
     let mut wanted: BTreeMap<RegionId, BTreeMap<Digest, u64>> = BTreeMap::new();
-    for (key, value) in rows.in_space(Space::Wanted) {
-        let mut parts = key_parts(&key, 1).unwrap();
-        let (region, digest) = (RegionId(parts.u32().unwrap()), parts.digest().unwrap());
-        let WantedRow { size, since_ms: _ } = decode(&key, &value).unwrap();
+    for ((region, digest), WantedRow { size, .. }) in rows.map::<(RegionId, Digest), _>(Space::Wanted) {
         assert_eq!(blobs.get(&digest).map(|blob| blob.size), Some(size), "wanted {digest} does not exist");
         wanted.entry(region).or_default().insert(digest, size);
     }

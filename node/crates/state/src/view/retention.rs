@@ -1,15 +1,13 @@
 //! Reads quotas, retention policies and the removal log, and scans repositories for expired content.
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
 
 use domain::{Digest, RepositoryName, Revision, Tag};
-use kv::database::prefix_end;
 
 use super::{Error, View};
 use crate::apply::retention::{RetentionEvaluator, companion_subject, is_referenced, last_push};
 use crate::rows::{Policy, QuotaRow, Removal, Retention, RetentionRow, TagRow};
-use crate::table::read::{Direction, ReadState, decode, key_parts, row_error};
+use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::retention::{RemovalRow, TimestampRow};
 use crate::table::space::{self, Space};
 
@@ -19,9 +17,7 @@ const PAGE_ROWS: usize = 500;
 impl View {
     /// Returns all quotas with their usage, sorted by prefix.
     pub fn quotas(&self) -> Result<Vec<(String, QuotaRow)>, Error> {
-        self.list(&space::root(Space::Quotas), None, usize::MAX, |key, value| {
-            Ok((key_parts(key, 1)?.text().map_err(row_error(key))?.to_owned(), decode(key, value)?))
-        })
+        Ok(self.rows.all(Space::Quotas)?)
     }
     /// Returns the quotas that cover a repository, longest prefix first.
     pub fn quotas_of(&self, repository: &RepositoryName) -> Result<Vec<(String, QuotaRow)>, Error> {
@@ -33,9 +29,7 @@ impl View {
     }
     /// Returns all retention policies, sorted by prefix.
     pub fn retentions(&self) -> Result<Vec<(String, RetentionRow)>, Error> {
-        self.list(&space::root(Space::Retentions), None, usize::MAX, |key, value| {
-            Ok((key_parts(key, 1)?.text().map_err(row_error(key))?.to_owned(), decode(key, value)?))
-        })
+        Ok(self.rows.all(Space::Retentions)?)
     }
     /// Returns the shortest duration in any retention policy.
     pub fn shortest_retention_ms(&self) -> Result<Option<u64>, Error> {
@@ -55,16 +49,8 @@ impl View {
     }
     /// Lists up to `limit` removal log entries before a revision, newest first.
     pub fn removals(&self, before: Option<Revision>, limit: usize) -> Result<Vec<Removal>, Error> {
-        let prefix = space::root(Space::Removals);
-        let end = before.map(space::removal).or_else(|| prefix_end(&prefix));
-        let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let rows = self.rows.entries(Bound::Included(&prefix), upper, Direction::Descending, limit)?;
-        let mut removals = Vec::new();
-        for (key, value) in rows {
-            let revision = Revision(key_parts(&key, 1)?.u64().map_err(row_error(&key))?);
-            removals.push(decode::<RemovalRow>(&key, &value)?.into_removal(revision));
-        }
-        Ok(removals)
+        let rows = self.rows.entries_descending(&space::root(Space::Removals), before.map(space::removal), limit)?;
+        rows.iter().map(|(key, value)| Ok(decode::<RemovalRow>(key, value)?.into_removal(parse_key(key, 1)?))).collect()
     }
 }
 

@@ -89,8 +89,7 @@ fn failed_logins(failures: &[LoginFailures]) -> log::FailedLogins {
     log::FailedLogins { accounts: failures.iter().map(convert).collect() }
 }
 
-pub(super) fn read_auth_change(message: log::Trust) -> Result<AuthChange, Error> {
-    let log::Trust { kind } = message;
+pub(super) fn read_auth_change(log::Trust { kind }: log::Trust) -> Result<AuthChange, Error> {
     // Protobuf skips unknown fields, so a variant from a newer release decodes as `None`.
     Ok(match kind.ok_or(Error::NewerRelease)? {
         Kind::SetAuthority(log::SetAuthority { certificate, sealed_key, node, key }) => {
@@ -111,18 +110,15 @@ pub(super) fn read_auth_change(message: log::Trust) -> Result<AuthChange, Error>
         Kind::Enrol(log::Enrol { invitation: token, key }) => {
             AuthChange::Enroll { token: InvitationId(array(&token, "invitation")?), key: KeyId(array(&key, "key")?) }
         }
-        Kind::Appoint(log::Appoint { name, role, kept: credential, pass: secret_hash }) => AuthChange::BindOidc {
+        Kind::Appoint(log::Appoint { name, role, kept, pass }) => AuthChange::BindOidc {
             name,
             role: read_role(role)?,
-            oidc_config: credential,
-            secret_hash: InvitationId(array(&secret_hash, "pass")?),
+            oidc_config: kept,
+            secret_hash: InvitationId(array(&pass, "pass")?),
         },
-        Kind::LogIn(log::LogIn { name, appointed: binding_revision, key, ttl_ms }) => AuthChange::LogIn {
-            name,
-            binding_revision: Revision(binding_revision),
-            key: KeyId(array(&key, "key")?),
-            ttl_ms,
-        },
+        Kind::LogIn(log::LogIn { name, appointed, key, ttl_ms }) => {
+            AuthChange::LogIn { name, binding_revision: Revision(appointed), key: KeyId(array(&key, "key")?), ttl_ms }
+        }
         Kind::RemoveOperator(name) => AuthChange::RemoveOperator { name },
         Kind::SetSigning(sealed) => AuthChange::SetSigningKey(sealed),
         Kind::RequireLogin(required) => AuthChange::RequireLogin(required),

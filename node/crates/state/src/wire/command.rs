@@ -288,21 +288,16 @@ fn read_command(kind: Kind) -> Result<Command, Error> {
         Kind::Tick(log::Tick { elapsed_ms, hash_index, hash }) => {
             Command::Tick { elapsed_ms, hash_index: Revision(hash_index), hash: array(&hash, "hash")? }
         }
-        Kind::MintNode(log::MintNode {
-            node,
-            replace,
-            format_level_max,
-            birth: join_attempt,
-            witness,
-            invitation: token,
-        }) => Command::AdmitNode {
-            node: read_new_node(node)?,
-            replace: replace.map(NodeId),
-            format_level_max,
-            join_attempt: JoinAttemptId(array(&join_attempt, "birth")?),
-            witness,
-            token: read_token(token)?,
-        },
+        Kind::MintNode(log::MintNode { node, replace, format_level_max, birth, witness, invitation }) => {
+            Command::AdmitNode {
+                node: read_new_node(node)?,
+                replace: replace.map(NodeId),
+                format_level_max,
+                join_attempt: JoinAttemptId(array(&birth, "birth")?),
+                witness,
+                token: read_token(invitation)?,
+            }
+        }
         Kind::OpenStore(log::OpenStore { store, node, region, format_level_max, bucket }) => Command::OpenStore {
             store: StoreId(array(&store, "store")?),
             node: NodeId(node),

@@ -63,8 +63,7 @@ pub(super) fn read_network(raw: &Bytes) -> Result<Network, Error> {
     read().ok_or_else(|| invalid_field("network"))
 }
 
-pub(super) fn read_dns(message: log::Dns) -> Result<DnsChange, Error> {
-    let log::Dns { kind } = message;
+pub(super) fn read_dns(log::Dns { kind }: log::Dns) -> Result<DnsChange, Error> {
     // Protobuf skips unknown fields, so a variant from a newer release decodes as `None`.
     Ok(match kind.ok_or(Error::NewerRelease)? {
         Kind::Serve(log::DnsServe { name, ttl_s, regions_per_answer, issuers }) => {

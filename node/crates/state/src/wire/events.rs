@@ -144,7 +144,7 @@ fn report(
     DeliveryReport { name, fence, deliveries: Deliveries { progress, attempts } }: DeliveryReport,
 ) -> log::HookReport {
     let DeliveryProgress { cursor, done, dead_lettered, redeliver, delivered, failed, gaps } = progress;
-    let [done, dead_lettered, redeliver] =
+    let [done, parked, again] =
         [done, dead_lettered, redeliver].map(|positions| positions.into_iter().map(position).collect());
     let attempt = |Attempt { position: event, at_ms, took_ms, result }| log::HookAttempt {
         event: Some(position(event)),
@@ -153,47 +153,18 @@ fn report(
         result,
     };
     let (cursor, attempts) = (Some(position(cursor)), attempts.into_iter().map(attempt).collect());
-    log::HookReport {
-        name,
-        fence: fence.0,
-        cursor,
-        done,
-        parked: dead_lettered,
-        again: redeliver,
-        delivered,
-        failed,
-        gaps,
-        attempts,
-    }
+    log::HookReport { name, fence: fence.0, cursor, done, parked, again, delivered, failed, gaps, attempts }
 }
 
 fn read_report(message: log::HookReport) -> Result<DeliveryReport, Error> {
-    let log::HookReport {
-        name,
-        fence,
-        cursor,
-        done,
-        parked: dead_lettered,
-        again: redeliver,
-        delivered,
-        failed,
-        gaps,
-        attempts,
-    } = message;
+    let log::HookReport { name, fence, cursor, done, parked, again, delivered, failed, gaps, attempts } = message;
     let [done, dead_lettered, redeliver] =
-        [done, dead_lettered, redeliver].map(|positions| positions.into_iter().map(read_position).collect());
+        [done, parked, again].map(|positions| positions.into_iter().map(read_position).collect());
     let attempt = |log::HookAttempt { event, at_ms, took_ms, result }| {
         Ok(Attempt { position: read_position(required(event, "event")?), at_ms, took_ms, result })
     };
-    let progress = DeliveryProgress {
-        cursor: read_position(required(cursor, "cursor")?),
-        done,
-        dead_lettered,
-        redeliver,
-        delivered,
-        failed,
-        gaps,
-    };
+    let cursor = read_position(required(cursor, "cursor")?);
+    let progress = DeliveryProgress { cursor, done, dead_lettered, redeliver, delivered, failed, gaps };
     let attempts = attempts.into_iter().map(attempt).collect::<Result<_, Error>>()?;
     Ok(DeliveryReport { name, fence: Revision(fence), deliveries: Deliveries { progress, attempts } })
 }

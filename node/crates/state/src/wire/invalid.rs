@@ -78,8 +78,7 @@ pub(super) fn invalid(value: &InvalidCommand) -> log::Invalid {
     log::Invalid { kind: Some(kind) }
 }
 
-pub(super) fn read_invalid(message: log::Invalid) -> Result<InvalidCommand, Error> {
-    let log::Invalid { kind } = message;
+pub(super) fn read_invalid(log::Invalid { kind }: log::Invalid) -> Result<InvalidCommand, Error> {
     Ok(match required(kind, "invalid")? {
         Kind::TooMany(log::TooMany { what: limit, given, allowed }) => {
             InvalidCommand::TooMany { kind: read_limit_kind(limit)?, given, allowed }

@@ -82,8 +82,7 @@ fn read_quota_resource(value: i32) -> Result<QuotaResource, Error> {
     }
 }
 
-pub(super) fn read_outcome(message: log::Outcome) -> Result<Outcome, Error> {
-    let log::Outcome { kind } = message;
+pub(super) fn read_outcome(log::Outcome { kind }: log::Outcome) -> Result<Outcome, Error> {
     Ok(match required(kind, "outcome")? {
         Kind::Done(log::Nothing {}) => Outcome::Done,
         Kind::Minted(log::Minted { node, region }) => {
@@ -97,9 +96,8 @@ pub(super) fn read_outcome(message: log::Outcome) -> Result<Outcome, Error> {
     })
 }
 
-fn read_refusal(message: log::Refusal) -> Result<Refusal, Error> {
+fn read_refusal(log::Refusal { kind }: log::Refusal) -> Result<Refusal, Error> {
     use refusal::Kind;
-    let log::Refusal { kind } = message;
     Ok(match required(kind, "refusal")? {
         Kind::Unborn(log::Nothing {}) => Refusal::Uninitialized,
         Kind::Born(log::Nothing {}) => Refusal::AlreadyInitialized,
