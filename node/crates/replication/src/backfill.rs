@@ -13,8 +13,9 @@ use state::view;
 use tracing::{debug, info, warn};
 
 use crate::backlog_stats::BacklogStats;
+use crate::context::cluster::blocking;
 use crate::metadata::Metadata;
-use crate::model::lock;
+use crate::model::error::BoxError;
 
 /// The cursor advances when fewer wanted rows than this remain. Lost blobs are not counted, because they may never
 /// arrive and would block the rest.
@@ -55,7 +56,7 @@ pub(crate) async fn run(metadata: Metadata, backlog_stats: Arc<BacklogStats>, ta
     // Catch up first: a replacement node replays old entries, which include the region's previous backfill.
     let caught_up = async {
         while let Err(error) = metadata.reads.view(ReadConsistency::Linearizable, None).await {
-            debug!(error = %error, "backfill is waiting for a linearizable read");
+            debug!(%error, "backfill is waiting for a linearizable read");
             tokio::time::sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
         }
     };
@@ -67,7 +68,7 @@ pub(crate) async fn run(metadata: Metadata, backlog_stats: Arc<BacklogStats>, ta
         let busy = match run_step(&metadata, &backlog_stats, &mut ended_ms).await {
             Ok(busy) => busy,
             Err(error) => {
-                debug!(error = %error, "backfill step failed; will retry");
+                debug!(%error, "backfill step failed; will retry");
                 false
             }
         };
@@ -82,14 +83,10 @@ pub(crate) async fn run(metadata: Metadata, backlog_stats: Arc<BacklogStats>, ta
 }
 
 /// Makes at most one proposal. Returns `true` if more work may be ready immediately.
-async fn run_step(
-    metadata: &Metadata,
-    backlog_stats: &BacklogStats,
-    ended_ms: &mut Option<u64>,
-) -> Result<bool, String> {
+async fn run_step(metadata: &Metadata, stats: &BacklogStats, ended_ms: &mut Option<u64>) -> Result<bool, BoxError> {
     let id = metadata.reads.identity().region;
-    let Some((region, now_ms)) = read_region(metadata).map_err(|error| error.to_string())? else { return Ok(false) };
-    let lost_blobs = lock(backlog_stats).get(&id).map_or(0, |backlog| backlog.lost_blobs);
+    let Some((region, now_ms)) = read_region(metadata)? else { return Ok(false) };
+    let lost_blobs = stats.lock().get(&id).map_or(0, |backlog| backlog.lost_blobs);
     let command = match next_step(&region, lost_blobs) {
         Step::Idle | Step::Wait => {
             *ended_ms = None;
@@ -99,11 +96,7 @@ async fn run_step(
         Step::Finish => {
             let ended = *ended_ms.get_or_insert(now_ms);
             let handle = metadata.clone();
-            let is_pending = tokio::task::spawn_blocking(move || has_pending_blobs(&handle, ended))
-                .await
-                .map_err(|error| error.to_string())?
-                .map_err(|error| error.to_string())?;
-            if is_pending {
+            if blocking(move || has_pending_blobs(&handle, ended)).await? {
                 return Ok(false);
             }
             Command::SetRegionState { region: id, state: RegionState::Ready }
@@ -113,9 +106,9 @@ async fn run_step(
     match metadata.writes.propose(Origin::system(), command).await {
         Ok(_) if finishes => info!(region = %region.name, blobs = region.backfill_blobs_total, "region is ready"),
         Ok(_) => {}
-        Err(error) if error.is_retryable() => return Err(error.to_string()),
+        Err(error) if error.is_retryable() => return Err(error.into()),
         Err(error) => {
-            warn!(code = "backfill_step_refused", region = %region.name, error = %error, "backfill step refused")
+            warn!(code = "backfill_step_refused", region = %region.name, %error, "backfill step refused")
         }
     }
     Ok(!finishes)

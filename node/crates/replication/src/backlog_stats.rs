@@ -4,11 +4,12 @@
 //! background after changes, and sleeps much longer than it works.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::WatchTopic;
 use domain::{Digest, RegionId};
+use parking_lot::Mutex;
 use runtime::clock;
 use state::rows::{self, RegionState};
 use state::view;
@@ -16,7 +17,6 @@ use tracing::debug;
 
 use crate::context::Context;
 use crate::context::cluster::blocking;
-use crate::model::lock;
 use crate::model::metadata::HolderStatus;
 
 const PAGE_SIZE: usize = 1_000;
@@ -58,6 +58,11 @@ impl Backlog {
         (blobs.saturating_add(beyond.0), bytes.saturating_add(beyond.1))
     }
 
+    fn add_under_replicated(&mut self, size: u64) {
+        self.under_replicated_blobs += 1;
+        self.under_replicated_bytes += size;
+    }
+
     fn add(&mut self, row: &rows::BacklogEntry, is_held: bool) {
         if is_held {
             self.oldest_ms = Some(self.oldest_ms.map_or(row.since_ms, |oldest_ms| oldest_ms.min(row.since_ms)));
@@ -81,8 +86,8 @@ pub(crate) async fn run(context: Context, stats: Arc<BacklogStats>) {
     loop {
         let started = clock::now();
         match scan(&context).await {
-            Ok(counted) => *lock(&stats) = counted,
-            Err(error) => debug!(error = %error, "backlog scan failed"),
+            Ok(counted) => *stats.lock() = counted,
+            Err(error) => debug!(%error, "backlog scan failed"),
         }
         let pause = (started.elapsed() * PAUSE_FACTOR).max(Duration::from_millis(SCAN_PAUSE_MS));
         let next = async {
@@ -101,20 +106,16 @@ pub(crate) async fn run(context: Context, stats: Arc<BacklogStats>) {
 
 /// Scans the wanted rows of all regions, then the blobs beyond the backfill cursors. Each page uses a new view.
 pub(crate) async fn scan(context: &Context) -> Result<BTreeMap<RegionId, Backlog>, view::Error> {
-    let (mut stats, mut sole_replicas) = (BTreeMap::new(), BTreeMap::new());
+    let mut stats: BTreeMap<RegionId, Backlog> = BTreeMap::new();
     for region in context.cluster.regions_behind()? {
-        let mut backlog = Backlog::default();
         let mut last = None;
         loop {
             let cluster = context.cluster.clone();
-            let read = tokio::task::spawn_blocking(move || cluster.backlog(region, last.as_ref(), PAGE_SIZE)).await;
-            let page = read.map_err(|error| view::Error { detail: error.to_string() })??;
+            let page = blocking(move || cluster.backlog(region, last.as_ref(), PAGE_SIZE)).await?;
             for (row, held) in &page {
-                backlog.add(row, *held != HolderStatus::Lost);
+                stats.entry(region).or_default().add(row, *held != HolderStatus::Lost);
                 if let HolderStatus::SoleHolder(holder) = held {
-                    let holder: &mut Backlog = sole_replicas.entry(*holder).or_default();
-                    holder.under_replicated_blobs += 1;
-                    holder.under_replicated_bytes += row.size;
+                    stats.entry(*holder).or_default().add_under_replicated(row.size);
                 }
             }
             match page.last() {
@@ -123,27 +124,19 @@ pub(crate) async fn scan(context: &Context) -> Result<BTreeMap<RegionId, Backlog
             }
             tokio::time::sleep(Duration::from_millis(PAGE_PAUSE_MS)).await;
         }
-        stats.insert(region, backlog);
     }
     let mut last = None;
     loop {
         let cluster = context.cluster.clone();
-        let page_ahead = blocking(move || cluster.scan_beyond_cursor(last.as_ref(), PAGE_SIZE)).await?;
-        for (holder, size) in page_ahead.sole_replicas {
-            let holder: &mut Backlog = sole_replicas.entry(holder).or_default();
-            holder.under_replicated_blobs += 1;
-            holder.under_replicated_bytes += size;
+        let page = blocking(move || cluster.scan_beyond_cursor(last.as_ref(), PAGE_SIZE)).await?;
+        for (holder, size) in page.sole_replicas {
+            stats.entry(holder).or_default().add_under_replicated(size);
         }
-        last = page_ahead.last;
+        last = page.last;
         if last.is_none() {
             break;
         }
         tokio::time::sleep(Duration::from_millis(PAGE_PAUSE_MS)).await;
-    }
-    for (region, Backlog { under_replicated_blobs, under_replicated_bytes, .. }) in sole_replicas {
-        let backlog = stats.entry(region).or_default();
-        (backlog.under_replicated_blobs, backlog.under_replicated_bytes) =
-            (under_replicated_blobs, under_replicated_bytes);
     }
     Ok(stats)
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use runtime::Tasks;
+use runtime::clock::{self, Instant};
 
-use crate::model::clock::Clock;
 use crate::model::config::Config;
 
 pub(crate) mod cluster;
@@ -18,16 +18,16 @@ pub(crate) struct Context {
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) blobs: blobs::Handle,
     pub(crate) tasks: Tasks,
-    clock: Clock,
+    started: Instant,
 }
 
 impl Context {
     pub(crate) fn new(config: Config, cluster: Arc<dyn Cluster>, blobs: blobs::Handle, tasks: Tasks) -> Self {
-        Context { config: Arc::new(config), cluster, blobs, tasks, clock: Clock::start() }
+        Context { config: Arc::new(config), cluster, blobs, tasks, started: clock::now() }
     }
 
     /// Monotonic milliseconds since the context was created.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.clock.now_ms()
+        clock::elapsed_ms(self.started)
     }
 }

@@ -4,19 +4,20 @@
 //! sleeps much longer than it works, and sends each region one priority request.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::WatchTopic;
 use domain::{Digest, limits};
 use futures_util::future::join_all;
+use itertools::Itertools as _;
+use parking_lot::Mutex;
 use runtime::TaskKind;
 use runtime::clock::{self, Instant};
 use tokio::sync::{Notify, oneshot};
 use tracing::debug;
 
 use crate::fetch::fetcher::Fetcher;
-use crate::model::lock;
 use crate::model::metadata::{DurabilityRequirement, DurabilityStatus, FetchProgress, Shortfall};
 use crate::peers::network;
 
@@ -131,22 +132,15 @@ impl DurabilityWaiter {
         deadline: Instant,
     ) -> DurabilityStatus {
         // Fast path: most blobs are already durable.
-        let shortfall = match find_shortfall(&self.fetcher, digests.to_vec(), requirement.clone()).await {
+        let pending = match self.shortfall(digests.to_vec(), &requirement).await {
             Some(shortfall) if shortfall.digests.is_empty() => return DurabilityStatus::Durable,
-            Some(shortfall) if !shortfall.is_unsatisfiable => shortfall,
+            Some(shortfall) if !shortfall.is_unsatisfiable => shortfall.digests,
             _ => return DurabilityStatus::Stalled,
         };
         let limit = Duration::from_millis(self.fetcher.context.config.durability_stall_ms);
         let stall = StallDetector { limit, seen: (usize::MAX, 0, 0), since: clock::now() };
         let (done, outcome) = oneshot::channel();
-        lock(&self.incoming).push(Wait {
-            requirement,
-            pending: shortfall.digests,
-            respond_by,
-            deadline,
-            stall,
-            done: Some(done),
-        });
+        self.incoming.lock().push(Wait { requirement, pending, respond_by, deadline, stall, done: Some(done) });
         self.wake.notify_one();
         outcome.await.unwrap_or(DurabilityStatus::Stalled)
     }
@@ -160,7 +154,7 @@ impl DurabilityWaiter {
         let (mut last_sent, mut pause) = (clock::now(), Duration::ZERO);
         loop {
             let before = waits.len();
-            waits.append(&mut lock(&self.incoming));
+            waits.append(&mut self.incoming.lock());
             if waits.len() > before {
                 pause = Duration::from_millis(PRIORITIZE_NEW_MS);
             }
@@ -195,26 +189,22 @@ impl DurabilityWaiter {
         }
         let mut shortfall = BTreeMap::new();
         for (requirement, digests) in by_requirement {
-            let Some(found) = find_shortfall(&self.fetcher, digests.into_iter().collect(), requirement.clone()).await
-            else {
+            let Some(found) = self.shortfall(digests.into_iter().collect(), &requirement).await else {
                 continue;
             };
             shortfall.insert(requirement, (found.digests.into_iter().collect::<BTreeSet<_>>(), found.is_unsatisfiable));
         }
-        let (now, progress) = (clock::now(), lock(progress));
+        let (now, progress) = (clock::now(), progress.lock());
         let evaluate = |mut wait: Wait| {
             // Drop the wait if its client disconnected or its rows are unreadable.
             let (missing, is_unsatisfiable) = shortfall.get(&wait.requirement).filter(|_| !wait.is_abandoned())?;
             wait.pending.retain(|digest| missing.contains(digest));
             let is_met = wait.pending.is_empty();
-            let (bytes, blobs) = progress.counters(&wait.pending, wait.requirement.need);
+            let need = wait.requirement.need;
+            let (bytes, blobs) = progress.counters(&wait.pending, need);
             let is_stalled = !is_met && wait.stall.is_stalled((wait.pending.len(), bytes, blobs), now);
             if is_stalled {
-                debug!(
-                    pending = wait.pending.len(),
-                    need = wait.requirement.need,
-                    "durability wait aborted because replication stalled"
-                );
+                debug!(pending = wait.pending.len(), need, "durability wait aborted because replication stalled");
             }
             if is_met || *is_unsatisfiable || is_stalled || now >= wait.deadline {
                 wait.respond(if is_met { DurabilityStatus::Durable } else { DurabilityStatus::Stalled });
@@ -233,29 +223,20 @@ impl DurabilityWaiter {
 
     /// Sends the pending digests to all regions in the background. The oldest waits win if there are too many.
     fn prioritize(&self, waits: &[Wait], progress: &Arc<Mutex<ClusterProgress>>) {
-        let mut requested = BTreeSet::new();
-        for digest in waits.iter().flat_map(|wait| &wait.pending) {
-            if requested.len() == limits::REPORT_DIGESTS_MAX {
-                break;
-            }
-            requested.insert(*digest);
-        }
+        let pending = waits.iter().flat_map(|wait| &wait.pending);
+        let requested = pending.unique().take(limits::REPORT_DIGESTS_MAX).copied().collect();
         let (fetcher, progress) = (self.fetcher.clone(), progress.clone());
         self.fetcher.context.tasks.spawn(TaskKind::Request, "urge", async move {
             let latest = prioritize_everywhere(&fetcher, requested).await;
-            *lock(&progress) = latest;
+            *progress.lock() = latest;
         });
     }
-}
 
-/// Returns `None` if the state is unreadable.
-async fn find_shortfall(
-    fetcher: &Fetcher,
-    pending: Vec<Digest>,
-    requirement: DurabilityRequirement,
-) -> Option<Shortfall> {
-    let cluster = fetcher.context.cluster.clone();
-    tokio::task::spawn_blocking(move || cluster.shortfall(&pending, &requirement)).await.ok()?.ok()
+    /// Returns `None` if the state is unreadable.
+    async fn shortfall(&self, pending: Vec<Digest>, requirement: &DurabilityRequirement) -> Option<Shortfall> {
+        let (cluster, requirement) = (self.fetcher.context.cluster.clone(), requirement.clone());
+        tokio::task::spawn_blocking(move || cluster.shortfall(&pending, &requirement)).await.ok()?.ok()
+    }
 }
 
 /// Prioritizes the blobs in every region, including this one, and collects the regions' progress.

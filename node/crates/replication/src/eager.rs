@@ -9,12 +9,13 @@ mod receivers;
 mod sender;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blobs::handle::{ByteStream, SessionKey};
 use domain::{Digest, RepositoryName};
 use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
 use runtime::{TaskKind, clock};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -24,7 +25,6 @@ use self::receivers::Receivers;
 use self::sender::{Input, Sender};
 use crate::context::Context;
 use crate::model::config::CHUNK_BYTES;
-use crate::model::lock;
 
 /// Pauses are reported in steps of this length, so that a slow receiver is noticed during a long one.
 const PAUSE_STEP: Duration = Duration::from_millis(250);
@@ -73,19 +73,19 @@ impl EagerUploads {
 
     /// Stops replicating a session that has ended, or whose last request failed and may be repeated with other bytes.
     pub fn end(&self, session: SessionKey) {
-        if let Some(running) = lock(&self.running).remove(&session) {
+        if let Some(running) = self.running.lock().remove(&session) {
             running.stop.cancel();
         }
     }
 
     fn spawn(&self, session: SessionKey, sender: Sender) -> SenderTask {
         let running = SenderTask { sender: Arc::new(sender), stop: self.context.tasks.token().child_token() };
-        lock(&self.running).insert(session, running.clone());
+        self.running.lock().insert(session, running.clone());
         let (table, task) = (self.running.clone(), running.clone());
         self.context.tasks.spawn(TaskKind::Transfer, "replicate upload", async move {
             task.stop.run_until_cancelled(task.sender.clone().run()).await;
             task.stop.cancel();
-            lock(&table).retain(|_, running| !running.stop.is_cancelled());
+            table.lock().retain(|_, running| !running.stop.is_cancelled());
         });
         running
     }
@@ -145,7 +145,7 @@ impl Throttle {
         }
         let input = Input { length: self.length, digest: self.request.digest, changed: clock::now() };
         if self.running.as_ref().is_none_or(|running| running.stop.is_cancelled()) {
-            let existing = lock(&self.uploads.running).get(&self.request.session).cloned();
+            let existing = self.uploads.running.lock().get(&self.request.session).cloned();
             self.running = match existing.filter(|running| !running.stop.is_cancelled()) {
                 Some(running) => Some(running),
                 None => self.start(input).await,
@@ -166,13 +166,8 @@ impl Throttle {
         // Without a file, the next chunk tries again.
         let file = context.blobs.read_upload(self.request.session).await.ok()??;
         let receivers = watch::Sender::new(Receivers::new(targets, clock::now()));
-        let sender = Sender {
-            context,
-            file,
-            input: watch::Sender::new(input),
-            receivers,
-            streams: self.uploads.streams.clone(),
-        };
+        let streams = self.uploads.streams.clone();
+        let sender = Sender { context, file, input: watch::Sender::new(input), receivers, streams };
         Some(self.uploads.spawn(self.request.session, sender))
     }
 

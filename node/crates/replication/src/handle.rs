@@ -1,11 +1,12 @@
 //! The crate's public API, which also starts all background workers.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use blobs::handle::{ByteStream, ReplicaDescriptor};
 use domain::{ByteRange, Digest, NodeId, RegionId};
+use parking_lot::Mutex;
 use runtime::Tasks;
 use runtime::clock::{self, Instant};
 use runtime::histogram::HistogramSnapshot;
@@ -28,11 +29,12 @@ use crate::metadata::Metadata;
 use crate::model::config::Config;
 pub use crate::model::error::FetchError;
 pub use crate::model::findings::{CheckOptions, PeerComparison, ReconcileReport, ReplicaCondition, ScrubProgress};
-use crate::model::lock;
 pub use crate::model::metadata::{DurabilityRequirement, DurabilityStatus};
 use crate::peers::sources::PeerStats;
 use crate::peers::{Peers, network};
+use crate::reconcile::Reconciler;
 use crate::reconcile::anti_entropy::{AntiEntropy, PeerComparisons};
+use crate::reconcile::scrub::Scrubber;
 use crate::report::{Reporter, in_doubt};
 use crate::serve::{ServeState, reader, server};
 use crate::{backfill, reconcile};
@@ -40,7 +42,7 @@ use crate::{backfill, reconcile};
 const PRESIGNED_URL_TTL: Duration = Duration::from_mins(15);
 
 /// Timeout for checking a blob's only replica in another region.
-const LAST_REPLICA_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+const LAST_REPLICA_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Transfer statistics for one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -92,9 +94,8 @@ pub(crate) struct Services {
     reconcile_trigger: Arc<Notify>,
     reconcile_report: Arc<Mutex<ReconcileReport>>,
     comparisons: Arc<PeerComparisons>,
-    /// Triggers an immediate scrub.
-    scrub_trigger: Arc<Notify>,
-    scrub_progress: Arc<Mutex<ScrubProgress>>,
+    pub(crate) scrubber: Arc<Scrubber>,
+    gc_schedule: Arc<GcSchedule>,
     backlog_stats: Arc<BacklogStats>,
 }
 
@@ -108,9 +109,9 @@ impl Services {
         let fetcher = Fetcher::new(context.clone(), peers.clone(), health.clone(), reporter.clone());
         let serve_state = ServeState::new(context.clone(), health.clone(), fetcher.clone());
         let durability = DurabilityWaiter::new(fetcher.clone());
-        let waiter = durability.clone();
-        context.tasks.supervise("durability", move || waiter.clone().run());
+        supervise(&context.tasks, "durability", durability.clone(), DurabilityWaiter::run);
         Services {
+            scrubber: Scrubber::new(context.clone(), health.clone()),
             eager: EagerUploads::new(context.clone()),
             context,
             reporter,
@@ -122,61 +123,52 @@ impl Services {
             reconcile_trigger: Arc::default(),
             reconcile_report: Arc::default(),
             comparisons: Arc::default(),
-            scrub_trigger: Arc::default(),
-            scrub_progress: Arc::default(),
+            gc_schedule: Arc::default(),
             backlog_stats: Arc::default(),
         }
     }
+}
+
+/// Starts a worker, and restarts it with a fresh clone of `inputs` after a panic.
+fn supervise<I, W>(tasks: &Tasks, name: &'static str, inputs: I, run: fn(I) -> W)
+where
+    I: Clone + Send + 'static,
+    W: Future<Output = ()> + Send + 'static,
+{
+    tasks.supervise(name, move || run(inputs.clone()));
 }
 
 /// A handle to replication. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     services: Arc<Services>,
-    gc_schedule: Arc<GcSchedule>,
 }
 
 impl Handle {
     /// Starts the workers for fetching, reporting, backfill, garbage collection, anti-entropy and scrubbing.
     pub fn start(config: Config, metadata: Metadata, blobs: blobs::Handle, tasks: Tasks) -> Handle {
-        let services = Services::new(config, Arc::new(metadata.clone()), blobs, tasks.clone());
-        let Services {
-            context,
-            reporter,
-            health,
-            fetcher,
-            reconcile_trigger,
-            backlog_stats,
-            reconcile_report,
-            scrub_progress,
-            scrub_trigger,
-            ..
-        } = &services;
-        let (fetching, owner) = (fetcher.clone(), tasks.clone());
-        tasks.supervise("backlog", move || backlog::run(fetching.clone()));
-        let (member, stats) = (metadata.clone(), backlog_stats.clone());
-        tasks.supervise("backfill", move || backfill::run(member.clone(), stats.clone(), owner.clone()));
-        let (base, reports, member) = (context.clone(), reporter.clone(), metadata.clone());
-        tasks.supervise("condemned", move || condemned::run(base.clone(), reports.clone(), member.clone()));
-        let gc_schedule = Arc::<GcSchedule>::default();
-        let (base, member, schedule) = (context.clone(), metadata.clone(), gc_schedule.clone());
-        tasks.supervise("collector", move || collector::run(base.clone(), member.clone(), schedule.clone()));
-        let (base, stats) = (context.clone(), backlog_stats.clone());
-        tasks.supervise("backlog stats", move || backlog_stats::run(base.clone(), stats.clone()));
-        let (base, in_doubt_pins) = (context.clone(), reporter.in_doubt_pins.clone());
-        tasks.supervise("in-doubt pins", move || in_doubt::run(base.clone(), in_doubt_pins.clone()));
-        let anti_entropy =
+        let services = Arc::new(Services::new(config, Arc::new(metadata.clone()), blobs, tasks));
+        let Services { context, reporter, health, backlog_stats, .. } = services.as_ref();
+        let tasks = &context.tasks;
+        supervise(tasks, "backlog", services.fetcher.clone(), backlog::run);
+        let inputs = (metadata.clone(), backlog_stats.clone(), tasks.clone());
+        supervise(tasks, "backfill", inputs, |(metadata, stats, tasks)| backfill::run(metadata, stats, tasks));
+        let inputs = (context.clone(), reporter.clone(), metadata.clone());
+        supervise(tasks, "condemned", inputs, |(context, reports, meta)| condemned::run(context, reports, meta));
+        let inputs = (context.clone(), metadata.clone(), services.gc_schedule.clone());
+        supervise(tasks, "collector", inputs, |(context, meta, schedule)| collector::run(context, meta, schedule));
+        let inputs = (context.clone(), backlog_stats.clone());
+        supervise(tasks, "backlog stats", inputs, |(context, stats)| backlog_stats::run(context, stats));
+        let inputs = (context.clone(), reporter.in_doubt_pins.clone());
+        supervise(tasks, "in-doubt pins", inputs, |(context, pins)| in_doubt::run(context, pins));
+        let (context, health, report) = (context.clone(), health.clone(), services.reconcile_report.clone());
+        let comparer =
             AntiEntropy { context: context.clone(), health: health.clone(), comparisons: services.comparisons.clone() };
-        let (checker, trigger, report) = (anti_entropy.clone(), reconcile_trigger.clone(), reconcile_report.clone());
-        tasks.supervise("inventory", move || {
-            reconcile::run(checker.clone(), trigger.clone(), report.clone(), metadata.clone())
-        });
-        tasks.supervise("anti-entropy", move || reconcile::anti_entropy::run(anti_entropy.clone()));
-        let (base, copies, progress, trigger) =
-            (context.clone(), health.clone(), scrub_progress.clone(), scrub_trigger.clone());
-        let scrub = move || reconcile::scrub::run(base.clone(), copies.clone(), progress.clone(), trigger.clone());
-        tasks.supervise("scrub", scrub);
-        Handle { services: Arc::new(services), gc_schedule }
+        let reconciler = Reconciler { context, health, metadata, report, trigger: services.reconcile_trigger.clone() };
+        supervise(tasks, "inventory", (reconciler, comparer.clone()), |(local, remote)| local.run(remote));
+        supervise(tasks, "anti-entropy", comparer, reconcile::anti_entropy::run);
+        supervise(tasks, "scrub", services.scrubber.clone(), Scrubber::run);
+        Handle { services }
     }
 
     /// Registers the blob gRPC service for the node's peer listener.
@@ -245,27 +237,25 @@ impl Handle {
 
     /// The result of the latest reconciliation. A requested run has finished once `completed_runs` increases.
     pub fn reconcile_report(&self) -> ReconcileReport {
-        let others = lock(&self.services.comparisons);
+        let others = self.services.comparisons.lock();
         let with_age = |(node, (comparison, at)): (&NodeId, &(PeerComparison, Instant))| {
             (*node, PeerComparison { age_ms: clock::elapsed_ms(*at), ..comparison.clone() })
         };
-        ReconcileReport {
-            peers: others.iter().map(with_age).collect(),
-            ..lock(&self.services.reconcile_report).clone()
-        }
+        let peers = others.iter().map(with_age).collect();
+        ReconcileReport { peers, ..self.services.reconcile_report.lock().clone() }
     }
 
     pub fn gc_schedule(&self) -> &GcSchedule {
-        &self.gc_schedule
+        &self.services.gc_schedule
     }
 
     /// Starts a full scrub immediately, without a bandwidth limit.
     pub fn request_scrub(&self) {
-        self.services.scrub_trigger.notify_one();
+        self.services.scrubber.trigger.notify_one();
     }
 
     pub fn scrub_progress(&self) -> ScrubProgress {
-        lock(&self.services.scrub_progress).clone()
+        self.services.scrubber.progress.lock().clone()
     }
 
     /// Makes a node, possibly this one, check its replicas of `digests`.
@@ -277,14 +267,9 @@ impl Handle {
     ) -> Result<Vec<ReplicaCondition>, String> {
         let Services { context, health, .. } = self.services.as_ref();
         if node != context.cluster.node() {
-            return network::check(context, node, digests, options).await.map_err(|error| error.detail().to_owned());
+            return network::check(context, node, digests, options).await.map_err(|error| error.to_string());
         }
-        let mut findings = Vec::with_capacity(digests.len());
-        for digest in digests {
-            let finding = health.check(digest, options).await;
-            findings.push(finding.map_err(|error| error.to_string())?);
-        }
-        Ok(findings)
+        health.check_all(digests, options).await.map_err(|error| error.to_string())
     }
 
     /// True if a blob's only replica is known to be corrupt or missing, so that only a new push can restore it. A
@@ -297,13 +282,9 @@ impl Handle {
             (Some(copy), []) => health.is_suspect(copy) || context.blobs.is_suspect(digest, copy),
             (None, []) => bad.is_some(),
             (None, [holder]) if context.cluster.round_trip(*holder).is_some() => {
-                let options = CheckOptions { deep: false, repair: false };
-                let found = tokio::time::timeout(
-                    LAST_REPLICA_CHECK_TIMEOUT,
-                    network::check(context, *holder, &[digest], options),
-                )
-                .await;
-                let Ok(Ok(findings)) = found else { return false };
+                let digests = [digest];
+                let check = network::check(context, *holder, &digests, CheckOptions { deep: false, repair: false });
+                let Ok(Ok(findings)) = tokio::time::timeout(LAST_REPLICA_TIMEOUT, check).await else { return false };
                 matches!(findings[..], [ReplicaCondition::Corrupt | ReplicaCondition::Missing])
             }
             _ => false,
@@ -317,7 +298,7 @@ impl Handle {
 
     /// A region's backlog statistics from the latest scan. The longer the backlog, the older the result can be.
     pub fn backlog(&self, region: RegionId) -> Backlog {
-        lock(&self.services.backlog_stats).get(&region).cloned().unwrap_or_default()
+        self.services.backlog_stats.lock().get(&region).cloned().unwrap_or_default()
     }
 
     /// The durations of fetches that stored a replica.

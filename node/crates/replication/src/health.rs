@@ -6,11 +6,12 @@
 //! they stay, and reads avoid them. `quarantine` ensures that the last replica of a blob is kept.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use blobs::handle::{ReadError, ReplicaDescriptor};
 use domain::{Digest, ReplicaId};
+use parking_lot::Mutex;
 use runtime::TaskKind;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -20,7 +21,6 @@ use crate::context::Context;
 use crate::model::config::TRACKED_DIGESTS_MAX;
 use crate::model::error::FetchError;
 use crate::model::findings::{CheckOptions, ReplicaCondition};
-use crate::model::lock;
 use crate::model::metadata::{BlobInfo, replica_ref};
 use crate::report::Reporter;
 
@@ -46,27 +46,14 @@ struct HealthState {
 }
 
 impl HealthState {
-    fn bad(&self, digest: &Digest) -> Option<ReplicaId> {
-        self.bad.get(digest).copied()
-    }
-
     /// Returns `false` if the replica was already marked.
     fn mark_bad(&mut self, digest: Digest, copy: ReplicaId) -> bool {
         self.bad.insert(digest, copy) != Some(copy)
     }
 
     fn clear_bad(&mut self, digest: &Digest, copy: ReplicaId) {
-        if self.bad(digest) == Some(copy) {
+        if self.bad.get(digest) == Some(&copy) {
             self.bad.remove(digest);
-        }
-    }
-
-    fn mark_suspect(&mut self, copy: ReplicaId, now_ms: u64) {
-        if self.suspect.len() >= TRACKED_DIGESTS_MAX {
-            self.suspect.retain(|_, until_ms| *until_ms > now_ms);
-        }
-        if self.suspect.len() < TRACKED_DIGESTS_MAX {
-            self.suspect.insert(copy, now_ms + SUSPECT_MS);
         }
     }
 }
@@ -94,24 +81,21 @@ impl ReplicaHealth {
 
     /// True if no more replicas are marked lost until the operator confirms.
     pub(crate) fn needs_confirmation(&self) -> bool {
-        lock(&self.state).loss_budget.needs_confirmation()
+        self.state.lock().loss_budget.needs_confirmation()
     }
 
     /// True if `missing` of `held` replicas may be marked lost. Otherwise the node starts waiting for the operator's
     /// confirmation.
     pub(crate) fn admit_missing(&self, missing: u64, held: u64) -> bool {
-        lock(&self.state).loss_budget.admit_missing(missing, held, self.context.now_ms())
+        self.state.lock().loss_budget.admit_missing(missing, held, self.context.now_ms())
     }
 
     /// Reads a blob's metadata. A local replica that is known to be bad is omitted from it and returned separately.
     pub(crate) fn blob_info(&self, digest: &Digest) -> Result<(BlobInfo, Option<ReplicaId>), FetchError> {
         // Read the mark before the metadata, because it is cleared once the metadata no longer lists the replica.
-        let bad = lock(&self.state).bad(digest);
-        let mut info = self
-            .context
-            .cluster
-            .blob_info(digest)
-            .map_err(|error| FetchError::Local { digest: *digest, detail: error.to_string() })?;
+        let bad = self.state.lock().bad.get(digest).copied();
+        let info = self.context.cluster.blob_info(digest);
+        let mut info = info.map_err(|error| FetchError::Local { digest: *digest, detail: error.to_string() })?;
         let bad = bad.filter(|bad| info.local_replica == Some(*bad));
         if bad.is_some() {
             info.local_replica = None;
@@ -129,6 +113,18 @@ impl ReplicaHealth {
         let (info, _) = self.blob_info(&missing.digest).ok()?;
         let copy = info.local_replica.filter(|copy| *copy != missing.copy)?;
         Some(ReplicaDescriptor { copy, ..missing })
+    }
+
+    pub(crate) async fn check_all(
+        self: &Arc<Self>,
+        digests: &[Digest],
+        options: CheckOptions,
+    ) -> Result<Vec<ReplicaCondition>, FetchError> {
+        let mut findings = Vec::with_capacity(digests.len());
+        for digest in digests {
+            findings.push(self.check(digest, options).await?);
+        }
+        Ok(findings)
     }
 
     /// Checks a local replica. With `repair`, a failure is handled like a failed client read.
@@ -169,14 +165,13 @@ impl ReplicaHealth {
     /// once it has decided whether to keep the replica.
     pub(crate) fn repair(self: &Arc<Self>, stored: ReplicaDescriptor, failure: ReadError) -> JoinHandle<()> {
         let health = self.clone();
-        self.context
-            .tasks
-            .spawn(TaskKind::Transfer, "repair replica", async move { health.handle_failure(stored, &failure).await })
+        let repair = async move { health.handle_failure(stored, &failure).await };
+        self.context.tasks.spawn(TaskKind::Transfer, "repair replica", repair)
     }
 
     async fn handle_failure(self: &Arc<Self>, stored: ReplicaDescriptor, failure: &ReadError) {
-        let ReplicaDescriptor { digest, copy, size, section: shared_replica, .. } = stored;
-        if shared_replica.is_some() {
+        let ReplicaDescriptor { digest, copy, size, section, .. } = stored;
+        if section.is_some() {
             return self.handle_shared_failure(digest, copy, failure);
         }
         match failure {
@@ -199,9 +194,8 @@ impl ReplicaHealth {
     /// longer has a node, this node reports the loss.
     fn handle_shared_failure(self: &Arc<Self>, digest: Digest, copy: ReplicaId, failure: &ReadError) {
         let is_gone = matches!(failure, ReadError::Missing | ReadError::Corrupt { .. });
-        let is_inherited = |info: BlobInfo| {
-            info.shared_replica.is_some_and(|shared_replica| shared_replica.copy == copy && shared_replica.is_inherited)
-        };
+        let is_inherited =
+            |info: BlobInfo| info.shared_replica.is_some_and(|shared| shared.copy == copy && shared.is_inherited);
         if is_gone && self.context.cluster.blob_info(&digest).is_ok_and(is_inherited) {
             warn!(
                 code = "inherited_copy_lost",
@@ -216,25 +210,31 @@ impl ReplicaHealth {
 
     /// Lifts the loss limit for one hour at the operator's request.
     pub(crate) fn confirm_loss(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.loss_budget.confirm(self.context.now_ms());
         state.suspect.clear();
     }
 
     fn mark_suspect(&self, copy: ReplicaId) {
-        lock(&self.state).mark_suspect(copy, self.context.now_ms());
+        let (mut state, now_ms) = (self.state.lock(), self.context.now_ms());
+        if state.suspect.len() >= TRACKED_DIGESTS_MAX {
+            state.suspect.retain(|_, until_ms| *until_ms > now_ms);
+        }
+        if state.suspect.len() < TRACKED_DIGESTS_MAX {
+            state.suspect.insert(copy, now_ms + SUSPECT_MS);
+        }
     }
 
     /// True if reads should temporarily avoid this replica.
     pub(crate) fn is_suspect(&self, copy: ReplicaId) -> bool {
         let now_ms = self.context.now_ms();
-        lock(&self.state).suspect.get(&copy).is_some_and(|until_ms| *until_ms > now_ms)
+        self.state.lock().suspect.get(&copy).is_some_and(|until_ms| *until_ms > now_ms)
     }
 
     /// Rehashes a replica in the background and rebuilds its chunk hashes. Concurrent calls share one task. The channel
     /// closes on completion.
     fn start_rehash(self: &Arc<Self>, stored: ReplicaDescriptor) -> watch::Receiver<()> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Some(running) = state.rehashing.get(&stored.copy) {
             return running.clone();
         }
@@ -247,7 +247,7 @@ impl ReplicaHealth {
         self.context.tasks.spawn(TaskKind::Transfer, "rehash replica", async move {
             let result = health.context.blobs.rebuild_chunk_hashes(stored).await;
             {
-                let mut state = lock(&health.state);
+                let mut state = health.state.lock();
                 state.rehashing.remove(&stored.copy);
                 if result.is_ok() {
                     state.suspect.remove(&stored.copy);

@@ -19,7 +19,7 @@
 //! peers, report              source selection and peer calls; replica reports to Raft
 //! context                    access to the replicated state and the blob store
 //! metadata                   the handles to `consensus`
-//! model                      configuration, errors, shared types, the clock
+//! model                      configuration, errors, shared types
 //! ```
 
 mod backfill;

@@ -1,15 +1,15 @@
 //! Reading blobs from other nodes: peer statistics, source selection and the gRPC client.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use domain::{Digest, NodeId};
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use tokio::sync::Semaphore;
 
 use crate::context::Context;
-use crate::model::lock;
 
 pub(crate) mod failover;
 pub(crate) mod network;
@@ -42,7 +42,7 @@ impl Peers {
 
     /// A snapshot of the statistics.
     pub(crate) fn sources(&self) -> BTreeMap<NodeId, PeerStats> {
-        lock(&self.sources).clone()
+        self.sources.lock().clone()
     }
 
     pub(crate) fn fetched_bytes(&self) -> u64 {
@@ -51,7 +51,7 @@ impl Peers {
 
     /// Updates the round-trip times of `nodes`.
     pub(crate) fn refresh<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) {
-        let mut stats = lock(&self.sources);
+        let mut stats = self.sources.lock();
         for node in nodes {
             let rtt = self.context.cluster.round_trip(*node);
             let source = stats.entry(*node).or_default();
@@ -62,7 +62,7 @@ impl Peers {
     /// Sorts holders from best to worst.
     pub(crate) fn rank(&self, digest: &Digest, size: u64, holders: &[NodeId]) -> Vec<NodeId> {
         self.refresh(holders);
-        sources::rank(digest, size, holders, &lock(&self.sources), self.context.now_ms())
+        sources::rank(digest, size, holders, &self.sources.lock(), self.context.now_ms())
     }
 
     /// This node's predecessor in the blob's relay chain, which may still be fetching the blob itself. `None` if any
@@ -73,7 +73,7 @@ impl Peers {
         other_fetchers: &[NodeId],
         holders: &[NodeId],
     ) -> Option<NodeId> {
-        let (sources, now_ms) = (lock(&self.sources), self.context.now_ms());
+        let (sources, now_ms) = (self.sources.lock(), self.context.now_ms());
         let reachable = |nodes: &[NodeId]| -> Vec<RelayNode> {
             let reachable = nodes.iter().filter_map(|node| {
                 let source = sources.get(node).copied().unwrap_or_default();
@@ -96,21 +96,21 @@ impl Peers {
         is_urgent: bool,
     ) -> Result<RangeReader, SourceError> {
         let rate =
-            lock(&self.sources).get(&node).and_then(|source| source.bytes_per_s).unwrap_or(range_reader::RATE_UNKNOWN);
+            self.sources.lock().get(&node).and_then(|source| source.bytes_per_s).unwrap_or(range_reader::RATE_UNKNOWN);
         range_reader::read(&self.context, &self.read_ahead, node, request, size, ReadHints { rate, is_urgent }).await
     }
 
     /// Counts a transfer towards the node's load until the guard is dropped.
     pub(crate) fn track_transfer(self: &Arc<Self>, node: NodeId) -> TransferGuard {
-        lock(&self.sources).entry(node).or_default().running += 1;
+        self.sources.lock().entry(node).or_default().running += 1;
         TransferGuard { peers: self.clone(), node, started: clock::now(), bytes: 0 }
     }
 
     /// Records a transfer that failed or could not start.
     pub(crate) fn record_failure(&self, node: NodeId, digest: &Digest, error: &SourceError) {
         let peer = self.context.cluster.peer_name(node);
-        tracing::debug!(%digest, %peer, error = error.detail(), "read from peer failed");
-        let (mut sources, now_ms) = (lock(&self.sources), self.context.now_ms());
+        tracing::debug!(%digest, %peer, %error, "read from peer failed");
+        let (mut sources, now_ms) = (self.sources.lock(), self.context.now_ms());
         match error {
             SourceError::Unreachable(_) => sources.entry(node).or_default().record_failure(now_ms),
             SourceError::Busy(_) => sources.entry(node).or_default().record_busy(now_ms),
@@ -138,7 +138,7 @@ impl TransferGuard {
 impl Drop for TransferGuard {
     fn drop(&mut self) {
         let elapsed_ms = clock::elapsed_ms(self.started);
-        let mut sources = lock(&self.peers.sources);
+        let mut sources = self.peers.sources.lock();
         let source = sources.entry(self.node).or_default();
         source.running = source.running.saturating_sub(1);
         if self.bytes > 0 {

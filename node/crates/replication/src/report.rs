@@ -1,4 +1,4 @@
-//! Proposes changes to this store's replicas in batches: `Held`, `HeldAgain`, `Lost` and `Deleted`.
+//! Proposes changes to this store's replicas in batches: stored, recovered, lost and deleted.
 //!
 //! Each kind has a task and a bounded queue, which applies backpressure. A report waits up to `report_linger_ms` to be
 //! batched, unless it is urgent, and is retried until it is applied or refused. The replica stays pinned until then, or
@@ -27,37 +27,31 @@ use in_doubt::InDoubtPins;
 /// Maximum concurrent proposals per kind.
 const PROPOSALS_MAX: usize = 4;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 enum Kind {
-    Held,
-    HeldAgain,
+    Stored,
+    Recovered,
     Lost,
     Deleted,
 }
 
 impl Kind {
-    fn name(self) -> &'static str {
-        match self {
-            Kind::Held => "stored",
-            Kind::HeldAgain => "recovered",
-            Kind::Lost => "lost",
-            Kind::Deleted => "deleted",
-        }
-    }
-
     fn command(self, claim: StoreClaim, replicas: Vec<ReplicaRef>) -> Command {
         match self {
-            Kind::Held => Command::ReplicasStored { claim, replicas },
-            Kind::HeldAgain => Command::ReplicasRecovered { claim, replicas },
+            Kind::Stored => Command::ReplicasStored { claim, replicas },
+            Kind::Recovered => Command::ReplicasRecovered { claim, replicas },
             Kind::Lost => Command::ReplicasLost { claim, replicas },
             Kind::Deleted => Command::ReplicasDeleted { claim, replicas },
         }
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub(crate) enum ReportOutcome {
     /// The command was applied, although the state machine may have ignored individual replicas.
+    #[display("applied")]
     Applied(Revision),
     /// The command was permanently refused and changed nothing.
     Refused,
@@ -67,7 +61,7 @@ pub(crate) enum ReportOutcome {
 
 struct Entry {
     copy: ReplicaRef,
-    /// Set for `Held` and `HeldAgain`, because the file must exist whenever such a proposal is applied.
+    /// Set for `Stored` and `Recovered`, because the file must exist whenever such a proposal is applied.
     pin: Option<Pin>,
     urgent: bool,
     done: Option<oneshot::Sender<ReportOutcome>>,
@@ -75,8 +69,8 @@ struct Entry {
 
 /// The report queues. Each reporting method waits for the outcome.
 pub(crate) struct Reporter {
-    held: mpsc::Sender<Entry>,
-    held_again: mpsc::Sender<Entry>,
+    stored: mpsc::Sender<Entry>,
+    recovered: mpsc::Sender<Entry>,
     lost: mpsc::Sender<Entry>,
     deleted: mpsc::Sender<Entry>,
     /// Pins of completed reports whose earlier attempt may still be applied.
@@ -89,15 +83,14 @@ impl Reporter {
         let in_doubt_pins = Arc::new(InDoubtPins::default());
         let queue = |kind: Kind, name: &'static str| {
             let (sender, receiver) = mpsc::channel(2 * REPORT_DIGESTS_MAX);
-            let (cluster, tasks, in_doubt_pins) =
-                (context.cluster.clone(), context.tasks.clone(), in_doubt_pins.clone());
-            let batcher = Batcher { kind, cluster, tasks, linger, in_doubt_pins };
+            let (cluster, tasks) = (context.cluster.clone(), context.tasks.clone());
+            let batcher = Batcher { kind, cluster, tasks, linger, in_doubt_pins: in_doubt_pins.clone() };
             context.tasks.spawn(TaskKind::Worker, name, batcher.run(receiver));
             sender
         };
         Arc::new(Reporter {
-            held: queue(Kind::Held, "report held"),
-            held_again: queue(Kind::HeldAgain, "report held again"),
+            stored: queue(Kind::Stored, "report held"),
+            recovered: queue(Kind::Recovered, "report held again"),
             lost: queue(Kind::Lost, "report lost"),
             deleted: queue(Kind::Deleted, "report deleted"),
             in_doubt_pins,
@@ -105,13 +98,13 @@ impl Reporter {
     }
 
     /// Reports a newly stored replica.
-    pub(crate) async fn held(&self, copy: ReplicaRef, pin: Pin, urgent: bool) -> ReportOutcome {
-        submit(&self.held, Entry { copy, pin: Some(pin), urgent, done: None }).await
+    pub(crate) async fn stored(&self, copy: ReplicaRef, pin: Pin, urgent: bool) -> ReportOutcome {
+        submit(&self.stored, Entry { copy, pin: Some(pin), urgent, done: None }).await
     }
 
     /// Reinstates an unrecorded replica. This takes effect only if the blob has no holder.
-    pub(crate) async fn held_again(&self, copy: ReplicaRef, pin: Pin) -> ReportOutcome {
-        submit(&self.held_again, Entry { copy, pin: Some(pin), urgent: true, done: None }).await
+    pub(crate) async fn recovered(&self, copy: ReplicaRef, pin: Pin) -> ReportOutcome {
+        submit(&self.recovered, Entry { copy, pin: Some(pin), urgent: true, done: None }).await
     }
 
     /// Reports a corrupt or missing replica.
@@ -132,10 +125,6 @@ impl Reporter {
     }
 }
 
-fn release(pin: Option<Pin>) {
-    let _ended = pin;
-}
-
 async fn submit(queue: &mpsc::Sender<Entry>, mut entry: Entry) -> ReportOutcome {
     let (sender, receiver) = oneshot::channel();
     entry.done = Some(sender);
@@ -145,6 +134,7 @@ async fn submit(queue: &mpsc::Sender<Entry>, mut entry: Entry) -> ReportOutcome 
     receiver.await.unwrap_or(ReportOutcome::Abandoned)
 }
 
+#[derive(Clone)]
 struct Batcher {
     kind: Kind,
     cluster: Arc<dyn Cluster>,
@@ -168,8 +158,7 @@ impl Batcher {
                 () = self.tasks.cancelled() => return,
                 permit = permits.clone().acquire_owned() => permit,
             };
-            let (kind, cluster, tasks) = (self.kind, self.cluster.clone(), self.tasks.clone());
-            let in_doubt_pins = self.in_doubt_pins.clone();
+            let Batcher { kind, cluster, tasks, in_doubt_pins, .. } = self.clone();
             self.tasks.spawn(TaskKind::Transfer, "propose report", async move {
                 let copies = batch.iter().map(|entry| entry.copy).collect();
                 let (outcome, in_doubt) = tokio::select! {
@@ -182,7 +171,7 @@ impl Batcher {
                     // Release the pin before responding, so that the caller can delete a refused replica.
                     match pin {
                         Some(pin) if in_doubt => in_doubt_pins.hold(copy, pin, cluster.time_ms().ok()),
-                        pin => release(pin),
+                        pin => drop(pin),
                     }
                     if let Some(done) = done {
                         let _ = done.send(outcome);
@@ -215,39 +204,28 @@ impl Batcher {
 
 /// Retries until the report is applied or refused. A fenced report is retried with a new claim, which is safe because
 /// its replicas are pinned. The flag is `true` if an earlier attempt has an unknown outcome and may still be applied.
-async fn propose(kind: Kind, cluster: &dyn Cluster, copies: Vec<ReplicaRef>) -> (ReportOutcome, bool) {
+async fn propose(kind: Kind, cluster: &dyn Cluster, replicas: Vec<ReplicaRef>) -> (ReportOutcome, bool) {
+    let copies = replicas.len();
     let mut in_doubt = false;
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     loop {
         let claim = cluster.opened().await;
-        match cluster.propose(kind.command(claim, copies.clone())).await {
+        match cluster.propose(kind.command(claim, replicas.clone())).await {
             Ok(applied) => return (ReportOutcome::Applied(applied.revision), in_doubt),
             Err(ProposeError::Refused(Refusal::Fenced | Refusal::TooOld)) => {
                 debug!(
-                    kind = kind.name(),
+                    %kind,
                     epoch = %claim.boot,
                     "replica report was fenced or expired; retrying with the current claim"
                 );
             }
             Err(ProposeError::Refused(refusal)) => {
-                warn!(
-                    code = "copy_report_refused",
-                    kind = kind.name(),
-                    copies = copies.len(),
-                    error = %refusal,
-                    "replica report refused"
-                );
+                warn!(code = "copy_report_refused", %kind, copies, error = %refusal, "replica report refused");
                 return (ReportOutcome::Refused, in_doubt);
             }
             Err(error) => {
                 in_doubt |= matches!(error, ProposeError::Unknown);
-                debug!(
-                    kind = kind.name(),
-                    copies = copies.len(),
-                    attempt = backoff.attempts(),
-                    error = %error,
-                    "replica report failed; will retry"
-                );
+                debug!(%kind, copies, attempt = backoff.attempts(), %error, "replica report failed; will retry");
             }
         }
         tokio::time::sleep(backoff.next_delay()).await;

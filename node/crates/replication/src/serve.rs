@@ -23,6 +23,10 @@ const OVERFLOW_CHUNKS_MAX: usize = 8;
 /// Maximum uploads from other regions that are staged at once. Further blobs are fetched after they are recorded.
 const STAGED_UPLOADS_MAX: usize = 256;
 
+fn unavailable(error: impl std::fmt::Display) -> tonic::Status {
+    tonic::Status::unavailable(error.to_string())
+}
+
 /// State shared by all reads.
 pub(crate) struct ServeState {
     context: Context,
@@ -41,17 +45,15 @@ pub(crate) struct ServeState {
 
 impl ServeState {
     pub(crate) fn new(context: Context, health: Arc<ReplicaHealth>, fetcher: Arc<Fetcher>) -> Arc<Self> {
-        let serve_slots = Arc::new(Semaphore::new(context.config.serves_max));
-        let read_ahead_slots = Arc::new(Semaphore::new(context.config.direct_ahead_max));
         Arc::new(ServeState {
+            serve_slots: Arc::new(Semaphore::new(context.config.serves_max)),
+            stage_slots: Arc::new(Semaphore::new(STAGED_UPLOADS_MAX)),
+            read_ahead_slots: Arc::new(Semaphore::new(context.config.direct_ahead_max)),
+            overflow_slots: Semaphore::new(OVERFLOW_CHUNKS_MAX),
+            sketches: SketchSessions::default(),
             context,
             health,
             fetcher,
-            serve_slots,
-            stage_slots: Arc::new(Semaphore::new(STAGED_UPLOADS_MAX)),
-            read_ahead_slots,
-            overflow_slots: Semaphore::new(OVERFLOW_CHUNKS_MAX),
-            sketches: SketchSessions::default(),
         })
     }
 }

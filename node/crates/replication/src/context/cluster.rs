@@ -9,6 +9,7 @@ use blobs::sketch::Element;
 use consensus::{AppliedProposal, ChannelClass, Origin, ProposeError, ReadConsistency, WatchTopic};
 use domain::{Digest, NodeId, RegionId, ReplicaId, RepositoryName};
 use futures_util::future::BoxFuture;
+use itertools::Itertools as _;
 use state::command::{Command, StoreClaim};
 use state::rows::{self, FailureDomains, RegionState, ReplicaAccess};
 use state::view::{self, View};
@@ -25,67 +26,60 @@ use crate::model::metadata::{
 /// Page size for counting replicas.
 const HELD_PAGE: usize = 1_000;
 
+type Result<T, E = view::Error> = std::result::Result<T, E>;
+
 /// Each read method uses a single consistent view.
 pub(crate) trait Cluster: Send + Sync + 'static {
     /// Waits until this node's store is open and returns its claim.
     fn opened(&self) -> BoxFuture<'_, StoreClaim>;
-    fn blob_info(&self, digest: &Digest) -> Result<BlobInfo, view::Error>;
-    /// This node's id.
+    fn blob_info(&self, digest: &Digest) -> Result<BlobInfo>;
     fn node(&self) -> NodeId;
     /// The name of a node's region, for logs and errors. Falls back to the node's id.
     fn peer_name(&self, node: NodeId) -> String;
     /// For each digest, the nodes of other regions that also want it.
-    fn other_fetchers(&self, digests: &[Digest]) -> Result<Vec<Vec<NodeId>>, view::Error>;
+    fn other_fetchers(&self, digests: &[Digest]) -> Result<Vec<Vec<NodeId>>>;
     /// Backlog rows of this region after `last`.
-    fn wanted(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<rows::BacklogEntry>, view::Error>;
+    fn wanted(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<rows::BacklogEntry>>;
     /// The missing blobs of the newest tags, for the next few repositories after `after`.
-    fn pending_by_repository(
-        &self,
-        after: Option<RepositoryName>,
-    ) -> Result<BTreeMap<RepositoryName, Vec<Digest>>, view::Error>;
+    fn pending_by_repository(&self, after: Option<RepositoryName>) -> Result<BTreeMap<RepositoryName, Vec<Digest>>>;
     /// Regions with a non-empty backlog.
-    fn regions_behind(&self) -> Result<Vec<RegionId>, view::Error>;
+    fn regions_behind(&self) -> Result<Vec<RegionId>>;
     /// A region's backlog rows after `last`, each with its holder status.
     fn backlog(
         &self,
         region: RegionId,
         last: Option<&Digest>,
         limit: usize,
-    ) -> Result<Vec<(rows::BacklogEntry, HolderStatus)>, view::Error>;
+    ) -> Result<Vec<(rows::BacklogEntry, HolderStatus)>>;
     /// Scans the blobs after `last` that a backfill has not reached. Skips wanted blobs, which `backlog` covers.
-    fn scan_beyond_cursor(&self, last: Option<&Digest>, limit: usize) -> Result<BackfillScanPage, view::Error>;
+    fn scan_beyond_cursor(&self, last: Option<&Digest>, limit: usize) -> Result<BackfillScanPage>;
     /// Finds the digests that do not meet `requirement`.
-    fn shortfall(&self, digests: &[Digest], requirement: &DurabilityRequirement) -> Result<Shortfall, view::Error>;
+    fn shortfall(&self, digests: &[Digest], requirement: &DurabilityRequirement) -> Result<Shortfall>;
     /// Expands sketch elements, which are digest prefixes, to the digests of existing blobs.
-    fn resolve(&self, elements: &[Element]) -> Result<Vec<Digest>, view::Error>;
+    fn resolve(&self, elements: &[Element]) -> Result<Vec<Digest>>;
     /// This store's recorded replicas after `last`.
-    fn held(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, ReplicaId, rows::Blob)>, view::Error>;
+    fn held(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, ReplicaId, rows::Blob)>>;
     /// Counts this store's recorded replicas, stopping at `limit`.
-    fn count_held(&self, limit: u64) -> Result<ReplicaCount, view::Error>;
+    fn count_held(&self, limit: u64) -> Result<ReplicaCount>;
     /// The nodes of other regions, excluding witnesses.
-    fn peers(&self) -> Result<Vec<Peer>, view::Error>;
+    fn peers(&self) -> Result<Vec<Peer>>;
     /// Where to send an upload to this repository.
-    fn replica_targets(&self, repository: &RepositoryName) -> Result<ReplicaTargets, view::Error>;
+    fn replica_targets(&self, repository: &RepositoryName) -> Result<ReplicaTargets>;
     /// Cluster time according to the local state.
-    fn time_ms(&self) -> Result<u64, view::Error>;
+    fn time_ms(&self) -> Result<u64>;
     /// Cluster time after a linearizable read. `None` without quorum.
     fn linearizable_time_ms(&self) -> BoxFuture<'_, Option<u64>>;
-    /// Connection for transfers of this class.
     fn channel(&self, node: NodeId, class: ChannelClass) -> Option<Channel>;
     /// Measured round trip.
     fn round_trip(&self, node: NodeId) -> Option<Duration>;
     /// True if an operator has paused this region's background replication.
     fn is_paused(&self) -> bool;
-    /// Proposes a report.
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<AppliedProposal, ProposeError>>;
-    /// Subscribes to changes in one part of the state.
-    fn watch(&self, space: WatchTopic) -> watch::Receiver<u64>;
+    fn watch(&self, topic: WatchTopic) -> watch::Receiver<u64>;
 }
 
 /// Runs a long state read on the blocking thread pool.
-pub(crate) async fn blocking<T: Send + 'static>(
-    read: impl FnOnce() -> Result<T, view::Error> + Send + 'static,
-) -> Result<T, view::Error> {
+pub(crate) async fn blocking<T: Send + 'static>(read: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let joined = tokio::task::spawn_blocking(read).await;
     joined.unwrap_or_else(|error| Err(view::Error { detail: error.to_string() }))
 }
@@ -95,7 +89,7 @@ impl Cluster for Metadata {
         Box::pin(self.writes.wait_for_claim())
     }
 
-    fn blob_info(&self, digest: &Digest) -> Result<BlobInfo, view::Error> {
+    fn blob_info(&self, digest: &Digest) -> Result<BlobInfo> {
         let view = self.reads.local_view()?;
         let own = self.reads.identity();
         let holders = view.holders(digest)?;
@@ -106,12 +100,9 @@ impl Cluster for Metadata {
         let shared_replica = shared_holder.map(|holder| locate_shared(&view, holder)).transpose()?;
         // Nodes that only read this node's replica through a shared bucket are no alternative source. This node is its
         // own source for a replica inherited from a removed store.
-        let is_inherited =
-            local_replica.is_none() && shared_replica.is_some_and(|shared_replica| shared_replica.is_inherited);
+        let is_inherited = local_replica.is_none() && shared_replica.is_some_and(|replica| replica.is_inherited);
         let is_other = |holder: &&rows::Holder| holder.store != own.store && (holder.node != own.node || is_inherited);
-        let mut nodes: Vec<NodeId> = holders.iter().filter(is_other).map(|holder| holder.node).collect();
-        nodes.sort_unstable();
-        nodes.dedup();
+        let nodes = holders.iter().filter(is_other).map(|holder| holder.node).sorted().dedup().collect();
         let wanted_since_ms = view.wanted_since(own.region, digest)?;
         let (blob, revision) = (view.blob(digest)?, view.revision());
         Ok(BlobInfo { blob, local_replica, shared_replica, holders: nodes, wanted_since_ms, revision })
@@ -130,43 +121,32 @@ impl Cluster for Metadata {
         self.reads.identity().node
     }
 
-    fn other_fetchers(&self, digests: &[Digest]) -> Result<Vec<Vec<NodeId>>, view::Error> {
+    fn other_fetchers(&self, digests: &[Digest]) -> Result<Vec<Vec<NodeId>>> {
         let (view, own) = (self.reads.local_view()?, self.reads.identity().region);
-        let others: Vec<(NodeId, RegionId)> = view
-            .nodes()?
-            .iter()
-            .filter(|row| !row.removed && row.region != own)
-            .map(|row| (row.id, row.region))
-            .collect();
+        let mut others = view.nodes()?;
+        others.retain(|node| !node.removed && node.region != own);
         let other_fetchers = |digest: &Digest| {
-            let mut other_fetchers = Vec::new();
-            for (node, region) in &others {
-                if view.is_wanted(*region, digest)? {
-                    other_fetchers.push(*node);
+            let mut nodes = Vec::new();
+            for node in &others {
+                if view.is_wanted(node.region, digest)? {
+                    nodes.push(node.id);
                 }
             }
-            Ok(other_fetchers)
+            Ok(nodes)
         };
         digests.iter().map(other_fetchers).collect()
     }
 
-    fn wanted(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<rows::BacklogEntry>, view::Error> {
+    fn wanted(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<rows::BacklogEntry>> {
         self.reads.local_view()?.wanted(self.reads.identity().region, last, limit)
     }
 
-    fn pending_by_repository(
-        &self,
-        after: Option<RepositoryName>,
-    ) -> Result<BTreeMap<RepositoryName, Vec<Digest>>, view::Error> {
-        self.reads.local_view()?.missing_blobs_by_repository(
-            self.reads.identity().region,
-            after,
-            FAIR_QUEUE_REPOSITORIES_MAX,
-            FAIR_QUEUE_BLOBS_MAX,
-        )
+    fn pending_by_repository(&self, after: Option<RepositoryName>) -> Result<BTreeMap<RepositoryName, Vec<Digest>>> {
+        let (view, region) = (self.reads.local_view()?, self.reads.identity().region);
+        view.missing_blobs_by_repository(region, after, FAIR_QUEUE_REPOSITORIES_MAX, FAIR_QUEUE_BLOBS_MAX)
     }
 
-    fn regions_behind(&self) -> Result<Vec<RegionId>, view::Error> {
+    fn regions_behind(&self) -> Result<Vec<RegionId>> {
         let regions = self.reads.local_view()?.regions()?;
         Ok(regions.iter().filter(|region| region.wanted_blobs > 0).map(|region| region.id).collect())
     }
@@ -176,28 +156,27 @@ impl Cluster for Metadata {
         region: RegionId,
         last: Option<&Digest>,
         limit: usize,
-    ) -> Result<Vec<(rows::BacklogEntry, HolderStatus)>, view::Error> {
+    ) -> Result<Vec<(rows::BacklogEntry, HolderStatus)>> {
         let view = self.reads.local_view()?;
         let rows = view.wanted(region, last, limit)?;
-        let before: Vec<RegionId> =
-            view.regions()?.iter().map(|other| other.id).filter(|other| *other < region).collect();
-        let held = |digest: &Digest| {
+        let earlier: Vec<_> = view.regions()?.iter().map(|row| row.id).filter(|id| *id < region).collect();
+        let held = |digest: &Digest| -> Result<HolderStatus> {
             let holders = view.holders(digest)?;
             let Some(first) = holders.first() else { return Ok(HolderStatus::Lost) };
             if holders.iter().any(|holder| holder.region != first.region) {
                 return Ok(HolderStatus::Other);
             }
-            for other in &before {
+            for other in &earlier {
                 if view.is_wanted(*other, digest)? {
                     return Ok(HolderStatus::Other);
                 }
             }
-            Ok::<HolderStatus, view::Error>(HolderStatus::SoleHolder(first.region))
+            Ok(HolderStatus::SoleHolder(first.region))
         };
         rows.into_iter().map(|row| Ok((row, held(&row.digest)?))).collect()
     }
 
-    fn scan_beyond_cursor(&self, last: Option<&Digest>, limit: usize) -> Result<BackfillScanPage, view::Error> {
+    fn scan_beyond_cursor(&self, last: Option<&Digest>, limit: usize) -> Result<BackfillScanPage> {
         let view = self.reads.local_view()?;
         let regions = view.regions()?;
         let is_filling = |region: &&rows::Region| {
@@ -230,7 +209,7 @@ impl Cluster for Metadata {
         Ok(result)
     }
 
-    fn shortfall(&self, digests: &[Digest], requirement: &DurabilityRequirement) -> Result<Shortfall, view::Error> {
+    fn shortfall(&self, digests: &[Digest], requirement: &DurabilityRequirement) -> Result<Shortfall> {
         let DurabilityRequirement { need, required_region, placement } = requirement;
         let view = self.reads.local_view()?;
         let mut regions = view.regions()?;
@@ -250,7 +229,7 @@ impl Cluster for Metadata {
         Ok(shortfall)
     }
 
-    fn resolve(&self, elements: &[Element]) -> Result<Vec<Digest>, view::Error> {
+    fn resolve(&self, elements: &[Element]) -> Result<Vec<Digest>> {
         let view = self.reads.local_view()?;
         let mut found = Vec::new();
         for element in elements {
@@ -259,7 +238,7 @@ impl Cluster for Metadata {
         Ok(found)
     }
 
-    fn held(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, ReplicaId, rows::Blob)>, view::Error> {
+    fn held(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, ReplicaId, rows::Blob)>> {
         let view = self.reads.local_view()?;
         let mut held = Vec::new();
         for (digest, copy) in view.held_by(self.reads.identity().store, last, limit)? {
@@ -268,7 +247,7 @@ impl Cluster for Metadata {
         Ok(held)
     }
 
-    fn count_held(&self, limit: u64) -> Result<ReplicaCount, view::Error> {
+    fn count_held(&self, limit: u64) -> Result<ReplicaCount> {
         let (view, store) = (self.reads.local_view()?, self.reads.identity().store);
         let (mut held, mut last) = (0, None);
         while held < limit {
@@ -282,7 +261,7 @@ impl Cluster for Metadata {
         Ok(ReplicaCount { held, is_exact: false })
     }
 
-    fn peers(&self) -> Result<Vec<Peer>, view::Error> {
+    fn peers(&self) -> Result<Vec<Peer>> {
         let region = self.reads.identity().region;
         let view = self.reads.local_view()?;
         let regions = view.regions()?;
@@ -299,7 +278,7 @@ impl Cluster for Metadata {
         Ok(others.map(peer).collect())
     }
 
-    fn replica_targets(&self, repository: &RepositoryName) -> Result<ReplicaTargets, view::Error> {
+    fn replica_targets(&self, repository: &RepositoryName) -> Result<ReplicaTargets> {
         let (view, own) = (self.reads.local_view()?, self.reads.identity().region);
         let ((_, policy), (_, placement), locations) =
             (view.policy(repository)?, view.placement(repository)?, view.failure_domains()?);
@@ -324,7 +303,7 @@ impl Cluster for Metadata {
         Ok(ReplicaTargets { needed: needed as usize, nodes })
     }
 
-    fn time_ms(&self) -> Result<u64, view::Error> {
+    fn time_ms(&self) -> Result<u64> {
         Ok(self.reads.local_view()?.meta()?.map_or(0, |meta| meta.cluster_time_ms))
     }
 
@@ -347,13 +326,13 @@ impl Cluster for Metadata {
         Box::pin(self.writes.propose(Origin::system(), command))
     }
 
-    fn watch(&self, space: WatchTopic) -> watch::Receiver<u64> {
-        self.reads.watch(space)
+    fn watch(&self, topic: WatchTopic) -> watch::Receiver<u64> {
+        self.reads.watch(topic)
     }
 }
 
 /// Locates a replica within the shared bucket.
-fn locate_shared(view: &View, holder: &rows::Holder) -> Result<SharedBucketReplica, view::Error> {
+fn locate_shared(view: &View, holder: &rows::Holder) -> Result<SharedBucketReplica> {
     let region = view.store(holder.store)?.map_or(holder.region, |store| store.region);
     let section = if view.is_root_store(holder.store)? { BucketSection::Top } else { BucketSection::Region(region) };
     Ok(SharedBucketReplica { copy: holder.replica, section, is_inherited: holder.access == ReplicaAccess::Orphaned })

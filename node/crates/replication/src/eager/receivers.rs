@@ -157,10 +157,8 @@ impl Receivers {
     /// Drops the probed node unless it is twice as fast as the slowest receiver. If this region's uplink is the
     /// bottleneck, both are about equally fast, and sending to both would halve the speed.
     fn evaluate_probe(&mut self, now: Instant) {
-        let Some(probe) = self.probe.take_if(|probe| now.saturating_duration_since(probe.started) >= PROBE_DURATION)
-        else {
-            return;
-        };
+        let is_over = |probe: &mut SpeedProbe| now.saturating_duration_since(probe.started) >= PROBE_DURATION;
+        let Some(probe) = self.probe.take_if(is_over) else { return };
         let gains = probe.starts.iter().filter_map(|(node, start)| Some(self.get(*node)?.acked.saturating_sub(*start)));
         let is_faster = gains.min().is_none_or(|slowest| self.acked(probe.node) / 2 > slowest);
         if !is_faster && self.active.len() > self.needed {

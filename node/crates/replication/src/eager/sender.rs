@@ -1,6 +1,7 @@
 //! Streams an upload's staging file to its receivers.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,6 +23,7 @@ use tonic::Streaming;
 use super::receivers::Receivers;
 use crate::context::Context;
 use crate::model::config::EAGER_IDLE_MAX;
+use crate::model::error::BoxError;
 use crate::peers::{network, wire};
 
 /// A receiver that acknowledges nothing for this long is replaced.
@@ -49,7 +51,7 @@ pub(super) struct Sender {
     pub(super) file: UploadReader,
     pub(super) input: watch::Sender<Input>,
     pub(super) receivers: watch::Sender<Receivers>,
-    /// Every open stream of this node subscribes, which counts them.
+    /// Counts this node's open streams: each holds one subscription.
     pub(super) streams: watch::Sender<()>,
 }
 
@@ -81,7 +83,7 @@ impl Sender {
             tokio::select! {
                 Some(ended) = streams.next() => if let Ok((node, Err(error))) = ended {
                     let peer = self.context.cluster.peer_name(node);
-                    tracing::debug!(%peer, error, "replication of a running upload failed");
+                    tracing::debug!(%peer, %error, "replication of a running upload failed");
                     open.remove(&node);
                     self.receivers.send_modify(|receivers| receivers.record_failure(node, clock::now()));
                 },
@@ -91,31 +93,24 @@ impl Sender {
     }
 
     /// Succeeds if the node needs no more bytes.
-    async fn stream_to(&self, node: NodeId) -> Result<(), String> {
+    async fn stream_to(&self, node: NodeId) -> Result<(), BoxError> {
         // Concurrent uploads use different connections, because one connection cannot saturate a high-latency link.
-        let channel_class = ChannelClass::bulk_connection(usize::from(runtime::random::bytes::<1>()[0]));
-        let mut client =
-            network::client(&self.context, node, channel_class).map_err(|error| error.detail().to_owned())?;
+        let class = ChannelClass::bulk_connection(usize::from(runtime::random::bytes::<1>()[0]));
+        let mut client = network::client(&self.context, node, class)?;
         let (parts, stream) = mpsc::channel(1);
         let sent = AtomicU64::new(0);
         let acknowledging = async {
-            let opened = tokio::time::timeout(ACK_TIMEOUT, client.stage(ReceiverStream::new(stream))).await;
-            let replies = opened.map_err(|error| error.to_string())?.map_err(|status| status.to_string())?;
+            let replies = tokio::time::timeout(ACK_TIMEOUT, client.stage(ReceiverStream::new(stream))).await??;
             self.read_replies(node, replies.into_inner(), &sent).await
         };
         tokio::select! {
             acknowledged = acknowledging => acknowledged,
-            Err(error) = self.send_parts(node, &parts, &sent) => Err(error.to_string()),
+            Err(error) = self.send_parts(node, &parts, &sent) => Err(error.into()),
         }
     }
 
     /// Returns once the stream is closed. `read_replies` reports the reason.
-    async fn send_parts(
-        &self,
-        node: NodeId,
-        parts: &mpsc::Sender<StageRequest>,
-        sent: &AtomicU64,
-    ) -> std::io::Result<()> {
+    async fn send_parts(&self, node: NodeId, parts: &mpsc::Sender<StageRequest>, sent: &AtomicU64) -> io::Result<()> {
         let (mut input, mut receivers) = (self.input.subscribe(), self.receivers.subscribe());
         let mut backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
         let (mut sent_digest, _counted) = (None, self.streams.subscribe());
@@ -123,11 +118,9 @@ impl Sender {
             let Input { length, digest, .. } = *input.borrow_and_update();
             let (acked, window) = {
                 let receivers = receivers.borrow_and_update();
-                (
-                    receivers.acked(node),
-                    receivers.window(node, clock::now()).min(window_max(self.streams.receiver_count())),
-                )
+                (receivers.acked(node), receivers.window(node, clock::now()))
             };
+            let window = window.min(window_max(self.streams.receiver_count()));
             let offset = sent.load(Ordering::Relaxed);
             let part = if let Some(digest) = digest.filter(|digest| sent_digest != Some(*digest)) {
                 sent_digest = Some(digest);
@@ -160,18 +153,18 @@ impl Sender {
         node: NodeId,
         mut replies: Streaming<StageReply>,
         sent: &AtomicU64,
-    ) -> Result<(), String> {
+    ) -> Result<(), BoxError> {
         let (mut acked, mut waiting_since) = (0, clock::now());
         loop {
             let Ok(reply) = tokio::time::timeout(REBALANCE_INTERVAL, replies.message()).await else {
                 if sent.load(Ordering::Relaxed) == acked {
                     waiting_since = clock::now();
                 } else if waiting_since.elapsed() >= ACK_TIMEOUT {
-                    return Err("the receiver stopped acknowledging".to_owned());
+                    return Err("the receiver stopped acknowledging".into());
                 }
                 continue;
             };
-            let reply = reply.map_err(|status| status.to_string())?.ok_or("the receiver closed the stream")?;
+            let reply = reply?.ok_or("the receiver closed the stream")?;
             (acked, waiting_since) = (if reply.done { u64::MAX } else { reply.staged_bytes }, clock::now());
             self.receivers.send_modify(|receivers| receivers.record_ack(node, acked, waiting_since));
             if reply.done {

@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use consensus::WatchTopic;
-use domain::{Digest, NodeId};
+use domain::Digest;
+use itertools::Itertools as _;
 use runtime::clock::{self, Instant};
 use state::{rows, view};
 use tracing::{debug, warn};
@@ -23,7 +24,6 @@ use super::{small_batch, transfer};
 use crate::context::cluster::blocking;
 use crate::model::config::{SMALL_BATCH_BLOBS_MAX, SMALL_BLOB_BYTES, UNCOMMITTED_MAX};
 use crate::model::error::FetchError;
-use crate::peers::sources::PeerStats;
 
 /// Maximum sleep without a wakeup.
 const IDLE_MS_MAX: u64 = 1_000;
@@ -58,16 +58,13 @@ struct Window {
 pub(crate) async fn run(fetcher: Arc<Fetcher>) {
     let mut changes = fetcher.context.cluster.watch(WatchTopic::Wanted);
     let mut window = Window::default();
-    let mut rate = RateMeter::new(&fetcher);
+    let mut rate = RateMeter { at: clock::now(), bytes: fetcher.peers.fetched_bytes(), smoothed: 0.0 };
     loop {
         rate.measure(&fetcher);
-        let wake_at_ms = match round(&fetcher, &mut window).await {
-            Ok(wake_at_ms) => wake_at_ms,
-            Err(error) => {
-                warn!(code = "backlog_unreadable", error = %error, "could not read replication backlog");
-                None
-            }
-        };
+        let wake_at_ms = round(&fetcher, &mut window).await.unwrap_or_else(|error| {
+            warn!(code = "backlog_unreadable", %error, "could not read replication backlog");
+            None
+        });
         let now_ms = fetcher.context.now_ms();
         let idle = wake_at_ms.map_or(IDLE_MS_MAX, |at| at.saturating_sub(now_ms).min(IDLE_MS_MAX));
         window.is_stale |= tokio::select! {
@@ -101,11 +98,12 @@ async fn round(fetcher: &Arc<Fetcher>, window: &mut Window) -> Result<Option<u64
     let peers = fetcher.context.cluster.peers()?;
     let bucket_peers = peers.iter().filter(|peer| peer.shares_bucket).map(|peer| peer.node).collect();
     candidates.retain_mut(|candidate| {
-        fetcher.remove_skipped(&candidate.digest, &mut candidate.holders);
+        fetcher.retries.lock().remove_skipped(&candidate.digest, &mut candidate.holders);
         !fetcher.defer_to_bucket_peer(&bucket_peers, &candidate.digest) && !fetcher.defer_to_relay(candidate)
     });
     let has_deferred = candidates.len() < candidate_count;
-    let sources = peer_stats(fetcher, &candidates);
+    fetcher.peers.refresh(candidates.iter().flat_map(|candidate| &candidate.holders).unique());
+    let sources = fetcher.peers.sources();
     let plan = plan::plan(&Input { now_ms, candidates: &candidates, in_flight: &in_flight, sources: &sources, slots });
     for action in &plan.actions {
         match action {
@@ -141,10 +139,8 @@ async fn refill(fetcher: &Arc<Fetcher>, window: &mut Window, in_flight: &BTreeSe
     for _ in 0..PAGES_PER_ROUND {
         let only_page = window.from.is_none() && window.next.is_none();
         let is_idle = || {
-            let retries = fetcher.retries();
-            let idle =
-                |row: &rows::BacklogEntry| in_flight.contains(&row.digest) || retries.retry_at_ms(&row.digest) > now_ms;
-            window.rows.iter().all(idle)
+            let retries = fetcher.retries.lock();
+            window.rows.iter().all(|row| in_flight.contains(&row.digest) || retries.retry_at_ms(&row.digest) > now_ms)
         };
         if only_page || !is_idle() {
             break;
@@ -159,14 +155,13 @@ async fn reload(fetcher: &Arc<Fetcher>, window: &mut Window) -> Result<(), view:
     let limit = fetcher.context.config.window_rows;
     let cluster = fetcher.context.cluster.clone();
     let (from, served) = (window.from, window.fair_queue.served.clone());
-    let (rows, pending_by_repository) = blocking(move || {
+    let (rows, pending) = blocking(move || {
         let rows = cluster.wanted(from.as_ref(), limit)?;
-        let pending_by_repository =
-            if rows.is_empty() { BTreeMap::new() } else { cluster.pending_by_repository(served)? };
-        Ok((rows, pending_by_repository))
+        let pending = if rows.is_empty() { BTreeMap::new() } else { cluster.pending_by_repository(served)? };
+        Ok((rows, pending))
     })
     .await?;
-    window.fair_queue.pending_by_repository = pending_by_repository;
+    window.fair_queue.pending_by_repository = pending;
     let now_ms = fetcher.context.now_ms();
     if from.is_none() {
         window.first_ms = now_ms;
@@ -192,14 +187,12 @@ async fn select_candidates(
     let mut urgent = fetcher.urgent();
     let ranks = window.fair_queue.ranks(in_flight);
     let mut backlog: Vec<(usize, u64, u64, Digest)> = {
-        let retries = fetcher.retries();
+        let retries = fetcher.retries.lock();
         urgent.retain(|(digest, _)| !in_flight.contains(digest) && retries.retry_at_ms(digest) <= now_ms);
         let taken: BTreeSet<&Digest> = urgent.iter().map(|(digest, _)| digest).chain(in_flight).collect();
         let rest = window.rows.iter().filter(|row| !ranks.contains_key(&row.digest));
-        let all = ranks
-            .iter()
-            .map(|(digest, rank)| (*rank, 0, digest))
-            .chain(rest.map(|row| (UNRANKED, row.since_ms, &row.digest)));
+        let ranked = ranks.iter().map(|(digest, rank)| (*rank, 0, digest));
+        let all = ranked.chain(rest.map(|row| (UNRANKED, row.since_ms, &row.digest)));
         let missing = all.filter(|(.., digest)| !taken.contains(digest));
         missing.map(|(rank, since_ms, digest)| (rank, retries.retry_at_ms(digest), since_ms, *digest)).collect()
     };
@@ -214,17 +207,8 @@ async fn select_candidates(
             let info = cluster.blob_info(&digest)?;
             let is_wanted = info.is_wanted();
             let Some(blob) = info.blob.filter(|_| is_wanted) else { return Ok::<_, view::Error>(None) };
-            let (size, holders) = (blob.size, info.holders);
-            Ok(Some(Candidate {
-                digest,
-                size,
-                since_ms,
-                urgency,
-                rank,
-                retry_at_ms,
-                holders,
-                other_fetchers: Vec::new(),
-            }))
+            let (size, holders, other_fetchers) = (blob.size, info.holders, Vec::new());
+            Ok(Some(Candidate { digest, size, since_ms, urgency, rank, retry_at_ms, holders, other_fetchers }))
         };
         let mut candidates = Vec::new();
         // Many prioritized blobs are already stored locally and do not count towards the limit.
@@ -249,13 +233,6 @@ async fn select_candidates(
     .await
 }
 
-/// Returns the peer statistics after refreshing the round-trip times of the candidates' holders.
-fn peer_stats(fetcher: &Fetcher, candidates: &[Candidate]) -> BTreeMap<NodeId, PeerStats> {
-    let nodes: BTreeSet<NodeId> = candidates.iter().flat_map(|candidate| candidate.holders.iter().copied()).collect();
-    fetcher.peers.refresh(&nodes);
-    fetcher.peers.sources()
-}
-
 /// Starts the planned transfers and returns their number.
 fn execute(fetcher: &Arc<Fetcher>, actions: Vec<Action>) -> usize {
     let mut launched = 0;
@@ -271,10 +248,10 @@ fn execute(fetcher: &Arc<Fetcher>, actions: Vec<Action>) -> usize {
             }
             Action::FetchSmall { source, blobs, urgency } => {
                 let Some(permit) = fetcher.slots.try_acquire(SlotClass::for_fetch(urgency, 0)) else { continue };
-                let guard: Vec<FetchGuard> =
+                let guards: Vec<FetchGuard> =
                     blobs.iter().filter_map(|(digest, _)| register_fetch(fetcher, *digest, urgency)).collect();
-                if !guard.is_empty() {
-                    small_batch::launch(fetcher, guard, source, permit);
+                if !guards.is_empty() {
+                    small_batch::launch(fetcher, guards, source, permit);
                     launched += 1;
                 }
             }
@@ -285,13 +262,8 @@ fn execute(fetcher: &Arc<Fetcher>, actions: Vec<Action>) -> usize {
 
 /// Returns `None` if the blob is already being fetched or is no longer missing.
 fn register_fetch(fetcher: &Arc<Fetcher>, digest: Digest, urgency: Urgency) -> Option<FetchGuard> {
-    let (info, bad) = match fetcher.health.blob_info(&digest) {
-        Ok(info) => info,
-        Err(error) => {
-            debug!(%digest, error = %error, "could not read blob metadata");
-            return None;
-        }
-    };
+    let info = fetcher.health.blob_info(&digest);
+    let (info, bad) = info.inspect_err(|error| debug!(%digest, %error, "could not read blob metadata")).ok()?;
     if info.local_replica.is_some() {
         return None;
     }
@@ -310,10 +282,6 @@ struct RateMeter {
 }
 
 impl RateMeter {
-    fn new(fetcher: &Fetcher) -> Self {
-        RateMeter { at: clock::now(), bytes: fetcher.peers.fetched_bytes(), smoothed: 0.0 }
-    }
-
     fn measure(&mut self, fetcher: &Fetcher) {
         let now = clock::now();
         let elapsed = now.duration_since(self.at).as_secs_f64();

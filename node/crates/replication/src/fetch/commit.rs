@@ -1,7 +1,6 @@
 //! Completes a fetch: stores the staged blob if this region should hold it, notifies readers, and reports the new
 //! replica.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -14,11 +13,14 @@ use tracing::{debug, warn};
 use super::fetcher::Fetcher;
 use super::inflight::{FetchGuard, FetchOutcome, InflightFetch};
 use crate::model::error::FetchError;
+use crate::model::metadata::BlobInfo;
 use crate::peers::network::SourceError;
 use crate::report::ReportOutcome;
 
 /// The reason that an attempt with one source stopped.
+#[derive(derive_more::From)]
 pub(super) enum AttemptError {
+    #[from]
     Source(SourceError),
     Local(String),
     /// Neither this region nor a client needs the blob any more.
@@ -45,25 +47,20 @@ pub(super) async fn open_staging(
 ) -> Result<Ingest, AttemptError> {
     let (size, root) = (fetch.blob.size, fetch.blob.root);
     if blobs::ChunkHashes::from_untrusted(size, &root, hashes.clone()).is_none() {
-        return Err(AttemptError::Source(SourceError::BadReplica(
-            "chunk hashes do not match the blob's root hash".to_owned(),
-        )));
+        return Err(SourceError::BadReplica("chunk hashes do not match the blob's root hash".to_owned()).into());
     }
     let result = fetcher.context.blobs.ingest(fetch.digest, size, root, hashes).await;
     result.map_err(|error| AttemptError::Local(error.to_string()))
 }
 
 pub(super) fn is_unwanted(fetcher: &Fetcher, fetch: &InflightFetch) -> bool {
-    let is_needed = || match fetcher.health.blob_info(&fetch.digest) {
-        Ok((info, bad)) => should_store(info.is_wanted(), info.local_replica, bad, fetch),
-        Err(_) => true,
-    };
-    fetch.clients() == 0 && !is_needed()
+    let is_unneeded = |(info, bad)| !should_store(&info, bad, fetch);
+    fetch.clients() == 0 && fetcher.health.blob_info(&fetch.digest).is_ok_and(is_unneeded)
 }
 
 /// True if this region wants the blob, or if the fetch replaces a corrupt replica whose loss is about to be reported.
-fn should_store(wanted: bool, local_replica: Option<ReplicaId>, bad: Option<ReplicaId>, fetch: &InflightFetch) -> bool {
-    local_replica.is_none() && (wanted || (bad.is_some() && bad == fetch.replaces))
+fn should_store(info: &BlobInfo, bad: Option<ReplicaId>, fetch: &InflightFetch) -> bool {
+    info.local_replica.is_none() && (info.is_wanted() || (bad.is_some() && bad == fetch.replaces))
 }
 
 /// Stores a fully staged blob if this region still needs a replica. Otherwise caches or discards it; current readers
@@ -74,7 +71,7 @@ pub(super) async fn store_staged(
     ingest: Ingest,
 ) -> Result<StoredReplica, FetchError> {
     let (info, bad) = fetcher.health.blob_info(&fetch.digest)?;
-    if !should_store(info.is_wanted(), info.local_replica, bad, fetch) {
+    if !should_store(&info, bad, fetch) {
         // No placement includes this region, so keep the blob in the pull cache for the next client.
         if info.local_replica.is_none() && info.blob.is_some() {
             ingest.move_to_cache().await;
@@ -83,80 +80,63 @@ pub(super) async fn store_staged(
         }
         return Ok(None);
     }
-    match ingest.finish().await {
-        Ok(placed) => {
-            fetcher.counters.durations.record(fetch.age());
-            if let (Some(since_ms), Ok(now_ms)) = (info.wanted_since_ms, fetcher.context.cluster.time_ms()) {
-                let by_cluster_time = Duration::from_millis(now_ms.saturating_sub(since_ms));
-                fetcher.lag.record(&fetch.digest, by_cluster_time, fetch.age());
-            }
-            Ok(Some(placed))
-        }
-        Err(error) => Err(local_error(fetch, error)),
+    let stored = ingest.finish().await.map_err(|error| local_error(fetch, error))?;
+    fetcher.counters.durations.record(fetch.age());
+    if let (Some(since_ms), Ok(now_ms)) = (info.wanted_since_ms, fetcher.context.cluster.time_ms()) {
+        let by_cluster_time = Duration::from_millis(now_ms.saturating_sub(since_ms));
+        fetcher.lag.record(&fetch.digest, by_cluster_time, fetch.age());
     }
+    Ok(Some(stored))
 }
 
 /// Publishes the outcome. The fetch stays registered until the report of its replica has completed.
-pub(super) async fn finish_fetch(
-    fetcher: &Arc<Fetcher>,
-    guard: &FetchGuard,
-    result: Result<StoredReplica, FetchError>,
-) {
+pub(super) async fn finish_fetch(fetcher: &Fetcher, guard: &FetchGuard, result: Result<StoredReplica, FetchError>) {
     let fetch = &guard.fetch;
     match result {
-        Ok(placed) => {
-            let uncommitted = placed.is_some().then(|| fetcher.inflight.track_uncommitted());
-            if let Some((placed, _)) = &placed {
-                fetch.set_stored(placed.copy);
+        Ok(stored) => {
+            let uncommitted = stored.is_some().then(|| fetcher.inflight.track_uncommitted());
+            if let Some((stored, _)) = &stored {
+                fetch.set_stored(stored.copy);
             }
             fetch.finish(FetchOutcome::Complete);
             fetcher.transfer_done(&fetch.digest);
             // The slot has already been released, so the scheduler can start another fetch.
             fetcher.wake.notify_one();
-            if let Some((placed, pin)) = placed {
-                report_replica(fetcher, fetch, &placed, pin).await;
+            if let Some((stored, pin)) = stored {
+                report_replica(fetcher, fetch, &stored, pin).await;
             }
             drop(uncommitted);
         }
         Err(error) => {
+            let digest = fetch.digest;
             let is_stopping = fetcher.context.tasks.token().is_cancelled();
             if matches!(error, FetchError::Local { .. }) && !is_stopping && fetcher.may_warn() {
-                warn!(
-                    code = "transfer_failed_locally",
-                    digest = %fetch.digest,
-                    error = %error,
-                    "blob fetch failed because of a local error"
-                );
+                warn!(code = "transfer_failed_locally", %digest, %error, "blob fetch failed because of a local error");
             } else {
-                debug!(digest = %fetch.digest, error = %error, "blob fetch failed");
+                debug!(%digest, %error, "blob fetch failed");
             }
-            fetcher.transfer_failed(&fetch.digest, &error);
+            fetcher.transfer_failed(&digest, &error);
             fetch.finish(FetchOutcome::Failed(error));
         }
     }
     fetcher.wake.notify_one();
 }
 
-async fn report_replica(fetcher: &Arc<Fetcher>, fetch: &InflightFetch, placed: &CommittedBlob, pin: Pin) {
+async fn report_replica(fetcher: &Fetcher, fetch: &InflightFetch, stored: &CommittedBlob, pin: Pin) {
     fetcher.counters.fetched_blobs.fetch_add(1, Ordering::Relaxed);
-    let copy = ReplicaRef { digest: placed.digest, replica: placed.copy };
+    let CommittedBlob { digest, copy, size, .. } = *stored;
+    let replica = ReplicaRef { digest, replica: copy };
     // When few fetches are running there is nothing to batch with, so report immediately.
     let urgent = fetcher.slots.is_mostly_idle() || fetch.is_urgent() || fetcher.is_urgent(&fetch.digest);
-    let outcome = fetcher.reporter.held(copy, pin, urgent).await;
-    debug!(digest = %placed.digest, copy = %placed.copy, bytes = placed.size, ?outcome, "blob fetched");
+    let outcome = fetcher.reporter.stored(replica, pin, urgent).await;
+    debug!(%digest, %copy, bytes = size, %outcome, "blob fetched");
     let is_unneeded = match outcome {
-        ReportOutcome::Applied(revision) => was_ignored(fetcher, &copy, revision),
+        ReportOutcome::Applied(revision) => was_ignored(fetcher, &replica, revision),
         ReportOutcome::Refused => true,
         ReportOutcome::Abandoned => false,
     };
-    if is_unneeded && let Err(error) = fetcher.context.blobs.delete_replica(copy.digest, copy.replica).await {
-        warn!(
-            code = "unwanted_copy_delete_failed",
-            digest = %copy.digest,
-            copy = %copy.replica,
-            error = %error,
-            "could not delete unneeded replica"
-        );
+    if is_unneeded && let Err(error) = fetcher.context.blobs.delete_replica(digest, copy).await {
+        warn!(code = "unwanted_copy_delete_failed", %digest, %copy, %error, "could not delete unneeded replica");
     }
 }
 

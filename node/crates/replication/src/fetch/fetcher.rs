@@ -1,11 +1,12 @@
 //! State shared by all fetches: the in-flight table, concurrency slots, retries, priorities and counters.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use domain::{Digest, NodeId, ReplicaId};
+use parking_lot::Mutex;
 use runtime::DurationHistogram;
 use state::view;
 use tokio::sync::{Notify, Semaphore};
@@ -23,7 +24,6 @@ use crate::context::cluster::blocking;
 use crate::health::ReplicaHealth;
 use crate::model::config::{SMALL_BLOB_BYTES, SMALL_WRITES_MAX};
 use crate::model::error::FetchError;
-use crate::model::lock;
 use crate::model::metadata::FetchProgress;
 use crate::peers::{Peers, relays};
 use crate::report::Reporter;
@@ -67,7 +67,7 @@ pub(crate) struct Fetcher {
     /// Wakes the scheduler.
     pub(super) wake: Notify,
     pub(crate) rate_limiter: RateLimiter,
-    retries: Mutex<Retries>,
+    pub(super) retries: Mutex<Retries>,
     priorities: Mutex<Priorities>,
     /// The earliest monotonic time for the next rate-limited warning.
     warn_at_ms: AtomicU64,
@@ -153,23 +153,21 @@ impl Fetcher {
     ) -> Vec<NodeId> {
         let mut ordered = self.peers.rank(digest, size, holders);
         ordered.splice(0..0, first);
-        lock(&self.retries).sort_skipped_last(digest, &mut ordered);
+        self.retries.lock().sort_skipped_last(digest, &mut ordered);
         ordered
     }
-
-    // Retries and priorities.
 
     /// Schedules a retry. The backoff is shorter for unreachable or busy holders than for other errors.
     pub(super) fn transfer_failed(&self, digest: &Digest, error: &FetchError) {
         self.counters.failures.fetch_add(1, Ordering::Relaxed);
         let max_delay_ms =
             if matches!(error, FetchError::Unreachable { .. } | FetchError::Busy { .. }) { 5_000 } else { 60_000 };
-        lock(&self.retries).record_failure(digest, max_delay_ms, self.context.now_ms());
+        self.retries.lock().record_failure(digest, max_delay_ms, self.context.now_ms());
     }
 
     /// Records that a holder's batch omitted this blob. Call `transfer_failed` first.
     pub(super) fn skip_holder(&self, digest: &Digest, node: NodeId) {
-        lock(&self.retries).skip_holder(digest, node);
+        self.retries.lock().skip_holder(digest, node);
     }
 
     /// Sources a small backlog blob from this node's predecessor in the relay chain. Returns `true` if the predecessor
@@ -183,7 +181,7 @@ impl Fetcher {
         }
         match self.peers.choose_upstream(digest, other_fetchers, holders) {
             Some(node) if holders.contains(&node) => *holders = vec![node],
-            Some(_) => return lock(&self.retries).defer(digest, self.context.config.relay_timeout_ms, now_ms),
+            Some(_) => return self.retries.lock().defer(digest, self.context.config.relay_timeout_ms, now_ms),
             None => {}
         }
         false
@@ -195,38 +193,28 @@ impl Fetcher {
         if bucket_peers.is_empty() || self.lag.elapsed(digest) >= BUCKET_PEER_TIMEOUT {
             return false;
         }
-        let other_fetchers =
-            self.context.cluster.other_fetchers(&[*digest]).unwrap_or_default().pop().unwrap_or_default();
-        let local_node = self.context.cluster.node();
+        let cluster = &self.context.cluster;
+        let other_fetchers = cluster.other_fetchers(&[*digest]).unwrap_or_default().concat();
+        let local_node = cluster.node();
         let goes_first = |node: &NodeId| {
             bucket_peers.contains(node)
-                && self.context.cluster.round_trip(*node).is_some()
+                && cluster.round_trip(*node).is_some()
                 && relays::chain_position(digest, *node) < relays::chain_position(digest, local_node)
         };
         let timeout_ms = u64::try_from(BUCKET_PEER_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
-        other_fetchers.iter().any(goes_first) && lock(&self.retries).defer(digest, timeout_ms, self.context.now_ms())
-    }
-
-    /// Removes the holders that previously failed to return this blob.
-    pub(super) fn remove_skipped(&self, digest: &Digest, holders: &mut Vec<NodeId>) {
-        lock(&self.retries).remove_skipped(digest, holders);
+        other_fetchers.iter().any(goes_first) && self.retries.lock().defer(digest, timeout_ms, self.context.now_ms())
     }
 
     pub(super) fn transfer_done(&self, digest: &Digest) {
-        lock(&self.retries).remove(digest);
-        lock(&self.priorities).remove(digest);
-    }
-
-    /// Locks the retry table for a batch of lookups.
-    pub(super) fn retries(&self) -> MutexGuard<'_, Retries> {
-        lock(&self.retries)
+        self.retries.lock().remove(digest);
+        self.priorities.lock().remove(digest);
     }
 
     /// Marks blobs as urgent because a pull or a durability wait needs them.
     pub(crate) fn prioritize(&self, digests: &[Digest]) {
-        lock(&self.priorities).insert(digests, self.context.now_ms());
+        self.priorities.lock().insert(digests, self.context.now_ms());
         for digest in digests {
-            lock(&self.retries).cancel_deferral(digest);
+            self.retries.lock().cancel_deferral(digest);
             if let Some(fetch) = self.inflight.get(digest) {
                 fetch.prioritize();
             }
@@ -236,10 +224,10 @@ impl Fetcher {
 
     /// The prioritized digests with the monotonic time of their first request, oldest first.
     pub(super) fn urgent(&self) -> Vec<(Digest, u64)> {
-        lock(&self.priorities).oldest_first(self.context.now_ms())
+        self.priorities.lock().oldest_first(self.context.now_ms())
     }
 
     pub(crate) fn is_urgent(&self, digest: &Digest) -> bool {
-        lock(&self.priorities).contains(digest)
+        self.priorities.lock().contains(digest)
     }
 }

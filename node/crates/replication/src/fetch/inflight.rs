@@ -4,19 +4,19 @@
 //! the data, and `reader` streams it to clients.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use blobs::handle::StagedReader;
 use domain::{Digest, ReplicaId};
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use state::rows;
 use tokio::sync::watch;
 
 use super::priorities::PRIORITY_TTL_MS;
 use crate::model::error::FetchError;
-use crate::model::lock;
 
 /// Background fetches yield to an urgent fetch only after it has run this long. For a shorter one, closing and
 /// reopening their streams is not worthwhile.
@@ -85,13 +85,10 @@ impl InflightFetch {
     pub(crate) fn publish(&self, reader: &StagedReader, written: u64) {
         self.state.send_modify(|state| {
             state.written = written;
-            if state.reader.is_none() {
-                state.reader = Some(reader.clone());
-            }
+            state.reader.get_or_insert_with(|| reader.clone());
         });
     }
 
-    /// Records that the blob is stored under its final key.
     pub(crate) fn set_stored(&self, copy: ReplicaId) {
         self.state.send_modify(|state| state.stored_replica = Some(copy));
     }
@@ -139,12 +136,12 @@ impl InflightFetch {
 
     /// True if a client is reading, or a local or remote waiter has prioritized the fetch.
     pub(crate) fn is_urgent(&self) -> bool {
-        self.clients() > 0 || lock(&self.urgent_until).is_some_and(|until| clock::now() < until)
+        self.clients() > 0 || self.urgent_until.lock().is_some_and(|until| clock::now() < until)
     }
 
     /// Temporarily exempts the fetch from throttling and from the batching delay of its report.
     pub(crate) fn prioritize(&self) {
-        *lock(&self.urgent_until) = Some(clock::now() + PRIORITY_TTL);
+        *self.urgent_until.lock() = Some(clock::now() + PRIORITY_TTL);
     }
 
     /// Records whether this region currently has a wanted row for the blob.
@@ -199,11 +196,11 @@ pub(crate) struct InflightFetches {
 
 impl InflightFetches {
     pub(crate) fn get(&self, digest: &Digest) -> Option<Arc<InflightFetch>> {
-        lock(&self.map).get(digest).cloned()
+        self.map.lock().get(digest).cloned()
     }
 
     pub(crate) fn digests(&self) -> BTreeSet<Digest> {
-        lock(&self.map).keys().copied().collect()
+        self.map.lock().keys().copied().collect()
     }
 
     /// True if this background fetch should pause for a long-running urgent one. The oldest background fetch never
@@ -211,7 +208,7 @@ impl InflightFetches {
     pub(crate) fn should_yield(&self, fetch: &InflightFetch) -> bool {
         let now = clock::now();
         let (mut has_urgent, mut is_oldest) = (false, true);
-        for other in lock(&self.map).values().filter(|other| other.digest != fetch.digest && other.is_running()) {
+        for other in self.map.lock().values().filter(|other| other.digest != fetch.digest && other.is_running()) {
             if other.is_urgent() {
                 has_urgent |= now.saturating_duration_since(other.started) >= YIELD_AFTER;
             } else {
@@ -234,7 +231,7 @@ impl InflightFetches {
 
     /// Returns `None` if the digest already has a fetch.
     pub(crate) fn register(self: &Arc<Self>, fetch: Arc<InflightFetch>) -> Option<FetchGuard> {
-        let mut map = lock(&self.map);
+        let mut map = self.map.lock();
         if map.contains_key(&fetch.digest) {
             return None;
         }
@@ -259,7 +256,7 @@ pub(crate) struct FetchGuard {
 
 impl Drop for FetchGuard {
     fn drop(&mut self) {
-        lock(&self.inflight.map).remove(&self.fetch.digest);
+        self.inflight.map.lock().remove(&self.fetch.digest);
         let detail = "transfer was stopped".to_owned();
         self.fetch.finish(FetchOutcome::Failed(FetchError::Local { digest: self.fetch.digest, detail }));
     }
@@ -299,7 +296,7 @@ mod tests {
         assert_eq!(yielding(), [false; 3], "the client disconnected");
         urgent.prioritize();
         assert_eq!(yielding(), [false, true, true]);
-        lock(&urgent.urgent_until).iter_mut().for_each(|until| *until -= PRIORITY_TTL);
+        urgent.urgent_until.lock().iter_mut().for_each(|until| *until -= PRIORITY_TTL);
         assert_eq!(yielding(), [false; 3], "the priority expired");
         urgent.prioritize();
         assert_eq!(yielding(), [false, true, true]);

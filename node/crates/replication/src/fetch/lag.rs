@@ -1,15 +1,13 @@
 //! Measures replication lag: the time from when a blob is wanted until it is stored locally.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use domain::Digest;
+use parking_lot::Mutex;
 use runtime::DurationHistogram;
 use runtime::clock::{self, Instant};
 use runtime::histogram::HistogramSnapshot;
-
-use crate::model::lock;
 
 /// Cluster time advances in ticks, so it can overstate an interval by this much.
 const STEP_MAX: Duration = Duration::from_mins(1);
@@ -26,7 +24,7 @@ pub(crate) struct LagTracker {
 impl LagTracker {
     /// Starts timing the blobs that are not tracked yet.
     pub(super) fn observe(&self, wanted: impl Iterator<Item = Digest>) {
-        let (mut seen, now) = (lock(&self.seen), clock::now());
+        let (mut seen, now) = (self.seen.lock(), clock::now());
         if seen.len() > SEEN_MAX {
             seen.clear();
         }
@@ -37,12 +35,12 @@ impl LagTracker {
 
     /// The time since this process first saw the blob's wanted row.
     pub(super) fn elapsed(&self, digest: &Digest) -> Duration {
-        lock(&self.seen).entry(*digest).or_insert_with(clock::now).elapsed()
+        self.seen.lock().entry(*digest).or_insert_with(clock::now).elapsed()
     }
 
     /// Records the lag of a fetched blob. `by_cluster_time` is the age of its wanted row.
     pub(super) fn record(&self, digest: &Digest, by_cluster_time: Duration, fetch_duration: Duration) {
-        let seen = lock(&self.seen).remove(digest).map_or(fetch_duration, |at| at.elapsed());
+        let seen = self.seen.lock().remove(digest).map_or(fetch_duration, |at| at.elapsed());
         self.histogram.record(estimate(seen.max(fetch_duration), by_cluster_time));
     }
 
@@ -73,7 +71,7 @@ mod tests {
         let (lag, digest) = (LagTracker::default(), Digest::Sha256([1; 32]));
         lag.observe([digest].into_iter());
         lag.record(&digest, Duration::ZERO, Duration::from_secs(3));
-        assert!(lock(&lag.seen).is_empty());
+        assert!(lag.seen.lock().is_empty());
         let snapshot = lag.snapshot();
         assert!(snapshot.count == 1 && (3.0..4.0).contains(&snapshot.sum), "{snapshot:?}");
     }

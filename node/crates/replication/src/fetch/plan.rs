@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use domain::{Digest, NodeId};
+use itertools::Itertools as _;
 
 use crate::model::config::{SMALL_BATCH_BLOBS_MAX, SMALL_BATCH_BYTES_MAX, SMALL_BLOB_BYTES};
 use crate::peers::sources::{self, PeerStats};
@@ -123,9 +124,8 @@ pub(crate) fn plan(input: &Input<'_>) -> Plan {
             plan.wake(candidate.retry_at_ms);
             continue;
         }
-        let Some(&best) =
-            sources::rank(&candidate.digest, candidate.size, &candidate.holders, &running, input.now_ms).first()
-        else {
+        let ranked = sources::rank(&candidate.digest, candidate.size, &candidate.holders, &running, input.now_ms);
+        let Some(&best) = ranked.first() else {
             plan.actions.push(Action::BackOff { digest: candidate.digest });
             continue;
         };
@@ -158,12 +158,8 @@ pub(crate) fn plan(input: &Input<'_>) -> Plan {
 }
 
 fn sorted<'a>(input: &'a Input<'_>) -> Vec<&'a Candidate> {
-    let mut seen = BTreeSet::new();
-    let mut candidates: Vec<&Candidate> = input
-        .candidates
-        .iter()
-        .filter(|candidate| !input.in_flight.contains(&candidate.digest) && seen.insert(candidate.digest))
-        .collect();
+    let waiting = input.candidates.iter().filter(|candidate| !input.in_flight.contains(&candidate.digest));
+    let mut candidates: Vec<_> = waiting.unique_by(|candidate| candidate.digest).collect();
     candidates.sort_by_key(|candidate| {
         (std::cmp::Reverse(candidate.urgency), candidate.rank, candidate.since_ms, candidate.size, candidate.digest)
     });

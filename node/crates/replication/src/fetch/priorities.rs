@@ -39,8 +39,7 @@ impl Priorities {
     /// The unexpired digests with their start times.
     pub(crate) fn oldest_first(&mut self, now_ms: u64) -> Vec<(Digest, u64)> {
         self.map.retain(|_, priority| priority.until_ms > now_ms);
-        let mut list: Vec<(Digest, u64)> =
-            self.map.iter().map(|(digest, priority)| (*digest, priority.since_ms)).collect();
+        let mut list: Vec<_> = self.map.iter().map(|(digest, priority)| (*digest, priority.since_ms)).collect();
         list.sort_unstable_by_key(|(digest, since_ms)| (*since_ms, *digest));
         list
     }

@@ -1,13 +1,12 @@
 //! Enforces the configured bandwidth limit for background replication.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 
 use crate::model::config::CHUNK_BYTES;
-use crate::model::lock;
 
 /// Target request rate at the bandwidth limit. It is lower if a request would be smaller than one chunk.
 const REQUESTS_PER_S: u64 = 2;
@@ -44,9 +43,9 @@ impl RateLimiter {
     pub(super) fn reserve(&self, bytes: u64) -> Instant {
         let now = clock::now();
         let Some(rate) = self.rate() else { return now };
-        let mut until = lock(&self.reserved_until);
-        let (begin, used_up) = next_reservation(*until, now, bytes, rate);
-        *until = Some(used_up);
+        let mut until = self.reserved_until.lock();
+        let (begin, end) = next_reservation(*until, now, bytes, rate);
+        *until = Some(end);
         begin
     }
 }

@@ -23,12 +23,12 @@ use crate::peers::wire::{SmallBlob, SmallReply};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Spawns a task that fetches the batch. The fetches of blobs that the holder does not return fail.
-pub(super) fn launch(fetcher: &Arc<Fetcher>, guard: Vec<FetchGuard>, source: NodeId, permit: OwnedSemaphorePermit) {
+pub(super) fn launch(fetcher: &Arc<Fetcher>, guards: Vec<FetchGuard>, source: NodeId, permit: OwnedSemaphorePermit) {
     let fetcher = fetcher.clone();
     let tasks = fetcher.context.tasks.clone();
     tasks.spawn(TaskKind::Transfer, "fetch small", async move {
         fetcher.counters.running.fetch_add(1, Ordering::Relaxed);
-        let mut waiting = guard;
+        let mut waiting = guards;
         let permit = Arc::new(permit);
         let result = tokio::select! {
             () = fetcher.context.tasks.cancelled() => Ok(()),
@@ -38,7 +38,7 @@ pub(super) fn launch(fetcher: &Arc<Fetcher>, guard: Vec<FetchGuard>, source: Nod
         drop(permit);
         if let Err(error) = &result {
             let peer = fetcher.context.cluster.peer_name(source);
-            debug!(%peer, remaining = waiting.len(), error = error.detail(), "batch fetch of small blobs failed");
+            debug!(%peer, remaining = waiting.len(), %error, "batch fetch of small blobs failed");
             if let Some(guard) = waiting.first() {
                 fetcher.peers.record_failure(source, &guard.fetch.digest, error);
             }
@@ -53,8 +53,8 @@ pub(super) fn launch(fetcher: &Arc<Fetcher>, guard: Vec<FetchGuard>, source: Nod
 /// Fails the fetch of a blob that the holder did not return.
 fn fail_omitted(fetcher: &Fetcher, fetch: &InflightFetch, source: NodeId, stream_error: Option<&SourceError>) {
     let digest = fetch.digest;
-    let detail = stream_error.map_or("not in the batch", SourceError::detail);
-    fetcher.transfer_failed(&digest, &FetchError::Unreachable { digest, detail: detail.to_owned() });
+    let detail = stream_error.map_or_else(|| "not in the batch".to_owned(), SourceError::to_string);
+    fetcher.transfer_failed(&digest, &FetchError::Unreachable { digest, detail: detail.clone() });
     // A holder that responded without the blob would probably do so again.
     if !matches!(stream_error, Some(SourceError::Unreachable(_) | SourceError::Busy(_))) {
         fetcher.skip_holder(&digest, source);
@@ -123,7 +123,7 @@ async fn await_bandwidth(fetcher: &Fetcher, waiting: &[FetchGuard]) {
 async fn stage(fetcher: &Fetcher, fetch: &InflightFetch, bytes: Bytes) -> Result<StoredReplica, FetchError> {
     let mut ingest = match open_staging(fetcher, fetch, single_chunk_hash(fetch)).await {
         Ok(ingest) => ingest,
-        Err(AttemptError::Source(error)) => return Err(local_error(fetch, error.detail())),
+        Err(AttemptError::Source(error)) => return Err(local_error(fetch, error)),
         Err(AttemptError::Local(detail)) => return Err(local_error(fetch, detail)),
         Err(AttemptError::Unwanted) => return Ok(None),
     };

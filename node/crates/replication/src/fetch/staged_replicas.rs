@@ -1,12 +1,11 @@
 //! Indexes by digest the data received during another region's upload, so that a later fetch can resume from it.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use blobs::handle::StagedReplica;
 use domain::Digest;
-
-use crate::model::lock;
+use parking_lot::Mutex;
 
 /// The staged data of one incoming stream. `None` once a fetch has taken it over.
 pub(crate) type SharedReplica = Arc<tokio::sync::Mutex<Option<StagedReplica>>>;
@@ -18,14 +17,14 @@ pub(crate) struct StagedReplicas(Mutex<HashMap<Digest, Weak<tokio::sync::Mutex<O
 impl StagedReplicas {
     /// Registers a staged replica for `digest`, unless one is already registered.
     pub(crate) fn offer(&self, digest: Digest, replica: &SharedReplica) {
-        let mut offered = lock(&self.0);
+        let mut offered = self.0.lock();
         offered.retain(|_, replica| replica.strong_count() > 0);
         offered.entry(digest).or_insert_with(|| Arc::downgrade(replica));
     }
 
     /// Lets the next fetch of `digest` resume from the registered replica, if any.
     pub(crate) async fn take_over(&self, digest: Digest) {
-        let offered = lock(&self.0).remove(&digest).and_then(|replica| replica.upgrade());
+        let offered = self.0.lock().remove(&digest).and_then(|replica| replica.upgrade());
         if let Some(replica) = offered {
             keep_for_resume(&replica, digest).await;
         }

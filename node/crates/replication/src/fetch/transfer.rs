@@ -68,8 +68,7 @@ async fn fetch_blob(fetcher: &Arc<Fetcher>, fetch: &Arc<InflightFetch>) -> Resul
         // Use a holder directly if a client is waiting. Do the same when resuming, because a relay may not have reached
         // the offset yet.
         let relay = if fetch.clients() == 0 && !resumes {
-            let other_fetchers =
-                fetcher.context.cluster.other_fetchers(&[digest]).unwrap_or_default().pop().unwrap_or_default();
+            let other_fetchers = fetcher.context.cluster.other_fetchers(&[digest]).unwrap_or_default().concat();
             fetcher.peers.choose_upstream(&digest, &other_fetchers, &info.holders)
         } else {
             None
@@ -103,10 +102,8 @@ async fn fetch_blob(fetcher: &Arc<Fetcher>, fetch: &Arc<InflightFetch>) -> Resul
             }
         }
     }
-    match ingest {
-        Some(ingest) => store_staged(fetcher, fetch, ingest).await,
-        None => Err(local_error(fetch, "transfer ended without staging")),
-    }
+    let ingest = ingest.ok_or_else(|| local_error(fetch, "transfer ended without staging"))?;
+    store_staged(fetcher, fetch, ingest).await
 }
 
 /// Fetches the remaining bytes from one holder or relay, in as many requests as needed.
@@ -130,8 +127,7 @@ async fn fetch_from(
         let request = ReadRequest { digest: fetch.digest, start, end, with_hashes, relay };
         // Start measuring here, to exclude the time spent throttled.
         let running = fetcher.peers.track_transfer(node);
-        let mut remote =
-            fetcher.peers.read(node, request, size, fetch.is_urgent()).await.map_err(AttemptError::Source)?;
+        let mut remote = fetcher.peers.read(node, request, size, fetch.is_urgent()).await?;
         let staged = match ingest {
             Some(staged) => staged,
             None => {
@@ -164,11 +160,11 @@ async fn receive(
     while staged.written() < end {
         let offset = staged.written();
         let length = usize::try_from(CHUNK_BYTES.min(end - offset)).expect("chunk size fits in usize");
-        let chunk = remote.read_exact(length).await.map_err(AttemptError::Source)?;
+        let chunk = remote.read_exact(length).await?;
         match staged.write_chunk(chunk).await {
             Ok(()) => {}
             Err(ReadError::Corrupt { detail }) => {
-                return Err(AttemptError::Source(SourceError::BadReplica(format!("peer sent corrupt data: {detail}"))));
+                return Err(SourceError::BadReplica(format!("peer sent corrupt data: {detail}")).into());
             }
             Err(error) => return Err(AttemptError::Local(error.to_string())),
         }

@@ -2,14 +2,14 @@
 //! the state machine checks each one again. Every node also purges its own abandoned uploads. All ages are in cluster
 //! time.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::{Origin, WatchTopic};
 use domain::injected::{Bug, is_active};
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use state::command::{Command, SetPolicy};
-use state::rows::Meta;
 use state::view::GcCandidates;
 use tokio::sync::{Notify, oneshot};
 use tracing::{debug, info, warn};
@@ -17,8 +17,9 @@ use tracing::{debug, info, warn};
 use super::grace::TickHistory;
 use super::retention;
 use crate::context::Context;
+use crate::context::cluster::{Cluster as _, blocking};
 use crate::metadata::Metadata;
-use crate::model::lock;
+use crate::model::error::BoxError;
 
 /// Links and blobs per command. Each can touch about ten rows, and a command may touch a thousand.
 const BATCH_SIZE: usize = 64;
@@ -49,7 +50,7 @@ pub struct GcSchedule {
 impl GcSchedule {
     /// Time until the next scheduled run, or zero during one. Only the leader's scheduled runs delete anything.
     pub fn next_run(&self) -> Option<Duration> {
-        lock(&self.due).map(|due| due.saturating_duration_since(clock::now()))
+        self.due.lock().map(|due| due.saturating_duration_since(clock::now()))
     }
 
     /// Starts a run and waits for it. The run continues if the caller is cancelled.
@@ -58,8 +59,8 @@ impl GcSchedule {
     /// state machine checks each deletion again.
     pub async fn run_now(&self) -> Result<(), String> {
         let (sender, result) = oneshot::channel();
-        lock(&self.requests).retain(|request| !request.is_closed());
-        lock(&self.requests).push(sender);
+        self.requests.lock().retain(|request| !request.is_closed());
+        self.requests.lock().push(sender);
         self.requested.notify_one();
         result.await.unwrap_or_else(|_| Err("the run was interrupted".to_owned()))
     }
@@ -76,7 +77,7 @@ pub(crate) async fn run(context: Context, metadata: Metadata, schedule: Arc<GcSc
         let retention_ms = metadata.reads.local_view().and_then(|view| view.shortest_retention_ms()).ok().flatten();
         let age_ms = age_ms.min(retention_ms.unwrap_or(u64::MAX));
         let due = last + Duration::from_millis(interval_ms(context.config.collect_every_ms, age_ms));
-        *lock(&schedule.due) = Some(due);
+        *schedule.due.lock() = Some(due);
         tokio::select! {
             () = context.tasks.cancelled() => return,
             () = tokio::time::sleep_until(due) => {}
@@ -84,28 +85,28 @@ pub(crate) async fn run(context: Context, metadata: Metadata, schedule: Arc<GcSc
             // The blob store timestamps new uploads with the last cluster time that it was given.
             _ = changes.changed() => tokio::time::sleep(Duration::from_millis(TIME_UPDATE_INTERVAL_MS)).await,
         }
-        if let Ok(now_ms) = cluster_time_ms(&metadata) {
+        if let Ok(now_ms) = metadata.time_ms() {
             context.blobs.set_cluster_time(now_ms);
             ticks.observe(now_ms, clock::elapsed_ms(started));
         }
         let adopted = adopt_legacy_grace(&metadata, context.config.legacy_grace_ms).await;
-        let requests = std::mem::take(&mut *lock(&schedule.requests));
+        let requests = std::mem::take(&mut *schedule.requests.lock());
         let is_requested = !requests.is_empty();
         if clock::now() < due && !is_requested {
             continue;
         }
         last = clock::now();
-        if let Err(error) = expire_uploads(&context, &metadata, &ticks, clock::elapsed_ms(started)).await {
-            warn!(code = "abandoned_upload_scan_failed", error = %error, "could not scan for abandoned uploads");
+        if let Err(error) = expire_uploads(&context, &ticks, clock::elapsed_ms(started)).await {
+            warn!(code = "abandoned_upload_scan_failed", %error, "could not scan for abandoned uploads");
         }
         let collected = if !is_requested && !metadata.reads.quorum().is_leader {
             Ok(())
         } else if adopted {
             collect(&metadata, &ticks, clock::elapsed_ms(started)).await
         } else {
-            Err("this node's deprecated gc.grace setting differs from the cluster's grace period".to_owned())
+            Err("this node's deprecated gc.grace setting differs from the cluster's grace period".into())
         };
-        let result = collected.and(retention::run(&metadata, is_requested).await);
+        let result = collected.and(retention::run(&metadata, is_requested).await).map_err(|error| error.to_string());
         if let Err(error) = &result {
             debug!(%error, "garbage collection or retention failed; will continue on the next run");
         }
@@ -115,16 +116,8 @@ pub(crate) async fn run(context: Context, metadata: Metadata, schedule: Arc<GcSc
     }
 }
 
-fn read_meta(metadata: &Metadata) -> Result<Option<Meta>, String> {
-    metadata.reads.local_view().and_then(|view| view.meta()).map_err(|error| error.to_string())
-}
-
-fn cluster_time_ms(metadata: &Metadata) -> Result<u64, String> {
-    Ok(read_meta(metadata)?.map_or(0, |meta| meta.cluster_time_ms))
-}
-
 fn grace_ms(metadata: &Metadata) -> Option<u64> {
-    read_meta(metadata).ok().flatten().map(|meta| meta.gc_grace_ms)
+    metadata.reads.local_view().ok()?.meta().ok()?.map(|meta| meta.gc_grace_ms)
 }
 
 /// Makes the deprecated `gc.grace` key the cluster's policy, unless an operator has set another. Returns `false` until
@@ -142,16 +135,11 @@ async fn adopt_legacy_grace(metadata: &Metadata, configured_ms: Option<u64>) -> 
     }
 }
 
-async fn expire_uploads(
-    context: &Context,
-    metadata: &Metadata,
-    ticks: &TickHistory,
-    monotonic_ms: u64,
-) -> Result<(), String> {
-    let now_ms = cluster_time_ms(metadata)?;
+async fn expire_uploads(context: &Context, ticks: &TickHistory, monotonic_ms: u64) -> Result<(), BoxError> {
+    let now_ms = context.cluster.time_ms()?;
     // Like rows, uploads carry the time of the tick before their last use.
     let last_expired = ticks.expiry_cutoff(context.config.upload_expiry_ms, now_ms, monotonic_ms);
-    let age_ms = last_expired.map_or(u64::MAX, |date_ms| now_ms.saturating_sub(date_ms + 1));
+    let age_ms = last_expired.map_or(u64::MAX, |cutoff_ms| now_ms.saturating_sub(cutoff_ms + 1));
     let purged = context.blobs.expire_uploads(now_ms, age_ms).await;
     if purged > 0 {
         info!(purged, "abandoned uploads purged");
@@ -159,18 +147,14 @@ async fn expire_uploads(
     Ok(())
 }
 
-async fn collect(metadata: &Metadata, ticks: &TickHistory, monotonic_ms: u64) -> Result<(), String> {
+async fn collect(metadata: &Metadata, ticks: &TickHistory, monotonic_ms: u64) -> Result<(), BoxError> {
     let mut previous = GcCandidates::default();
     for _ in 0..BATCHES_MAX {
-        let Some(meta) = read_meta(metadata)? else { return Ok(()) };
+        let Some(meta) = metadata.reads.local_view()?.meta()? else { return Ok(()) };
         let grace_ms = if is_active(Bug::CollectAtOnce) { 0 } else { meta.gc_grace_ms };
         let Some(limit_ms) = ticks.expiry_cutoff(grace_ms, meta.cluster_time_ms, monotonic_ms) else { return Ok(()) };
         let handle = metadata.clone();
-        let candidates =
-            tokio::task::spawn_blocking(move || handle.reads.local_view()?.gc_candidates(limit_ms, BATCH_SIZE))
-                .await
-                .map_err(|error| error.to_string())?
-                .map_err(|error| error.to_string())?;
+        let candidates = blocking(move || handle.reads.local_view()?.gc_candidates(limit_ms, BATCH_SIZE)).await?;
         // Getting the same candidates again means that the state machine rejected them.
         if candidates.is_empty() || candidates == previous {
             return Ok(());
@@ -178,11 +162,7 @@ async fn collect(metadata: &Metadata, ticks: &TickHistory, monotonic_ms: u64) ->
         previous = candidates.clone();
         let GcCandidates { links, blobs, tags } = candidates;
         let counts = (links.len(), blobs.len(), tags.len());
-        metadata
-            .writes
-            .propose(Origin::system(), Command::CollectGarbage { links, blobs })
-            .await
-            .map_err(|error| error.to_string())?;
+        metadata.writes.propose(Origin::system(), Command::CollectGarbage { links, blobs }).await?;
         info!(links = counts.0, blobs = counts.1, deleted_tags = counts.2, "garbage collection proposed");
     }
     Ok(())

@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::metadata::Metadata;
 use crate::report::{ReportOutcome, Reporter};
 
-/// Pause after a round that could not delete everything.
+/// Pause after a round in which a replica was pinned or could not be deleted.
 const RETRY_MS: u64 = 1_000;
 const IDLE_POLL_MS: u64 = 30_000;
 
@@ -29,11 +29,9 @@ pub(crate) async fn run(context: Context, reporter: Arc<Reporter>, metadata: Met
     let since = if is_active(Bug::DeleteOnNews) { metadata.reads.quorum().applied } else { Revision(0) };
     loop {
         let pause_ms = match delete_page(&context, &reporter, &metadata, since).await {
-            Ok(RoundOutcome::More) => 0,
-            Ok(RoundOutcome::Incomplete) => RETRY_MS,
-            Ok(RoundOutcome::Done) => IDLE_POLL_MS,
+            Ok(pause_ms) => pause_ms,
             Err(error) => {
-                warn!(code = "gc_sweep_failed", error = %error, "could not list condemned replicas; will retry");
+                warn!(code = "gc_sweep_failed", %error, "could not list condemned replicas; will retry");
                 RETRY_MS
             }
         };
@@ -45,47 +43,34 @@ pub(crate) async fn run(context: Context, reporter: Arc<Reporter>, metadata: Met
     }
 }
 
-enum RoundOutcome {
-    /// A full page was deleted, and more may follow.
-    More,
-    /// A replica is pinned or could not be deleted.
-    Incomplete,
-    Done,
-}
-
+/// Returns the pause before the next page, in milliseconds.
 async fn delete_page(
     context: &Context,
     reporter: &Reporter,
     metadata: &Metadata,
     since: Revision,
-) -> Result<RoundOutcome, String> {
+) -> Result<u64, state::view::Error> {
     let store = metadata.reads.identity().store;
-    let rows = metadata
-        .reads
-        .local_view()
-        .and_then(|view| view.condemned(store, REPORT_DIGESTS_MAX))
-        .map_err(|error| error.to_string())?;
+    let rows = metadata.reads.local_view()?.condemned(store, REPORT_DIGESTS_MAX)?;
     let mut deleted = Vec::new();
     for row in rows.iter().filter(|row| row.index > since) {
-        match context.blobs.delete_replica(row.digest, row.replica).await {
-            Ok(true) => deleted.push(ReplicaRef { digest: row.digest, replica: row.replica }),
-            Ok(false) => debug!(digest = %row.digest, copy = %row.replica, "condemned replica is pinned; will retry"),
+        let (digest, copy) = (row.digest, row.replica);
+        match context.blobs.delete_replica(digest, copy).await {
+            Ok(true) => deleted.push(ReplicaRef { digest, replica: copy }),
+            Ok(false) => debug!(%digest, %copy, "condemned replica is pinned; will retry"),
             Err(error) => {
                 warn!(
                     code = "gc_delete_failed",
-                    digest = %row.digest,
-                    copy = %row.replica,
-                    error = %error,
+                    %digest, %copy, %error,
                     "could not delete condemned replica; will retry"
                 )
             }
         }
     }
     let is_incomplete = deleted.len() < rows.len();
-    let outcome = reporter.deleted(deleted).await;
-    Ok(match outcome {
-        ReportOutcome::Applied(_) if !is_incomplete && rows.len() == REPORT_DIGESTS_MAX => RoundOutcome::More,
-        ReportOutcome::Applied(_) if !is_incomplete => RoundOutcome::Done,
-        ReportOutcome::Applied(_) | ReportOutcome::Refused | ReportOutcome::Abandoned => RoundOutcome::Incomplete,
+    Ok(match reporter.deleted(deleted).await {
+        ReportOutcome::Applied(_) if !is_incomplete && rows.len() == REPORT_DIGESTS_MAX => 0,
+        ReportOutcome::Applied(_) if !is_incomplete => IDLE_POLL_MS,
+        ReportOutcome::Applied(_) | ReportOutcome::Refused | ReportOutcome::Abandoned => RETRY_MS,
     })
 }

@@ -33,7 +33,7 @@ impl TickHistory {
         let cluster_cutoff = cluster_ms.checked_sub(grace_ms)?;
         let old = self.seen.iter().rfind(|(_, seen_ms)| seen_ms.saturating_add(grace_ms) <= monotonic_ms);
         let before_old = old.and_then(|(tick_ms, _)| tick_ms.checked_sub(1));
-        before_old.max(cluster_cutoff.checked_sub(TICK_MS_MAX)).map(|date| date.min(cluster_cutoff))
+        before_old.max(cluster_cutoff.checked_sub(TICK_MS_MAX)).map(|cutoff| cutoff.min(cluster_cutoff))
     }
 }
 

@@ -7,7 +7,9 @@ use state::command::{Command, ExpireRequest};
 use state::view::{RetentionCandidates, scan_retention};
 use tracing::info;
 
+use crate::context::cluster::blocking;
 use crate::metadata::Metadata;
+use crate::model::error::BoxError;
 
 /// Tags or manifests per command. Each can touch about ten rows, and a command may touch a thousand.
 const BATCH_SIZE: usize = 64;
@@ -17,20 +19,18 @@ const CANDIDATES_MAX: usize = 10_000;
 const SCANS_MAX: usize = 100;
 
 /// Scans every repository that has a retention policy. A scheduled run stops when this node is not the leader.
-pub(super) async fn run(metadata: &Metadata, is_requested: bool) -> Result<(), String> {
-    for (prefix, row) in
-        metadata.reads.local_view().and_then(|view| view.retentions()).map_err(|error| error.to_string())?
-    {
+pub(super) async fn run(metadata: &Metadata, is_requested: bool) -> Result<(), BoxError> {
+    for (prefix, row) in metadata.reads.local_view().and_then(|view| view.retentions())? {
         if !row.retention.can_expire_tags() && row.retention.untagged_ms.is_none() {
             continue;
         }
         let mut last: Option<RepositoryName> = None;
         while is_requested || metadata.reads.quorum().is_leader {
-            let view = metadata.reads.local_view().map_err(|error| error.to_string())?;
+            let view = metadata.reads.local_view()?;
             let next = view.next_repository_under(&prefix, last.as_ref().map(RepositoryName::as_str));
-            let Some(repository) = next.map_err(|error| error.to_string())? else { break };
+            let Some(repository) = next? else { break };
             // A policy with a longer prefix takes precedence.
-            let (effective_prefix, _) = view.retention(&repository).map_err(|error| error.to_string())?;
+            let (effective_prefix, _) = view.retention(&repository)?;
             drop(view);
             if effective_prefix == prefix {
                 expire(metadata, &repository).await?;
@@ -41,21 +41,18 @@ pub(super) async fn run(metadata: &Metadata, is_requested: bool) -> Result<(), S
     Ok(())
 }
 
-async fn expire(metadata: &Metadata, repository: &RepositoryName) -> Result<(), String> {
+async fn expire(metadata: &Metadata, repository: &RepositoryName) -> Result<(), BoxError> {
     let mut previous = RetentionCandidates::default();
     for _ in 0..SCANS_MAX {
         let (handle, name) = (metadata.clone(), repository.clone());
-        let candidates = tokio::task::spawn_blocking(move || {
-            scan_retention(|| handle.reads.local_view(), &name, None, CANDIDATES_MAX)
-        });
-        let candidates = candidates.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        let scan = move || scan_retention(|| handle.reads.local_view(), &name, None, CANDIDATES_MAX);
+        let candidates = blocking(scan).await?;
         // Getting the same candidates again means that the state machine rejected them.
         if (candidates.tags.is_empty() && candidates.untagged.is_empty()) || candidates == previous {
             return Ok(());
         }
         for command in batch_commands(repository, &candidates) {
-            let origin = Origin::new("retention");
-            metadata.writes.propose(origin, Command::Expire(command)).await.map_err(|error| error.to_string())?;
+            metadata.writes.propose(Origin::new("retention"), Command::Expire(command)).await?;
         }
         let expired = candidates.untagged.iter().filter(|manifest| manifest.is_expired).count();
         info!(%repository, tags = candidates.tags.len(), manifests = expired, "retention deletions proposed");
@@ -72,9 +69,8 @@ fn batch_commands(repository: &RepositoryName, candidates: &RetentionCandidates)
         tags: tags.iter().map(|(tag, row)| (tag.clone(), row.revision)).collect(),
         ..empty.clone()
     });
-    let untagged = candidates.untagged.chunks(BATCH_SIZE);
-    let untagged = untagged.map(|manifest| ExpireRequest {
-        untagged: manifest.iter().map(|manifest| manifest.digest).collect(),
+    let untagged = candidates.untagged.chunks(BATCH_SIZE).map(|manifests| ExpireRequest {
+        untagged: manifests.iter().map(|manifest| manifest.digest).collect(),
         ..empty.clone()
     });
     tags.chain(untagged).collect()

@@ -4,9 +4,9 @@
 //! while each still sees the other's row. The node therefore reports the loss first, and quarantines the file once a
 //! state that includes the report lists another holder.
 //!
-//! If there is no other holder, the node reinstates the replica with `HeldAgain`. That takes effect only while the blob
-//! has no holder, because a push may have repaired it in the meantime. A corrupt last replica is marked and serves its
-//! intact chunks until another region holds the blob again.
+//! If there is no other holder, the node reinstates the replica with `ReplicasRecovered`. That takes effect only while
+//! the blob has no holder, because a push may have repaired it in the meantime. A corrupt last replica is marked and
+//! serves its intact chunks until another region holds the blob again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,6 @@ use tracing::{error, info, warn};
 use super::ReplicaHealth;
 use super::loss_budget::Verdict;
 use crate::context::cluster::blocking;
-use crate::model::lock;
 use crate::model::metadata::{BlobInfo, replica_ref};
 use crate::report::ReportOutcome;
 
@@ -42,11 +41,11 @@ impl ReplicaHealth {
             return self.keep_last(digest, copy).await;
         }
         // Only the first of several concurrent readers handles the failure.
-        if !lock(&self.state).mark_bad(digest, copy) {
+        if !self.state.lock().mark_bad(digest, copy) {
             return;
         }
         if !self.charge_loss_budget(stored).await {
-            lock(&self.state).clear_bad(&digest, copy);
+            self.state.lock().clear_bad(&digest, copy);
             self.mark_suspect(copy);
             return;
         }
@@ -54,9 +53,9 @@ impl ReplicaHealth {
         let removal = if is_missing { None } else { self.context.blobs.claim_removal(digest, copy) };
         if removal.is_none() && !is_missing {
             // The replica is pinned by a pending proposal.
-            let mut known = lock(&self.state);
-            known.loss_budget.refund();
-            known.clear_bad(&digest, copy);
+            let mut state = self.state.lock();
+            state.loss_budget.refund();
+            state.clear_bad(&digest, copy);
             return;
         }
         warn!(code = "copy_lost", %digest, %copy, error = %failure, "replica is corrupt or missing; will refetch it");
@@ -66,7 +65,7 @@ impl ReplicaHealth {
     /// True if one more replica may be marked lost without the operator's confirmation.
     async fn charge_loss_budget(self: &Arc<Self>, stored: ReplicaDescriptor) -> bool {
         loop {
-            let verdict = lock(&self.state).loss_budget.charge(self.context.now_ms());
+            let verdict = self.state.lock().loss_budget.charge(self.context.now_ms());
             match verdict {
                 Verdict::MarkLost => return true,
                 Verdict::Keep => return false,
@@ -81,9 +80,8 @@ impl ReplicaHealth {
                 }
                 Verdict::CountFirst(limit) => {
                     let cluster = self.context.cluster.clone();
-                    let result = tokio::task::spawn_blocking(move || cluster.count_held(limit)).await;
-                    let Ok(Ok(count)) = result else { return false };
-                    lock(&self.state).loss_budget.set_replica_count(count, self.context.now_ms());
+                    let Ok(count) = blocking(move || cluster.count_held(limit)).await else { return false };
+                    self.state.lock().loss_budget.set_replica_count(count, self.context.now_ms());
                 }
             }
         }
@@ -91,7 +89,7 @@ impl ReplicaHealth {
 
     /// Reports a missing replica as lost in the background. Reads skip it in the meantime.
     pub(crate) fn report_lost(self: &Arc<Self>, digest: Digest, copy: ReplicaId) {
-        if lock(&self.state).mark_bad(digest, copy) {
+        if self.state.lock().mark_bad(digest, copy) {
             self.report_bad(digest, copy, None);
         }
     }
@@ -105,7 +103,7 @@ impl ReplicaHealth {
             if let (ReportOutcome::Applied(revision), Some(removal)) = (outcome, removal) {
                 health.quarantine_unless_last(removal, revision).await;
             }
-            lock(&health.state).clear_bad(&digest, replica);
+            health.state.lock().clear_bad(&digest, replica);
             health.reported.notify_one();
         });
     }
@@ -115,7 +113,7 @@ impl ReplicaHealth {
         let (digest, copy) = removal.replica();
         let Some(info) = self.blob_info_after(&digest, reported).await else { return };
         if info.blob.is_some() && info.local_replica.is_none() && info.holders.is_empty() {
-            let is_last = match self.reporter.held_again(ReplicaRef { digest, replica: copy }, removal.into_pin()).await
+            let is_last = match self.reporter.recovered(ReplicaRef { digest, replica: copy }, removal.into_pin()).await
             {
                 ReportOutcome::Applied(revision) => {
                     let Some(info) = self.blob_info_after(&digest, revision).await else { return };
@@ -126,14 +124,14 @@ impl ReplicaHealth {
             };
             if is_last {
                 // Resume serving the intact chunks now, because writing the marker can be slow on a busy disk.
-                lock(&self.state).clear_bad(&digest, copy);
+                self.state.lock().clear_bad(&digest, copy);
                 return self.keep_last(digest, copy).await;
             }
         } else {
             drop(removal);
         }
         if let Err(error) = self.context.blobs.quarantine(digest, copy).await {
-            error!(code = "quarantine_failed", %digest, %copy, error = %error, "could not quarantine corrupt replica");
+            error!(code = "quarantine_failed", %digest, %copy, %error, "could not quarantine corrupt replica");
         }
     }
 
@@ -159,15 +157,11 @@ impl ReplicaHealth {
                 "last replica of blob is corrupt and only its intact chunks are served; push the blob again to \
                  repair it"
             ),
-            Err(error) => {
-                error!(
-                    code = "corruption_marker_write_failed",
-                    %digest,
-                    %copy,
-                    error = %error,
-                    "could not write corruption marker for last replica"
-                )
-            }
+            Err(error) => error!(
+                code = "corruption_marker_write_failed",
+                %digest, %copy, %error,
+                "could not write corruption marker for last replica"
+            ),
         }
     }
 
@@ -209,7 +203,7 @@ impl ReplicaHealth {
             return;
         }
         info!(%digest, %copy, "found unrecorded replica of a blob with no holder; reinstating it");
-        self.reporter.held_again(ReplicaRef { digest, replica: copy }, removal.into_pin()).await;
+        self.reporter.recovered(ReplicaRef { digest, replica: copy }, removal.into_pin()).await;
         drop(self.start_rehash(stored));
     }
 }

@@ -34,10 +34,9 @@ impl BlobInfo {
         let blob = self.blob.as_ref()?;
         match (self.local_replica, self.shared_replica) {
             (Some(copy), _) => Some(replica_ref(digest, copy, blob)),
-            (None, Some(shared_replica)) => Some(ReplicaDescriptor {
-                section: Some(shared_replica.section),
-                ..replica_ref(digest, shared_replica.copy, blob)
-            }),
+            (None, Some(SharedBucketReplica { copy, section, .. })) => {
+                Some(ReplicaDescriptor { section: Some(section), ..replica_ref(digest, copy, blob) })
+            }
             (None, None) => None,
         }
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use domain::{Digest, NodeId};
+use itertools::Itertools as _;
 
 use super::network::SourceError;
 use crate::model::error::FetchError;
@@ -69,8 +70,7 @@ impl Failover {
     }
 
     fn describe_failures(&self, peer_name: impl Fn(NodeId) -> String) -> String {
-        let failures = self.tried.iter().map(|(node, error)| format!("{}: {}", peer_name(*node), error.detail()));
-        failures.collect::<Vec<_>>().join("; ")
+        self.tried.iter().map(|(node, error)| format!("{}: {error}", peer_name(*node))).join("; ")
     }
 }
 

@@ -23,7 +23,7 @@ const DEEP_CHECK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// Maximum size of a sketch response.
 const SKETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display, thiserror::Error)]
 pub(crate) enum SourceError {
     /// The node did not respond or the connection failed.
     Unreachable(String),
@@ -33,13 +33,7 @@ pub(crate) enum SourceError {
     BadReplica(String),
 }
 
-impl SourceError {
-    pub(crate) fn detail(&self) -> &str {
-        match self {
-            SourceError::Unreachable(detail) | SourceError::Busy(detail) | SourceError::BadReplica(detail) => detail,
-        }
-    }
-}
+type Result<T, E = SourceError> = std::result::Result<T, E>;
 
 fn from_status(status: &Status) -> SourceError {
     let detail = if status.message().is_empty() { status.code().description() } else { status.message() }.to_owned();
@@ -50,19 +44,19 @@ fn from_status(status: &Status) -> SourceError {
     }
 }
 
-fn timeout_error(operation: &str, limit: Duration) -> SourceError {
-    SourceError::Unreachable(format!("{operation} took longer than {} ms", limit.as_millis()))
+impl From<MalformedMessage> for SourceError {
+    fn from(error: MalformedMessage) -> Self {
+        SourceError::BadReplica(error.to_string())
+    }
 }
 
-fn malformed(error: &MalformedMessage) -> SourceError {
-    SourceError::BadReplica(error.to_string())
+/// Waits at most `limit` for a gRPC response or message. `operation` names it in the timeout error.
+async fn within<T>(limit: Duration, operation: &str, call: impl Future<Output = Result<T, Status>>) -> Result<T> {
+    let timed_out = |_| SourceError::Unreachable(format!("{operation} took longer than {} ms", limit.as_millis()));
+    tokio::time::timeout(limit, call).await.map_err(timed_out)?.map_err(|status| from_status(&status))
 }
 
-pub(crate) fn client(
-    context: &Context,
-    node: NodeId,
-    class: ChannelClass,
-) -> Result<BlobsClient<CorrelatedChannel>, SourceError> {
+pub(crate) fn client(context: &Context, node: NodeId, class: ChannelClass) -> Result<BlobsClient<CorrelatedChannel>> {
     let unknown = || SourceError::Unreachable("node is not known".to_owned());
     let channel = context.cluster.channel(node, class).ok_or_else(unknown)?;
     Ok(BlobsClient::new(RequestIdInterceptor::wrap(channel)).max_decoding_message_size(2 * limits::HASH_CHUNK_BYTES))
@@ -83,30 +77,24 @@ pub(crate) async fn read(
     (node, class): (NodeId, ChannelClass),
     request: ReadRequest,
     size: u64,
-) -> Result<RemoteRead, SourceError> {
+) -> Result<RemoteRead> {
     let first_byte_timeout = Duration::from_millis(context.config.first_byte_ms_max);
     let mut client = client(context, node, class)?;
     let opening = async {
-        let reply = client.read(wire::ReadRequest::from(request)).await.map_err(|status| from_status(&status))?;
-        let mut stream = reply.into_inner();
-        let header = match next(&mut stream).await? {
-            Some(Part::Header(header)) => header,
-            _ => return Err(SourceError::BadReplica("response does not start with a header".to_owned())),
-        };
-        Ok((stream, header))
+        let mut stream = client.read(wire::ReadRequest::from(request)).await?.into_inner();
+        Ok((stream.message().await?, stream))
     };
-    let (stream, header) = tokio::time::timeout(first_byte_timeout, opening)
-        .await
-        .map_err(|_| timeout_error("first message", first_byte_timeout))??;
+    let (first, stream) = within(first_byte_timeout, "first message", opening).await?;
+    let Some(Part::Header(header)) = first.map(Part::try_from).transpose()? else {
+        return Err(SourceError::BadReplica("response does not start with a header".to_owned()));
+    };
     if header.size != size {
         return Err(SourceError::BadReplica(format!("replica has {} bytes, expected {size}", header.size)));
     }
     let expected = if request.with_hashes { blobs::chunk_count(size) * 32 } else { 0 };
     if header.hashes_bytes != expected {
-        return Err(SourceError::BadReplica(format!(
-            "got {} bytes of chunk hashes, expected {expected}",
-            header.hashes_bytes
-        )));
+        let detail = format!("got {} bytes of chunk hashes, expected {expected}", header.hashes_bytes);
+        return Err(SourceError::BadReplica(detail));
     }
     let idle_timeout = Duration::from_millis(context.config.progress_ms_max);
     let mut read = RemoteRead { stream, idle_timeout, hashes: Bytes::new(), left_over: Bytes::new() };
@@ -114,21 +102,13 @@ pub(crate) async fn read(
     Ok(read)
 }
 
-async fn next(stream: &mut Streaming<wire::ReadReply>) -> Result<Option<Part>, SourceError> {
-    match stream.message().await {
-        Ok(Some(reply)) => Part::try_from(reply).map(Some).map_err(|error| malformed(&error)),
-        Ok(None) => Ok(None),
-        Err(status) => Err(from_status(&status)),
-    }
-}
-
 impl RemoteRead {
-    async fn part(&mut self) -> Result<Option<Part>, SourceError> {
-        let limit = self.idle_timeout;
-        tokio::time::timeout(limit, next(&mut self.stream)).await.map_err(|_| timeout_error("next message", limit))?
+    async fn part(&mut self) -> Result<Option<Part>> {
+        let reply = within(self.idle_timeout, "next message", self.stream.message()).await?;
+        Ok(reply.map(Part::try_from).transpose()?)
     }
 
-    async fn receive_hashes(&mut self, expected: u64) -> Result<Bytes, SourceError> {
+    async fn receive_hashes(&mut self, expected: u64) -> Result<Bytes> {
         let mut hashes = BytesMut::new();
         while (hashes.len() as u64) < expected {
             match self.part().await? {
@@ -142,7 +122,7 @@ impl RemoteRead {
     }
 
     /// Reads the next `length` bytes, at most one chunk. Buffers no more than that plus one message.
-    pub(crate) async fn read_exact(&mut self, length: usize) -> Result<Bytes, SourceError> {
+    pub(crate) async fn read_exact(&mut self, length: usize) -> Result<Bytes> {
         if self.left_over.len() >= length {
             return Ok(self.left_over.split_to(length));
         }
@@ -168,42 +148,29 @@ pub(crate) struct RemoteBatch {
     limit: Duration,
 }
 
-pub(crate) async fn read_many(context: &Context, node: NodeId, digests: &[Digest]) -> Result<RemoteBatch, SourceError> {
+pub(crate) async fn read_many(context: &Context, node: NodeId, digests: &[Digest]) -> Result<RemoteBatch> {
     let first_byte_timeout = Duration::from_millis(context.config.first_byte_ms_max);
     let request = wire::ReadManyRequest { digests: digests.iter().map(digest_to_wire).collect() };
     let mut client = client(context, node, ChannelClass::Bulk)?;
-    let reply = tokio::time::timeout(first_byte_timeout, client.read_many(request))
-        .await
-        .map_err(|_| timeout_error("first message", first_byte_timeout))?
-        .map_err(|status| from_status(&status))?;
+    let reply = within(first_byte_timeout, "first message", client.read_many(request)).await?;
     Ok(RemoteBatch { stream: reply.into_inner(), limit: Duration::from_millis(context.config.progress_ms_max) })
 }
 
 impl RemoteBatch {
     /// Returns `None` at the end of the batch.
-    pub(crate) async fn next(&mut self) -> Result<Option<SmallReply>, SourceError> {
-        let reply = tokio::time::timeout(self.limit, self.stream.message())
-            .await
-            .map_err(|_| timeout_error("next message", self.limit))?
-            .map_err(|status| from_status(&status))?;
-        reply.map(|reply| reply.try_into().map_err(|error| malformed(&error))).transpose()
+    pub(crate) async fn next(&mut self) -> Result<Option<SmallReply>> {
+        let reply = within(self.limit, "next message", self.stream.message()).await?;
+        Ok(reply.map(SmallReply::try_from).transpose()?)
     }
 }
 
 /// Requests priority for blobs on another node, and returns that region's progress.
-pub(crate) async fn prioritize(
-    context: &Context,
-    node: NodeId,
-    digests: &[Digest],
-) -> Result<FetchProgress, SourceError> {
+pub(crate) async fn prioritize(context: &Context, node: NodeId, digests: &[Digest]) -> Result<FetchProgress> {
     let limit = Duration::from_millis(context.config.first_byte_ms_max);
     let request = wire::UrgeRequest { digests: digests.iter().map(digest_to_wire).collect() };
     let mut client = client(context, node, ChannelClass::Bulk)?;
-    let reply = tokio::time::timeout(limit, client.urge(request))
-        .await
-        .map_err(|_| timeout_error("priority request", limit))?
-        .map_err(|status| from_status(&status))?;
-    super::wire::decode_progress(digests, reply.into_inner()).map_err(|error| malformed(&error))
+    let reply = within(limit, "priority request", client.urge(request)).await?;
+    super::wire::decode_progress(digests, reply.into_inner()).map_err(SourceError::from)
 }
 
 /// Part of the sketch of a peer's store.
@@ -222,18 +189,14 @@ pub(crate) async fn fetch_cells(
     session: u64,
     from: usize,
     to: usize,
-) -> Result<RemoteCells, SourceError> {
+) -> Result<RemoteCells> {
     let number = |cells: usize| u32::try_from(cells).unwrap_or(u32::MAX);
     let request = wire::SketchRequest { session, from: number(from), to: number(to) };
     let request_bytes = request.encoded_len();
     let mut client = client(context, node, ChannelClass::Bulk)?.max_decoding_message_size(SKETCH_BYTES_MAX);
-    let reply = tokio::time::timeout(SCAN_TIMEOUT, client.sketch(request))
-        .await
-        .map_err(|_| timeout_error("sketch request", SCAN_TIMEOUT))?
-        .map_err(|status| from_status(&status))?
-        .into_inner();
+    let reply = within(SCAN_TIMEOUT, "sketch request", client.sketch(request)).await?.into_inner();
     let bytes = (request_bytes + reply.encoded_len()) as u64;
-    let (from, cells) = super::wire::cells_from_wire(&reply).map_err(|error| malformed(&error))?;
+    let (from, cells) = super::wire::cells_from_wire(&reply)?;
     Ok(RemoteCells { session: reply.session, from, cells, bytes })
 }
 
@@ -243,17 +206,14 @@ pub(crate) async fn check(
     node: NodeId,
     digests: &[Digest],
     CheckOptions { deep, repair }: CheckOptions,
-) -> Result<Vec<ReplicaCondition>, SourceError> {
+) -> Result<Vec<ReplicaCondition>> {
     let request = wire::CheckRequest { digests: digests.iter().map(digest_to_wire).collect(), deep, repair };
     let mut client = client(context, node, ChannelClass::Bulk)?;
     let timeout = if deep { DEEP_CHECK_TIMEOUT } else { SCAN_TIMEOUT };
-    let reply = tokio::time::timeout(timeout, client.check(request))
-        .await
-        .map_err(|_| timeout_error("replica check", timeout))?
-        .map_err(|status| from_status(&status))?;
+    let reply = within(timeout, "replica check", client.check(request)).await?;
     let findings = reply.into_inner().findings;
     if findings.len() != digests.len() {
         return Err(SourceError::BadReplica(format!("got {} results for {} replicas", findings.len(), digests.len())));
     }
-    findings.into_iter().map(|raw| super::wire::condition_from_wire(raw).map_err(|error| malformed(&error))).collect()
+    findings.into_iter().map(|raw| super::wire::condition_from_wire(raw).map_err(SourceError::from)).collect()
 }

@@ -134,12 +134,12 @@ impl RangeReader {
         let mut refused = None;
         let RangeReader { current, pending, opened, .. } = self;
         let bytes = {
-            let mut taking = std::pin::pin!(current.read.read_exact(length));
+            let mut reading = std::pin::pin!(current.read.read_exact(length));
             loop {
                 // Read-ahead requests are sent only when their futures are polled.
                 tokio::select! {
                     biased;
-                    taken = &mut taking => break taken?,
+                    read = &mut reading => break read?,
                     Some((start, piece)) = pending.next(), if refused.is_none() => match piece {
                         Ok(piece) => opened.push_back(piece),
                         Err(_) => refused = Some(start),

@@ -82,22 +82,14 @@ pub(crate) fn rank(
     sources: &BTreeMap<NodeId, PeerStats>,
     now_ms: u64,
 ) -> Vec<NodeId> {
-    let mut keyed: Vec<_> = holders
-        .iter()
-        .map(|node| {
-            let source = sources.get(node).copied().unwrap_or_default();
-            let is_backing_off = source.backoff_until_ms > now_ms;
-            (
-                is_backing_off,
-                source.failures_at(now_ms).min(3),
-                source.cost_ms(size.max(1)),
-                spread(digest, *node),
-                *node,
-            )
-        })
-        .collect();
-    keyed.sort_by(|a, b| (a.0, a.1).cmp(&(b.0, b.1)).then(a.2.total_cmp(&b.2)).then((a.3, a.4).cmp(&(b.3, b.4))));
-    keyed.into_iter().map(|(.., node)| node).collect()
+    let sort_key = |node: &NodeId| {
+        let source = sources.get(node).copied().unwrap_or_default();
+        let health = (source.backoff_until_ms > now_ms, source.failures_at(now_ms).min(3));
+        (health, source.cost_ms(size.max(1)), (spread(digest, *node), *node))
+    };
+    let mut keyed: Vec<_> = holders.iter().map(sort_key).collect();
+    keyed.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)).then(a.2.cmp(&b.2)));
+    keyed.into_iter().map(|(.., (_, node))| node).collect()
 }
 
 /// The monotonic time at which the first of these holders leaves its backoff.

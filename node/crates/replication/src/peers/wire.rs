@@ -13,13 +13,11 @@ use crate::model::findings::ReplicaCondition;
 use crate::model::metadata::FetchProgress;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("malformed message: {detail}")]
-pub(crate) struct MalformedMessage {
-    pub(crate) detail: String,
-}
+#[error("malformed message: {0}")]
+pub(crate) struct MalformedMessage(String);
 
 pub(crate) fn malformed(detail: impl Into<String>) -> MalformedMessage {
-    MalformedMessage { detail: detail.into() }
+    MalformedMessage(detail.into())
 }
 
 /// A request for bytes of one blob.
@@ -63,23 +61,16 @@ impl TryFrom<wire::ReadRequest> for ReadRequest {
 }
 
 impl From<ReadRequest> for wire::ReadRequest {
-    fn from(request: ReadRequest) -> Self {
-        let ReadRequest { digest, start, end, with_hashes, relay } = request;
+    fn from(ReadRequest { digest, start, end, with_hashes, relay }: ReadRequest) -> Self {
         wire::ReadRequest { digest: digest_to_wire(&digest), start, end, with_values: with_hashes, relay }
     }
 }
 
 /// Encodes a region's progress. Missing blobs are sent as indexes into `requested`.
-pub(crate) fn encode_progress(
-    requested: &[Digest],
-    received: u64,
-    arrived: u64,
-    missing: &[Digest],
-) -> wire::UrgeReply {
-    let missing: BTreeSet<&Digest> = missing.iter().collect();
-    let positions =
-        (0u32..).zip(requested).filter(|(_, digest)| missing.contains(digest)).map(|(position, _)| position);
-    wire::UrgeReply { received_bytes: received, lacking: positions.collect(), arrived_bytes: arrived }
+pub(crate) fn encode_progress(requested: &[Digest], progress: &FetchProgress) -> wire::UrgeReply {
+    let missing: BTreeSet<&Digest> = progress.missing.iter().collect();
+    let indexes = (0u32..).zip(requested).filter(|(_, digest)| missing.contains(digest)).map(|(index, _)| index);
+    wire::UrgeReply { received_bytes: progress.received, lacking: indexes.collect(), arrived_bytes: progress.arrived }
 }
 
 /// The inverse of [`encode_progress`].
@@ -114,8 +105,7 @@ impl TryFrom<wire::ReadHeader> for Header {
 }
 
 impl From<Header> for wire::ReadHeader {
-    fn from(header: Header) -> Self {
-        let Header { size, copy, hashes_bytes } = header;
+    fn from(Header { size, copy, hashes_bytes }: Header) -> Self {
         wire::ReadHeader { size, copy: Bytes::copy_from_slice(copy.as_bytes()), values_bytes: hashes_bytes }
     }
 }

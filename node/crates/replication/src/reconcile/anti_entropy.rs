@@ -5,20 +5,22 @@
 //! checks them itself. Comparing equal stores takes one response of a few hundred bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blobs::sketch::{Cell, Difference, Element, Sketch, difference, estimate};
+use domain::NodeId;
 use domain::limits::REPORT_DIGESTS_MAX;
-use domain::{Digest, NodeId};
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use tracing::{debug, info};
 
 use crate::context::Context;
+use crate::context::cluster::blocking;
 use crate::health::ReplicaHealth;
+use crate::model::error::BoxError;
 use crate::model::findings::{CheckOptions, PeerComparison, ReplicaCondition};
-use crate::model::lock;
-use crate::peers::network::{self, SourceError};
+use crate::peers::network;
 use crate::serve::sketches::CELLS_MAX;
 
 /// The first request returns about 350 bytes, enough to decode about eight differences.
@@ -31,6 +33,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum differences that are checked individually.
 const CHECKED_DIFFERENCES_MAX: usize = 50_000;
+
+const REPAIR_MISSING: CheckOptions = CheckOptions { deep: false, repair: true };
+
+type Result<T> = std::result::Result<T, BoxError>;
 
 /// The result and time of the latest comparison with each peer.
 pub(crate) type PeerComparisons = Mutex<BTreeMap<NodeId, (PeerComparison, Instant)>>;
@@ -89,7 +95,7 @@ impl AntiEntropy {
         let started = clock::now();
         let mut comparison = PeerComparison::default();
         if let Err(error) = self.try_compare(node, &mut comparison).await {
-            comparison.error = error;
+            comparison.error = error.to_string();
         }
         comparison.duration_ms = clock::elapsed_ms(started);
         let peer = self.context.cluster.peer_name(node);
@@ -103,11 +109,11 @@ impl AntiEntropy {
             );
         }
         let is_compared = comparison.round_trips > 0;
-        lock(&self.comparisons).insert(node, (comparison, clock::now()));
+        self.comparisons.lock().insert(node, (comparison, clock::now()));
         is_compared
     }
 
-    async fn try_compare(&self, node: NodeId, comparison: &mut PeerComparison) -> Result<(), String> {
+    async fn try_compare(&self, node: NodeId, comparison: &mut PeerComparison) -> Result<()> {
         let found = decode_difference(&self.context, node, comparison).await?;
         (comparison.only_local, comparison.only_remote) = (found.ours.len() as u64, found.theirs.len() as u64);
         self.check_local(&found.theirs, comparison).await?;
@@ -115,20 +121,14 @@ impl AntiEntropy {
     }
 
     /// Classifies the blobs that only the peer has.
-    async fn check_local(&self, theirs: &[Element], comparison: &mut PeerComparison) -> Result<(), String> {
+    async fn check_local(&self, theirs: &[Element], comparison: &mut PeerComparison) -> Result<()> {
         for elements in theirs[..theirs.len().min(CHECKED_DIFFERENCES_MAX)].chunks(REPORT_DIGESTS_MAX) {
             let (cluster, elements) = (self.context.cluster.clone(), elements.to_vec());
-            let lookup = tokio::task::spawn_blocking(move || cluster.resolve(&elements)).await;
-            let found = lookup.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-            for digest in found {
-                let info = self.context.cluster.blob_info(&digest).map_err(|error| error.to_string())?;
+            for digest in blocking(move || cluster.resolve(&elements)).await? {
+                let info = self.context.cluster.blob_info(&digest)?;
                 if info.local_replica.is_some() {
                     // The metadata lists a local replica, so check its file.
-                    let finding = self
-                        .health
-                        .check(&digest, CheckOptions { deep: false, repair: true })
-                        .await
-                        .map_err(|error| error.to_string())?;
+                    let finding = self.health.check(&digest, REPAIR_MISSING).await?;
                     comparison.missing += u64::from(finding != ReplicaCondition::Intact);
                 } else if info.is_wanted() {
                     comparison.in_backlog += 1;
@@ -141,31 +141,23 @@ impl AntiEntropy {
     }
 
     /// Makes the peer check the blobs that it lacks although the metadata lists it as a holder.
-    async fn check_remote(
-        &self,
-        node: NodeId,
-        ours: &[Element],
-        comparison: &mut PeerComparison,
-    ) -> Result<(), String> {
+    async fn check_remote(&self, node: NodeId, ours: &[Element], comparison: &mut PeerComparison) -> Result<()> {
         for elements in ours[..ours.len().min(CHECKED_DIFFERENCES_MAX)].chunks(REPORT_DIGESTS_MAX) {
             let (cluster, elements) = (self.context.cluster.clone(), elements.to_vec());
-            let lookup = tokio::task::spawn_blocking(move || {
-                let mut candidates = cluster.resolve(&elements)?;
+            let lookup = blocking(move || {
                 let mut recorded = Vec::new();
-                for digest in candidates.drain(..) {
+                for digest in cluster.resolve(&elements)? {
                     if cluster.blob_info(&digest)?.holders.contains(&node) {
                         recorded.push(digest);
                     }
                 }
-                Ok::<Vec<Digest>, state::view::Error>(recorded)
+                Ok(recorded)
             });
-            let candidates = lookup.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+            let candidates = lookup.await?;
             if candidates.is_empty() {
                 continue;
             }
-            let findings =
-                network::check(&self.context, node, &candidates, CheckOptions { deep: false, repair: true }).await;
-            let findings = findings.map_err(|error| error.detail().to_owned())?;
+            let findings = network::check(&self.context, node, &candidates, REPAIR_MISSING).await?;
             comparison.missing_remote +=
                 findings.iter().filter(|finding| **finding == ReplicaCondition::Missing).count() as u64;
         }
@@ -174,17 +166,12 @@ impl AntiEntropy {
 }
 
 /// Requests more sketch cells until the difference between the stores can be decoded.
-async fn decode_difference(
-    context: &Context,
-    node: NodeId,
-    comparison: &mut PeerComparison,
-) -> Result<Difference, String> {
-    let describe = |error: SourceError| error.detail().to_owned();
+async fn decode_difference(context: &Context, node: NodeId, comparison: &mut PeerComparison) -> Result<Difference> {
     let mut ours: Sketch = context.blobs.sketch().ok_or("the local inventory is still being built")?;
     let mut theirs: Vec<Cell> = Vec::new();
     let (mut session, mut wanted) = (0, FIRST_CELLS);
     loop {
-        let reply = network::fetch_cells(context, node, session, theirs.len(), wanted).await.map_err(describe)?;
+        let reply = network::fetch_cells(context, node, session, theirs.len(), wanted).await?;
         comparison.round_trips += 1;
         comparison.bytes += reply.bytes;
         if reply.from != theirs.len() {
@@ -193,8 +180,7 @@ async fn decode_difference(
         session = reply.session;
         theirs.extend(reply.cells);
         if theirs.len() > ours.cells().len() {
-            ours =
-                context.blobs.wide_sketch(theirs.len().next_power_of_two()).await.map_err(|error| error.to_string())?;
+            ours = context.blobs.wide_sketch(theirs.len().next_power_of_two()).await?;
         }
         if let Some(found) = difference(ours.cells(), &theirs) {
             return Ok(found);
@@ -202,11 +188,8 @@ async fn decode_difference(
         let differences = estimate(ours.cells(), &theirs);
         if theirs.len() >= CELLS_MAX || differences > CELLS_MAX {
             // Omit the estimate, which is meaningless this far beyond the sketch's capacity.
-            return Err(
-                "the stores differ in too many blobs to compare; their placements differ, or one is backfilling or \
-                 lost its disk"
-                    .to_owned(),
-            );
+            let causes = "their placements differ, or one is backfilling or lost its disk";
+            return Err(format!("the stores differ in too many blobs to compare; {causes}").into());
         }
         // Jump to the rough estimate after the first response. After that only a few cells are missing, so grow slowly.
         let expected = differences * 14 / 10;

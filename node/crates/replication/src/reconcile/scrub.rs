@@ -3,19 +3,21 @@
 //! A checkpoint in the blob store lets the scrub resume after a restart. Corruption is repaired in the same way as
 //! after a failed client read.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blobs::handle::{ReadError, ReplicaDescriptor};
 use domain::Digest;
+use parking_lot::Mutex;
 use runtime::clock;
 use tokio::sync::Notify;
 use tracing::{info, warn};
 
 use crate::context::Context;
+use crate::context::cluster::blocking;
 use crate::health::ReplicaHealth;
+use crate::model::error::BoxError;
 use crate::model::findings::ScrubProgress;
-use crate::model::lock;
 use crate::model::metadata::replica_ref;
 
 const PAGE_SIZE: usize = 200;
@@ -59,124 +61,116 @@ impl ScrubProgress {
     }
 }
 
-/// Scrubs periodically until shutdown. `trigger` starts an immediate scrub without a rate limit.
-pub(crate) async fn run(
+pub(crate) struct Scrubber {
     context: Context,
     health: Arc<ReplicaHealth>,
-    progress: Arc<Mutex<ScrubProgress>>,
-    trigger: Arc<Notify>,
-) {
-    let token = context.tasks.token();
-    tokio::select! {
-        () = token.cancelled() => {}
-        () = scrub_loop(&context, &health, &progress, &trigger) => {}
-    }
+    pub(crate) progress: Mutex<ScrubProgress>,
+    /// Starts an immediate scrub without a rate limit.
+    pub(crate) trigger: Notify,
 }
 
-async fn scrub_loop(context: &Context, health: &Arc<ReplicaHealth>, progress: &Mutex<ScrubProgress>, trigger: &Notify) {
-    context.cluster.opened().await;
-    let checkpoint = context.blobs.scrub_progress().await.unwrap_or_default();
-    *lock(progress) = ScrubProgress::decode(&checkpoint);
-    let mut is_requested = false;
-    loop {
-        let is_due = lock(progress).is_due(clock::wall_ms(), context.config.scrub_every_ms);
-        if is_requested || (is_due && context.config.scrub_bandwidth.is_some()) {
-            let task = scrub_all(context, health, progress, is_requested);
-            let ended = tokio::select! {
-                () = trigger.notified(), if !is_requested => None,
-                ended = task => Some(ended),
-            };
-            match ended {
-                // A requested scrub starts from the beginning.
-                None => {
-                    is_requested = true;
-                    lock(progress).after = None;
-                    continue;
-                }
-                Some(Ok(())) => is_requested = false,
-                Some(Err(error)) => {
-                    warn!(code = "scrub_failed", error, "scrub failed; will retry");
-                    tokio::time::sleep(RETRY_DELAY).await;
-                    continue;
+impl Scrubber {
+    pub(crate) fn new(context: Context, health: Arc<ReplicaHealth>) -> Arc<Self> {
+        Arc::new(Scrubber { context, health, progress: Mutex::default(), trigger: Notify::new() })
+    }
+
+    /// Scrubs periodically until shutdown.
+    pub(crate) async fn run(self: Arc<Self>) {
+        self.context.tasks.token().run_until_cancelled(self.scrub_loop()).await;
+    }
+
+    async fn scrub_loop(&self) {
+        let Scrubber { context, progress, trigger, .. } = self;
+        context.cluster.opened().await;
+        let checkpoint = context.blobs.scrub_progress().await.unwrap_or_default();
+        *progress.lock() = ScrubProgress::decode(&checkpoint);
+        let mut is_requested = false;
+        loop {
+            let is_due = progress.lock().is_due(clock::wall_ms(), context.config.scrub_every_ms);
+            if is_requested || (is_due && context.config.scrub_bandwidth.is_some()) {
+                let ended = tokio::select! {
+                    () = trigger.notified(), if !is_requested => None,
+                    ended = self.scrub_all(is_requested) => Some(ended),
+                };
+                match ended {
+                    // A requested scrub starts from the beginning.
+                    None => {
+                        is_requested = true;
+                        progress.lock().after = None;
+                        continue;
+                    }
+                    Some(Ok(())) => is_requested = false,
+                    Some(Err(error)) => {
+                        warn!(code = "scrub_failed", %error, "scrub failed; will retry");
+                        tokio::time::sleep(RETRY_DELAY).await;
+                        continue;
+                    }
                 }
             }
-        }
-        tokio::select! {
-            () = trigger.notified() => is_requested = true,
-            () = tokio::time::sleep(RETRY_DELAY) => {}
-        }
-    }
-}
-
-/// Runs one scrub, resuming from the checkpoint.
-async fn scrub_all(
-    context: &Context,
-    health: &Arc<ReplicaHealth>,
-    progress: &Mutex<ScrubProgress>,
-    is_requested: bool,
-) -> Result<(), String> {
-    {
-        let mut progress = lock(progress);
-        if progress.after.is_none() {
-            *progress = ScrubProgress {
-                started_ms: clock::wall_ms(),
-                finished_ms: progress.finished_ms,
-                ..ScrubProgress::default()
-            };
-        }
-    }
-    let rate = if is_requested { None } else { context.config.scrub_bandwidth };
-    let mut last_checkpoint = clock::now();
-    loop {
-        let (cluster, after) = (context.cluster.clone(), lock(progress).after);
-        let task = tokio::task::spawn_blocking(move || cluster.held(after.as_ref(), PAGE_SIZE)).await;
-        let page = task.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        for (digest, copy, blob) in &page {
-            let is_bad = verify_replica(context, health, replica_ref(*digest, *copy, blob), rate).await?;
-            let mut progress = lock(progress);
-            progress.after = Some(*digest);
-            progress.copies += 1;
-            progress.corrupt += u64::from(is_bad);
-        }
-        let is_last = page.len() < PAGE_SIZE;
-        if is_last {
-            let mut progress = lock(progress);
-            (progress.after, progress.finished_ms) = (None, clock::wall_ms());
-            info!(replicas = progress.copies, corrupt = progress.corrupt, "scrub finished");
-        }
-        if is_last || last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL {
-            last_checkpoint = clock::now();
-            let checkpoint = lock(progress).encode();
-            context.blobs.save_scrub_progress(checkpoint).await.map_err(|error| error.to_string())?;
-        }
-        if is_last {
-            return Ok(());
-        }
-    }
-}
-
-/// Verifies one replica at `rate` bytes per second. If it is corrupt or missing, starts its repair and returns `true`.
-async fn verify_replica(
-    context: &Context,
-    health: &Arc<ReplicaHealth>,
-    stored: ReplicaDescriptor,
-    rate: Option<u64>,
-) -> Result<bool, String> {
-    let throttle = |bytes: u64| {
-        let pause = rate.map(|rate| Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64));
-        tokio::time::sleep(pause.unwrap_or_default())
-    };
-    match context.blobs.scrub(stored, throttle).await {
-        Ok(()) => Ok(false),
-        Err(ReadError::Storage { detail }) => Err(detail),
-        Err(failure) => {
-            // The replica may have been replaced in the meantime.
-            let is_current =
-                context.cluster.blob_info(&stored.digest).is_ok_and(|info| info.local_replica == Some(stored.copy));
-            if is_current {
-                drop(health.repair(stored, failure).await);
+            tokio::select! {
+                () = trigger.notified() => is_requested = true,
+                () = tokio::time::sleep(RETRY_DELAY) => {}
             }
-            Ok(is_current)
+        }
+    }
+
+    /// Runs one scrub, resuming from the checkpoint.
+    async fn scrub_all(&self, is_requested: bool) -> Result<(), BoxError> {
+        let Scrubber { context, progress, .. } = self;
+        {
+            let mut progress = progress.lock();
+            if progress.after.is_none() {
+                let finished_ms = progress.finished_ms;
+                *progress = ScrubProgress { started_ms: clock::wall_ms(), finished_ms, ..ScrubProgress::default() };
+            }
+        }
+        let rate = if is_requested { None } else { context.config.scrub_bandwidth };
+        let mut last_checkpoint = clock::now();
+        loop {
+            let (cluster, after) = (context.cluster.clone(), progress.lock().after);
+            let page = blocking(move || cluster.held(after.as_ref(), PAGE_SIZE)).await?;
+            for (digest, copy, blob) in &page {
+                let is_bad = self.verify_replica(replica_ref(*digest, *copy, blob), rate).await?;
+                let mut progress = progress.lock();
+                progress.after = Some(*digest);
+                progress.copies += 1;
+                progress.corrupt += u64::from(is_bad);
+            }
+            let is_last = page.len() < PAGE_SIZE;
+            if is_last {
+                let mut progress = progress.lock();
+                (progress.after, progress.finished_ms) = (None, clock::wall_ms());
+                info!(replicas = progress.copies, corrupt = progress.corrupt, "scrub finished");
+            }
+            if is_last || last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL {
+                last_checkpoint = clock::now();
+                let checkpoint = progress.lock().encode();
+                context.blobs.save_scrub_progress(checkpoint).await?;
+            }
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Verifies a replica at `rate` bytes per second. If it is corrupt or missing, repairs it and returns `true`.
+    async fn verify_replica(&self, stored: ReplicaDescriptor, rate: Option<u64>) -> Result<bool, String> {
+        let throttle = |bytes: u64| {
+            let pause = rate.map(|rate| Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64));
+            tokio::time::sleep(pause.unwrap_or_default())
+        };
+        match self.context.blobs.scrub(stored, throttle).await {
+            Ok(()) => Ok(false),
+            Err(ReadError::Storage { detail }) => Err(detail),
+            Err(failure) => {
+                // The replica may have been replaced in the meantime.
+                let info = self.context.cluster.blob_info(&stored.digest);
+                let is_current = info.is_ok_and(|info| info.local_replica == Some(stored.copy));
+                if is_current {
+                    drop(self.health.repair(stored, failure).await);
+                }
+                Ok(is_current)
+            }
         }
     }
 }

@@ -7,15 +7,15 @@
 //! The list stays short: such a failure takes 30 s, affects at most a few hundred reports, and pins them for only
 //! minutes.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blobs::handle::Pin;
+use parking_lot::Mutex;
 use state::command::ReplicaRef;
 use tracing::{debug, warn};
 
 use crate::context::Context;
-use crate::model::lock;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The age, in cluster time, at which the state machine is certain to refuse a proposal: twice the deduplication
@@ -41,12 +41,12 @@ impl InDoubtPins {
             digest = %copy.digest, copy = %copy.replica,
             "keeping replica pinned because a report has an unknown outcome"
         );
-        lock(&self.list).push(InDoubtPin { copy, pin, since_ms });
+        self.list.lock().push(InDoubtPin { copy, pin, since_ms });
     }
 
     /// True if any pin has expired. Also starts the timer for pins without a timestamp.
     fn is_due(&self, now_ms: u64) -> bool {
-        let mut list = lock(&self.list);
+        let mut list = self.list.lock();
         for entry in list.iter_mut() {
             entry.since_ms.get_or_insert(now_ms);
         }
@@ -54,7 +54,7 @@ impl InDoubtPins {
     }
 
     fn take_expired(&self, now_ms: u64) -> Vec<InDoubtPin> {
-        lock(&self.list).extract_if(.., |entry| entry.is_expired(now_ms)).collect()
+        self.list.lock().extract_if(.., |entry| entry.is_expired(now_ms)).collect()
     }
 }
 
@@ -65,22 +65,22 @@ impl InDoubtPin {
 }
 
 /// Runs until shutdown.
-pub(crate) async fn run(context: Context, in_doubt_pins: Arc<InDoubtPins>) {
+pub(crate) async fn run(context: Context, pins: Arc<InDoubtPins>) {
     loop {
         tokio::select! {
             () = context.tasks.cancelled() => return,
-            () = tokio::time::sleep(POLL_INTERVAL) => release_expired(&context, &in_doubt_pins).await,
+            () = tokio::time::sleep(POLL_INTERVAL) => release_expired(&context, &pins).await,
         }
     }
 }
 
 /// Releases the pins that have expired according to a linearizable read, and deletes their replicas if unrecorded.
-pub(crate) async fn release_expired(context: &Context, in_doubt_pins: &InDoubtPins) {
-    if !context.cluster.time_ms().is_ok_and(|now_ms| in_doubt_pins.is_due(now_ms)) {
+pub(crate) async fn release_expired(context: &Context, pins: &InDoubtPins) {
+    if !context.cluster.time_ms().is_ok_and(|now_ms| pins.is_due(now_ms)) {
         return;
     }
     let Some(now_ms) = context.cluster.linearizable_time_ms().await else { return };
-    for InDoubtPin { copy: ReplicaRef { digest, replica: copy }, pin, .. } in in_doubt_pins.take_expired(now_ms) {
+    for InDoubtPin { copy: ReplicaRef { digest, replica: copy }, pin, .. } in pins.take_expired(now_ms) {
         drop(pin);
         // Claiming the removal prevents new reports. It fails while the replica has another pin.
         let Some(removal) = context.blobs.claim_removal(digest, copy) else { continue };
@@ -90,10 +90,7 @@ pub(crate) async fn release_expired(context: &Context, in_doubt_pins: &InDoubtPi
             info.local_replica != Some(copy) && !is_last
         });
         if is_unneeded && let Err(error) = context.blobs.delete_claimed(removal).await {
-            warn!(
-                code = "unwanted_copy_delete_failed", %digest, %copy, error = %error,
-                "could not delete unneeded replica"
-            );
+            warn!(code = "unwanted_copy_delete_failed", %digest, %copy, %error, "could not delete unneeded replica");
         }
     }
 }

@@ -41,11 +41,11 @@ struct PeerStream {
 
 /// Returns the end of the next request: several chunks if the read-ahead budget allows, otherwise one. The budget
 /// exists because a stalled client's unread chunks occupy the shared HTTP/2 window.
-fn reserve_read_ahead(serve_state: &ServeState, start: u64, stop: u64) -> Option<(u64, OwnedSemaphorePermit)> {
-    let chunks = (stop - start).div_ceil(CHUNK_BYTES).min(serve_state.context.config.direct_chunks).max(1);
+fn reserve_read_ahead(shared: &ServeState, start: u64, stop: u64) -> Option<(u64, OwnedSemaphorePermit)> {
+    let chunks = (stop - start).div_ceil(CHUNK_BYTES).min(shared.context.config.direct_chunks).max(1);
     let reserve = |chunks: u64| {
         let spare = u32::try_from(chunks - 1).ok()?;
-        let permit = serve_state.read_ahead_slots.clone().try_acquire_many_owned(spare).ok()?;
+        let permit = shared.read_ahead_slots.clone().try_acquire_many_owned(spare).ok()?;
         Some((stop.min(start + chunks * CHUNK_BYTES), permit))
     };
     reserve(chunks).or_else(|| reserve(1))
@@ -71,7 +71,7 @@ impl DirectReader {
 
     pub(super) async fn next(
         &mut self,
-        serve_state: &Arc<ServeState>,
+        shared: &Arc<ServeState>,
         digest: Digest,
         blob: &rows::Blob,
         cursor: u64,
@@ -89,10 +89,10 @@ impl DirectReader {
             let (start, stop) = align_to_chunks(cursor, end, blob.size);
             let node = match &self.remote {
                 Some(remote) if remote.offset == start => remote.node,
-                _ => match self.choose_holder(serve_state, digest, blob.size)? {
+                _ => match self.choose_holder(shared, digest, blob.size)? {
                     Some(node) => node,
                     None => {
-                        let failed = self.failover.error(digest, |node| serve_state.context.cluster.peer_name(node));
+                        let failed = self.failover.error(digest, |node| shared.context.cluster.peer_name(node));
                         tokio::time::sleep(self.failover.next_round(self.has_started).ok_or(failed)?).await;
                         continue;
                     }
@@ -100,7 +100,7 @@ impl DirectReader {
             };
             // Release the previous chunk's memory first.
             self.chunk = None;
-            match self.fill_buffer(serve_state, digest, blob, node, (start, stop), cursor).await {
+            match self.fill_buffer(shared, digest, blob, node, (start, stop), cursor).await {
                 Ok(chunk) => {
                     self.has_started = true;
                     self.failover.reset();
@@ -108,7 +108,7 @@ impl DirectReader {
                 }
                 Err(error) => {
                     self.remote = None;
-                    serve_state.fetcher.peers.record_failure(node, &digest, &error);
+                    shared.fetcher.peers.record_failure(node, &digest, &error);
                     self.failover.record_failure(node, error);
                 }
             }
@@ -118,7 +118,7 @@ impl DirectReader {
     /// Fetches the chunk at `start`. Keeps all of it if the memory budget allows, and otherwise a slice from `cursor`.
     async fn fill_buffer(
         &mut self,
-        serve_state: &Arc<ServeState>,
+        shared: &Arc<ServeState>,
         digest: Digest,
         blob: &rows::Blob,
         node: NodeId,
@@ -126,29 +126,29 @@ impl DirectReader {
         cursor: u64,
     ) -> Result<(u64, Bytes), SourceError> {
         let end = stop.min(start + CHUNK_BYTES);
-        if let Some(reservation) = serve_state.context.blobs.reserve_client_memory(end - start) {
-            return Ok((start, reservation.attach(self.fetch(serve_state, digest, blob, node, start, stop).await?)));
+        if let Some(reservation) = shared.context.blobs.reserve_client_memory(end - start) {
+            return Ok((start, reservation.attach(self.fetch(shared, digest, blob, node, start, stop).await?)));
         }
-        let _permit = serve_state.overflow_slots.acquire().await;
-        let chunk = self.fetch(serve_state, digest, blob, node, start, end).await?;
+        let _permit = shared.overflow_slots.acquire().await;
+        let chunk = self.fetch(shared, digest, blob, node, start, end).await?;
         let from = usize::try_from(cursor - start).expect("offset is within a chunk");
         // Copy, because a shared slice would keep the entire chunk in memory.
         Ok((cursor, Bytes::copy_from_slice(&chunk[from..chunk.len().min(from + SLICE_BYTES)])))
     }
 
     /// The best holder that has not failed since the last chunk, if any.
-    fn choose_holder(&self, serve_state: &ServeState, digest: Digest, size: u64) -> Result<Option<NodeId>, FetchError> {
-        let holders = serve_state.health.blob_info(&digest)?.0.holders;
+    fn choose_holder(&self, shared: &ServeState, digest: Digest, size: u64) -> Result<Option<NodeId>, FetchError> {
+        let holders = shared.health.blob_info(&digest)?.0.holders;
         if holders.is_empty() {
             return Err(FetchError::NoHolder { digest });
         }
-        Ok(self.failover.next_untried(serve_state.fetcher.rank_sources(&digest, size, None, &holders)))
+        Ok(self.failover.next_untried(shared.fetcher.rank_sources(&digest, size, None, &holders)))
     }
 
     /// Reads and verifies the chunk at `start`, from the open stream or from a new one that extends towards `stop`.
     async fn fetch(
         &mut self,
-        serve_state: &Arc<ServeState>,
+        shared: &Arc<ServeState>,
         digest: Digest,
         blob: &rows::Blob,
         node: NodeId,
@@ -156,24 +156,24 @@ impl DirectReader {
         stop: u64,
     ) -> Result<Bytes, SourceError> {
         let bad = |detail: &str| SourceError::BadReplica(detail.to_owned());
-        let mut running = serve_state.fetcher.peers.track_transfer(node);
+        let mut running = shared.fetcher.peers.track_transfer(node);
         let reusable = self.remote.as_ref().is_some_and(|remote| remote.offset == start);
         if !reusable {
             // The chunk hashes may be cached from a read of another range.
             self.hashes =
-                self.hashes.take().or_else(|| serve_state.context.blobs.cached_chunk_hashes(blob.size, &blob.root));
+                self.hashes.take().or_else(|| shared.context.blobs.cached_chunk_hashes(blob.size, &blob.root));
             let with_hashes = self.hashes.is_none() && blob.size > CHUNK_BYTES;
             // Release the previous stream's read-ahead permits first.
             self.remote = None;
-            let (end, permit) = reserve_read_ahead(serve_state, start, stop)
-                .ok_or_else(|| bad("could not reserve read-ahead capacity"))?;
+            let (end, permit) =
+                reserve_read_ahead(shared, start, stop).ok_or_else(|| bad("could not reserve read-ahead capacity"))?;
             let request = ReadRequest { digest, start, end, with_hashes, relay: false };
             let source = (node, ChannelClass::Direct);
-            let remote = network::read(&serve_state.context, source, request, blob.size).await?;
+            let remote = network::read(&shared.context, source, request, blob.size).await?;
             if self.hashes.is_none() {
                 let raw =
                     if with_hashes { remote.hashes.clone() } else { Bytes::copy_from_slice(blob.root.as_bytes()) };
-                self.hashes = serve_state.context.blobs.verify_chunk_hashes(blob.size, &blob.root, raw);
+                self.hashes = shared.context.blobs.verify_chunk_hashes(blob.size, &blob.root, raw);
             }
             self.remote = Some(PeerStream { node, read: remote, offset: start, end, _permit: permit });
         }

@@ -31,7 +31,7 @@ const LOCAL_FALLBACKS_MAX: usize = 8;
 
 /// An error before the first byte is returned directly. A later error ends the stream.
 pub(crate) async fn read(
-    serve_state: &Arc<ServeState>,
+    shared: &Arc<ServeState>,
     digest: Digest,
     blob: rows::Blob,
     range: ByteRange,
@@ -39,72 +39,63 @@ pub(crate) async fn read(
     if range.start >= range.end {
         return Ok(stream::empty().boxed());
     }
-    let (info, bad) = serve_state.health.blob_info(&digest)?;
+    let (info, bad) = shared.health.blob_info(&digest)?;
+    let reader = || Reader::new(shared.clone(), digest, blob.clone(), range);
     // A fetched replica is readable before its report commits.
-    let Some(copy) = info.local_replica.or_else(|| serve_state.fetcher.unrecorded_replica(&digest)) else {
-        if let Some(shared_replica) = info.readable_replica(digest) {
-            match serve_state.context.blobs.read_for_client(shared_replica, range).await {
-                Ok(bytes) => {
-                    let reader = Reader::new(serve_state.clone(), digest, blob, range);
-                    return Ok(reader.stream_from(ReadSource::Local(shared_replica, bytes)));
-                }
+    let Some(copy) = info.local_replica.or_else(|| shared.fetcher.unrecorded_replica(&digest)) else {
+        if let Some(replica) = info.readable_replica(digest) {
+            match shared.context.blobs.read_for_client(replica, range).await {
+                Ok(bytes) => return Ok(reader().stream_from(ReadSource::Local(replica, bytes))),
                 // Fall back to other regions. The replica's owner detects the failure when it serves a read.
-                Err(failure) => drop(serve_state.health.repair(shared_replica, failure)),
+                Err(failure) => drop(shared.health.repair(replica, failure)),
             }
         }
         // A wanted blob must go through a fetch, which promotes the cached file to a replica.
-        let cached = match info.is_wanted() {
-            false => open_cached(serve_state, digest, &blob, range).await,
-            true => None,
-        };
-        let reader = Reader::new(serve_state.clone(), digest, blob, range);
-        return match cached {
-            Some(bytes) => {
-                serve_state.fetcher.counters.cache_hits.fetch_add(1, Ordering::Relaxed);
-                Ok(reader.stream_from(ReadSource::PullCache(bytes)))
-            }
-            None => reader.fetch_through(bad).await,
-        };
+        if !info.is_wanted()
+            && let Some(bytes) = open_cached(shared, digest, &blob, range).await
+        {
+            shared.fetcher.counters.cache_hits.fetch_add(1, Ordering::Relaxed);
+            return Ok(reader().stream_from(ReadSource::PullCache(bytes)));
+        }
+        return reader().fetch_through(bad).await;
     };
     let mut replica = replica_ref(digest, copy, &blob);
-    if serve_state.health.is_suspect(copy)
-        && let Ok(bytes) = Reader::new(serve_state.clone(), digest, blob.clone(), range).read_direct().await
+    if shared.health.is_suspect(copy)
+        && let Ok(bytes) = reader().stream().await
     {
         return Ok(bytes);
     }
-    let mut opened = serve_state.context.blobs.read_for_client(replica, range).await;
+    let mut opened = shared.context.blobs.read_for_client(replica, range).await;
     if let Err(failure) = &opened
-        && let Some(newer) = serve_state.health.find_replacement(replica, failure)
+        && let Some(newer) = shared.health.find_replacement(replica, failure)
     {
         replica = newer;
-        opened = serve_state.context.blobs.read_for_client(replica, range).await;
+        opened = shared.context.blobs.read_for_client(replica, range).await;
     }
     match opened {
-        Ok(bytes) => {
-            Ok(Reader::new(serve_state.clone(), digest, blob, range).stream_from(ReadSource::Local(replica, bytes)))
-        }
+        Ok(bytes) => Ok(reader().stream_from(ReadSource::Local(replica, bytes))),
         Err(failure) => {
             // Wait for the repair decision, which determines whether a newly fetched replica is stored.
-            drop(serve_state.health.repair(replica, failure.clone()).await);
-            read_after_local_failure(serve_state, replica, blob, range, &failure).await
+            drop(shared.health.repair(replica, failure.clone()).await);
+            read_after_local_failure(shared, replica, blob, range, &failure).await
         }
     }
 }
 
 /// Opens a blob in the pull cache. Gives up if the disk is slow, because other regions have the data too.
 async fn open_cached(
-    serve_state: &ServeState,
+    shared: &ServeState,
     digest: Digest,
     blob: &rows::Blob,
     range: ByteRange,
 ) -> Option<ByteStream<ReadError>> {
-    let opening = serve_state.context.blobs.read_cached(digest, blob.size, blob.root, range);
+    let opening = shared.context.blobs.read_cached(digest, blob.size, blob.root, range);
     tokio::time::timeout(SLOT_WAIT, opening).await.ok().flatten()
 }
 
 /// Handles a local replica that failed before its first byte.
 async fn read_after_local_failure(
-    serve_state: &Arc<ServeState>,
+    shared: &Arc<ServeState>,
     stored: ReplicaDescriptor,
     blob: rows::Blob,
     range: ByteRange,
@@ -112,26 +103,23 @@ async fn read_after_local_failure(
 ) -> Result<ByteStream<FetchError>, FetchError> {
     let digest = stored.digest;
     let local = |error: &ReadError| FetchError::Local { digest, detail: error.to_string() };
-    let mut reader = Reader::new(serve_state.clone(), digest, blob.clone(), range);
+    let mut reader = Reader::new(shared.clone(), digest, blob.clone(), range);
     reader.local_failures.push((stored.copy, failure.clone()));
     // The replica was just marked lost, so fetch a replacement.
-    if serve_state.health.blob_info(&digest).is_ok_and(|(info, _)| info.local_replica.is_none()) {
+    if shared.health.blob_info(&digest).is_ok_and(|(info, _)| info.local_replica.is_none()) {
         return reader.fetch_through(Some(stored.copy)).await;
     }
     match failure {
         // The replica is kept, so read from a peer without staging.
-        ReadError::Corrupt { .. } | ReadError::Missing => reader.read_direct().await,
+        ReadError::Corrupt { .. } | ReadError::Missing => reader.stream().await,
         // The replica may still be intact.
-        ReadError::Storage { .. } | ReadError::Unreadable { .. } => {
-            reader.read_direct().await.map_err(|_| local(failure))
-        }
-        ReadError::NoChunkHashes => match reader.read_direct().await {
+        ReadError::Storage { .. } | ReadError::Unreadable { .. } => reader.stream().await.map_err(|_| local(failure)),
+        ReadError::NoChunkHashes => match reader.stream().await {
             Ok(bytes) => Ok(bytes),
             Err(_) => {
-                serve_state.health.await_rehash(stored).await;
-                let bytes =
-                    serve_state.context.blobs.read_for_client(stored, range).await.map_err(|error| local(&error))?;
-                Ok(Reader::new(serve_state.clone(), digest, blob, range).stream_from(ReadSource::Local(stored, bytes)))
+                shared.health.await_rehash(stored).await;
+                let bytes = shared.context.blobs.read_for_client(stored, range).await.map_err(|error| local(&error))?;
+                Ok(Reader::new(shared.clone(), digest, blob, range).stream_from(ReadSource::Local(stored, bytes)))
             }
         },
     }
@@ -145,7 +133,7 @@ enum ReadSource {
 }
 
 struct Reader {
-    serve_state: Arc<ServeState>,
+    shared: Arc<ServeState>,
     digest: Digest,
     blob: rows::Blob,
     cursor: u64,
@@ -160,11 +148,11 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(serve_state: Arc<ServeState>, digest: Digest, blob: rows::Blob, range: ByteRange) -> Self {
+    fn new(shared: Arc<ServeState>, digest: Digest, blob: rows::Blob, range: ByteRange) -> Self {
         let source = ReadSource::Direct(Box::default());
         let ByteRange { start: cursor, end } = range;
         let (has_started, has_tried_cache, local_failures) = (false, false, Vec::new());
-        Reader { serve_state, digest, blob, cursor, end, has_started, source, has_tried_cache, local_failures }
+        Reader { shared, digest, blob, cursor, end, has_started, source, has_tried_cache, local_failures }
     }
 
     /// Joins or starts a fetch and waits for the first bytes. `bad` is the corrupt local replica that a new fetch
@@ -176,11 +164,6 @@ impl Reader {
         self.stream().await
     }
 
-    /// Reads from a holder without staging.
-    async fn read_direct(self) -> Result<ByteStream<FetchError>, FetchError> {
-        self.stream().await
-    }
-
     /// Streams from an open local source. If it fails, the response continues transparently from another region.
     fn stream_from(mut self, opened: ReadSource) -> ByteStream<FetchError> {
         self.source = opened;
@@ -188,6 +171,7 @@ impl Reader {
         self.stream_remaining()
     }
 
+    /// Waits for the first bytes. A new reader gets them directly from a holder, without staging.
     async fn stream(mut self) -> Result<ByteStream<FetchError>, FetchError> {
         let first = self.next_piece().await?;
         Ok(stream::once(async move { Ok(first) }).chain(self.stream_remaining()).boxed())
@@ -218,25 +202,25 @@ impl Reader {
     /// Subscribes to the blob's fetch, starting one if needed. Returns `None` if the range is far ahead, no slot is
     /// free, or too many replicas await their commit.
     async fn join_fetch(&mut self, bad: Option<ReplicaId>) -> Option<Subscription> {
-        self.serve_state.fetcher.prioritize(&[self.digest]);
-        if let Some(fetch) = self.serve_state.fetcher.inflight.get(&self.digest) {
+        self.shared.fetcher.prioritize(&[self.digest]);
+        if let Some(fetch) = self.shared.fetcher.inflight.get(&self.digest) {
             return Some(fetch.subscribe_client());
         }
         // Without quorum no replica can be committed, so their number must be bounded.
-        if self.cursor > FAR_AHEAD_BYTES || self.serve_state.fetcher.inflight.uncommitted() >= UNCOMMITTED_MAX {
+        if self.cursor > FAR_AHEAD_BYTES || self.shared.fetcher.inflight.uncommitted() >= UNCOMMITTED_MAX {
             return None;
         }
-        let slots = self.serve_state.fetcher.fetch_through_slots.clone();
+        let slots = self.shared.fetcher.fetch_through_slots.clone();
         let permit = tokio::time::timeout(SLOT_WAIT, slots.acquire_owned()).await.ok()?.ok()?;
         let fetch = InflightFetch::new(self.digest, self.blob.clone(), bad);
         fetch.prioritize();
-        match self.serve_state.fetcher.inflight.register(fetch.clone()) {
+        match self.shared.fetcher.inflight.register(fetch.clone()) {
             Some(guard) => {
                 let subscription = fetch.subscribe_client();
-                transfer::launch(&self.serve_state.fetcher, guard, permit);
+                transfer::launch(&self.shared.fetcher, guard, permit);
                 Some(subscription)
             }
-            None => self.serve_state.fetcher.inflight.get(&self.digest).map(|fetch| fetch.subscribe_client()),
+            None => self.shared.fetcher.inflight.get(&self.digest).map(|fetch| fetch.subscribe_client()),
         }
     }
 
@@ -244,7 +228,8 @@ impl Reader {
     /// or its report may be pending. Its contents are verified as usual.
     async fn open_local_fallback(&mut self) -> Option<ReadSource> {
         let before = Some((self.digest, ReplicaId([0; 16])));
-        let blobs = &self.serve_state.context.blobs;
+        let rest = ByteRange { start: self.cursor, end: self.end };
+        let blobs = &self.shared.context.blobs;
         let found = if blobs.inventory_is_local() {
             blobs.inventory(before, LOCAL_FALLBACKS_MAX).await.ok()?
         } else {
@@ -255,8 +240,7 @@ impl Reader {
                 continue;
             }
             let replica = replica_ref(digest, copy, &self.blob);
-            let rest = ByteRange { start: self.cursor, end: self.end };
-            match self.serve_state.context.blobs.read_for_client(replica, rest).await {
+            match self.shared.context.blobs.read_for_client(replica, rest).await {
                 Ok(bytes) => return Some(ReadSource::Local(replica, bytes)),
                 Err(failure) => self.local_failures.push((copy, failure)),
             }
@@ -265,8 +249,7 @@ impl Reader {
             return None;
         }
         // Try the cache even for a wanted blob, because there may be no holder to fetch it from.
-        let rest = ByteRange { start: self.cursor, end: self.end };
-        open_cached(&self.serve_state, self.digest, &self.blob, rest).await.map(ReadSource::PullCache)
+        open_cached(&self.shared, self.digest, &self.blob, rest).await.map(ReadSource::PullCache)
     }
 
     /// Reads the next bytes. Requires `cursor < end`.
@@ -291,25 +274,25 @@ impl Reader {
                 failed => {
                     let detail = || ReadError::Corrupt { detail: "the replica is truncated".to_owned() };
                     let failure = failed.and_then(Result::err).unwrap_or_else(detail);
-                    drop(self.serve_state.health.repair(*stored, failure.clone()));
+                    drop(self.shared.health.repair(*stored, failure.clone()));
                     self.local_failures.push((stored.copy, failure));
                 }
             },
             // If the cache fails or stalls, continue from a holder.
             ReadSource::PullCache(bytes) => {
-                match tokio::time::timeout(self.serve_state.fetcher.stall_timeout(), bytes.next()).await {
+                match tokio::time::timeout(self.shared.fetcher.stall_timeout(), bytes.next()).await {
                     Ok(Some(Ok(piece))) => return Ok(Some(piece)),
-                    Ok(_) => drop(self.serve_state.context.blobs.evict_cached(self.digest).await),
+                    Ok(_) => drop(self.shared.context.blobs.evict_cached(self.digest).await),
                     Err(_) => {}
                 }
             }
             ReadSource::Inflight(subscription) => {
-                if let Some(piece) = read_inflight(&self.serve_state, subscription, self.cursor, self.end).await? {
+                if let Some(piece) = read_inflight(&self.shared, subscription, self.cursor, self.end).await? {
                     return Ok(Some(piece));
                 }
             }
             ReadSource::Direct(direct) => {
-                let piece = direct.next(&self.serve_state, self.digest, &self.blob, self.cursor, self.end).await;
+                let piece = direct.next(&self.shared, self.digest, &self.blob, self.cursor, self.end).await;
                 return piece.map(Some);
             }
         }
@@ -320,7 +303,7 @@ impl Reader {
 
 /// Reads from a fetch's staging file. Returns `None` if the caller should switch sources.
 async fn read_inflight(
-    serve_state: &ServeState,
+    shared: &ServeState,
     subscription: &mut Subscription,
     cursor: u64,
     end: u64,
@@ -335,7 +318,7 @@ async fn read_inflight(
             let piece_end = chunk_end.min(state.written).min(end);
             // Switch sources if the staging file is unreadable.
             let range = ByteRange { start: cursor, end: piece_end };
-            return Ok(serve_state.context.blobs.read_staged(reader, range).await.ok());
+            return Ok(shared.context.blobs.read_staged(reader, range).await.ok());
         }
         match state.outcome {
             Some(FetchOutcome::Failed(FetchError::Local { .. })) | Some(FetchOutcome::Complete) => return Ok(None),
@@ -344,11 +327,7 @@ async fn read_inflight(
             None => {}
         }
         // Switch to a direct read if the fetch stalls.
-        if !matches!(
-            tokio::time::timeout(serve_state.fetcher.stall_timeout(), subscription.state.changed()).await,
-            Ok(Ok(()))
-        ) {
-            return Ok(None);
-        }
+        let changed = tokio::time::timeout(shared.fetcher.stall_timeout(), subscription.state.changed()).await;
+        let Ok(Ok(())) = changed else { return Ok(None) };
     }
 }

@@ -1,28 +1,26 @@
 //! The gRPC server for `blobs.proto`, through which peers read verified local data.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use blobs::handle::{ByteStream, ReadError, ReplicaDescriptor};
 use bytes::{Bytes, BytesMut};
 use domain::{ByteRange, Digest, limits};
-use futures_util::{Stream, StreamExt};
+use futures_util::StreamExt;
 use proto::blobs as wire;
 use proto::blobs::blobs_server::{Blobs, BlobsServer};
 use runtime::{TaskKind, clock};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::ServeState;
-use super::server_queue::{send, send_all};
+use super::server_queue::{ReadQueue, send, send_all, send_header};
 use super::server_relay::Relay;
 use super::sketches::{self, Cells};
+use super::{ServeState, unavailable};
 use crate::model::config::SMALL_BLOB_BYTES;
 use crate::model::findings::CheckOptions;
-use crate::model::metadata::FetchProgress;
-use crate::peers::wire::{self as ours, Header, Part, ReadRequest, SmallBlob, SmallReply};
+use crate::peers::wire::{self as ours, Part, ReadRequest, SmallBlob, SmallReply};
 
 /// The send queue of each stream, in messages of at most `BULK_MESSAGE_BYTES`.
 const QUEUE_MESSAGES: usize = 2;
@@ -31,15 +29,15 @@ const APPLY_LAG_MAX: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 struct Server {
-    serve_state: Arc<ServeState>,
+    shared: Arc<ServeState>,
 }
 
 /// Builds the service for the node's peer listener.
-pub(crate) fn service(serve_state: Arc<ServeState>) -> BlobsServer<impl Blobs> {
-    BlobsServer::new(Server { serve_state }).max_decoding_message_size(limits::HASH_CHUNK_BYTES)
+pub(crate) fn service(shared: Arc<ServeState>) -> BlobsServer<impl Blobs> {
+    BlobsServer::new(Server { shared }).max_decoding_message_size(limits::HASH_CHUNK_BYTES)
 }
 
-type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send + 'static>>;
+type Replies<T> = ReceiverStream<Result<T, Status>>;
 
 fn invalid(error: &ours::MalformedMessage) -> Status {
     Status::invalid_argument(error.to_string())
@@ -57,43 +55,47 @@ fn read_error_status(failure: &ReadError) -> Status {
 impl Server {
     /// Looks up the replica in the latest local state.
     fn find_replica(&self, digest: &Digest) -> Result<ReplicaDescriptor, Status> {
-        let (info, _) =
-            self.serve_state.health.blob_info(digest).map_err(|error| Status::unavailable(error.to_string()))?;
+        let (info, _) = self.shared.health.blob_info(digest).map_err(unavailable)?;
         info.readable_replica(*digest).ok_or_else(|| Status::not_found("this node has no replica"))
     }
 
-    fn acquire_slot(&self) -> Result<tokio::sync::OwnedSemaphorePermit, Status> {
-        let slots = self.serve_state.serve_slots.clone();
+    fn acquire_slot(&self) -> Result<OwnedSemaphorePermit, Status> {
+        let slots = self.shared.serve_slots.clone();
         slots.try_acquire_owned().map_err(|_| Status::resource_exhausted("too many reads are being served"))
+    }
+
+    /// Produces a response stream in a task, which holds `slot` until it ends or the node shuts down.
+    fn respond<T, F: Future<Output = ()> + Send + 'static>(
+        &self,
+        task_name: &'static str,
+        slot: OwnedSemaphorePermit,
+        produce: impl FnOnce(mpsc::Sender<Result<T, Status>>) -> F,
+    ) -> Response<Replies<T>> {
+        let (queue, replies) = mpsc::channel(QUEUE_MESSAGES);
+        let (work, token) = (produce(queue), self.shared.context.tasks.token());
+        self.shared.context.tasks.spawn(TaskKind::Transfer, task_name, async move {
+            token.run_until_cancelled(work).await;
+            drop(slot);
+        });
+        Response::new(ReceiverStream::new(replies))
     }
 
     /// Streams a blob that this node is still fetching.
     fn serve_relay(&self, relay: Relay, request: ReadRequest) -> Result<Response<Replies<wire::ReadReply>>, Status> {
         let slot = self.acquire_slot()?;
-        if request.end > relay.size() {
-            return Err(Status::out_of_range(format!("blob has {} bytes", relay.size())));
+        if request.end > relay.size {
+            return Err(Status::out_of_range(format!("blob has {} bytes", relay.size)));
         }
-        let (sender, receiver) = mpsc::channel(QUEUE_MESSAGES);
-        let serve_state = self.serve_state.clone();
-        let tasks = serve_state.context.tasks.clone();
-        tasks.spawn(TaskKind::Transfer, "relay blob", async move {
-            let token = serve_state.context.tasks.token();
-            tokio::select! {
-                () = token.cancelled() => {}
-                () = relay.send_range(serve_state, request, sender) => {}
-            }
-            drop(slot);
-        });
-        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+        Ok(self.respond("relay blob", slot, |queue| relay.send_range(self.shared.clone(), request, queue)))
     }
 
     /// Opens a replica, or its replacement if it was just replaced.
     async fn open(&self, stored: &mut ReplicaDescriptor, request: &ReadRequest) -> Result<OpenReplica, ReadError> {
-        let opened = open(&self.serve_state, *stored, request).await;
-        match opened.as_ref().err().and_then(|failure| self.serve_state.health.find_replacement(*stored, failure)) {
+        let opened = open(&self.shared, *stored, request).await;
+        match opened.as_ref().err().and_then(|failure| self.shared.health.find_replacement(*stored, failure)) {
             Some(newer) => {
                 *stored = newer;
-                open(&self.serve_state, newer, request).await
+                open(&self.shared, newer, request).await
             }
             None => opened,
         }
@@ -102,7 +104,7 @@ impl Server {
     /// Like `find_replica`, but waits briefly for a wanted blob, because the peer's state may be ahead of this node's.
     async fn await_replica(&self, digest: &Digest) -> Result<ReplicaDescriptor, Status> {
         let until = clock::now() + APPLY_LAG_MAX;
-        let is_wanted = || self.serve_state.health.blob_info(digest).is_ok_and(|(info, _)| info.is_wanted());
+        let is_wanted = || self.shared.health.blob_info(digest).is_ok_and(|(info, _)| info.is_wanted());
         loop {
             match self.find_replica(digest) {
                 Err(_) if clock::now() < until && is_wanted() => tokio::time::sleep(POLL_INTERVAL).await,
@@ -120,15 +122,14 @@ impl Server {
             return SmallBlob::Data(Bytes::new());
         }
         let request = ReadRequest { digest: *digest, start: 0, end: stored.size, with_hashes: false, relay: false };
-        let mut buffer = BytesMut::new();
         let result = match self.open(&mut stored, &request).await {
-            Ok((_, bytes)) => collect(bytes, &mut buffer).await,
+            Ok((_, bytes)) => collect(bytes).await,
             Err(failure) => Err(failure),
         };
         match result {
-            Ok(()) => SmallBlob::Data(buffer.freeze()),
+            Ok(data) => SmallBlob::Data(data),
             Err(failure) => {
-                drop(self.serve_state.health.repair(stored, failure.clone()));
+                drop(self.shared.health.repair(stored, failure.clone()));
                 match failure {
                     ReadError::Missing => SmallBlob::Absent,
                     ReadError::Corrupt { .. } | ReadError::Unreadable { .. } => SmallBlob::Corrupt,
@@ -142,35 +143,31 @@ impl Server {
 /// The chunk hashes, if requested, and the data, if the range is not empty.
 type OpenReplica = (Bytes, Option<ByteStream<ReadError>>);
 
-async fn open(
-    serve_state: &ServeState,
-    stored: ReplicaDescriptor,
-    request: &ReadRequest,
-) -> Result<OpenReplica, ReadError> {
+async fn open(shared: &ServeState, stored: ReplicaDescriptor, request: &ReadRequest) -> Result<OpenReplica, ReadError> {
     let ReadRequest { start, end, with_hashes, .. } = *request;
-    let hashes = if with_hashes { serve_state.context.blobs.chunk_hashes(stored).await? } else { Bytes::new() };
+    let hashes = if with_hashes { shared.context.blobs.chunk_hashes(stored).await? } else { Bytes::new() };
     let bytes =
-        if start == end { None } else { Some(serve_state.context.blobs.read(stored, ByteRange { start, end }).await?) };
+        if start == end { None } else { Some(shared.context.blobs.read(stored, ByteRange { start, end }).await?) };
     Ok((hashes, bytes))
 }
 
-async fn collect(bytes: Option<ByteStream<ReadError>>, buffer: &mut BytesMut) -> Result<(), ReadError> {
-    let Some(mut bytes) = bytes else { return Ok(()) };
+async fn collect(bytes: Option<ByteStream<ReadError>>) -> Result<Bytes, ReadError> {
+    let Some(mut bytes) = bytes else { return Ok(Bytes::new()) };
+    let mut buffer = BytesMut::new();
     while let Some(piece) = bytes.next().await {
         buffer.extend_from_slice(&piece?);
     }
-    Ok(())
+    Ok(buffer.freeze())
 }
 
 async fn send_replica(
-    serve_state: Arc<ServeState>,
+    shared: Arc<ServeState>,
     stored: ReplicaDescriptor,
     hashes: Bytes,
     bytes: Option<ByteStream<ReadError>>,
-    queue: mpsc::Sender<Result<wire::ReadReply, Status>>,
+    queue: ReadQueue,
 ) {
-    let header = Header { size: stored.size, copy: stored.copy, hashes_bytes: hashes.len() as u64 };
-    if !send(&queue, Ok(Part::Header(header).into())).await || !send_all(&queue, hashes, Part::Hashes).await {
+    if !send_header(&queue, stored.size, stored.copy, hashes).await {
         return;
     }
     let Some(mut bytes) = bytes else { return };
@@ -182,7 +179,7 @@ async fn send_replica(
                 }
             }
             Err(failure) => {
-                drop(serve_state.health.repair(stored, failure.clone()));
+                drop(shared.health.repair(stored, failure.clone()));
                 send(&queue, Err(read_error_status(&failure))).await;
                 return;
             }
@@ -200,14 +197,14 @@ impl Blobs for Server {
         &self,
         request: Request<tonic::Streaming<wire::StageRequest>>,
     ) -> Result<Response<Self::StageStream>, Status> {
-        Ok(Response::new(Box::pin(super::server_stage::begin(&self.serve_state, request.into_inner()).await?)))
+        Ok(Response::new(super::server_stage::begin(&self.shared, request.into_inner()).await?))
     }
 
     async fn read(&self, request: Request<wire::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let request = ReadRequest::try_from(request.into_inner()).map_err(|error| invalid(&error))?;
         let mut stored = match self.find_replica(&request.digest) {
             Err(_) if request.relay => {
-                if let Some(relay) = Relay::find(&self.serve_state, &request).await {
+                if let Some(relay) = Relay::find(&self.shared, &request).await {
                     return self.serve_relay(relay, request);
                 }
                 // The fetch may have finished in the meantime.
@@ -219,25 +216,11 @@ impl Blobs for Server {
         if request.end > stored.size {
             return Err(Status::out_of_range(format!("blob has {} bytes", stored.size)));
         }
-        let (hashes, bytes) = match self.open(&mut stored, &request).await {
-            Ok(opened) => opened,
-            Err(failure) => {
-                drop(self.serve_state.health.repair(stored, failure.clone()));
-                return Err(read_error_status(&failure));
-            }
-        };
-        let (sender, receiver) = mpsc::channel(QUEUE_MESSAGES);
-        let serve_state = self.serve_state.clone();
-        let tasks = serve_state.context.tasks.clone();
-        tasks.spawn(TaskKind::Transfer, "serve blob", async move {
-            let token = serve_state.context.tasks.token();
-            tokio::select! {
-                () = token.cancelled() => {}
-                () = send_replica(serve_state, stored, hashes, bytes, sender) => {}
-            }
-            drop(slot);
-        });
-        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+        let (hashes, bytes) = self.open(&mut stored, &request).await.map_err(|failure| {
+            drop(self.shared.health.repair(stored, failure.clone()));
+            read_error_status(&failure)
+        })?;
+        Ok(self.respond("serve blob", slot, |queue| send_replica(self.shared.clone(), stored, hashes, bytes, queue)))
     }
 
     async fn read_many(
@@ -247,45 +230,44 @@ impl Blobs for Server {
         let wire::ReadManyRequest { digests } = request.into_inner();
         let digests = ours::digests(&digests).map_err(|error| invalid(&error))?;
         let slot = self.acquire_slot()?;
-        let (sender, receiver) = mpsc::channel(QUEUE_MESSAGES);
-        let server = Server { serve_state: self.serve_state.clone() };
-        self.serve_state.context.tasks.spawn(TaskKind::Transfer, "serve small blobs", async move {
+        let server = Server { shared: self.shared.clone() };
+        let (queue, replies) = mpsc::channel(QUEUE_MESSAGES);
+        self.shared.context.tasks.spawn(TaskKind::Transfer, "serve small blobs", async move {
             for digest in digests {
                 let small = tokio::select! {
-                    () = server.serve_state.context.tasks.cancelled() => break,
+                    () = server.shared.context.tasks.cancelled() => break,
                     small = server.read_small(&digest) => small,
                 };
-                if !send(&sender, Ok(SmallReply { digest, small }.into())).await {
+                if !send(&queue, Ok(SmallReply { digest, small }.into())).await {
                     break;
                 }
             }
             drop(slot);
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+        Ok(Response::new(ReceiverStream::new(replies)))
     }
 
     async fn urge(&self, request: Request<wire::UrgeRequest>) -> Result<Response<wire::UrgeReply>, Status> {
         let wire::UrgeRequest { digests } = request.into_inner();
         let digests = ours::digests(&digests).map_err(|error| invalid(&error))?;
-        let progress = self.serve_state.fetcher.progress(digests.clone()).await;
-        let progress = progress.map_err(|error| Status::unavailable(error.to_string()))?;
-        self.serve_state.fetcher.prioritize(&progress.missing);
-        let FetchProgress { received, arrived, missing } = progress;
-        Ok(Response::new(ours::encode_progress(&digests, received, arrived, &missing)))
+        let progress = self.shared.fetcher.progress(digests.clone()).await.map_err(unavailable)?;
+        self.shared.fetcher.prioritize(&progress.missing);
+        Ok(Response::new(ours::encode_progress(&digests, &progress)))
     }
 
     async fn sketch(&self, request: Request<wire::SketchRequest>) -> Result<Response<wire::SketchReply>, Status> {
         let wire::SketchRequest { session, from, to } = request.into_inner();
         let to_index = |cell: u32| usize::try_from(cell).unwrap_or(usize::MAX);
         let Cells { session, from, cells, elements } =
-            sketches::cells(&self.serve_state, session, to_index(from), to_index(to)).await?;
+            sketches::cells(&self.shared, session, to_index(from), to_index(to)).await?;
         Ok(Response::new(ours::cells_to_wire(session, from, elements, &cells)))
     }
 
     async fn check(&self, request: Request<wire::CheckRequest>) -> Result<Response<wire::CheckReply>, Status> {
         let wire::CheckRequest { digests, deep, repair } = request.into_inner();
         let digests = ours::digests(&digests).map_err(|error| invalid(&error))?;
-        let findings = sketches::check(&self.serve_state, &digests, CheckOptions { deep, repair }).await?;
+        let findings =
+            self.shared.health.check_all(&digests, CheckOptions { deep, repair }).await.map_err(unavailable)?;
         Ok(Response::new(wire::CheckReply { findings: findings.into_iter().map(ours::condition_to_wire).collect() }))
     }
 }

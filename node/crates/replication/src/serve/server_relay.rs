@@ -6,15 +6,13 @@ use std::time::Duration;
 use blobs::handle::StagedReader;
 use bytes::Bytes;
 use domain::{ByteRange, ReplicaId};
-use proto::blobs as wire;
-use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::ServeState;
-use super::server_queue::{send, send_all};
+use super::server_queue::{ReadQueue, send, send_all, send_header};
 use crate::fetch::inflight::{FetchOutcome, Subscription};
 use crate::model::config::CHUNK_BYTES;
-use crate::peers::wire::{Header, Part, ReadRequest};
+use crate::peers::wire::{Part, ReadRequest};
 
 /// How often to check whether the local fetch has started.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -22,17 +20,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct Relay {
     subscription: Subscription,
     reader: StagedReader,
-    size: u64,
+    pub(super) size: u64,
 }
 
 impl Relay {
     /// Subscribes to the local fetch of a blob, waiting briefly for it to start. Returns `None` if there is no fetch or
     /// the blob is already stored.
-    pub(super) async fn find(serve_state: &Arc<ServeState>, request: &ReadRequest) -> Option<Relay> {
-        let timeout = Duration::from_millis(serve_state.context.config.first_byte_ms_max / 2);
+    pub(super) async fn find(shared: &Arc<ServeState>, request: &ReadRequest) -> Option<Relay> {
+        let timeout = Duration::from_millis(shared.context.config.first_byte_ms_max / 2);
         let find = async {
             loop {
-                if let Some(fetch) = serve_state.fetcher.inflight.get(&request.digest) {
+                if let Some(fetch) = shared.fetcher.inflight.get(&request.digest) {
                     let subscription = fetch.subscribe_relay();
                     let state = subscription.state.borrow().clone();
                     match (state.reader, state.outcome) {
@@ -43,7 +41,7 @@ impl Relay {
                         (None, None) => {}
                     }
                 } else {
-                    let (info, _) = serve_state.health.blob_info(&request.digest).ok()?;
+                    let (info, _) = shared.health.blob_info(&request.digest).ok()?;
                     // Keep waiting for an unknown blob, because the peer's state may be ahead of this node's.
                     if info.blob.is_some() && !info.is_wanted() || info.local_replica.is_some() {
                         return None;
@@ -55,24 +53,14 @@ impl Relay {
         tokio::time::timeout(timeout, find).await.ok().flatten()
     }
 
-    pub(super) fn size(&self) -> u64 {
-        self.size
-    }
-
     /// Sends the requested range as it is staged.
-    pub(super) async fn send_range(
-        mut self,
-        serve_state: Arc<ServeState>,
-        request: ReadRequest,
-        queue: mpsc::Sender<Result<wire::ReadReply, Status>>,
-    ) {
+    pub(super) async fn send_range(mut self, shared: Arc<ServeState>, request: ReadRequest, queue: ReadQueue) {
         let hashes = if request.with_hashes { self.reader.chunk_hashes() } else { Bytes::new() };
         // The replica has no id until it is stored.
-        let header = Header { size: self.size, copy: ReplicaId([0; 16]), hashes_bytes: hashes.len() as u64 };
-        if !send(&queue, Ok(Part::Header(header).into())).await || !send_all(&queue, hashes, Part::Hashes).await {
+        if !send_header(&queue, self.size, ReplicaId([0; 16]), hashes).await {
             return;
         }
-        let idle_timeout = Duration::from_millis(serve_state.context.config.progress_ms_max);
+        let idle_timeout = Duration::from_millis(shared.context.config.progress_ms_max);
         let mut cursor = request.start;
         while cursor < request.end {
             let (written, ended) = {

@@ -8,10 +8,11 @@ use proto::blobs::stage_request::Part;
 use proto::blobs::{StageReply, StageRequest};
 use runtime::{TaskKind, clock};
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::ServeState;
+use super::{ServeState, unavailable};
 use crate::fetch::staged_replicas::{self, SharedReplica};
 use crate::model::config::EAGER_IDLE_MAX;
 use crate::peers::wire;
@@ -25,18 +26,16 @@ type Replies = mpsc::Sender<Result<StageReply, Status>>;
 
 /// Starts to stage a stream, and returns its replies.
 pub(super) async fn begin(
-    serve_state: &Arc<ServeState>,
+    shared: &Arc<ServeState>,
     parts: Streaming<StageRequest>,
 ) -> Result<ReceiverStream<Result<StageReply, Status>>, Status> {
-    let slot = serve_state.stage_slots.clone().try_acquire_owned();
+    let slot = shared.stage_slots.clone().try_acquire_owned();
     let slot = slot.map_err(|_| Status::resource_exhausted("too many uploads are being replicated to this node"))?;
-    let replica =
-        serve_state.context.blobs.stage_replica().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    let replica = shared.context.blobs.stage_replica().await.map_err(unavailable)?;
     let (replies, stream) = mpsc::channel(QUEUED_REPLIES);
-    let mut receiver =
-        Receiver { serve_state: serve_state.clone(), replica: Arc::new(Some(replica).into()), digest: None };
-    let stopping = serve_state.context.tasks.token();
-    serve_state.context.tasks.spawn(TaskKind::Transfer, "stage replica", async move {
+    let mut receiver = Receiver { shared: shared.clone(), replica: Arc::new(Some(replica).into()), digest: None };
+    let stopping = shared.context.tasks.token();
+    shared.context.tasks.spawn(TaskKind::Transfer, "stage replica", async move {
         let work = async {
             if let Err(status) = receiver.receive(parts, &replies).await {
                 drop(replies.try_send(Err(status)));
@@ -51,7 +50,7 @@ pub(super) async fn begin(
 }
 
 struct Receiver {
-    serve_state: Arc<ServeState>,
+    shared: Arc<ServeState>,
     replica: SharedReplica,
     digest: Option<Digest>,
 }
@@ -60,9 +59,7 @@ impl Receiver {
     async fn receive(&mut self, mut parts: Streaming<StageRequest>, replies: &Replies) -> Result<(), Status> {
         let timed_out = |_| Status::deadline_exceeded("timed out waiting for the sender");
         let done = StageReply { staged_bytes: 0, done: true };
-        while let Some(request) =
-            tokio::time::timeout(EAGER_IDLE_MAX * 2, parts.message()).await.map_err(timed_out)??
-        {
+        while let Some(request) = timeout(EAGER_IDLE_MAX * 2, parts.message()).await.map_err(timed_out)?? {
             let reply = match request.part {
                 Some(Part::Data(data)) => self.append(data).await?.unwrap_or(done),
                 Some(Part::Digest(raw)) => {
@@ -74,8 +71,7 @@ impl Receiver {
                 }
                 None => return Err(Status::invalid_argument("unknown part")),
             };
-            let is_sent =
-                tokio::time::timeout(EAGER_IDLE_MAX, replies.send(Ok(reply))).await.map_err(timed_out)?.is_ok();
+            let is_sent = timeout(EAGER_IDLE_MAX, replies.send(Ok(reply))).await.map_err(timed_out)?.is_ok();
             if reply.done || !is_sent {
                 break;
             }
@@ -83,23 +79,23 @@ impl Receiver {
         Ok(())
     }
 
-    /// None if a fetch has taken the replica over.
+    /// Returns `None` if a fetch has taken the replica over.
     async fn append(&self, data: bytes::Bytes) -> Result<Option<StageReply>, Status> {
         let mut shared = self.replica.lock().await;
         // Move the replica out of the mutex, so that a failed or cancelled write drops and deletes it.
         let Some(mut replica) = shared.take() else { return Ok(None) };
-        let staged_bytes = replica.append(data).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let staged_bytes = replica.append(data).await.map_err(unavailable)?;
         *shared = Some(replica);
         Ok(Some(StageReply { staged_bytes, done: false }))
     }
 
     /// Offers the replica to fetches of `digest`. False if this region has the blob already.
     fn offer(&mut self, digest: Digest) -> bool {
-        if self.serve_state.health.blob_info(&digest).is_ok_and(|(info, _)| info.is_local()) {
+        if self.shared.health.blob_info(&digest).is_ok_and(|(info, _)| info.is_local()) {
             return false;
         }
         self.digest = Some(digest);
-        self.serve_state.fetcher.replicas.offer(digest, &self.replica);
+        self.shared.fetcher.replicas.offer(digest, &self.replica);
         true
     }
 
@@ -108,7 +104,7 @@ impl Receiver {
         let Some(digest) = self.digest else { return };
         let started = clock::now();
         while started.elapsed() < LINGER && self.replica.lock().await.is_some() {
-            if self.serve_state.health.blob_info(&digest).is_ok_and(|(info, _)| info.is_wanted()) {
+            if self.shared.health.blob_info(&digest).is_ok_and(|(info, _)| info.is_wanted()) {
                 return staged_replicas::keep_for_resume(&self.replica, digest).await;
             }
             tokio::time::sleep(LINGER_POLL).await;

@@ -1,18 +1,16 @@
-//! The server side of anti-entropy: serves sketches of this store and checks replicas for peers.
+//! The server side of anti-entropy: serves sketches of this store.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blobs::sketch::{Cell, Sketch};
-use domain::Digest;
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use super::ServeState;
-use crate::model::findings::{CheckOptions, ReplicaCondition};
-use crate::model::lock;
+use super::{ServeState, unavailable};
 
 /// Enough to decode about 47,000 differences.
 pub(crate) const CELLS_MAX: usize = 65_536;
@@ -44,7 +42,7 @@ pub(crate) struct Cells {
 impl SketchSessions {
     fn insert(&self, session: u64, sketch: Sketch) -> Arc<Sketch> {
         let sketch = Arc::new(sketch);
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = self.sessions.lock();
         sessions.retain(|_, session| session.last_used.elapsed() < IDLE_MAX);
         while sessions.len() >= SESSIONS_MAX {
             let oldest = sessions.iter().min_by_key(|(_, session)| session.last_used).map(|(id, _)| *id);
@@ -55,7 +53,7 @@ impl SketchSessions {
     }
 
     fn get(&self, session: u64) -> Option<Arc<Sketch>> {
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = self.sessions.lock();
         let session = sessions.get_mut(&session)?;
         session.last_used = clock::now();
         Some(session.sketch.clone())
@@ -67,27 +65,24 @@ static FULL_SCAN: Semaphore = Semaphore::const_new(1);
 
 /// Returns cells `from..to`. Session 0 starts a new comparison. If a new sketch is needed, the response starts at cell
 /// 0 regardless of `from`.
-pub(super) async fn cells(serve_state: &ServeState, session: u64, from: usize, to: usize) -> Result<Cells, Status> {
+pub(super) async fn cells(shared: &ServeState, session: u64, from: usize, to: usize) -> Result<Cells, Status> {
     if to > CELLS_MAX || from > to {
         return Err(Status::invalid_argument(format!("invalid cell range {from}..{to}; the limit is {CELLS_MAX}")));
     }
-    if let Some(sketch) = serve_state.sketches.get(session).filter(|sketch| sketch.cells().len() >= to) {
+    if let Some(sketch) = shared.sketches.get(session).filter(|sketch| sketch.cells().len() >= to) {
         return Ok(slice_cells(&sketch, session, from, to));
     }
     let session = runtime::random::below(u64::MAX) + 1;
-    let current = serve_state
-        .context
-        .blobs
-        .sketch()
-        .ok_or_else(|| Status::unavailable("the peer's inventory is still being built"))?;
+    let current =
+        shared.context.blobs.sketch().ok_or_else(|| unavailable("the peer's inventory is still being built"))?;
     let sketch = if current.cells().len() >= to {
         current
     } else {
-        let _permit = FULL_SCAN.acquire().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let _permit = FULL_SCAN.acquire().await.map_err(unavailable)?;
         let cells = to.next_power_of_two();
-        serve_state.context.blobs.wide_sketch(cells).await.map_err(|error| Status::unavailable(error.to_string()))?
+        shared.context.blobs.wide_sketch(cells).await.map_err(unavailable)?
     };
-    let sketch = serve_state.sketches.insert(session, sketch);
+    let sketch = shared.sketches.insert(session, sketch);
     Ok(slice_cells(&sketch, session, 0, to))
 }
 
@@ -95,18 +90,4 @@ fn slice_cells(sketch: &Sketch, session: u64, from: usize, to: usize) -> Cells {
     // Every element is in the first cell.
     let elements = sketch.cells().first().map_or(0, |first| u64::try_from(first.count).unwrap_or(0));
     Cells { session, from, cells: sketch.cells()[from..to].to_vec(), elements }
-}
-
-/// Checks the replicas that a peer suspects to be missing or corrupt.
-pub(super) async fn check(
-    serve_state: &Arc<ServeState>,
-    digests: &[Digest],
-    options: CheckOptions,
-) -> Result<Vec<ReplicaCondition>, Status> {
-    let mut findings = Vec::with_capacity(digests.len());
-    for digest in digests {
-        let finding = serve_state.health.check(digest, options).await;
-        findings.push(finding.map_err(|error| Status::unavailable(error.to_string()))?);
-    }
-    Ok(findings)
 }

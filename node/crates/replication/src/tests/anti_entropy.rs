@@ -5,9 +5,8 @@ use std::sync::Arc;
 use domain::{Digest, ReplicaId};
 use state::rows;
 
-use crate::model::findings::{PeerComparison, ScrubProgress};
-use crate::model::lock;
-use crate::reconcile::{anti_entropy::AntiEntropy, scrub};
+use crate::model::findings::PeerComparison;
+use crate::reconcile::anti_entropy::AntiEntropy;
 use crate::tests::fetch::{content, two_nodes, until};
 use crate::tests::harness::{Node, TestCluster};
 
@@ -31,7 +30,7 @@ async fn compare(one: &Node, other: &Node) -> PeerComparison {
     until("both stores have a sketch", || [one, other].iter().all(|node| node.context.blobs.sketch().is_some())).await;
     let regions = AntiEntropy { context: one.context.clone(), health: one.health.clone(), comparisons: Arc::default() };
     regions.compare_all().await;
-    let others = lock(&regions.comparisons);
+    let others = regions.comparisons.lock();
     others.get(&other.id).map(|(comparison, _)| comparison.clone()).expect("a comparison was recorded")
 }
 
@@ -122,13 +121,11 @@ async fn scrub_detects_and_repairs_bit_rot() {
         b.corrupt(digest, *copy, 99);
     }
     b.start_backlog();
-    let progress: Arc<std::sync::Mutex<ScrubProgress>> = Arc::default();
-    let trigger: Arc<tokio::sync::Notify> = Arc::default();
-    trigger.notify_one();
-    let (context, health, shared_progress) = (b.context.clone(), b.health.clone(), progress.clone());
-    b.tasks.spawn(runtime::TaskKind::Transfer, "test scrub", scrub::run(context, health, shared_progress, trigger));
-    until("the scrub finishes", || lock(&progress).finished_ms > 0).await;
-    let read = lock(&progress).clone();
+    let progress = &b.scrubber.progress;
+    b.scrubber.trigger.notify_one();
+    b.tasks.spawn(runtime::TaskKind::Transfer, "test scrub", b.scrubber.clone().run());
+    until("the scrub finishes", || progress.lock().finished_ms > 0).await;
+    let read = progress.lock().clone();
     assert_eq!((read.copies, read.corrupt), (40, 5));
     cluster
         .until("the corrupt replicas are refetched", |rows| {
