@@ -1,4 +1,4 @@
-//! Reports images that are fully replicated to this region, which produces `region-ready` events. The awaited-tag rows
+//! Reports images that are fully replicated to this region, which produces `region-ready` events. The pending-tag rows
 //! are the only work queue.
 
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub(crate) async fn run(metadata: Metadata) {
     }
 }
 
-/// Checks every awaited tag once. Returns the time spent on images that are still incomplete.
+/// Checks every pending tag once. Returns the time spent on images that are still incomplete.
 async fn report_arrivals(metadata: &Metadata) -> Result<Duration, Box<dyn std::error::Error + Send + Sync>> {
     let (node, region) = (metadata.reads.identity().node, metadata.reads.identity().region);
     let propose = |change| metadata.writes.propose(Origin::system(), Command::Events(change));
@@ -57,11 +57,11 @@ async fn report_arrivals(metadata: &Metadata) -> Result<Duration, Box<dyn std::e
             break;
         }
     }
-    let should_await_more = move |view: &View| {
+    let should_advance_scan = move |view: &View| {
         let is_ready = view.region(region)?.is_some_and(|row| row.state == RegionState::Ready);
         Ok(is_ready && view.has_tag_scan(region)?)
     };
-    if rows::read(metadata.reads.local_view()?, should_await_more).await? {
+    if rows::read(metadata.reads.local_view()?, should_advance_scan).await? {
         propose(EventsChange::AdvanceTagScan(region)).await?;
     }
     Ok(wasted)
@@ -69,13 +69,13 @@ async fn report_arrivals(metadata: &Metadata) -> Result<Duration, Box<dyn std::e
 
 type Cursor = Option<(RepositoryName, Tag)>;
 
-/// Checks one page of awaited tags. Returns the arrivals, the cursor of the next page, and the time spent on incomplete
+/// Checks one page of pending tags. Returns the arrivals, the cursor of the next page, and the time spent on incomplete
 /// images.
 fn scan_page(view: &View, region: RegionId, cursor: Cursor) -> Result<(Vec<Arrival>, Cursor, Duration), view::Error> {
-    let awaited = view.pending_tags(region, cursor.as_ref(), ARRIVALS_MAX)?;
-    let next = awaited.get(ARRIVALS_MAX - 1).map(|(repository, tag, _)| (repository.clone(), tag.clone()));
+    let pending = view.pending_tags(region, cursor.as_ref(), ARRIVALS_MAX)?;
+    let next = pending.get(ARRIVALS_MAX - 1).map(|(repository, tag, _)| (repository.clone(), tag.clone()));
     let (mut arrivals, mut wasted) = (Vec::new(), Duration::ZERO);
-    for (repository, tag, since) in awaited {
+    for (repository, tag, since) in pending {
         let started = clock::now();
         let presence = view.presence(region, &repository, &tag, 1)?;
         if let ImagePresence::Missing(_) = presence {

@@ -227,10 +227,8 @@ impl Dispatcher {
     }
 
     fn on_delivery_completed(&mut self, completed: CompletedDelivery) {
-        let Some(worker) = self.workers.get_mut(&completed.name).filter(|worker| worker.fence == completed.fence)
-        else {
-            return;
-        };
+        let worker = self.workers.get_mut(&completed.name);
+        let Some(worker) = worker.filter(|worker| worker.fence == completed.fence) else { return };
         let was_full = worker.next_read_position().is_none();
         worker.complete(completed);
         worker.start_due_deliveries(&mut self.requests);

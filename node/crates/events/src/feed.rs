@@ -86,8 +86,8 @@ impl Feed {
     }
 
     /// Reads one page, which may be empty.
-    pub async fn page(&self, start: &FeedStart, demand: ReadConsistency) -> Result<Page, FeedError> {
-        let (view, cluster) = (self.reads.view(demand, None).await?, self.cluster());
+    pub async fn page(&self, start: &FeedStart, consistency: ReadConsistency) -> Result<Page, FeedError> {
+        let (view, cluster) = (self.reads.view(consistency, None).await?, self.cluster());
         let log = view.event_log().map_err(ReadError::from)?;
         let mut incarnation = view.meta().map_err(ReadError::from)?.map_or(0, |meta| meta.incarnation);
         let after = match start {
@@ -103,9 +103,8 @@ impl Feed {
         };
         let (revision, freshness) = (view.revision(), view.freshness());
         let _permit = self.read_permits.acquire().await;
-        let notices = rows::read(view, move |view| Notice::read_after(view, after, EVENTS_PER_PAGE))
-            .await
-            .map_err(ReadError::from)?;
+        let notices = rows::read(view, move |view| Notice::read_after(view, after, EVENTS_PER_PAGE)).await;
+        let notices = notices.map_err(ReadError::from)?;
         let end = notices.last().map_or(after, Notice::position);
         let next = notice::id(cluster, incarnation, end);
         Ok(Page { notices, next, has_more: end < log.newest, revision, freshness, end })

@@ -44,12 +44,8 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    fn new(id: String, content_type: &str, body: &Value) -> Message {
-        Message::from_text(id, content_type, body.to_string())
-    }
-
-    fn from_text(id: String, content_type: &str, body: String) -> Message {
-        Message { id, headers: vec![("content-type".to_owned(), content_type.to_owned())], body }
+    fn new(id: String, content_type: &str, body: impl ToString) -> Message {
+        Message { id, headers: vec![("content-type".to_owned(), content_type.to_owned())], body: body.to_string() }
     }
 }
 
@@ -60,32 +56,31 @@ pub(crate) fn batch_max(format: Format) -> usize {
 
 /// True if `notice` passes the webhook's filters. Gaps always pass.
 pub(crate) fn should_deliver(subscription: &Subscription, bound_region: Option<&str>, notice: &Notice) -> bool {
-    let Some(fact) = notice.fact() else { return true };
+    let Some(data) = notice.fact() else { return true };
     let is_other_region =
-        fact.kind == Kind::RegionReady && subscription.region.is_some() && bound_region != Some(&fact.name);
+        data.kind == Kind::RegionReady && subscription.region.is_some() && bound_region != Some(&data.name);
     // These formats report both a manifest push and a tag move as `push`, and send only one per tag.
     let uses_push_action = matches!(subscription.format, Format::DockerV1 | Format::DockerV2 | Format::Acr);
-    let is_duplicate = uses_push_action && fact.is_tagged && subscription.kinds.contains(Kind::TagMoved);
-    let is_skipped = fact.is_backfill && subscription.skip_backfill;
-    subscription.matches(fact) && !is_other_region && !is_duplicate && !is_skipped
+    let is_duplicate = uses_push_action && data.is_tagged && subscription.kinds.contains(Kind::TagMoved);
+    let is_skipped = data.is_backfill && subscription.skip_backfill;
+    subscription.matches(data) && !is_other_region && !is_duplicate && !is_skipped
 }
 
 /// Builds the request for one notice, or for a batch of up to [`batch_max`].
 pub(crate) fn message(format: Format, registry: &RegistryInfo, first: &Notice, more: &[Notice]) -> Message {
     let id = first.id(registry.cluster);
     match (format, first) {
-        (Format::DockerV1 | Format::DockerV2, Notice::Event(event)) => Message::new(
-            id.clone(),
-            docker_content_type(format),
-            &json!({ "events": [docker_payload(registry, &id, event)] }),
-        ),
-        (Format::Acr, Notice::Event(event)) => Message::new(id.clone(), JSON, &acr_payload(registry, &id, event)),
-        (Format::CloudEvents, _) => Message::from_text(id, CLOUD_EVENT, cloud_event_text(registry, first).into_owned()),
+        (Format::DockerV1 | Format::DockerV2, Notice::Event(event)) => {
+            let body = json!({ "events": [docker_payload(registry, &id, event)] });
+            Message::new(id, docker_content_type(format), body)
+        }
+        (Format::Acr, Notice::Event(event)) => Message::new(id.clone(), JSON, acr_payload(registry, &id, event)),
+        (Format::CloudEvents, _) => Message::new(id, CLOUD_EVENT, cloud_event_text(registry, first)),
         (Format::CloudEventsBatch, _) => {
             let all: Vec<_> =
                 std::iter::once(first).chain(more).map(|notice| cloud_event_text(registry, notice)).collect();
             let id = more.last().map_or(id.clone(), |last| format!("{id}-{}", last.position()));
-            Message::from_text(id, CLOUD_EVENT_BATCH, ["[", &all.join(","), "]"].concat())
+            Message::new(id, CLOUD_EVENT_BATCH, ["[", &all.join(","), "]"].concat())
         }
         _ => wrap(format, registry, id, first.to_json(registry.cluster)),
     }
@@ -103,24 +98,23 @@ fn wrap(format: Format, registry: &RegistryInfo, id: String, data: Value) -> Mes
     match format {
         // GitLab rejects an envelope with an unknown action, but accepts an empty one.
         Format::DockerV1 | Format::DockerV2 => {
-            Message::new(id, docker_content_type(format), &json!({ "events": [], kind: data }))
+            Message::new(id, docker_content_type(format), json!({ "events": [], kind: data }))
         }
         Format::Acr => {
             let payload = json!({
                 "id": uuid(&id), "timestamp": data["time"], "action": kind,
                 "after": data["after"], "through": data["through"],
             });
-            Message::new(id, JSON, &without_empty_fields(payload))
+            Message::new(id, JSON, without_empty_fields(payload))
         }
-        Format::CloudEvents => Message::new(id, CLOUD_EVENT, &cloud_event(registry, data)),
-        Format::CloudEventsBatch => Message::new(id, CLOUD_EVENT_BATCH, &json!([cloud_event(registry, data)])),
+        Format::CloudEvents => Message::new(id, CLOUD_EVENT, cloud_event(registry, data)),
+        Format::CloudEventsBatch => Message::new(id, CLOUD_EVENT_BATCH, json!([cloud_event(registry, data)])),
         Format::CloudEventsBinary => {
             let mut message = Message::new(id, JSON, &data);
             let event = cloud_event(registry, data);
             let header = |name| Some((format!("ce-{name}"), event[name].as_str()?.to_owned()));
-            message
-                .headers
-                .extend(["specversion", "id", "source", "type", "subject", "time"].into_iter().filter_map(header));
+            let attributes = ["specversion", "id", "source", "type", "subject", "time"];
+            message.headers.extend(attributes.into_iter().filter_map(header));
             message
         }
     }

@@ -31,7 +31,7 @@ const BACKOFF_MS_MAX: u64 = 3_600_000;
 /// A failed webhook operation. Only [`ProposeError::Unknown`] may have had an effect.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The request is invalid. Not retryable.
+    /// The request is invalid, or this node lacks the key for the webhook's secrets. Not retryable.
     #[error("{0}")]
     InvalidRequest(String),
     /// The state could not be read. Retryable.
@@ -83,22 +83,16 @@ impl WebhookStatus {
 
     /// Returns the status of the latest attempt, if it failed.
     pub fn failure(&self) -> Option<DeliveryStatus> {
-        self.deliveries
-            .attempts
-            .last()
-            .map(|attempt| DeliveryStatus(attempt.result))
-            .filter(|status| !status.is_success())
+        let status = DeliveryStatus(self.deliveries.attempts.last()?.result);
+        (!status.is_success()).then_some(status)
     }
 }
 
 fn validate(subscription: &Subscription) -> Result<(), String> {
     let Subscription { format, kinds, timeout_ms, threshold, backoff_ms, .. } = *subscription;
     if let Some(kind) = kinds.iter().find(|kind| !format.kinds().contains(*kind)) {
-        return Err(format!(
-            "the {} format does not support {} events; use the cloudevents format",
-            format.name(),
-            kind.name()
-        ));
+        let (format, kind) = (format.name(), kind.name());
+        return Err(format!("the {format} format does not support {kind} events; use the cloudevents format"));
     }
     let checks = [
         (kinds.iter().next().is_none(), "a webhook must subscribe to at least one event kind"),
@@ -143,20 +137,17 @@ impl Handle {
     pub async fn add(&self, origin: Origin, name: &str, new: NewWebhook) -> Result<(Revision, Option<String>), Error> {
         let NewWebhook { url, headers, ca_bundle, subscription, replace } = new;
         validate(&subscription).map_err(Error::InvalidRequest)?;
-        let existing =
-            self.metadata.reads.view(ReadConsistency::Linearizable, None).await?.webhook(name)?.filter(|_| replace);
-        let old_secrets = existing
-            .as_ref()
-            .and_then(|hook| Secrets::unseal(&self.metadata.security, name, &hook.subscription.sealed));
+        let Metadata { reads, security, .. } = &self.metadata;
+        let existing = reads.view(ReadConsistency::Linearizable, None).await?.webhook(name)?.filter(|_| replace);
+        let old_secrets = existing.as_ref().and_then(|hook| Secrets::unseal(security, name, &hook.subscription.sealed));
         let secret = old_secrets.is_none().then(|| WebhookKey::encode_secret(&random::bytes()));
         let keys = old_secrets.map_or_else(|| secret.iter().cloned().collect(), |old_secrets| old_secrets.keys);
         let secrets = Secrets { url, headers, keys, authorities: ca_bundle };
         let target =
             Sender::new(&self.metadata, &secrets).await.map_err(|reply| Error::InvalidRequest(reply.detail))?.target;
         let subscription = Subscription { receiver: target.origin.clone(), ..subscription };
-        if let Ok(Err(error)) =
-            tokio::time::timeout(LOOKUP_TIMEOUT, sender::resolve(self.metadata.clone(), target, tls::Route::Direct))
-                .await
+        let lookup = sender::resolve(self.metadata.clone(), target, tls::Route::Direct);
+        if let Ok(Err(error)) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await
             && let Some(reason) = as_egress_error(&error)
         {
             return Err(Error::InvalidRequest(reason.to_string()));
@@ -168,9 +159,8 @@ impl Handle {
     /// with `finish` removes the old one.
     pub async fn rotate(&self, origin: Origin, name: &str, finish: bool) -> Result<(Revision, Option<String>), Error> {
         let (Webhook { subscription, changed, .. }, _) = self.find(name, ReadConsistency::Linearizable).await?;
-        let missing_key = || Error::InvalidRequest(MISSING_KEY.to_owned());
-        let mut secrets =
-            Secrets::unseal(&self.metadata.security, name, &subscription.sealed).ok_or_else(missing_key)?;
+        let secrets = Secrets::unseal(&self.metadata.security, name, &subscription.sealed);
+        let mut secrets = secrets.ok_or_else(|| Error::InvalidRequest(MISSING_KEY.to_owned()))?;
         let secret = (!finish).then(|| WebhookKey::encode_secret(&random::bytes()));
         // If a rotation is started twice, keep the oldest secret, because the receiver still uses it.
         let retained_key = if finish { secrets.keys.first() } else { secrets.keys.last() };
@@ -213,20 +203,15 @@ impl Handle {
             Ok(None)
         });
         if let Some(position) = first_invalid.await? {
-            return Err(Error::InvalidRequest(format!(
-                "there is no event {position} for this webhook, or the event has expired"
-            )));
+            let reason = format!("there is no event {position} for this webhook, or the event has expired");
+            return Err(Error::InvalidRequest(reason));
         }
         self.change(origin, name, WebhookChange::Redeliver(events)).await
     }
 
     pub async fn change(&self, origin: Origin, name: &str, change: WebhookChange) -> Result<Revision, Error> {
-        Ok(self
-            .metadata
-            .writes
-            .propose(origin, Command::Events(EventsChange::Webhook(name.to_owned(), change)))
-            .await?
-            .revision)
+        let command = Command::Events(EventsChange::Webhook(name.to_owned(), change));
+        Ok(self.metadata.writes.propose(origin, command).await?.revision)
     }
 
     /// Sends a ping from this node, even if the webhook is paused.
@@ -241,8 +226,8 @@ impl Handle {
         })
     }
 
-    async fn find(&self, name: &str, demand: ReadConsistency) -> Result<(Webhook, View), Error> {
-        let view = self.metadata.reads.view(demand, None).await?;
+    async fn find(&self, name: &str, consistency: ReadConsistency) -> Result<(Webhook, View), Error> {
+        let view = self.metadata.reads.view(consistency, None).await?;
         let unknown = || ProposeError::from(Refusal::from(InvalidCommand::UnknownWebhook));
         Ok((view.webhook(name)?.ok_or_else(unknown)?, view))
     }

@@ -91,7 +91,7 @@ impl Notice {
     }
 
     pub fn kind(&self) -> &'static str {
-        self.fact().map_or("gap", |fact| fact.kind.name())
+        self.fact().map_or("gap", |data| data.kind.name())
     }
 
     /// The id that receivers deduplicate by, and that feed clients resume from.

@@ -38,7 +38,7 @@ const BUSY_BACKOFF_FACTOR: u64 = 256;
 /// event is dead-lettered. Random load shedding does that with a probability of at most 1 in 4^8.
 const BUSY_STRIKES: u32 = 8;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct DeliveryPolicy {
     /// Consecutive failures after which the receiver counts as down, or an event as possibly poison.
     pub(crate) threshold: u32,
@@ -103,7 +103,7 @@ struct DeadLetterRetry {
 }
 
 /// The window of events that one webhook is delivering.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Queue {
     policy: DeliveryPolicy,
     items: VecDeque<Item>,
@@ -133,25 +133,17 @@ impl Queue {
         let DeliveryProgress { cursor, done, dead_lettered, redeliver: _, delivered, failed, gaps } = progress;
         let (retries, redeliveries): (Vec<_>, Vec<_>) =
             redeliveries.into_iter().partition(|redelivery| dead_lettered.contains(&redelivery.position()));
+        let retries = retries.into_iter().map(|notice| DeadLetterRetry { notice, due_ms: Some(0) });
         let mut queue = Queue {
             policy,
-            items: VecDeque::new(),
-            front_sequence: 0,
             read_position: cursor,
             already_done: done.into(),
             dead_lettered,
-            dead_letter_retries: retries
-                .into_iter()
-                .map(|notice| DeadLetterRetry { notice, due_ms: Some(0) })
-                .collect(),
-            in_flight: 0,
-            successes: 0,
-            consecutive_failures: 0,
-            consecutive_dead_letters: 0,
-            paused_until_ms: 0,
+            dead_letter_retries: retries.collect(),
             delivered,
             failed,
             gaps,
+            ..Queue::default()
         };
         redeliveries.into_iter().for_each(|notice| queue.push(notice, None, Stage::Waiting { until_ms: 0 }));
         queue
@@ -159,12 +151,11 @@ impl Queue {
 
     fn push(&mut self, notice: Notice, cursor_before: Option<Position>, stage: Stage) {
         let mut ordering_key = DefaultHasher::new();
-        notice.fact().map(|fact| &fact.repository).hash(&mut ordering_key);
-        let ordering_key = ordering_key.finish();
+        notice.fact().map(|data| &data.repository).hash(&mut ordering_key);
         self.items.push_back(Item {
             notice,
             cursor_before,
-            ordering_key,
+            ordering_key: ordering_key.finish(),
             stage,
             failures: 0,
             strikes: 0,
@@ -220,20 +211,16 @@ impl Queue {
         if now_ms < self.paused_until_ms || self.in_flight >= if self.is_down() { 1 } else { IN_FLIGHT_MAX } {
             return None;
         }
-        if let Some(retry) =
-            self.dead_letter_retries.iter_mut().find(|retry| retry.due_ms.is_some_and(|due_ms| due_ms <= now_ms))
-        {
+        let mut delivery = Delivery { notices: Vec::new(), items: Vec::new(), successes: self.successes };
+        let is_due = |retry: &&mut DeadLetterRetry| retry.due_ms.is_some_and(|due_ms| due_ms <= now_ms);
+        if let Some(retry) = self.dead_letter_retries.iter_mut().find(is_due) {
             retry.due_ms = None;
             self.in_flight += 1;
-            return Some(Delivery {
-                notices: vec![retry.notice.clone()],
-                items: Vec::new(),
-                successes: self.successes,
-            });
+            delivery.notices.push(retry.notice.clone());
+            return Some(delivery);
         }
         let index = self.next_due_index(now_ms)?;
         self.in_flight += 1;
-        let mut delivery = Delivery { notices: Vec::new(), items: Vec::new(), successes: self.successes };
         let head = &mut self.items[index];
         let should_ping =
             head.failures >= self.policy.threshold && head.successes == self.successes && !head.has_pinged;
@@ -241,14 +228,11 @@ impl Queue {
         let busy_past_grace = head.busy.as_ref().filter(|busy| busy.grace_until_ms <= now_ms);
         let should_ping = should_ping || busy_past_grace.is_some_and(|busy| busy.pending_ping.is_some());
         // After a failure, send events one by one to isolate a poison event.
-        let (ordering_key, count) = (
-            head.ordering_key,
-            if head.failures == 0 && busy_past_grace.is_none() { self.policy.batch_max } else { 1 },
-        );
+        let count = if head.failures == 0 && busy_past_grace.is_none() { self.policy.batch_max } else { 1 };
+        let key = head.ordering_key;
         let rest = (self.front_sequence..).zip(&mut self.items).skip(index);
-        for (sequence, item) in
-            rest.filter(|(_, item)| item.ordering_key == ordering_key && item.stage != Stage::Done).take(count)
-        {
+        let batch = rest.filter(|(_, item)| item.ordering_key == key && item.stage != Stage::Done);
+        for (sequence, item) in batch.take(count) {
             item.stage = Stage::InFlight;
             delivery.items.push(sequence);
             delivery.notices.extend((!should_ping).then(|| item.notice.clone()));
@@ -286,7 +270,7 @@ impl Queue {
             (self.consecutive_failures, self.consecutive_dead_letters) = (0, 0);
         }
         if delivery.items.is_empty() {
-            self.complete_dead_letter_retry(delivery.notices[0].position(), status, retry_after_ms, now_ms);
+            self.complete_retry(delivery.notices[0].position(), status, retry_after_ms, now_ms);
             return None;
         }
         let mut dead_lettered = None;
@@ -318,13 +302,7 @@ impl Queue {
     }
 
     /// A failed retry of a dead-lettered event does not delay other events.
-    fn complete_dead_letter_retry(
-        &mut self,
-        position: Position,
-        status: DeliveryStatus,
-        retry_after_ms: u64,
-        now_ms: u64,
-    ) {
+    fn complete_retry(&mut self, position: Position, status: DeliveryStatus, retry_after_ms: u64, now_ms: u64) {
         if status.is_success() {
             self.dead_letter_retries.retain(|retry| retry.notice.position() != position);
             self.dead_lettered.retain(|dead_lettered| *dead_lettered != position);
@@ -370,11 +348,8 @@ impl Queue {
             (now_ms + self.policy.backoff_ms * BUSY_BACKOFF_FACTOR, self.can_dead_letter(delivery));
         let mut should_ping = false;
         for sequence in &delivery.items {
-            let busy = self.item_mut(*sequence).busy.get_or_insert(BusyState {
-                grace_until_ms,
-                strikes: 0,
-                pending_ping: None,
-            });
+            let initial = BusyState { grace_until_ms, strikes: 0, pending_ping: None };
+            let busy = self.item_mut(*sequence).busy.get_or_insert(initial);
             should_ping = delivery.items.len() == 1 && busy.grace_until_ms <= now_ms && can_dead_letter;
             busy.pending_ping = should_ping.then_some(retry_after_ms);
         }
@@ -406,9 +381,8 @@ impl Queue {
         let head = self.item_mut(delivery.items[0]);
         let accepts_others = delivery.successes > std::mem::replace(&mut head.successes, successes);
         if status.is_outage() {
-            return status.is_busy()
-                && head.busy.as_ref().is_some_and(|busy| busy.strikes >= BUSY_STRIKES)
-                && can_dead_letter;
+            let has_enough_strikes = head.busy.as_ref().is_some_and(|busy| busy.strikes >= BUSY_STRIKES);
+            return status.is_busy() && has_enough_strikes && can_dead_letter;
         }
         head.strikes += u32::from(accepts_others || status.is_event_rejected());
         head.failures = head.failures.saturating_add(1);
@@ -433,10 +407,8 @@ impl Queue {
         let done = self.items.iter().filter(|item| item.stage == Stage::Done && item.cursor_before.is_some());
         let done = done.map(|item| item.notice.position()).chain(self.already_done.iter().copied());
         let redeliveries = pending().filter(|item| item.cursor_before.is_none()).map(|item| &item.notice);
-        let redeliveries: BTreeSet<_> = redeliveries
-            .chain(self.dead_letter_retries.iter().map(|retry| &retry.notice))
-            .map(Notice::position)
-            .collect();
+        let retries = self.dead_letter_retries.iter().map(|retry| &retry.notice);
+        let redeliveries: BTreeSet<_> = redeliveries.chain(retries).map(Notice::position).collect();
         DeliveryProgress {
             cursor,
             done: done.filter(|position| *position > cursor).take(WEBHOOK_WINDOW).collect(),

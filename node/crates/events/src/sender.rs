@@ -97,11 +97,8 @@ impl Sender {
     /// If the settings are unusable, the error is the outcome that every request would have.
     pub(crate) async fn new(metadata: &Metadata, secrets: &Secrets) -> Result<Sender, DeliveryOutcome> {
         let misconfigured = |reason: String| DeliveryOutcome::failed(DeliveryStatus::MISCONFIGURED, reason);
-        let egress = metadata
-            .reads
-            .local_view()
-            .and_then(|view| view.egress())
-            .map_err(|error| misconfigured(error.to_string()))?;
+        let egress = metadata.reads.local_view().and_then(|view| view.egress());
+        let egress = egress.map_err(|error| misconfigured(error.to_string()))?;
         let target = Target::parse(&secrets.url, &egress)
             .map_err(|reason| DeliveryOutcome::failed(DeliveryStatus::FORBIDDEN, reason))?;
         let headers = header_map(&secrets.headers).map_err(misconfigured)?;
@@ -148,10 +145,8 @@ impl Sender {
             Ok(Ok(response)) => response.into_parts(),
             Ok(Err(error)) => return classify_error(&error),
             Err(_) => {
-                return DeliveryOutcome::failed(
-                    DeliveryStatus::TIMED_OUT,
-                    format!("no response within {} ms", timeout.as_millis()),
-                );
+                let detail = format!("no response within {} ms", timeout.as_millis());
+                return DeliveryOutcome::failed(DeliveryStatus::TIMED_OUT, detail);
             }
         };
         let _unread = tokio::time::timeout(BODY_WAIT_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await;

@@ -38,9 +38,7 @@ impl DeliveryStatus {
 
     /// True if the status suggests that any other event would have failed too.
     pub(crate) fn is_outage(self) -> bool {
-        [DeliveryStatus::UNREACHABLE, DeliveryStatus::FORBIDDEN, DeliveryStatus::MISCONFIGURED, DeliveryStatus::GONE]
-            .contains(&self)
-            || self.is_busy()
+        matches!(self, Self::UNREACHABLE | Self::FORBIDDEN | Self::MISCONFIGURED | Self::GONE) || self.is_busy()
     }
 }
 

@@ -14,6 +14,7 @@ use state::rows::{Attempt, Deliveries, DeliveryProgress, Region, Subscription, W
 use state::view::{self, View};
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
+use tracing::{info, warn};
 
 use crate::format::{self, RegistryInfo};
 use crate::metadata::Metadata;
@@ -80,12 +81,8 @@ impl DeliveryWorker {
         let (name, subscription) = (name.to_owned(), hook.subscription.clone());
         let Subscription { threshold, backoff_ms, format, .. } = subscription;
         let policy = DeliveryPolicy { threshold, backoff_ms, batch_max: format::batch_max(format) };
-        let context = Arc::new(DeliveryContext {
-            metadata: metadata.clone(),
-            name: name.clone(),
-            subscription,
-            sender: OnceCell::new(),
-        });
+        let sender = OnceCell::new();
+        let context = DeliveryContext { metadata: metadata.clone(), name: name.clone(), subscription, sender };
         let (reported, redeliveries) = rows::read(metadata.reads.local_view()?, move |view| {
             let mut progress = view.deliveries(&name)?.progress;
             if is_active(Bug::ForgetOutbox) {
@@ -98,7 +95,7 @@ impl DeliveryWorker {
         Ok(DeliveryWorker {
             fence: hook.fence,
             is_unsubscribed: false,
-            context,
+            context: Arc::new(context),
             registry,
             bound_region: None,
             may_send: false,
@@ -140,7 +137,7 @@ impl DeliveryWorker {
 
     pub(super) fn enqueue(&mut self, page: &[Notice]) {
         if let Some(Notice::Gap { after, through, .. }) = page.first() {
-            tracing::warn!(
+            warn!(
                 code = "webhook_events_expired",
                 webhook = self.context.name,
                 %after,
@@ -175,51 +172,35 @@ impl DeliveryWorker {
         }
     }
 
-    pub(super) fn complete(
-        &mut self,
-        CompletedDelivery { name, fence: _, delivery, reply, elapsed_ms }: CompletedDelivery,
-    ) {
+    pub(super) fn complete(&mut self, completed: CompletedDelivery) {
+        let CompletedDelivery { name: webhook, fence: _, delivery, reply, elapsed_ms } = completed;
         let (DeliveryOutcome { status, detail, retry_after_ms }, was_down) = (reply, self.queue.is_down());
         if let Some(event) = self.queue.complete(&delivery, status, retry_after_ms, clock::elapsed_ms(self.started)) {
-            tracing::warn!(
+            warn!(
                 code = "webhook_event_parked",
-                webhook = name,
+                webhook,
                 %event,
-                status = %status,
+                %status,
                 "webhook event dead-lettered after repeated failures"
             );
         }
         match (was_down, self.queue.is_down()) {
             (false, true) => {
-                tracing::warn!(
-                    code = "webhook_receiver_down",
-                    webhook = name,
-                    status = %status,
-                    detail,
-                    "webhook receiver is down"
-                )
+                warn!(code = "webhook_receiver_down", webhook, %status, detail, "webhook receiver is down")
             }
-            (true, false) => tracing::info!(webhook = name, "webhook receiver recovered"),
+            (true, false) => info!(webhook, "webhook receiver recovered"),
             _ => {}
         }
         let Some(first) = delivery.notices.first() else { return };
         if status == DeliveryStatus::GONE && !std::mem::replace(&mut self.is_unsubscribed, true) {
-            tracing::warn!(
-                code = "webhook_receiver_gone",
-                webhook = name,
-                "webhook receiver returned 410 Gone; pausing the webhook"
-            );
+            warn!(code = "webhook_receiver_gone", webhook, "webhook receiver returned 410 Gone; pausing the webhook");
         }
         if self.unreported_attempts.len() == ATTEMPTS_MAX {
             self.unreported_attempts.pop_front();
         }
-        let elapsed_ms = u32::try_from(elapsed_ms).unwrap_or(u32::MAX);
-        self.unreported_attempts.push_back(Attempt {
-            position: first.position(),
-            at_ms: clock::wall_ms(),
-            took_ms: elapsed_ms,
-            result: status.0,
-        });
+        let took_ms = u32::try_from(elapsed_ms).unwrap_or(u32::MAX);
+        let attempt = Attempt { position: first.position(), at_ms: clock::wall_ms(), took_ms, result: status.0 };
+        self.unreported_attempts.push_back(attempt);
     }
 
     /// Returns a progress report if one is due and the progress has changed.
