@@ -35,13 +35,12 @@ pub struct Arguments {
     /// A maintenance command to run instead of the server.
     #[command(subcommand)]
     pub command: Option<NodeCommand>,
-    /// Options for running the server.
     #[command(flatten)]
     pub run: RunOptions,
 }
 
 /// Options that select the configuration file.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct ConfigFile {
     /// Configuration file
     #[arg(long, value_name = "FILE", default_value = "node.toml", env = "LONGSHORE_CONFIG")]
@@ -54,7 +53,6 @@ pub struct ConfigFile {
 /// Options for running the server.
 #[derive(Args, Clone, Debug)]
 pub struct RunOptions {
-    /// The configuration.
     #[command(flatten)]
     pub file: ConfigFile,
     /// Stop when standard input closes, so that the node exits with its parent process
@@ -62,7 +60,6 @@ pub struct RunOptions {
     pub stop_when_stdin_closes: bool,
 }
 
-/// Maintenance commands.
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
     /// Validate a configuration file, or print an example
@@ -75,7 +72,6 @@ pub enum NodeCommand {
     Compact(ConfigFile),
     /// Make this stopped node the cluster's only member, after quorum is permanently lost
     Recover {
-        /// The configuration.
         #[command(flatten)]
         file: ConfigFile,
         /// Confirm that the nodes of all other regions are removed and must rejoin
@@ -88,18 +84,15 @@ pub enum NodeCommand {
         #[arg(value_name = "FILE")]
         backup: PathBuf,
         /// Region that this node will serve
-        #[arg(long, value_name = "NAME", value_parser = parse_region_name)]
+        #[arg(long, value_name = "NAME", value_parser = RegionName::parse)]
         region: RegionName,
-        /// What to do with the keys in the backup.
         #[command(flatten)]
         keys: BackupKeys,
-        /// The configuration.
         #[command(flatten)]
         file: ConfigFile,
     },
     /// Discard the identity, Raft log and metadata of a stopped node, so that it can rejoin with its existing blobs
     Reset {
-        /// The configuration.
         #[command(flatten)]
         file: ConfigFile,
         /// Confirm that this node's identity and metadata are discarded
@@ -108,7 +101,6 @@ pub enum NodeCommand {
     },
     /// Print the Raft log of a stopped node as JSON lines, oldest entry first
     Log {
-        /// The configuration.
         #[command(flatten)]
         file: ConfigFile,
         /// First revision to print
@@ -128,11 +120,6 @@ pub struct BackupKeys {
     pub without_keys: bool,
 }
 
-fn parse_region_name(text: &str) -> Result<RegionName, String> {
-    RegionName::parse(text).map_err(|error| error.to_string())
-}
-
-/// Subcommands of `config`.
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
     /// Validate a configuration file and report all errors
@@ -141,14 +128,12 @@ pub enum ConfigCommand {
     Example,
 }
 
-/// Subcommands of `store`.
 #[derive(Debug, Subcommand)]
 pub enum StoreCommand {
     /// Test the capabilities and speed of the configured bucket; test objects are deleted afterwards
     Check(ConfigFile),
     /// Reformat the blob store: local blobs are discarded and replicated again from other regions
     Format {
-        /// The configuration.
         #[command(flatten)]
         file: ConfigFile,
         /// Confirm that every blob in the store is discarded
@@ -157,7 +142,6 @@ pub enum StoreCommand {
     },
     /// Migrate the blobs to another disk or bucket: run once while the node is up, then stop it and run with --finish
     Move {
-        /// The configuration.
         #[command(flatten)]
         file: ConfigFile,
         /// New configuration file, identical except for storage.blobs or storage.bucket

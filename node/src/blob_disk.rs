@@ -10,11 +10,8 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn watch(blobs: blobs::Handle, metadata: consensus::Handle, stop: CancellationToken) {
-    loop {
+    while !stop.is_cancelled() {
         metadata.set_blob_disk_responsive(blobs.stalled_for() < STALL_THRESHOLD);
-        tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-            () = stop.cancelled() => return,
-        }
+        stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await;
     }
 }

@@ -2,11 +2,12 @@
 //! change.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use runtime::clock;
-use tls::{CertificatePair, CertificatePairError, Protocol, TlsServer};
+use tls::{CertificatePair, Protocol, TlsServer};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{Config, ConfigErrors, Diagnostic};
@@ -55,23 +56,19 @@ impl Certificate {
         self.0.files.is_none()
     }
 
-    fn current(&self) -> MutexGuard<'_, Option<CertificatePair>> {
-        self.0.current.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Expiry time in Unix seconds, or 0 if no certificate is installed.
     pub fn not_after(&self) -> i64 {
-        self.current().as_ref().map_or(0, CertificatePair::not_after)
+        self.0.current.lock().as_ref().map_or(0, CertificatePair::not_after)
     }
 
     /// Whether a certificate is installed and within its validity period.
     pub fn is_valid(&self) -> bool {
-        self.current().as_ref().is_some_and(|pair| pair.is_valid_at(now()))
+        self.0.current.lock().as_ref().is_some_and(|pair| pair.is_valid_at(now()))
     }
 
     /// A warning for operators if the certificate is missing, invalid or about to expire.
     pub fn expiry_warning(&self) -> Option<CertificateWarning> {
-        let Some(current) = &*self.current() else {
+        let Some(current) = &*self.0.current.lock() else {
             let text = "the registry has no TLS certificate yet: see `cluster-cli cert show`".to_owned();
             return Some(CertificateWarning { text, is_rejected: true });
         };
@@ -83,7 +80,7 @@ impl Certificate {
 
     /// Serves `pair` from now on, and returns true if it changed. An invalid certificate never replaces a valid one.
     pub fn install(&self, pair: CertificatePair) -> Result<bool, &'static str> {
-        let mut current = self.current();
+        let mut current = self.0.current.lock();
         if current.as_ref() == Some(&pair) {
             return Ok(false);
         }
@@ -102,7 +99,7 @@ impl Certificate {
     /// Blocks.
     pub fn reload(&self) -> Result<bool, String> {
         let Some((certificate, key)) = &self.0.files else { return Ok(false) };
-        let pair = CertificatePair::read(certificate, key).map_err(|error: CertificatePairError| error.to_string())?;
+        let pair = CertificatePair::read(certificate, key).map_err(|error| error.to_string())?;
         self.install(pair).map_err(|reason| format!("{} {reason}", certificate.display()))
     }
 
@@ -113,9 +110,8 @@ impl Certificate {
         let reloaded = reloaded.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
         let file = file.display().to_string();
         reloaded.map(|_is_new| ()).map_err(|problem| {
-            let remedy =
-                "provide a certificate chain and the key of its leaf; the current certificate stays in use".to_owned();
-            let diagnostic = Diagnostic { location: file.clone(), key: "http.certificate".to_owned(), problem, remedy };
+            let remedy = "provide a certificate chain and the key of its leaf; the current certificate stays in use";
+            let diagnostic = Diagnostic::new(&file, "http.certificate", problem, remedy);
             ConfigErrors { file, list: vec![diagnostic] }
         })
     }
@@ -123,11 +119,7 @@ impl Certificate {
     /// Polls the files until `shutdown`. A repeated error is logged only once.
     pub async fn watch_files(self, shutdown: CancellationToken) {
         let mut last_error = String::new();
-        loop {
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-            }
+        while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
             let certificate = self.clone();
             match tokio::task::spawn_blocking(move || certificate.reload()).await {
                 Ok(Ok(false)) => last_error.clear(),

@@ -90,21 +90,15 @@ pub(crate) fn start(services: &Arc<Services>, dns_server: &DnsServer, served: Op
     let (services, dns_server, token) = (Arc::clone(services), dns_server.clone(), tasks.token());
     let served = served.filter(|served| served.is_cluster_managed()).cloned();
     tasks.spawn(TaskKind::Worker, "cluster certificate", async move {
-        token
-            .run_until_cancelled(async {
-                tokio::join!(install_updates(&services, served), run_renewals(&services, &dns_server))
-            })
-            .await;
+        let work = async { tokio::join!(install_updates(&services, served), run_renewals(&services, &dns_server)) };
+        token.run_until_cancelled(work).await;
     });
 }
 
 /// Installs each new certificate from the replicated state in the registry listener.
 async fn install_updates(services: &Services, served: Option<Certificate>) {
-    let (Some(served), mut changes, mut installed) =
-        (served, services.metadata.watch(WatchTopic::Cluster), String::new())
-    else {
-        return;
-    };
+    let Some(served) = served else { return };
+    let (mut changes, mut installed) = (services.metadata.watch(WatchTopic::Cluster), String::new());
     loop {
         if let Some(row) = read_row(services).filter(|row| row.chain != installed)
             && pair(services, &row).is_some_and(|pair| served.install(pair).is_ok())
@@ -156,15 +150,8 @@ async fn renew_if_due(
         last_order.get_or_insert_with(clock::now);
     }
     let since = last_order.map_or(Duration::MAX, |at| at.elapsed());
-    if !is_acme
-        || !secrets.schedule.is_due(
-            &row,
-            CertificatePair::parse_stored(&row.chain, &secrets.key).ok().as_ref(),
-            &name,
-            since,
-            now(),
-        )
-    {
+    let current = || CertificatePair::parse_stored(&row.chain, &secrets.key).ok();
+    if !is_acme || !secrets.schedule.is_due(&row, current().as_ref(), &name, since, now()) {
         return Ok(());
     }
     let deposed = async {
@@ -230,7 +217,7 @@ async fn order_certificate(
     let (order, challenges) = acme.start_order(directory, name, retry_after).await?;
     if !challenges.is_empty() {
         let revision = publish_challenges(services, challenges).await.map_err(|error| error.to_string())?;
-        network::wait_for_propagation(services, dns_server, revision).await?;
+        network::wait_for_zone(services, dns_server, revision).await?;
     }
     let issued = order.finish().await?;
     let pair = CertificatePair::parse(&issued.certificate, &issued.key).map_err(|error| error.to_string())?;

@@ -12,20 +12,21 @@ pub mod reload;
 pub mod schema;
 pub mod value;
 
-use std::fmt;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use blobs::BucketConfig;
+use derive_more::Display;
 use domain::encoding::read_text;
 use domain::text::escape;
+use itertools::Itertools as _;
 
 pub(crate) use check::read_countries;
 pub use example::render as render_example;
 pub use keys::{Config, Dns};
 pub use reader::Diagnostic;
 pub use reload::ConfigChanges;
-pub use value::{LogFormat, Profile, ReadLease, StaleHead};
+pub use value::{LogFormat, ReadLease, StaleHead};
 
 use files::SealCheck;
 use reader::{DIAGNOSTICS_SHOWN_MAX, Reader};
@@ -36,10 +37,10 @@ const FILE_KIB_MAX: u64 = 1024;
 
 /// Why a configuration is read, which decides what is checked beyond its text.
 #[derive(Clone, Copy)]
-enum LoadMode {
+pub(crate) enum LoadMode {
     /// No further checks.
     Parse,
-    /// Checks only whether the node is exempt from a newer rule that it violates.
+    /// Skips the disk checks, because the operator may be changing a limit in response to disk trouble.
     Reload,
     /// Checks directories and files.
     Start,
@@ -55,35 +56,13 @@ pub struct LoadedConfig {
     pub warnings: Vec<Diagnostic>,
 }
 
-/// Where a configuration is read from.
-#[derive(Clone, Debug, Default)]
-pub struct ConfigSource {
-    /// The file; the environment overrides it.
-    pub file: PathBuf,
-    /// Treats unknown keys as warnings.
-    pub allow_unknown: bool,
-}
-
-impl ConfigSource {
-    /// Rereads the configuration of a running node. Skips the disk checks, because the operator may be changing a limit
-    /// in response to disk trouble.
-    pub fn reload(&self) -> Result<LoadedConfig, ConfigErrors> {
-        Config::read_file(&self.file, self.allow_unknown, LoadMode::Reload)
-    }
-}
-
 /// All errors found in a configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Display, PartialEq, Eq)]
+#[display("{}, nothing was started\n{}", self.summary(), format_diagnostics(list))]
 pub struct ConfigErrors {
     pub file: String,
     /// Sorted by position in the file.
     pub list: Vec<Diagnostic>,
-}
-
-impl fmt::Display for ConfigErrors {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, nothing was started\n{}", self.summary(), format_diagnostics(&self.list))
-    }
 }
 
 impl ConfigErrors {
@@ -99,8 +78,7 @@ pub fn format_diagnostics(list: &[Diagnostic]) -> String {
     let omitted =
         (list.len() > DIAGNOSTICS_SHOWN_MAX).then(|| format!("  and {} more", list.len() - DIAGNOSTICS_SHOWN_MAX));
     // Fields must be short: `format!` panics on a width above 65,535.
-    let list: Vec<Diagnostic> =
-        list.iter().take(DIAGNOSTICS_SHOWN_MAX).map(|diagnostic| diagnostic.escaped()).collect();
+    let list: Vec<Diagnostic> = list.iter().take(DIAGNOSTICS_SHOWN_MAX).map(Diagnostic::escaped).collect();
     let width = |column: fn(&Diagnostic) -> &str| list.iter().map(|m| column(m).chars().count()).max().unwrap_or(0);
     let location_width = width(|m| &m.location);
     let key_width = width(|m| &m.key);
@@ -109,22 +87,13 @@ pub fn format_diagnostics(list: &[Diagnostic]) -> String {
         let Diagnostic { location, key, problem, remedy } = m;
         format!("  {location:location_width$}   {key:key_width$}   {problem:problem_width$}   {remedy}")
     };
-    list.iter().map(line).chain(omitted).collect::<Vec<_>>().join("\n")
+    list.iter().map(line).chain(omitted).join("\n")
 }
 
 impl Config {
     /// Reads a file and the environment. `allow_unknown` turns unknown keys into warnings, so that an older release can
     /// read a newer file after a rollback.
-    pub fn load(file: &Path, allow_unknown: bool) -> Result<LoadedConfig, ConfigErrors> {
-        Config::read_file(file, allow_unknown, LoadMode::Start)
-    }
-
-    /// Like [`Config::load`], but fails for every file that the configuration names and the node cannot use.
-    pub(crate) fn check(file: &Path, allow_unknown: bool, seal: SealCheck) -> Result<LoadedConfig, ConfigErrors> {
-        Config::read_file(file, allow_unknown, LoadMode::Check(seal))
-    }
-
-    fn read_file(file: &Path, allow_unknown: bool, mode: LoadMode) -> Result<LoadedConfig, ConfigErrors> {
+    pub(crate) fn load(file: &Path, allow_unknown: bool, mode: LoadMode) -> Result<LoadedConfig, ConfigErrors> {
         let name = file.display().to_string();
         let text = File::open(file).and_then(|file| read_text(file, FILE_KIB_MAX)).map_err(|error| {
             let remedy = match error.kind() {
@@ -132,8 +101,7 @@ impl Config {
                 _ => "pass an existing file with --config; `longshore-node config example` prints one",
             };
             let problem = format!("cannot be read: {}", describe_io_error(&error));
-            let diagnostic =
-                Diagnostic { location: name.clone(), key: String::new(), problem, remedy: remedy.to_owned() };
+            let diagnostic = Diagnostic::new(&name, "", problem, remedy);
             ConfigErrors { file: name.clone(), list: vec![diagnostic.escaped()] }
         })?;
         let environment: Vec<(String, String)> = std::env::vars_os()
@@ -173,11 +141,8 @@ impl Config {
             let is_exempt = !violations.is_empty()
                 && !matches!(mode, LoadMode::Parse)
                 && legacy::is_member_without_certificates(&config.storage.data);
-            if is_exempt {
-                warnings.extend(violations)
-            } else {
-                errors.extend(violations)
-            }
+            let list = if is_exempt { &mut warnings } else { &mut errors };
+            list.extend(violations);
             match mode {
                 LoadMode::Parse | LoadMode::Reload => {}
                 LoadMode::Start => warnings.extend(files::check_optional(config, &reader)),
@@ -191,18 +156,12 @@ impl Config {
             // Runs even if other values are invalid, so that all errors are reported together.
             errors.extend(check::disks(config.as_ref(), &reader));
         }
-        if allow_unknown {
-            warnings.extend(reader.unknown)
-        } else {
-            errors.extend(reader.unknown)
-        }
+        let list = if allow_unknown { &mut warnings } else { &mut errors };
+        list.extend(reader.unknown);
         errors.sort_by_cached_key(|diagnostic| location_sort_key(&diagnostic.location));
         match config {
             Some(config) if errors.is_empty() => Ok(LoadedConfig { config, warnings }),
-            _ => Err(ConfigErrors {
-                file: file.to_owned(),
-                list: errors.iter().map(|diagnostic| diagnostic.escaped()).collect(),
-            }),
+            _ => Err(ConfigErrors { file: file.to_owned(), list: errors.iter().map(Diagnostic::escaped).collect() }),
         }
     }
 
@@ -217,7 +176,6 @@ impl Config {
         self.peer.address.as_ref().map_or_else(|| self.peer.listen.to_string(), |address| address.0.clone())
     }
 
-    /// Directory of the blob store.
     pub fn blobs_directory(&self) -> PathBuf {
         self.storage.blobs.clone().unwrap_or_else(|| self.storage.data.join("blobs"))
     }
@@ -245,10 +203,8 @@ impl Config {
 }
 
 fn location_sort_key(location: &str) -> (String, u64) {
-    match location.rsplit_once(':') {
-        Some((file, line)) => (file.to_owned(), line.parse().unwrap_or(0)),
-        None => (location.to_owned(), 0),
-    }
+    let (file, line) = location.rsplit_once(':').unwrap_or((location, ""));
+    (file.to_owned(), line.parse().unwrap_or(0))
 }
 
 /// Describes an I/O error for users.

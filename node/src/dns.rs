@@ -16,8 +16,8 @@ mod tcp_info;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use admin::phase::{PhaseCell, Services};
@@ -29,6 +29,8 @@ use dns::{
 };
 use domain::injected::{Bug, is_active};
 use domain::{Coordinates, RegionId, Revision};
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -42,6 +44,7 @@ use tokio::sync::Notify;
 use self::eligibility::Cause;
 pub(crate) use self::eligibility::Exclusion;
 pub(crate) use self::listener::Sockets;
+pub(crate) use self::network::query_node;
 use self::round_trips::{Report, Reports};
 use crate::certificate::Certificate;
 use crate::swappable::Swappable;
@@ -117,7 +120,7 @@ impl DnsServer {
         phase: PhaseCell,
         certificate: Option<Certificate>,
         metrics: &Metrics,
-    ) -> DnsServer {
+    ) -> Self {
         let secret = runtime::random::bytes::<32>();
         let dns_server = DnsServer(Arc::new(Inner {
             protection: Swappable::new(Arc::new(new_protection(&settings, &secret))),
@@ -138,9 +141,7 @@ impl DnsServer {
             last_observed: Mutex::default(),
             responses: Family::default(),
         }));
-        metrics.register(|registry| {
-            registry.register(DNS_ANSWERS.name, DNS_ANSWERS.help, dns_server.0.responses.clone());
-        });
+        metrics.register(DNS_ANSWERS, &dns_server.0.responses);
         dns_server
     }
 
@@ -156,20 +157,14 @@ impl DnsServer {
 
     /// Whether the first round of health checks has completed.
     pub(crate) fn has_health_results(&self) -> bool {
-        !self.0.health.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+        !self.0.health.lock().is_empty()
     }
 
     /// Handles one query. `buffer` is reused for the response.
     fn handle_query(&self, packet: &[u8], client: IpAddr, transport: Transport, buffer: Vec<u8>) -> DnsResponse {
-        let wall_s = clock::wall_ms() / 1000;
-        let request = Request {
-            packet,
-            client,
-            transport,
-            // Truncated to 32 bits.
-            unix_time_s: u32::try_from(wall_s & u64::from(u32::MAX)).unwrap_or(0),
-            now_ms: clock::elapsed_ms(self.0.started),
-        };
+        // DNS timestamps wrap around at 32 bits.
+        let unix_time_s = (clock::wall_ms() / 1000) as u32;
+        let request = Request { packet, client, transport, unix_time_s, now_ms: clock::elapsed_ms(self.0.started) };
         let reply = dns::respond(self.0.view.get().as_deref(), &request, &self.0.protection.get(), buffer);
         if !reply.code.is_empty() {
             self.0.responses.get_or_create(&ResponseLabels { code: reply.code }).inc();
@@ -199,7 +194,7 @@ impl DnsServer {
 
     /// Regions that failed this node's own health checks.
     pub(crate) fn unhealthy_regions(&self) -> Vec<RegionId> {
-        let observed = self.0.last_observed.lock().unwrap_or_else(PoisonError::into_inner);
+        let observed = self.0.last_observed.lock();
         observed.iter().filter(|(_, observed)| **observed != ProbeStatus::Healthy).map(|(region, _)| *region).collect()
     }
 
@@ -250,7 +245,7 @@ impl DnsServer {
 
     pub(crate) fn zone_status(&self, services: &Services) -> Result<ZoneStatus, Error> {
         let view = services.metadata.local_view()?;
-        let health = self.0.health.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let health = self.0.health.lock().clone();
         let (causes, mut regions) = (self.0.causes.get(), Vec::new());
         for region in view.regions()? {
             let addresses = view.dns_region(region.id)?;
@@ -296,12 +291,9 @@ impl DnsServer {
         let mapped: Vec<AddressRange> =
             mapped.map(|(network, to)| AddressRange::from_network(network, dns::Origin::Mapped(to))).collect();
         let local_region = services.metadata.identity().region;
-        let advertised = {
-            let pulls = self.0.pull_health.lock().unwrap_or_else(PoisonError::into_inner);
-            eligibility::select_advertised(&Vec::from_iter(
-                regions.iter().map(|(row, _, exclusion)| (*exclusion, pulls.is_healthy(row.id))),
-            ))
-        };
+        let pulls = self.0.pull_health.lock().clone();
+        let candidates = regions.iter().map(|(row, _, exclusion)| (*exclusion, pulls.is_healthy(row.id)));
+        let advertised = eligibility::select_advertised(&Vec::from_iter(candidates));
         for ((row, _, exclusion), is_advertised) in regions.iter().zip(&advertised) {
             self.log_change(row, *exclusion, *is_advertised);
         }
@@ -313,25 +305,14 @@ impl DnsServer {
             name_servers: addresses.servers,
             is_eligible,
         });
-        let (regions, countries, reports): (Vec<_>, _, _) =
-            (regions.collect(), self.0.countries.get(), self.0.reports.all());
+        let (regions, countries, reports) = (Vec::from_iter(regions), self.0.countries.get(), self.0.reports.all());
         let times = reports.iter().map(|(region, report)| (*region, &report.times)).collect();
-        let prefix_maps = [
-            Arc::new(PrefixMap::new(&mapped)),
-            Arc::new(dns::latency_overrides(&times, &regions, &countries)),
-            countries,
-        ];
-        match ZoneView::new(zone, regions, &prefix_maps, local_region) {
-            Ok(view) => Ok(Some(view)),
-            Err(error) => {
-                tracing::error!(
-                    code = "dns_server_failed",
-                    error = %error,
-                    "failed to build the DNS zone; queries will be refused"
-                );
-                Ok(None)
-            }
-        }
+        let measured = dns::latency_overrides(&times, &regions, &countries);
+        let prefix_maps = [Arc::new(PrefixMap::new(&mapped)), Arc::new(measured), countries];
+        let view = ZoneView::new(zone, regions, &prefix_maps, local_region).inspect_err(|error| {
+            tracing::error!(code = "dns_server_failed", %error, "failed to build the DNS zone; refusing queries");
+        });
+        Ok(view.ok())
     }
 
     /// Logs a region whose presence in DNS answers differs from the current view. The first view logs all regions.
@@ -357,25 +338,17 @@ impl DnsServer {
                 self.0.view.set(view.map(Arc::new));
                 self.0.revision.set(revision);
             }
-            // Keep serving the previous view.
             Err(error) => {
-                tracing::warn!(
-                    code = "dns_zone_unreadable",
-                    error = %error,
-                    "failed to read the DNS zone; serving the previous one"
-                )
+                tracing::warn!(code = "dns_zone_unreadable", %error, "cannot read the DNS zone; serving the old one");
             }
         }
     }
 
     /// Starts the background tasks once the node is a member.
     pub(crate) fn start(&self, services: &Arc<Services>, tasks: &Tasks) {
-        tasks.spawn(
-            TaskKind::Worker,
-            "dns: own addresses",
-            self.clone().publish_addresses(Arc::clone(services), tasks.clone()),
-        );
-        tasks.spawn(TaskKind::Worker, "dns: reseal keys", keys::reseal(Arc::clone(services), tasks.clone()));
+        let publishing = self.clone().publish_addresses(Arc::clone(services), tasks.clone());
+        tasks.spawn(TaskKind::Worker, "dns: own addresses", publishing);
+        spawn_until_shutdown(tasks, "dns: reseal keys", keys::reseal(Arc::clone(services)));
         if !self.runs_health_checks() {
             return;
         }
@@ -384,26 +357,14 @@ impl DnsServer {
         self.0.protection.set(Arc::new(new_protection(&self.0.settings, secret.as_bytes())));
         tasks.spawn(TaskKind::Worker, "dns: view", self.clone().maintain_view(Arc::clone(services), tasks.clone()));
         if let Some(path) = self.0.settings.countries.clone() {
-            tasks.spawn(TaskKind::Worker, "dns: countries", geoip::watch_file(self.clone(), path, tasks.clone()));
+            spawn_until_shutdown(tasks, "dns: countries", geoip::watch_file(self.clone(), path));
         }
         if let Some(listener) = self.0.settings.measured_listener {
             let local_region = services.metadata.identity().region;
-            tasks.spawn(
-                TaskKind::Worker,
-                "dns: round trips",
-                round_trips::measure(self.clone(), local_region, listener, tasks.clone()),
-            );
-            tasks.spawn(
-                TaskKind::Worker,
-                "dns: reports",
-                self.clone().fetch_reports(Arc::clone(services), tasks.clone()),
-            );
+            spawn_until_shutdown(tasks, "dns: round trips", round_trips::measure(self.clone(), local_region, listener));
+            spawn_until_shutdown(tasks, "dns: reports", self.clone().fetch_reports(Arc::clone(services)));
         }
-        tasks.spawn(
-            TaskKind::Worker,
-            "dns: health checks",
-            self.clone().run_health_checks(Arc::clone(services), tasks.clone()),
-        );
+        spawn_until_shutdown(tasks, "dns: health checks", self.clone().run_health_checks(Arc::clone(services)));
     }
 
     /// Rebuilds the view whenever an input changes, starting after the first health check. Only this task builds views,
@@ -424,14 +385,11 @@ impl DnsServer {
     }
 
     /// Periodically checks the other regions, and combines the results with those of the other checking nodes.
-    async fn run_health_checks(self, services: Arc<Services>, tasks: Tasks) {
+    async fn run_health_checks(self, services: Arc<Services>) {
         loop {
             let next = clock::now() + HEALTH_CHECK_INTERVAL;
-            let results = tokio::select! {
-                results = network::check_regions(&services, self.local_failure(), self.serves_pulls()) => results,
-                () = tasks.cancelled() => return,
-            };
-            *self.0.last_observed.lock().unwrap_or_else(PoisonError::into_inner) = results.local;
+            let results = network::check_regions(&services, self.local_failure(), self.serves_pulls()).await;
+            *self.0.last_observed.lock() = results.local;
             self.0.causes.set(results.causes);
             let now_ms = clock::elapsed_ms(self.0.started);
             let pull_health_changed = record_health(&self.0.pull_health, &results.pulls, now_ms);
@@ -440,23 +398,17 @@ impl DnsServer {
             if is_first || pull_health_changed || changed || self.0.lacks_key.load(Ordering::Relaxed) {
                 self.0.view_outdated.notify_one();
             }
-            tokio::select! {
-                () = tokio::time::sleep_until(next) => {}
-                () = tasks.cancelled() => return,
-            }
+            tokio::time::sleep_until(next).await;
         }
     }
 
-    async fn fetch_reports(self, services: Arc<Services>, tasks: Tasks) {
-        let fetching = async {
-            loop {
-                if network::fetch_reports(&services, &self.0.reports).await {
-                    self.0.view_outdated.notify_one();
-                }
-                tokio::time::sleep(REPORT_FETCH_INTERVAL).await;
+    async fn fetch_reports(self, services: Arc<Services>) {
+        loop {
+            if network::fetch_reports(&services, &self.0.reports).await {
+                self.0.view_outdated.notify_one();
             }
-        };
-        tasks.token().run_until_cancelled(fetching).await;
+            tokio::time::sleep(REPORT_FETCH_INTERVAL).await;
+        }
     }
 
     /// Proposes this region's configured addresses until the replicated state matches them.
@@ -474,7 +426,7 @@ impl DnsServer {
                     let DnsRegion { registry, servers } = configured.clone();
                     let change = Command::Dns(DnsChange::SetAddresses { region, registry, servers });
                     if let Err(error) = services.metadata.propose(Origin::system(), change).await {
-                        tracing::debug!(error = %error, "failed to publish this region's addresses; will retry");
+                        tracing::debug!(%error, "failed to publish this region's addresses; will retry");
                     }
                 }
                 // The region's row or the required format level is not there yet.
@@ -488,16 +440,19 @@ impl DnsServer {
     }
 }
 
+/// `work` must be safe to cancel.
+fn spawn_until_shutdown(tasks: &Tasks, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+    tasks.spawn(TaskKind::Worker, name, tasks.token().run_until_cancelled_owned(work).map(drop));
+}
+
 /// Records a round of health checks, and returns whether any region's state changed.
 fn record_health(health: &Mutex<HealthTracker>, results: &BTreeMap<RegionId, ProbeStatus>, now_ms: u64) -> bool {
-    let mut health = health.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut health = health.lock();
     health.retain(&results.keys().copied().collect::<Vec<_>>());
     results.iter().fold(false, |changed, (region, status)| changed | health.record(*region, *status, now_ms))
 }
 
 fn new_protection(settings: &Settings, secret: &[u8]) -> ReflectionProtection {
-    ReflectionProtection {
-        cookies: CookieSigner::new(secret),
-        rate_limiter: Some(ResponseRateLimiter::new(settings.rate_limit)),
-    }
+    let rate_limiter = Some(ResponseRateLimiter::new(settings.rate_limit));
+    ReflectionProtection { cookies: CookieSigner::new(secret), rate_limiter }
 }

@@ -11,8 +11,7 @@ const RESERVED_MAX: u64 = 1024;
 
 /// Raises the soft limit to the hard limit.
 pub(crate) fn raise() {
-    let limit = getrlimit(Resource::Nofile);
-    let Rlimit { current, maximum } = limit;
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum && setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_err() {
         tracing::warn!(code = "file_limit_raise_failed", limit = current, "failed to raise the open file limit");
     }

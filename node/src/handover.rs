@@ -28,10 +28,8 @@ pub(crate) async fn wait(metadata: &consensus::Handle, limit: Duration) {
         match needed.map_err(|error| error.to_string()).and_then(|scan| scan.map_err(|error| error.to_string())) {
             Ok(true) => {}
             Ok(false) if has_logged => {
-                return tracing::info!(
-                    elapsed_ms = clock::elapsed_ms(started),
-                    "finished waiting for unreplicated blobs"
-                );
+                let elapsed_ms = clock::elapsed_ms(started);
+                return tracing::info!(elapsed_ms, "finished waiting for unreplicated blobs");
             }
             Ok(false) => return,
             Err(error) => {
@@ -56,10 +54,8 @@ pub(crate) async fn wait(metadata: &consensus::Handle, limit: Duration) {
         }
     }
     if has_logged {
-        tracing::info!(
-            elapsed_ms = clock::elapsed_ms(started),
-            "quorum lost; no longer waiting for blobs to replicate"
-        );
+        let elapsed_ms = clock::elapsed_ms(started);
+        tracing::info!(elapsed_ms, "quorum lost; no longer waiting for blobs to replicate");
     }
 }
 

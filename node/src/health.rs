@@ -63,9 +63,7 @@ async fn readyz(State(state): State<HealthState>, RawQuery(query): RawQuery) -> 
     let purpose = match query.as_deref() {
         None | Some("" | "for=pull") => Traffic::Pull,
         Some("for=push") => Traffic::Push,
-        Some(_) => {
-            return (StatusCode::BAD_REQUEST, "the query must be for=pull or for=push\n").into_response();
-        }
+        Some(_) => return (StatusCode::BAD_REQUEST, "the query must be for=pull or for=push\n").into_response(),
     };
     let phase = state.phase.get();
     let readiness = HealthSnapshot::gather(&phase).readiness(purpose);

@@ -11,7 +11,6 @@ mod base;
 mod blobs;
 mod body;
 mod byteranges;
-mod catalog;
 mod connection_limit;
 mod deadline;
 mod endpoint;
@@ -24,6 +23,7 @@ mod header_names;
 mod headers;
 mod limits;
 pub mod listener;
+mod listings;
 mod log_path;
 mod manifests;
 mod paging;
@@ -32,25 +32,25 @@ mod referrers;
 mod request_source;
 mod routes;
 mod settings;
-mod tags;
 mod token;
 mod unauthenticated;
 mod uploads;
 
-use std::future::Future;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use auth::oidc::OidcVerifier;
 use axum::body::Body;
+use axum::response::IntoResponse as _;
 use consensus::Origin;
-use domain::RepositoryName;
 use domain::path::{Path, Resource};
 use domain::query::Query;
+use domain::{Digest, RepositoryName};
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use registry::{Handle, ReadOptions};
 use runtime::Tasks;
 
@@ -68,7 +68,7 @@ pub use settings::Settings;
 use body::RequestBody;
 pub(crate) use body::{BodyObserver, ObservedBody};
 use endpoint::Endpoint;
-use error::{ApiError, Code};
+use error::{ApiError, Code, HttpResult};
 pub(crate) use error::{Overload, RETRY_AFTER_S};
 use fair_share::Holder;
 use pools::{Pool, RequestPermit};
@@ -115,6 +115,12 @@ impl RequestContext {
         self.method == Method::HEAD
     }
 
+    /// The response to a successful DELETE.
+    fn accepted(&self, as_of: registry::AsOf) -> HttpResult {
+        let response = Response::builder().status(StatusCode::ACCEPTED).header(header::CONTENT_LENGTH, 0);
+        headers::finish(headers::with_as_of(response, as_of, self.registry().region()), Body::empty())
+    }
+
     /// The actor of a write, for the audit log and for the final permission check in `apply`.
     fn origin(&self) -> Origin {
         let address = self.address.map(|address| address.to_string()).unwrap_or_default();
@@ -123,20 +129,12 @@ impl RequestContext {
 }
 
 /// The registry's routes: everything under `/v2`, plus the token and account endpoints.
-pub fn routes(
-    registry: Handle,
-    feed: events::Feed,
-    issuers: Arc<OidcVerifier>,
-    limits: Limits,
-    tasks: Tasks,
-) -> Routes {
+pub fn routes(registry: Handle, feed: events::Feed, oidc: Arc<OidcVerifier>, limits: Limits, tasks: Tasks) -> Routes {
     let (region, node) = (registry.region().as_str(), registry.node().to_string());
     let identity_headers = [(header_names::REGION, region), (header_names::NODE, node.as_str())];
-    let identity_headers = identity_headers
-        .into_iter()
-        .filter_map(|(name, value)| Some((name, HeaderValue::from_str(value).ok()?)))
-        .collect();
-    let authorizer = auth::Authorizer::new(&registry, issuers, limits.settings().stale_permissions_max);
+    let parse = |(name, value)| Some((name, HeaderValue::from_str(value).ok()?));
+    let identity_headers = identity_headers.into_iter().filter_map(parse).collect();
+    let authorizer = auth::Authorizer::new(&registry, oidc, limits.settings().stale_permissions_max);
     let shared = Arc::new(HttpState { registry, feed, limits, tasks, authorizer, identity_headers });
     Routes::new(move |request| respond(shared.clone(), request))
 }
@@ -150,9 +148,7 @@ fn reject_all(limits: Limits, tasks: Tasks, refusal: impl Fn(&str) -> ApiError +
         let (parts, body) = request.into_parts();
         // Dropping the body drains it, so that a client that is still sending receives the response.
         let _body = RequestBody::new(body, &parts.headers, limits.settings().body_idle_max, tasks.clone());
-        let mut response = refusal(parts.uri.path()).into_response();
-        add_api_version(&mut response);
-        std::future::ready(response)
+        std::future::ready(refusal(parts.uri.path()).into_response())
     })
 }
 
@@ -163,7 +159,7 @@ pub fn unavailable_routes(limits: Limits, tasks: Tasks, reason: &str) -> Routes 
         if path == "/v2" || path.starts_with("/v2/") {
             ApiError::unavailable(reason.as_str())
         } else {
-            ApiError::not_found(path)
+            ApiError::unknown_path(path)
         }
     })
 }
@@ -172,16 +168,13 @@ pub fn unavailable_routes(limits: Limits, tasks: Tasks, reason: &str) -> Routes 
 /// there is no redirect that would make the client resend them.
 fn tls_required_routes(limits: Limits, tasks: Tasks) -> Routes {
     reject_all(limits, tasks, |_path| {
-        ApiError::bad_request(Code::Unsupported, "this port only serves https://")
-            .with_header(header::CONNECTION, "close")
+        ApiError::unsupported("this port only serves https://").with_header(header::CONNECTION, "close")
     })
 }
 
 /// A 405 response for read-only paths outside `/v2/`, in the same format as registry errors.
 pub fn method_not_allowed(method: &Method) -> Response<Body> {
-    let mut response = ApiError::wrong_method(method, &[Method::GET, Method::HEAD]).into_response();
-    add_api_version(&mut response);
-    response
+    ApiError::wrong_method(method, &[Method::GET, Method::HEAD]).into_response()
 }
 
 async fn respond(shared: Arc<HttpState>, request: Request<Body>) -> Response<Body> {
@@ -190,10 +183,10 @@ async fn respond(shared: Arc<HttpState>, request: Request<Body>) -> Response<Bod
     // Wrap the body before any check can fail. Dropping it drains it, so that a client that is still sending receives
     // the response.
     let body = RequestBody::new(body, &parts.headers, shared.limits.settings().body_idle_max, shared.tasks.clone());
-    let abandoned = body.abandoned_flag();
+    let abandoned = body.abandoned.clone();
     let mut response = handle_request(&shared, parts, body).await.unwrap_or_else(ApiError::into_response);
-    add_api_version(&mut response);
-    if abandoned.is_set() {
+    response.headers_mut().insert(header_names::API_VERSION, header_names::API_VERSION_VALUE);
+    if abandoned.load(Ordering::Relaxed) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     for (name, value) in &shared.identity_headers {
@@ -211,10 +204,7 @@ fn hold_permit(permit: Arc<RequestPermit>, response: Response<Body>) -> Response
 
 /// Runs a read, and moves it to the waiters pool if it is slow. If that pool is full the read is cancelled, which is
 /// always safe.
-async fn run_read(
-    mut handling: Pin<&mut impl Future<Output = Result<Response<Body>, ApiError>>>,
-    permit: &RequestPermit,
-) -> Result<Response<Body>, ApiError> {
+async fn run_read(mut handling: Pin<&mut impl Future<Output = HttpResult>>, permit: &RequestPermit) -> HttpResult {
     tokio::select! {
         biased;
         result = &mut handling => return result,
@@ -234,12 +224,11 @@ fn move_to_waiters(permit: &RequestPermit) -> Result<(), ApiError> {
     }
 }
 
-/// Every response carries the API version header, including errors.
-fn add_api_version(response: &mut Response<Body>) {
-    response.headers_mut().insert(header_names::API_VERSION, header_names::API_VERSION_VALUE);
+fn parse_digest(text: &str) -> Result<Digest, ApiError> {
+    Digest::parse(text).map_err(|error| ApiError::bad_request(Code::DigestInvalid, error))
 }
 
-async fn handle_request(shared: &Arc<HttpState>, parts: Parts, body: RequestBody) -> Result<Response<Body>, ApiError> {
+async fn handle_request(shared: &Arc<HttpState>, parts: Parts, body: RequestBody) -> HttpResult {
     framing::check(&parts)?;
     let (start, address) = (runtime::clock::now(), request_source::client(&parts.extensions));
     let Path { name, resource } = match Endpoint::resolve(&parts.method, parts.uri.path())? {
@@ -252,15 +241,13 @@ async fn handle_request(shared: &Arc<HttpState>, parts: Parts, body: RequestBody
     };
     let name = match name {
         Some(name) => RepositoryName::parse(&name).map_err(|error| ApiError::bad_request(Code::NameInvalid, error)),
-        None => Err(ApiError::not_found(parts.uri.path())),
+        None => Err(ApiError::unknown_path(parts.uri.path())),
     };
     let authorization = Box::pin(access::authorize(shared, &parts, &address, &resource, name.as_ref().ok()));
     let (client, permissions) = shared.limits.unauthenticated().run(&address, authorization).await?;
     let permit = shared.limits.pools().acquire(Pool::for_method(&parts.method), Holder::new(&client, address)).await?;
     // A read is authorized again once its response is ready. Writes are rechecked in `apply`.
-    let authorized_read = access::is_read(&parts.method, &resource)
-        .then_some(permissions)
-        .map(|permissions| (name.as_ref().ok().cloned(), permissions));
+    let authorized_read = access::is_read(&parts.method, &resource).then(|| (name.as_ref().ok().cloned(), permissions));
     let request = RequestContext {
         address: parts.extensions.get::<RequestSource>().map(|source| source.address),
         origin: if client.is_unrestricted() { String::new() } else { access::origin(&parts) },
@@ -297,8 +284,8 @@ async fn dispatch_with_deadline(
     name: Result<RepositoryName, ApiError>,
     body: RequestBody,
     waited: Duration,
-) -> Result<Response<Body>, ApiError> {
-    let timer = body.response_timer();
+) -> HttpResult {
+    let timer = body.timer.clone();
     // If there is a body, its timer already includes that time.
     let limit = request.registry().response_max().saturating_sub(if body.is_empty() { waited } else { Duration::ZERO });
     let handling = std::pin::pin!(async {
@@ -330,12 +317,12 @@ async fn dispatch(
     resource: Resource,
     name: Result<RepositoryName, ApiError>,
     body: RequestBody,
-) -> Result<Response<Body>, ApiError> {
+) -> HttpResult {
     // Box each handler. Otherwise every request would move around a future as large as the largest handler's.
     match resource {
         Resource::Base | Resource::BaseWithoutSlash => Ok(base::show()),
-        Resource::Catalog => Box::pin(catalog::list(request)).await,
-        Resource::Tags => Box::pin(tags::list(request, name?)).await,
+        Resource::Catalog => Box::pin(listings::catalog(request)).await,
+        Resource::Tags => Box::pin(listings::tags(request, name?)).await,
         Resource::Manifest(reference) => Box::pin(manifests::serve(request, name?, &reference, body)).await,
         Resource::Blob(digest) => Box::pin(blobs::serve(request, name?, &digest)).await,
         Resource::Uploads => Box::pin(uploads::begin(request, name?, body)).await,
@@ -351,7 +338,7 @@ fn json_page(
     body: Vec<u8>,
     as_of: registry::AsOf,
     link: Option<String>,
-) -> Result<Response<Body>, ApiError> {
+) -> HttpResult {
     let tag = format!("\"{}\"", registry::manifest::fingerprint(&body));
     let mut response = Response::builder().header(header::ETAG, &tag);
     if let Some(link) = link {
@@ -367,15 +354,8 @@ fn json_page(
 
 fn uncached_json(body: &impl serde::Serialize) -> Response<Body> {
     let body = serde_json::to_string(body).unwrap_or_default();
-    let length = HeaderValue::from(body.len());
-    let mut response = Response::new(Body::from(body));
-    let headers: [(HeaderName, HeaderValue); 3] = [
-        (header::CONTENT_TYPE, HeaderValue::from_static("application/json")),
-        (header::CONTENT_LENGTH, length),
-        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-    ];
-    response.headers_mut().extend(headers);
-    response
+    let headers = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];
+    (headers, [(header::CONTENT_LENGTH, body.len())], Body::from(body)).into_response()
 }
 
 #[cfg(test)]

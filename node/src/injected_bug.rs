@@ -24,7 +24,7 @@ pub(crate) fn log_active() {
     for bug in Bug::ALL.iter().filter(|bug| is_active(**bug)) {
         tracing::error!(
             code = "injected_bug_enabled",
-            bug = %bug,
+            %bug,
             description = bug.about(),
             "INJECTED BUG ENABLED: this node will lose or corrupt data"
         );

@@ -13,10 +13,23 @@ pub(crate) fn print(text: &str) {
     let _ignored = out.write_all(escape_lines(text).as_bytes()).and_then(|()| out.flush());
 }
 
-pub(crate) fn fail(message: &str, hint: &str) -> ExitCode {
+/// A command's result. An error has already been printed.
+pub(crate) type CommandResult<T = ()> = Result<T, ExitCode>;
+
+/// Fails with the usage exit code unless `flag` was passed to confirm a destructive command.
+pub(crate) fn confirm(is_confirmed: bool, flag: &str, warning: &str) -> CommandResult {
+    if is_confirmed {
+        return Ok(());
+    }
+    eprintln!("error: {warning}\nnext: run it again with {flag}; nothing was changed");
+    Err(ExitCode::from(2))
+}
+
+/// Prints an error with its hint, and returns the exit code for a failure.
+pub(crate) fn fail(message: impl ToString, hint: &str) -> ExitCode {
     // Flush the logs first, because they explain the error.
     telemetry::flush_logs();
-    eprintln!("error: {}", escape_lines(message));
+    eprintln!("error: {}", escape_lines(&message.to_string()));
     if !hint.is_empty() {
         eprintln!("next: {}", escape_lines(hint));
     }

@@ -9,30 +9,28 @@ use tls::ClusterKey;
 
 use crate::arguments::BackupKeys;
 use crate::config::Config;
+use crate::output::{CommandResult, fail};
 use crate::server::{consensus_config, format_store, socket_path};
 use crate::{lost_secrets, seal};
 
-/// A command's output, or an error message with a hint.
-pub(crate) type CommandResult = Result<String, (String, &'static str)>;
-
 /// The consensus configuration, including the node's seal keys.
-fn config_with_seals(config: &Config) -> Result<consensus::Config, (String, &'static str)> {
-    seal::read(config).map(|seals| consensus_config(config, seals)).map_err(|error| (error, seal::HINT))
+fn config_with_seals(config: &Config) -> CommandResult<consensus::Config> {
+    seal::read(config).map(|seals| consensus_config(config, seals)).map_err(|error| fail(error, seal::HINT))
 }
 
-pub(crate) fn recover(config: &Config) -> CommandResult {
+pub(crate) fn recover(config: &Config) -> CommandResult<String> {
     let hint =
         "run `cluster-cli recover` to find the most up-to-date surviving node; stop it, then run this on its machine";
-    let recovered = bootstrap::recover(&config_with_seals(config)?).map_err(|error| (error.to_string(), hint))?;
+    let recovered = bootstrap::recover(&config_with_seals(config)?).map_err(|error| fail(error, hint))?;
     Ok(summary(&recovered) + &next_steps(&recovered, config))
 }
 
-pub(crate) fn restore(config: &Config, backup: &Path, region: &RegionName, keys: &BackupKeys) -> CommandResult {
+pub(crate) fn restore(config: &Config, backup: &Path, region: &RegionName, keys: &BackupKeys) -> CommandResult<String> {
     let hint = "fix the cause and retry; no other node was affected";
-    let restored = bootstrap::restore(&config_with_seals(config)?, backup, region, format_store(config), |sealed| {
-        open_keys(keys, sealed)
-    });
-    let restored = restored.map_err(|error| (error.to_string(), hint))?;
+    let consensus = config_with_seals(config)?;
+    let restored =
+        bootstrap::restore(&consensus, backup, region, format_store(config), |sealed| open_keys(keys, sealed));
+    let restored = restored.map_err(|error| fail(error, hint))?;
     let mut text = summary(&restored)
         + "warning: revocations since the backup are undone. Removed users, robots, operators and grants \
            are back, and so are old passwords and deleted tags. Review `cluster-cli access show` and \
@@ -60,10 +58,9 @@ fn open_keys(options: &BackupKeys, sealed: Option<&[u8]>) -> Result<Vec<ClusterK
     }
 }
 
-pub(crate) fn reset(config: &Config) -> CommandResult {
+pub(crate) fn reset(config: &Config) -> CommandResult<String> {
     let hint = "stop the node first, and pass its configuration with --config";
-    let reset =
-        bootstrap::reset(&consensus_config(config, SealKeys::default())).map_err(|error| (error.to_string(), hint))?;
+    let reset = bootstrap::reset(&consensus_config(config, SealKeys::default())).map_err(|error| fail(error, hint))?;
     let (region, node) = match reset.former {
         Some((region, node)) => (region.to_string(), node.to_string()),
         None => ("REGION".to_owned(), "NODE".to_owned()),
@@ -75,39 +72,27 @@ pub(crate) fn reset(config: &Config) -> CommandResult {
     );
     let has_certificates = !config.peer.insecure;
     if has_certificates {
-        text += &step(
-            &format!("cluster-cli token create --join --region {region} --endpoint MEMBER"),
-            "as an owner; prints TOKEN",
-        );
+        let command = format!("cluster-cli token create --join --region {region} --endpoint MEMBER");
+        text += &step(&command, "as an owner; prints TOKEN");
     }
     text += &step(&join_command("MEMBER", &config.peer_address(), &region, has_certificates), "on this machine");
     Ok(text + &format!("If the cluster was not recovered and still lists this node, add --replace {node}.\n"))
 }
 
 fn summary(recovered: &RecoveryReport) -> String {
-    let RecoveryReport {
-        cluster,
-        incarnation,
-        node,
-        region,
-        revision,
-        uncommitted_entries: unconfirmed,
-        first_corrupt,
-        lost_secrets: lost,
-        ..
-    } = recovered;
+    let RecoveryReport { cluster, incarnation, node, region, revision, uncommitted_entries, .. } = recovered;
     let mut text = format!(
         "cluster {cluster} recovered with {region} (node {node}) as its only member, incarnation {incarnation}\n\
          kept: everything up to revision {revision}"
     );
-    if *unconfirmed > 0 {
-        text += &format!("; the last {unconfirmed} may not have been acknowledged");
+    if *uncommitted_entries > 0 {
+        text += &format!("; the last {uncommitted_entries} may not have been acknowledged");
     }
-    match first_corrupt {
+    match recovered.first_corrupt {
         Some(first) => text += &format!("\nlost: revision {first}, which is corrupt here, and all after it\n"),
         None => text += "\nmissing: later writes, and blobs that only other regions hold\n",
     }
-    if let Some(lost) = lost {
+    if let Some(lost) = &recovered.lost_secrets {
         text += "not restored: the cluster's keys (`cluster-cli backup --key-file` includes them)\n";
         let mut effects = vec!["every operator has to log in again".to_owned()];
         effects.extend(lost.webhooks.iter().map(|name| lost_secrets::webhook(name)));
@@ -132,10 +117,8 @@ fn next_steps(recovered: &RecoveryReport, config: &Config) -> String {
     for (row, address) in &recovered.others {
         let region = row.name.as_str();
         if recovered.has_certificates {
-            text += &step(
-                &format!("cluster-cli token create --join --region {region} --endpoint {local}"),
-                "here; prints TOKEN",
-            );
+            let command = format!("cluster-cli token create --join --region {region} --endpoint {local}");
+            text += &step(&command, "here; prints TOKEN");
         }
         let join = join_command(&member, address, region, recovered.has_certificates);
         text += &step(&(join + if row.witness { " --witness" } else { "" }), &format!("in {region}"));

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use consensus::{SealKeys, bootstrap};
+use consensus::{Profile, SealKeys, bootstrap};
 use domain::Revision;
+use proto::admin::admin_server::AdminServer;
 use runtime::{TaskKind, Tasks};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -16,12 +17,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::arguments::{Arguments, ConfigCommand, ConfigFile, NodeCommand, RunOptions, StoreCommand};
 use crate::certificate::Certificate;
-use crate::config::{self, Config, ConfigChanges, ConfigSource, LoadedConfig, Profile};
+use crate::config::{self, Config, ConfigChanges, LoadMode};
 use crate::dns::Sockets;
 use crate::grpc::AdminService;
 use crate::grpc::auth::{self, with_authorization};
 use crate::grpc::connections::{self, Acceptor, Connections};
-use crate::output::{fail, print};
+use crate::output::{CommandResult, confirm, fail, print};
 use crate::server::{Server, consensus_config};
 use crate::telemetry::{self, Logs};
 use crate::{fd_limit, file_modes, health, http, log_dump, recover, seal, store};
@@ -44,63 +45,62 @@ pub fn main(arguments: Arguments) -> ExitCode {
     }
     file_modes::set_umask();
     match arguments.command {
-        None => run(&arguments.run),
-        Some(command) => run_command(command).unwrap_or_else(|code| code),
+        None => run(&arguments.run).unwrap_or_else(|code| code),
+        Some(command) => run_command(command).err().unwrap_or(ExitCode::SUCCESS),
     }
 }
 
-/// Runs a maintenance command. Returns `Err` if its configuration is invalid.
-fn run_command(command: NodeCommand) -> Result<ExitCode, ExitCode> {
-    Ok(match command {
-        NodeCommand::Config(ConfigCommand::Example) => {
-            print(&config::render_example());
-            ExitCode::SUCCESS
-        }
+fn run_command(command: NodeCommand) -> CommandResult {
+    let load = |file: &ConfigFile| load_config(file, LoadMode::Start);
+    match command {
+        NodeCommand::Config(ConfigCommand::Example) => print(&config::render_example()),
         NodeCommand::Config(ConfigCommand::Check(file)) => {
-            report(Config::check(&file.config, file.allow_unknown_config, |config| seal::read(config).map(drop)))?;
+            load_config(&file, LoadMode::Check(|config| seal::read(config).map(drop)))?;
             print(&format!("{} is valid\n", file.config.display()));
-            ExitCode::SUCCESS
         }
-        NodeCommand::Store(StoreCommand::Check(file)) => store::check(&load(&file)?),
+        NodeCommand::Store(StoreCommand::Check(file)) => store::check(&load(&file)?)?,
         NodeCommand::Store(StoreCommand::Move { file, to, finish, leave_unreadable }) => {
-            store::relocate(&load(&file)?, &load(&ConfigFile { config: to, ..file })?, finish, leave_unreadable)
+            store::relocate(&load(&file)?, &load(&ConfigFile { config: to, ..file })?, finish, leave_unreadable)?;
         }
-        NodeCommand::Store(StoreCommand::Format { file, replace }) => store::format(&load(&file)?, replace),
-        NodeCommand::Compact(file) => compact(&load(&file)?),
-        NodeCommand::Recover { file, yes } => run_offline(&load(&file)?, yes, RECOVER_WARNING, recover::recover),
-        NodeCommand::Reset { file, yes } => run_offline(&load(&file)?, yes, RESET_WARNING, recover::reset),
+        NodeCommand::Store(StoreCommand::Format { file, replace }) => store::format(&load(&file)?, replace)?,
+        NodeCommand::Compact(file) => {
+            let files = bootstrap::compact(&consensus_config(&load(&file)?, SealKeys::default()))
+                .map_err(|error| fail(error, "no data was lost; fix the cause and retry"))?;
+            for bootstrap::CompactedFile { file, before, after } in files {
+                print(&format!("{}: {before} bytes, now {after}\n", file.display()));
+            }
+        }
+        NodeCommand::Recover { file, yes } => {
+            let config = load(&file)?;
+            confirm(yes, "--yes", RECOVER_WARNING)?;
+            print(&recover::recover(&config)?);
+        }
+        NodeCommand::Reset { file, yes } => {
+            let config = load(&file)?;
+            confirm(yes, "--yes", RESET_WARNING)?;
+            print(&recover::reset(&config)?);
+        }
         NodeCommand::Restore { backup, region, keys, file } => {
-            run_offline(&load(&file)?, true, "", |config| recover::restore(config, &backup, &region, &keys))
+            print(&recover::restore(&load(&file)?, &backup, &region, &keys)?);
         }
         NodeCommand::Log { file, from } => {
-            match log_dump::print(&consensus_config(&load(&file)?, SealKeys::default()), Revision(from)) {
-                Ok(()) => ExitCode::SUCCESS,
-                Err(reason) => fail(&reason, "stop the node first, and pass its configuration with --config"),
-            }
-        }
-    })
-}
-
-fn load(file: &ConfigFile) -> Result<Config, ExitCode> {
-    report(Config::load(&file.config, file.allow_unknown_config))
-}
-
-fn report(loaded: Result<LoadedConfig, config::ConfigErrors>) -> Result<Config, ExitCode> {
-    match loaded {
-        Ok(loaded) => {
-            if !loaded.warnings.is_empty() {
-                eprintln!(
-                    "warning: the configuration is accepted, but should be updated\n{}",
-                    config::format_diagnostics(&loaded.warnings)
-                );
-            }
-            Ok(loaded.config)
-        }
-        Err(errors) => {
-            eprintln!("error: {errors}");
-            Err(ExitCode::from(config::EXIT_CODE))
+            log_dump::print(&consensus_config(&load(&file)?, SealKeys::default()), Revision(from))
+                .map_err(|reason| fail(reason, "stop the node first, and pass its configuration with --config"))?;
         }
     }
+    Ok(())
+}
+
+fn load_config(file: &ConfigFile, mode: LoadMode) -> CommandResult<Config> {
+    let loaded = Config::load(&file.config, file.allow_unknown_config, mode).map_err(|errors| {
+        eprintln!("error: {errors}");
+        ExitCode::from(config::EXIT_CODE)
+    })?;
+    if !loaded.warnings.is_empty() {
+        let warnings = config::format_diagnostics(&loaded.warnings);
+        eprintln!("warning: the configuration is accepted, but should be updated\n{warnings}");
+    }
+    Ok(loaded.config)
 }
 
 const RECOVER_WARNING: &str =
@@ -108,97 +108,48 @@ const RECOVER_WARNING: &str =
 const RESET_WARNING: &str =
     "this discards the node's identity and metadata, including Raft entries that it has acknowledged";
 
-/// Runs a command on the files of a stopped node, if `--yes` confirms it.
-fn run_offline(
-    config: &Config,
-    yes: bool,
-    unconfirmed: &str,
-    command: impl FnOnce(&Config) -> recover::CommandResult,
-) -> ExitCode {
-    if !yes {
-        eprintln!("error: {unconfirmed}");
-        eprintln!("next: run it again with --yes; nothing was changed");
-        return ExitCode::from(2);
-    }
-    match command(config) {
-        Ok(output) => {
-            print(&output);
-            ExitCode::SUCCESS
-        }
-        Err((message, hint)) => fail(&message, hint),
-    }
-}
-
-/// Compacts the database files of a stopped node.
-fn compact(config: &Config) -> ExitCode {
-    match bootstrap::compact(&consensus_config(config, SealKeys::default())) {
-        Ok(files) => {
-            for bootstrap::CompactedFile { file, before, after } in files {
-                print(&format!("{}: {before} bytes, now {after}\n", file.display()));
-            }
-            ExitCode::SUCCESS
-        }
-        Err(error) => fail(&error.to_string(), "no data was lost; fix the cause and retry"),
-    }
-}
-
-fn run(arguments: &RunOptions) -> ExitCode {
-    let config = match load(&arguments.file) {
-        Ok(config) => config,
-        Err(code) => return code,
-    };
-    let seals = match seal::read(&config) {
-        Ok(seals) => seals,
-        Err(error) => return fail(&error, seal::HINT),
-    };
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return fail(&format!("failed to start threads: {error}"), "check the process limits"),
-    };
-    let ConfigFile { config: file, allow_unknown_config } = &arguments.file;
-    let source = ConfigSource { file: file.clone(), allow_unknown: *allow_unknown_config };
-    let code = runtime.block_on(serve(config, source, seals, arguments.stop_when_stdin_closes));
+fn run(options: &RunOptions) -> CommandResult<ExitCode> {
+    let config = load_config(&options.file, LoadMode::Start)?;
+    let seals = seal::read(&config).map_err(|error| fail(error, seal::HINT))?;
+    let runtime = tokio::runtime::Runtime::new()
+        .map_err(|error| fail(format!("failed to start threads: {error}"), "check the process limits"))?;
+    let code = runtime.block_on(serve(config, seals, options));
     // Blocking work that is still running, such as a hash or an fsync, must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
     telemetry::flush_logs();
     code
 }
 
-async fn serve(config: Config, source: ConfigSource, seals: SealKeys, stop_when_stdin_closes: bool) -> ExitCode {
+async fn serve(config: Config, seals: SealKeys, options: &RunOptions) -> CommandResult<ExitCode> {
     let logs = Logs::start(&config.log);
     #[cfg(feature = "planted")]
     crate::injected_bug::log_active();
     fd_limit::raise();
     file_modes::restrict_existing(&config.storage.data, &config.blobs_directory());
     install_panic_hook(&config);
-    let certificate = match Certificate::open(&config) {
-        Ok(certificate) => certificate,
-        Err(error) => return fail(&error, "correct http.certificate and http.key"),
-    };
-    let listeners = match Listeners::bind(&config).await {
-        Ok(listeners) => listeners,
-        Err(code) => return code,
-    };
+    let certificate =
+        Certificate::open(&config).map_err(|error| fail(error, "correct http.certificate and http.key"))?;
+    let listeners = Listeners::bind(&config)?;
     let groups = TaskGroups { services: Tasks::new(), requests: Tasks::new(), peers: CancellationToken::new() };
-    let server =
-        Server::new(config, source, certificate, (groups.services.clone(), groups.requests.clone()), logs, seals);
+    let tasks = (groups.services.clone(), groups.requests.clone());
+    let server = Server::new(config, options.file.clone(), certificate, tasks, logs, seals);
     start_listeners(&server, &groups, listeners);
     groups.services.spawn(TaskKind::Worker, "memory", release_free_memory(groups.services.token()));
     reload_on_hangup(&server, &groups);
-    let parent = watch_parent(stop_when_stdin_closes);
+    let parent = watch_parent(options.stop_when_stdin_closes);
     let code = tokio::select! {
         opened = server.open() => match opened {
             Err(error @ bootstrap::Error::SuspectedCorruption { .. }) => {
-                fail(&error.to_string(), "restart the node");
+                fail(error, "restart the node");
                 ExitCode::from(EXIT_RESTART)
             }
-            Err(error) => fail(&error.to_string(), ""),
+            Err(error) => fail(error, ""),
             Ok(()) => wait_for_shutdown(&groups, &parent).await,
         },
         code = wait_for_shutdown(&groups, &parent) => code,
     };
     drain(&server, &groups).await;
-    code
+    Ok(code)
 }
 
 async fn release_free_memory(shutdown: CancellationToken) {
@@ -244,15 +195,11 @@ struct Listeners {
 }
 
 impl Listeners {
-    async fn bind(config: &Config) -> Result<Self, ExitCode> {
-        let dns = match config.dns.listen {
-            Some(address) => {
-                Some(Sockets::bind(address).map_err(|error| report_bind_error(address, "dns.listen", &error))?)
-            }
-            None => None,
-        };
+    fn bind(config: &Config) -> CommandResult<Self> {
+        let bind_dns =
+            |address| Sockets::bind(address).map_err(|error| report_bind_error(address, "dns.listen", &error));
         Ok(Listeners {
-            dns,
+            dns: config.dns.listen.map(bind_dns).transpose()?,
             http: bind(config.http.listen, "http.listen")?,
             peers: bind(config.peer.listen, "peer.listen")?,
             metrics: bind_metrics(config.metrics.listen, config.names.as_written("metrics.listen"))?,
@@ -260,13 +207,13 @@ impl Listeners {
     }
 }
 
-fn bind(address: SocketAddr, key: &str) -> Result<TcpListener, ExitCode> {
+fn bind(address: SocketAddr, key: &str) -> CommandResult<TcpListener> {
     http::listener::bind(address).map_err(|error| report_bind_error(address, key, &error))
 }
 
 /// Falls back to a free port if the default is taken. Configurations from the first release have no `metrics.listen`,
 /// and several such nodes may share a machine.
-fn bind_metrics(configured: Option<SocketAddr>, key: &str) -> Result<TcpListener, ExitCode> {
+fn bind_metrics(configured: Option<SocketAddr>, key: &str) -> CommandResult<TcpListener> {
     let address = configured.unwrap_or(([127, 0, 0, 1], 5100).into());
     match http::listener::bind(address) {
         Err(error) if configured.is_none() && error.kind() == std::io::ErrorKind::AddrInUse => {
@@ -288,32 +235,25 @@ fn report_bind_error(address: SocketAddr, key: &str, error: &std::io::Error) -> 
         std::io::ErrorKind::PermissionDenied => "ports below 1024 require privileges".to_owned(),
         kind => kind.to_string(),
     };
-    fail(&format!("cannot listen on {address}: {reason}"), &format!("free the address, or change {key}"))
+    fail(format!("cannot listen on {address}: {reason}"), &format!("free the address, or change {key}"))
 }
 
 fn start_listeners(server: &Arc<Server>, groups: &TaskGroups, listeners: Listeners) {
     let Listeners { http, peers, metrics, dns } = listeners;
-    let health = health::router(server.phase().clone(), server.metrics().clone());
+    let health = health::router(server.phase.clone(), server.metrics.clone());
     serve_metrics(groups, metrics, health.clone());
-    let routes = health::merge_with_registry(server.registry_routes.clone(), health, server.phase().clone());
-    let routes = telemetry::instrument(routes, server.metrics(), server.logs().clone());
+    let routes = health::merge_with_registry(server.registry_routes.clone(), health, server.phase.clone());
+    let routes = telemetry::instrument(routes, &server.metrics, server.logs.clone());
     let (shutdown, tasks) = (groups.requests.token(), groups.requests.clone());
-    let tls = server.certificate().map(Certificate::server);
-    if let Some(certificate) = server.certificate() {
-        groups.services.spawn(
-            TaskKind::Worker,
-            "certificate",
-            certificate.clone().watch_files(groups.services.token()),
-        );
+    let tls = server.certificate.as_ref().map(Certificate::server);
+    if let Some(certificate) = server.certificate.clone() {
+        groups.services.spawn(TaskKind::Worker, "certificate", certificate.watch_files(groups.services.token()));
     }
-    groups.requests.spawn_fallible(
-        TaskKind::Listener,
-        "http listener",
-        http::serve(http, tls, routes, server.limits().clone(), shutdown, tasks),
-    );
-    serve_peers(server, groups, peers, fd_limit::for_peers());
+    let serving = http::serve(http, tls, routes, server.limits.clone(), shutdown, tasks);
+    groups.requests.spawn_fallible(TaskKind::Listener, "http listener", serving);
+    serve_peers(server, groups, peers);
     if let Some(dns) = dns {
-        dns.serve(server.dns_server(), &groups.services);
+        dns.serve(&server.dns_server, &groups.services);
     }
 }
 
@@ -324,20 +264,16 @@ fn serve_metrics(groups: &TaskGroups, metrics: TcpListener, routes: Router) {
     if let Ok(address) = metrics.local_addr() {
         tracing::info!(%address, "metrics listener started");
     }
-    let (shutdown, tasks) = (groups.peers.clone(), groups.services.clone());
-    groups.services.spawn_fallible(
-        TaskKind::Listener,
-        "metrics listener",
-        http::serve(metrics, None, routes.into(), limits, shutdown, tasks),
-    );
+    let serving = http::serve(metrics, None, routes.into(), limits, groups.peers.clone(), groups.services.clone());
+    groups.services.spawn_fallible(TaskKind::Listener, "metrics listener", serving);
 }
 
-fn serve_peers(server: &Arc<Server>, groups: &TaskGroups, peers: TcpListener, descriptors_max: u64) {
+fn serve_peers(server: &Arc<Server>, groups: &TaskGroups, peers: TcpListener) {
     let (stream_mib, connection_mib) = match server.config().raft.profile {
         Profile::Lan => (4, 8),
         Profile::Wan => (32, 64),
     };
-    let admin = tonic::service::Routes::new(AdminService::new(Arc::clone(server)).into_server());
+    let admin = tonic::service::Routes::new(AdminServer::new(AdminService(Arc::clone(server))));
     let routes = http::propagate_request_id(admin.into_axum_router().fallback_service(server.peer_routes.clone()));
     let routes = with_authorization(routes, Arc::clone(server));
     let shutdown = groups.peers.clone();
@@ -345,12 +281,12 @@ fn serve_peers(server: &Arc<Server>, groups: &TaskGroups, peers: TcpListener, de
     let acceptor = Acceptor {
         tls_server: move || key_source.keys().map(|keys| keys.server()),
         connections: connections.clone(),
-        descriptors_max,
+        descriptors_max: fd_limit::for_peers(),
         tasks: groups.services.clone(),
         shutdown: shutdown.clone(),
     };
     let incoming = connections::incoming(acceptor, peers, server.admin_socket_path());
-    let revocations = auth::close_revoked_connections(Arc::clone(server), connections, groups.services.token());
+    let revocations = auth::close_revoked(Arc::clone(server), connections, groups.services.token());
     groups.services.spawn(TaskKind::Worker, "close revoked connections", revocations);
     groups.services.spawn_fallible(TaskKind::Listener, "peer listener", async move {
         tonic::transport::Server::builder()
@@ -368,11 +304,7 @@ fn reload_on_hangup(server: &Arc<Server>, groups: &TaskGroups) {
     let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
     let (server, shutdown) = (server.clone(), groups.services.token());
     groups.services.spawn(TaskKind::Worker, "reload", async move {
-        loop {
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                received = hangup.recv() => if received.is_none() { return },
-            }
+        while let Some(Some(())) = shutdown.run_until_cancelled(hangup.recv()).await {
             match server.reload().await {
                 Ok(ConfigChanges { applied, after_restart }) => {
                     let (applied, after_restart) = (applied.join(","), after_restart.join(","));
@@ -409,7 +341,7 @@ fn watch_parent(enabled: bool) -> CancellationToken {
 async fn wait_for_shutdown(groups: &TaskGroups, parent: &CancellationToken) -> ExitCode {
     let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {
-        return fail("failed to install signal handlers", "");
+        return fail("failed to install signal handlers", "check the process limits");
     };
     tokio::select! {
         _ = terminate.recv() => tracing::info!(signal = "SIGTERM", "stopping"),
@@ -422,10 +354,8 @@ async fn wait_for_shutdown(groups: &TaskGroups, parent: &CancellationToken) -> E
 }
 
 fn report_task_failure() -> ExitCode {
-    fail(
-        "a subsystem failed, so the node is shutting down",
-        "restart the node; the last error in the log above gives the cause",
-    );
+    let hint = "restart the node; the last error in the log above gives the cause";
+    fail("a subsystem failed, so the node is shutting down", hint);
     ExitCode::from(EXIT_RESTART)
 }
 
@@ -440,19 +370,18 @@ async fn drain(server: &Server, groups: &TaskGroups) {
     let limit = server.config().shutdown.drain_max.0;
     let lame_duck = server.config().shutdown.lame_duck.0;
     let mut handover_left = server.config().shutdown.handover_max.0;
-    server.phase().drain();
-    let dns_cache_time = server.dns_server().resolver_cache_time().min(server.config().shutdown.resolvers_max.0);
+    server.phase.drain();
+    let dns_cache_time = server.dns_server.resolver_cache_time().min(server.config().shutdown.resolvers_max.0);
     if dns_cache_time > lame_duck {
         tracing::info!(wait_ms = dns_cache_time.as_millis(), "delaying shutdown until cached DNS answers expire");
     }
     // A node that never started its services has no clients to wait for.
-    if server.phase().get().services().is_some() {
-        groups
-            .unless_failed(async {
-                tokio::time::sleep(lame_duck.max(dns_cache_time)).await;
-                handover_left = server.wait_for_blob_handover(handover_left).await;
-            })
-            .await;
+    if server.phase.get().services().is_some() {
+        let handover = async {
+            tokio::time::sleep(lame_duck.max(dns_cache_time)).await;
+            handover_left = server.wait_for_blob_handover(handover_left).await;
+        };
+        groups.unless_failed(handover).await;
     }
     groups.requests.cancel();
     if !groups.requests.drain(limit).await {
@@ -462,12 +391,11 @@ async fn drain(server: &Server, groups: &TaskGroups) {
             "drain timed out; aborting the remaining requests"
         );
     }
-    groups
-        .unless_failed(async {
-            server.hand_over_uploads(limit).await;
-            let _left = server.wait_for_blob_handover(handover_left).await;
-        })
-        .await;
+    let handover = async {
+        server.hand_over_uploads(limit).await;
+        let _left = server.wait_for_blob_handover(handover_left).await;
+    };
+    groups.unless_failed(handover).await;
     server.transfer_leadership(LEADER_TRANSFER_TIMEOUT).await;
     groups.peers.cancel();
     groups.services.cancel();
@@ -491,7 +419,7 @@ mod tests {
         let config = Config::parse("node.toml", &text, &[], false, false).expect("valid config").config;
         let server = Server::new(
             config,
-            ConfigSource::default(),
+            ConfigFile::default(),
             None,
             (groups.services.clone(), groups.requests.clone()),
             Logs::default(),

@@ -3,13 +3,14 @@
 mod settings;
 
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use admin::phase::{Phase, PhaseCell, Services};
 use admin::trust::IdTokenVerifier;
+use auth::oidc::OidcVerifier;
 use axum::Router;
-use consensus::{Keys, SealKeys, bootstrap};
+use consensus::{Keys, Profile, SealKeys, bootstrap};
 use credentials::Federation;
 use domain::{Durability, NodeId, Token};
 use runtime::clock::Instant;
@@ -20,13 +21,13 @@ use tokio::sync::Mutex;
 pub use self::settings::consensus_config;
 pub(crate) use self::settings::format_store;
 use self::settings::{blobs_config, dns_settings, listener_settings, registry_config, replication_config};
+use crate::arguments::ConfigFile;
 use crate::certificate::Certificate;
-use crate::config::{Config, ConfigChanges, ConfigErrors, ConfigSource, Profile};
+use crate::config::{Config, ConfigChanges, ConfigErrors, LoadMode};
 use crate::dns::DnsServer;
 use crate::swappable::Swappable;
 use crate::telemetry::{Logs, Metrics};
 use crate::{blob_disk, cluster_cert, handover, http};
-use auth::oidc::OidcVerifier;
 
 /// How often `replication.bandwidth_hours` is re-evaluated.
 const BANDWIDTH_SCHEDULE_INTERVAL: Duration = Duration::from_secs(10);
@@ -43,26 +44,28 @@ pub struct JoinOptions {
 
 /// A running node: its configuration, its services once started, and the routes of its registry and peer listeners.
 pub struct Server {
-    config: RwLock<Arc<Config>>,
-    source: ConfigSource,
-    tasks: Tasks,
+    config: Swappable<Arc<Config>>,
+    pub(crate) source: ConfigFile,
+    pub(crate) tasks: Tasks,
     requests: Tasks,
-    phase: PhaseCell,
-    logs: Logs,
-    metrics: Metrics,
-    limits: http::Limits,
-    certificate: Option<Certificate>,
+    pub(crate) phase: PhaseCell,
+    pub(crate) logs: Logs,
+    pub(crate) metrics: Metrics,
+    /// Concurrency limits of the registry listener.
+    pub(crate) limits: http::Limits,
+    /// The registry's TLS certificate. `None` if it serves only plain HTTP.
+    pub(crate) certificate: Option<Certificate>,
     /// Keys that encrypt the node's secrets at rest.
     seals: SealKeys,
     /// The node's mTLS credentials, once issued.
     keys: Swappable<Option<Keys>>,
-    dns_server: DnsServer,
+    pub(crate) dns_server: DnsServer,
     oidc: Arc<OidcVerifier>,
     /// Routes of the peer listener, excluding the admin API.
     pub peer_routes: Swappable<Router>,
     /// Routes of the registry listener, excluding health checks and metrics.
     pub registry_routes: Swappable<http::Routes>,
-    started: Instant,
+    pub(crate) started: Instant,
     /// Serializes `open`, `init` and `join`.
     bootstrap_lock: Mutex<()>,
     /// Serializes configuration reloads.
@@ -73,14 +76,17 @@ pub(crate) fn socket_path(config: &Config) -> PathBuf {
     config.peer.socket.clone().unwrap_or_else(|| config.storage.data.join("admin.sock"))
 }
 
+fn storage_error(error: impl ToString) -> bootstrap::Error {
+    bootstrap::Error::Storage { detail: error.to_string() }
+}
+
 impl Server {
     /// Creates the server without starting any service. `source` is where `config` was read from.
     ///
     /// `tasks` owns background work. `requests` owns client requests, which are drained first at shutdown.
-    /// `certificate` is the registry's TLS certificate, and `seals` encrypt the node's secrets at rest.
     pub fn new(
         config: Config,
-        source: ConfigSource,
+        source: ConfigFile,
         certificate: Option<Certificate>,
         (tasks, requests): (Tasks, Tasks),
         logs: Logs,
@@ -94,7 +100,7 @@ impl Server {
         let dns_server = DnsServer::new(dns_settings(&config), phase.clone(), certificate.clone(), &metrics);
         Arc::new(Server {
             oidc: Arc::new(OidcVerifier::new(config.http.issuer_ca_file.clone(), requests.clone())),
-            config: RwLock::new(Arc::new(config)),
+            config: Swappable::new(Arc::new(config)),
             source,
             tasks,
             requests,
@@ -116,26 +122,22 @@ impl Server {
 
     /// The configuration currently in effect.
     pub fn config(&self) -> Arc<Config> {
-        self.config.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub fn source(&self) -> &ConfigSource {
-        &self.source
+        self.config.get()
     }
 
     /// Rereads the configuration and applies the reloadable keys. An invalid configuration changes nothing.
     pub async fn reload(&self) -> Result<ConfigChanges, ConfigErrors> {
         let _lock = self.reload_lock.lock().await;
-        let source = self.source.clone();
+        let ConfigFile { config: file, allow_unknown_config: allow_unknown } = self.source.clone();
         // The file may be on a slow disk.
-        let read = tokio::task::spawn_blocking(move || source.reload()).await;
+        let read = tokio::task::spawn_blocking(move || Config::load(&file, allow_unknown, LoadMode::Reload)).await;
         let newer = read.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?.config;
         if let Some(certificate) = &self.certificate {
-            certificate.reload_for_config(&self.source.file).await?;
+            certificate.reload_for_config(&self.source.config).await?;
         }
         let mut config = Config::clone(&self.config());
         let changes = config.apply_reloadable(&newer);
-        *self.config.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(config);
+        self.config.set(Arc::new(config));
         self.apply_limits();
         Ok(changes)
     }
@@ -153,11 +155,6 @@ impl Server {
     /// Path of the Unix socket that gives local users admin access to the node and its cluster.
     pub fn admin_socket_path(&self) -> PathBuf {
         socket_path(&self.config())
-    }
-
-    /// The registry's TLS certificate. `None` if it serves only plain HTTP.
-    pub fn certificate(&self) -> Option<&Certificate> {
-        self.certificate.as_ref()
     }
 
     fn apply_limits(&self) {
@@ -181,38 +178,12 @@ impl Server {
         }
     }
 
-    pub(crate) fn dns_server(&self) -> &DnsServer {
-        &self.dns_server
-    }
-
-    /// Concurrency limits of the registry listener.
-    pub fn limits(&self) -> &http::Limits {
-        &self.limits
-    }
-
-    pub fn logs(&self) -> &Logs {
-        &self.logs
-    }
-
-    pub fn phase(&self) -> &PhaseCell {
-        &self.phase
-    }
-
-    pub fn metrics(&self) -> &Metrics {
-        &self.metrics
-    }
-
     /// `raft.profile` as spelled in the configuration.
     pub fn profile_name(&self) -> &'static str {
         match self.config().raft.profile {
             Profile::Lan => "lan",
             Profile::Wan => "wan",
         }
-    }
-
-    pub fn uptime_ms(&self) -> u64 {
-        let elapsed = runtime::clock::now().saturating_duration_since(self.started);
-        u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Starts the services if the node is a cluster member. A node without an identity waits for `init` or `join`.
@@ -226,10 +197,7 @@ impl Server {
         // Load the keys first, because peers connect as soon as Raft contacts them. Unreadable keys fail the start
         // below.
         self.keys.set(Keys::read(&self.consensus_config().secrets()).unwrap_or_default());
-        let store = blobs::identify(&self.config().blobs_directory());
-        let store = store
-            .map_err(|error| bootstrap::Error::Storage { detail: error.to_string() })?
-            .map(|(own_store, _)| own_store);
+        let store = blobs::identify(&self.config().blobs_directory()).map_err(storage_error)?.map(|(store, _)| store);
         match consensus::Handle::open(self.consensus_config(), store, self.tasks.clone()).await? {
             consensus::OpenOutcome::Unjoined => {
                 self.phase.set(Phase::Unjoined);
@@ -281,24 +249,18 @@ impl Server {
         F: Future<Output = Result<consensus::Handle, bootstrap::Error>> + Send,
     {
         let server = Arc::clone(self);
-        let result = self.run_to_completion("bootstrap", async move {
+        let result = self.tasks.run_to_completion(TaskKind::Worker, "bootstrap", async move {
             let _lock = server.bootstrap_lock.lock().await;
-            server.ensure_not_member()?;
+            if let Some(services) = server.phase.get().services() {
+                let identity = services.metadata.identity();
+                return Err(bootstrap::Error::AlreadyMember { cluster: identity.cluster, node: identity.node });
+            }
             server.phase.set(Phase::Starting);
-            let result = start_consensus(Arc::clone(&server)).await;
-            server.finish_bootstrap(result).await
+            let starting = async { server.start_services(start_consensus(Arc::clone(&server)).await?).await };
+            starting.await.inspect_err(|error| server.abort_bootstrap(error))
         });
         let stopped = || bootstrap::Error::Unavailable { detail: "the node is shutting down".to_owned() };
         result.await.unwrap_or_else(|| Err(stopped()))
-    }
-
-    /// Runs `work` to completion even if the caller is cancelled. Returns `None` if the node is shutting down.
-    pub async fn run_to_completion<T: Send + 'static>(
-        &self,
-        name: &'static str,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> Option<T> {
-        self.tasks.run_to_completion(TaskKind::Worker, name, work).await
     }
 
     /// Waits up to `limit` for other regions to fetch the blobs that only this region holds. Returns the unused time.
@@ -346,35 +308,15 @@ impl Server {
         }
     }
 
-    fn ensure_not_member(&self) -> Result<(), bootstrap::Error> {
-        match self.phase.get().services() {
-            Some(services) => {
-                let identity = services.metadata.identity();
-                Err(bootstrap::Error::AlreadyMember { cluster: identity.cluster, node: identity.node })
-            }
-            None => Ok(()),
+    fn abort_bootstrap(&self, error: &bootstrap::Error) {
+        self.phase.set(Phase::Unjoined);
+        if !matches!(error, bootstrap::Error::AlreadyMember { .. })
+            && matches!(bootstrap::read_region_id(&self.config().storage.data), Ok(Some(_)))
+        {
+            // The identity is on disk but the services did not start. Exit, so that a restart recovers or reports
+            // the cause.
+            self.tasks.fail();
         }
-    }
-
-    async fn finish_bootstrap(
-        self: &Arc<Self>,
-        result: Result<consensus::Handle, bootstrap::Error>,
-    ) -> Result<(), bootstrap::Error> {
-        let started = match result {
-            Ok(handle) => self.start_services(handle).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = &started {
-            self.phase.set(Phase::Unjoined);
-            if !matches!(error, bootstrap::Error::AlreadyMember { .. })
-                && matches!(bootstrap::read_region_id(&self.config().storage.data), Ok(Some(_)))
-            {
-                // The identity is on disk but the services did not start. Exit, so that a restart recovers or reports
-                // the cause.
-                self.tasks.fail();
-            }
-        }
-        started
     }
 
     /// Starts the services that depend on consensus, layer by layer, and routes both listeners to them.
@@ -391,7 +333,7 @@ impl Server {
             );
         }
         let opened = blobs::Handle::open(blobs_config(&self.config(), identity.cluster), self.tasks.clone()).await;
-        let blobs = opened.map_err(|error| bootstrap::Error::Storage { detail: error.to_string() })?;
+        let blobs = opened.map_err(storage_error)?;
         let replication = replication::Handle::start(
             replication_config(&self.config()),
             replication::Metadata::from(&metadata),
@@ -428,7 +370,7 @@ impl Server {
         let services = Arc::new(Services { metadata, blobs, replication, registry, events });
         self.phase.set(Phase::Member(Arc::clone(&services)));
         self.dns_server.start(&services, &self.tasks);
-        cluster_cert::start(&services, &self.dns_server, self.certificate(), &self.tasks);
+        cluster_cert::start(&services, &self.dns_server, self.certificate.as_ref(), &self.tasks);
         // The configuration may have been reloaded while the services were starting.
         self.apply_limits();
         let url = self.config().public_url();
@@ -438,23 +380,16 @@ impl Server {
 
     async fn follow_bandwidth_schedule(self: Arc<Self>) {
         let token = self.tasks.token();
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep(BANDWIDTH_SCHEDULE_INTERVAL) => self.apply_bandwidth(),
-                () = token.cancelled() => return,
-            }
+        while token.run_until_cancelled(tokio::time::sleep(BANDWIDTH_SCHEDULE_INTERVAL)).await.is_some() {
+            self.apply_bandwidth();
         }
     }
 
     /// Stops serving clients once the node is removed from the cluster, because its state is no longer updated.
     async fn close_when_removed(self: Arc<Self>, metadata: consensus::Handle) {
-        let token = self.tasks.token();
-        let removal = tokio::select! {
-            removal = metadata.wait_for_removal() => removal,
-            () = token.cancelled() => return,
-        };
+        let Some(removal) = self.tasks.token().run_until_cancelled(metadata.wait_for_removal()).await else { return };
         let reason = removal.describe(metadata.identity().node);
-        tracing::warn!(code = "registry_closed", reason = %reason, "registry stopped serving clients");
+        tracing::warn!(code = "registry_closed", %reason, "registry stopped serving clients");
         self.registry_routes.set(self.unavailable_routes(&reason));
     }
 

@@ -1,30 +1,24 @@
 //! The `longshore-node store` commands, which test a bucket, migrate the blob store and reformat it.
 
-use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use blobs::{BucketReport, Cutover, MigrationProgress, MigrationReport, StorageLocation};
 use consensus::bootstrap;
+use parking_lot::Mutex;
 use runtime::clock;
 
 use crate::config::Config;
-use crate::output::{fail, print};
+use crate::output::{CommandResult, confirm, fail, print};
 
 /// Probes the bucket, and prints one line per capability.
-pub(crate) fn check(config: &Config) -> ExitCode {
+pub(crate) fn check(config: &Config) -> CommandResult {
     let Some(bucket) = config.bucket() else {
-        print(&format!(
-            "no bucket is configured; blobs are stored locally in {}\n",
-            config.blobs_directory().display()
-        ));
-        return ExitCode::SUCCESS;
+        let root = config.blobs_directory();
+        print(&format!("no bucket is configured; blobs are stored locally in {}\n", root.display()));
+        return Ok(());
     };
-    let BucketReport { capabilities, integrity, changes } =
-        match blobs::check_bucket(&bucket, &config.blobs_directory()) {
-            Ok(report) => report,
-            Err(error) => return fail(&error.to_string(), "correct the storage.bucket keys"),
-        };
+    let BucketReport { capabilities, integrity, changes } = blobs::check_bucket(&bucket, &config.blobs_directory())
+        .map_err(|error| fail(error, "correct the storage.bucket keys"))?;
     let mut is_usable = true;
     for capability in &capabilities {
         let (mark, message) = match &capability.outcome {
@@ -42,18 +36,16 @@ pub(crate) fn check(config: &Config) -> ExitCode {
     if is_usable {
         print(&format!("upload integrity: {integrity}\n"));
         print(&format!("{} can store this region's blobs\n", bucket.url));
-        return ExitCode::SUCCESS;
+        return Ok(());
     }
-    fail(
-        &format!("{} cannot store this region's blobs", bucket.url),
-        "fix the items marked NO, or use another object store",
-    )
+    let hint = "fix the items marked NO, or use another object store";
+    Err(fail(format!("{} cannot store this region's blobs", bucket.url), hint))
 }
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Migrates the blobs to the store that `to` configures.
-pub(crate) fn relocate(from: &Config, to: &Config, finish: bool, leave_unreadable: bool) -> ExitCode {
+pub(crate) fn relocate(from: &Config, to: &Config, finish: bool, leave_unreadable: bool) -> CommandResult {
     let mode = match (finish, leave_unreadable) {
         (false, _) => Cutover::No,
         (true, false) => Cutover::IfComplete,
@@ -62,17 +54,11 @@ pub(crate) fn relocate(from: &Config, to: &Config, finish: bool, leave_unreadabl
     let hint = "blobs copied so far are kept; fix the cause and retry";
     if from.storage.data != to.storage.data {
         let message = "storage.data differs between the two configurations, but this command only moves blobs";
-        return fail(message, "change only storage.blobs and the storage.bucket keys");
+        return Err(fail(message, "change only storage.blobs and the storage.bucket keys"));
     }
-    let region = match bootstrap::read_region_id(&from.storage.data) {
-        Ok(Some(region)) => region,
-        Ok(None) => {
-            return fail(
-                "this node is not in a cluster, so it has no blobs",
-                "pass the node's current configuration with --config",
-            );
-        }
-        Err(error) => return fail(&error.to_string(), hint),
+    let Some(region) = bootstrap::read_region_id(&from.storage.data).map_err(|error| fail(error, hint))? else {
+        let hint = "pass the node's current configuration with --config";
+        return Err(fail("this node is not in a cluster, so it has no blobs", hint));
     };
     let location = |config: &Config| StorageLocation {
         root: config.blobs_directory(),
@@ -81,17 +67,14 @@ pub(crate) fn relocate(from: &Config, to: &Config, finish: bool, leave_unreadabl
     };
     let (started, last_report) = (clock::now(), Mutex::new(clock::now()));
     let report_progress = |moved: MigrationProgress| {
-        let mut last_report = last_report.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_report = last_report.lock();
         if last_report.elapsed() >= PROGRESS_INTERVAL {
             *last_report = clock::now();
             eprintln!("{}", format_progress(moved, started.elapsed()));
         }
     };
-    let moved = match blobs::move_store(&location(from), &location(to), region, mode, &report_progress) {
-        Ok(moved) => moved,
-        Err(error) => return fail(&error.to_string(), hint),
-    };
-    let MigrationReport { progress, corrupt, unreadable, is_finished } = moved;
+    let moved = blobs::move_store(&location(from), &location(to), region, mode, &report_progress);
+    let MigrationReport { progress, corrupt, unreadable, is_finished } = moved.map_err(|error| fail(error, hint))?;
     let MigrationProgress { blobs, bytes, skipped, .. } = progress;
     print(&format!("copied {blobs} blobs ({} MB); {skipped} were already present\n", bytes / 1_000_000));
     for (digests, message) in [
@@ -102,12 +85,9 @@ pub(crate) fn relocate(from: &Config, to: &Config, finish: bool, leave_unreadabl
     }
     if finish && !is_finished {
         let message = format!("{} blobs are unreadable, so the old store remains active", unreadable.len());
-        return fail(&message, "retry, or add --leave-unreadable to finish without them");
+        return Err(fail(message, "retry, or add --leave-unreadable to finish without them"));
     }
-    let old = match (from.bucket(), from.blobs_directory()) {
-        (Some(bucket), _) => bucket.url,
-        (None, root) => root.join("data").display().to_string(),
-    };
+    let old = from.bucket().map_or_else(|| from.blobs_directory().join("data").display().to_string(), |old| old.url);
     print(&if finish {
         format!(
             "the destination is now the active blob store\nnext: start the node with the new configuration; {old} \
@@ -118,7 +98,7 @@ pub(crate) fn relocate(from: &Config, to: &Config, finish: bool, leave_unreadabl
          remaining blobs\n"
             .to_owned()
     });
-    ExitCode::SUCCESS
+    Ok(())
 }
 
 fn format_progress(moved: MigrationProgress, elapsed: Duration) -> String {
@@ -130,33 +110,22 @@ fn format_progress(moved: MigrationProgress, elapsed: Duration) -> String {
 }
 
 /// Discards the blob store, so that the next `init` or `join` formats it.
-pub(crate) fn format(config: &Config, replace: bool) -> ExitCode {
+pub(crate) fn format(config: &Config, replace: bool) -> CommandResult {
     if let Some(bucket) = config.bucket() {
         let hint = "for an empty store, set another prefix in storage.bucket, and delete the old objects with your \
              provider's tools";
-        return fail(
-            &format!("this region's blobs are stored in {}, and this command does not empty buckets", bucket.url),
-            hint,
-        );
+        let message =
+            format!("this region's blobs are stored in {}, and this command does not empty buckets", bucket.url);
+        return Err(fail(message, hint));
     }
     let root = config.blobs_directory();
     let path = root.display();
-    if !replace {
-        let message = format!("this discards every blob in {path}; they are then fetched again from other regions");
-        eprintln!("error: {message}");
-        eprintln!("next: run it again with --replace; nothing was changed");
-        return ExitCode::from(2);
-    }
-    match blobs::wipe(&root) {
-        Ok(()) => {
-            print(&format!(
-                "the blob store at {path} was discarded; the next init or join formats it\n{}",
-                rejoin_steps(config)
-            ));
-            ExitCode::SUCCESS
-        }
-        Err(error) => fail(&error.to_string(), "stop the node, check the disk, then retry"),
-    }
+    let warning = format!("this discards every blob in {path}; they are then fetched again from other regions");
+    confirm(replace, "--replace", &warning)?;
+    blobs::wipe(&root).map_err(|error| fail(error, "stop the node, check the disk, then retry"))?;
+    print(&format!("the blob store at {path} was discarded; the next init or join formats it\n"));
+    print(&rejoin_steps(config));
+    Ok(())
 }
 
 /// The commands that rejoin a wiped node as its own replacement.

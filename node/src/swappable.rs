@@ -2,14 +2,13 @@
 //! member.
 
 use std::convert::Infallible;
-use std::future::Future;
-use std::pin::Pin;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::Router;
 use axum::body::Body;
 use http::{Request, Response};
+use parking_lot::RwLock;
 use tower::Service;
 
 /// Cheap to clone. All clones see the same value.
@@ -22,26 +21,25 @@ impl<T: Clone> Swappable<T> {
     }
 
     pub fn set(&self, next: T) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = next;
+        *self.0.write() = next;
     }
 
     pub fn get(&self) -> T {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 }
 
 impl Service<Request<Body>> for Swappable<Router> {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
+    type Future = <Router as Service<Request<Body>>>::Future;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let mut routes = self.get();
-        Box::pin(async move { routes.call(request).await })
+        self.get().call(request)
     }
 }
 

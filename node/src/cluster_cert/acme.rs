@@ -1,12 +1,12 @@
 //! Orders certificates from an ACME server using DNS-01 challenges (RFC 8555). This is the only module that uses
 //! instant-acme.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{Request, Response, Uri};
 use http_body_util::Limited;
 use instant_acme::{
@@ -58,10 +58,7 @@ impl RetryAfter {
 struct Http(WebClient<BodyWrapper<Bytes>>, RetryAfter);
 
 impl HttpClient for Http {
-    fn request(
-        &self,
-        request: Request<BodyWrapper<Bytes>>,
-    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
+    fn request(&self, request: Request<BodyWrapper<Bytes>>) -> BoxFuture<'static, Result<BytesResponse, Error>> {
         let (web, retry_after) = (self.0.clone(), self.1.clone());
         Box::pin(async move {
             if request.uri().scheme_str() != Some("https") {
@@ -112,13 +109,8 @@ impl AcmeClient {
             let (mut authorizations, mut txt_values) = (order.authorizations(), Vec::new());
             while let Some(mut authorization) = authorizations.next().await.transpose()? {
                 if authorization.status == AuthorizationStatus::Pending {
-                    txt_values.push(
-                        authorization
-                            .challenge(ChallengeType::Dns01)
-                            .ok_or(NO_DNS_CHALLENGE)?
-                            .key_authorization()
-                            .dns_value(),
-                    );
+                    let challenge = authorization.challenge(ChallengeType::Dns01).ok_or(NO_DNS_CHALLENGE)?;
+                    txt_values.push(challenge.key_authorization().dns_value());
                 }
             }
             Ok((Order(order), txt_values))
@@ -142,9 +134,8 @@ impl Order {
                 // Only the challenges carry the reason for the failure.
                 let mut authorizations = order.authorizations();
                 while let Some(mut authorization) = authorizations.next().await.transpose()? {
-                    if let Some(problem) =
-                        authorization.refresh().await?.challenges.iter().find_map(|challenge| challenge.error.clone())
-                    {
+                    let challenges = &authorization.refresh().await?.challenges;
+                    if let Some(problem) = challenges.iter().find_map(|challenge| challenge.error.clone()) {
                         return Err(Error::Api(problem));
                     }
                 }

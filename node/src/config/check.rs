@@ -19,43 +19,35 @@ const CONCURRENCY_MAX: u64 = 1_000_000;
 pub(super) fn rules(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
     let mut errors = check_listeners(config, reader);
     errors.extend(check_tls(config, reader));
-    errors.extend(check_limits(config, reader));
-    errors
-}
-
-fn check_limits(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
-    let mut errors = Vec::new();
-    let mut report = |section: &str, key: &str, problem: String, remedy: &str| {
-        errors.push(reader.diagnostic(section, key, problem, remedy));
-    };
+    let mut report = |key: &str, problem: String, remedy: &str| errors.push(reader.diagnostic(key, problem, remedy));
     let http = &config.http;
     let idle_ms = http.body_idle_max.as_ms();
     if !(CLIENT_WAIT_MS_MIN..=BODY_IDLE_MS_MAX).contains(&idle_ms) {
-        report("http", "body_idle_max", format!("{idle_ms} ms is out of range"), "set 1 s to 5 min");
+        report("http.body_idle_max", format!("{idle_ms} ms is out of range"), "set 1 s to 5 min");
     }
     if http.write_stall_max.as_ms() < CLIENT_WAIT_MS_MIN {
         let problem = format!("{} ms is too short for a client to read a response", http.write_stall_max.as_ms());
-        report("http", "write_stall_max", problem, "set at least 1 s");
+        report("http.write_stall_max", problem, "set at least 1 s");
     }
     if config.writes.response_max.as_ms() < 5_000 {
         let problem = format!("{} ms leaves no time for a commit", config.writes.response_max.as_ms());
-        report("writes", "response_max", problem, "set at least 5 s");
+        report("writes.response_max", problem, "set at least 5 s");
     }
     let manifest = MANIFEST_BYTES_MAX as u64;
     if http.manifests_bytes_max.0 < manifest {
         let problem = format!("{} bytes is less than the maximum manifest size", http.manifests_bytes_max.0);
-        report("http", "manifests_bytes_max", problem, "set at least 4MiB");
+        report("http.manifests_bytes_max", problem, "set at least 4MiB");
     }
     let counts = [
-        ("http", "connections_max", http.connections_max),
-        ("http", "pulls_max", http.pulls_max),
-        ("http", "pushes_max", http.pushes_max),
-        ("http", "waiters_max", http.waiters_max),
-        ("upload", "open_max", config.upload.open_max),
+        ("http.connections_max", http.connections_max),
+        ("http.pulls_max", http.pulls_max),
+        ("http.pushes_max", http.pushes_max),
+        ("http.waiters_max", http.waiters_max),
+        ("upload.open_max", config.upload.open_max),
     ];
-    for (section, key, count) in counts {
+    for (key, count) in counts {
         if count.0 > CONCURRENCY_MAX {
-            report(section, key, format!("{} is more than a node can serve", count.0), "set at most 1000000");
+            report(key, format!("{} is more than a node can serve", count.0), "set at most 1000000");
         }
     }
     errors
@@ -70,7 +62,7 @@ pub(super) fn newer_rules(config: &Config, reader: &Reader, with_disk: bool) -> 
         let problem = format!("{} is reachable from other machines, but TLS is not configured", http.listen);
         let remedy =
             "set http.certificate and http.key, or set http.plain = true behind a TLS proxy or on a trusted network";
-        errors.push(reader.diagnostic("http", "listen", problem, remedy));
+        errors.push(reader.diagnostic("http.listen", problem, remedy));
     }
     if with_disk
         && let Some(reserve) = config.storage.reserve_bytes.filter(|reserve| reserve.0 < RESERVE_BYTES_MIN)
@@ -78,7 +70,7 @@ pub(super) fn newer_rules(config: &Config, reader: &Reader, with_disk: bool) -> 
     {
         let problem =
             format!("{} bytes is too little for the Raft log and state, which share a disk with the blobs", reserve.0);
-        errors.push(reader.diagnostic("storage", "reserve_bytes", problem, "set at least 64MiB"));
+        errors.push(reader.diagnostic("storage.reserve_bytes", problem, "set at least 64MiB"));
     }
     errors
 }
@@ -92,7 +84,7 @@ pub(super) fn redirect_warning(config: &Config, reader: &Reader) -> Option<Diagn
     (is_within && !config.storage.bucket_redirect.0.is_empty()).then(|| {
         let problem = format!("redirected clients may send their registry token to {store}");
         let remedy = format!("give the store a host name that is neither {registry} nor a subdomain of it");
-        reader.diagnostic("storage", "bucket_redirect", problem, &remedy)
+        reader.diagnostic("storage.bucket_redirect", problem, &remedy)
     })
 }
 
@@ -102,33 +94,27 @@ fn check_tls(config: &Config, reader: &Reader) -> Option<Diagnostic> {
     let (key, problem, remedy) = match (&http.certificate, &http.key) {
         (None, None) if http.cluster_certificate => return None,
         _ if http.cluster_certificate => (
-            "cluster_certificate",
-            "conflicts with http.certificate and http.key".to_owned(),
+            "http.cluster_certificate",
+            "conflicts with http.certificate and http.key",
             "use either the cluster-managed certificate or certificate files",
         ),
-        (Some(_), None) => {
-            ("key", "is required when http.certificate is set".to_owned(), "set it to the private key file")
-        }
-        (None, Some(_)) => {
-            ("certificate", "is required when http.key is set".to_owned(), "set it to the certificate file")
-        }
+        (Some(_), None) => ("http.key", "is required when http.certificate is set", "set it to the private key file"),
+        (None, Some(_)) => ("http.certificate", "is required when http.key is set", "set it to the certificate file"),
         _ => return None,
     };
-    Some(reader.diagnostic("http", key, problem, remedy))
+    Some(reader.diagnostic(key, problem, remedy))
 }
 
 fn check_listeners(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
     let mut errors = Vec::new();
-    let mut report = |section: &str, key: &str, problem: String, remedy: &str| {
-        errors.push(reader.diagnostic(section, key, problem, remedy));
-    };
+    let mut report = |key: &str, problem: String, remedy: &str| errors.push(reader.diagnostic(key, problem, remedy));
     if config.peer.address.is_none() && config.peer.listen.ip().is_unspecified() {
         let problem = "is not set, and other nodes cannot dial the wildcard address of peer.listen".to_owned();
-        report("peer", "address", problem, "set it to the host:port by which the other nodes reach this one");
+        report("peer.address", problem, "set it to the host:port by which the other nodes reach this one");
     }
     if config.http.public_url.is_none() && config.http.listen.ip().is_unspecified() {
         let problem = "is not set, and clients cannot use the wildcard address of http.listen".to_owned();
-        report("http", "public_url", problem, "set it to the URL by which clients reach this region");
+        report("http.public_url", problem, "set it to the URL by which clients reach this region");
     }
     let mut listens = vec![("http", config.http.listen), ("peer", config.peer.listen)];
     listens.extend(config.metrics.listen.map(|listen| ("metrics", listen)));
@@ -137,15 +123,15 @@ fn check_listeners(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
         if let Some((other, _)) = listens[..index].iter().find(|(_, other)| other == address) {
             let problem =
                 format!("{address} is already used by {}", config.names.as_written(&format!("{other}.listen")));
-            report(section, "listen", problem, "give each listener its own port");
+            report(&format!("{section}.listen"), problem, "give each listener its own port");
         }
     }
     if config.storage.blobs.as_ref() == Some(&config.storage.data) {
         let problem = format!("{:?} is the same as storage.data", config.storage.data.display().to_string());
-        report("storage", "blobs", problem, "use a separate directory, such as a subdirectory of storage.data");
+        report("storage.blobs", problem, "use a separate directory, such as a subdirectory of storage.data");
     }
     if config.peer.listen.port() == 0 && config.peer.address.is_none() {
-        report("peer", "listen", "port 0 cannot be dialled by other nodes".to_owned(), "set a fixed port");
+        report("peer.listen", "port 0 cannot be dialled by other nodes".to_owned(), "set a fixed port");
     }
     errors
 }
@@ -161,35 +147,28 @@ pub(super) fn disks(config: Option<&Config>, reader: &Reader) -> Vec<Diagnostic>
     let mut errors = Vec::new();
     let (data, blobs) = match config {
         Some(config) => (Some(config.storage.data.clone()), config.storage.blobs.clone()),
-        None => (reader.explicit_value("storage", "data"), reader.explicit_value("storage", "blobs")),
+        None => (reader.explicit_value("storage.data"), reader.explicit_value("storage.blobs")),
     };
-    for (key, path) in [("data", data), ("blobs", blobs)] {
+    for (key, path) in [("storage.data", data), ("storage.blobs", blobs)] {
         let Some(path) = path else { continue };
         if let Some((problem, remedy)) = directory_problem(&path) {
-            errors.push(reader.diagnostic("storage", key, problem, &remedy));
+            errors.push(reader.diagnostic(key, problem, remedy));
         }
     }
-    if let Some(Err(error)) = config.and_then(|config| {
-        Some(tls::CertificatePair::read(config.http.certificate.as_ref()?, config.http.key.as_ref()?))
-    }) {
+    let Some(config) = config else { return errors };
+    if let (Some(chain), Some(key)) = (&config.http.certificate, &config.http.key)
+        && let Err(error) = tls::CertificatePair::read(chain, key)
+    {
         let remedy = "provide readable PEM files with a certificate chain and the key of its leaf";
-        errors.push(reader.diagnostic("http", "certificate", error.to_string(), remedy));
+        errors.push(reader.diagnostic("http.certificate", error.to_string(), remedy));
     }
-    if let Some(Err(reason)) = config.and_then(|config| config.dns.countries.as_deref()).map(read_countries) {
-        errors.push(reader.diagnostic(
-            "dns",
-            "countries",
-            reason,
-            "provide a GeoIP country database; see docs/operating/dns.md",
-        ));
+    if let Some(Err(reason)) = config.dns.countries.as_deref().map(read_countries) {
+        let remedy = "provide a GeoIP country database; see docs/operating/dns.md";
+        errors.push(reader.diagnostic("dns.countries", reason, remedy));
     }
-    if let Some(Err(reason)) = config.and_then(Config::bucket).map(|bucket| bucket.check()) {
-        errors.push(reader.diagnostic(
-            "storage",
-            "bucket",
-            reason,
-            "correct the storage.bucket keys or the files they refer to; see docs/operating/object-stores.md",
-        ));
+    if let Some(Err(reason)) = config.bucket().map(|bucket| bucket.check()) {
+        let remedy = "correct the storage.bucket keys or the files they refer to; see docs/operating/object-stores.md";
+        errors.push(reader.diagnostic("storage.bucket", reason, remedy));
     }
     errors
 }
@@ -205,31 +184,24 @@ fn existing_ancestor(path: &Path) -> &Path {
     existing.unwrap_or_else(|| Path::new("."))
 }
 
-fn directory_problem(path: &Path) -> Option<(String, String)> {
+/// Returns why the directory is unusable, and the remedy.
+fn directory_problem(path: &Path) -> Option<(String, &'static str)> {
     let uid = rustix::process::geteuid().as_raw();
-    let quoted = format!("{:?}", path.display().to_string());
     let directory = existing_ancestor(path);
+    let [quoted, parent] = [path, directory].map(|path| format!("{:?}", path.display().to_string()));
     if !directory.is_dir() {
-        let problem = format!("{quoted} cannot be created: {:?} is not a directory", directory.display().to_string());
-        return Some((problem, "set another path".to_owned()));
+        return Some((format!("{quoted} cannot be created: {parent} is not a directory"), "set another path"));
     }
-    let Err(error) = probe_writable(directory) else { return None };
-    if error.kind() != io::ErrorKind::PermissionDenied {
-        let problem = format!(
-            "{quoted} cannot be used: cannot create files in {:?}: {}",
-            directory.display().to_string(),
-            describe_io_error(&error)
-        );
-        return Some((problem, "set another path".to_owned()));
-    }
-    if directory == path {
-        return Some((format!("{quoted} is not writable by uid {uid}"), "chown it, or set another path".to_owned()));
-    }
-    let parent = directory.display().to_string();
-    Some((
-        format!("{quoted} does not exist and cannot be created: {parent:?} is not writable by uid {uid}"),
-        "create it and chown it, or set another path".to_owned(),
-    ))
+    let error = probe_writable(directory).err()?;
+    Some(if error.kind() != io::ErrorKind::PermissionDenied {
+        let reason = describe_io_error(&error);
+        (format!("{quoted} cannot be used: cannot create files in {parent}: {reason}"), "set another path")
+    } else if directory == path {
+        (format!("{quoted} is not writable by uid {uid}"), "chown it, or set another path")
+    } else {
+        let problem = format!("{quoted} does not exist and cannot be created: {parent} is not writable by uid {uid}");
+        (problem, "create it and chown it, or set another path")
+    })
 }
 
 /// Creates and removes a file. Permission bits alone do not show whether that works, for example in `/proc`.

@@ -2,7 +2,7 @@
 
 use super::keys::SECTIONS;
 use super::reload;
-use super::schema::{Key, Preset};
+use super::schema::Preset;
 
 const HEADER: &str = "\
 # Longshore node configuration. Every key is listed, commented out, with its default value.
@@ -27,7 +27,10 @@ pub fn render() -> String {
         text.push_str(&format!("[{}]\n", section.name));
         for key in section.keys {
             push_comment(&mut text, key.doc);
-            text.push_str(&render_key(key));
+            text += &match key.preset {
+                Preset::Set(default) => format!("#{} = {default}\n", key.name),
+                Preset::Unset(example) => format!("#{} = {example}   # an example; unset by default\n", key.name),
+            };
         }
     }
     text
@@ -47,15 +50,6 @@ fn push_list(text: &mut String, items: &[&str]) {
     text.push_str(&format!("{line}\n"));
 }
 
-fn render_key(key: &Key) -> String {
-    match key.preset {
-        Preset::Set(default) => format!("#{} = {default}\n", key.name),
-        Preset::Unset(example) => format!("#{} = {example}   # an example; unset by default\n", key.name),
-    }
-}
-
 fn push_comment(text: &mut String, lines: &[&str]) {
-    for line in lines {
-        text.push_str(&format!("#{line}\n"));
-    }
+    text.extend(lines.iter().map(|line| format!("#{line}\n")));
 }

@@ -16,7 +16,7 @@ pub(crate) type SealCheck = fn(&Config) -> Result<(), String>;
 pub(super) fn check_seal(config: &Config, reader: &Reader, check: SealCheck) -> Option<Diagnostic> {
     config.peer.seal_key_file.as_ref()?;
     let remedy = "provide a readable file with the seal key, and leave peer.seal_key_command unset";
-    Some(reader.diagnostic("peer", "seal_key_file", check(config).err()?, remedy))
+    Some(reader.diagnostic("peer.seal_key_file", check(config).err()?, remedy))
 }
 
 /// Checks optional files. If one is unusable, the node starts without the corresponding feature.
@@ -25,14 +25,13 @@ pub(super) fn check_optional(config: &Config, reader: &Reader) -> Vec<Diagnostic
     if let Some(file) = &config.http.issuer_ca_file
         && let Err(reason) = check_ca_file(file)
     {
-        let (problem, remedy) =
-            (format!("{}: {reason}", file.display()), "provide a readable PEM file of CA certificates");
-        errors.push(reader.diagnostic("http", "issuer_ca_file", problem, remedy));
+        let remedy = "provide a readable PEM file of CA certificates";
+        errors.push(reader.diagnostic("http.issuer_ca_file", format!("{}: {reason}", file.display()), remedy));
     }
     if let Some(socket) = &config.peer.socket
         && let Some(reason) = socket_problem(socket)
     {
-        errors.push(reader.diagnostic("peer", "socket", format!("{}: {reason}", socket.display()), "set another path"));
+        errors.push(reader.diagnostic("peer.socket", format!("{}: {reason}", socket.display()), "set another path"));
     }
     errors
 }

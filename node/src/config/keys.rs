@@ -4,14 +4,17 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use consensus::Profile;
+use domain::Coordinates;
+
 use super::bandwidth_schedule::BandwidthSchedule;
 use super::reader::Reader;
 use super::reload::ConfigChanges;
 use super::schema::Preset::{Set, Unset};
 use super::schema::{Key, KeyNames, Section};
 use super::value::{
-    Addresses, Bandwidth, ByteSize, Count, Endpoint, HostPort, LogFormat, LogLevel, Networks, Position, Profile,
-    ReadLease, Span, StaleHead, Url, Value, Via,
+    Addresses, Bandwidth, ByteSize, Count, Endpoint, HostPort, LogFormat, LogLevel, Networks, ReadLease, Span,
+    StaleHead, Url, Value, Via,
 };
 
 macro_rules! sections {
@@ -44,7 +47,7 @@ macro_rules! sections {
 
                 // Read every key before failing, so that all errors are reported together.
                 fn read(reader: &mut Reader) -> Option<Self> {
-                    $(let $key = reader.take::<$type>(stringify!($section), stringify!($key), $preset);)+
+                    $(let $key = reader.take::<$type>(concat!(stringify!($section), ".", stringify!($key)), $preset);)+
                     Some($struct { $($key: $key?),+ })
                 }
 
@@ -188,7 +191,7 @@ sections! {
     /// The region's location, which is shown to operators and used to compute distances.
     Region in region {
         /// Latitude and longitude in degrees. A location passed to `init` or `join` takes precedence.
-        location: Option<Position> = Unset("\"48.86,2.35\""), alias "region.place";
+        location: Option<Coordinates> = Unset("\"48.86,2.35\""), alias "region.place";
     }
 
     /// Disks and object storage.
@@ -239,7 +242,7 @@ sections! {
         /// Time that `init` and `join` may spend creating the 4,096 directories of a new disk store, which speeds up
         /// the first pushes. "0s" skips this, which suits short-lived regions.
         prefixes_max: Span = Set("\"2s\""), alias "storage.prefixes_ms_max";
-        /// Cache size of the node's local index of blobs and upload sessions.
+        /// Cache size of the node's local index of blobs.
         index_cache_bytes: ByteSize = Set("\"4MiB\"");
         /// Read rate of the scrub, which checks stored blobs for bit rot when the disk is otherwise idle.
         scrub_bandwidth: Bandwidth = Set("\"16MiB/s\"");

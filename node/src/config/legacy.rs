@@ -4,27 +4,22 @@ use std::path::Path;
 
 use super::keys::Config;
 use super::reader::{Diagnostic, Reader};
-use super::value::Count;
 
 /// Copies the values of deprecated keys to their replacements, and returns a warning for each such key.
 pub(super) fn apply_deprecated(config: &mut Config, reader: &Reader) -> Vec<Diagnostic> {
     let mut warnings = Vec::new();
     if let Some(requests) = config.http.requests_max {
-        config.http.pulls_max = reader.explicit_value::<Count>("http", "pulls_max").unwrap_or(requests);
-        config.http.pushes_max = reader.explicit_value::<Count>("http", "pushes_max").unwrap_or(requests);
-        let problem = "is deprecated; it now limits pulls and pushes separately".to_owned();
-        warnings.push(reader.diagnostic(
-            "http",
-            "requests_max",
-            problem,
-            "set http.pulls_max and http.pushes_max instead",
-        ));
+        config.http.pulls_max = reader.explicit_value("http.pulls_max").unwrap_or(requests);
+        config.http.pushes_max = reader.explicit_value("http.pushes_max").unwrap_or(requests);
+        let problem = "is deprecated; it now limits pulls and pushes separately";
+        let remedy = "set http.pulls_max and http.pushes_max instead";
+        warnings.push(reader.diagnostic("http.requests_max", problem, remedy));
     }
     if let Some(grace) = config.gc.grace {
-        let problem = "is deprecated; it applies only while the cluster's grace period is the default".to_owned();
+        let problem = "is deprecated; it applies only while the cluster's grace period is the default";
         let seconds = grace.as_ms().div_ceil(1000).max(1);
         let remedy = format!("run `cluster-cli policy set '' --gc-grace {seconds}s`, then remove the key");
-        warnings.push(reader.diagnostic("gc", "grace", problem, &remedy));
+        warnings.push(reader.diagnostic("gc.grace", problem, &remedy));
     }
     warnings
 }

@@ -37,6 +37,10 @@ pub struct Diagnostic {
 }
 
 impl Diagnostic {
+    pub(crate) fn new(location: &str, key: &str, problem: impl Into<String>, remedy: &str) -> Diagnostic {
+        Diagnostic { location: location.into(), key: key.into(), problem: problem.into(), remedy: remedy.into() }
+    }
+
     /// Returns a copy whose fields are shortened and safe to print.
     pub(super) fn escaped(&self) -> Diagnostic {
         let [location, key, problem, remedy] =
@@ -83,12 +87,12 @@ impl Reader {
     }
 
     /// Parses the value of a key. If it is invalid, records an error and returns `None`.
-    pub fn take<T: Value>(&mut self, section: &str, key: &str, preset: Preset) -> Option<T> {
-        match (self.entries.get(format!("{section}.{key}").as_str()), preset) {
+    pub fn take<T: Value>(&mut self, path: &str, preset: Preset) -> Option<T> {
+        match (self.entries.get(path), preset) {
             (Some(entry), _) if entry.raw.longest_text_bytes() > VALUE_BYTES_MAX => {
                 let problem = format!("a value of {} bytes is too long", entry.raw.longest_text_bytes());
                 let remedy = format!("use at most {} KiB", VALUE_BYTES_MAX / 1024);
-                self.errors.push(self.diagnostic(section, key, problem, &remedy));
+                self.errors.push(self.diagnostic(path, problem, &remedy));
                 None
             }
             (Some(entry), _) => {
@@ -96,7 +100,7 @@ impl Reader {
                 if value.is_none() {
                     let problem =
                         format!("{} is not accepted here", printable(&entry.raw.to_string(), QUOTED_CHARS_MAX));
-                    self.errors.push(self.diagnostic(section, key, problem, &format!("use {}", T::ACCEPTS)));
+                    self.errors.push(self.diagnostic(path, problem, &format!("use {}", T::ACCEPTS)));
                 }
                 value
             }
@@ -109,16 +113,15 @@ impl Reader {
     }
 
     /// Returns the value if it was set explicitly and is valid. Records no error.
-    pub(super) fn explicit_value<T: Value>(&self, section: &str, key: &str) -> Option<T> {
-        let raw = &self.entries.get(format!("{section}.{key}").as_str())?.raw;
+    pub(super) fn explicit_value<T: Value>(&self, path: &str) -> Option<T> {
+        let raw = &self.entries.get(path)?.raw;
         T::read(raw).filter(|_| raw.longest_text_bytes() <= VALUE_BYTES_MAX)
     }
 
     /// Builds a diagnostic that points at a key, or just at the file if the key is not set.
-    pub(super) fn diagnostic(&self, section: &str, key: &str, problem: String, remedy: &str) -> Diagnostic {
-        let path = format!("{section}.{key}");
-        let location = self.entries.get(path.as_str()).map_or(&self.file, |entry| &entry.location).clone();
-        Diagnostic { location, key: self.names.as_written(&path).to_owned(), problem, remedy: remedy.to_owned() }
+    pub(super) fn diagnostic(&self, path: &str, problem: impl Into<String>, remedy: &str) -> Diagnostic {
+        let location = self.entries.get(path).map_or(&self.file, |entry| &entry.location);
+        Diagnostic::new(location, self.names.as_written(path), problem, remedy)
     }
 
     fn is_section(&self, name: &str) -> bool {
@@ -140,12 +143,8 @@ impl Reader {
         if let (Some(other), Some(other_path)) = (other, other_path)
             && other.is_variable == is_variable
         {
-            self.errors.push(Diagnostic {
-                location: location.to_owned(),
-                key: path.to_owned(),
-                problem: format!("is the same setting as {other_path} ({})", other.location),
-                remedy: format!("keep only {}", key.path),
-            });
+            let problem = format!("is the same setting as {other_path} ({})", other.location);
+            self.errors.push(Diagnostic::new(location, path, problem, &format!("keep only {}", key.path)));
         }
         true
     }
@@ -154,25 +153,16 @@ impl Reader {
         let (document, errors) = DeTable::parse_recoverable(text);
         let mut invalid_lines = BTreeSet::new();
         for error in errors {
-            let line = error.span().map_or(1, |span| self.line_of(span.start));
-            invalid_lines.insert(format!("{}:{line}", self.file));
-            self.errors.push(Diagnostic {
-                location: format!("{}:{line}", self.file),
-                key: String::new(),
-                problem: error.message().trim_end().replace('\n', ", "),
-                remedy: "correct the TOML".to_owned(),
-            });
+            let location = self.location_of(error.span().map_or(0, |span| span.start));
+            let problem = error.message().trim_end().replace('\n', ", ");
+            self.errors.push(Diagnostic::new(&location, "", problem, "correct the TOML"));
+            invalid_lines.insert(location);
         }
         for (section, value) in document.get_ref() {
-            let location = format!("{}:{}", self.file, self.line_of(section.span().start));
+            let location = self.location_of(section.span().start);
             match value.get_ref() {
                 DeValue::Table(table) => self.read_section(section.get_ref(), table, &location),
-                DeValue::String(_)
-                | DeValue::Integer(_)
-                | DeValue::Float(_)
-                | DeValue::Boolean(_)
-                | DeValue::Datetime(_)
-                | DeValue::Array(_) => self.record_unknown(location, section.get_ref().to_string()),
+                _ => self.record_unknown(location, section.get_ref().to_string()),
             }
         }
         // Do not also report the fragments of a line with a syntax error as unknown keys.
@@ -184,7 +174,7 @@ impl Reader {
             self.record_unknown(location.to_owned(), section.to_owned());
         }
         for (key, value) in table {
-            let location = format!("{}:{}", self.file, self.line_of(key.span().start));
+            let location = self.location_of(key.span().start);
             let path = format!("{section}.{}", key.get_ref());
             if !self.insert(&path, convert(value.get_ref()), &location) {
                 self.record_unknown(location, path);
@@ -220,9 +210,9 @@ impl Reader {
         self.unknown.push(Diagnostic { location, key, problem: "unknown key".to_owned(), remedy });
     }
 
-    /// The 1-based line number of a byte offset.
-    fn line_of(&self, offset: usize) -> usize {
-        1 + self.line_ends.partition_point(|end| *end < offset)
+    /// The `file:line` of a byte offset.
+    fn location_of(&self, offset: usize) -> String {
+        format!("{}:{}", self.file, 1 + self.line_ends.partition_point(|end| *end < offset))
     }
 }
 
@@ -238,25 +228,13 @@ fn convert(value: &DeValue<'_>) -> RawValue {
         DeValue::Float(_) => RawValue::Other("a number with a fraction"),
         DeValue::Datetime(_) => RawValue::Other("a date"),
         DeValue::Array(items) => {
-            let text = |item: &toml::Spanned<DeValue<'_>>| match item.get_ref() {
-                DeValue::String(text) => Some(text.to_string()),
-                _ => None,
-            };
-            items
-                .iter()
-                .map(text)
-                .collect::<Option<Vec<_>>>()
-                .map_or(RawValue::Other("a list with non-string items"), RawValue::List)
+            let texts: Option<_> = items.iter().map(|item| item.get_ref().as_str().map(str::to_owned)).collect();
+            texts.map_or(RawValue::Other("a list with non-string items"), RawValue::List)
         }
         DeValue::Table(table) => {
-            let pair = |key: &str, value: &DeValue<'_>| match value {
-                DeValue::String(text) => Some((key.to_owned(), text.to_string())),
-                _ => None,
-            };
-            let pairs = table.iter().map(|(key, value)| pair(key.get_ref(), value.get_ref()));
-            pairs
-                .collect::<Option<BTreeMap<_, _>>>()
-                .map_or(RawValue::Other("a table with non-string values"), RawValue::Table)
+            let pair = |key: &str, value: &DeValue<'_>| Some((key.to_owned(), value.as_str()?.to_owned()));
+            let pairs: Option<_> = table.iter().map(|(key, value)| pair(key.get_ref(), value.get_ref())).collect();
+            pairs.map_or(RawValue::Other("a table with non-string values"), RawValue::Table)
         }
     }
 }

@@ -141,7 +141,7 @@ fn parses_sizes_durations_and_coordinates() {
     assert_eq!(config.reads.strict_wait_max.map(value::Span::as_ms), Some(250));
     assert_eq!(config.reads.failover_wait_max.map(value::Span::as_ms), Some(3000));
     assert_eq!(config.upload.expiry.0.as_secs(), 7 * 24 * 3600);
-    let location = config.region.location.unwrap().0;
+    let location = config.region.location.unwrap();
     assert_eq!((location.latitude_micros, location.longitude_micros), (48_856_600, -2_500_000));
     assert_eq!(config.public_url(), "https://r.example.com");
 }

@@ -1,28 +1,28 @@
 //! The value types of configuration keys, and their parsers.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use consensus::Profile;
+use derive_more::Display;
 use domain::{Coordinates, NodeId, units};
 use ipnet::IpNet;
 
 /// An untyped value from the file or the environment.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Display, PartialEq)]
 pub enum RawValue {
-    /// A TOML string.
+    #[display("{_0:?}")]
     Text(String),
-    /// A TOML integer.
     Integer(i128),
-    /// A TOML boolean.
     Flag(bool),
-    /// A TOML table of strings.
+    #[display("a table")]
     Table(BTreeMap<String, String>),
-    /// A TOML list of strings.
+    #[display("this list")]
     List(Vec<String>),
     /// An environment variable, which can be parsed as any type.
+    #[display("{_0:?}")]
     Variable(String),
     /// A TOML type that no key accepts, described for the error message.
     Other(&'static str),
@@ -41,9 +41,7 @@ impl RawValue {
     fn text(&self) -> Option<&str> {
         match self {
             RawValue::Text(text) | RawValue::Variable(text) => Some(text),
-            RawValue::Integer(_) | RawValue::Flag(_) | RawValue::Table(_) | RawValue::List(_) | RawValue::Other(_) => {
-                None
-            }
+            _ => None,
         }
     }
 
@@ -58,21 +56,7 @@ impl RawValue {
     pub(super) fn integer(&self) -> Option<i128> {
         match self {
             RawValue::Integer(number) => Some(*number),
-            RawValue::Text(text) | RawValue::Variable(text) => text.trim().parse().ok(),
-            RawValue::Flag(_) | RawValue::Table(_) | RawValue::List(_) | RawValue::Other(_) => None,
-        }
-    }
-}
-
-impl fmt::Display for RawValue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RawValue::Text(text) | RawValue::Variable(text) => write!(f, "{text:?}"),
-            RawValue::Integer(number) => write!(f, "{number}"),
-            RawValue::Flag(flag) => write!(f, "{flag}"),
-            RawValue::Table(_) => f.write_str("a table"),
-            RawValue::List(_) => f.write_str("this list"),
-            RawValue::Other(kind) => f.write_str(kind),
+            _ => self.text()?.trim().parse().ok(),
         }
     }
 }
@@ -82,7 +66,7 @@ pub trait Value: Sized {
     /// The name of the type in the reference page.
     const NAME: &'static str;
     /// Describes the valid values. Completes the hint "use …".
-    const ACCEPTS: &'static str;
+    const ACCEPTS: &'static str = Self::NAME;
 
     /// Parses `raw`. Returns `None` if it does not match [`Value::ACCEPTS`].
     fn read(raw: &RawValue) -> Option<Self>;
@@ -114,9 +98,7 @@ impl Value for bool {
         match raw {
             RawValue::Flag(flag) => Some(*flag),
             RawValue::Variable(text) => text.trim().to_ascii_lowercase().parse().ok(),
-            RawValue::Text(_) | RawValue::Integer(_) | RawValue::Table(_) | RawValue::List(_) | RawValue::Other(_) => {
-                None
-            }
+            _ => None,
         }
     }
 }
@@ -134,7 +116,6 @@ impl Value for Count {
     }
 }
 
-/// A number of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ByteSize(pub u64);
 
@@ -208,12 +189,6 @@ impl HostPort {
         let is_valid_host = !host.is_empty() && !host.contains(['/', ' ', '@']);
         (is_valid_port && is_valid_host).then(|| HostPort(text.to_owned()))
     }
-
-    pub fn is_loopback(&self) -> bool {
-        let host = self.0.rsplit_once(':').map_or(self.0.as_str(), |(host, _)| host);
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
-    }
 }
 
 impl Value for HostPort {
@@ -235,22 +210,17 @@ impl Value for Via {
         "a table from node id to address such as { 2 = \"10.0.0.2:7000\" } (environment: \"2=10.0.0.2:7000,3=…\")";
 
     fn read(raw: &RawValue) -> Option<Self> {
-        let pairs: Vec<(String, String)> = match raw {
-            RawValue::Table(table) => table.iter().map(|(node, address)| (node.clone(), address.clone())).collect(),
-            RawValue::Variable(text) => {
-                let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-                let split = |item: &str| item.split_once('=').map(|(a, b)| (a.trim().to_owned(), b.trim().to_owned()));
-                items.map(split).collect::<Option<Vec<_>>>()?
-            }
-            RawValue::Text(_) | RawValue::Integer(_) | RawValue::Flag(_) | RawValue::List(_) | RawValue::Other(_) => {
-                return None;
-            }
-        };
-        let parse = |(node, address): (String, String)| {
+        let parse = |node: &str, address: &str| {
             let node = node.parse::<u64>().ok().filter(|node| *node > 0)?;
-            HostPort::parse(&address).map(|address| (NodeId(node), address.0))
+            Some((NodeId(node), HostPort::parse(address)?.0))
         };
-        pairs.into_iter().map(parse).collect::<Option<BTreeMap<_, _>>>().map(Via)
+        let parse_item = |item: &str| item.split_once('=').and_then(|(node, to)| parse(node.trim(), to.trim()));
+        let addresses = match raw {
+            RawValue::Table(table) => table.iter().map(|(node, address)| parse(node, address)).collect(),
+            RawValue::Variable(_) => raw.items()?.into_iter().map(parse_item).collect(),
+            _ => None,
+        };
+        addresses.map(Via)
     }
 }
 
@@ -269,7 +239,6 @@ impl Value for Networks {
     }
 }
 
-/// A list of IP addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses(pub Vec<IpAddr>);
 
@@ -294,7 +263,6 @@ impl Value for PathBuf {
     }
 }
 
-/// Any text, such as a command.
 impl Value for String {
     const NAME: &'static str = "string";
     const ACCEPTS: &'static str = "a quoted string";
@@ -334,11 +302,7 @@ impl Value for Endpoint {
     }
 }
 
-/// Geographic coordinates: `"latitude,longitude"` in degrees.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Position(pub Coordinates);
-
-impl Value for Position {
+impl Value for Coordinates {
     const NAME: &'static str = "coordinates";
     const ACCEPTS: &'static str = "latitude and longitude in degrees such as \"48.86,2.35\"";
 
@@ -349,72 +313,67 @@ impl Value for Position {
             // The range check makes the conversion exact: at most 180,000,000 in magnitude.
             (degrees.abs() <= degrees_max).then(|| (degrees * 1e6).round() as i32)
         };
-        Some(Position(Coordinates {
-            latitude_micros: micros(latitude, 90.0)?,
-            longitude_micros: micros(longitude, 180.0)?,
-        }))
+        Some(Coordinates { latitude_micros: micros(latitude, 90.0)?, longitude_micros: micros(longitude, 180.0)? })
     }
 }
 
-/// Declares an enum that is parsed from case-insensitive keywords.
-macro_rules! choice {
-    (
-        $(#[doc = $doc:literal])* $name:ident, $accepts:literal,
-        { $($(#[doc = $word_doc:literal])* $word:ident = $text:literal),+ $(,)? }
-    ) => {
-        $(#[doc = $doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum $name { $($(#[doc = $word_doc])* $word),+ }
-
-        impl Value for $name {
-            const NAME: &'static str = $accepts;
-            const ACCEPTS: &'static str = $accepts;
-
-            fn read(raw: &RawValue) -> Option<Self> {
-                match raw.text()?.trim().to_ascii_lowercase().as_str() {
-                    $($text => Some($name::$word),)+
-                    _ => None,
-                }
-            }
-        }
-    };
+/// Looks up a case-insensitive keyword.
+fn keyword<T>(raw: &RawValue, choices: [(&str, T); 2]) -> Option<T> {
+    let text = raw.text()?.trim();
+    choices.into_iter().find_map(|(word, value)| text.eq_ignore_ascii_case(word).then_some(value))
 }
 
-choice!(
-    /// Timing preset, chosen by the round-trip time between regions.
-    Profile, "\"lan\" or \"wan\"", {
-        /// A few milliseconds.
-        Lan = "lan",
-        /// 50 to 250 ms.
-        Wan = "wan",
+impl Value for Profile {
+    const NAME: &'static str = "\"lan\" or \"wan\"";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        keyword(raw, [("lan", Profile::Lan), ("wan", Profile::Wan)])
     }
-);
-choice!(
-    /// Response to a manifest HEAD when a linearizable read is unavailable.
-    StaleHead, "\"serve\" or \"refuse\"", {
-        /// Serve local state, marked stale.
-        Serve = "serve",
-        /// Respond with 503.
-        Refuse = "refuse",
+}
+
+/// Response to a manifest HEAD when a linearizable read is unavailable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StaleHead {
+    Serve,
+    Refuse,
+}
+
+impl Value for StaleHead {
+    const NAME: &'static str = "\"serve\" or \"refuse\"";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        keyword(raw, [("serve", StaleHead::Serve), ("refuse", StaleHead::Refuse)])
     }
-);
-choice!(
-    /// Whether the leader serves linearizable reads from its lease.
-    ReadLease, "\"on\" or \"off\"", {
-        /// Serve locally while the lease is valid.
-        On = "on",
-        /// Confirm each read with a quorum.
-        Off = "off",
+}
+
+/// Whether the leader serves linearizable reads from its lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadLease {
+    On,
+    Off,
+}
+
+impl Value for ReadLease {
+    const NAME: &'static str = "\"on\" or \"off\"";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        keyword(raw, [("on", ReadLease::On), ("off", ReadLease::Off)])
     }
-);
-choice!(
-    LogFormat, "\"text\" or \"json\"", {
-        /// Human-readable lines.
-        Text = "text",
-        /// One object per line.
-        Json = "json",
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    Text,
+    Json,
+}
+
+impl Value for LogFormat {
+    const NAME: &'static str = "\"text\" or \"json\"";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        keyword(raw, [("text", LogFormat::Text), ("json", LogFormat::Json)])
     }
-);
+}
 
 /// The log filter: a level or per-module directives.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,15 +5,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runtime::Tasks;
-
 use super::DnsServer;
 use crate::config::read_countries;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Polls the file. An unusable version is logged once, and the previous database stays in use.
-pub(super) async fn watch_file(dns_server: DnsServer, path: PathBuf, tasks: Tasks) {
+pub(super) async fn watch_file(dns_server: DnsServer, path: PathBuf) {
     let mut last_version = None;
     loop {
         let version =
@@ -27,18 +25,13 @@ pub(super) async fn watch_file(dns_server: DnsServer, path: PathBuf, tasks: Task
                     dns_server.0.view_outdated.notify_one();
                     tracing::info!("GeoIP database loaded");
                 }
-                Err(error) => {
-                    tracing::warn!(
-                        code = "country_table_reload_failed",
-                        %error,
-                        "failed to load the GeoIP database; keeping the previous one"
-                    )
-                }
+                Err(error) => tracing::warn!(
+                    code = "country_table_reload_failed",
+                    %error,
+                    "failed to load the GeoIP database; keeping the previous one"
+                ),
             }
         }
-        tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-            () = tasks.cancelled() => return,
-        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use admin::phase::Services;
 use consensus::{Origin, WatchTopic};
 use dns::DnssecKey;
-use runtime::Tasks;
 use state::command::{Command, DnsChange, DnsKey};
 use state::view::Error;
 
@@ -25,9 +24,7 @@ pub(crate) fn open(services: &Services) -> Result<Vec<DnssecKey>, Error> {
 /// Generates a key with an unused tag. Returns `None` if this node has no cluster key to seal it with.
 pub(crate) fn generate(services: &Services) -> Result<Option<DnsKey>, Error> {
     let view = services.metadata.local_view()?;
-    let (Some(sealer), existing) = (services.metadata.sealer(), view.dns_keys()?) else {
-        return Ok(None);
-    };
+    let (Some(sealer), existing) = (services.metadata.sealer(), view.dns_keys()?) else { return Ok(None) };
     loop {
         let (key, secret) = DnssecKey::generate();
         let (tag, public) = (key.tag().into(), key.public().to_vec());
@@ -48,19 +45,16 @@ fn next_reseal(services: &Services) -> Option<DnsChange> {
 
 /// Reseals keys after a rotation, because nodes discard old cluster keys. Every node tries, and the first proposal
 /// wins.
-pub(super) async fn reseal(services: Arc<Services>, tasks: Tasks) {
+pub(super) async fn reseal(services: Arc<Services>) {
     let mut changes = services.metadata.watch(WatchTopic::Cluster);
-    let watch_loop = async {
-        loop {
-            if let Some(change) = next_reseal(&services) {
-                if let Err(error) = services.metadata.propose(Origin::system(), Command::Dns(change)).await {
-                    tracing::debug!(%error, "failed to reseal a DNSSEC key; will retry");
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-            } else if changes.changed().await.is_err() {
-                return;
+    loop {
+        if let Some(change) = next_reseal(&services) {
+            if let Err(error) = services.metadata.propose(Origin::system(), Command::Dns(change)).await {
+                tracing::debug!(%error, "failed to reseal a DNSSEC key; will retry");
+                tokio::time::sleep(RETRY_DELAY).await;
             }
+        } else if changes.changed().await.is_err() {
+            return;
         }
-    };
-    tasks.token().run_until_cancelled(watch_loop).await;
+    }
 }

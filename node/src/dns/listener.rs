@@ -1,6 +1,5 @@
 //! The DNS listeners. Resolvers use UDP, and fall back to TCP for large responses or when rate limited.
 
-use std::collections::VecDeque;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -14,6 +13,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::DnsServer;
+use crate::http::listener::{self, ACCEPT_RETRY_DELAY, EvictionQueue};
 
 /// Bounds how long the UDP thread takes to notice shutdown.
 const SOCKET_TIMEOUT: Duration = Duration::from_millis(100);
@@ -26,8 +26,6 @@ const CONNECTIONS_MAX: usize = 256;
 /// Per-connection limits on queries and idle time (RFC 7766 §6.2.3).
 const QUERIES_MAX: usize = 1000;
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// Avoids a busy loop while `accept` keeps failing.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Sockets {
     udp: UdpSocket,
@@ -41,7 +39,7 @@ impl Sockets {
         udp.set_read_timeout(Some(SOCKET_TIMEOUT))?;
         udp.set_write_timeout(Some(SOCKET_TIMEOUT))?;
         // With port 0, TCP must use the port that UDP was assigned.
-        let tcp = crate::http::listener::bind(udp.local_addr()?)?;
+        let tcp = listener::bind(udp.local_addr()?)?;
         Ok(Sockets { udp, tcp })
     }
 
@@ -82,36 +80,23 @@ fn serve_udp(socket: &UdpSocket, dns_server: &DnsServer, cancel: &CancellationTo
         if !reply.packet.is_empty()
             && let Err(error) = socket.send_to(&reply.packet, client)
         {
-            tracing::debug!(%client, error = %error, "failed to send a DNS response");
+            tracing::debug!(%client, %error, "failed to send a DNS response");
         }
         buffer = reply.packet;
     }
 }
 
 async fn serve_tcp(listener: TcpListener, dns_server: DnsServer, tasks: Tasks) {
-    let mut open = VecDeque::<CancellationToken>::new();
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            () = tasks.cancelled() => return,
-        };
+    let (mut open, shutdown) = (EvictionQueue::default(), tasks.token());
+    while let Some(accepted) = shutdown.run_until_cancelled(listener.accept()).await {
         match accepted {
             Ok((stream, client)) => {
-                open.retain(|cancel| !cancel.is_cancelled());
-                if open.len() >= CONNECTIONS_MAX
-                    && let Some(oldest) = open.pop_front()
-                {
-                    oldest.cancel();
-                }
                 let (dns_server, cancel) = (dns_server.clone(), tasks.token().child_token());
-                open.push_back(cancel.clone());
+                open.push(cancel.clone(), CONNECTIONS_MAX);
                 tasks.spawn(TaskKind::Request, "dns connection", async move {
                     let _cancel_on_drop = cancel.clone().drop_guard();
-                    tokio::select! {
-                        // Ignore connection errors. The client retries.
-                        _ = serve_connection(stream, client, &dns_server) => {}
-                        () = cancel.cancelled() => {}
-                    }
+                    // Ignore connection errors. The client retries.
+                    cancel.run_until_cancelled(serve_connection(stream, client, &dns_server)).await;
                 });
             }
             Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
@@ -127,10 +112,7 @@ async fn serve_connection(mut stream: TcpStream, client: SocketAddr, dns_server:
         packet.resize(usize::from(length), 0);
         timeout(IDLE_MAX, stream.read_exact(&mut packet)).await??;
         let reply = dns_server.handle_query(&packet, client.ip(), Transport::Tcp, buffer);
-        let Ok(length) = u16::try_from(reply.packet.len()) else { return Ok(()) };
-        if length == 0 {
-            return Ok(());
-        }
+        let Ok(length @ 1..) = u16::try_from(reply.packet.len()) else { return Ok(()) };
         // Send length and message in one write, because some clients read only once.
         let framed = [&length.to_be_bytes()[..], &reply.packet].concat();
         timeout(IDLE_MAX, stream.write_all(&framed)).await??;

@@ -65,7 +65,7 @@ fn targets(services: &Services) -> Result<Vec<Target>, state::view::Error> {
     Ok(targets)
 }
 
-async fn query_node(
+pub(crate) async fn query_node(
     services: &Services,
     node: NodeId,
     request: LookAroundRequest,
@@ -123,9 +123,8 @@ pub(super) async fn check_regions(services: &Services, failure: Option<Cause>, s
     let local: BTreeMap<_, _> = failures.iter().map(|(region, failure)| (*region, status_of(*failure))).collect();
     let combined = local.iter().map(|(region, health)| {
         let others = targets.iter().zip(&results).filter(|(target, _)| target.region != *region);
-        let reported = others
-            .filter_map(|(_, result)| result.unhealthy.as_ref())
-            .map(|unhealthy| if unhealthy.contains(&region.0) { ProbeStatus::Unhealthy } else { ProbeStatus::Healthy });
+        let reports = others.filter_map(|(_, result)| result.unhealthy.as_ref());
+        let reported = reports.map(|unhealthy| health_from(!unhealthy.contains(&region.0)));
         // A node's report that it is unhealthy is final, but only other nodes can confirm that it is reachable.
         let all: Vec<ProbeStatus> = if *region == local_region && *health != ProbeStatus::Healthy {
             vec![*health]
@@ -148,16 +147,13 @@ pub(super) async fn fetch_reports(services: &Services, reports: &Reports) -> boo
     let (current, local_region) = (reports.all(), services.metadata.identity().region);
     let Ok(mut targets) = targets(services) else { return false };
     targets.retain(|target| target.region != local_region);
-    let gone = current
-        .keys()
-        .filter(|region| **region != local_region && targets.iter().all(|target| target.region != **region));
-    gone.for_each(|region| reports.set(*region, None));
+    let is_gone = |region| region != local_region && targets.iter().all(|target| target.region != region);
+    current.keys().filter(|region| is_gone(**region)).for_each(|region| reports.set(*region, None));
     let fetched = targets.into_iter().map(|Target { node, region, .. }| {
-        let round_trips_unless = Some(current.get(&region).map_or(0, |report| report.version));
+        let known_version = current.get(&region).map_or(0, |report| report.version);
+        let request = LookAroundRequest { round_trips_unless: Some(known_version) };
         async move {
-            let reported = query_node(services, node, LookAroundRequest { round_trips_unless }, REPORT_TIMEOUT)
-                .await?
-                .round_trips?;
+            let reported = query_node(services, node, request, REPORT_TIMEOUT).await?.round_trips?;
             let times = reported.times.iter().filter_map(|time| Some((time.network.parse().ok()?, time.ms))).collect();
             reports.set(region, (reported.version != 0).then_some(Report { version: reported.version, times }));
             Some(())

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dns::{RttByNetwork, RttTracker};
 use domain::RegionId;
-use runtime::{Tasks, clock, random};
+use parking_lot::Mutex;
+use runtime::{clock, random};
 
 use super::DnsServer;
 #[cfg(target_os = "linux")]
@@ -31,7 +32,7 @@ pub(crate) struct Reports(Mutex<BTreeMap<RegionId, Arc<Report>>>);
 
 impl Reports {
     pub(crate) fn all(&self) -> BTreeMap<RegionId, Arc<Report>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     /// The round-trip time between a region and a client's network.
@@ -41,7 +42,7 @@ impl Reports {
 
     /// Replaces or removes the report of a region.
     pub(super) fn set(&self, region: RegionId, report: Option<Report>) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         match report {
             Some(report) => all.insert(region, Arc::new(report)),
             None => all.remove(&region),
@@ -55,13 +56,10 @@ fn clients(_listener: SocketAddr) -> std::io::Result<Vec<(IpAddr, u32)>> {
 }
 
 /// Samples the open connections until shutdown, and publishes a report when the times change.
-pub(super) async fn measure(dns_server: DnsServer, local_region: RegionId, listener: SocketAddr, tasks: Tasks) {
+pub(super) async fn measure(dns_server: DnsServer, local_region: RegionId, listener: SocketAddr) {
     let (mut trips, mut has_failed) = (RttTracker::default(), false);
     for sample in 1.. {
-        tokio::select! {
-            () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
-            () = tasks.cancelled() => return,
-        }
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
         let samples =
             tokio::task::spawn_blocking(move || clients(listener)).await.unwrap_or_else(|error| Err(error.into()));
         if let (Err(error), false) = (&samples, has_failed) {
@@ -72,9 +70,8 @@ pub(super) async fn measure(dns_server: DnsServer, local_region: RegionId, liste
         if sample % SAMPLES_PER_REPORT == 0 {
             let times = trips.min_rtts();
             if dns_server.reports().all().get(&local_region).is_none_or(|published| published.times != times) {
-                dns_server
-                    .reports()
-                    .set(local_region, Some(Report { version: u64::from_le_bytes(random::bytes()) | 1, times }));
+                let version = u64::from_le_bytes(random::bytes()) | 1;
+                dns_server.reports().set(local_region, Some(Report { version, times }));
                 dns_server.0.view_outdated.notify_one();
             }
         }

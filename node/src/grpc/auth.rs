@@ -36,10 +36,7 @@ async fn authorize_request(State(server): State<Arc<Server>>, mut request: Reque
     connection.has_sent_request.store(true, Ordering::Relaxed);
     match authorize(&server, &connection, request.uri().path()) {
         Ok(identity) => {
-            if !matches!(
-                identity,
-                CallerIdentity::Unknown | CallerIdentity::Removed(_) | CallerIdentity::UnconfirmedNode(_)
-            ) {
+            if matches!(identity, CallerIdentity::Node(_) | CallerIdentity::Operator { .. }) {
                 connection.is_authenticated.store(true, Ordering::Relaxed);
             }
             request.extensions_mut().insert(connection.caller);
@@ -56,18 +53,15 @@ fn authorize(server: &Server, connection: &ConnectionInfo, path: &str) -> Result
     let local = CallerIdentity::Operator { name: LOCAL_ACTOR.to_owned(), role: Role::Own };
     let identity = match (connection.transport, server.keys()) {
         (Transport::Socket, _) => return Ok(local),
-        (Transport::Tls, _) => match server.phase().get().services() {
+        (Transport::Tls, _) => match server.phase.get().services() {
             Some(services) => {
                 let result = services.metadata.identify(&connection.caller);
                 result.map_err(|error| refuse(Code::Unavailable, error.to_string(), "retry"))?
             }
             None => {
                 let hint = "wait until it has started, or use the admin socket in its data directory";
-                return Err(refuse(
-                    Code::Unavailable,
-                    "this node is still starting and cannot authenticate operators yet",
-                    hint,
-                ));
+                let message = "this node is still starting and cannot authenticate operators yet";
+                return Err(refuse(Code::Unavailable, message, hint));
             }
         },
         // Let a repeated local `init` or `join` through, so that the node can report that it is already a member.
@@ -90,11 +84,9 @@ fn authorize_plaintext(
     is_local: bool,
     local: CallerIdentity,
 ) -> Result<CallerIdentity, Status> {
-    let is_insecure = server.phase().get().services().is_some() || server.config().peer.insecure;
-    if is_insecure
-        || (is_local
-            && matches!(required, RequiredAccess::Local | RequiredAccess::NodeOr(_) | RequiredAccess::Operator(_)))
-    {
+    let is_insecure = server.phase.get().services().is_some() || server.config().peer.insecure;
+    let is_admin = matches!(required, RequiredAccess::Local | RequiredAccess::NodeOr(_) | RequiredAccess::Operator(_));
+    if is_insecure || (is_local && is_admin) {
         return Ok(local);
     }
     let hint = "run the command on that machine, with --node set to its peer address";
@@ -110,11 +102,10 @@ fn denial(identity: &CallerIdentity, required: RequiredAccess) -> Status {
         _ => String::new(),
     };
     match identity {
-        CallerIdentity::Operator { name, role } => refuse(
-            Code::PermissionDenied,
-            format!("{name} has the role {role}, which does not permit this operation"),
-            &hint,
-        ),
+        CallerIdentity::Operator { name, role } => {
+            let message = format!("{name} has the role {role}, which does not permit this operation");
+            refuse(Code::PermissionDenied, message, &hint)
+        }
         CallerIdentity::Removed(node) => {
             refuse(Code::PermissionDenied, format!("node {node} was removed from the cluster"), "")
         }
@@ -132,13 +123,9 @@ fn denial(identity: &CallerIdentity, required: RequiredAccess) -> Status {
 }
 
 /// Closes the connections of removed nodes and operators, including their open streams.
-pub(crate) async fn close_revoked_connections(
-    server: Arc<Server>,
-    connections: Connections,
-    shutdown: CancellationToken,
-) {
+pub(crate) async fn close_revoked(server: Arc<Server>, connections: Connections, shutdown: CancellationToken) {
     loop {
-        let services = server.phase().get().services();
+        let services = server.phase.get().services();
         // Subscribe before checking, so that no change is missed.
         let mut changes = services.as_ref().map(|services| services.metadata.watch(WatchTopic::Cluster));
         connections.close_unauthenticated();

@@ -6,29 +6,30 @@
 //! Pending handshakes and unauthenticated connections are bounded, and the oldest is evicted at the limit. Legitimate
 //! callers authenticate within milliseconds, so a flood rarely evicts them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use runtime::{TaskKind, Tasks};
-use tls::{Caller, PeerServer, ServerStream};
+use tls::{Caller, PeerServer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-use crate::http::listener;
+use crate::http::listener::{self, ACCEPT_RETRY_DELAY, EvictionQueue, TLS_HANDSHAKE_BYTE};
 
 // Security control: peer-handshake-timeout
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,12 +40,8 @@ const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a new connection may stay open without sending a request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_QUEUE_MAX: usize = 64;
-/// Avoids a busy loop while no file descriptor is free.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Interval between attempts to bind the admin socket, whose directory is only created at bootstrap.
 const SOCKET_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The content type of a TLS handshake record, and so the first byte of every TLS connection (RFC 8446 §5.1).
-const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Transport {
@@ -105,15 +102,10 @@ impl Entry {
 }
 
 impl Connections {
-    fn open(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Entry>> {
-        // A panic cannot leave an entry half written, so poisoning is harmless.
-        self.0.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Closes authenticated connections whose caller `is_revoked`, and returns their number.
     pub(crate) fn close_revoked(&self, is_revoked: impl Fn(&Caller) -> bool) -> usize {
         // Release the lock first, because `is_revoked` may read the state.
-        let all: Vec<_> = self.open().values().cloned().collect();
+        let all: Vec<_> = self.0.open.lock().values().cloned().collect();
         // Only TLS connections have credentials that can be revoked.
         let should_close = |info: &ConnectionInfo| {
             info.transport == Transport::Tls
@@ -127,22 +119,19 @@ impl Connections {
 
     /// Closes connections that did not authenticate in time.
     pub(crate) fn close_unauthenticated(&self) {
-        let open = self.open();
+        let open = self.0.open.lock();
         for entry in open.values().filter(|entry| entry.is_unauthenticated()) {
-            let timeout = if entry.info.has_sent_request.load(Ordering::Relaxed) {
-                UNAUTHENTICATED_TIMEOUT
-            } else {
-                FIRST_REQUEST_TIMEOUT
-            };
+            let has_sent_request = entry.info.has_sent_request.load(Ordering::Relaxed);
+            let timeout = if has_sent_request { UNAUTHENTICATED_TIMEOUT } else { FIRST_REQUEST_TIMEOUT };
             if entry.since.elapsed() > timeout {
                 entry.cancel.cancel();
             }
         }
     }
 
-    fn register(&self, info: &ConnectionInfo) -> Registration {
+    fn register(&self, stream: Pin<Box<dyn Stream>>, info: ConnectionInfo) -> Connection {
         let (id, cancel) = (self.0.next_id.fetch_add(1, Ordering::Relaxed), CancellationToken::new());
-        let mut open = self.open();
+        let mut open = self.0.open.lock();
         open.insert(id, Entry { info: info.clone(), since: clock::now(), cancel: cancel.clone() });
         if open.len() > UNAUTHENTICATED_CONNECTIONS_MAX {
             let mut unauthenticated = open.values().filter(|entry| entry.is_unauthenticated());
@@ -152,7 +141,8 @@ impl Connections {
             }
         }
         drop(open);
-        Registration { connections: self.clone(), id, cancel: Box::pin(cancel.cancelled_owned()) }
+        let registration = Registration { connections: self.clone(), id, cancel: Box::pin(cancel.cancelled_owned()) };
+        Connection { stream, info, registration }
     }
 }
 
@@ -165,21 +155,19 @@ struct Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.connections.open().remove(&self.id);
+        self.connections.0.open.lock().remove(&self.id);
     }
 }
 
 pub(crate) struct Connection {
-    stream: Stream,
+    stream: Pin<Box<dyn Stream>>,
     info: ConnectionInfo,
     registration: Registration,
 }
 
-enum Stream {
-    Plain(TcpStream),
-    Tls(Box<ServerStream<TcpStream>>),
-    Socket(UnixStream),
-}
+trait Stream: AsyncRead + AsyncWrite + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Send> Stream for S {}
 
 impl Connected for Connection {
     type ConnectInfo = ConnectionInfo;
@@ -189,36 +177,26 @@ impl Connected for Connection {
     }
 }
 
-macro_rules! delegate {
-    ($connection:expr, $stream:ident => $call:expr) => {
-        match &mut $connection.stream {
-            Stream::Plain($stream) => $call,
-            Stream::Tls($stream) => $call,
-            Stream::Socket($stream) => $call,
-        }
-    };
-}
-
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.registration.cancel.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        delegate!(self, stream => Pin::new(stream).poll_read(cx, buffer))
+        self.stream.as_mut().poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        delegate!(self, stream => Pin::new(stream).poll_write(cx, bytes))
+        self.stream.as_mut().poll_write(cx, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        delegate!(self, stream => Pin::new(stream).poll_flush(cx))
+        self.stream.as_mut().poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        delegate!(self, stream => Pin::new(stream).poll_shutdown(cx))
+        self.stream.as_mut().poll_shutdown(cx)
     }
 
     fn poll_write_vectored(
@@ -226,15 +204,11 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        delegate!(self, stream => Pin::new(stream).poll_write_vectored(cx, bytes))
+        self.stream.as_mut().poll_write_vectored(cx, bytes)
     }
 
     fn is_write_vectored(&self) -> bool {
-        match &self.stream {
-            Stream::Plain(stream) => stream.is_write_vectored(),
-            Stream::Tls(stream) => stream.is_write_vectored(),
-            Stream::Socket(stream) => stream.is_write_vectored(),
-        }
+        self.stream.is_write_vectored()
     }
 }
 
@@ -258,19 +232,10 @@ pub(crate) fn incoming<K: Fn() -> Option<PeerServer> + Clone + Send + Sync + 'st
     socket: PathBuf,
 ) -> ReceiverStream<io::Result<Connection>> {
     let (sender, receiver) = mpsc::channel(ACCEPT_QUEUE_MAX);
-    let mut handshakes: VecDeque<CancellationToken> = VecDeque::new();
-    acceptor.tasks.spawn(
-        TaskKind::Worker,
-        "peer socket",
-        accept_admin_connections(acceptor.clone(), socket, sender.clone()),
-    );
-    let tasks = acceptor.tasks.clone();
+    let (tasks, mut handshakes) = (acceptor.tasks.clone(), EvictionQueue::default());
+    tasks.spawn(TaskKind::Worker, "peer socket", serve_admin_socket(acceptor.clone(), socket, sender.clone()));
     tasks.spawn(TaskKind::Worker, "peer connections", async move {
-        loop {
-            let accepted = tokio::select! {
-                () = acceptor.shutdown.cancelled() => return,
-                accepted = listener.accept() => accepted,
-            };
+        while let Some(accepted) = acceptor.shutdown.run_until_cancelled(listener.accept()).await {
             let stream = match accepted {
                 Ok((stream, _)) if listener::exceeds_fd_budget(&stream, acceptor.descriptors_max) => continue,
                 Ok((stream, _)) => stream,
@@ -280,14 +245,8 @@ pub(crate) fn incoming<K: Fn() -> Option<PeerServer> + Clone + Send + Sync + 'st
                     continue;
                 }
             };
-            handshakes.retain(|pending| !pending.is_cancelled());
-            if handshakes.len() >= HANDSHAKES_MAX
-                && let Some(oldest) = handshakes.pop_front()
-            {
-                oldest.cancel();
-            }
             let evicted = CancellationToken::new();
-            handshakes.push_back(evicted.clone());
+            handshakes.push(evicted.clone(), HANDSHAKES_MAX);
             let (acceptor, sender) = (acceptor.clone(), sender.clone());
             let tasks = acceptor.tasks.clone();
             tasks.spawn(TaskKind::Request, "peer handshake", async move {
@@ -316,19 +275,17 @@ async fn handshake<K: Fn() -> Option<PeerServer>>(acceptor: &Acceptor<K>, stream
     if stream.peek(&mut first).await? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let (stream, info) = if first[0] == TLS_HANDSHAKE_BYTE {
-        let Some(server) = (acceptor.tls_server)() else {
-            return Err(io::Error::other("this node has no certificate yet"));
-        };
+    if first[0] == TLS_HANDSHAKE_BYTE {
+        let server = (acceptor.tls_server)().ok_or_else(|| io::Error::other("this node has no certificate yet"))?;
         let (stream, caller) = server.accept(stream).await?;
-        (Stream::Tls(Box::new(stream)), ConnectionInfo::new(Transport::Tls, caller, remote))
-    } else {
-        let (remote_ip, local_ip) = (stream.peer_addr()?.ip(), stream.local_addr()?.ip());
-        let is_local = remote_ip.is_loopback() || remote_ip == local_ip;
-        (Stream::Plain(stream), ConnectionInfo::new(Transport::Plain { is_local }, Caller::default(), remote))
-    };
-    let registration = acceptor.connections.register(&info);
-    Ok(Connection { stream, info, registration })
+        return Ok(acceptor
+            .connections
+            .register(Box::pin(stream), ConnectionInfo::new(Transport::Tls, caller, remote)));
+    }
+    let (remote_ip, local_ip) = (stream.peer_addr()?.ip(), stream.local_addr()?.ip());
+    let is_local = remote_ip.is_loopback() || remote_ip == local_ip;
+    let info = ConnectionInfo::new(Transport::Plain { is_local }, Caller::default(), remote);
+    Ok(acceptor.connections.register(Box::pin(stream), info))
 }
 
 /// Binds the admin socket. A stale socket file is replaced, but one that another process listens on is not.
@@ -356,11 +313,7 @@ pub(super) async fn wait_for_admin_socket(path: &Path) -> bool {
     tokio::time::timeout(SOCKET_RETRY_DELAY * 20, opened).await.is_ok()
 }
 
-async fn accept_admin_connections<K>(
-    acceptor: Acceptor<K>,
-    path: PathBuf,
-    sender: mpsc::Sender<io::Result<Connection>>,
-) {
+async fn serve_admin_socket<K>(acceptor: Acceptor<K>, path: PathBuf, sender: mpsc::Sender<io::Result<Connection>>) {
     let mut has_logged = false;
     let socket = loop {
         match bind_admin_socket(&path) {
@@ -376,26 +329,18 @@ async fn accept_admin_connections<K>(
             () = tokio::time::sleep(SOCKET_RETRY_DELAY) => {}
         }
     };
-    loop {
-        let accepted = tokio::select! {
-            () = acceptor.shutdown.cancelled() => return,
-            accepted = socket.accept() => accepted,
-        };
+    while let Some(accepted) = acceptor.shutdown.run_until_cancelled(socket.accept()).await {
         let Ok((stream, _)) = accepted else {
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let node_uid = rustix::process::geteuid().as_raw();
         if !stream.peer_cred().is_ok_and(|peer| peer.uid() == node_uid || peer.uid() == 0) {
-            tracing::warn!(
-                code = "admin_socket_access_denied",
-                "rejected an admin socket connection from another user"
-            );
+            tracing::warn!(code = "admin_socket_access_denied", "denied another user access to the admin socket");
             continue;
         }
         let info = ConnectionInfo::new(Transport::Socket, Caller::default(), None);
-        let registration = acceptor.connections.register(&info);
-        if sender.send(Ok(Connection { stream: Stream::Socket(stream), info, registration })).await.is_err() {
+        if sender.send(Ok(acceptor.connections.register(Box::pin(stream), info))).await.is_err() {
             return;
         }
     }

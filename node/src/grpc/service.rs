@@ -12,7 +12,7 @@ use domain::Role;
 use futures_util::TryStreamExt as _;
 use futures_util::stream::BoxStream;
 use proto::admin::FORWARDED_KEY;
-use proto::admin::admin_server::{Admin, AdminServer};
+use proto::admin::admin_server::Admin;
 use tonic::{Request, Response, Status};
 
 use super::connections::{ConnectionInfo, wait_for_admin_socket};
@@ -24,17 +24,7 @@ use crate::server::Server;
 
 /// Administration of one node and, through it, of its cluster.
 #[derive(Clone)]
-pub struct AdminService(Arc<Server>);
-
-impl AdminService {
-    pub fn new(server: Arc<Server>) -> Self {
-        AdminService(server)
-    }
-
-    pub fn into_server(self) -> AdminServer<Self> {
-        AdminServer::new(self)
-    }
-}
+pub struct AdminService(pub Arc<Server>);
 
 /// Who sent a request.
 struct Caller {
@@ -52,11 +42,9 @@ impl Caller {
             _ => ("operator", false),
         };
         let address = request.extensions().get::<ConnectionInfo>().and_then(|connection| connection.remote);
+        let address = address.map(|address| address.to_string()).unwrap_or_default();
         Caller {
-            origin: Origin {
-                address: address.map(|address| address.to_string()).unwrap_or_default(),
-                ..Origin::new(name)
-            },
+            origin: Origin { address, ..Origin::new(name) },
             is_owner,
             is_forwarded: request.metadata().contains_key(FORWARDED_KEY),
             credentials: request.extensions().get().cloned(),
@@ -84,7 +72,7 @@ macro_rules! admin_methods {
         impl Admin for AdminService {
             $(async fn $method(&self, request: Request<types::$input>) -> Result<Response<types::$output>, Status> {
                 let ($server, $caller, $request) = (&self.0, Caller::of(&request), request.into_inner());
-                let services = $server.phase().get().require_services();
+                let services = $server.phase.get().require_services();
                 let $services = services.as_deref().map_err(|error| to_status(error.clone()));
                 $operation.map(Response::new).map_err(to_status)
             })*
@@ -95,7 +83,7 @@ macro_rules! admin_methods {
                 &self,
                 request: Request<types::BackupRequest>,
             ) -> Result<Response<Self::BackupStream>, Status> {
-                let services = self.0.phase().get().require_services().map_err(to_status)?;
+                let services = self.0.phase.get().require_services().map_err(to_status)?;
                 let parts = backup::backup(&services, Caller::of(&request).origin, request.into_inner()).await;
                 Ok(Response::new(Box::pin(parts.map_err(to_status)?.map_err(to_status))))
             }
@@ -109,7 +97,7 @@ admin_methods! {
     join(JoinRequest) -> JoinResponse = join(server, request).await;
     node_status(NodeStatusRequest) -> NodeStatusResponse = Ok(node_status(server));
     cluster_status(ClusterStatusRequest) -> ClusterStatusResponse =
-        status::cluster_status(server.phase(), &node_status(server)).await;
+        status::cluster_status(&server.phase, &node_status(server)).await;
     reload(ReloadRequest) -> ReloadResponse = reload(server, caller.origin).await;
     transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse =
         leader::transfer(services?, caller.origin, caller.is_forwarded, request).await;
@@ -161,11 +149,11 @@ admin_methods! {
         events::change(services?, caller.origin, request).await;
     show_webhooks(ShowWebhooksRequest) -> ShowWebhooksResponse = events::show(services?).await;
     set_cert(SetCertRequest) -> SetCertResponse = cert::set(services?, caller.origin, request).await;
-    show_cert(ShowCertRequest) -> ShowCertResponse = cert::show(services?, server.certificate()).await;
+    show_cert(ShowCertRequest) -> ShowCertResponse = cert::show(services?, server.certificate.as_ref()).await;
     set_dns(SetDnsRequest) -> SetDnsResponse = dns::set(services?, caller.origin, request).await;
-    show_dns(ShowDnsRequest) -> ShowDnsResponse = dns::show(server.dns_server(), services?, &request);
+    show_dns(ShowDnsRequest) -> ShowDnsResponse = dns::show(&server.dns_server, services?, &request);
     look_around(HealthProbeRequest) -> HealthProbeResponse =
-        Ok(dns::report_health(server.dns_server(), server.config().public_url(), &request));
+        Ok(dns::report_health(&server.dns_server, server.config().public_url(), &request));
 }
 
 #[cfg(test)]

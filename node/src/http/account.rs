@@ -2,6 +2,7 @@
 
 use auth::account::{self, User};
 use axum::body::Body;
+use axum::response::IntoResponse as _;
 use domain::Revision;
 use domain::query::{Query, escape};
 use http::request::Parts;
@@ -10,7 +11,7 @@ use serde::Deserialize;
 
 use super::body::RequestBody;
 use super::endpoint::AccountResource;
-use super::error::{ApiError, Code};
+use super::error::{ApiError, HttpResult};
 use super::fair_share::Holder;
 use super::header_names::REVISION;
 use super::pools::Pool;
@@ -30,7 +31,7 @@ pub(super) async fn serve(
     parts: &Parts,
     resource: AccountResource,
     body: RequestBody,
-) -> Result<Response<Body>, ApiError> {
+) -> HttpResult {
     let (from, to_api_error) = (request_source::client(&parts.extensions), access::to_api_error(shared, parts));
     let authenticating = async {
         // Read the body before authenticating, so that a slow body cannot outlast the credentials.
@@ -60,14 +61,13 @@ fn parse_body<T: Default + for<'a> Deserialize<'a>>(text: &[u8]) -> Result<T, Ap
     if text.is_empty() {
         return Ok(T::default());
     }
-    serde_json::from_slice(text)
-        .map_err(|error| ApiError::bad_request(Code::Unsupported, format!("invalid JSON body: {error}")))
+    serde_json::from_slice(text).map_err(|error| ApiError::unsupported(format!("invalid JSON body: {error}")))
 }
 
-fn show(shared: &HttpState, parts: &Parts, user: &User) -> Result<Response<Body>, ApiError> {
+fn show(shared: &HttpState, parts: &Parts, user: &User) -> HttpResult {
     let page = paging::page(&Query::parse(parts.uri.query().unwrap_or_default()))?;
     let rows = page.rows.unwrap_or(PAGE_GRANTS_MAX).min(PAGE_GRANTS_MAX);
-    let malformed = || ApiError::bad_request(Code::Unsupported, "last must be the `next` of the previous page");
+    let malformed = || ApiError::unsupported("last must be the `next` of the previous page");
     let last = page.last.as_deref().map(|last| last.split_once(':').ok_or_else(malformed)).transpose()?;
     let access = shared.registry.access()?;
     let account = account::describe(&access, user, last, rows);
@@ -80,8 +80,5 @@ fn show(shared: &HttpState, parts: &Parts, user: &User) -> Result<Response<Body>
 }
 
 fn no_content(revision: Revision) -> Response<Body> {
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::NO_CONTENT;
-    response.headers_mut().insert(REVISION, HeaderValue::from(revision.0));
-    response
+    (StatusCode::NO_CONTENT, [(REVISION, revision.0)]).into_response()
 }

@@ -13,8 +13,8 @@ use registry::Consistency;
 use registry::blob::{BlobInfo, ReadError};
 
 use super::byteranges::{MultipartLayout, content_range};
-use super::error::{ApiError, Code};
-use super::{RequestContext, header_names, headers};
+use super::error::{ApiError, HttpResult};
+use super::{RequestContext, header_names, headers, parse_digest};
 
 /// Serving a smaller blob directly is faster than a redirect.
 const REDIRECTED_BYTES_MIN: u64 = 4 * 1024 * 1024;
@@ -23,21 +23,14 @@ const REDIRECTED_BYTES_MIN: u64 = 4 * 1024 * 1024;
 const RECHECKED_BYTES_MIN: u64 = 256 * 1024;
 
 /// `/v2/NAME/blobs/DIGEST`.
-pub(super) async fn serve(
-    request: &RequestContext,
-    name: RepositoryName,
-    digest: &str,
-) -> Result<Response<Body>, ApiError> {
-    let digest = Digest::parse(digest).map_err(|error| ApiError::bad_request(Code::DigestInvalid, error))?;
+pub(super) async fn serve(request: &RequestContext, name: RepositoryName, digest: &str) -> HttpResult {
+    let digest = parse_digest(digest)?;
     match request.method {
         Method::DELETE => {
             let condition = headers::condition(&request.headers)?;
             let deleting = request.registry().blob_delete(&name, digest, condition, request.origin());
-            let as_of = request.permit.run_write(deleting).await?;
-            let response = Response::builder().status(StatusCode::ACCEPTED).header(header::CONTENT_LENGTH, 0);
-            headers::finish(headers::with_as_of(response, as_of, request.registry().region()), Body::empty())
+            request.accepted(request.permit.run_write(deleting).await?)
         }
-        Method::HEAD => head(request, &name, digest).await,
         _ => Ok(revocable_download(request, &name, get(request, &name, digest).await?)),
     }
 }
@@ -55,35 +48,28 @@ fn revocable_download(request: &RequestContext, name: &RepositoryName, response:
     })
 }
 
-async fn head(request: &RequestContext, name: &RepositoryName, digest: Digest) -> Result<Response<Body>, ApiError> {
-    let blob = request.registry().blob_head(name, digest, request.read_options).await?;
-    let response = blob_headers(request, digest, &blob);
-    headers::if_match(&request.headers, &digest)?;
-    if headers::if_none_match(&request.headers, &headers::etag(&digest)) {
-        return headers::not_modified(response);
-    }
-    let response = response.header(header::CONTENT_LENGTH, blob.row.size);
-    headers::finish(response.header(header::CONTENT_TYPE, "application/octet-stream"), Body::empty())
-}
-
-async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) -> Result<Response<Body>, ApiError> {
-    let blob = request.registry().blob_find(name, digest, request.read_options).await?;
+/// Serves GET and HEAD.
+async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) -> HttpResult {
+    let blob = match request.method {
+        Method::HEAD => request.registry().blob_head(name, digest, request.read_options).await?,
+        _ => request.registry().blob_find(name, digest, request.read_options).await?,
+    };
     let response = blob_headers(request, digest, &blob);
     headers::if_match(&request.headers, &digest)?;
     if headers::if_none_match(&request.headers, &headers::etag(&digest)) {
         return headers::not_modified(response);
     }
     let size = blob.row.size;
+    if request.is_head() {
+        return full_response(request, response, digest, blob).await;
+    }
     if should_redirect(request, size)
         && let Some(address) = request.registry().blob_presigned_url(digest).await
     {
         return redirect(request, digest, &blob, address);
     }
     match requested_ranges(request, &digest, size) {
-        RangeSelection::Full => {
-            let response = response.header(header::CONTENT_TYPE, "application/octet-stream");
-            full_response(request, response, digest, blob).await
-        }
+        RangeSelection::Full => full_response(request, response, digest, blob).await,
         RangeSelection::One(range) => {
             let body = read(request, digest, &blob, range).await?;
             let response = response
@@ -95,10 +81,7 @@ async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) ->
         }
         RangeSelection::Many(ranges) => match MultipartLayout::new(&digest, size, &ranges) {
             Some(layout) => multipart_response(request, response, digest, blob, layout).await,
-            None => {
-                let response = response.header(header::CONTENT_TYPE, "application/octet-stream");
-                full_response(request, response, digest, blob).await
-            }
+            None => full_response(request, response, digest, blob).await,
         },
         RangeSelection::Unsatisfiable => {
             // This response must not be cached, so it omits the blob's caching headers.
@@ -123,12 +106,7 @@ fn should_redirect(request: &RequestContext, size: u64) -> bool {
         && !request.headers.contains_key(header::IF_RANGE)
 }
 
-fn redirect(
-    request: &RequestContext,
-    digest: Digest,
-    blob: &BlobInfo,
-    address: String,
-) -> Result<Response<Body>, ApiError> {
+fn redirect(request: &RequestContext, digest: Digest, blob: &BlobInfo, address: String) -> HttpResult {
     let response = Response::builder()
         .status(StatusCode::TEMPORARY_REDIRECT)
         .header(header::LOCATION, address)
@@ -149,17 +127,11 @@ fn requested_ranges(request: &RequestContext, digest: &Digest, size: u64) -> Ran
     }
 }
 
-async fn full_response(
-    request: &RequestContext,
-    response: Builder,
-    digest: Digest,
-    blob: BlobInfo,
-) -> Result<Response<Body>, ApiError> {
+async fn full_response(request: &RequestContext, response: Builder, digest: Digest, blob: BlobInfo) -> HttpResult {
     let size = blob.row.size;
-    let body = match size {
-        0 => Body::empty(),
-        size => read(request, digest, &blob, ByteRange { start: 0, end: size }).await?,
-    };
+    let range = ByteRange { start: 0, end: size };
+    let body = if size == 0 || request.is_head() { Body::empty() } else { read(request, digest, &blob, range).await? };
+    let response = response.header(header::CONTENT_TYPE, "application/octet-stream");
     headers::finish(response.header(header::CONTENT_LENGTH, size), body)
 }
 
@@ -171,7 +143,7 @@ async fn multipart_response(
     digest: Digest,
     blob: BlobInfo,
     layout: MultipartLayout,
-) -> Result<Response<Body>, ApiError> {
+) -> HttpResult {
     let response = response
         .status(StatusCode::PARTIAL_CONTENT)
         .header(header::CONTENT_TYPE, layout.content_type())
@@ -211,13 +183,7 @@ async fn read(request: &RequestContext, digest: Digest, blob: &BlobInfo, range: 
     Ok(Body::from_stream(body.inspect(move |piece| {
         if let Err(error) = piece {
             // The connection closes before `Content-Length` is reached. The repair task logs any corruption.
-            tracing::warn!(
-                code = "blob_response_aborted",
-                request_id = &id,
-                %digest,
-                error = %error,
-                "blob response aborted"
-            );
+            tracing::warn!(code = "blob_response_aborted", request_id = &id, %digest, %error, "blob response aborted");
         }
     })))
 }

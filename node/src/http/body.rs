@@ -34,25 +34,17 @@ const UNAUTHENTICATED_TIME_MAX: Duration = Duration::from_secs(10);
 /// whose client expects `100 Continue` is not drained, because that would ask the client to send it.
 pub(super) struct RequestBody {
     body: Option<Body>,
-    content_length: Option<u64>,
+    /// `None` for a chunked body, which may still be empty.
+    pub(super) content_length: Option<u64>,
     /// Set while waiting for the client.
     idle: Option<Pin<Box<Sleep>>>,
     idle_max: Duration,
     tasks: Tasks,
     is_untouched: bool,
     waits_for_continue: bool,
-    abandoned: AbandonedFlag,
-    timer: ResponseTimer,
-}
-
-/// Set if a body was dropped before its end. The response must then carry `Connection: close` (RFC 9112 §9.6).
-#[derive(Clone, Debug, Default)]
-pub(super) struct AbandonedFlag(Arc<AtomicBool>);
-
-impl AbandonedFlag {
-    pub(super) fn is_set(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
+    /// Set if the body was dropped before its end. The response must then carry `Connection: close` (RFC 9112 §9.6).
+    pub(super) abandoned: Arc<AtomicBool>,
+    pub(super) timer: ResponseTimer,
 }
 
 impl RequestBody {
@@ -65,23 +57,10 @@ impl RequestBody {
             tasks,
             is_untouched: true,
             waits_for_continue: headers.contains_key(header::EXPECT),
-            abandoned: AbandonedFlag::default(),
+            abandoned: Arc::default(),
             timer: ResponseTimer::new(!body.is_end_stream(), content_length),
             body: Some(body),
         }
-    }
-
-    pub(super) fn response_timer(&self) -> ResponseTimer {
-        self.timer.clone()
-    }
-
-    pub(super) fn abandoned_flag(&self) -> AbandonedFlag {
-        self.abandoned.clone()
-    }
-
-    /// `None` for a chunked body, which may still be empty.
-    pub(super) fn content_length(&self) -> Option<u64> {
-        self.content_length
     }
 
     /// The length, if it is known before the body is read.
@@ -98,13 +77,14 @@ impl RequestBody {
     /// is bounded.
     pub(super) async fn collect_unauthenticated(self) -> Result<Bytes, ApiError> {
         let collecting = self.collect(UNAUTHENTICATED_BYTES_MAX, &[], Duration::ZERO);
+        let seconds = UNAUTHENTICATED_TIME_MAX.as_secs();
         let (status, problem) = match tokio::time::timeout(UNAUTHENTICATED_TIME_MAX, collecting).await {
             Ok(Ok((bytes, _))) => return Ok(bytes),
             Ok(Err(CollectError::TooLarge { .. })) => {
                 (StatusCode::BAD_REQUEST, format!("is larger than {UNAUTHENTICATED_BYTES_MAX} bytes"))
             }
             Ok(Err(_)) => (StatusCode::BAD_REQUEST, "is incomplete; send it again".to_owned()),
-            Err(_) => (StatusCode::REQUEST_TIMEOUT, format!("did not arrive within {UNAUTHENTICATED_TIME_MAX:?}")),
+            Err(_) => (StatusCode::REQUEST_TIMEOUT, format!("did not arrive within {seconds}s")),
         };
         Err(ApiError::new(status, Code::Unsupported, format!("the request body {problem}")))
     }
@@ -143,16 +123,10 @@ impl RequestBody {
     }
 }
 
-async fn reserve(
-    budget: &Arc<Semaphore>,
-    bytes: usize,
-    budget_timeout: Duration,
-) -> Result<OwnedSemaphorePermit, CollectError> {
+async fn reserve(budget: &Arc<Semaphore>, bytes: usize, wait: Duration) -> Result<OwnedSemaphorePermit, CollectError> {
     let bytes = u32::try_from(bytes).map_err(|_| CollectError::Busy)?;
-    match tokio::time::timeout(budget_timeout, budget.clone().acquire_many_owned(bytes)).await {
-        Ok(Ok(permit)) => Ok(permit),
-        Ok(Err(_)) | Err(_) => Err(CollectError::Busy),
-    }
+    let acquired = tokio::time::timeout(wait, budget.clone().acquire_many_owned(bytes)).await;
+    acquired.ok().and_then(Result::ok).ok_or(CollectError::Busy)
 }
 
 #[derive(Debug)]
@@ -170,13 +144,13 @@ pub(super) enum CollectError {
 impl Stream for RequestBody {
     type Item = Result<Bytes, BodyError>;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
         this.is_untouched = false;
         this.timer.record_poll();
         let Some(body) = this.body.as_mut() else { return Poll::Ready(None) };
         let item = loop {
-            match Pin::new(&mut *body).poll_frame(context) {
+            match Pin::new(&mut *body).poll_frame(cx) {
                 Poll::Ready(Some(Ok(frame))) => {
                     this.idle = None;
                     if let Ok(data) = frame.into_data() {
@@ -188,7 +162,7 @@ impl Stream for RequestBody {
                 Poll::Ready(None) => break None,
                 Poll::Pending => {
                     let idle = this.idle.get_or_insert_with(|| Box::pin(tokio::time::sleep(this.idle_max)));
-                    if idle.as_mut().poll(context).is_pending() {
+                    if idle.as_mut().poll(cx).is_pending() {
                         return Poll::Pending;
                     }
                     let detail = format!("the client sent nothing for {} s", this.idle_max.as_secs());
@@ -202,15 +176,13 @@ impl Stream for RequestBody {
     }
 }
 
-use std::future::Future as _;
-
 impl Drop for RequestBody {
     fn drop(&mut self) {
         self.timer.record_end();
         let Some(mut body) = self.body.take().filter(|body| !body.is_end_stream()) else { return };
         // A request sent right after an abandoned body was sometimes never read, for unknown reasons. Close the
         // connection.
-        self.abandoned.0.store(true, Ordering::Relaxed);
+        self.abandoned.store(true, Ordering::Relaxed);
         if self.is_untouched && self.waits_for_continue {
             return;
         }
@@ -251,11 +223,8 @@ impl<W: BodyObserver> http_body::Body for ObservedBody<W> {
     type Data = Bytes;
     type Error = axum::Error;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(context);
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
         match &polled {
             Poll::Ready(Some(Ok(frame))) => self.observer.on_data(frame.data_ref().map_or(0, |data| data.len() as u64)),
             Poll::Ready(None) => self.observer.on_end(),

@@ -2,10 +2,11 @@
 //! cannot lock out new clients.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -73,7 +74,7 @@ impl ConnectionLimiter {
 
     /// Open connections, and the limit.
     pub(super) fn usage(&self) -> (usize, usize) {
-        (self.shared.lock().connections.len(), self.shared.max.load(Ordering::Relaxed))
+        (self.shared.open.lock().connections.len(), self.shared.max.load(Ordering::Relaxed))
     }
 
     /// Takes a permit, evicting the longest-idle connection if necessary. Waits while all connections are busy.
@@ -90,7 +91,7 @@ impl ConnectionLimiter {
     }
 
     fn try_acquire(&self) -> Option<ConnectionPermit> {
-        let mut open = self.shared.lock();
+        let mut open = self.shared.open.lock();
         if open.connections.len() >= self.shared.max.load(Ordering::Relaxed) {
             return None;
         }
@@ -103,19 +104,13 @@ impl ConnectionLimiter {
 
     /// Asks the longest-idle connection to close. Returns false if all are busy or already closing.
     pub(super) fn evict_longest_idle(&self) -> bool {
-        let open = self.shared.lock();
+        let open = self.shared.open.lock();
         let idle = open.connections.iter().filter_map(|(id, activity)| {
             let since = activity.idle_since.load(Ordering::Relaxed);
             (since != 0 && !activity.eviction.is_cancelled()).then_some((since, *id, activity))
         });
         let idlest = idle.min_by_key(|(since, id, _)| (*since, *id));
         idlest.map(|(_, _, activity)| activity.eviction.cancel()).is_some()
-    }
-}
-
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, OpenConnections> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -138,7 +133,7 @@ impl ConnectionActivity {
 
     /// Marks the connection busy until the guard is dropped.
     pub(super) fn begin_stream(self: &Arc<Self>) -> StreamGuard {
-        let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut streams = self.streams.lock();
         *streams += 1;
         self.mark_busy();
         StreamGuard(self.clone())
@@ -158,8 +153,7 @@ impl ConnectionActivity {
 
     /// Milliseconds since `epoch`, plus one so that it is never 0.
     fn now(&self) -> u64 {
-        let since = clock::now().saturating_duration_since(self.epoch).as_millis();
-        u64::try_from(since).unwrap_or(u64::MAX - 1) + 1
+        clock::elapsed_ms(self.epoch).saturating_add(1)
     }
 
     /// Resolves after `time` if the connection is idle at that moment, and otherwise never.
@@ -180,7 +174,7 @@ impl BodyObserver for StreamGuard {}
 
 impl Drop for StreamGuard {
     fn drop(&mut self) {
-        let mut streams = self.0.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut streams = self.0.streams.lock();
         *streams -= 1;
         if *streams == 0 {
             self.0.mark_idle();
@@ -201,7 +195,7 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.shared.lock().connections.remove(&self.id);
+        self.shared.open.lock().connections.remove(&self.id);
         self.shared.freed.notify_one();
     }
 }

@@ -1,9 +1,10 @@
 //! Limits the time from a request's last byte to its response, so that the node responds before the client times out.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use domain::limits::SOCKET_BUFFER_BYTES;
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -44,7 +45,7 @@ impl ResponseTimer {
     }
 
     fn with_reading<T: Default>(&self, change: impl FnOnce(&mut ReadProgress) -> T) -> T {
-        let lock = |body: &Arc<BodyProgress>| change(&mut body.reading.lock().unwrap_or_else(PoisonError::into_inner));
+        let lock = |body: &Arc<BodyProgress>| change(&mut body.reading.lock());
         self.body.as_ref().map(lock).unwrap_or_default()
     }
 

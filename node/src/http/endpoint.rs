@@ -24,7 +24,7 @@ pub(super) enum AccountResource {
 impl Endpoint {
     /// Fails with 404 for an unknown path, and 405 for an unsupported method.
     pub(super) fn resolve(method: &Method, path: &str) -> Result<Endpoint, ApiError> {
-        let endpoint = Endpoint::parse(path).ok_or_else(|| ApiError::not_found(path))?;
+        let endpoint = Endpoint::parse(path).ok_or_else(|| ApiError::unknown_path(path))?;
         let allowed: &[Method] = match &endpoint {
             Endpoint::Registry(path) => allowed_methods(&path.resource),
             Endpoint::Events => &[Method::GET],

@@ -3,18 +3,24 @@
 //! The matches have no `_` arm, so a new error variant does not compile until it has a mapping.
 
 use axum::body::Body;
+use derive_more::with_trait::Display;
 use domain::{Digest, Revision, content_range};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use itertools::Itertools as _;
+use registry::manifest::{GetError, PutError};
 use registry::{QuotaExceeded, ReadFault, WriteFault, blob, listing, manifest, referrers, upload};
 use replication::handle::FetchError;
 use serde_json::{Value, json};
 
 use super::header_names::{self, OUTCOME, REVISION};
 
+pub(super) type HttpResult = Result<Response<Body>, ApiError>;
+
 /// OCI error codes. 4xx responses use only those in the specification, and 5xx responses use the last two.
 ///
 /// Source: OCI distribution-spec, "Error Codes".
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Display, PartialEq, Eq)]
+#[display(rename_all = "SCREAMING_SNAKE_CASE")]
 pub(super) enum Code {
     BlobUnknown,
     BlobUploadInvalid,
@@ -29,32 +35,10 @@ pub(super) enum Code {
     Denied,
     Unauthorized,
     Unsupported,
+    #[display("TOOMANYREQUESTS")]
     TooManyRequests,
     Unknown,
     Unavailable,
-}
-
-impl Code {
-    pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Code::BlobUnknown => "BLOB_UNKNOWN",
-            Code::BlobUploadInvalid => "BLOB_UPLOAD_INVALID",
-            Code::BlobUploadUnknown => "BLOB_UPLOAD_UNKNOWN",
-            Code::DigestInvalid => "DIGEST_INVALID",
-            Code::ManifestBlobUnknown => "MANIFEST_BLOB_UNKNOWN",
-            Code::ManifestInvalid => "MANIFEST_INVALID",
-            Code::ManifestUnknown => "MANIFEST_UNKNOWN",
-            Code::NameInvalid => "NAME_INVALID",
-            Code::NameUnknown => "NAME_UNKNOWN",
-            Code::SizeInvalid => "SIZE_INVALID",
-            Code::Denied => "DENIED",
-            Code::Unauthorized => "UNAUTHORIZED",
-            Code::Unsupported => "UNSUPPORTED",
-            Code::TooManyRequests => "TOOMANYREQUESTS",
-            Code::Unknown => "UNKNOWN",
-            Code::Unavailable => "UNAVAILABLE",
-        }
-    }
 }
 
 /// One element of the `errors` array.
@@ -64,8 +48,9 @@ struct Entry {
     detail: Value,
 }
 
-/// The limit that caused a 429 response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The limit that caused a 429 response. It is displayed as its metric label.
+#[derive(Clone, Copy, Debug, Display, PartialEq, Eq)]
+#[display(rename_all = "lowercase")]
 pub(crate) enum Overload {
     /// Active requests.
     Requests,
@@ -85,22 +70,6 @@ pub(crate) enum Overload {
     Replication,
 }
 
-impl Overload {
-    /// The metric label value.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Overload::Requests => "requests",
-            Overload::Waiters => "waiters",
-            Overload::Manifests => "manifests",
-            Overload::Uploads => "uploads",
-            Overload::Writes => "writes",
-            Overload::Fetches => "fetches",
-            Overload::Logins => "logins",
-            Overload::Replication => "replication",
-        }
-    }
-}
-
 /// An error response.
 #[derive(Clone, Debug)]
 pub(super) struct ApiError {
@@ -117,55 +86,58 @@ pub(crate) const RETRY_AFTER_S: u16 = 2;
 const RETRY_AFTER_REPLICATION_S: u16 = 5;
 
 impl ApiError {
-    pub(super) fn new(status: StatusCode, code: Code, message: impl std::fmt::Display) -> Self {
+    pub(super) fn new(status: StatusCode, code: Code, message: impl Display) -> Self {
         let entries = vec![Entry { message: message.to_string(), detail: Value::Null }];
         ApiError { overload: None, status, code, entries, headers: Vec::new() }
     }
 
-    /// 400.
-    pub(super) fn bad_request(code: Code, message: impl std::fmt::Display) -> Self {
+    pub(super) fn bad_request(code: Code, message: impl Display) -> Self {
         ApiError::new(StatusCode::BAD_REQUEST, code, message)
     }
 
-    /// 404 for an unknown path.
-    pub(super) fn not_found(path: &str) -> Self {
-        let truncated: String = path.chars().take(200).collect();
-        ApiError::new(
-            StatusCode::NOT_FOUND,
-            Code::Unsupported,
-            format_args!("`{truncated}` is not a registry endpoint"),
-        )
+    /// 400 for a request that no more specific code describes.
+    pub(super) fn unsupported(message: impl Display) -> Self {
+        ApiError::bad_request(Code::Unsupported, message)
     }
 
-    /// 405.
+    fn denied(message: impl Display) -> Self {
+        ApiError::new(StatusCode::FORBIDDEN, Code::Denied, message)
+    }
+
+    fn not_found(code: Code, message: impl Display) -> Self {
+        ApiError::new(StatusCode::NOT_FOUND, code, message)
+    }
+
+    pub(super) fn unknown_path(path: &str) -> Self {
+        ApiError::not_found(Code::Unsupported, format_args!("`{path:.200}` is not a registry endpoint"))
+    }
+
     pub(super) fn wrong_method(method: &Method, allowed: &[Method]) -> Self {
-        let list = allowed.iter().map(Method::as_str).collect::<Vec<_>>().join(", ");
+        let list = allowed.iter().map(Method::as_str).join(", ");
         let truncated: String = method.as_str().chars().take(20).collect();
         let message = format!("method {truncated} is not allowed here; allowed: {list}");
         let failure = ApiError::new(StatusCode::METHOD_NOT_ALLOWED, Code::Unsupported, message);
         failure.with_header(header::ALLOW, &list)
     }
 
-    /// 429.
-    pub(super) fn too_many(overload: Overload, message: impl std::fmt::Display) -> Self {
+    pub(super) fn too_many(overload: Overload, message: impl Display) -> Self {
         let failure = ApiError::new(StatusCode::TOO_MANY_REQUESTS, Code::TooManyRequests, message);
         ApiError { overload: Some(overload), ..failure.retry_after(1) }
     }
 
     /// 412, with the current digest as detail.
-    pub(super) fn precondition(message: impl std::fmt::Display, current: Option<Digest>) -> Self {
+    pub(super) fn precondition(message: impl Display, current: Option<Digest>) -> Self {
         let detail = json!({ "current": current.map(|digest| digest.to_string()) });
         ApiError::new(StatusCode::PRECONDITION_FAILED, Code::Denied, message).with_detail(detail)
     }
 
-    /// 503.
-    pub(super) fn unavailable(message: impl std::fmt::Display) -> Self {
+    pub(super) fn unavailable(message: impl Display) -> Self {
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable, message).retry_after(RETRY_AFTER_S)
     }
 
     /// 500. Also logs the error.
-    pub(super) fn internal(error: &dyn std::fmt::Display) -> Self {
-        tracing::error!(code = "internal_error", error = %error, "request failed with an internal error");
+    pub(super) fn internal(error: &dyn Display) -> Self {
+        tracing::error!(code = "internal_error", %error, "request failed with an internal error");
         ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, Code::Unknown, error)
     }
 
@@ -190,8 +162,8 @@ impl ApiError {
             Error::LoginFailed(_) => unauthorized(),
             Error::PasswordRequired => unauthorized().with_header(header::WWW_AUTHENTICATE, "Basic realm=\"registry\""),
             Error::AccountsDisabled => ApiError::new(StatusCode::CONFLICT, Code::Unsupported, &error),
-            Error::Denied(_) => ApiError::new(StatusCode::FORBIDDEN, Code::Denied, &error),
-            Error::InvalidRequest(_) => ApiError::bad_request(Code::Unsupported, &error),
+            Error::Denied(_) => ApiError::denied(&error),
+            Error::InvalidRequest(_) => ApiError::unsupported(&error),
             Error::TooManyLogins(_) => ApiError::too_many(Overload::Logins, &error),
             Error::TooManyChanges => ApiError::too_many(Overload::Writes, &error),
             Error::Unavailable(_) => ApiError::unavailable(&error),
@@ -241,7 +213,7 @@ impl ApiError {
 
     /// The response's headers and body.
     pub(super) fn into_parts(self) -> (HeaderMap, String) {
-        let code = self.code.as_str();
+        let code = self.code.to_string();
         let id = runtime::correlation::current();
         let entry = |Entry { mut message, detail }: Entry| {
             // An operator investigating a server error often has only the message that the client printed.
@@ -261,11 +233,6 @@ impl ApiError {
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
         (headers, body)
     }
-
-    #[cfg(test)]
-    fn shape(&self) -> (u16, &'static str, bool) {
-        (self.status.as_u16(), self.code.as_str(), self.headers.iter().any(|(name, _)| name == header::RETRY_AFTER))
-    }
 }
 
 impl From<ReadFault> for ApiError {
@@ -273,11 +240,7 @@ impl From<ReadFault> for ApiError {
         match &fault {
             ReadFault::Unavailable(_) => ApiError::unavailable(&fault),
             ReadFault::Internal { .. } => {
-                tracing::error!(
-                    code = "request_storage_failed",
-                    error = %fault,
-                    "request failed because of a local storage error"
-                );
+                tracing::error!(code = "request_storage_failed", error = %fault, "request failed: local storage error");
                 ApiError::unavailable(&fault)
             }
         }
@@ -303,9 +266,9 @@ impl From<WriteFault> for ApiError {
                 let detail = json!({
                     "prefix": prefix, "bounds": resource, "used": used, "asked": requested, "allowed": allowed
                 });
-                ApiError::new(StatusCode::FORBIDDEN, Code::Denied, &fault).with_detail(detail)
+                ApiError::denied(&fault).with_detail(detail)
             }
-            WriteFault::Denied => ApiError::new(StatusCode::FORBIDDEN, Code::Denied, &fault),
+            WriteFault::Denied => ApiError::denied(&fault),
             WriteFault::Internal { .. } => ApiError::internal(&fault),
         }
     }
@@ -332,11 +295,9 @@ impl From<FetchError> for ApiError {
 impl From<blob::ReadError> for ApiError {
     fn from(error: blob::ReadError) -> Self {
         match error {
-            blob::ReadError::Unknown { digest, revision, .. } => {
-                ApiError::new(StatusCode::NOT_FOUND, Code::BlobUnknown, &error)
-                    .with_detail(json!({ "digest": digest.to_string() }))
-                    .with_revision(revision)
-            }
+            blob::ReadError::Unknown { digest, revision, .. } => ApiError::not_found(Code::BlobUnknown, &error)
+                .with_detail(json!({ "digest": digest.to_string() }))
+                .with_revision(revision),
             blob::ReadError::Fetch(error) => error.into(),
             blob::ReadError::Read(fault) => fault.into(),
         }
@@ -346,7 +307,7 @@ impl From<blob::ReadError> for ApiError {
 impl From<blob::DeleteError> for ApiError {
     fn from(error: blob::DeleteError) -> Self {
         match error {
-            blob::DeleteError::Unknown { .. } => ApiError::new(StatusCode::NOT_FOUND, Code::BlobUnknown, &error),
+            blob::DeleteError::Unknown { .. } => ApiError::not_found(Code::BlobUnknown, &error),
             blob::DeleteError::Referenced { .. } => {
                 let failure = ApiError::new(StatusCode::METHOD_NOT_ALLOWED, Code::Denied, &error);
                 failure.with_header(header::ALLOW, "GET, HEAD")
@@ -360,31 +321,27 @@ impl From<blob::DeleteError> for ApiError {
 
 impl From<upload::Error> for ApiError {
     fn from(error: upload::Error) -> Self {
+        use upload::Error;
         match error {
-            upload::Error::Unknown | upload::Error::Ended { .. } => {
-                ApiError::new(StatusCode::NOT_FOUND, Code::BlobUploadUnknown, &error)
+            Error::Unknown | Error::Ended { .. } => ApiError::not_found(Code::BlobUploadUnknown, &error),
+            Error::Offset { .. } => ApiError::new(StatusCode::RANGE_NOT_SATISFIABLE, Code::BlobUploadInvalid, &error),
+            Error::Busy { .. } | Error::Moved | Error::Full { .. } | Error::OwnerUnreachable { .. } => {
+                ApiError::unavailable(&error)
             }
-            upload::Error::Offset { .. } => {
-                ApiError::new(StatusCode::RANGE_NOT_SATISFIABLE, Code::BlobUploadInvalid, &error)
-            }
-            upload::Error::Busy { .. } | upload::Error::Moved => ApiError::unavailable(&error),
-            upload::Error::Body { .. } | upload::Error::Preempted => {
-                ApiError::bad_request(Code::BlobUploadInvalid, &error)
-            }
-            upload::Error::Length { .. } => ApiError::bad_request(Code::SizeInvalid, &error),
-            upload::Error::Digest(ref mismatch) => {
+            Error::Body { .. } | Error::Preempted => ApiError::bad_request(Code::BlobUploadInvalid, &error),
+            Error::Length { .. } => ApiError::bad_request(Code::SizeInvalid, &error),
+            Error::Digest(ref mismatch) => {
                 let detail =
                     json!({ "expected": mismatch.expected.to_string(), "actual": mismatch.actual.to_string() });
                 ApiError::bad_request(Code::DigestInvalid, &error).with_detail(detail)
             }
-            upload::Error::TooMany => ApiError::too_many(Overload::Uploads, &error),
-            upload::Error::Full { .. } | upload::Error::OwnerUnreachable { .. } => ApiError::unavailable(&error),
-            upload::Error::Storage { .. } => {
-                tracing::error!(code = "upload_failed", error = %error, "upload failed");
+            Error::TooMany => ApiError::too_many(Overload::Uploads, &error),
+            Error::Storage { .. } => {
+                tracing::error!(code = "upload_failed", %error, "upload failed");
                 ApiError::unavailable(&error)
             }
-            upload::Error::Write(fault) => fault.into(),
-            upload::Error::Read(fault) => fault.into(),
+            Error::Write(fault) => fault.into(),
+            Error::Read(fault) => fault.into(),
         }
     }
 }
@@ -395,28 +352,26 @@ impl From<content_range::Error> for ApiError {
     }
 }
 
-impl From<manifest::GetError> for ApiError {
-    fn from(error: manifest::GetError) -> Self {
+impl From<GetError> for ApiError {
+    fn from(error: GetError) -> Self {
         match error {
-            manifest::GetError::UnknownRepository { revision, .. } => {
-                ApiError::new(StatusCode::NOT_FOUND, Code::NameUnknown, &error).with_revision(revision)
+            GetError::UnknownRepository { revision, .. } => {
+                ApiError::not_found(Code::NameUnknown, &error).with_revision(revision)
             }
-            manifest::GetError::Unknown { ref reference, revision, .. } => {
-                ApiError::new(StatusCode::NOT_FOUND, Code::ManifestUnknown, &error)
-                    .with_detail(json!({ "reference": reference.to_string() }))
-                    .with_revision(revision)
-            }
-            manifest::GetError::Read(fault) => fault.into(),
+            GetError::Unknown { ref reference, revision, .. } => ApiError::not_found(Code::ManifestUnknown, &error)
+                .with_detail(json!({ "reference": reference.to_string() }))
+                .with_revision(revision),
+            GetError::Read(fault) => fault.into(),
         }
     }
 }
 
-impl From<manifest::PutError> for ApiError {
-    fn from(error: manifest::PutError) -> Self {
+impl From<PutError> for ApiError {
+    fn from(error: PutError) -> Self {
         match error {
-            manifest::PutError::Invalid(error) => error.into(),
-            manifest::PutError::Digest { .. } => ApiError::bad_request(Code::DigestInvalid, &error),
-            manifest::PutError::Missing { ref repository, ref digests } => {
+            PutError::Invalid(error) => error.into(),
+            PutError::Digest { .. } => ApiError::bad_request(Code::DigestInvalid, &error),
+            PutError::Missing { ref repository, ref digests } => {
                 let entry = |digest: &Digest| Entry {
                     message: format!(
                         "`{digest}` is not in `{repository}`; push it before the manifest that references it"
@@ -426,20 +381,16 @@ impl From<manifest::PutError> for ApiError {
                 let entries = digests.iter().map(entry).collect();
                 ApiError { entries, ..ApiError::bad_request(Code::ManifestBlobUnknown, "") }
             }
-            manifest::PutError::Size { digest, stated, held } => {
+            PutError::Size { digest, stated, held } => {
                 let detail = json!({ "digest": digest.to_string(), "stated": stated, "held": held });
                 ApiError::bad_request(Code::ManifestInvalid, &error).with_detail(detail)
             }
-            manifest::PutError::Precondition { current } => ApiError::precondition(&error, current),
-            manifest::PutError::Immutable { .. } | manifest::PutError::TooManyTags { .. } => {
-                ApiError::new(StatusCode::FORBIDDEN, Code::Denied, &error)
-            }
-            manifest::PutError::NotDurable { .. } => {
-                ApiError::unavailable(&error).retry_after(RETRY_AFTER_REPLICATION_S)
-            }
-            manifest::PutError::Replicating { .. } => ApiError::too_many(Overload::Replication, &error),
-            manifest::PutError::Write(fault) => fault.into(),
-            manifest::PutError::Read(fault) => fault.into(),
+            PutError::Precondition { current } => ApiError::precondition(&error, current),
+            PutError::Immutable { .. } | PutError::TooManyTags { .. } => ApiError::denied(&error),
+            PutError::NotDurable { .. } => ApiError::unavailable(&error).retry_after(RETRY_AFTER_REPLICATION_S),
+            PutError::Replicating { .. } => ApiError::too_many(Overload::Replication, &error),
+            PutError::Write(fault) => fault.into(),
+            PutError::Read(fault) => fault.into(),
         }
     }
 }
@@ -468,13 +419,9 @@ impl From<domain::manifest::Error> for ApiError {
 impl From<manifest::DeleteError> for ApiError {
     fn from(error: manifest::DeleteError) -> Self {
         match error {
-            manifest::DeleteError::UnknownRepository { .. } => {
-                ApiError::new(StatusCode::NOT_FOUND, Code::NameUnknown, &error)
-            }
-            manifest::DeleteError::Unknown { .. } => {
-                ApiError::new(StatusCode::NOT_FOUND, Code::ManifestUnknown, &error)
-            }
-            manifest::DeleteError::Immutable { .. } => ApiError::new(StatusCode::FORBIDDEN, Code::Denied, &error),
+            manifest::DeleteError::UnknownRepository { .. } => ApiError::not_found(Code::NameUnknown, &error),
+            manifest::DeleteError::Unknown { .. } => ApiError::not_found(Code::ManifestUnknown, &error),
+            manifest::DeleteError::Immutable { .. } => ApiError::denied(&error),
             manifest::DeleteError::Precondition { current } => ApiError::precondition(&error, Some(current)),
             manifest::DeleteError::Write(fault) => fault.into(),
             manifest::DeleteError::Read(fault) => fault.into(),
@@ -486,7 +433,7 @@ impl From<listing::Error> for ApiError {
     fn from(error: listing::Error) -> Self {
         match error {
             listing::Error::UnknownRepository { revision, .. } => {
-                ApiError::new(StatusCode::NOT_FOUND, Code::NameUnknown, &error).with_revision(revision)
+                ApiError::not_found(Code::NameUnknown, &error).with_revision(revision)
             }
             listing::Error::Read(fault) => fault.into(),
         }
@@ -495,8 +442,7 @@ impl From<listing::Error> for ApiError {
 
 impl From<referrers::Error> for ApiError {
     fn from(error: referrers::Error) -> Self {
-        let referrers::Error(fault) = error;
-        fault.into()
+        error.0.into()
     }
 }
 

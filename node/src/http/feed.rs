@@ -23,7 +23,7 @@ use serde_json::json;
 use state::rows::{Event, EventData};
 use state::view::Freshness;
 
-use super::error::{ApiError, Code, Overload};
+use super::error::{ApiError, HttpResult, Overload};
 use super::fair_share::{Account, Holder};
 use super::pools::Pool;
 use super::{HttpState, access, headers, hold_permit, request_source};
@@ -42,10 +42,6 @@ struct FeedReader {
     prefix: String,
 }
 
-fn bad_request(message: impl std::fmt::Display) -> ApiError {
-    ApiError::bad_request(Code::Unsupported, message)
-}
-
 fn parse_start(parts: &Parts, query: &Query) -> Result<FeedStart, ApiError> {
     // A reconnecting stream reuses its original URL, so `Last-Event-ID` takes precedence.
     let last = parts.headers.get("last-event-id").and_then(|id| id.to_str().ok());
@@ -53,13 +49,14 @@ fn parse_start(parts: &Parts, query: &Query) -> Result<FeedStart, ApiError> {
         (Some(id), _) => FeedStart::After(id.to_owned()),
         (None, Some("now")) => FeedStart::Now,
         (None, Some(text)) => {
-            FeedStart::From(Revision(text.parse().map_err(|_| bad_request("`from` must be a revision or `now`"))?))
+            let revision = text.parse().map_err(|_| ApiError::unsupported("`from` must be a revision or `now`"))?;
+            FeedStart::From(Revision(revision))
         }
         (None, None) => FeedStart::Oldest,
     })
 }
 
-pub(super) async fn serve(shared: &Arc<HttpState>, parts: Parts) -> Result<Response<Body>, ApiError> {
+pub(super) async fn serve(shared: &Arc<HttpState>, parts: Parts) -> HttpResult {
     let address = request_source::client(&parts.extensions);
     let authorization = access::authorize(shared, &parts, &address, &Resource::Catalog, None);
     let (client, _) = shared.limits.unauthenticated().run(&address, authorization).await?;
@@ -71,12 +68,12 @@ pub(super) async fn serve(shared: &Arc<HttpState>, parts: Parts) -> Result<Respo
     Ok(hold_permit(permit, respond(shared, parts).await?))
 }
 
-async fn respond(shared: &Arc<HttpState>, parts: Parts) -> Result<Response<Body>, ApiError> {
+async fn respond(shared: &Arc<HttpState>, parts: Parts) -> HttpResult {
     let query = Query::parse(parts.uri.query().unwrap_or_default());
-    let kinds = query.all("kind").map(str::parse).collect::<Result<_, _>>().map_err(bad_request)?;
+    let kinds = query.all("kind").map(str::parse).collect::<Result<_, _>>().map_err(ApiError::unsupported)?;
     let wait_ms = domain::units::parse_duration_ms(query.get("wait").unwrap_or("0s"));
-    let wait =
-        Duration::from_millis(wait_ms.map_err(|error| bad_request(format!("wait: {error}")))?.min(WAIT_S_MAX * 1000));
+    let wait_ms = wait_ms.map_err(|error| ApiError::unsupported(format!("wait: {error}")))?;
+    let wait = Duration::from_millis(wait_ms.min(WAIT_S_MAX * 1000));
     let accepted = parts.headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let is_stream = accepted.is_some_and(|accepted| accepted.contains(EVENT_STREAM));
     let consistency = match headers::read_options(&parts.headers)?.consistency {
@@ -105,7 +102,7 @@ impl FeedReader {
     /// Reads a page, keeping the events that match the filter and that the client may see.
     async fn page(&self, start: &FeedStart, consistency: ReadConsistency) -> Result<Page, ApiError> {
         let mut page = self.shared.feed.page(start, consistency).await.map_err(|error| match error {
-            FeedError::InvalidId(_) => bad_request(error),
+            FeedError::InvalidId(_) => ApiError::unsupported(error),
             FeedError::Read(_) => ApiError::unavailable(error),
         })?;
         let address = request_source::client(&self.parts.extensions);
@@ -150,11 +147,8 @@ impl FeedReader {
     /// position without dispatching an event.
     fn encode_sse(&self, page: &Page) -> String {
         let cluster = self.shared.feed.cluster();
-        let events = page
-            .notices
-            .iter()
-            .map(|notice| format!("id: {}\ndata: {}\n\n", notice.id(cluster), notice.to_json(cluster)));
-        events.chain([format!("id: {}\n\n", page.next)]).collect()
+        let encode = |notice: &Notice| format!("id: {}\ndata: {}\n\n", notice.id(cluster), notice.to_json(cluster));
+        page.notices.iter().map(encode).chain([format!("id: {}\n\n", page.next)]).collect()
     }
 
     /// Any error just ends the stream. The client reconnects and then receives the error.

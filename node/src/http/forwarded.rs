@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use http::HeaderMap;
 use http::uri::Authority;
 
-/// The elements of a list, the client's first. One that is not text is empty.
+/// The elements of a list header, starting at the client's end. An element that is not UTF-8 becomes empty.
 ///
 /// Quotes do not protect a comma: none of the values read here has one, and a client's open quote must not swallow what
 /// the proxy appends.
@@ -20,9 +20,8 @@ fn elements<'a>(headers: &'a HeaderMap, name: &'static str) -> impl DoubleEndedI
 fn parameters<'a>(headers: &'a HeaderMap, name: &'static str) -> impl DoubleEndedIterator<Item = &'a str> {
     elements(headers, "forwarded").map(move |element| {
         let mut pairs = element.split(';').filter_map(|pair| pair.split_once('='));
-        pairs
-            .find(|(key, _)| key.trim().eq_ignore_ascii_case(name))
-            .map_or("", |(_, value)| value.trim().trim_matches('"'))
+        let pair = pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name));
+        pair.map_or("", |(_, value)| value.trim().trim_matches('"'))
     })
 }
 
@@ -49,8 +48,8 @@ pub(super) fn is_https(headers: &HeaderMap) -> bool {
 /// The host and port that the client dialled, if the proxy reports either.
 pub(super) fn host(headers: &HeaderMap, host_header: &str) -> Option<String> {
     let mut hosts = elements(headers, "x-forwarded-host").chain(parameters(headers, "host"));
-    let (reported, host_header) =
-        (hosts.find_map(|host| host.parse::<Authority>().ok()), host_header.parse::<Authority>().ok());
+    let reported = hosts.find_map(|host| host.parse::<Authority>().ok());
+    let host_header = host_header.parse::<Authority>().ok();
     let port = elements(headers, "x-forwarded-port").find_map(|port| port.parse::<u16>().ok());
     let host = reported.or_else(|| port.and(host_header.clone()))?;
     Some(match (host.port(), port) {
@@ -58,8 +57,6 @@ pub(super) fn host(headers: &HeaderMap, host_header: &str) -> Option<String> {
         (Some(_), _) | (None, Some(0 | 80 | 443)) => host.to_string(),
         (None, Some(port)) => format!("{host}:{port}"),
         // Some proxies report the name alone and keep the port in `Host`.
-        (None, None) => {
-            host_header.as_ref().filter(|host_header| host_header.host() == host.host()).unwrap_or(&host).to_string()
-        }
+        (None, None) => host_header.as_ref().filter(|other| other.host() == host.host()).unwrap_or(&host).to_string(),
     })
 }

@@ -15,7 +15,7 @@ pub(super) fn check(parts: &Parts) -> Result<(), ApiError> {
 /// Requires exactly one valid `Host`. HTTP/1.0 may omit it, and HTTP/2 uses `:authority`. Source: RFC 9112 §3.2, RFC
 /// 9113 §8.3.1.
 fn check_host(parts: &Parts) -> Result<(), ApiError> {
-    let bad = |message: &str| ApiError::bad_request(Code::Unsupported, message);
+    let bad = |message: &str| ApiError::unsupported(message);
     if parts.version == Version::HTTP_2 {
         let authority = parts.uri.authority().map(|authority| authority.as_str().as_bytes());
         let other = parts.headers.get_all(header::HOST).iter().any(|host| Some(host.as_bytes()) != authority);

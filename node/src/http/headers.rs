@@ -9,10 +9,10 @@ use domain::limits::REVISIONS_AHEAD_MAX;
 use domain::{Digest, RegionName, Revision, entity_tag};
 use futures_util::stream;
 use http::response::Builder;
-use http::{HeaderMap, HeaderName, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use registry::{AsOf, Condition, Consistency, ReadOptions, Revisions};
 
-use super::error::{ApiError, Code};
+use super::error::{ApiError, HttpResult};
 use super::header_names::{CONSISTENCY, DIGEST, MIN_REVISION, REVISION};
 
 /// Length of the ETag of a sha256 digest.
@@ -22,20 +22,16 @@ const HEADER_CAPACITY: usize = 12;
 
 /// Parses `Longshore-Consistency` and `Longshore-Min-Revision`.
 pub(super) fn read_options(headers: &HeaderMap) -> Result<ReadOptions, ApiError> {
-    let bad = |message: &str| ApiError::bad_request(Code::Unsupported, message);
+    let bad = |message: &str| ApiError::unsupported(message);
     let consistency = match headers.get(CONSISTENCY).map(|value| value.as_bytes()) {
         None => None,
         Some(b"strict") => Some(Consistency::Strict),
         Some(b"local") => Some(Consistency::Local),
         Some(_) => return Err(bad("Longshore-Consistency must be strict or local")),
     };
-    let min_revision = match headers.get(MIN_REVISION) {
-        None => None,
-        Some(value) => {
-            let number = value.to_str().ok().and_then(|text| text.trim().parse().ok());
-            Some(Revision(number.ok_or_else(|| bad("Longshore-Min-Revision must be a revision number"))?))
-        }
-    };
+    let parse = |value: &HeaderValue| value.to_str().ok()?.trim().parse().ok().map(Revision);
+    let invalid = || bad("Longshore-Min-Revision must be a revision number");
+    let min_revision = headers.get(MIN_REVISION).map(|value| parse(value).ok_or_else(invalid)).transpose()?;
     Ok(ReadOptions { consistency, min_revision, after: None })
 }
 
@@ -46,7 +42,7 @@ pub(super) fn is_ahead(min_revision: Revision, revisions: &Revisions) -> Result<
     if revisions.is_current && min_revision.0 > plausible_max {
         let message =
             format!("Longshore-Min-Revision is {min_revision}, but the latest revision is {}", revisions.committed);
-        return Err(ApiError::bad_request(Code::Unsupported, message));
+        return Err(ApiError::unsupported(message));
     }
     Ok(min_revision > revisions.applied)
 }
@@ -79,13 +75,13 @@ pub(super) fn with_as_of(response: Builder, as_of: AsOf, region: &RegionName) ->
 }
 
 /// Builds the response. This fails only if a header value came from unvalidated text.
-pub(super) fn finish(response: Builder, body: Body) -> Result<Response<Body>, ApiError> {
+pub(super) fn finish(response: Builder, body: Body) -> HttpResult {
     response.body(body).map_err(|error| ApiError::internal(&error))
 }
 
 /// HTTP 304. The body has an unknown length, because an empty body would get `Content-Length: 0`, which is not the
 /// length of the cached content. Source: RFC 9110 §8.6.
-pub(super) fn not_modified(response: Builder) -> Result<Response<Body>, ApiError> {
+pub(super) fn not_modified(response: Builder) -> HttpResult {
     let nothing = stream::empty::<Result<Bytes, Infallible>>();
     finish(response.status(StatusCode::NOT_MODIFIED), Body::from_stream(nothing))
 }
@@ -131,9 +127,7 @@ fn digests<'h>(tags: impl IntoIterator<Item = &'h str>) -> Vec<Digest> {
 /// The precondition of a write.
 pub(super) fn condition(headers: &HeaderMap) -> Result<Option<Condition>, ApiError> {
     match (parse_if_match(headers), parse_if_none_match(headers)) {
-        (Some(_), Some(_)) => {
-            Err(ApiError::bad_request(Code::Unsupported, "If-Match and If-None-Match cannot be combined"))
-        }
+        (Some(_), Some(_)) => Err(ApiError::unsupported("If-Match and If-None-Match cannot be combined")),
         (matches, differs) => Ok(matches.or(differs)),
     }
 }

@@ -1,10 +1,11 @@
 //! The concurrency and memory limits of a listener. All of them can be changed at runtime.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 use domain::fair_share::Client;
 use domain::limits::MANIFEST_BYTES_MAX;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 
 use super::connection_limit::ConnectionLimiter;
@@ -23,7 +24,6 @@ pub struct Limits(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     settings: RwLock<Arc<Settings>>,
-    /// Memory budget for manifests being received.
     manifest_bytes: RwLock<Arc<Semaphore>>,
     account_manifest_bytes: Mutex<Budgets>,
     unauthenticated: UnauthenticatedPool,
@@ -33,17 +33,15 @@ struct Shared {
 
 impl Limits {
     pub fn new(settings: Settings) -> Self {
-        let (pools, connections) = (Pools::new(&settings), ConnectionLimiter::new(settings.connections_max));
-        let manifest_bytes = RwLock::new(Arc::new(Semaphore::new(settings.manifest_bytes_max)));
         let unauthenticated = UnauthenticatedPool::default();
         unauthenticated.resize(settings.connections_max);
         Limits(Arc::new(Shared {
-            settings: RwLock::new(Arc::new(settings)),
-            manifest_bytes,
+            manifest_bytes: RwLock::new(Arc::new(Semaphore::new(settings.manifest_bytes_max))),
             account_manifest_bytes: Mutex::default(),
             unauthenticated,
-            pools,
-            connections,
+            pools: Pools::new(&settings),
+            connections: ConnectionLimiter::new(settings.connections_max),
+            settings: RwLock::new(Arc::new(settings)),
         }))
     }
 
@@ -52,16 +50,16 @@ impl Limits {
         self.0.pools.resize(&settings);
         self.0.connections.resize(settings.connections_max);
         self.0.unauthenticated.resize(settings.connections_max);
-        let mut current = self.0.settings.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.settings.write();
         if current.manifest_bytes_max != settings.manifest_bytes_max {
             let bytes = Arc::new(Semaphore::new(settings.manifest_bytes_max));
-            *self.0.manifest_bytes.write().unwrap_or_else(PoisonError::into_inner) = bytes;
+            *self.0.manifest_bytes.write() = bytes;
         }
         *current = Arc::new(settings);
     }
 
     pub fn settings(&self) -> Arc<Settings> {
-        self.0.settings.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.settings.read().clone()
     }
 
     /// Permits in use and capacity, by pool.
@@ -72,7 +70,7 @@ impl Limits {
 
     /// Memory budget for manifests being received.
     pub(super) fn manifest_bytes(&self) -> Arc<Semaphore> {
-        self.0.manifest_bytes.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.manifest_bytes.read().clone()
     }
 
     /// The part of [`Limits::manifest_bytes`] that one account may use: three quarters, and at least one whole
@@ -80,7 +78,7 @@ impl Limits {
     pub(super) fn manifest_bytes_of(&self, holder: &Holder) -> Arc<Semaphore> {
         let bytes = (self.settings().manifest_bytes_max / 4 * 3).max(MANIFEST_BYTES_MAX);
         let key = (holder.account.clone(), (holder.account == Account::Open).then(|| holder.address.clone()));
-        let mut budgets = self.0.account_manifest_bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut budgets = self.0.account_manifest_bytes.lock();
         budgets.retain(|_, budget| Arc::strong_count(budget) > 1);
         budgets.entry(key).or_insert_with(|| Arc::new(Semaphore::new(bytes))).clone()
     }

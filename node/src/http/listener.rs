@@ -4,7 +4,8 @@ mod connection;
 mod parse_errors;
 mod write_timeout;
 
-use std::io;
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
 use std::time::Duration;
@@ -24,10 +25,27 @@ const KEEPALIVE_IDLE: Duration = Duration::from_mins(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 4;
 /// Avoids a busy loop while no file descriptor is free.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The content type of a TLS handshake record, and so the first byte of every TLS connection (RFC 8446 §5.1).
+pub(crate) const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 
 /// Length of the accept queue. The kernel caps it at `net.core.somaxconn`.
 const BACKLOG: u32 = 4096;
+
+/// The tokens of running tasks, oldest first. A task cancels its own token when it ends.
+#[derive(Default)]
+pub(crate) struct EvictionQueue(VecDeque<CancellationToken>);
+
+impl EvictionQueue {
+    /// Adds a task, and cancels the oldest if `max` are already running.
+    pub(crate) fn push(&mut self, task: CancellationToken, max: usize) {
+        self.0.retain(|task| !task.is_cancelled());
+        if self.0.len() >= max {
+            self.0.pop_front().inspect(CancellationToken::cancel);
+        }
+        self.0.push_back(task);
+    }
+}
 
 pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
@@ -47,15 +65,9 @@ pub async fn serve(
     shutdown: CancellationToken,
     tasks: Tasks,
 ) -> io::Result<()> {
+    let handler = ConnectionHandler { tls, is_encrypted: false, routes, limits, shutdown, tasks };
+    let ConnectionHandler { limits, shutdown, tasks, .. } = &handler;
     let connections = limits.connections();
-    let handler = ConnectionHandler {
-        tls,
-        is_encrypted: false,
-        routes,
-        limits: limits.clone(),
-        shutdown: shutdown.clone(),
-        tasks: tasks.clone(),
-    };
     loop {
         let accepted = async {
             let (stream, remote) = loop {
@@ -68,20 +80,17 @@ pub async fn serve(
             };
             Ok::<_, io::Error>((stream, remote.ip(), connections.acquire().await))
         };
-        let accepted = tokio::select! {
-            () = shutdown.cancelled() => return Ok(()),
-            accepted = accepted => accepted,
-        };
+        let Some(accepted) = shutdown.run_until_cancelled(accepted).await else { return Ok(()) };
         match accepted {
             Ok((stream, remote, permit)) => {
                 if let Err(error) = set_socket_options(&stream) {
-                    tracing::debug!(error = %error, "failed to set TCP nodelay or keepalive");
+                    tracing::debug!(%error, "failed to set TCP nodelay or keepalive");
                 }
                 tasks.spawn(TaskKind::Request, "http connection", handler.clone().serve(stream, remote, permit));
             }
             Err(error) if is_connection_error(&error) => {}
             Err(error) => {
-                tracing::warn!(code = "accept_failed", error = %error, "failed to accept a connection");
+                tracing::warn!(code = "accept_failed", %error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
@@ -90,10 +99,7 @@ pub async fn serve(
 
 /// Whether an accept error concerns only one connection rather than the listener.
 fn is_connection_error(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionRefused
-    )
+    matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset | ErrorKind::ConnectionRefused)
 }
 
 /// Whether the socket uses a descriptor reserved for work in progress. The OS always assigns the lowest free number.

@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use axum::body::Body;
+use bytes::Bytes;
 use domain::limits::{MANIFEST_BYTES_MAX, TAGS_PER_PUT_MAX};
 use domain::query::Query;
 use domain::{Reference, RepositoryName, Tag, manifest, reference};
 use http::{Method, Response, StatusCode, header};
+use itertools::Itertools as _;
 use registry::manifest::{PutRequest, WaitPolicy};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::body::{CollectError, RequestBody};
-use super::error::{ApiError, Code, Overload};
+use super::error::{ApiError, Code, HttpResult, Overload};
 use super::pools::RequestPermit;
 use super::{RequestContext, header_names, headers};
 
@@ -30,7 +32,7 @@ pub(super) async fn serve(
     name: RepositoryName,
     reference: &str,
     body: RequestBody,
-) -> Result<Response<Body>, ApiError> {
+) -> HttpResult {
     let reference = Reference::parse(reference).map_err(|error| match error {
         reference::Error::Digest(error) => ApiError::bad_request(Code::DigestInvalid, error),
         reference::Error::Tag(error) => ApiError::bad_request(Code::ManifestInvalid, error),
@@ -43,11 +45,7 @@ pub(super) async fn serve(
     }
 }
 
-async fn get(
-    request: &RequestContext,
-    name: RepositoryName,
-    reference: &Reference,
-) -> Result<Response<Body>, ApiError> {
+async fn get(request: &RequestContext, name: RepositoryName, reference: &Reference) -> HttpResult {
     let manifest = request.registry().manifest(&name, reference, request.read_options, request.is_head()).await?;
     let tag = headers::etag(&manifest.digest);
     let response = headers::response_with_etag(&tag);
@@ -61,12 +59,7 @@ async fn get(
     headers::finish(response, Body::from(manifest.body))
 }
 
-async fn put(
-    request: &RequestContext,
-    name: RepositoryName,
-    reference: Reference,
-    body: RequestBody,
-) -> Result<Response<Body>, ApiError> {
+async fn put(request: &RequestContext, name: RepositoryName, reference: Reference, body: RequestBody) -> HttpResult {
     if request.headers.contains_key(header::CONTENT_RANGE) {
         // RFC 9110 §14.5: ignoring the header would store a fragment as the complete manifest.
         return Err(ApiError::bad_request(Code::ManifestInvalid, "Content-Range is not supported for manifests"));
@@ -99,16 +92,10 @@ async fn put(
     headers::finish(response, Body::empty())
 }
 
-async fn delete(
-    request: &RequestContext,
-    name: RepositoryName,
-    reference: &Reference,
-) -> Result<Response<Body>, ApiError> {
+async fn delete(request: &RequestContext, name: RepositoryName, reference: &Reference) -> HttpResult {
     let condition = headers::condition(&request.headers)?;
     let deleting = request.registry().manifest_delete(&name, reference, condition, request.origin());
-    let as_of = request.permit.run_write(deleting).await?;
-    let response = Response::builder().status(StatusCode::ACCEPTED).header(header::CONTENT_LENGTH, 0);
-    headers::finish(headers::with_as_of(response, as_of, request.registry().region()), Body::empty())
+    request.accepted(request.permit.run_write(deleting).await?)
 }
 
 /// Whether a manifest may hold its memory while it waits for blob durability, which can take minutes. It may not if
@@ -120,7 +107,7 @@ fn may_wait(budget: &Semaphore, budget_max: usize, held: usize, permit: &Request
 /// The values of `OCI-Tag`: one tag per line, or several if there are many. Common HTTP libraries reject responses with
 /// more than 100 header lines.
 fn tag_lines(tags: &[Tag]) -> Vec<String> {
-    let join = |tags: &[Tag]| tags.iter().map(Tag::as_str).collect::<Vec<_>>().join(", ");
+    let join = |tags: &[Tag]| tags.iter().map(Tag::as_str).join(", ");
     tags.chunks(tags.len().div_ceil(TAG_LINES_MAX).max(1)).map(join).collect()
 }
 
@@ -154,8 +141,7 @@ fn query_tags(reference: &Reference, query: &Query) -> Result<Vec<Tag>, ApiError
 async fn read_body(
     request: &RequestContext,
     body: RequestBody,
-) -> Result<(bytes::Bytes, Vec<OwnedSemaphorePermit>), ApiError> {
-    let too_large = |given: usize| ApiError::from(manifest::Error::TooLarge { given });
+) -> Result<(Bytes, Vec<OwnedSemaphorePermit>), ApiError> {
     let limits = &request.shared.limits;
     let budgets = [&limits.manifest_bytes_of(request.permit.holder()), &limits.manifest_bytes()];
     let incomplete = |detail: String| {
@@ -163,7 +149,7 @@ async fn read_body(
     };
     match tokio::time::timeout(BODY_TIMEOUT, body.collect(MANIFEST_BYTES_MAX, &budgets, BUDGET_TIMEOUT)).await {
         Ok(Ok(read)) => Ok(read),
-        Ok(Err(CollectError::TooLarge { given })) => Err(too_large(given)),
+        Ok(Err(CollectError::TooLarge { given })) => Err(manifest::Error::TooLarge { given }.into()),
         Ok(Err(CollectError::Busy)) => {
             Err(ApiError::too_many(Overload::Manifests, "too many concurrent manifest pushes"))
         }

@@ -5,16 +5,11 @@ use domain::query::{Query, escape, parse_page_size};
 use registry::ReadOptions;
 use registry::listing::PageRequest;
 
-use super::error::{ApiError, Code};
+use super::error::ApiError;
 
 pub(super) fn page(query: &Query) -> Result<PageRequest, ApiError> {
-    let rows = match query.get("n") {
-        None => None,
-        Some(text) => Some(
-            parse_page_size(text)
-                .ok_or_else(|| ApiError::bad_request(Code::Unsupported, "`n` must be a non-negative integer"))?,
-        ),
-    };
+    let invalid = || ApiError::unsupported("`n` must be a non-negative integer");
+    let rows = query.get("n").map(|text| parse_page_size(text).ok_or_else(invalid)).transpose()?;
     Ok(PageRequest { rows, last: query.get("last").map(str::to_owned) })
 }
 
@@ -25,15 +20,8 @@ pub(super) fn with_previous_revision(query: &Query, options: ReadOptions) -> Rea
 
 /// The relative `Link` to the page after `last`. It repeats `n` and `artifactType` only if the client sent them.
 pub(super) fn link(path: &str, query: &Query, last: &str, revision: Revision) -> String {
-    let mut parts = Vec::new();
-    for name in ["n", "artifactType"] {
-        if let Some(value) = query.get(name) {
-            parts.push(format!("{name}={}", escape(value)));
-        }
-    }
-    parts.push(format!("last={}", escape(last)));
-    parts.push(format!("rev={revision}"));
-    format!("<{path}?{}>; rel=\"next\"", parts.join("&"))
+    let repeat = |name| query.get(name).map(|value| format!("{name}={}&", escape(value))).unwrap_or_default();
+    format!("<{path}?{}{}last={}&rev={revision}>; rel=\"next\"", repeat("n"), repeat("artifactType"), escape(last))
 }
 
 #[cfg(test)]

@@ -2,12 +2,12 @@
 //! starve the others.
 
 use std::collections::VecDeque;
-use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use domain::fair_share::Client;
 use http::Method;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::SLOW_REQUEST_THRESHOLD;
@@ -82,21 +82,21 @@ impl Pools {
         let events_max = waiters_max.min(connections_max.div_ceil(4));
         let sizes =
             [pulls_max, pushes_max, waiters_max, events_max, events_max.div_ceil(8), connections_max.div_ceil(8)];
-        for (shares, max) in self.lock().shares.iter_mut().zip(sizes) {
+        for (shares, max) in self.0.lock().shares.iter_mut().zip(sizes) {
             shares.max = max;
         }
     }
 
     /// Returns `None` if the pool is full, or its remaining permits are reserved for other clients.
     pub(super) fn try_acquire(self: &Arc<Self>, pool: Pool, holder: impl Into<Holder>) -> Option<Arc<RequestPermit>> {
-        self.take(&mut self.lock(), pool, &holder.into())
+        self.take(&mut self.0.lock(), pool, &holder.into())
     }
 
     /// Like [`Pools::try_acquire`], but queues briefly for a permit.
     pub(super) async fn acquire(self: &Arc<Self>, pool: Pool, holder: Holder) -> Result<Arc<RequestPermit>, ApiError> {
         let busy = || ApiError::too_many(Overload::Requests, "too many requests are in flight in this region");
         let (_queued, receiver) = {
-            let mut state = self.lock();
+            let mut state = self.0.lock();
             if let Some(permit) = self.take(&mut state, pool, &holder) {
                 return Ok(permit);
             }
@@ -112,12 +112,8 @@ impl Pools {
         let shares = &mut state.shares[pool as usize];
         shares.admits(holder).then(|| {
             shares.take(holder);
-            Arc::new(RequestPermit {
-                pools: self.clone(),
-                holder: holder.clone(),
-                original_pool: pool,
-                current_pool: Mutex::new(pool),
-            })
+            let (pools, holder) = (self.clone(), holder.clone());
+            Arc::new(RequestPermit { pools, holder, original_pool: pool, current_pool: Mutex::new(pool) })
         })
     }
 
@@ -139,11 +135,7 @@ impl Pools {
 
     /// Permits in use and capacity, by pool.
     pub(super) fn usage(&self) -> impl Iterator<Item = (&'static str, (usize, usize))> {
-        NAMES.into_iter().zip(self.lock().shares.each_ref().map(|shares| (shares.taken(), shares.max)))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        NAMES.into_iter().zip(self.0.lock().shares.each_ref().map(|shares| (shares.taken(), shares.max)))
     }
 }
 
@@ -180,11 +172,11 @@ impl RequestPermit {
     }
 
     fn move_to(&self, next: Pool) -> bool {
-        let mut current_pool = self.current_pool();
+        let mut current_pool = self.current_pool.lock();
         if *current_pool == next {
             return true;
         }
-        let mut state = self.pools.lock();
+        let mut state = self.pools.0.lock();
         if !state.shares[next as usize].admits(&self.holder) {
             return false;
         }
@@ -193,16 +185,12 @@ impl RequestPermit {
         *current_pool = next;
         true
     }
-
-    fn current_pool(&self) -> MutexGuard<'_, Pool> {
-        self.current_pool.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for RequestPermit {
     fn drop(&mut self) {
-        let current_pool = *self.current_pool();
-        self.pools.release(self.pools.lock(), current_pool, &self.holder);
+        let current_pool = *self.current_pool.lock();
+        self.pools.release(self.pools.0.lock(), current_pool, &self.holder);
     }
 }
 
@@ -215,7 +203,7 @@ mod tests {
         let pools = Pools::new(&Settings { pulls_max: 2, pushes_max: 1, waiters_max: 1, ..Settings::default() });
         let client = Client::from_address([127, 0, 0, 1].into());
         let enter = |pool| pools.try_acquire(pool, client.clone());
-        let taken = || [0, 1, 2].map(|pool| pools.lock().shares[pool].taken());
+        let taken = || [0, 1, 2].map(|pool| pools.0.lock().shares[pool].taken());
         let (first, second) = (enter(Pool::Pulls).expect("free"), enter(Pool::Pulls).expect("free"));
         let push = enter(Pool::Pushes).expect("pushes have their own pool");
         assert!(enter(Pool::Pulls).is_none() && enter(Pool::Pushes).is_none());
@@ -237,7 +225,7 @@ mod tests {
         let pools = Pools::new(&Settings { pushes_max: 1, waiters_max: 1, ..Settings::default() });
         let client = Client::from_address([127, 0, 0, 1].into());
         let permit = pools.try_acquire(Pool::Pushes, client.clone()).expect("free");
-        assert_eq!(permit.run_write(async { pools.lock().shares[Pool::Pushes as usize].taken() }).await, 1);
+        assert_eq!(permit.run_write(async { pools.0.lock().shares[Pool::Pushes as usize].taken() }).await, 1);
         let write = async {
             while pools.try_acquire(Pool::Pushes, client.clone()).is_none() {
                 tokio::time::sleep(SLOW_REQUEST_THRESHOLD / 20).await;
@@ -259,6 +247,6 @@ mod tests {
         };
         let outcomes = futures_util::future::join_all((0..4).map(|_| request())).await;
         assert_eq!(outcomes, [(true, 0), (true, 1500), (false, 2000), (false, 0)]);
-        assert!(pools.usage().all(|(_, (taken, _))| taken == 0) && pools.lock().queue.is_empty());
+        assert!(pools.usage().all(|(_, (taken, _))| taken == 0) && pools.0.lock().queue.is_empty());
     }
 }

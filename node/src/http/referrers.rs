@@ -1,23 +1,18 @@
 //! The OCI referrers API, which lists the manifests that refer to a subject as an image index.
 
-use axum::body::Body;
 use domain::{Digest, RepositoryName, media_type};
-use http::{HeaderValue, Response};
+use http::HeaderValue;
 use registry::referrers::ReferrersQuery;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use state::rows::Referrer;
 
-use super::error::{ApiError, Code};
-use super::{RequestContext, header_names, json_page, paging};
+use super::error::{ApiError, HttpResult};
+use super::{RequestContext, header_names, json_page, paging, parse_digest};
 
 /// `GET /v2/NAME/referrers/DIGEST`: never 404.
-pub(super) async fn list(
-    request: &RequestContext,
-    name: RepositoryName,
-    digest: &str,
-) -> Result<Response<Body>, ApiError> {
-    let subject = Digest::parse(digest).map_err(|error| ApiError::bad_request(Code::DigestInvalid, error))?;
+pub(super) async fn list(request: &RequestContext, name: RepositoryName, digest: &str) -> HttpResult {
+    let subject = parse_digest(digest)?;
     let filter = request.query.get("artifactType").filter(|text| !text.is_empty()).map(str::to_owned);
     let page = paging::page(&request.query)?;
     // The server generates `last` as a digest. Any other value starts from the beginning.

@@ -23,13 +23,12 @@ pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id"
 pub(crate) struct RequestSource {
     /// The client's address, resolved through trusted proxies.
     pub(crate) address: IpAddr,
-    /// The request id.
     pub(crate) id: CorrelationId,
     /// The client used TLS, to this node or to a trusted proxy.
     pub(crate) is_encrypted: bool,
     /// The connection is from a trusted proxy.
     pub(super) is_proxied: bool,
-    /// `http.public_url`, if that uses TLS and this request is not known to.
+    /// `http.public_url`, if it is an HTTPS URL and this request may have arrived unencrypted.
     pub(super) secure_url: Option<Arc<str>>,
 }
 
@@ -39,16 +38,13 @@ impl RequestSource {
         let trusted = &settings.trusted_proxies;
         let is_trusted = trusted.iter().any(|network| network.contains(&remote.to_canonical()));
         let is_encrypted = is_encrypted || is_trusted && forwarded::is_https(headers);
+        let secure_url = settings.public_url.as_ref().filter(|url| !is_encrypted && url.starts_with("https://"));
         RequestSource {
             address: client_address(remote, headers, trusted),
             id: request_id(headers).unwrap_or_else(correlation::new_id),
             is_encrypted,
             is_proxied: is_trusted,
-            secure_url: settings
-                .public_url
-                .as_ref()
-                .filter(|url| !is_encrypted && url.starts_with("https://"))
-                .cloned(),
+            secure_url: secure_url.cloned(),
         }
     }
 
@@ -80,9 +76,8 @@ fn client_address(remote: IpAddr, headers: &HeaderMap, trusted: &[IpNet]) -> IpA
 /// The client address used for fair sharing and rate limits.
 pub(super) fn client(extensions: &Extensions) -> Client {
     // Only a request that did not arrive over a connection lacks an address.
-    Client::from_address(
-        extensions.get::<RequestSource>().map_or(Ipv4Addr::UNSPECIFIED.into(), |source| source.address),
-    )
+    let address = extensions.get::<RequestSource>().map_or(Ipv4Addr::UNSPECIFIED.into(), |source| source.address);
+    Client::from_address(address)
 }
 
 /// Middleware for peer routes. Work done for a client is logged and forwarded under that client's request id.

@@ -29,7 +29,7 @@ macro_rules! oci {
 macro_rules! code_rows {
     ($($code:ident => $status:literal, $meaning:literal;)+) => {
         [$(Code::$code),+].map(|code| match code {
-            $(Code::$code => format!("| `{}` | {} | {} |\n", code.as_str(), $status, $meaning),)+
+            $(Code::$code => format!("| `{}` | {} | {} |\n", code, $status, $meaning),)+
         })
     };
 }
@@ -82,7 +82,9 @@ fn route_table() -> String {
         }
     }
     for path in crate::health::PATHS {
-        table += &format!("| `{path}` | GET, HEAD | none | [Health and metrics](#health-and-metrics) |\n");
+        let problems = ". The response lists `problems: [{code, message}]`; see [Status codes](status-codes.md)";
+        let note = if path == "/readyz" { problems } else { "" };
+        table += &format!("| `{path}` | GET, HEAD | none | [Health and metrics](#health-and-metrics){note} |\n");
     }
     table
 }

@@ -3,17 +3,16 @@
 //! Authentication".
 
 use auth::{Credentials, TokenRequest};
-use axum::body::Body;
 use domain::query::Query;
+use http::Method;
 use http::request::Parts;
-use http::{Method, Response};
 use serde_json::json;
 
 use super::body::RequestBody;
-use super::error::ApiError;
+use super::error::HttpResult;
 use super::{HttpState, access, request_source, uncached_json};
 
-pub(super) async fn serve(shared: &HttpState, parts: &Parts, body: RequestBody) -> Result<Response<Body>, ApiError> {
+pub(super) async fn serve(shared: &HttpState, parts: &Parts, body: RequestBody) -> HttpResult {
     let form = match parts.method {
         Method::POST => parse_form(&String::from_utf8_lossy(&body.collect_unauthenticated().await?)),
         _ => parse_form(parts.uri.query().unwrap_or_default()),

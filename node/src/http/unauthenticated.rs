@@ -3,11 +3,12 @@
 //! A full pool never refuses a new request, because anyone could then block all logins by filling it. Instead it evicts
 //! the oldest request of the address that has the most.
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use domain::fair_share::Client;
+use itertools::Itertools as _;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::error::{ApiError, Overload};
@@ -31,18 +32,18 @@ struct Entry<'a>(&'a UnauthenticatedPool, u64);
 
 impl Drop for Entry<'_> {
     fn drop(&mut self) {
-        self.0.lock().waiting.remove(&self.1);
+        self.0.0.lock().waiting.remove(&self.1);
     }
 }
 
 impl UnauthenticatedPool {
     pub(super) fn resize(&self, connections_max: usize) {
-        self.lock().max = connections_max.div_ceil(8).min(REQUESTS_MAX);
+        self.0.lock().max = connections_max.div_ceil(8).min(REQUESTS_MAX);
     }
 
     /// Requests in the pool, and its size.
     pub(super) fn usage(&self) -> (usize, usize) {
-        let requests = self.lock();
+        let requests = self.0.lock();
         (requests.waiting.len(), requests.max)
     }
 
@@ -62,15 +63,11 @@ impl UnauthenticatedPool {
 
     async fn occupy(&self, address: &Client) -> ApiError {
         let (sender, evicted) = oneshot::channel();
-        let _entry = Entry(self, self.lock().insert(address.clone(), sender));
+        let _entry = Entry(self, self.0.lock().insert(address.clone(), sender));
         match tokio::time::timeout(DEADLINE, evicted).await {
             Ok(_) => ApiError::too_many(Overload::Logins, "too many unauthenticated requests are in progress; retry"),
             Err(_) => ApiError::unavailable(format!("authentication took more than {} s; retry", DEADLINE.as_secs())),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Requests> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -79,8 +76,7 @@ impl Requests {
         self.last_id += 1;
         self.waiting.insert(self.last_id, (address, sender));
         if self.waiting.len() > self.max {
-            let mut counts = HashMap::<&Client, usize>::new();
-            self.waiting.values().for_each(|(address, _)| *counts.entry(address).or_default() += 1);
+            let counts = self.waiting.values().counts_by(|(address, _)| address);
             // `max_by_key` returns the last of equal elements, which is the oldest here.
             if let Some((&id, _)) = self.waiting.iter().rev().max_by_key(|(_, (address, _))| counts[address]) {
                 self.waiting.remove(&id);

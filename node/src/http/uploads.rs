@@ -10,15 +10,11 @@ use registry::upload::{BlobCommit, Body as UploadBody, BodyError, CloseRequest, 
 use tokio_util::sync::CancellationToken;
 
 use super::body::RequestBody;
-use super::error::{ApiError, Code};
-use super::{RequestContext, header_names, headers};
+use super::error::{ApiError, Code, HttpResult};
+use super::{RequestContext, header_names, headers, parse_digest};
 
 /// `POST /v2/NAME/blobs/uploads/`.
-pub(super) async fn begin(
-    request: &RequestContext,
-    name: RepositoryName,
-    body: RequestBody,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn begin(request: &RequestContext, name: RepositoryName, body: RequestBody) -> HttpResult {
     if let Some(algorithm) = request.query.get("digest-algorithm") {
         // Only validate it. The final digest may use any supported algorithm.
         Algorithm::parse(algorithm).map_err(|error| ApiError::bad_request(Code::DigestInvalid, error))?;
@@ -31,26 +27,17 @@ pub(super) async fn begin(
             Err(_) => start_session(request, &name).await,
         };
     }
-    match request.query.get("digest") {
-        Some(text) => {
-            let digest = parse_digest(text)?;
-            let chunk = parse_chunk(request, &body)?;
-            if chunk.is_some_and(|chunk| chunk.offset != 0) {
-                return Err(ApiError::bad_request(Code::BlobUploadInvalid, "a monolithic upload must start at byte 0"));
-            }
-            let length = body.length();
-            let closing = CloseRequest {
-                digest,
-                chunk,
-                length,
-                body: non_empty_body(request, &name, body),
-                actor: request.origin().actor,
-            };
-            let recorded = request.registry().upload_monolithic(&name, request.permit.client(), closing).await?;
-            created(&name, digest, recorded)
-        }
-        None => start_session(request, &name).await,
+    let Some(text) = request.query.get("digest") else { return start_session(request, &name).await };
+    let digest = parse_digest(text)?;
+    let chunk = parse_chunk(request, &body)?;
+    if chunk.is_some_and(|chunk| chunk.offset != 0) {
+        return Err(ApiError::bad_request(Code::BlobUploadInvalid, "a monolithic upload must start at byte 0"));
     }
+    let length = body.length();
+    let body = non_empty_body(request, &name, body);
+    let closing = CloseRequest { digest, chunk, length, body, actor: request.origin().actor };
+    let recorded = request.registry().upload_monolithic(&name, request.permit.client(), closing).await?;
+    created(&name, digest, recorded)
 }
 
 /// `/v2/NAME/blobs/uploads/ID`.
@@ -59,7 +46,7 @@ pub(super) async fn serve(
     name: RepositoryName,
     signed_id: &str,
     body: RequestBody,
-) -> Result<Response<Body>, ApiError> {
+) -> HttpResult {
     let id = request.authorizer().verify_upload_id(&request.client, signed_id).ok_or(Error::Unknown)?;
     match request.method {
         Method::PATCH => {
@@ -81,16 +68,9 @@ pub(super) async fn serve(
     }
 }
 
-async fn close(
-    request: &RequestContext,
-    name: &RepositoryName,
-    id: &str,
-    body: RequestBody,
-) -> Result<Response<Body>, ApiError> {
-    let text = request.query.get("digest");
-    let digest = parse_digest(
-        text.ok_or_else(|| ApiError::bad_request(Code::DigestInvalid, "the `digest` parameter is missing"))?,
-    )?;
+async fn close(request: &RequestContext, name: &RepositoryName, id: &str, body: RequestBody) -> HttpResult {
+    let missing = || ApiError::bad_request(Code::DigestInvalid, "the `digest` parameter is missing");
+    let digest = parse_digest(request.query.get("digest").ok_or_else(missing)?)?;
     let chunk = parse_chunk(request, &body)?;
     let length = body.length();
     let (body, body_done) = notify_on_drop(non_empty_body(request, name, body));
@@ -123,7 +103,7 @@ async fn mount(
     name: RepositoryName,
     digest: Digest,
     from: Option<RepositoryName>,
-) -> Result<Response<Body>, ApiError> {
+) -> HttpResult {
     // Knowing a digest does not grant access to the blob.
     let from = match from {
         Some(from) => request.authorizer().may_pull(&request.client, &from)?.then_some(Some(from)),
@@ -135,27 +115,21 @@ async fn mount(
     let Some(from) = from else { return start_session(request, &name).await };
     match request.registry().mount(&name, digest, from, request.origin(), request.permit.client()).await? {
         MountOutcome::Linked(recorded) => created(&name, digest, recorded),
-        MountOutcome::Session(session) => {
-            headers::finish(new_session_response(request, &name, &session), Body::empty())
-        }
+        MountOutcome::Session(session) => new_session_response(request, &name, &session),
     }
 }
 
-async fn start_session(request: &RequestContext, name: &RepositoryName) -> Result<Response<Body>, ApiError> {
+async fn start_session(request: &RequestContext, name: &RepositoryName) -> HttpResult {
     let session = request.registry().create_upload(name, request.permit.client()).await?;
-    headers::finish(new_session_response(request, name, &session), Body::empty())
+    new_session_response(request, name, &session)
 }
 
-fn new_session_response(request: &RequestContext, name: &RepositoryName, session: &Session) -> Builder {
-    let response = session_response(request, StatusCode::ACCEPTED, name, session);
-    match request.shared.limits.settings().chunk_bytes_min {
-        Some(bytes) => response.header(header_names::CHUNK_MIN, bytes),
-        None => response,
+fn new_session_response(request: &RequestContext, name: &RepositoryName, session: &Session) -> HttpResult {
+    let mut response = session_response(request, StatusCode::ACCEPTED, name, session);
+    if let Some(bytes) = request.shared.limits.settings().chunk_bytes_min {
+        response = response.header(header_names::CHUNK_MIN, bytes);
     }
-}
-
-fn parse_digest(text: &str) -> Result<Digest, ApiError> {
-    Digest::parse(text).map_err(|error| ApiError::bad_request(Code::DigestInvalid, error))
+    headers::finish(response, Body::empty())
 }
 
 fn revocable_upload(request: &RequestContext, name: &RepositoryName, body: RequestBody) -> UploadBody {
@@ -170,7 +144,7 @@ fn non_empty_body(request: &RequestContext, name: &RepositoryName, body: Request
 fn parse_chunk(request: &RequestContext, body: &RequestBody) -> Result<Option<Chunk>, ApiError> {
     let Some(value) = request.headers.get(header::CONTENT_RANGE) else { return Ok(None) };
     let chunk = content_range::parse(value.to_str().unwrap_or_default())?;
-    match body.content_length() {
+    match body.content_length {
         Some(given) if given != chunk.length => Err(Error::Length { expected: chunk.length, given }.into()),
         _ => Ok(Some(chunk)),
     }
@@ -187,15 +161,8 @@ fn range(offset: u64) -> String {
 
 /// Converts an upload error. An offset mismatch gets the `Location` and `Range` that the client needs to resume.
 fn upload_error(error: Error, location: &str) -> ApiError {
-    let offset = match &error {
-        Error::Offset { offset } => Some(*offset),
-        _ => None,
-    };
-    let failure = ApiError::from(error);
-    match offset {
-        Some(offset) => failure.with_header(header::LOCATION, location).with_header(header::RANGE, &range(offset)),
-        None => failure,
-    }
+    let Error::Offset { offset } = error else { return error.into() };
+    ApiError::from(error).with_header(header::LOCATION, location).with_header(header::RANGE, &range(offset))
 }
 
 fn session_response(request: &RequestContext, status: StatusCode, name: &RepositoryName, session: &Session) -> Builder {
@@ -208,7 +175,7 @@ fn session_response(request: &RequestContext, status: StatusCode, name: &Reposit
         .header(header_names::UPLOAD_UUID, &session.uuid)
 }
 
-fn created(name: &RepositoryName, digest: Digest, recorded: BlobCommit) -> Result<Response<Body>, ApiError> {
+fn created(name: &RepositoryName, digest: Digest, recorded: BlobCommit) -> HttpResult {
     let response = Response::builder()
         .status(StatusCode::CREATED)
         .header(header::LOCATION, format!("/v2/{name}/blobs/{digest}"))

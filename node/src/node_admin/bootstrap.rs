@@ -10,6 +10,7 @@ use admin::types::{Coordinates as ApiCoordinates, InitRequest, InitResponse, Joi
 use consensus::bootstrap;
 use domain::role::is_operator_name;
 use domain::{Coordinates, NodeId, RegionName, Token, TokenKind};
+use runtime::TaskKind;
 use state::command::NewNode;
 
 use super::status::node_status;
@@ -28,9 +29,9 @@ pub(crate) async fn init(server: &Arc<Server>, request: InitRequest) -> Result<I
     let login = requires_login && !server.config().peer.insecure;
     let owned = Arc::clone(server);
     // Both steps must complete. A cluster without an operator cannot be administered remotely.
-    let initialized = server.run_to_completion("init", async move {
+    let initialized = server.tasks.run_to_completion(TaskKind::Worker, "init", async move {
         owned.init(node, durability, login).await?;
-        trust::add_first_operator(&*owned.phase().get().require_services()?, &operator, &operator_key).await
+        trust::add_first_operator(&*owned.phase.get().require_services()?, &operator, &operator_key).await
     });
     let stopping = || Error::new(ErrorKind::Unavailable, "the node is shutting down", "start it, then retry");
     let trust_anchors = initialized.await.unwrap_or_else(|| Err(stopping()))?;
@@ -42,10 +43,11 @@ pub(crate) async fn join(server: &Arc<Server>, request: JoinRequest) -> Result<(
     let JoinRequest { member, region, place: location, replace, witness, token } = request;
     let node = new_node(server, &region, location)?;
     let token = (!token.is_empty()).then(|| Token::parse(TokenKind::Join, &token)).transpose();
-    let token = token.map_err(|error| Error::invalid(error, ""))?;
+    let token =
+        token.map_err(|error| Error::invalid(error, "create a token with `cluster-cli token create --join`"))?;
     let replace = (replace != 0).then_some(NodeId(replace));
     let options = JoinOptions { replace, witness, token };
-    let services = || server.phase().get().services();
+    let services = || server.phase.get().services();
     if services().is_none() {
         match server.join(member.clone(), node.clone(), options).await {
             // A concurrent join finished first, for example when a client retried after a lost connection.
@@ -54,7 +56,7 @@ pub(crate) async fn join(server: &Arc<Server>, request: JoinRequest) -> Result<(
         }
     }
     // This is a repeated join. The original one continues in the background.
-    check_repeated(&*server.phase().get().require_services()?, &member, &node.region).await
+    check_repeated(&*server.phase.get().require_services()?, &member, &node.region).await
 }
 
 fn new_node(server: &Server, region: &str, location: Option<ApiCoordinates>) -> Result<NewNode, Error> {
@@ -62,13 +64,8 @@ fn new_node(server: &Server, region: &str, location: Option<ApiCoordinates>) -> 
         .map_err(|error| Error::invalid(error, "choose another name, such as paris or us-east-1"))?;
     let location = match location {
         Some(ApiCoordinates { latitude_micros, longitude_micros }) => Coordinates { latitude_micros, longitude_micros },
-        None => server.config().region.location.map(|position| position.0).unwrap_or_default(),
+        None => server.config().region.location.unwrap_or_default(),
     };
-    Ok(NewNode {
-        region,
-        location,
-        public_url: server.config().public_url(),
-        peer_address: server.config().peer_address(),
-        certificate: Vec::new(),
-    })
+    let (public_url, peer_address) = (server.config().public_url(), server.config().peer_address());
+    Ok(NewNode { region, location, public_url, peer_address, certificate: Vec::new() })
 }

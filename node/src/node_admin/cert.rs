@@ -14,8 +14,8 @@ use crate::cluster_cert::{self, AcmeClient, Secrets};
 /// Limits the ACME settings, so that the chain and the key still fit in the same row.
 const ACME_SETTINGS_BYTES_MAX: usize = 32 * 1024;
 
-async fn read_row(services: &Services, demand: ReadConsistency) -> Result<rows::Certificate, Error> {
-    let view = services.metadata.view(demand, None).await?;
+async fn read_row(services: &Services, consistency: ReadConsistency) -> Result<rows::Certificate, Error> {
+    let view = services.metadata.view(consistency, None).await?;
     Ok(view.certificate()?.unwrap_or_default())
 }
 
@@ -32,38 +32,31 @@ pub(crate) async fn set(
             let pair = CertificatePair::parse(&chain, &key)
                 .map_err(|error| Error::invalid(error, "pass a PEM certificate chain and its private key"))?;
             if !pair.is_valid_at(now()) {
-                return Err(Error::invalid(
-                    "the certificate is expired or not yet valid",
-                    "check its dates and this node's clock",
-                ));
+                let hint = "check its dates and this node's clock";
+                return Err(Error::invalid("the certificate is expired or not yet valid", hint));
             }
             if chain.contains("PRIVATE KEY") {
-                return Err(Error::invalid(
-                    "the chain file contains a private key, but the chain is public",
-                    "put the key in a separate file",
-                ));
+                let hint = "put the key in a separate file";
+                return Err(Error::invalid("the chain file contains a private key, but the chain is public", hint));
             }
             row = rows::Certificate { chain, directory: String::new(), is_due: false, ..row };
             secrets = Secrets { key, ..Secrets::default() };
         }
         Some(Source::Acme(AcmeServer { directory, contact, authorities: ca_bundle })) => {
             if !AcmeClient::is_directory_url(&directory) {
-                return Err(Error::invalid("the ACME directory must be an https:// URL", ""));
+                let hint = "correct the value of --acme";
+                return Err(Error::invalid("the ACME directory must be an https:// URL", hint));
             }
             if directory.len() + contact.len() + ca_bundle.len() > ACME_SETTINGS_BYTES_MAX {
-                return Err(Error::invalid(
-                    "the CA bundle is larger than 32 KiB",
-                    "include only the CA that signed the ACME server's certificate",
-                ));
+                let hint = "include only the CA that signed the ACME server's certificate";
+                return Err(Error::invalid("the CA bundle is larger than 32 KiB", hint));
             }
             (row.directory, secrets.authority) =
                 (directory, AcmeClient { authorities: ca_bundle, contact, account: None });
         }
         None if row.directory.is_empty() => {
-            return Err(Error::invalid(
-                "cannot renew the certificate: no ACME server is configured",
-                "configure one with `cluster-cli cert set --acme URL`",
-            ));
+            let hint = "configure one with `cluster-cli cert set --acme URL`";
+            return Err(Error::invalid("cannot renew the certificate: no ACME server is configured", hint));
         }
         // A renewal is already pending. Rewriting the row would discard the order in progress.
         None if row == before => return Ok(SetCertResponse { revision: row.changed.0 }),

@@ -21,30 +21,28 @@ use crate::dns::{DnsServer, Exclusion, ZoneStatus, keys};
 
 /// Reports this node's health and the regions that it considers unhealthy.
 pub(crate) fn report_health(
-    dns_server: &DnsServer,
+    server: &DnsServer,
     public_url: String,
     request: &HealthProbeRequest,
 ) -> HealthProbeResponse {
-    let health = dns_server.local_health();
+    let health = server.local_health();
     HealthProbeResponse {
-        revision: dns_server.revision().0,
+        revision: server.revision().0,
         is_well: health == ProbeStatus::Healthy,
         is_leaving: health == ProbeStatus::Draining,
-        unwell: dns_server.unhealthy_regions().into_iter().map(|region| region.0).collect(),
-        looks: dns_server.runs_health_checks(),
-        serves_pulls: dns_server.serves_pulls(),
+        unwell: server.unhealthy_regions().into_iter().map(|region| region.0).collect(),
+        looks: server.runs_health_checks(),
+        serves_pulls: server.serves_pulls(),
         public_url,
-        round_trips: request.round_trips_unless.and_then(|known_version| round_trips(dns_server, known_version)),
+        round_trips: request.round_trips_unless.and_then(|known_version| round_trips(server, known_version)),
     }
 }
 
-fn round_trips(dns_server: &DnsServer, known_version: u64) -> Option<DnsRoundTrips> {
-    let report = dns_server.own_report();
+fn round_trips(server: &DnsServer, known_version: u64) -> Option<DnsRoundTrips> {
+    let report = server.own_report();
     let version = report.as_ref().map_or(0, |report| report.version);
-    let times = report
-        .iter()
-        .flat_map(|report| &report.times)
-        .map(|(network, ms)| DnsRoundTrip { network: network.to_string(), ms: *ms });
+    let times = report.iter().flat_map(|report| &report.times);
+    let times = times.map(|(network, ms)| DnsRoundTrip { network: network.to_string(), ms: *ms });
     (version != known_version).then(|| DnsRoundTrips { version, times: times.collect() })
 }
 
@@ -57,20 +55,15 @@ fn parse_change(services: &Services, change: Change) -> Result<DnsChange, Error>
         Change::Mapping(DnsMapping { networks, region }) => {
             let parse = |text: &String| text.parse::<Network>();
             let parsed = networks.iter().map(parse).collect::<Result<Vec<_>, _>>();
-            let networks = parsed.map_err(|error| Error::invalid(error, ""))?;
+            let networks = parsed.map_err(|error| Error::invalid(error, "use CIDR notation, such as 192.0.2.0/24"))?;
             let region = (!region.is_empty()).then(|| resolve_region(services, &region)).transpose()?;
             DnsChange::MapNetworks { networks, region }
         }
         Change::Texts(DnsTxtRecords { name, texts: records }) => DnsChange::SetTxt { name, records },
         Change::AddKey(DnsNewKey {}) => {
             let hint = "retry, unless the cluster was created with peer.insecure and so has no such key";
-            let no_key = || {
-                Error::new(
-                    ErrorKind::FailedPrecondition,
-                    "this node has no cluster key to encrypt the DNSSEC key with",
-                    hint,
-                )
-            };
+            let message = "this node has no cluster key to encrypt the DNSSEC key with";
+            let no_key = || Error::new(ErrorKind::FailedPrecondition, message, hint);
             DnsChange::AddKey(keys::generate(services)?.ok_or_else(no_key)?)
         }
         Change::RemoveKey(tag) => DnsChange::RemoveKey { tag },
@@ -78,28 +71,30 @@ fn parse_change(services: &Services, change: Change) -> Result<DnsChange, Error>
 }
 
 pub(crate) async fn set(services: &Services, origin: Origin, request: SetDnsRequest) -> Result<SetDnsResponse, Error> {
-    let requested = request.change.ok_or_else(|| Error::invalid("the request contains no change", ""))?;
+    let requested = request
+        .change
+        .ok_or_else(|| Error::invalid("the request contains no change", "see `cluster-cli dns --help`"))?;
     let change = parse_change(services, requested)?;
     Ok(SetDnsResponse { revision: services.execute(origin, Command::Dns(change)).await? })
 }
 
 /// Describes the zone that this node serves. Given a client address, also explains how that client is routed.
 pub(crate) fn show(
-    dns_server: &DnsServer,
+    server: &DnsServer,
     services: &Services,
     request: &ShowDnsRequest,
 ) -> Result<ShowDnsResponse, Error> {
-    if request.current && !(dns_server.has_health_results() && services.metadata.quorum().has_quorum) {
+    if request.current && !(server.has_health_results() && services.metadata.quorum().has_quorum) {
         let hint = "use a node that has quorum and has dns.addresses configured";
         return Err(Error::new(ErrorKind::Unavailable, "this node cannot determine which regions are healthy", hint));
     }
-    let ZoneStatus { zone, regions } = dns_server.zone_status(services)?;
+    let ZoneStatus { zone, regions } = server.zone_status(services)?;
     let name_of = |id: RegionId| {
         let entry = regions.iter().find(|(region, ..)| region.id == id);
         entry.map_or_else(|| id.to_string(), |(region, ..)| region.name.to_string())
     };
     let texts = |addresses: &[IpAddr]| addresses.iter().map(ToString::to_string).collect();
-    let view = dns_server.view();
+    let view = server.view();
     let routing = match request.client.as_str() {
         "" => None,
         client => {
@@ -110,7 +105,7 @@ pub(crate) fn show(
                 let hint = "set a name with `cluster-cli dns set`, and use a node that has dns.listen configured";
                 Error::new(ErrorKind::FailedPrecondition, "this node does not serve DNS", hint)
             })?;
-            Some(explain(view.explain(client), name_of, |region| dns_server.reports().round_trip_ms(region, client)))
+            Some(explain(view.explain(client), name_of, |region| server.reports().round_trip_ms(region, client)))
         }
     };
     let state = services.metadata.local_view()?;
@@ -131,7 +126,7 @@ pub(crate) fn show(
     Ok(ShowDnsResponse {
         keys: keys::open(services)?.iter().map(key).collect(),
         answered_by: services.metadata.identity().region_name.to_string(),
-        listen: dns_server.listen().map(|address| address.to_string()).unwrap_or_default(),
+        listen: server.listen().map(|address| address.to_string()).unwrap_or_default(),
         changed: zone.as_ref().map_or(0, |zone| zone.changed.0),
         name: zone.map(|zone| {
             let ZoneSettings { name, ttl_s, regions_per_answer, issuers } = zone.settings;
@@ -162,22 +157,18 @@ fn explain(
     name_of: impl Fn(RegionId) -> String,
     time_to: impl Fn(RegionId) -> Option<u32>,
 ) -> DnsRouting {
-    let RoutingDecision { network, origin, regions, selected: result } = routing;
+    let RoutingDecision { network, origin, regions, selected } = routing;
     let rule = match origin {
         dns::Origin::Unknown => "nothing",
         dns::Origin::Mapped(_) => "mapping",
         dns::Origin::Measured(_) => "measured",
         dns::Origin::Country(_) => "country",
     };
-    let route = |(region, kilometres): (RegionId, Option<f64>)| DnsCandidate {
-        region: name_of(region),
-        kilometres,
-        round_trip_ms: time_to(region),
-    };
+    let route = |(id, kilometres)| DnsCandidate { region: name_of(id), kilometres, round_trip_ms: time_to(id) };
     DnsRouting {
         network: network.to_string(),
         rule: rule.to_owned(),
         ways: regions.into_iter().map(route).collect(),
-        answered: result.into_iter().map(&name_of).collect(),
+        answered: selected.into_iter().map(&name_of).collect(),
     }
 }

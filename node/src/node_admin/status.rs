@@ -10,11 +10,11 @@ use crate::server::Server;
 use crate::{cluster_cert, dns, lost_secrets};
 
 pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
-    let phase = server.phase().get();
+    let phase = server.phase.get();
     let mut status = NodeStatusResponse {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         process_id: u64::from(std::process::id()),
-        uptime_ms: server.uptime_ms(),
+        uptime_ms: runtime::clock::elapsed_ms(server.started),
         registry_url: server.config().public_url(),
         peer_address: server.config().peer_address(),
         insecure: server.config().peer.insecure && server.keys().is_none(),
@@ -22,7 +22,7 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         profile: server.profile_name().to_owned(),
         ..NodeStatusResponse::default()
     };
-    match server.certificate().and_then(Certificate::expiry_warning) {
+    match server.certificate.as_ref().and_then(Certificate::expiry_warning) {
         Some(warning) if warning.is_rejected => {
             status.problems.push(ProblemCode::CertificateInvalid.with(warning.text))
         }
@@ -49,16 +49,10 @@ fn lost_secrets(services: &Services) -> Result<Vec<String>, StateError> {
             lost.push(lost_secrets::webhook(&name));
         }
     }
-    lost.extend(
-        dns::keys::open(services)?
-            .iter()
-            .filter(|key| !key.can_sign())
-            .map(|key| lost_secrets::dnssec_key(key.tag().into())),
-    );
-    if view
-        .certificate()?
-        .is_some_and(|row| !row.sealed.is_empty() && cluster_cert::Secrets::open(services, &row).is_none())
-    {
+    let keys = dns::keys::open(services)?;
+    lost.extend(keys.iter().filter(|key| !key.can_sign()).map(|key| lost_secrets::dnssec_key(key.tag().into())));
+    let certificate = view.certificate()?.filter(|row| !row.sealed.is_empty());
+    if certificate.is_some_and(|row| cluster_cert::Secrets::open(services, &row).is_none()) {
         lost.push(lost_secrets::CERTIFICATE.to_owned());
     }
     Ok(lost)

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use consensus::{SealKeys, bootstrap};
+use consensus::{Profile, SealKeys, bootstrap};
 use domain::{ClusterId, StoreIdentity};
 use tokio::sync::Semaphore;
 
 use crate::config::value::{Count, Span};
-use crate::config::{Config, Dns, Profile, ReadLease, StaleHead};
+use crate::config::{Config, Dns, ReadLease, StaleHead};
 use crate::{dns, fd_limit, http};
 
 const DISK_SCRUB_INTERVAL: Span = Span(Duration::from_hours(30 * 24));
@@ -50,11 +50,8 @@ pub(super) fn dns_settings(node_config: &Config) -> dns::Settings {
 
 pub(super) fn replication_config(node_config: &Config) -> replication::Config {
     let Config { raft, replication, storage, upload, gc, .. } = node_config;
-    let scrub_every = storage.scrub_every.unwrap_or(if storage.bucket.is_some() {
-        BUCKET_SCRUB_INTERVAL
-    } else {
-        DISK_SCRUB_INTERVAL
-    });
+    let default_interval = if storage.bucket.is_some() { BUCKET_SCRUB_INTERVAL } else { DISK_SCRUB_INTERVAL };
+    let scrub_every = storage.scrub_every.unwrap_or(default_interval);
     let base = match raft.profile {
         Profile::Lan => replication::Config::default(),
         Profile::Wan => replication::Config::wan(),
@@ -102,10 +99,7 @@ pub fn consensus_config(config: &Config, seal_keys: SealKeys) -> consensus::Conf
         data: storage.data.clone(),
         peer_address: config.peer_address(),
         via: peer.via.0.clone(),
-        profile: match raft.profile {
-            Profile::Lan => consensus::Profile::Lan,
-            Profile::Wan => consensus::Profile::Wan,
-        },
+        profile: raft.profile,
         strict_wait_ms_max: reads.strict_wait_max.map(Span::as_ms),
         failover_wait_ms_max: reads.failover_wait_max.map(Span::as_ms),
         lease_reads: reads.lease == ReadLease::On,

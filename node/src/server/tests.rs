@@ -13,7 +13,7 @@ pub(crate) fn new_server(directory: &Path) -> (Arc<Server>, NewNode) {
         directory.join("data").display()
     );
     let config = Config::parse("node.toml", &text, &[], false, false).expect("valid config").config;
-    let (source, tasks) = (ConfigSource { file: "node.toml".into(), allow_unknown: false }, Tasks::new());
+    let (source, tasks) = (ConfigFile::default(), Tasks::new());
     let server = Server::new(config, source, None, (tasks.clone(), Tasks::new()), Logs::default(), SealKeys::default());
     let node = NewNode {
         region: RegionName::parse("paris").expect("valid"),
@@ -31,7 +31,7 @@ async fn init_before_open_succeeds() {
     let (server, node) = new_server(directory.path());
     server.init(node, Durability::Majority, false).await.expect("init cluster");
     server.open().await.expect("open is a no-op after init");
-    assert!(server.phase().get().services().is_some());
+    assert!(server.phase.get().services().is_some());
     server.close(Duration::from_secs(10)).await;
 }
 
@@ -44,6 +44,6 @@ async fn bootstrap_completes_after_caller_is_cancelled() {
     assert!(cancelled_init.now_or_never().is_none(), "bootstrap takes more than one poll");
     let again = server.init(node, Durability::Majority, false).await;
     assert!(matches!(again, Err(bootstrap::Error::AlreadyMember { .. })), "{again:?}");
-    assert!(server.phase().get().services().is_some());
+    assert!(server.phase.get().services().is_some());
     server.close(Duration::from_secs(10)).await;
 }

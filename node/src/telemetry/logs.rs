@@ -22,8 +22,7 @@ use crate::config::LogFormat;
 use crate::config::keys::Log;
 
 /// The region name and node id, once they are known.
-#[derive(Clone, Default)]
-struct Identity(Arc<OnceLock<(String, u64)>>);
+type Identity = Arc<OnceLock<(String, u64)>>;
 
 /// Handle for reconfiguring logging at runtime. Cheap to clone.
 #[derive(Clone, Default)]
@@ -40,11 +39,10 @@ impl Logs {
         let (filter, handle) = reload::Layer::new(filter(&config.level.0));
         let registry = tracing_subscriber::registry().with(filter);
         let base = layer::layer().with_writer(Queue::to_standard_error).with_ansi(false);
-        let formatter_identity = identity.clone();
         let started = match config.format {
-            LogFormat::Text => registry.with(base.event_format(TextLines(formatter_identity))).try_init(),
+            LogFormat::Text => registry.with(base.event_format(TextLines(identity.clone()))).try_init(),
             LogFormat::Json => {
-                registry.with(base.fmt_fields(JsonFields::new()).event_format(JsonLines(formatter_identity))).try_init()
+                registry.with(base.fmt_fields(JsonFields::new()).event_format(JsonLines(identity.clone()))).try_init()
             }
         };
         if started.is_err() {
@@ -66,7 +64,7 @@ impl Logs {
 
     /// Sets the region and node for all later lines. Only the first call has an effect.
     pub fn set_identity(&self, region: &str, node: u64) {
-        self.identity.0.get_or_init(|| (region.to_owned(), node));
+        self.identity.get_or_init(|| (region.to_owned(), node));
     }
 
     pub(super) fn is_access_log_enabled(&self) -> bool {
@@ -99,17 +97,13 @@ fn request_fields(event: &Event<'_>) -> Vec<(&'static str, String)> {
 
 struct TextLines(Identity);
 
-impl<S, N> FormatEvent<S, N> for TextLines
-where
-    S: Subscriber + for<'a> LookupSpan<'a>,
-    N: for<'a> FormatFields<'a> + 'static,
-{
+impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N> for TextLines {
     fn format_event(&self, context: &FmtContext<'_, S, N>, mut line: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         SystemTime.format_time(&mut line)?;
         write!(line, " {}", event.metadata().level())?;
         let mut fields = TextVisitor::default();
         event.record(&mut fields);
-        if let Some((region, node)) = self.0.0.get() {
+        if let Some((region, node)) = self.0.get() {
             // An event's own `region` or `node` field takes precedence.
             if !fields.pairs.contains(" region=") {
                 write!(line, " region={region}")?;
@@ -161,11 +155,7 @@ impl Visit for TextVisitor {
 
 struct JsonLines(Identity);
 
-impl<S, N> FormatEvent<S, N> for JsonLines
-where
-    S: Subscriber + for<'a> LookupSpan<'a>,
-    N: for<'a> FormatFields<'a> + 'static,
-{
+impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N> for JsonLines {
     fn format_event(&self, context: &FmtContext<'_, S, N>, mut line: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time))?;
@@ -173,7 +163,7 @@ where
         fields.insert("time".to_owned(), Value::from(time));
         fields.insert("level".to_owned(), Value::from(event.metadata().level().as_str().to_ascii_lowercase()));
         fields.insert("target".to_owned(), Value::from(event.metadata().target()));
-        if let Some((region, node)) = self.0.0.get() {
+        if let Some((region, node)) = self.0.get() {
             fields.insert("region".to_owned(), Value::from(region.as_str()));
             fields.insert("node".to_owned(), Value::from(*node));
         }
@@ -248,7 +238,7 @@ mod tests {
 
     fn identity() -> Identity {
         let identity = Identity::default();
-        identity.0.get_or_init(|| ("tokyo".to_owned(), 3));
+        identity.get_or_init(|| ("tokyo".to_owned(), 3));
         identity
     }
 

@@ -1,18 +1,19 @@
 //! The Prometheus registry. Most metrics are computed from the live state at scrape time.
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use admin::phase::PhaseCell;
+use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
-use prometheus_client::registry::Registry;
+use prometheus_client::registry::{self, Registry};
 use runtime::histogram::HistogramSnapshot;
 
-use super::names::Kind;
+use super::names::Metric;
 use super::samples::{Number, Value, samples};
 use crate::certificate::Certificate;
 use crate::http::Limits;
@@ -29,15 +30,14 @@ impl Metrics {
     }
 
     /// Lets another module register its own metrics.
-    pub fn register(&self, add: impl FnOnce(&mut Registry)) {
-        add(&mut self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner));
+    pub(crate) fn register(&self, metric: Metric, value: &(impl registry::Metric + Clone)) {
+        self.0.lock().register(metric.name, metric.help, value.clone());
     }
 
     /// Renders the OpenMetrics text format.
     pub fn render(&self) -> Result<String, fmt::Error> {
         let mut rendered = String::new();
-        let registry = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        text::encode(&mut rendered, &registry)?;
+        text::encode(&mut rendered, &self.0.lock())?;
         Ok(rendered)
     }
 }
@@ -53,12 +53,7 @@ impl fmt::Debug for NodeCollector {
 impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         for (metric, value) in samples(&self.0.get(), &self.1, self.2.as_ref()) {
-            let kind = match metric.kind {
-                Kind::Gauge => MetricType::Gauge,
-                Kind::Counter => MetricType::Counter,
-                Kind::Histogram => MetricType::Histogram,
-            };
-            let mut line = encoder.encode_descriptor(metric.name, metric.help, None, kind)?;
+            let mut line = encoder.encode_descriptor(metric.name, metric.help, None, metric.kind)?;
             match value {
                 Value::Single(number) => encode_number(line, metric.kind, number)?,
                 Value::Labelled(label, numbers) => {
@@ -75,10 +70,10 @@ impl Collector for NodeCollector {
     }
 }
 
-fn encode_number(line: MetricEncoder<'_>, kind: Kind, number: Number) -> Result<(), fmt::Error> {
+fn encode_number(line: MetricEncoder<'_>, kind: MetricType, number: Number) -> Result<(), fmt::Error> {
     match (kind, number) {
-        (Kind::Counter, Number::Integer(value)) => ConstCounter::new(value).encode(line),
-        (Kind::Counter, Number::Float(value)) => ConstCounter::new(value).encode(line),
+        (MetricType::Counter, Number::Integer(value)) => ConstCounter::new(value).encode(line),
+        (MetricType::Counter, Number::Float(value)) => ConstCounter::new(value).encode(line),
         (_, Number::Integer(value)) => ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(line),
         (_, Number::Float(value)) => ConstGauge::new(value).encode(line),
     }
@@ -112,9 +107,10 @@ mod tests {
         let mut table = "| Metric | Type | Meaning |\n| --- | --- | --- |\n".to_owned();
         for metric in METRICS {
             let (suffix, kind) = match metric.kind {
-                Kind::Counter => ("_total", "counter"),
-                Kind::Gauge => ("", "gauge"),
-                Kind::Histogram => ("", "histogram"),
+                MetricType::Counter => ("_total", "counter"),
+                MetricType::Gauge => ("", "gauge"),
+                MetricType::Histogram => ("", "histogram"),
+                other => panic!("undocumented metric type {other:?}"),
             };
             table.push_str(&format!("| `{}{suffix}` | {kind} | {} |\n", metric.name, metric.help));
         }

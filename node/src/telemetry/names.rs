@@ -1,24 +1,18 @@
 //! The name, type and help text of every metric.
 
+use prometheus_client::metrics::MetricType;
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Metric {
     /// For counters, the name without the `_total` suffix.
     pub(crate) name: &'static str,
     pub(crate) help: &'static str,
-    pub(crate) kind: Kind,
-}
-
-/// The Prometheus metric type.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Gauge,
-    Counter,
-    Histogram,
+    pub(crate) kind: MetricType,
 }
 
 macro_rules! metrics {
     ($($constant:ident $kind:ident $name:literal $help:literal;)+) => {
-        $(pub(crate) const $constant: Metric = Metric { name: $name, help: $help, kind: Kind::$kind };)+
+        $(pub(crate) const $constant: Metric = Metric { name: $name, help: $help, kind: MetricType::$kind };)+
         /// Every metric of a node.
         #[cfg(test)]
         pub(super) const METRICS: &[Metric] = &[$($constant),+];

@@ -36,7 +36,7 @@ struct LatencyLabels {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct OverloadLabels {
-    cause: &'static str,
+    cause: String,
 }
 
 struct RequestMetrics {
@@ -60,13 +60,11 @@ pub fn instrument(routes: Routes, metrics: &Metrics, logs: Logs) -> Routes {
         sent: Counter::default(),
         logs,
     };
-    metrics.register(|registry| {
-        registry.register(HTTP_REQUESTS.name, HTTP_REQUESTS.help, requests.responses.clone());
-        registry.register(HTTP_REQUEST_SECONDS.name, HTTP_REQUEST_SECONDS.help, requests.seconds.clone());
-        registry.register(HTTP_REFUSED.name, HTTP_REFUSED.help, requests.refused.clone());
-        registry.register(HTTP_RECEIVED.name, HTTP_RECEIVED.help, requests.received.clone());
-        registry.register(HTTP_SENT.name, HTTP_SENT.help, requests.sent.clone());
-    });
+    metrics.register(HTTP_REQUESTS, &requests.responses);
+    metrics.register(HTTP_REQUEST_SECONDS, &requests.seconds);
+    metrics.register(HTTP_REFUSED, &requests.refused);
+    metrics.register(HTTP_RECEIVED, &requests.received);
+    metrics.register(HTTP_SENT, &requests.sent);
     let requests = Arc::new(requests);
     Routes::new(move |request| observe(requests.clone(), routes.clone(), request))
 }
@@ -77,18 +75,16 @@ async fn observe(requests: Arc<RequestMetrics>, routes: Routes, mut request: Req
     let received = Arc::new(AtomicU64::new(0));
     let is_logged = requests.logs.is_access_log_enabled() && route != "operators";
     let entry = is_logged.then(|| AccessLogEntry::begin(&mut request, started, received.clone()));
-    let request = if request.body().is_end_stream() {
-        request
-    } else {
+    if !request.body().is_end_stream() {
         let observer = RequestObserver { total: requests.received.clone(), bytes: received };
-        request.map(|body| Body::new(ObservedBody { body, observer }))
-    };
+        request = request.map(|body| Body::new(ObservedBody { body, observer }));
+    }
     let mut pending = PendingRequest { requests, method, route, started, entry, is_recorded: false };
     let response = routes.handle(request).await;
     let code = response.status().as_u16();
     let entry = pending.record(code);
     if let Some(busy) = response.extensions().get::<Overload>() {
-        pending.requests.refused.get_or_create(&OverloadLabels { cause: busy.name() }).inc();
+        pending.requests.refused.get_or_create(&OverloadLabels { cause: busy.to_string() }).inc();
     }
     let has_no_body = method == "HEAD" || matches!(code, 204 | 304);
     let is_complete = has_no_body || response.body().is_end_stream();
@@ -118,8 +114,7 @@ impl PendingRequest {
     /// Records the request's metrics, and returns its access log entry.
     fn record(&mut self, code: u16) -> Option<AccessLogEntry> {
         let PendingRequest { requests, method, route, started, .. } = &*self;
-        let seconds = runtime::clock::now().saturating_duration_since(*started).as_secs_f64();
-        requests.seconds.get_or_create(&LatencyLabels { method, route }).observe(seconds);
+        requests.seconds.get_or_create(&LatencyLabels { method, route }).observe(started.elapsed().as_secs_f64());
         requests.responses.get_or_create(&StatusLabels { method, route, code }).inc();
         self.is_recorded = true;
         self.entry.take()

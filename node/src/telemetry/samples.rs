@@ -75,7 +75,7 @@ pub(super) fn samples(phase: &Phase, limits: &Limits, certificate: Option<&Certi
 
 fn raft_samples(services: &Services) -> Vec<(Metric, Value)> {
     let metadata = &services.metadata;
-    let (snapshots, agreement) = (metadata.snapshot_stats(), metadata.divergence_status());
+    let (snapshots, divergence) = (metadata.snapshot_stats(), metadata.divergence_status());
     vec![
         (names::LOG_BYTES, metadata.log_bytes().into()),
         (names::LOG_PURGED, metadata.log_purged().0.into()),
@@ -85,8 +85,8 @@ fn raft_samples(services: &Services) -> Vec<(Metric, Value)> {
         (names::SNAPSHOT_SENT, snapshots.sent_bytes.into()),
         (names::SNAPSHOT_RECEIVED, snapshots.received_bytes.into()),
         (names::SNAPSHOT_RESUMED, snapshots.resumed_bytes.into()),
-        (names::DIVERGED, matches!(agreement, DivergenceStatus::Diverged { .. }).into()),
-        (names::DIVERGED_WITHOUT_MAJORITY, matches!(agreement, DivergenceStatus::NoMajority { .. }).into()),
+        (names::DIVERGED, matches!(divergence, DivergenceStatus::Diverged { .. }).into()),
+        (names::DIVERGED_WITHOUT_MAJORITY, matches!(divergence, DivergenceStatus::NoMajority { .. }).into()),
         (names::COMMIT_SECONDS, Value::Durations(metadata.commit_latency())),
         (names::PEER_ROUND_TRIP, Value::Labelled("region", round_trips(services))),
     ]
@@ -95,10 +95,7 @@ fn raft_samples(services: &Services) -> Vec<(Metric, Value)> {
 fn webhook_samples(services: &Services) -> [(Metric, Value); 5] {
     let all = services.metadata.local_view().and_then(|view| WebhookStatus::list(&view)).unwrap_or_default();
     let each = |number: fn(&WebhookStatus) -> u64| {
-        Value::Labelled(
-            "webhook",
-            all.iter().map(|webhook| (webhook.name.clone(), Number::Integer(number(webhook)))).collect(),
-        )
+        labelled("webhook", all.iter().map(|webhook| (&webhook.name, number(webhook))))
     };
     [
         (names::WEBHOOK_BEHIND, each(|webhook| webhook.backlog)),
@@ -117,10 +114,8 @@ fn round_trips(services: &Services) -> Vec<(String, Number)> {
         let region_nodes = nodes.iter().filter(|node| node.region == region && !node.removed);
         region_nodes.filter_map(|node| services.metadata.round_trip(node.id)).min()
     };
-    regions
-        .into_iter()
-        .filter_map(|region| Some((region.name.to_string(), Number::Float(to(region.id)?.as_secs_f64()))))
-        .collect()
+    let seconds = |region| to(region).map(|time| Number::Float(time.as_secs_f64()));
+    regions.iter().filter_map(|region| Some((region.name.to_string(), seconds(region.id)?))).collect()
 }
 
 fn blob_samples(services: &Services) -> Vec<(Metric, Value)> {
@@ -132,7 +127,8 @@ fn blob_samples(services: &Services) -> Vec<(Metric, Value)> {
         list.extend([(names::BACKLOG_BLOBS, blobs.into()), (names::BACKLOG_BYTES, bytes.into())]);
     }
     let (space, progress) = (services.blobs.space(), services.replication.progress());
-    let sent: Vec<(NodeId, u64)> = progress.sources.iter().map(|(node, link)| (*node, link.bytes)).collect();
+    let sent = progress.sources.iter().map(|(node, link)| (*node, link.bytes));
+    let missing = services.replication.reconcile_report().peers.into_iter().map(|(node, peer)| (node, peer.missing));
     list.extend([
         (names::LOST_BLOBS, backlog.lost_blobs.into()),
         (names::UNDER_REPLICATED_BLOBS, backlog.under_replicated_blobs.into()),
@@ -147,13 +143,13 @@ fn blob_samples(services: &Services) -> Vec<(Metric, Value)> {
         (names::CACHE_HITS, progress.cache_hits.into()),
         (names::FETCH_SECONDS, Value::Durations(services.replication.fetch_durations())),
         (names::LAG_SECONDS, Value::Durations(services.replication.lag())),
-        (names::PEER_FETCHED, Value::Labelled("region", by_region(services, &sent))),
-        (names::RECLAIMABLE_BYTES, Value::Labelled("kind", reclaimable_bytes(services))),
+        (names::PEER_FETCHED, Value::Labelled("region", by_region(services, sent))),
+        (names::RECLAIMABLE_BYTES, labelled("kind", services.blobs.reclaimable())),
         (names::FETCH_FAILURES, progress.failures.into()),
         (names::CORRUPT_REPLICAS, progress.corrupt.into()),
         (names::CONFIRM_LOSS, progress.confirm_loss.into()),
         (names::SCRUB_AGE, scrub_age_seconds(services).into()),
-        (names::DISKS_DIFFER, Value::Labelled("region", store_differences(services))),
+        (names::DISKS_DIFFER, Value::Labelled("region", by_region(services, missing))),
         (names::RESTARTS, progress.restarts.into()),
         (names::CORRUPT_SOLE_REPLICAS, progress.suspects.len().into()),
         (names::DURABILITY_SECONDS, Value::Durations(services.registry.durability_waits())),
@@ -168,23 +164,17 @@ fn scrub_age_seconds(services: &Services) -> u64 {
     if finished_ms == 0 { 0 } else { runtime::clock::wall_ms().saturating_sub(finished_ms) / 1_000 }
 }
 
-fn store_differences(services: &Services) -> Vec<(String, Number)> {
-    let others = services.replication.reconcile_report().peers;
-    let missing: Vec<(NodeId, u64)> = others.into_iter().map(|(node, compared)| (node, compared.missing)).collect();
-    by_region(services, &missing)
-}
-
-fn reclaimable_bytes(services: &Services) -> Vec<(String, Number)> {
-    services.blobs.reclaimable().into_iter().map(|(name, bytes)| (name.to_owned(), Number::Integer(bytes))).collect()
+fn labelled(label: &'static str, values: impl IntoIterator<Item = (impl ToString, u64)>) -> Value {
+    Value::Labelled(label, values.into_iter().map(|(name, value)| (name.to_string(), Number::Integer(value))).collect())
 }
 
 /// Sums per-node values by region. Nodes that are no longer in the state are omitted.
-fn by_region(services: &Services, sources: &[(NodeId, u64)]) -> Vec<(String, Number)> {
+fn by_region(services: &Services, sources: impl Iterator<Item = (NodeId, u64)>) -> Vec<(String, Number)> {
     let Ok(view) = services.metadata.local_view() else { return Vec::new() };
     let (Ok(regions), Ok(nodes)) = (view.regions(), view.nodes()) else { return Vec::new() };
     let mut bytes: BTreeMap<RegionId, u64> = BTreeMap::new();
     for (node, sent) in sources {
-        if let Some(row) = nodes.iter().find(|row| row.id == *node) {
+        if let Some(row) = nodes.iter().find(|row| row.id == node) {
             *bytes.entry(row.region).or_default() += sent;
         }
     }
@@ -194,22 +184,16 @@ fn by_region(services: &Services, sources: &[(NodeId, u64)]) -> Vec<(String, Num
 
 fn http_samples(limits: &Limits) -> Vec<(Metric, Value)> {
     let usage = limits.usage();
-    let each = |pick: fn((usize, usize)) -> usize| {
-        let number = |permits| Number::Integer(pick(permits) as u64);
-        Value::Labelled("pool", usage.iter().map(|(pool, permits)| ((*pool).to_owned(), number(*permits))).collect())
-    };
-    vec![(names::HTTP_PERMITS, each(|(taken, _)| taken)), (names::HTTP_PERMITS_MAX, each(|(_, limit)| limit))]
+    let taken = labelled("pool", usage.iter().map(|(pool, (taken, _))| (pool, *taken as u64)));
+    let max = labelled("pool", usage.iter().map(|(pool, (_, max))| (pool, *max as u64)));
+    vec![(names::HTTP_PERMITS, taken), (names::HTTP_PERMITS_MAX, max)]
 }
 
 fn process_samples() -> Vec<(Metric, Value)> {
     let mut list = vec![(names::PROCESS_FILES_MAX, fd_limit::soft_limit().into())];
-    if let Some(open) = fd_limit::open_count() {
-        list.push((names::PROCESS_FILES, open.into()));
-    }
+    list.extend(fd_limit::open_count().map(|open| (names::PROCESS_FILES, open.into())));
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    if let Some(kibibytes) = resident_kib(&status) {
-        list.push((names::PROCESS_MEMORY, (kibibytes * 1024).into()));
-    }
+    list.extend(resident_kib(&status).map(|kib| (names::PROCESS_MEMORY, (kib * 1024).into())));
     list
 }
 

@@ -10,7 +10,7 @@ use super::*;
 use crate::server::tests::new_server;
 
 async fn new_member(directory: &tempfile::TempDir) -> AdminService {
-    let service = AdminService::new(new_server(directory.path()).0);
+    let service = AdminService(new_server(directory.path()).0);
     service.init(Request::new(types::InitRequest { region: "paris".into(), ..Default::default() })).await.unwrap();
     service
 }
@@ -18,7 +18,7 @@ async fn new_member(directory: &tempfile::TempDir) -> AdminService {
 #[tokio::test]
 async fn unjoined_node_reports_code_and_hint() {
     let directory = tempfile::tempdir().unwrap();
-    let service = AdminService::new(new_server(directory.path()).0);
+    let service = AdminService(new_server(directory.path()).0);
     let status = node_status(&service.0);
     assert_eq!(status.problems, [types::Problem { code: "node_unjoined".into(), message: status.impaired[0].clone() }]);
     let error = service.run_gc(Request::new(types::RunGcRequest {})).await.unwrap_err();
@@ -30,7 +30,7 @@ async fn unjoined_node_reports_code_and_hint() {
 async fn gc_run_reports_deletions_and_is_audited() {
     let directory = tempfile::tempdir().unwrap();
     let service = new_member(&directory).await;
-    let services = service.0.phase().get().services().unwrap();
+    let services = service.0.phase.get().services().unwrap();
     let execute = async |command| services.execute(Origin::system(), command).await.unwrap();
     let run = async || service.run_gc(Request::new(types::RunGcRequest {})).await.unwrap().into_inner();
     execute(Command::RecordBlob {

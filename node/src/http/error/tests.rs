@@ -24,7 +24,7 @@ fn partitioned() -> Unavailable {
 #[track_caller]
 fn check(error: impl Into<ApiError>, status: u16, code: &str, has_retry_after: bool) {
     let failure = error.into();
-    assert_eq!(failure.shape(), (status, code, has_retry_after), "{failure:?}");
+    assert_eq!(shape(&failure), (status, code.to_owned(), has_retry_after), "{failure:?}");
     assert!((400..500).contains(&status) != (code == "UNKNOWN" || code == "UNAVAILABLE"), "{code} on {status}");
 }
 
@@ -208,9 +208,13 @@ async fn partition_error_includes_advice() {
 #[test]
 fn wrong_method_sets_allow_header() {
     let failure = ApiError::wrong_method(&Method::PATCH, &[Method::GET, Method::HEAD]);
-    assert_eq!(failure.shape(), (405, "UNSUPPORTED", false));
+    assert_eq!(shape(&failure), (405, "UNSUPPORTED".to_owned(), false));
     assert_eq!(
         failure.into_response().headers().get(header::ALLOW).map(HeaderValue::as_bytes),
         Some(b"GET, HEAD".as_slice())
     );
+}
+
+fn shape(error: &ApiError) -> (u16, String, bool) {
+    (error.status.as_u16(), error.code.to_string(), error.headers.iter().any(|(name, _)| name == header::RETRY_AFTER))
 }

@@ -22,6 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
+use super::TLS_HANDSHAKE_BYTE;
 use super::parse_errors::{ErrorRewriter, ResponseTracker};
 use super::write_timeout::WriteTimeout;
 use crate::http::body::{self, ObservedBody};
@@ -48,8 +49,6 @@ const STREAM_WINDOW: u32 = 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 2 * 1024 * 1024;
 /// The maximum frame size advertised to clients. Large frames reduce the per-frame overhead.
 const FRAME_BYTES_MAX: u32 = 256 * 1024;
-/// The content type of a TLS handshake record, and so the first byte of every TLS connection (RFC 8446 §5.1).
-const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 
 /// A listener's settings and routes, cloned for each connection.
 #[derive(Clone)]
@@ -97,7 +96,7 @@ impl ConnectionHandler {
                 }
                 self.http1(stream, remote, &permit).await;
             }
-            Ok(Err(error)) => tracing::debug!(error = %error, client = %remote, "TLS handshake failed"),
+            Ok(Err(error)) => tracing::debug!(%error, client = %remote, "TLS handshake failed"),
             Err(_) => tracing::debug!(client = %remote, "TLS handshake timed out"),
         }
     }
@@ -200,7 +199,7 @@ impl ConnectionHandler {
         };
         if let Err(error) = result {
             // Clients often close early, so this is not a warning.
-            tracing::debug!(error = %error, "connection closed with an error");
+            tracing::debug!(%error, "connection closed with an error");
         }
     }
 }

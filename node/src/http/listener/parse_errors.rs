@@ -24,13 +24,8 @@ const DRAIN_BYTES_MAX: usize = 1024 * 1024;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Tracks whether a handler response is in progress on a connection.
-#[derive(Clone, Debug)]
-pub(super) struct ResponseTracker {
-    state: Arc<State>,
-}
-
 #[derive(Debug)]
-struct State {
+pub(super) struct ResponseTracker {
     active: AtomicUsize,
     /// All handler responses have been written completely.
     idle: AtomicBool,
@@ -39,32 +34,28 @@ struct State {
 
 /// Marks a response as in progress until its body is dropped.
 #[derive(Debug)]
-pub(super) struct ResponseGuard {
-    state: Arc<State>,
-}
+pub(super) struct ResponseGuard(Arc<ResponseTracker>);
 
 impl ResponseTracker {
-    pub(super) fn new(activity: Arc<ConnectionActivity>) -> Self {
-        ResponseTracker {
-            state: Arc::new(State { active: AtomicUsize::new(0), idle: AtomicBool::new(true), activity }),
-        }
+    pub(super) fn new(activity: Arc<ConnectionActivity>) -> Arc<Self> {
+        Arc::new(ResponseTracker { active: AtomicUsize::new(0), idle: AtomicBool::new(true), activity })
     }
 
-    pub(super) fn begin(&self) -> ResponseGuard {
-        self.state.active.fetch_add(1, Ordering::Relaxed);
-        self.state.idle.store(false, Ordering::Relaxed);
-        self.state.activity.mark_busy();
-        ResponseGuard { state: self.state.clone() }
+    pub(super) fn begin(self: &Arc<Self>) -> ResponseGuard {
+        self.active.fetch_add(1, Ordering::Relaxed);
+        self.idle.store(false, Ordering::Relaxed);
+        self.activity.mark_busy();
+        ResponseGuard(self.clone())
     }
 
     fn is_idle(&self) -> bool {
-        self.state.idle.load(Ordering::Relaxed)
+        self.idle.load(Ordering::Relaxed)
     }
 
     /// hyper flushes once it has written all buffered output.
     fn on_flush(&self) {
-        if self.state.active.load(Ordering::Relaxed) == 0 && !self.state.idle.swap(true, Ordering::Relaxed) {
-            self.state.activity.mark_idle();
+        if self.active.load(Ordering::Relaxed) == 0 && !self.idle.swap(true, Ordering::Relaxed) {
+            self.activity.mark_idle();
         }
     }
 }
@@ -73,7 +64,7 @@ impl BodyObserver for ResponseGuard {}
 
 impl Drop for ResponseGuard {
     fn drop(&mut self) {
-        self.state.active.fetch_sub(1, Ordering::Relaxed);
+        self.0.active.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -104,22 +95,22 @@ impl Replacement {
     fn poll<S: AsyncRead + AsyncWrite + Unpin>(
         &mut self,
         stream: &mut S,
-        context: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
         while let Some(rest) = self.bytes.get(self.sent..).filter(|rest| !rest.is_empty()) {
-            match ready!(Pin::new(&mut *stream).poll_write(context, rest))? {
+            match ready!(Pin::new(&mut *stream).poll_write(cx, rest))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 sent => self.sent += sent,
             }
         }
         if !self.closed {
-            ready!(Pin::new(&mut *stream).poll_shutdown(context))?;
+            ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
             self.closed = true;
         }
-        while self.drained < DRAIN_BYTES_MAX && self.drain_timeout.as_mut().poll(context).is_pending() {
+        while self.drained < DRAIN_BYTES_MAX && self.drain_timeout.as_mut().poll(cx).is_pending() {
             let mut bytes = [0; 4096];
             let mut buffer = ReadBuf::new(&mut bytes);
-            match ready!(Pin::new(&mut *stream).poll_read(context, &mut buffer)) {
+            match ready!(Pin::new(&mut *stream).poll_read(cx, &mut buffer)) {
                 Ok(()) if !buffer.filled().is_empty() => self.drained += buffer.filled().len(),
                 Ok(()) | Err(_) => break,
             }
@@ -142,11 +133,7 @@ fn rewrite(response: &[u8]) -> Option<Vec<u8>> {
     };
     let (headers, body) = ApiError::new(status, Code::Unsupported, message).into_parts();
     let kept = head.split("\r\n").filter(|line| !line.to_ascii_lowercase().starts_with("content-length:"));
-    let mut bytes = Vec::new();
-    for line in kept {
-        bytes.extend_from_slice(line.as_bytes());
-        bytes.extend_from_slice(b"\r\n");
-    }
+    let mut bytes = kept.flat_map(|line| [line, "\r\n"]).collect::<String>().into_bytes();
     for (name, value) in &headers {
         bytes.extend_from_slice(&[name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
     }
@@ -158,7 +145,7 @@ fn rewrite(response: &[u8]) -> Option<Vec<u8>> {
 /// A stream that replaces hyper's own error responses.
 pub(super) struct ErrorRewriter<S> {
     stream: S,
-    responses: ResponseTracker,
+    responses: Arc<ResponseTracker>,
     replacement: Option<Replacement>,
     /// Something was written since the last flush.
     has_written: bool,
@@ -168,26 +155,17 @@ pub(super) struct ErrorRewriter<S> {
     is_head: bool,
 }
 
-impl<S> ErrorRewriter<S> {
-    pub(super) fn new(stream: S, responses: ResponseTracker) -> Self {
-        ErrorRewriter {
-            stream,
-            responses,
-            replacement: None,
-            has_written: false,
-            is_between_requests: true,
-            is_head: false,
-        }
-    }
-}
-
 impl<S: AsyncRead + AsyncWrite + Unpin> ErrorRewriter<S> {
+    pub(super) fn new(stream: S, responses: Arc<ResponseTracker>) -> Self {
+        Self { stream, responses, replacement: None, has_written: false, is_between_requests: true, is_head: false }
+    }
+
     /// Writes the replacement for `bytes`. Returns `None` if they should pass through.
-    fn poll_replace(&mut self, context: &mut Context<'_>, bytes: &[u8]) -> Option<Poll<io::Result<usize>>> {
+    fn poll_replace(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Option<Poll<io::Result<usize>>> {
         if self.replacement.is_none() && self.responses.is_idle() {
             self.replacement = Replacement::new(bytes, self.is_head);
         }
-        let written = self.replacement.as_mut()?.poll(&mut self.stream, context);
+        let written = self.replacement.as_mut()?.poll(&mut self.stream, cx);
         if written.is_ready() {
             self.replacement = None;
         }
@@ -196,13 +174,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ErrorRewriter<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for ErrorRewriter<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         let received = &buffer.filled()[before..];
         if self.is_between_requests && !received.is_empty() {
             self.is_between_requests = false;
@@ -213,37 +187,35 @@ impl<S: AsyncRead + Unpin> AsyncRead for ErrorRewriter<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ErrorRewriter<S> {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match self.poll_replace(context, bytes) {
-            Some(written) => written,
-            None => {
-                self.has_written = true;
-                Pin::new(&mut self.stream).poll_write(context, bytes)
-            }
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if let Some(written) = self.poll_replace(cx, bytes) {
+            return written;
         }
+        self.has_written = true;
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
+        cx: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         if self.responses.is_idle() {
             let bytes: Vec<u8> = pieces.iter().flat_map(|piece| piece.iter().copied()).collect();
-            if let Some(written) = self.poll_replace(context, &bytes) {
+            if let Some(written) = self.poll_replace(cx, &bytes) {
                 return written;
             }
         }
         self.has_written = true;
-        Pin::new(&mut self.stream).poll_write_vectored(context, pieces)
+        Pin::new(&mut self.stream).poll_write_vectored(cx, pieces)
     }
 
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = Pin::new(&mut self.stream).poll_flush(context);
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = Pin::new(&mut self.stream).poll_flush(cx);
         if matches!(flushed, Poll::Ready(Ok(()))) {
             self.responses.on_flush();
             self.is_between_requests |= std::mem::take(&mut self.has_written) && self.responses.is_idle();
@@ -251,8 +223,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ErrorRewriter<S> {
         flushed
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 

@@ -1,15 +1,14 @@
-//! Lists the registry's repositories.
+//! Lists the registry's repositories, and the tags of a repository.
 
-use axum::body::Body;
-use http::Response;
+use domain::RepositoryName;
 use serde_json::json;
 use state::access::covers;
 
-use super::error::ApiError;
+use super::error::{ApiError, HttpResult};
 use super::{RequestContext, json_page, paging};
 
 /// `GET /v2/_catalog`.
-pub(super) async fn list(request: &RequestContext) -> Result<Response<Body>, ApiError> {
+pub(super) async fn catalog(request: &RequestContext) -> HttpResult {
     let read_options = paging::with_previous_revision(&request.query, request.read_options);
     let readable_prefixes = || request.authorizer().readable_prefixes(&request.client);
     let page = request.registry().catalog(readable_prefixes()?, paging::page(&request.query)?, read_options).await?;
@@ -23,5 +22,16 @@ pub(super) async fn list(request: &RequestContext) -> Result<Response<Body>, Api
     let last = page.rows.last().filter(|_| page.has_more);
     let link = last.map(|last| paging::link("/v2/_catalog", &request.query, last, page.revision()));
     let body = json!({ "repositories": page.rows }).to_string().into_bytes();
+    json_page(request, "application/json", body, page.as_of, link)
+}
+
+/// `GET /v2/NAME/tags/list`.
+pub(super) async fn tags(request: &RequestContext, name: RepositoryName) -> HttpResult {
+    let read_options = paging::with_previous_revision(&request.query, request.read_options);
+    let page = request.registry().tags(&name, paging::page(&request.query)?, read_options).await?;
+    let path = format!("/v2/{name}/tags/list");
+    let last = page.rows.last().filter(|_| page.has_more);
+    let link = last.map(|last| paging::link(&path, &request.query, last, page.revision()));
+    let body = json!({ "name": name.as_str(), "tags": page.rows }).to_string().into_bytes();
     json_page(request, "application/json", body, page.as_of, link)
 }
