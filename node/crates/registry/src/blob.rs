@@ -1,8 +1,7 @@
 //! Blob operations: HEAD, GET and DELETE.
 
-use blobs::handle::ByteStream;
 use consensus::Origin;
-use domain::{ByteRange, Digest, Reference, RepositoryName, Revision};
+use domain::{Digest, Reference, RepositoryName, Revision};
 use replication::handle::FetchError;
 use state::command::Command;
 use state::outcome::Refusal;
@@ -16,34 +15,14 @@ use crate::read::{Consistency, MetadataClient, ReadOptions};
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ReadError {
     /// The blob is not in the repository, or is close to garbage collection and must be uploaded again. Confirmed by a
-    /// linearizable read. HTTP 404.
+    /// linearizable read at `revision`. HTTP 404.
     #[error("blob `{digest}` is not known in `{repository}`")]
-    Unknown {
-        digest: Digest,
-        repository: RepositoryName,
-        /// The revision that was read.
-        revision: Revision,
-    },
+    Unknown { digest: Digest, repository: RepositoryName, revision: Revision },
     /// The blob exists, but its data is currently unavailable. HTTP 503, never 404.
     #[error(transparent)]
     Fetch(#[from] FetchError),
     #[error(transparent)]
     Read(#[from] ReadFault),
-}
-
-impl ReadError {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            ReadError::Unknown { .. } => false,
-            ReadError::Fetch(_) => true,
-            ReadError::Read(fault) => fault.is_retryable(),
-        }
-    }
-
-    pub fn has_no_side_effects(&self) -> bool {
-        true
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,28 +40,6 @@ pub enum DeleteError {
     Write(#[from] WriteFault),
     #[error(transparent)]
     Read(#[from] ReadFault),
-}
-
-impl DeleteError {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            DeleteError::Unknown { .. } | DeleteError::Referenced { .. } | DeleteError::Precondition { .. } => false,
-            DeleteError::Write(fault) => fault.is_retryable(),
-            DeleteError::Read(fault) => fault.is_retryable(),
-        }
-    }
-
-    /// True if the request definitely changed nothing.
-    pub fn has_no_side_effects(&self) -> bool {
-        match self {
-            DeleteError::Unknown { .. }
-            | DeleteError::Referenced { .. }
-            | DeleteError::Precondition { .. }
-            | DeleteError::Read(_) => true,
-            DeleteError::Write(fault) => fault.has_no_side_effects(),
-        }
-    }
 }
 
 fn unknown(repository: &RepositoryName, digest: Digest, as_of: AsOf) -> ReadError {
@@ -193,21 +150,6 @@ impl Blobs {
         let Some(row) = find_linked(&view, repository, digest)? else { return Ok(None) };
         let has_local_replica = view.replica_in(digest, self.store.store())?.is_some();
         Ok(has_local_replica.then(|| BlobInfo { row, as_of: AsOf::at(view.revision()) }))
-    }
-
-    /// Streams a verified range of a blob returned by `find`.
-    pub(crate) async fn read(
-        &self,
-        digest: Digest,
-        row: rows::Blob,
-        range: ByteRange,
-    ) -> Result<ByteStream<FetchError>, ReadError> {
-        Ok(self.replication.read(digest, row, range).await?)
-    }
-
-    /// A presigned URL from which the client can download the blob directly.
-    pub(crate) async fn presigned_url(&self, digest: Digest) -> Option<String> {
-        self.replication.presigned_url(digest).await
     }
 
     /// Unlinks a blob from a repository if the condition holds.

@@ -2,7 +2,9 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// About a megabyte with entries of around a hundred bytes.
 pub(crate) const ENTRIES_MAX: usize = 8192;
@@ -28,7 +30,7 @@ impl<K, V> Default for BoundedMap<K, V> {
 impl<K: Clone + Eq + Hash, V: Clone> BoundedMap<K, V> {
     /// Returns the previous value. Replacing a value does not change the eviction order.
     pub(crate) fn insert(&self, key: K, value: V) -> Option<V> {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
         let previous = inner.entries.insert(key.clone(), value);
         if previous.is_none() {
             inner.order.push_back(key);
@@ -46,7 +48,7 @@ impl<K: Clone + Eq + Hash, V: Clone> BoundedMap<K, V> {
     where
         V: PartialEq,
     {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
         if inner.entries.get(key) != Some(value) {
             return;
         }
@@ -62,7 +64,7 @@ impl<K: Clone + Eq + Hash, V: Clone> BoundedMap<K, V> {
     }
 
     pub(crate) fn get(&self, key: &K) -> Option<V> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner).entries.get(key).cloned()
+        self.inner.lock().entries.get(key).cloned()
     }
 }
 
@@ -76,7 +78,7 @@ mod tests {
         let previous = map.insert(0, "tentative");
         map.revert(&0, &"tentative", previous);
         assert_eq!(map.get(&0), None);
-        assert!(map.inner.lock().expect("lock is not poisoned").order.is_empty());
+        assert!(map.inner.lock().order.is_empty());
         map.insert(0, "original");
         let previous = map.insert(0, "tentative");
         map.revert(&0, &"tentative", previous);
@@ -100,6 +102,6 @@ mod tests {
         assert_eq!(map.get(&0), Some("last"));
         map.insert(ENTRIES_MAX, "other");
         assert_eq!((map.get(&0), map.get(&ENTRIES_MAX)), (None, Some("other")));
-        assert_eq!(map.inner.lock().expect("lock is not poisoned").order.len(), ENTRIES_MAX);
+        assert_eq!(map.inner.lock().order.len(), ENTRIES_MAX);
     }
 }

@@ -5,8 +5,6 @@
 //! comes from the tag history. Deletions by digest are remembered only by the process that proposed them. Deleting
 //! something that never existed does not wait.
 
-use std::future::Future;
-
 use consensus::{AppliedProposal, Origin, ProposeError};
 use domain::{Digest, Reference, RepositoryName, Revision};
 use state::command::Command;

@@ -1,6 +1,6 @@
 //! Error types shared by several registry operations.
 
-use consensus::{ProposeError, ReadError};
+use consensus::ProposeError;
 use domain::{RegionName, Revision};
 use state::outcome::{QuotaResource, Refusal};
 use state::view::{self, Freshness, View};
@@ -126,56 +126,23 @@ fn format_amount(what: QuotaResource, count: u64) -> String {
 
 impl Unavailable {
     fn write_message(&self) -> String {
-        let Unavailable { region, is_partitioned, detail } = self;
-        if *is_partitioned {
-            format!(
-                "{region} is cut off from the other regions and cannot accept a push now; pulls work; \
-                 retry, or push to another region ({detail})"
-            )
-        } else {
-            format!("{region} cannot accept a push now; retry, or push to another region ({detail})")
-        }
+        let (subject, detail) = (self.subject(), &self.detail);
+        let pulls = if self.is_partitioned { "pulls work; " } else { "" };
+        format!("{subject} cannot accept a push or delete now; {pulls}retry, or use another region ({detail})")
     }
 
     fn read_message(&self) -> String {
-        let Unavailable { region, is_partitioned, detail } = self;
-        if *is_partitioned {
-            format!(
-                "{region} is cut off from the other regions and cannot confirm that its data is current; retry, or \
-                 use another region ({detail})"
-            )
-        } else {
-            format!("{region} cannot confirm that its data is current; retry, or use another region ({detail})")
-        }
+        let (subject, detail) = (self.subject(), &self.detail);
+        format!("{subject} cannot confirm that its data is current; retry, or use another region ({detail})")
     }
-}
 
-impl ReadFault {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            ReadFault::Unavailable(_) | ReadFault::Internal { .. } => true,
-        }
+    fn subject(&self) -> String {
+        let cause = if self.is_partitioned { " is cut off from the other regions and" } else { "" };
+        format!("{}{cause}", self.region)
     }
 }
 
 impl WriteFault {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            WriteFault::Busy
-            | WriteFault::Unavailable(_)
-            | WriteFault::OutcomeUnknown
-            | WriteFault::NotYetDurable { .. } => true,
-            WriteFault::Quota(_) | WriteFault::Denied | WriteFault::Internal { .. } => false,
-        }
-    }
-
-    /// True if the write definitely changed nothing.
-    pub fn has_no_side_effects(&self) -> bool {
-        !matches!(self, WriteFault::OutcomeUnknown | WriteFault::NotYetDurable { .. })
-    }
-
     /// Converts a refusal for which the operation has no specific error.
     pub(crate) fn from_refusal(refusal: &Refusal, context: &Unavailable) -> Self {
         let detail = refusal.to_string();
@@ -187,9 +154,8 @@ impl WriteFault {
             | Refusal::Fenced
             | Refusal::NotYetDurable { .. } => WriteFault::Unavailable(Unavailable { detail, ..context.clone() }),
             Refusal::Denied => WriteFault::Denied,
-            Refusal::QuotaExceeded { prefix, resource, used, requested, allowed } => {
-                let (prefix, resource, used, requested, allowed) =
-                    (prefix.clone(), *resource, *used, *requested, *allowed);
+            &Refusal::QuotaExceeded { ref prefix, resource, used, requested, allowed } => {
+                let prefix = prefix.clone();
                 WriteFault::Quota(Box::new(QuotaExceeded { prefix, resource, used, requested, allowed }))
             }
             Refusal::UnknownRepository
@@ -218,13 +184,6 @@ pub(crate) fn extract_refusal(error: ProposeError, context: &Unavailable) -> Res
         ProposeError::Busy => Err(WriteFault::Busy),
         ProposeError::Unavailable { detail } => Err(WriteFault::Unavailable(Unavailable { detail, ..context.clone() })),
         ProposeError::Unknown => Err(WriteFault::OutcomeUnknown),
-    }
-}
-
-pub(crate) fn map_read_error(error: ReadError, context: &Unavailable) -> ReadFault {
-    match error {
-        ReadError::Unavailable { detail } => ReadFault::Unavailable(Unavailable { detail, ..context.clone() }),
-        ReadError::State(error) => ReadFault::from(error),
     }
 }
 

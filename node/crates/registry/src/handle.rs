@@ -61,6 +61,7 @@ pub struct Handle {
 
 struct Inner {
     metadata: MetadataClient,
+    replication: replication::Handle,
     blobs: Blobs,
     manifests: Manifests,
     uploads: Uploads,
@@ -94,8 +95,8 @@ impl Handle {
             Uploads::start(metadata.clone(), blobs.clone(), replication.clone(), tasks, requests, owner_wait_max);
         let manifests =
             Manifests::new(metadata.clone(), replication.clone(), durability_wait_max, serve_stale_head, pulls);
-        let blobs = Blobs::new(metadata.clone(), blobs, replication);
-        Handle { inner: Arc::new(Inner { metadata, blobs, manifests, uploads, logins }) }
+        let blobs = Blobs::new(metadata.clone(), blobs, replication.clone());
+        Handle { inner: Arc::new(Inner { metadata, replication, blobs, manifests, uploads, logins }) }
     }
 
     /// Registers the gRPC service that receives forwarded requests for this node's upload sessions.
@@ -109,7 +110,7 @@ impl Handle {
 
     /// Longest time from a request's last byte to its response.
     pub fn response_max(&self) -> Duration {
-        self.inner.metadata.response_max()
+        self.inner.metadata.response_max
     }
 
     pub fn region(&self) -> &RegionName {
@@ -201,7 +202,7 @@ impl Handle {
 
     /// How long manifest puts waited for their blobs to be durable.
     pub fn durability_waits(&self) -> HistogramSnapshot {
-        self.inner.manifests.durability_waits().snapshot()
+        self.inner.manifests.durability_waits.snapshot()
     }
 
     pub fn revisions(&self) -> Revisions {
@@ -238,12 +239,12 @@ impl Handle {
         row: rows::Blob,
         range: ByteRange,
     ) -> Result<ByteStream<FetchError>, blob::ReadError> {
-        self.inner.blobs.read(digest, row, range).await
+        Ok(self.inner.replication.read(digest, row, range).await?)
     }
 
     /// A short-lived presigned URL for downloading the blob directly from the bucket.
     pub async fn blob_presigned_url(&self, digest: Digest) -> Option<String> {
-        self.inner.blobs.presigned_url(digest).await
+        self.inner.replication.presigned_url(digest).await
     }
 
     /// Unlinks a blob from a repository if the condition holds.

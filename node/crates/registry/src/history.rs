@@ -32,27 +32,6 @@ pub enum Error {
     Read(#[from] ReadFault),
 }
 
-impl Error {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            Error::Unknown { .. } | Error::NoTarget(_) | Error::ManifestDeleted { .. } => false,
-            // The tag moved between the history read and the put.
-            Error::Put(PutError::Precondition { .. }) => true,
-            Error::Put(error) => error.is_retryable(),
-            Error::Read(fault) => fault.is_retryable(),
-        }
-    }
-
-    /// True if the request definitely changed nothing.
-    pub fn has_no_side_effects(&self) -> bool {
-        match self {
-            Error::Put(error) => error.has_no_side_effects(),
-            Error::Unknown { .. } | Error::NoTarget(_) | Error::ManifestDeleted { .. } | Error::Read(_) => true,
-        }
-    }
-}
-
 /// The reason that a tag's history has no rollback target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoTarget {
@@ -145,7 +124,7 @@ pub(crate) async fn rollback(
         };
         Ok(Some((from, to)))
     };
-    let (found, _) = manifests.metadata().query(ReadOptions::default().strict(), find).await?;
+    let (found, _) = manifests.metadata.query(ReadOptions::default().strict(), find).await?;
     let unknown = || Error::Unknown { repository: repository.clone(), tag: tag.clone() };
     let (from, to) = found.ok_or_else(unknown)?;
     let (digest, stored) = to.map_err(Error::NoTarget)?;

@@ -12,29 +12,11 @@ use crate::read::{LookupResult, MetadataClient, ReadOptions};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Confirmed by a linearizable read. HTTP 404 NAME_UNKNOWN.
+    /// Confirmed by a linearizable read at `revision`. HTTP 404 NAME_UNKNOWN.
     #[error("repository `{repository}` is not known")]
-    UnknownRepository {
-        repository: RepositoryName,
-        /// The revision that was read.
-        revision: Revision,
-    },
+    UnknownRepository { repository: RepositoryName, revision: Revision },
     #[error(transparent)]
     Read(#[from] ReadFault),
-}
-
-impl Error {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            Error::UnknownRepository { .. } => false,
-            Error::Read(fault) => fault.is_retryable(),
-        }
-    }
-
-    pub fn has_no_side_effects(&self) -> bool {
-        true
-    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -109,14 +91,14 @@ pub(crate) async fn tags(
 /// Lists all repositories, or only those under `prefixes`.
 pub(crate) async fn catalog(
     metadata: &MetadataClient,
-    below: Option<BTreeSet<String>>,
+    prefixes: Option<BTreeSet<String>>,
     page: PageRequest,
     options: ReadOptions,
 ) -> Result<Page<String>, Error> {
     let limit = page.limit();
     let find = move |view: &View| {
         let (last, rows) = (page.last.as_deref(), limit.saturating_add(1));
-        let names = match &below {
+        let names = match &prefixes {
             Some(prefixes) => {
                 merge_prefixes(prefixes, last, rows, |prefix, last| view.next_repository_under(prefix, last))?
             }

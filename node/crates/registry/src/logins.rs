@@ -1,10 +1,11 @@
 //! Counts failed logins in memory and periodically writes them to the audit log.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::Origin;
+use parking_lot::Mutex;
 use runtime::Tasks;
 use state::command::{AuthChange, Command, LoginFailures};
 use tracing::debug;
@@ -26,15 +27,11 @@ pub(crate) struct FailedLogins(Arc<Mutex<BTreeMap<Account, u64>>>);
 impl FailedLogins {
     /// `name` is empty for an unknown account.
     pub(crate) fn record(&self, name: &str, address: &str) {
-        let mut counts = self.counts();
+        let mut counts = self.0.lock();
         let account = (name.to_owned(), address.to_owned());
         let account =
             if counts.len() < ACCOUNTS_MAX || counts.contains_key(&account) { account } else { Account::default() };
         *counts.entry(account).or_default() += 1;
-    }
-
-    fn counts(&self) -> MutexGuard<'_, BTreeMap<Account, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reports until shutdown.
@@ -44,7 +41,7 @@ impl FailedLogins {
                 () = tasks.cancelled() => return,
                 () = tokio::time::sleep(REPORT_INTERVAL) => {}
             }
-            let counts = std::mem::take(&mut *self.counts());
+            let counts = std::mem::take(&mut *self.0.lock());
             if counts.is_empty() {
                 continue;
             }
@@ -56,7 +53,7 @@ impl FailedLogins {
             let failures = Command::Auth(AuthChange::FailedLogins(counts.iter().map(to_entry).collect()));
             if let Err(error) = metadata.writes.propose(Origin::system(), failures).await {
                 debug!(%error, "could not report failed logins; will retry");
-                let mut pending = self.counts();
+                let mut pending = self.0.lock();
                 for (account, count) in counts {
                     let account = if pending.len() < ACCOUNTS_MAX { account } else { Account::default() };
                     *pending.entry(account).or_default() += count;

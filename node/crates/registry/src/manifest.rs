@@ -13,7 +13,7 @@ use ring::digest as hash;
 use runtime::DurationHistogram;
 use state::View;
 use state::command::{Command, ManifestChild, Precondition, PutManifest};
-use state::outcome::{InvalidCommand, LimitKind, Outcome, Refusal};
+use state::outcome::{InvalidCommand, LimitKind, Refusal};
 
 use crate::condition::{Condition, current_text};
 use crate::deletion::Deletions;
@@ -22,11 +22,10 @@ use crate::pulls::PullTracker;
 use crate::read::{MetadataClient, ReadOptions, blocking};
 
 mod get;
-
-pub use get::{GetError, StoredManifest};
-
 mod propose;
 mod verify;
+
+pub use get::{GetError, StoredManifest};
 
 /// Bodies of at least this size are hashed and parsed on the blocking thread pool.
 const BLOCKING_BYTES_MIN: usize = 32 * 1024;
@@ -41,33 +40,16 @@ pub enum PutError {
     Digest { expected: Digest, actual: Digest },
     /// HTTP 400 MANIFEST_BLOB_UNKNOWN.
     #[error("the manifest references {} blobs or manifests that are not in `{repository}`", digests.len())]
-    Missing {
-        repository: RepositoryName,
-        /// All missing digests.
-        digests: Vec<Digest>,
-    },
+    Missing { repository: RepositoryName, digests: Vec<Digest> },
     /// A descriptor declares the wrong size, so clients that verify sizes could not pull the manifest. HTTP 400.
     #[error("`{digest}` has {held} bytes, but the manifest declares {stated}")]
-    Size {
-        digest: Digest,
-        /// The descriptor's size in bytes.
-        stated: u64,
-        /// The stored size in bytes.
-        held: u64,
-    },
+    Size { digest: Digest, stated: u64, held: u64 },
     /// `If-Match` or `If-None-Match` failed. HTTP 412.
     #[error("precondition failed: {}", current_text(*.current))]
-    Precondition {
-        /// The tag's current digest.
-        current: Option<Digest>,
-    },
+    Precondition { current: Option<Digest> },
     /// HTTP 403.
     #[error("tag `{tag}` is immutable by the policy of `{prefix}`")]
-    Immutable {
-        tag: String,
-        /// The policy's prefix.
-        prefix: String,
-    },
+    Immutable { tag: String, prefix: String },
     /// HTTP 403.
     #[error("at most {allowed} tags may point to one manifest; delete some of them first")]
     TooManyTags { allowed: u64 },
@@ -85,58 +67,16 @@ pub enum PutError {
         need: u32,
     },
     /// Replication is progressing, but the response deadline has passed. The manifest was not stored. HTTP 429, which
-    /// containerd retries five times, whereas it retries 503 at most once.
+    /// containerd retries five times, whereas it retries 503 at most once. The fields are those of `NotDurable`.
     #[error(
         "{missing} blobs of the manifest are in {have} of the {need} regions that the durability policy requires; \
          replication continues, push again in a moment"
     )]
-    Replicating {
-        /// The number of under-replicated blobs.
-        missing: usize,
-        /// The lowest replica count among them.
-        have: u32,
-        /// The required replica count.
-        need: u32,
-    },
+    Replicating { missing: usize, have: u32, need: u32 },
     #[error(transparent)]
     Write(#[from] WriteFault),
     #[error(transparent)]
     Read(#[from] ReadFault),
-}
-
-impl PutError {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            PutError::NotDurable { .. } | PutError::Replicating { .. } => true,
-            PutError::Invalid(_)
-            | PutError::Digest { .. }
-            | PutError::Missing { .. }
-            | PutError::Size { .. }
-            | PutError::Precondition { .. }
-            | PutError::Immutable { .. }
-            | PutError::TooManyTags { .. } => false,
-            PutError::Write(fault) => fault.is_retryable(),
-            PutError::Read(fault) => fault.is_retryable(),
-        }
-    }
-
-    /// True if the request definitely changed nothing.
-    pub fn has_no_side_effects(&self) -> bool {
-        match self {
-            PutError::Write(fault) => fault.has_no_side_effects(),
-            PutError::Invalid(_)
-            | PutError::Digest { .. }
-            | PutError::Missing { .. }
-            | PutError::Size { .. }
-            | PutError::Precondition { .. }
-            | PutError::Immutable { .. }
-            | PutError::TooManyTags { .. }
-            | PutError::NotDurable { .. }
-            | PutError::Replicating { .. }
-            | PutError::Read(_) => true,
-        }
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -149,11 +89,7 @@ pub enum DeleteError {
     Unknown { repository: RepositoryName, reference: Reference },
     /// HTTP 403.
     #[error("tag `{tag}` is immutable by the policy of `{prefix}`")]
-    Immutable {
-        tag: String,
-        /// The policy's prefix.
-        prefix: String,
-    },
+    Immutable { tag: String, prefix: String },
     /// `If-Match` or `If-None-Match` failed. HTTP 412.
     #[error("precondition failed: {}", current_text(Some(*.current)))]
     Precondition { current: Digest },
@@ -161,32 +97,6 @@ pub enum DeleteError {
     Write(#[from] WriteFault),
     #[error(transparent)]
     Read(#[from] ReadFault),
-}
-
-impl DeleteError {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            DeleteError::UnknownRepository { .. }
-            | DeleteError::Unknown { .. }
-            | DeleteError::Immutable { .. }
-            | DeleteError::Precondition { .. } => false,
-            DeleteError::Write(fault) => fault.is_retryable(),
-            DeleteError::Read(fault) => fault.is_retryable(),
-        }
-    }
-
-    /// True if the request definitely changed nothing.
-    pub fn has_no_side_effects(&self) -> bool {
-        match self {
-            DeleteError::UnknownRepository { .. }
-            | DeleteError::Unknown { .. }
-            | DeleteError::Immutable { .. }
-            | DeleteError::Precondition { .. }
-            | DeleteError::Read(_) => true,
-            DeleteError::Write(fault) => fault.has_no_side_effects(),
-        }
-    }
 }
 
 /// Decides whether a put may wait for its blobs to replicate, which can take minutes.
@@ -245,13 +155,13 @@ pub struct PutOutcome {
 }
 
 pub(crate) struct Manifests {
-    metadata: MetadataClient,
+    pub(crate) metadata: MetadataClient,
     deletions: Deletions,
     replication: replication::Handle,
     durability_wait_max: Duration,
     serve_stale_head: bool,
     verifier: verify::BodyVerifier,
-    durability_waits: DurationHistogram,
+    pub(crate) durability_waits: DurationHistogram,
     pulls: PullTracker,
 }
 
@@ -263,10 +173,9 @@ impl Manifests {
         serve_stale_head: bool,
         pulls: PullTracker,
     ) -> Self {
-        let deletions = Deletions::new(metadata.clone());
         Manifests {
+            deletions: Deletions::new(metadata.clone()),
             metadata,
-            deletions,
             replication,
             durability_wait_max,
             serve_stale_head,
@@ -274,14 +183,6 @@ impl Manifests {
             durability_waits: DurationHistogram::default(),
             pulls,
         }
-    }
-
-    pub(crate) fn durability_waits(&self) -> &DurationHistogram {
-        &self.durability_waits
-    }
-
-    pub(crate) fn metadata(&self) -> &MetadataClient {
-        &self.metadata
     }
 
     /// Stores a manifest and moves its tags.
@@ -381,18 +282,6 @@ impl Manifests {
             Err(GetError::Unknown { repository, reference, .. }) => Ok(DeleteError::Unknown { repository, reference }),
             Err(GetError::Read(fault)) => Err(fault),
         }
-    }
-}
-
-fn put_revision(outcome: &Outcome) -> Option<Revision> {
-    match outcome {
-        Outcome::ManifestPut { revision } => Some(*revision),
-        Outcome::Done
-        | Outcome::NodeAdmitted { .. }
-        | Outcome::StoreOpened { .. }
-        | Outcome::StoreForgotten { .. }
-        | Outcome::Refused(_)
-        | Outcome::DecommissionAborted(_) => None,
     }
 }
 

@@ -15,11 +15,7 @@ pub enum Error {
     Invalid(InvalidCommand),
     /// HTTP 403.
     #[error("limit reached: at most {allowed} {what}")]
-    LimitReached {
-        /// The limited resource.
-        what: LimitKind,
-        allowed: u64,
-    },
+    LimitReached { what: LimitKind, allowed: u64 },
     #[error(transparent)]
     Fault(#[from] WriteFault),
 }

@@ -4,16 +4,17 @@
 //! only after a fraction of the retention period has passed. A crash loses the last two seconds of pulls.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use consensus::{Origin, WatchTopic};
 use domain::limits::REPORT_DIGESTS_MAX;
 use domain::{Digest, RepositoryName};
+use parking_lot::Mutex;
 use runtime::Tasks;
 use runtime::clock;
-use state::PULL_REPORTS_PER_WINDOW as PARTS;
+use state::PULL_REPORTS_PER_WINDOW;
 use state::command::Command;
 use state::view::{Error, View};
 use tokio::sync::Notify;
@@ -48,17 +49,13 @@ impl PullTracker {
         if !self.inner.is_enabled.load(Ordering::Relaxed) {
             return;
         }
-        let mut pending = self.pending();
+        let mut pending = self.inner.pending.lock();
         if pending.len() < PENDING_MAX {
             pending.insert((repository.clone(), digest));
         }
         if pending.len() >= PENDING_MAX / 2 {
             self.inner.flush.notify_one();
         }
-    }
-
-    fn pending(&self) -> MutexGuard<'_, Manifests> {
-        self.inner.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reports until shutdown.
@@ -69,9 +66,8 @@ impl PullTracker {
             let shortest_ms =
                 metadata.reads.local_view().and_then(|view| shortest_retention_ms(&view)).unwrap_or_default();
             self.inner.is_enabled.store(shortest_ms.is_some(), Ordering::Relaxed);
-            let interval_ms =
-                shortest_ms.map_or(INTERVAL_MS_MAX, |ms| (ms / PARTS).clamp(INTERVAL_MS_MIN, INTERVAL_MS_MAX));
-            let due = last + Duration::from_millis(interval_ms);
+            let interval_ms = shortest_ms.map_or(INTERVAL_MS_MAX, |ms| ms / PULL_REPORTS_PER_WINDOW);
+            let due = last + Duration::from_millis(interval_ms.clamp(INTERVAL_MS_MIN, INTERVAL_MS_MAX));
             tokio::select! {
                 () = tasks.cancelled() => return,
                 () = tokio::time::sleep_until(due) => {}
@@ -82,7 +78,7 @@ impl PullTracker {
                 },
             }
             last = clock::now();
-            let pending: Manifests = std::mem::take(&mut *self.pending());
+            let pending: Manifests = std::mem::take(&mut *self.inner.pending.lock());
             if !pending.is_empty() {
                 self.report(&metadata, pending).await;
             }
@@ -116,7 +112,7 @@ fn select_due(view: &View, pending: Manifests) -> Result<Vec<(RepositoryName, Di
         let (_, row) = view.retention(&repository)?;
         let Some(pulled_ms) = row.retention.pulled_ms else { continue };
         let recorded_ms = view.pulled_at(&repository, &digest)?;
-        if recorded_ms.is_none_or(|at_ms| at_ms + pulled_ms / PARTS <= now_ms) {
+        if recorded_ms.is_none_or(|at_ms| at_ms + pulled_ms / PULL_REPORTS_PER_WINDOW <= now_ms) {
             due.push((repository, digest));
         }
     }

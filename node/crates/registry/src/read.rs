@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use consensus::{DiskFault, DivergenceStatus, ReadConsistency};
+use consensus::{DiskFault, DivergenceStatus, ReadConsistency, ReadError};
 use domain::injected::{Bug, is_active};
 use domain::{RegionName, RepositoryName, Revision};
 use runtime::clock;
 use state::view::{self, Freshness, View};
 
-use crate::fault::{self, AsOf, ReadFault, Unavailable, WriteFault};
+use crate::fault::{AsOf, ReadFault, Unavailable, WriteFault};
 use crate::metadata::Metadata;
 
 /// Timeout for an applied write to reach more regions than a majority, in multiples of the failover timeout.
@@ -82,18 +82,14 @@ pub(crate) struct MetadataClient {
     pub(crate) writes: consensus::Writes,
     pub(crate) peers: consensus::PeerChannels,
     pub(crate) security: consensus::Security,
-    response_max: Duration,
+    /// Longest time from a request's last byte to its response.
+    pub(crate) response_max: Duration,
 }
 
 impl MetadataClient {
     pub(crate) fn new(metadata: Metadata, response_max: Duration) -> Self {
         let Metadata { reads, writes, peers, security } = metadata;
         MetadataClient { reads, writes, peers, security, response_max }
-    }
-
-    /// Longest time from a request's last byte to its response.
-    pub(crate) fn response_max(&self) -> Duration {
-        self.response_max
     }
 
     /// How long a request may wait for other regions. It leaves time to commit and to return a specific error.
@@ -121,7 +117,10 @@ impl MetadataClient {
     }
 
     pub(crate) async fn view(&self, level: ReadConsistency, min_revision: Option<Revision>) -> Result<View, ReadFault> {
-        self.reads.view(level, min_revision).await.map_err(|error| fault::map_read_error(error, &self.unavailable("")))
+        self.reads.view(level, min_revision).await.map_err(|error| match error {
+            ReadError::Unavailable { detail } => ReadFault::Unavailable(self.unavailable(&detail)),
+            ReadError::State(error) => error.into(),
+        })
     }
 
     /// Waits until a write meets the repository's durability policy. A committed write is already on a majority of the
@@ -131,19 +130,9 @@ impl MetadataClient {
         repository: &RepositoryName,
         revision: Revision,
     ) -> Result<(), WriteFault> {
-        match self.replicas_beyond_commit(repository)? {
-            Some(need) => self.await_replicas(revision, need).await,
-            None => Ok(()),
-        }
-    }
-
-    /// The number of regions that a write must reach, if a commit alone does not guarantee it.
-    pub(crate) fn replicas_beyond_commit(&self, repository: &RepositoryName) -> Result<Option<u32>, WriteFault> {
         // The write is already applied, so a read error must not be reported as a definite failure.
-        self.writes.required_log_replicas(repository).map_err(|_| WriteFault::OutcomeUnknown)
-    }
-
-    pub(crate) async fn await_replicas(&self, revision: Revision, need: u32) -> Result<(), WriteFault> {
+        let need = self.writes.required_log_replicas(repository).map_err(|_| WriteFault::OutcomeUnknown)?;
+        let Some(need) = need else { return Ok(()) };
         let deadline = clock::now() + (self.reads.failover_wait() * DURABILITY_TIMEOUT_FAILOVERS).min(self.wait_max());
         let result = self.writes.wait_for_log_replicas(revision, need, deadline).await;
         result.map_err(|have| WriteFault::NotYetDurable { revision, have, need })

@@ -22,17 +22,6 @@ const FALLBACK_ENCODED_MAX: usize = 64;
 #[error(transparent)]
 pub struct Error(#[from] pub ReadFault);
 
-impl Error {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        self.0.is_retryable()
-    }
-
-    pub fn has_no_side_effects(&self) -> bool {
-        true
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReferrersQuery {
     pub repository: RepositoryName,

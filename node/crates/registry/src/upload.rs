@@ -1,12 +1,11 @@
 //! Blob uploads and cross-repository mounts.
 //!
 //! Each upload session is owned by one node, and other nodes forward its requests there. Local and forwarded requests
-//! both go through [`model::Sessions`], so they get the same responses. The owner keeps per-session locks, the outcomes
+//! both go through `LocalSessions`, so they get the same responses. The owner keeps per-session locks, the outcomes
 //! of finished sessions, and pins for unresolved proposals in memory.
 
 mod local;
 mod model;
-mod outcomes;
 mod pins;
 mod reclaimable_body;
 mod remote;
@@ -35,7 +34,7 @@ use crate::fault::{self, ReadFault, WriteFault};
 use crate::listing;
 use crate::read::{MetadataClient, ReadOptions};
 use local::LocalSessions;
-use model::{Sessions, map_upload_error};
+use model::map_upload_error;
 use session_id::{SessionContent, SessionId, SessionIdSigner};
 
 /// Maximum repositories searched for a mount request without `from`.
@@ -100,16 +99,15 @@ impl Uploads {
     /// Rejects an upload early if the blob could not be recorded: the regions' states have diverged, the local store is
     /// not open, or there is no quorum after the failover timeout.
     async fn check_accepts_uploads(&self) -> Result<(), Error> {
+        let refuse = |reason: &str| Err(WriteFault::Unavailable(self.metadata.unavailable(reason)).into());
         if let Some(reason) = self.metadata.reads.divergence_status().problem(self.node()) {
-            return Err(WriteFault::Unavailable(self.metadata.unavailable(&reason)).into());
+            return refuse(&reason);
         }
         if self.metadata.writes.claim().is_none() {
-            return Err(WriteFault::Unavailable(self.metadata.unavailable("its blob store is not open yet")).into());
+            return refuse("its blob store is not open yet");
         }
         if !self.wait_for_quorum().await {
-            return Err(
-                WriteFault::Unavailable(self.metadata.unavailable(&self.metadata.reads.no_quorum_reason())).into()
-            );
+            return refuse(&self.metadata.reads.no_quorum_reason());
         }
         Ok(())
     }
@@ -140,10 +138,7 @@ impl Uploads {
             closed
         };
         // The client never learns the session id, so this task must clean up even if the client disconnects.
-        self.local
-            .run_to_completion("monolithic upload", operation)
-            .await
-            .unwrap_or(Err(WriteFault::OutcomeUnknown.into()))
+        self.local.run_to_completion("monolithic upload", operation).await
     }
 
     /// True if the local, possibly stale, state has the blob, so that a closing PUT could succeed without its session.
@@ -160,8 +155,8 @@ impl Uploads {
     /// Cancels one of this node's sessions. Returns `false` if it does not exist.
     pub(crate) async fn cancel_local(&self, uuid: &str) -> Result<bool, Error> {
         let open = self.blobs.uploads().await.into_iter();
-        let found = open.map(|open| (SessionId { key: open.session, node: self.node() }, open.status.repository));
-        let Some((id, repository)) = { found }.find(|(id, _)| id.uuid() == uuid) else { return Ok(false) };
+        let mut found = open.map(|open| (SessionId { key: open.session, node: self.node() }, open.status.repository));
+        let Some((id, repository)) = found.find(|(id, _)| id.uuid() == uuid) else { return Ok(false) };
         self.local.cancel(id, &repository).await
     }
 
@@ -211,16 +206,13 @@ impl Uploads {
         Ok(self.metadata.query(ReadOptions::default().strict(), find).await?.0)
     }
 
-    async fn is_mountable(&self, digest: Digest, from: Option<&RepositoryName>) -> Result<bool, Error> {
+    async fn is_mountable(&self, digest: Digest, from: Option<&RepositoryName>) -> Result<bool, ReadFault> {
         let view = self.metadata.view(ReadConsistency::Linearizable, None).await?;
         let linked = match from {
-            Some(from) => blob::find_linked(&view, from, &digest).map_err(ReadFault::from)?.is_some(),
-            None => {
-                let row = view.blob(&digest).map_err(ReadFault::from)?;
-                row.is_some_and(|row| row.references > 0)
-            }
+            Some(from) => blob::find_linked(&view, from, &digest)?.is_some(),
+            None => view.blob(&digest)?.is_some_and(|row| row.references > 0),
         };
-        Ok(linked && !view.holders(&digest).map_err(ReadFault::from)?.is_empty())
+        Ok(linked && !view.holders(&digest)?.is_empty())
     }
 
     /// Makes a retried closing PUT idempotent: it succeeds if the digest is already linked. Returns `error` if the blob

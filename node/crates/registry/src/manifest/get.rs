@@ -11,37 +11,14 @@ use crate::read::{LookupResult, ReadOptions, blocking};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GetError {
-    /// Confirmed by a linearizable read. HTTP 404 NAME_UNKNOWN.
+    /// Confirmed by a linearizable read at `revision`. HTTP 404 NAME_UNKNOWN.
     #[error("repository `{repository}` is not known")]
-    UnknownRepository {
-        repository: RepositoryName,
-        /// The revision that was read.
-        revision: Revision,
-    },
-    /// No such manifest or tag, as confirmed by a linearizable read. HTTP 404 MANIFEST_UNKNOWN.
+    UnknownRepository { repository: RepositoryName, revision: Revision },
+    /// No such manifest or tag, as confirmed by a linearizable read at `revision`. HTTP 404 MANIFEST_UNKNOWN.
     #[error("`{reference}` is not known in `{repository}`")]
-    Unknown {
-        repository: RepositoryName,
-        reference: Reference,
-        /// The revision that was read.
-        revision: Revision,
-    },
+    Unknown { repository: RepositoryName, reference: Reference, revision: Revision },
     #[error(transparent)]
     Read(#[from] ReadFault),
-}
-
-impl GetError {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            GetError::UnknownRepository { .. } | GetError::Unknown { .. } => false,
-            GetError::Read(fault) => fault.is_retryable(),
-        }
-    }
-
-    pub fn has_no_side_effects(&self) -> bool {
-        true
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

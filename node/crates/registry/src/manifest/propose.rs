@@ -8,9 +8,9 @@ use replication::handle::{DurabilityRequirement, DurabilityStatus};
 use runtime::Backoff;
 use runtime::clock::{self, Instant};
 use state::command::{Command, Precondition, PutManifest};
-use state::outcome::Refusal;
+use state::outcome::{Outcome, Refusal};
 
-use super::{Manifests, PutError, WaitPolicy, put_error, put_revision};
+use super::{Manifests, PutError, WaitPolicy, put_error};
 use crate::fault::{self, ReadFault, WriteFault};
 use crate::read::blocking;
 
@@ -43,7 +43,10 @@ impl Manifests {
                     match self.metadata.writes.propose(origin.clone(), proposed).await {
                         Ok(applied) => {
                             self.metadata.await_durable(&repository, applied.revision).await?;
-                            return Ok(put_revision(&applied.outcome).unwrap_or(applied.revision));
+                            let Outcome::ManifestPut { revision } = applied.outcome else {
+                                return Ok(applied.revision);
+                            };
+                            return Ok(revision);
                         }
                         Err(error) => fault::extract_refusal(error, &self.metadata.unavailable(""))?,
                     }
@@ -68,7 +71,9 @@ impl Manifests {
                     if moves > TAG_MOVE_RETRIES_MAX {
                         return Err(WriteFault::Busy.into());
                     }
-                    allow_digest(&mut command, current);
+                    if let Some(Precondition::Matches(digests)) = &mut command.precondition {
+                        digests.push(current);
+                    }
                 }
                 other => return Err(put_error(other, &repository, &self.metadata.unavailable(""))),
             }
@@ -125,12 +130,5 @@ impl Manifests {
         let required_region =
             (policy.durability == Durability::Local && placement.includes(local_region)).then_some(local_region);
         Ok(DurabilityRequirement { need, required_region, placement })
-    }
-}
-
-/// Adds `current` to the digests that satisfy the put's precondition.
-fn allow_digest(put: &mut PutManifest, current: Digest) {
-    if let Some(Precondition::Matches(digests)) = &mut put.precondition {
-        digests.push(current);
     }
 }

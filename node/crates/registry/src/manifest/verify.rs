@@ -4,11 +4,12 @@
 //! the cached bytes, which is faster than hashing and still detects new disk corruption.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use domain::Digest;
 use domain::injected::{Bug, is_active};
+use parking_lot::Mutex;
 
 use super::{BLOCKING_BYTES_MIN, Manifests, compute_digest};
 use crate::fault::ReadFault;
@@ -31,7 +32,7 @@ struct BodyCache {
 impl BodyVerifier {
     /// Returns the body if it matches the digest.
     fn check(&self, digest: &Digest, body: Bytes) -> Option<Bytes> {
-        let cached = self.lock().bodies.get(digest).cloned();
+        let cached = self.cache.lock().bodies.get(digest).cloned();
         if let Some(cached) = cached.filter(|cached| *cached == body) {
             return Some(cached);
         }
@@ -45,7 +46,7 @@ impl BodyVerifier {
     }
 
     fn insert(&self, digest: Digest, body: &Bytes) {
-        let mut cache = self.lock();
+        let mut cache = self.cache.lock();
         // Evict everything. Frequently used bodies return on their next read.
         if cache.bytes + body.len() > CACHE_BYTES_MAX {
             *cache = BodyCache::default();
@@ -54,11 +55,6 @@ impl BodyVerifier {
         if cache.bodies.insert(digest, Bytes::copy_from_slice(body)).is_none() {
             cache.bytes += body.len();
         }
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BodyCache> {
-        // After a panic the byte count is off by at most one body.
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -111,11 +107,11 @@ mod tests {
             let body = Bytes::from([&number.to_be_bytes()[..], &[7; 20_000]].concat());
             let digest = compute_digest(Algorithm::Sha256, &body);
             assert!(verifier.check(&digest, body.clone()).is_some());
-            assert!(verifier.lock().bodies.contains_key(&digest));
+            assert!(verifier.cache.lock().bodies.contains_key(&digest));
         }
         let large = Bytes::from(vec![7; BLOCKING_BYTES_MIN]);
         assert!(verifier.check(&compute_digest(Algorithm::Sha256, &large), large).is_some());
-        let cache = verifier.lock();
+        let cache = verifier.cache.lock();
         assert!(cache.bytes <= CACHE_BYTES_MAX && cache.bodies.values().map(Bytes::len).sum::<usize>() == cache.bytes);
     }
 }

@@ -2,10 +2,9 @@
 
 mod handover;
 
-use std::future::Future;
 use std::time::Duration;
 
-use blobs::handle::{CommittedBlob, SessionStatus, UploadError};
+use blobs::handle::{CommittedBlob, SessionKey, SessionStatus, UploadError};
 use consensus::{Origin, ProposeError};
 use domain::{Digest, NodeId, RepositoryName};
 use replication::handle::{EagerUploads, UploadRequest};
@@ -13,11 +12,11 @@ use runtime::{TaskKind, Tasks, clock};
 use state::command::Command;
 use tokio_util::sync::CancellationToken;
 
-use super::model::{BlobCommit, CloseRequest, DigestMismatch, Error, Patch, Sessions, map_upload_error};
-use super::outcomes::SessionOutcomes;
+use super::model::{BlobCommit, CloseRequest, DigestMismatch, Error, Patch, map_upload_error};
 use super::pins::{self, Pins};
 use super::session_id::SessionId;
 use super::session_lock::{RequestKind, SessionGuard, SessionLocks};
+use crate::bounded_map::BoundedMap;
 use crate::fault::{self, ReadFault, WriteFault};
 use crate::read::MetadataClient;
 
@@ -62,7 +61,10 @@ pub(super) struct LocalSessions {
     tasks: Tasks,
     pins: Pins,
     locks: SessionLocks,
-    outcomes: SessionOutcomes,
+    /// The digest that each recent session completed with, or `None` if it was cancelled or failed permanently. A
+    /// closing PUT for a finished session may succeed only if it retries the successful one. For an evicted session, as
+    /// for an unreachable owner, the PUT succeeds if its digest is linked.
+    outcomes: BoundedMap<SessionKey, Option<Digest>>,
     replication: replication::Handle,
     eager: EagerUploads,
     handover: handover::Handover,
@@ -76,17 +78,8 @@ impl LocalSessions {
         tasks: Tasks,
     ) -> Self {
         let (pins, locks, outcomes, handover) = Default::default();
-        LocalSessions {
-            metadata,
-            blobs,
-            tasks,
-            pins,
-            locks,
-            outcomes,
-            eager: replication.eager_uploads(),
-            replication,
-            handover,
-        }
+        let eager = replication.eager_uploads();
+        LocalSessions { metadata, blobs, tasks, pins, locks, outcomes, eager, replication, handover }
     }
 
     pub(super) fn node(&self) -> NodeId {
@@ -99,15 +92,13 @@ impl LocalSessions {
     }
 
     /// Runs an operation to completion even if the client disconnects.
-    pub(super) fn run_to_completion<F>(
+    pub(super) async fn run_to_completion<T: Send + 'static>(
         &self,
         name: &'static str,
-        operation: F,
-    ) -> impl Future<Output = Option<F::Output>> + use<F>
-    where
-        F: Future<Output: Send> + Send + 'static,
-    {
-        self.tasks.run_to_completion(TaskKind::Request, name, operation)
+        operation: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Result<T, Error> {
+        let result = self.tasks.run_to_completion(TaskKind::Request, name, operation).await;
+        result.unwrap_or(Err(WriteFault::OutcomeUnknown.into()))
     }
 
     async fn lock_session(&self, id: SessionId, kind: RequestKind, wait_max: Duration) -> Result<SessionGuard, Error> {
@@ -118,7 +109,7 @@ impl LocalSessions {
     /// Cancels a session that no client will resume and deletes its data. Its proposal must have been refused or never
     /// made.
     pub(super) async fn abandon(&self, id: SessionId, repository: &RepositoryName) {
-        let placed = self.blobs.upload_status(id.key).await.ok().and_then(|status| status.committed);
+        let committed = self.blobs.upload_status(id.key).await.ok().and_then(|status| status.committed);
         // A session that failed during completion may already be gone.
         match self.blobs.cancel_upload(id.key).await {
             Ok(_) | Err(UploadError::Unknown) => {}
@@ -133,15 +124,15 @@ impl LocalSessions {
             }
         }
         self.pins.release_unless_in_doubt(id.key);
-        let Some(placed) = placed else { return };
+        let Some(committed) = committed else { return };
         match self.metadata.reads.local_view() {
-            Ok(view) => pins::delete_if_unrecorded(&self.blobs, &view, placed.digest, placed.copy).await,
+            Ok(view) => pins::delete_if_unrecorded(&self.blobs, &view, committed.digest, committed.copy).await,
             // The sweep for orphaned replicas deletes it later.
             Err(error) => {
                 tracing::warn!(
                     code = "failed_upload_cleanup_failed",
                     repo = %repository,
-                    digest = %placed.digest,
+                    digest = %committed.digest,
                     error = %error,
                     "could not delete data of failed upload; leaving it for the orphan sweep"
                 )
@@ -168,14 +159,12 @@ impl LocalSessions {
         };
         if status.repository == *repository { Ok(status) } else { Err(Error::Unknown) }
     }
-}
 
-impl Sessions for LocalSessions {
-    async fn status(&self, id: SessionId, repository: &RepositoryName) -> Result<u64, Error> {
+    pub(super) async fn status(&self, id: SessionId, repository: &RepositoryName) -> Result<u64, Error> {
         Ok(self.find(id, repository).await?.offset)
     }
 
-    async fn append(&self, id: SessionId, repository: &RepositoryName, patch: Patch) -> Result<u64, Error> {
+    pub(super) async fn append(&self, id: SessionId, repository: &RepositoryName, patch: Patch) -> Result<u64, Error> {
         let (local, repository) = (self.clone(), repository.clone());
         let operation = async move {
             let guard = local.lock_session(id, RequestKind::Chunk, LOCK_TIMEOUT).await?;
@@ -186,25 +175,25 @@ impl Sessions for LocalSessions {
             result.map_err(|error| map_preempted(error, &guard))
         };
         // If the client disconnects, the received bytes must still be synced before the next request gets the lock.
-        self.run_to_completion("append chunk", operation).await.unwrap_or(Err(WriteFault::OutcomeUnknown.into()))
+        self.run_to_completion("append chunk", operation).await
     }
 
-    async fn close(
+    pub(super) async fn close(
         &self,
         id: SessionId,
         repository: &RepositoryName,
-        close_request: CloseRequest,
+        request: CloseRequest,
     ) -> Result<BlobCommit, Error> {
         let (local, repository) = (self.clone(), repository.clone());
         let operation = async move {
             let guard = local.lock_session(id, RequestKind::Closing, LOCK_TIMEOUT).await?;
-            let digest = close_request.digest;
-            let body = close_request.body.map(|body| guard.wrap_body(body));
+            let digest = request.digest;
+            let body = request.body.map(|body| guard.wrap_body(body));
             if body.is_none() {
                 guard.mark_body_complete();
             }
-            let close_request = CloseRequest { body, ..close_request };
-            let finished = local.finish(id, repository.clone(), close_request).await;
+            let request = CloseRequest { body, ..request };
+            let finished = local.finish(id, repository.clone(), request).await;
             local.eager.end(id.key);
             if matches!(finished, Err(Error::Write(WriteFault::Quota(_)))) {
                 // Keeping over-quota uploads for a retry would fill the disk.
@@ -214,10 +203,10 @@ impl Sessions for LocalSessions {
             finished.map_err(|error| map_preempted(error, &guard))
         };
         // A client disconnect must not drop the pin of a pending proposal.
-        self.run_to_completion("close upload", operation).await.unwrap_or(Err(WriteFault::OutcomeUnknown.into()))
+        self.run_to_completion("close upload", operation).await
     }
 
-    async fn cancel(&self, id: SessionId, repository: &RepositoryName) -> Result<bool, Error> {
+    pub(super) async fn cancel(&self, id: SessionId, repository: &RepositoryName) -> Result<bool, Error> {
         self.find(id, repository).await?;
         let guard = self.lock_session(id, RequestKind::Cancellation, CANCEL_LOCK_TIMEOUT).await?;
         guard.mark_body_complete();
@@ -268,9 +257,9 @@ impl LocalSessions {
         &self,
         id: SessionId,
         repository: RepositoryName,
-        close_request: CloseRequest,
+        request: CloseRequest,
     ) -> Result<BlobCommit, Error> {
-        let CloseRequest { digest, chunk, length, body, actor } = close_request;
+        let CloseRequest { digest, chunk, length, body, actor } = request;
         let status = self.find(id, &repository).await?;
         if let (None, None, Some(chunk)) = (status.committed, &body, chunk) {
             return Err(Error::Length { expected: chunk.length, given: 0 });
@@ -280,8 +269,8 @@ impl LocalSessions {
         let request = UploadRequest { session, repository: repository.clone(), offset, length, digest: Some(digest) };
         let replication = self.eager.begin(request).await;
         let completed = match (status.committed, body) {
-            (Some(placed), _) if placed.digest != digest => {
-                return Err(Error::Digest(Box::new(DigestMismatch { expected: digest, actual: placed.digest })));
+            (Some(committed), _) if committed.digest != digest => {
+                return Err(Error::Digest(Box::new(DigestMismatch { expected: digest, actual: committed.digest })));
             }
             (None, Some(body)) => {
                 let (offset, length) = (chunk.map(|chunk| chunk.offset), chunk.map(|chunk| chunk.length));
@@ -293,24 +282,24 @@ impl LocalSessions {
                 completed.ok_or_else(store_busy_error)?
             }
         };
-        let (placed, pin) = completed.map_err(|error| map_upload_error(error, self.metadata.region()))?;
-        let now_ms = self.metadata.reads.local_view().and_then(|view| view.meta()).map_err(ReadFault::from)?;
-        self.pins.hold(id.key, pin, now_ms.map_or(0, |meta| meta.cluster_time_ms));
+        let (committed, pin) = completed.map_err(|error| map_upload_error(error, self.metadata.region()))?;
+        let meta = self.metadata.reads.local_view().and_then(|view| view.meta()).map_err(ReadFault::from)?;
+        self.pins.hold(id.key, pin, meta.map_or(0, |meta| meta.cluster_time_ms));
         replication.catch_up().await;
-        self.record(id, repository, placed, actor).await
+        self.record(id, repository, committed, actor).await
     }
 
     async fn record(
         &self,
         id: SessionId,
         repository: RepositoryName,
-        placed: CommittedBlob,
+        committed: CommittedBlob,
         actor: String,
     ) -> Result<BlobCommit, Error> {
         let claim = self.metadata.writes.claim();
         let claim = claim
             .ok_or_else(|| WriteFault::Unavailable(self.metadata.unavailable("its blob store is not open yet")))?;
-        let CommittedBlob { digest, size, root, copy: replica } = placed;
+        let CommittedBlob { digest, size, root, copy: replica } = committed;
         let is_repair = self.metadata.reads.format_level() >= state::SAFEGUARDS_LEVEL
             && self.replication.is_last_replica_corrupt(digest).await;
         let command = Command::RecordBlob { repository, digest, size, root, claim, replica, is_repair };

@@ -1,12 +1,9 @@
 //! Request, response and error types for blob uploads.
 
-use std::future::Future;
-
 use blobs::handle::{BodyFault, ByteStream, UploadError};
 use domain::content_range::Chunk;
-use domain::{Digest, RegionName, RepositoryName, Revision};
+use domain::{Digest, RegionName, Revision};
 
-use super::session_id::SessionId;
 use crate::fault::{ReadFault, Unavailable, WriteFault};
 
 /// A request's body as a stream.
@@ -77,10 +74,7 @@ pub enum Error {
     #[error("another request took the upload over while this one was idle; query the upload's offset to resume")]
     Preempted,
     #[error("request body was interrupted: {detail}")]
-    Body {
-        /// The transport error.
-        detail: String,
-    },
+    Body { detail: String },
     /// The session's offset is unchanged.
     #[error("body has {given} bytes, but the request declared {expected}")]
     Length { expected: u64, given: u64 },
@@ -101,46 +95,14 @@ pub enum Error {
         /// The region that owns the session.
         owner: RegionName,
     },
-    /// A disk error. The session remains at its last durable offset.
-    #[error("blob storage failed: {detail}")]
+    /// A disk error, or a malformed reply from the session's owner. The session remains at its last durable offset.
+    #[error("the upload could not be stored: {detail}")]
     Storage { detail: String },
     /// Recording the blob in the metadata failed.
     #[error(transparent)]
     Write(#[from] WriteFault),
     #[error(transparent)]
     Read(#[from] ReadFault),
-}
-
-impl Error {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            Error::TooMany | Error::Full { .. } | Error::OwnerUnreachable { .. } => true,
-            Error::Busy { .. } | Error::Preempted | Error::Moved => true,
-            Error::Offset { .. } | Error::Body { .. } | Error::Storage { .. } => true,
-            Error::Unknown | Error::Ended { .. } | Error::Length { .. } | Error::Digest(_) => false,
-            Error::Write(fault) => fault.is_retryable(),
-            Error::Read(fault) => fault.is_retryable(),
-        }
-    }
-
-    /// True if the request definitely changed nothing.
-    pub fn has_no_side_effects(&self) -> bool {
-        match self {
-            Error::Body { .. } | Error::Preempted | Error::Storage { .. } | Error::Digest(_) => false,
-            Error::Write(fault) => fault.has_no_side_effects(),
-            Error::Unknown
-            | Error::Ended { .. }
-            | Error::Moved
-            | Error::Busy { .. }
-            | Error::Offset { .. }
-            | Error::Length { .. }
-            | Error::TooMany
-            | Error::Full { .. }
-            | Error::OwnerUnreachable { .. }
-            | Error::Read(_) => true,
-        }
-    }
 }
 
 /// A session as clients see it.
@@ -190,24 +152,6 @@ pub struct CloseRequest {
     pub actor: String,
 }
 
-/// Session operations, implemented for both local and remote sessions.
-pub(super) trait Sessions {
-    fn status(&self, id: SessionId, repository: &RepositoryName) -> impl Future<Output = Result<u64, Error>> + Send;
-    fn append(
-        &self,
-        id: SessionId,
-        repository: &RepositoryName,
-        patch: Patch,
-    ) -> impl Future<Output = Result<u64, Error>> + Send;
-    fn close(
-        &self,
-        id: SessionId,
-        repository: &RepositoryName,
-        request: CloseRequest,
-    ) -> impl Future<Output = Result<BlobCommit, Error>> + Send;
-    fn cancel(&self, id: SessionId, repository: &RepositoryName) -> impl Future<Output = Result<bool, Error>> + Send;
-}
-
 impl Error {
     /// True if a monolithic upload's session may be discarded. It must stay while its proposal's outcome is unknown.
     pub(super) fn allows_discarding_session(&self) -> bool {
@@ -236,6 +180,8 @@ impl Error {
 }
 
 pub(super) fn map_upload_error(error: UploadError, region: &RegionName) -> Error {
+    let unavailable =
+        |detail| WriteFault::Unavailable(Unavailable { region: region.clone(), is_partitioned: false, detail });
     match error {
         UploadError::Unknown => Error::Unknown,
         UploadError::Offset { offset, given: _ } | UploadError::Busy { offset } => Error::Offset { offset },
@@ -247,12 +193,7 @@ pub(super) fn map_upload_error(error: UploadError, region: &RegionName) -> Error
         UploadError::TooMany => Error::TooMany,
         UploadError::Full { free, reserve } => Error::Full { region: region.clone(), free, reserve },
         UploadError::Storage { detail } => Error::Storage { detail },
-        UploadError::Unavailable { detail } => {
-            WriteFault::Unavailable(Unavailable { region: region.clone(), is_partitioned: false, detail }).into()
-        }
-        UploadError::Stopping => {
-            let detail = "its node is stopping".to_owned();
-            WriteFault::Unavailable(Unavailable { region: region.clone(), is_partitioned: false, detail }).into()
-        }
+        UploadError::Unavailable { detail } => unavailable(detail).into(),
+        UploadError::Stopping => unavailable("its node is stopping".to_owned()).into(),
     }
 }

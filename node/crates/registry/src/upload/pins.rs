@@ -8,12 +8,13 @@
 //! by then, the metadata would point to the deleted replica instead of the newer one.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blobs::handle::{Pin, SessionKey, UploadError};
 use consensus::ReadConsistency;
 use domain::{Digest, ReplicaId};
+use parking_lot::Mutex;
 use state::view::{self, View};
 use tokio_util::sync::CancellationToken;
 
@@ -42,39 +43,35 @@ struct PinEntry {
 
 impl Pins {
     pub(super) fn hold(&self, session: SessionKey, pin: Pin, now_ms: u64) {
-        let mut held = self.lock();
-        let in_doubt = held.get(&session).is_some_and(|before| before.in_doubt);
+        let mut entries = self.entries.lock();
+        let in_doubt = entries.get(&session).is_some_and(|before| before.in_doubt);
         // One pin per session is enough, because a retry pins the same replica.
-        held.insert(session, PinEntry { pin, at_ms: now_ms, in_doubt });
+        entries.insert(session, PinEntry { pin, at_ms: now_ms, in_doubt });
     }
 
     pub(super) fn mark_in_doubt(&self, session: SessionKey) {
-        if let Some(held) = self.lock().get_mut(&session) {
-            held.in_doubt = true;
+        if let Some(entry) = self.entries.lock().get_mut(&session) {
+            entry.in_doubt = true;
         }
     }
 
     /// Called when the latest proposal was applied or refused, or none will follow. Keeps the pin if an earlier
     /// proposal is in doubt.
     pub(super) fn release_unless_in_doubt(&self, session: SessionKey) {
-        let mut held = self.lock();
-        if held.get(&session).is_some_and(|held| !held.in_doubt) {
-            held.remove(&session);
+        let mut entries = self.entries.lock();
+        if entries.get(&session).is_some_and(|entry| !entry.in_doubt) {
+            entries.remove(&session);
         }
     }
 
     /// Returns the replica that was pinned.
     fn release(&self, session: SessionKey) -> Option<(Digest, ReplicaId)> {
-        self.lock().remove(&session).map(|held| held.pin.replica())
+        self.entries.lock().remove(&session).map(|entry| entry.pin.replica())
     }
 
     /// Sessions pinned since before `before_ms`.
     fn older_than(&self, before_ms: u64) -> Vec<SessionKey> {
-        self.lock().iter().filter(|(_, held)| held.at_ms < before_ms).map(|(session, _)| *session).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<SessionKey, PinEntry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock().iter().filter(|(_, entry)| entry.at_ms < before_ms).map(|(session, _)| *session).collect()
     }
 }
 
@@ -120,7 +117,7 @@ pub(super) async fn delete_if_unrecorded(blobs: &blobs::Handle, view: &View, dig
     // Claiming the removal prevents new proposals. It fails while the replica is pinned.
     let Some(removal) = blobs.claim_removal(digest, copy) else { return };
     let removed = match view.replica_in(&digest, blobs.store()) {
-        Ok(Some(held)) if held == copy => return,
+        Ok(Some(recorded)) if recorded == copy => return,
         Ok(_) => blobs.delete_claimed(removal).await.map_err(|error| error.to_string()),
         Err(error) => Err(error.to_string()),
     };

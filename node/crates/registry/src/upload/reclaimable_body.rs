@@ -1,8 +1,9 @@
 //! Keeps a request body usable for a second attempt, if the first attempt never read it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
 
 use super::model::{Body, BodyError};
 
@@ -21,7 +22,7 @@ impl ReclaimableBody {
 
     /// The body, unless the first attempt has begun to read it.
     pub(super) fn take(self) -> Option<Body> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 

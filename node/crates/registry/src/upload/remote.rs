@@ -10,22 +10,22 @@
 //! client gets a definite failure. If it fails later, the outcome is unknown. It is also unknown if a closing PUT fails
 //! before its body is requested, because the owner can complete a retry without the body.
 
-use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{ChannelClass, CorrelatedChannel, RequestIdInterceptor};
 use domain::content_range::Chunk;
-use domain::{Digest, NodeId, RegionName, RepositoryName};
+use domain::{NodeId, RegionName, RepositoryName};
 use futures_util::{Stream, StreamExt, stream};
+use parking_lot::Mutex;
 use proto::sessions::sessions_client::SessionsClient;
 use proto::sessions::{BodyPart, Broken, End, SessionReply, body_part};
 use runtime::clock::{self, Instant};
 use tokio::sync::oneshot;
 use tonic::{Response, Status, Streaming};
 
-use super::model::{BlobCommit, Body, CloseRequest, Error, Patch, Sessions};
+use super::model::{BlobCommit, Body, CloseRequest, Error, Patch};
 use super::session_id::SessionId;
 use super::wire::{self, RequestHeader, SessionResponse};
 use crate::fault::WriteFault;
@@ -55,15 +55,10 @@ pub(super) struct RemoteSessions {
 
 impl RemoteSessions {
     /// `wait_max` is the timeout for the node's first response.
-    pub(super) fn new(metadata: &MetadataClient, node: NodeId, wait_max: Duration) -> Option<Self> {
+    pub(super) fn new(metadata: &MetadataClient, node: NodeId, owner: RegionName, wait_max: Duration) -> Option<Self> {
         let channel = metadata.peers.channel(node, ChannelClass::Forward)?;
         let client = SessionsClient::new(RequestIdInterceptor::wrap(channel));
-        let local_region = metadata.region().clone();
-        Some(RemoteSessions { client, wait_max, owner: local_region.clone(), local_region })
-    }
-
-    pub(super) fn in_region(self, owner: RegionName) -> Self {
-        RemoteSessions { owner, ..self }
+        Some(RemoteSessions { client, wait_max, owner, local_region: metadata.region().clone() })
     }
 
     /// Shortens the timeout for a request that can succeed without the owner.
@@ -86,10 +81,10 @@ impl RemoteSessions {
     }
 
     /// Makes a unary call. A timeout or transport error means that the owner is unreachable.
-    async fn call_unary<F>(&self, call: F) -> Result<SessionResponse, Error>
-    where
-        F: Future<Output = Result<Response<SessionReply>, Status>> + Send,
-    {
+    async fn call_unary(
+        &self,
+        call: impl Future<Output = tonic::Result<Response<SessionReply>>> + Send,
+    ) -> Result<SessionResponse, Error> {
         match tokio::time::timeout(self.wait_max, call).await {
             Ok(Ok(response)) => decode_reply(response.into_inner()),
             Ok(Err(status)) => {
@@ -101,15 +96,12 @@ impl RemoteSessions {
     }
 
     /// Makes a streaming call and aborts it if the owner stalls.
-    async fn call_streaming<F>(
+    async fn call_streaming(
         &self,
-        call: F,
+        call: impl Future<Output = tonic::Result<Response<Streaming<SessionReply>>>> + Send,
         body_requested: oneshot::Sender<()>,
         progress: &SendProgress,
-    ) -> Result<SessionResponse, Error>
-    where
-        F: Future<Output = Result<Response<Streaming<SessionReply>>, Status>> + Send,
-    {
+    ) -> Result<SessionResponse, Error> {
         let response = async { await_reply(call.await?.into_inner(), body_requested).await };
         tokio::select! {
             result = response => match result {
@@ -126,26 +118,21 @@ impl RemoteSessions {
             () = progress.stalled() => Err(self.unreachable()),
         }
     }
-}
 
-impl RemoteSessions {
     /// Moves a session with all its bytes to this remote node.
     pub(super) async fn adopt(&self, id: SessionId, repository: &RepositoryName, patch: Patch) -> Result<u64, Error> {
         let (parts, body_requested, progress) =
-            encode_request(&request_header(id, repository, patch.chunk, None, String::new()), Some(patch.body));
+            encode_request(&chunk_header(id, repository, patch.chunk), Some(patch.body));
         self.send_bytes(self.client.clone().adopt(parts), body_requested, &progress).await
     }
 
     /// A call that adds bytes to a session. Returns the new offset.
-    async fn send_bytes<F>(
+    async fn send_bytes(
         &self,
-        call: F,
+        call: impl Future<Output = tonic::Result<Response<Streaming<SessionReply>>>> + Send,
         body_requested: oneshot::Sender<()>,
         progress: &SendProgress,
-    ) -> Result<u64, Error>
-    where
-        F: Future<Output = Result<Response<Streaming<SessionReply>>, Status>> + Send,
-    {
+    ) -> Result<u64, Error> {
         let call = async {
             let result = tokio::time::timeout(self.wait_max, call).await;
             result.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response from the session owner")))
@@ -156,10 +143,8 @@ impl RemoteSessions {
             Err(error) => Err(self.client_error(error, progress)),
         }
     }
-}
 
-impl Sessions for RemoteSessions {
-    async fn status(&self, id: SessionId, repository: &RepositoryName) -> Result<u64, Error> {
+    pub(super) async fn status(&self, id: SessionId, repository: &RepositoryName) -> Result<u64, Error> {
         let mut client = self.client.clone();
         match self.call_unary(client.status(wire::session_request(id.key, repository))).await? {
             SessionResponse::Offset(offset) => Ok(offset),
@@ -167,13 +152,13 @@ impl Sessions for RemoteSessions {
         }
     }
 
-    async fn append(&self, id: SessionId, repository: &RepositoryName, patch: Patch) -> Result<u64, Error> {
+    pub(super) async fn append(&self, id: SessionId, repository: &RepositoryName, patch: Patch) -> Result<u64, Error> {
         let (parts, body_requested, progress) =
-            encode_request(&request_header(id, repository, patch.chunk, None, String::new()), Some(patch.body));
+            encode_request(&chunk_header(id, repository, patch.chunk), Some(patch.body));
         self.send_bytes(self.client.clone().append(parts), body_requested, &progress).await
     }
 
-    async fn close(
+    pub(super) async fn close(
         &self,
         id: SessionId,
         repository: &RepositoryName,
@@ -182,7 +167,7 @@ impl Sessions for RemoteSessions {
         let CloseRequest { digest, chunk, length: _, body, actor } = request;
         // The owner may record a complete session as soon as the request arrives, so check first that it is reachable.
         self.status(id, repository).await?;
-        let header = request_header(id, repository, chunk, Some(digest), actor);
+        let header = RequestHeader { digest: Some(digest), actor, ..chunk_header(id, repository, chunk) };
         let (parts, body_requested, progress) = encode_request(&header, body);
         let mut client = self.client.clone();
         match self.call_streaming(client.close(parts), body_requested, &progress).await {
@@ -192,7 +177,7 @@ impl Sessions for RemoteSessions {
         }
     }
 
-    async fn cancel(&self, id: SessionId, repository: &RepositoryName) -> Result<bool, Error> {
+    pub(super) async fn cancel(&self, id: SessionId, repository: &RepositoryName) -> Result<bool, Error> {
         self.status(id, repository).await?;
         let mut client = self.client.clone();
         let call = client.cancel(wire::session_request(id.key, repository));
@@ -230,14 +215,8 @@ fn unexpected() -> Error {
     Error::Storage { detail: "the session owner sent an unexpected response type".to_owned() }
 }
 
-fn request_header(
-    id: SessionId,
-    repository: &RepositoryName,
-    chunk: Option<Chunk>,
-    digest: Option<Digest>,
-    actor: String,
-) -> RequestHeader {
-    RequestHeader { session: id.key, repository: repository.clone(), chunk, digest, actor }
+fn chunk_header(id: SessionId, repository: &RepositoryName, chunk: Option<Chunk>) -> RequestHeader {
+    RequestHeader { session: id.key, repository: repository.clone(), chunk, digest: None, actor: String::new() }
 }
 
 /// Tracks how much of a request has been sent, to detect stalls.
@@ -261,11 +240,11 @@ enum SendPhase {
 
 impl SendProgress {
     fn set(&self, phase: SendPhase) {
-        *self.state.lock().unwrap_or_else(PoisonError::into_inner) = phase;
+        *self.state.lock() = phase;
     }
 
     fn phase(&self) -> SendPhase {
-        *self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.state.lock()
     }
 
     /// True if the owner may have changed the session. It does so at the end of the body, when the client disconnects,
@@ -424,7 +403,7 @@ mod tests {
 
     #[tokio::test]
     async fn body_is_sent_only_when_requested() {
-        for digest in [None, Some(Digest::Sha256([1; 32]))] {
+        for digest in [None, Some(domain::Digest::Sha256([1; 32]))] {
             let header = RequestHeader { digest, ..sample() };
             let body = || Some(Box::pin(stream::iter([Ok(Bytes::from_static(b"ab"))])) as Body);
             let (parts_sent, body_requested, progress) = encode_request(&header, body());

@@ -11,15 +11,14 @@ use futures_util::stream::FuturesUnordered;
 use ring::digest as hash;
 
 use super::Uploads;
-use super::local::LocalSessions;
-use super::model::{BlobCommit, CloseRequest, Error, Patch, Session, Sessions};
+use super::model::{BlobCommit, CloseRequest, Error, Patch, Session};
 use super::reclaimable_body::ReclaimableBody;
 use super::remote::RemoteSessions;
 use super::session_id::{SessionContent, SessionId};
-use crate::fault::{ReadFault, WriteFault};
+use crate::fault::ReadFault;
 
 enum Owner {
-    Local(Box<LocalSessions>),
+    Local,
     Remote(Box<RemoteSessions>),
 }
 
@@ -188,22 +187,19 @@ impl Uploads {
 
     async fn status_at(&self, id: SessionId, repository: &RepositoryName) -> Result<u64, Error> {
         match self.owner(id.node).await? {
-            Owner::Local(local) => local.status(id, repository).await,
+            Owner::Local => self.local.status(id, repository).await,
             Owner::Remote(remote) => remote.status(id, repository).await,
         }
     }
 
     async fn append_at(&self, id: SessionId, repository: &RepositoryName, patch: Patch) -> Result<u64, Error> {
         match self.owner(id.node).await? {
-            Owner::Local(local) => local.append(id, repository, patch).await,
+            Owner::Local => self.local.append(id, repository, patch).await,
             Owner::Remote(remote) => {
                 let repository = repository.clone();
                 let operation = async move { remote.append(id, &repository, patch).await };
                 // Keep the stream open after a client disconnect, so that the owner is notified of it.
-                self.local
-                    .run_to_completion("forward chunk", operation)
-                    .await
-                    .unwrap_or(Err(WriteFault::OutcomeUnknown.into()))
+                self.local.run_to_completion("forward chunk", operation).await
             }
         }
     }
@@ -215,28 +211,22 @@ impl Uploads {
         request: CloseRequest,
     ) -> Result<BlobCommit, Error> {
         match self.owner(id.node).await? {
-            Owner::Local(local) => local.close(id, repository, request).await,
+            Owner::Local => self.local.close(id, repository, request).await,
             Owner::Remote(remote) => {
                 // Even if the digest is already linked, the session may still be open with different data. Only the
                 // owner knows, so try it briefly.
-                let remote = if self.is_linked_locally(repository, &request.digest) {
-                    remote.with_short_timeout()
-                } else {
-                    *remote
-                };
+                let is_linked = self.is_linked_locally(repository, &request.digest);
+                let remote = if is_linked { remote.with_short_timeout() } else { *remote };
                 let repository = repository.clone();
                 let operation = async move { remote.close(id, &repository, request).await };
-                self.local
-                    .run_to_completion("forward closing PUT", operation)
-                    .await
-                    .unwrap_or(Err(WriteFault::OutcomeUnknown.into()))
+                self.local.run_to_completion("forward closing PUT", operation).await
             }
         }
     }
 
     async fn cancel_at(&self, id: SessionId, repository: &RepositoryName) -> Result<bool, Error> {
         match self.owner(id.node).await? {
-            Owner::Local(local) => local.cancel(id, repository).await,
+            Owner::Local => self.local.cancel(id, repository).await,
             Owner::Remote(remote) => remote.cancel(id, repository).await,
         }
     }
@@ -245,7 +235,7 @@ impl Uploads {
     /// open store.
     async fn owner(&self, node: NodeId) -> Result<Owner, Error> {
         if node == self.node() {
-            return Ok(Owner::Local(Box::new(self.local.clone())));
+            return Ok(Owner::Local);
         }
         match self.remote(node, &self.metadata.reads.local_view().map_err(ReadFault::from)?) {
             Ok(Some(remote)) => return Ok(Owner::Remote(Box::new(remote))),
@@ -262,8 +252,8 @@ impl Uploads {
         let Some(store) = stores.iter().find(|store| store.node == node && store.open) else { return Ok(None) };
         let region = view.region(store.region).map_err(ReadFault::from)?;
         let Some(region) = region else { return Ok(None) };
-        match RemoteSessions::new(&self.metadata, node, self.owner_wait_max) {
-            Some(remote) => Ok(Some(remote.in_region(region.name))),
+        match RemoteSessions::new(&self.metadata, node, region.name.clone(), self.owner_wait_max) {
+            Some(remote) => Ok(Some(remote)),
             // The store is open, so the session may still exist.
             None => Err(Error::OwnerUnreachable { region: self.metadata.region().clone(), owner: region.name }),
         }

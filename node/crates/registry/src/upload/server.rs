@@ -3,7 +3,6 @@
 //! The server requests a body on its first read. A request that waits for the session lock therefore uses none of the
 //! HTTP/2 window that it shares with other requests from the same node.
 
-use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +16,7 @@ use tokio::sync::oneshot;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::local::LocalSessions;
-use super::model::{Body, BodyError, CloseRequest, Error, Patch, Sessions};
+use super::model::{Body, BodyError, CloseRequest, Error, Patch};
 use super::session_id::SessionId;
 use super::wire::{self, RequestHeader, SessionResponse};
 

@@ -58,11 +58,8 @@ impl SessionIdSigner {
         let id = SessionId { key: SessionKey(session), node };
         let is_signed =
             |content: &SessionContent| hmac::verify(&self.key, &message(id, repository, *content), &mac).is_ok();
-        [SessionContent::Empty, SessionContent::NonEmpty]
-            .into_iter()
-            .find(is_signed)
-            .map(|content| (id, content))
-            .ok_or(InvalidSessionId)
+        let content = [SessionContent::Empty, SessionContent::NonEmpty].into_iter().find(is_signed);
+        Ok((id, content.ok_or(InvalidSessionId)?))
     }
 }
 

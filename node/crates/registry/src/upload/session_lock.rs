@@ -7,16 +7,15 @@
 //! after an idle timeout. A request that has received its full body is never preempted.
 
 use std::collections::HashMap;
-use std::fmt;
-use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use blobs::handle::SessionKey;
 use bytes::Bytes;
 use futures_util::Stream;
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -74,14 +73,8 @@ enum BodyState {
 }
 
 /// Describes the lock holder to a request that timed out waiting.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub(super) struct LockTimeout(String);
-
-impl fmt::Display for LockTimeout {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 /// Releases the lock when dropped.
 #[derive(Debug)]
@@ -115,7 +108,7 @@ impl SessionLocks {
             if let Ok(guard) = tokio::time::timeout(POLL_INTERVAL.min(wait_max), guard.as_mut()).await {
                 break guard;
             }
-            let current = entry.holder();
+            let current = entry.holder.lock().clone();
             if let Some(holder) = current.as_ref().filter(|holder| holder.is_preemptible_by(kind, self.idle_timeout)) {
                 holder.preempted.cancel();
             }
@@ -127,39 +120,21 @@ impl SessionLocks {
         };
         let (body_state, preempted) = (Mutex::new(BodyState::Active), CancellationToken::new());
         let holder = Arc::new(LockHolder { kind, started: clock::now(), body_state, preempted });
-        *entry.lock_holder() = Some(holder.clone());
+        *entry.holder.lock() = Some(holder.clone());
         Ok(SessionGuard { holder, _guard: guard, _entry_ref: entry_ref })
     }
 
     /// Gets or creates a session's entry. The `Arc` comes last so that the caller drops it first; otherwise `EntryRef`
     /// would see another reference and leave the entry behind.
     fn register(&self, session: SessionKey) -> (EntryRef, Arc<LockEntry>) {
-        let entry = self.lock().entry(session).or_default().clone();
+        let entry = self.table.lock().entry(session).or_default().clone();
         (EntryRef { locks: self.clone(), session, entry: Some(entry.clone()) }, entry)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<SessionKey, Arc<LockEntry>>> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl LockEntry {
-    fn lock_holder(&self) -> MutexGuard<'_, Option<Arc<LockHolder>>> {
-        self.holder.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn holder(&self) -> Option<Arc<LockHolder>> {
-        self.lock_holder().clone()
     }
 }
 
 impl LockHolder {
-    fn body_state(&self) -> MutexGuard<'_, BodyState> {
-        self.body_state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn is_preemptible_by(&self, next: RequestKind, idle_timeout: Duration) -> bool {
-        match *self.body_state() {
+        match *self.body_state.lock() {
             BodyState::Complete => false,
             BodyState::Active => next == RequestKind::Cancellation,
             BodyState::IdleSince(since) => next == RequestKind::Cancellation || since.elapsed() >= idle_timeout,
@@ -172,7 +147,7 @@ impl LockHolder {
             RequestKind::Closing => "a closing PUT",
             RequestKind::Cancellation => "a DELETE",
         };
-        let activity = match *self.body_state() {
+        let activity = match *self.body_state.lock() {
             BodyState::Complete => "is being processed",
             BodyState::Active | BodyState::IdleSince(_) => "is still receiving its body",
         };
@@ -189,7 +164,7 @@ impl SessionGuard {
 
     /// Call this for a request that reads no body. It prevents preemption.
     pub(super) fn mark_body_complete(&self) {
-        *self.holder.body_state() = BodyState::Complete;
+        *self.holder.body_state.lock() = BodyState::Complete;
     }
 
     pub(super) fn is_preempted(&self) -> bool {
@@ -210,7 +185,7 @@ impl Stream for PreemptibleBody {
         let this = &mut *self;
         let Some(body) = this.body.as_mut() else { return Poll::Ready(None) };
         let item = body.as_mut().poll_next(context);
-        let mut body_state = this.holder.body_state();
+        let mut body_state = this.holder.body_state.lock();
         match item {
             Poll::Ready(Some(Ok(bytes))) => {
                 *body_state = BodyState::Active;
@@ -241,14 +216,14 @@ impl Stream for PreemptibleBody {
 impl Drop for SessionGuard {
     fn drop(&mut self) {
         if let Some(entry) = &self._entry_ref.entry {
-            *entry.lock_holder() = None;
+            *entry.holder.lock() = None;
         }
     }
 }
 
 impl Drop for EntryRef {
     fn drop(&mut self) {
-        let mut table = self.locks.lock();
+        let mut table = self.locks.table.lock();
         self.entry = None;
         if table.get(&self.session).is_some_and(|entry| Arc::strong_count(entry) == 1) {
             table.remove(&self.session);
@@ -280,9 +255,9 @@ mod tests {
         assert_eq!(message, "a closing PUT that began 0 s ago and is being processed");
         assert!(locks.acquire(SessionKey([2; 16]), RequestKind::Chunk, Duration::ZERO).await.is_ok());
         let (second, ()) = tokio::join!(locks.acquire(SESSION, RequestKind::Chunk, LONG), async { drop(first) });
-        assert!(second.is_ok() && locks.lock().len() == 1);
+        assert!(second.is_ok() && locks.table.lock().len() == 1);
         drop(second);
-        assert!(locks.lock().is_empty(), "{locks:?}");
+        assert!(locks.table.lock().is_empty(), "{locks:?}");
     }
 
     #[tokio::test]
@@ -293,7 +268,7 @@ mod tests {
         assert!(second.as_mut().now_or_never().is_none());
         drop(first);
         drop(second);
-        assert!(locks.lock().is_empty(), "{locks:?}");
+        assert!(locks.table.lock().is_empty(), "{locks:?}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -30,7 +30,7 @@ pub(super) struct RequestHeader {
 }
 
 pub(super) fn session_request(session: SessionKey, repository: &RepositoryName) -> wire::SessionRequest {
-    wire::SessionRequest { session: session.0.to_vec().into(), repository: repository.as_str().to_owned() }
+    wire::SessionRequest { session: session.0.to_vec().into(), repository: repository.to_string() }
 }
 
 pub(super) fn read_session(request: wire::SessionRequest) -> Result<(SessionKey, RepositoryName), MalformedMessage> {
@@ -126,13 +126,10 @@ fn write_failure(error: Error) -> Kind {
             Kind::Digest(wire::WrongDigest { expected: expected.to_string(), actual: actual.to_string() })
         }
         Error::TooMany => Kind::TooMany(wire::Empty {}),
-        Error::Full { region, free, reserve } => {
-            Kind::Full(wire::Full { region: region.as_str().to_owned(), free, reserve })
+        Error::Full { region, free, reserve } => Kind::Full(wire::Full { region: region.to_string(), free, reserve }),
+        Error::OwnerUnreachable { region, owner } => {
+            Kind::Unreachable(wire::Unreachable { region: region.to_string(), owner: owner.to_string() })
         }
-        Error::OwnerUnreachable { region, owner } => Kind::Unreachable(wire::Unreachable {
-            region: region.as_str().to_owned(),
-            owner: owner.as_str().to_owned(),
-        }),
         Error::Storage { detail } => Kind::Storage(detail),
         Error::Write(WriteFault::Busy) => Kind::WriteBusy(wire::Empty {}),
         Error::Write(WriteFault::Unavailable(cause)) => Kind::WriteUnavailable(write_cause(cause)),
@@ -206,7 +203,7 @@ fn read_exceeded(exceeded: wire::Exceeded) -> Result<QuotaExceeded, MalformedMes
 
 fn write_cause(cause: Unavailable) -> wire::Cause {
     let Unavailable { region, is_partitioned, detail } = cause;
-    wire::Cause { region: region.as_str().to_owned(), detail, cut_off: is_partitioned }
+    wire::Cause { region: region.to_string(), detail, cut_off: is_partitioned }
 }
 
 fn read_cause(cause: wire::Cause) -> Result<Unavailable, MalformedMessage> {

@@ -1,8 +1,8 @@
 //! Moves upload sessions between nodes, so that a node that stops strands no upload. A session keeps its key.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use blobs::handle::{SessionKey, UploadError, UploadReader};
@@ -10,6 +10,7 @@ use domain::content_range::Chunk;
 use domain::fair_share::Client;
 use domain::{RepositoryName, limits};
 use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
 
 use super::{LOCK_TIMEOUT, LocalSessions};
 use crate::fault::WriteFault;
@@ -31,12 +32,8 @@ pub(super) struct Handover {
 }
 
 impl Handover {
-    fn arriving(&self) -> MutexGuard<'_, HashSet<SessionKey>> {
-        self.arriving.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn is_arriving(&self, session: SessionKey) -> bool {
-        self.arriving().contains(&session)
+        self.arriving.lock().contains(&session)
     }
 }
 
@@ -77,10 +74,8 @@ impl LocalSessions {
         let chunk = (status.offset > 0).then_some(Chunk { offset: 0, length: status.offset });
         let mut last_error = Error::Unknown;
         for target in targets {
-            match target
-                .adopt(id, repository, Patch { chunk, length: None, body: stream_file(file.clone(), status.offset) })
-                .await
-            {
+            let patch = Patch { chunk, length: None, body: stream_file(file.clone(), status.offset) };
+            match target.adopt(id, repository, patch).await {
                 Ok(_) => {
                     self.eager.end(id.key);
                     return self.blobs.mark_upload_moved(id.key).await.map_err(storage);
@@ -107,12 +102,12 @@ impl LocalSessions {
             if local.handover.is_stopping.load(Ordering::SeqCst) {
                 return Err(map_upload_error(UploadError::Stopping, local.metadata.region()));
             }
-            local.handover.arriving().insert(id.key);
+            local.handover.arriving.lock().insert(id.key);
             let received = local.receive(id.key, repository, length, guard.wrap_body(body)).await;
-            local.handover.arriving().remove(&id.key);
+            local.handover.arriving.lock().remove(&id.key);
             received.map_err(|error| map_upload_error(error, local.metadata.region()))
         };
-        self.run_to_completion("adopt upload", operation).await.unwrap_or(Err(WriteFault::OutcomeUnknown.into()))
+        self.run_to_completion("adopt upload", operation).await
     }
 
     async fn receive(
