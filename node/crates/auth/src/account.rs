@@ -89,12 +89,10 @@ impl Authorizer {
         let client = match self.authenticator.authenticate_basic(access, caller).await? {
             Some(client) => client,
             // The user may just have been created in another region.
-            None => match self.registry.access_linearizable().await {
-                Some(newer) => {
-                    self.authenticator.authenticate_basic(&newer, caller).await?.ok_or(Error::PasswordRequired)?
-                }
-                None => return Err(Error::PasswordRequired),
-            },
+            None => {
+                let newer = self.registry.access_linearizable().await.ok_or(Error::PasswordRequired)?;
+                self.authenticator.authenticate_basic(&newer, caller).await?.ok_or(Error::PasswordRequired)?
+            }
         };
         let name = client.name().ok_or(Error::PasswordRequired)?;
         // Security control: account-api-users-only
@@ -132,12 +130,8 @@ impl AccountChange<'_> {
             return Err(Error::InvalidRequest(format!("ttl_s must be between 1 and {ROBOT_TTL_S_MAX}")));
         }
         let (secret, secret_hash) = new_robot_secret();
-        let set = SetPrincipal {
-            name: name.clone(),
-            credential: Some(secret_hash),
-            groups: None,
-            ttl_ms: Some(ttl_s * 1000),
-        };
+        let ttl_ms = Some(ttl_s * 1000);
+        let set = SetPrincipal { name: name.clone(), credential: Some(secret_hash), groups: None, ttl_ms };
         self.propose(AuthChange::SetPrincipal(set)).await?;
         Ok(Robot { name, ttl_s: Some(ttl_s), secret: Some(secret) })
     }
@@ -176,7 +170,7 @@ fn parse_grant(entry: GrantEntry) -> Result<AuthChange, Error> {
     Ok(AuthChange::Grant { prefix: below, grantee: to, grant })
 }
 
-/// An account with up to `rows` grants that follow `last`, a prefix and a grantee.
+/// Describes an account and up to `rows` of its grants. `last` is the prefix and grantee that ended the previous page.
 pub fn describe<'a>(access: &'a AccessControl, user: &'a User, last: Option<(&str, &str)>, rows: usize) -> Account<'a> {
     let name = user.name();
     let administers = access.administered_prefixes(name);

@@ -163,10 +163,8 @@ impl Authorizer {
         let (actions, name) = match (required, name) {
             // Challenge anonymous clients here, so that those with credentials log in.
             (RequiredAccess::Login | RequiredAccess::Listing, _) if !caller.has_credentials() => {
-                return Err(Error::LoginRequired {
-                    scope: scope(),
-                    message: "authentication required: run docker login",
-                });
+                let message = "authentication required: run docker login";
+                return Err(Error::LoginRequired { scope: scope(), message });
             }
             (RequiredAccess::Listing, _) if client.token().is_some_and(|token| !token.actions("").pull) => {
                 return Err(Error::InsufficientScope { scope: scope() });
@@ -192,11 +190,8 @@ impl Authorizer {
             }
             (false, None) => Err(Error::LoginRequired { scope: scope(), message: "authentication required" }),
             (false, Some(_)) => {
-                let message = format!(
-                    "you do not have permission to {} in this repository",
-                    format_actions(actions).replace(',', " and ")
-                );
-                Err(Error::Denied(message))
+                let actions = format_actions(actions).replace(',', " and ");
+                Err(Error::Denied(format!("you do not have permission to {actions} in this repository")))
             }
         }
     }

@@ -47,19 +47,7 @@ impl BearerToken {
         let scope = self.access.get(repository).map(String::as_str).unwrap_or_default();
         parse_actions(scope)
     }
-}
 
-pub(crate) fn format_actions(actions: Actions) -> String {
-    actions.names().collect::<Vec<_>>().join(",")
-}
-
-/// Parses a list such as `pull,push` or `*`, ignoring unknown actions.
-pub(crate) fn parse_actions(text: &str) -> Actions {
-    let has = |name| text.split(',').any(|action| action == name || action == "*");
-    Actions { pull: has("pull"), push: has("push"), delete: has("delete"), admin: false }
-}
-
-impl BearerToken {
     /// Creates a token that is valid from now.
     pub(crate) fn new(holder: Option<(String, Revision)>, access: BTreeMap<String, String>) -> BearerToken {
         let holder = holder.map(|(name, generation)| (name, generation.0));
@@ -78,6 +66,16 @@ impl BearerToken {
         // Security control: bearer-token-expiry
         (now() < token.expires.saturating_add(grace.as_secs())).then_some(token)
     }
+}
+
+pub(crate) fn format_actions(actions: Actions) -> String {
+    actions.names().collect::<Vec<_>>().join(",")
+}
+
+/// Parses a list such as `pull,push` or `*`, ignoring unknown actions.
+pub(crate) fn parse_actions(text: &str) -> Actions {
+    let has = |name| text.split(',').any(|action| action == name || action == "*");
+    Actions { pull: has("pull"), push: has("push"), delete: has("delete"), admin: false }
 }
 
 fn now() -> u64 {

@@ -4,11 +4,12 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use credentials::Federation;
 use credentials::oidc::{self, DiscoveryDocument, IdTokenError, KeySet, Validation};
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use runtime::{TaskKind, Tasks};
 use tls::{Client, HttpsClient, HttpsError, HttpsLimits, HttpsResponse, Protocol};
@@ -66,13 +67,9 @@ struct Issuer {
 }
 
 impl Issuer {
-    fn cached(&self) -> MutexGuard<'_, Option<CachedKeys>> {
-        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The cached keys, if they are fresh and include the token's key.
     fn fresh_keys_for(&self, token: &str) -> Option<KeySet> {
-        let cached = self.cached();
+        let cached = self.cached.lock();
         let fresh = cached.as_ref().filter(|cached| cached.expires_at > clock::now() && cached.keys.has_key_for(token));
         fresh.map(|cached| cached.keys.clone())
     }
@@ -158,11 +155,8 @@ impl OidcVerifier {
 
     /// Returns the issuer's keys, refetching them if they are expired or lack the token's key.
     async fn keys(&self, issuer: &str, token: &str) -> Result<KeySet, KeysUnavailable> {
-        let entry = {
-            let mut all = self.issuers.lock().unwrap_or_else(PoisonError::into_inner);
-            // The map is bounded, because only configured issuers get here.
-            all.entry(issuer.to_owned()).or_default().clone()
-        };
+        // The map is bounded, because only configured issuers get here.
+        let entry = self.issuers.lock().entry(issuer.to_owned()).or_default().clone();
         if let Some(keys) = entry.fresh_keys_for(token) {
             return Ok(keys);
         }
@@ -171,7 +165,7 @@ impl OidcVerifier {
         if let Some(keys) = entry.fresh_keys_for(token) {
             return Ok(keys);
         }
-        let pause = if entry.cached().is_some() { REFETCH_INTERVAL } else { INITIAL_RETRY_INTERVAL };
+        let pause = if entry.cached.lock().is_some() { REFETCH_INTERVAL } else { INITIAL_RETRY_INTERVAL };
         // Security control: jwks-refetch-interval
         if last_fetch.at.is_none_or(|at| at.elapsed() >= pause) {
             last_fetch.at = Some(clock::now());
@@ -180,7 +174,7 @@ impl OidcVerifier {
             self.tasks.spawn(TaskKind::Worker, "fetch issuer keys", async move {
                 match fetcher.fetch(&issuer).await {
                     Ok((keys, ttl)) => {
-                        *task_entry.cached() = Some(CachedKeys { keys, expires_at: clock::now() + ttl });
+                        *task_entry.cached.lock() = Some(CachedKeys { keys, expires_at: clock::now() + ttl });
                     }
                     Err(reason) => {
                         tracing::warn!(
@@ -195,7 +189,7 @@ impl OidcVerifier {
             });
             last_fetch = entry.last_fetch.clone().lock_owned().await;
         }
-        let cached = entry.cached().clone();
+        let cached = entry.cached.lock().clone();
         match cached.filter(|cached| clock::now() < cached.expires_at + STALE_MAX) {
             Some(cached) => Ok(cached.keys),
             None => Err(KeysUnavailable { issuer: issuer.to_owned(), reason: last_fetch.reason.clone() }),
@@ -206,10 +200,8 @@ impl OidcVerifier {
 impl KeyFetcher {
     async fn fetch(&self, issuer: &str) -> Result<(KeySet, Duration), String> {
         let https = self.https.get_or_try_init(|| self.connect()).await?;
-        let discovery = DiscoveryDocument::parse(
-            issuer,
-            &require_ok(https.get(&DiscoveryDocument::url(issuer), LIMITS).await)?.body,
-        )?;
+        let document = require_ok(https.get(&DiscoveryDocument::url(issuer), LIMITS).await)?;
+        let discovery = DiscoveryDocument::parse(issuer, &document.body)?;
         let url = discovery.jwks_uri.ok_or("the discovery document has no jwks_uri")?;
         let reply = require_ok(https.get_key_set(&url, LIMITS).await)?;
         let keys = KeySet::parse(&reply.body).ok_or("the response is not a valid JWKS")?;
@@ -292,7 +284,7 @@ mod tests {
             keys: KeySet::parse(jwks.as_bytes()).expect("keys"),
             expires_at: clock::now() + CACHE_TTL_MAX,
         };
-        *issuers.issuers.lock().expect("not poisoned").entry("issuer".to_owned()).or_default().cached() = Some(cached);
+        *issuers.issuers.lock().entry("issuer".to_owned()).or_default().cached.lock() = Some(cached);
         tokio::time::advance(CACHE_TTL_MAX + STALE_MAX - REFETCH_INTERVAL).await;
         assert!(issuers.keys("issuer", "").await.is_ok());
         tokio::time::advance(REFETCH_INTERVAL).await;

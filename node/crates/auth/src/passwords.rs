@@ -6,12 +6,13 @@
 //! therefore hash only once, and a rate-limited client cannot use the cache to test passwords.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use credentials::{Signer, StoredCredential, hash_password};
 use domain::fair_share::Client;
 use domain::role::is_operator_name;
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use state::rows::Principal;
 use tokio::sync::{Mutex as AsyncMutex, Semaphore};
@@ -139,7 +140,7 @@ impl PasswordVerifier {
         // Security control: unknown-account-timing
         let is_correct =
             (self.compare)(StoredCredential(stored.unwrap_or_else(|| dummy_hash())), secret) && stored.is_some();
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         if cache.len() >= CACHE_ENTRIES_MAX {
             cache.clear();
         }
@@ -149,7 +150,7 @@ impl PasswordVerifier {
 
     /// The lock that serializes the logins from one address.
     fn address_lock(&self, client: &Client) -> Arc<AsyncMutex<()>> {
-        let mut address_locks = self.address_locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut address_locks = self.address_locks.lock();
         if address_locks.len() >= LOCK_PRUNE_THRESHOLD {
             // Drop the locks that no request holds or waits for.
             address_locks.retain(|_, lock| Arc::strong_count(lock) > 1);
@@ -159,7 +160,7 @@ impl PasswordVerifier {
     }
 
     fn cached(&self, cache_key: &str) -> Option<bool> {
-        let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = self.cache.lock();
         let (is_correct, since) = cache.get(cache_key)?;
         (since.elapsed() < CACHE_TTL).then_some(*is_correct)
     }

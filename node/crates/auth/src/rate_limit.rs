@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 
 /// Changes per user and window. Each one adds a Raft log entry and an audit record.
@@ -42,13 +42,9 @@ impl<K: Hash + Eq> RateLimiter<K> {
         RateLimiter { limit, counts: Mutex::new(Counts { by_key: HashMap::new(), last_sweep: clock::now() }) }
     }
 
-    fn counts(&self) -> MutexGuard<'_, Counts<K>> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Counts one action. Returns false if it exceeds the limit.
     pub fn try_acquire(&self, key: K) -> bool {
-        let mut counts = self.counts();
+        let mut counts = self.counts.lock();
         if counts.last_sweep.elapsed() >= SWEEP_INTERVAL {
             counts.by_key.retain(|_, (_, since)| since.elapsed() < WINDOW);
             counts.last_sweep = clock::now();
@@ -67,12 +63,16 @@ impl<K: Hash + Eq> RateLimiter<K> {
 
     /// Whether the next action would exceed the limit. Does not count one.
     pub fn is_exhausted(&self, key: &K) -> bool {
-        self.counts().by_key.get(key).is_some_and(|(count, since)| *count >= self.limit && since.elapsed() < WINDOW)
+        self.counts
+            .lock()
+            .by_key
+            .get(key)
+            .is_some_and(|(count, since)| *count >= self.limit && since.elapsed() < WINDOW)
     }
 
     /// Undoes one counted action.
     pub fn refund(&self, key: &K) {
-        let mut counts = self.counts();
+        let mut counts = self.counts.lock();
         match counts.by_key.get_mut(key) {
             Some((1, _)) => drop(counts.by_key.remove(key)),
             Some((count, _)) => *count -= 1,
@@ -100,13 +100,13 @@ mod tests {
         let limiter = RateLimiter::new(1);
         assert!(limiter.try_acquire(0) && limiter.is_exhausted(&0));
         let counted = (1..2 * KEYS_MAX).filter(|key| limiter.try_acquire(*key)).count();
-        assert_eq!((counted + 1, limiter.counts().by_key.len()), (KEYS_MAX, KEYS_MAX));
+        assert_eq!((counted + 1, limiter.counts.lock().by_key.len()), (KEYS_MAX, KEYS_MAX));
         assert!(!limiter.try_acquire(0), "the window has not expired");
-        let mut counts = limiter.counts();
+        let mut counts = limiter.counts.lock();
         counts.last_sweep -= WINDOW;
         counts.by_key.values_mut().for_each(|(_, since)| *since -= WINDOW);
         drop(counts);
         assert!(!limiter.is_exhausted(&0) && limiter.try_acquire(0) && limiter.try_acquire(2 * KEYS_MAX));
-        assert_eq!(limiter.counts().by_key.len(), 2);
+        assert_eq!(limiter.counts.lock().by_key.len(), 2);
     }
 }

@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::refresh;
 
 /// How long to wait for the signing key. Clients do not retry a 503 from the token endpoint.
-const SECRET_WAIT_MAX: Duration = Duration::from_secs(3);
+const KEY_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Limits on the number and total size of scopes, because a token must fit in a header.
 const SCOPES_MAX: usize = 100;
 const GRANTED_BYTES_MAX: usize = 5000;
@@ -51,7 +51,7 @@ impl Authorizer {
             .ok_or_else(|| login_failed(request))?,
         };
         caller.record_for_access_log(&client);
-        let signer = self.registry.wait_for_token_signer(SECRET_WAIT_MAX).await?;
+        let signer = self.registry.wait_for_token_signer(KEY_WAIT_MAX).await?;
         let access = self.registry.access()?;
         let holder = match &client {
             Client::Authenticated { name, generation, .. } => Some((name.clone(), *generation)),

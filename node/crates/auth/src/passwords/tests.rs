@@ -21,7 +21,7 @@ impl Fixture {
         let compared = Arc::<Mutex<Vec<String>>>::default();
         let recorded = compared.clone();
         let compare: Compare = Box::new(move |stored, secret| {
-            recorded.lock().unwrap().push(stored.0.to_owned());
+            recorded.lock().push(stored.0.to_owned());
             stored.0 == secret
         });
         let ben = Principal {
@@ -42,7 +42,7 @@ impl Fixture {
     }
 
     fn comparisons(&self) -> usize {
-        self.compared.lock().unwrap().len()
+        self.compared.lock().len()
     }
 }
 
@@ -146,6 +146,6 @@ async fn unknown_name_has_same_hash_cost() {
     assert_eq!(fixture.login("ben", "a guess", 1).await, LoginOutcome::Wrong);
     assert_eq!(fixture.login("ben", secret, 1).await, LoginOutcome::Correct);
     let cost = |stored: &str| stored.split('$').take(4).collect::<String>();
-    let costs: Vec<String> = fixture.compared.lock().unwrap().iter().map(|stored| cost(stored)).collect();
+    let costs: Vec<String> = fixture.compared.lock().iter().map(|stored| cost(stored)).collect();
     assert_eq!(costs, vec![cost(&hash_password("a password")); 3]);
 }
