@@ -2,7 +2,6 @@
 
 use consensus::Origin;
 use credentials::{Federation, StoredCredential};
-use domain::RepositoryName;
 use domain::role::is_user_robot_name;
 use domain::token::{OIDC_PREFIX, ROBOT_HASH_PREFIX};
 use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, allows_anonymous_writes};
@@ -11,7 +10,8 @@ use state::outcome::{InvalidCommand, Refusal};
 use state::rows::{Actions, Grant, Principal, TagFilter};
 use state::{AUDIT_LEVEL, IDENTITY_LEVEL};
 
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, VERSION_HINT};
+use crate::parse::parse_repository;
 use crate::phase::Services;
 use crate::types::{
     Actions as ApiActions, Grant as ApiGrant, Principal as ApiPrincipal, RemovePrincipalRequest,
@@ -28,7 +28,7 @@ pub async fn require_login(
     let RequireLoginRequest { required } = request;
     if required && services.metadata.keys().is_none() {
         let message = "this cluster does not use mTLS, so anyone who can reach a node could bypass the login";
-        return Err(Error::new(ErrorKind::FailedPrecondition, message, "create a cluster without peer.insecure"));
+        return Err(Error::precondition(message, "create a cluster without peer.insecure"));
     }
     let revision = services.change_auth(origin, AuthChange::RequireLogin(required)).await?;
     let access = services.metadata.access()?;
@@ -52,7 +52,7 @@ pub async fn set_principal(
     if credential.as_ref().is_some_and(|credential| !StoredCredential(credential).is_valid()) {
         let message =
             "invalid credential: expected an argon2id hash, a robot secret, or an https:// OIDC issuer with claims";
-        return Err(Error::invalid(message, "use a cluster-cli of the same version as the node"));
+        return Err(Error::invalid(message, VERSION_HINT));
     }
     if credential.as_ref().is_some_and(|credential| credential.starts_with(OIDC_PREFIX)) {
         require_format_level(services, AUDIT_LEVEL)?;
@@ -68,18 +68,15 @@ pub async fn set_principal(
     match (is_new, access.principals().iter().any(|principal| principal.name == name)) {
         (true, true) => {
             let hint = "to change it: `cluster-cli user passwd`, `cluster-cli user groups`, `cluster-cli robot renew`";
-            return Err(Error::new(ErrorKind::FailedPrecondition, format!("`{name}` already exists"), hint));
+            return Err(Error::precondition(format!("`{name}` already exists"), hint));
         }
-        (false, false) => {
-            return Err(Refusal::Invalid(InvalidCommand::UnknownPrincipal).into());
-        }
+        (false, false) => return Err(Refusal::Invalid(InvalidCommand::UnknownPrincipal).into()),
         _ => {}
     }
     check_identity(&access, &name, credential.as_deref(), is_new)?;
     let groups = groups.map(|groups| groups.names.into_iter().collect());
-    let revision = services
-        .change_auth(origin, AuthChange::SetPrincipal(SetPrincipal { name, credential, groups, ttl_ms }))
-        .await?;
+    let change = AuthChange::SetPrincipal(SetPrincipal { name, credential, groups, ttl_ms });
+    let revision = services.change_auth(origin, change).await?;
     Ok(SetPrincipalResponse { revision, service: services.registry.service() })
 }
 
@@ -96,19 +93,12 @@ fn check_identity(access: &AccessControl, name: &str, credential: Option<&str>, 
         return Err(Error::invalid(format!("`{name}` is reserved for the cluster itself"), "choose another name"));
     }
     let before = access.principals().into_iter().find(|principal| principal.name == name);
-    match before.map(|principal| StoredCredential(&principal.credential).is_slow_to_verify()) {
-        Some(true) if !is_user => Err(Error::new(
-            ErrorKind::FailedPrecondition,
-            format!("`{name}` is a user, not a robot"),
-            &format!("cluster-cli user passwd {name}"),
-        )),
-        Some(false) if is_user => Err(Error::new(
-            ErrorKind::FailedPrecondition,
-            format!("`{name}` is a robot, not a user"),
-            &format!("cluster-cli robot renew {name}"),
-        )),
-        _ => Ok(()),
-    }
+    let (kind, command) = match before.map(|principal| StoredCredential(&principal.credential).is_slow_to_verify()) {
+        Some(true) if !is_user => ("a user, not a robot", "user passwd"),
+        Some(false) if is_user => ("a robot, not a user", "robot renew"),
+        _ => return Ok(()),
+    };
+    Err(Error::precondition(format!("`{name}` is {kind}"), &format!("cluster-cli {command} {name}")))
 }
 
 pub async fn remove_principal(
@@ -138,11 +128,8 @@ pub async fn set_grant(
     }
     if !is_owner && allows_anonymous_writes(&grantee, grant.actions) {
         let message = "letting clients write without a login needs the role `own`";
-        return Err(Error::new(
-            ErrorKind::PermissionDenied,
-            message,
-            "ask an owner of the cluster, or grant to a user, robot or group",
-        ));
+        let hint = "ask an owner of the cluster, or grant to a user, robot or group";
+        return Err(Error::new(ErrorKind::PermissionDenied, message, hint));
     }
     let warnings = warnings(&*services.metadata.access()?, &grantee, &grant);
     let revision = services.change_auth(origin, AuthChange::Grant { prefix, grantee, grant: Some(grant) }).await?;
@@ -201,9 +188,8 @@ pub fn show(services: &Services, request: ShowAccessRequest) -> Result<ShowAcces
     let allowed = if repository.is_empty() {
         None
     } else {
-        let entry = RepositoryName::parse(&repository);
-        let entry = entry.map_err(|error| Error::invalid(error, ""))?;
-        let allowed = access.permissions(Some(name.as_str()).filter(|name| !name.is_empty()), &entry);
+        let parsed = parse_repository(&repository)?;
+        let allowed = access.permissions(Some(name.as_str()).filter(|name| !name.is_empty()), &parsed);
         Some(grant_to_api(&repository, &name, allowed.actions, list_tag_globs(allowed.push_tags)))
     };
     let principal = |principal: &Principal| ApiPrincipal {

@@ -7,18 +7,14 @@ use consensus::{Origin, ReadConsistency};
 use futures_util::{Stream, stream};
 
 use crate::audit::record_action;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::phase::Services;
 use crate::types::{BackupPart, BackupRequest};
 
 pub type BackupStream = Pin<Box<dyn Stream<Item = Result<BackupPart, Error>> + Send>>;
 
 fn from_io(error: &std::io::Error) -> Error {
-    Error::new(
-        ErrorKind::Unavailable,
-        format!("failed to write the state snapshot: {error}"),
-        "select another region with --endpoint",
-    )
+    Error::unavailable(format!("failed to write the state snapshot: {error}"), "select another region with --endpoint")
 }
 
 pub async fn backup(services: &Services, origin: Origin, request: BackupRequest) -> Result<BackupStream, Error> {
@@ -31,13 +27,8 @@ pub async fn backup(services: &Services, origin: Origin, request: BackupRequest)
     let backup = services.metadata.back_up().await.map_err(|error| from_io(&error))?;
     // Read the keys after the state. A key is added before it seals anything, so none can be missing.
     let cluster_keys = if with_keys { cluster_keys(services)? } else { Vec::new() };
-    let head = BackupPart {
-        revision: backup.revision().0,
-        is_newest,
-        bytes: backup.bytes(),
-        cluster_keys,
-        ..BackupPart::default()
-    };
+    let (revision, bytes) = (backup.revision().0, backup.bytes());
+    let head = BackupPart { revision, is_newest, bytes, cluster_keys, ..BackupPart::default() };
     let parts = stream::try_unfold((backup, head), async |(mut backup, head)| match backup.next_chunk().await {
         Ok(Some(data)) => Ok(Some((BackupPart { data, ..head }, (backup, BackupPart::default())))),
         Ok(None) => Ok(None),
@@ -48,18 +39,10 @@ pub async fn backup(services: &Services, origin: Origin, request: BackupRequest)
 
 fn cluster_keys(services: &Services) -> Result<Vec<Bytes>, Error> {
     let Some(keys) = services.metadata.keys() else {
-        return Err(Error::new(
-            ErrorKind::FailedPrecondition,
-            "a cluster with peer.insecure has no keys",
-            "run it without --key-file",
-        ));
+        return Err(Error::precondition("a cluster with peer.insecure has no keys", "run it without --key-file"));
     };
     if !services.metadata.sealer().is_some_and(|sealer| sealer.is_current()) {
-        return Err(Error::new(
-            ErrorKind::Unavailable,
-            "this node does not have the cluster's newest key yet",
-            "retry",
-        ));
+        return Err(Error::unavailable("this node does not have the cluster's newest key yet", "retry"));
     }
     Ok(keys.export_cluster_keys().into_iter().map(Bytes::from).collect())
 }

@@ -7,7 +7,11 @@ use registry::{WriteFault, history};
 use serde::Serialize;
 use state::outcome::{InvalidCommand, Refusal};
 
-const REGIONS_HINT: &str = "run `cluster-cli regions` to list the regions";
+pub(crate) const STATUS_HINT: &str = "run `cluster-cli status` to see regions and nodes";
+pub(crate) const LEADER_HINT: &str = "check the current leader with `cluster-cli status --verbose`, then retry";
+const UNCHANGED_HINT: &str = "nothing was changed; retry once a majority of the regions is up";
+pub(crate) const VERSION_HINT: &str = "use a cluster-cli of the same version as the node";
+pub(crate) const REGIONS_HINT: &str = "run `cluster-cli regions` to list the regions";
 
 /// Why an operation failed. The serialized names are stable codes, and each adapter maps them to its own statuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -52,12 +56,16 @@ impl Error {
         Error::new(ErrorKind::InvalidArgument, message, hint)
     }
 
-    pub(crate) fn unknown_region(name: &str) -> Error {
-        Error::invalid(format!("there is no region `{name}` in this cluster"), REGIONS_HINT)
+    pub(crate) fn precondition(message: impl ToString, hint: &str) -> Error {
+        Error::new(ErrorKind::FailedPrecondition, message, hint)
     }
 
-    pub(crate) fn invalid_cursor() -> Error {
-        Error::invalid("invalid scan cursor", "run the command again")
+    pub(crate) fn unavailable(message: impl ToString, hint: &str) -> Error {
+        Error::new(ErrorKind::Unavailable, message, hint)
+    }
+
+    pub(crate) fn unknown_region(name: &str) -> Error {
+        Error::invalid(format!("there is no region `{name}` in this cluster"), REGIONS_HINT)
     }
 
     /// Converts a failed proposal. Stored refusals hold only a region's id, which this replaces with its name.
@@ -125,7 +133,7 @@ fn invalid_command_hint(reason: &InvalidCommand) -> &'static str {
     match reason {
         InvalidCommand::UnknownRegion(_) => REGIONS_HINT,
         InvalidCommand::UnknownNode(_) | InvalidCommand::StateTransition { .. } | InvalidCommand::NotLeaving(_) => {
-            "run `cluster-cli status` to see regions and nodes"
+            STATUS_HINT
         }
         InvalidCommand::Leaving(_) | InvalidCommand::DecommissionInProgress(_) => {
             "follow the decommission with `cluster-cli status`"
@@ -173,19 +181,16 @@ impl From<bootstrap::Error> for Error {
             bootstrap::Error::Identity { .. } => {
                 Error::new(ErrorKind::Internal, message, "see docs/operating/troubleshooting.md")
             }
-            bootstrap::Error::AlreadyMember { .. } => Error::new(
-                ErrorKind::FailedPrecondition,
+            bootstrap::Error::AlreadyMember { .. } => Error::precondition(
                 message,
                 "run `cluster-cli status` to see its cluster, or select another node with --node",
             ),
             bootstrap::Error::Unavailable { .. } => {
                 let hint =
                     "check the peer address of the existing member, and retry once a majority of the regions is up";
-                Error::new(ErrorKind::Unavailable, message, hint)
+                Error::unavailable(message, hint)
             }
-            bootstrap::Error::Refused { .. } => {
-                Error::new(ErrorKind::Aborted, message, "run `cluster-cli status` to see regions and nodes")
-            }
+            bootstrap::Error::Refused { .. } => Error::new(ErrorKind::Aborted, message, STATUS_HINT),
             bootstrap::Error::Storage { .. } | bootstrap::Error::SuspectedCorruption { .. } => {
                 Error::new(ErrorKind::Internal, message, "check the disk and the node's log, then retry")
             }
@@ -199,11 +204,7 @@ impl From<ProposeError> for Error {
         match error {
             ProposeError::Refused(refusal) => Error::from(refusal),
             ProposeError::Busy => Error::new(ErrorKind::ResourceExhausted, message, "retry in a few seconds"),
-            ProposeError::Unavailable { .. } => Error::new(
-                ErrorKind::Unavailable,
-                message,
-                "nothing was changed; retry once a majority of the regions is up",
-            ),
+            ProposeError::Unavailable { .. } => Error::unavailable(message, UNCHANGED_HINT),
             ProposeError::Unknown => Error::new(
                 ErrorKind::OutcomeUnknown,
                 message,
@@ -217,30 +218,16 @@ impl From<TransferError> for Error {
     fn from(error: TransferError) -> Error {
         let message = error.to_string();
         match error {
-            TransferError::NotVoter(_) => Error::new(
-                ErrorKind::FailedPrecondition,
-                message,
-                "choose a node in a ready region: `cluster-cli status --verbose`",
-            ),
-            TransferError::Ineligible(_) => Error::new(
-                ErrorKind::FailedPrecondition,
-                message,
-                "choose a region that is not leaving: `cluster-cli regions`",
-            ),
-            TransferError::Unreachable(_) => {
-                Error::new(ErrorKind::Unavailable, message, "start that node, or choose another one")
+            TransferError::NotVoter(_) => {
+                Error::precondition(message, "choose a node in a ready region: `cluster-cli status --verbose`")
             }
-            TransferError::NoQuorum => {
-                Error::new(ErrorKind::Unavailable, message, "retry once a majority of the regions is up")
+            TransferError::Ineligible(_) => {
+                Error::precondition(message, "choose a region that is not leaving: `cluster-cli regions`")
             }
-            TransferError::NoCandidate => {
-                Error::new(ErrorKind::Unavailable, message, "start or join another region first")
-            }
-            TransferError::NotLeader(_) | TransferError::TimedOut(_) => Error::new(
-                ErrorKind::Unavailable,
-                message,
-                "check the current leader with `cluster-cli status --verbose`, then retry",
-            ),
+            TransferError::Unreachable(_) => Error::unavailable(message, "start that node, or choose another one"),
+            TransferError::NoQuorum => Error::unavailable(message, "retry once a majority of the regions is up"),
+            TransferError::NoCandidate => Error::unavailable(message, "start or join another region first"),
+            TransferError::NotLeader(_) | TransferError::TimedOut(_) => Error::unavailable(message, LEADER_HINT),
         }
     }
 }
@@ -249,42 +236,37 @@ impl From<history::Error> for Error {
     fn from(error: history::Error) -> Error {
         let message = error.to_string();
         let history_hint = "check the tag's history with `cluster-cli tags history`";
-        let retry_hint = "nothing was changed; retry once a majority of the regions is up";
         match error {
             history::Error::Unknown { .. } => Error::invalid(message, "check the repository and tag names"),
             history::Error::NoTarget(_) => Error::invalid(message, history_hint),
             history::Error::ManifestDeleted { .. } => {
-                Error::new(ErrorKind::FailedPrecondition, message, "push the image again, or choose another revision")
+                Error::precondition(message, "push the image again, or choose another revision")
             }
             history::Error::Put(PutError::Precondition { .. }) => {
-                Error::new(ErrorKind::Unavailable, "the tag was changed concurrently", history_hint)
+                Error::unavailable("the tag was changed concurrently", history_hint)
             }
             history::Error::Put(PutError::Immutable { .. }) => {
-                Error::new(ErrorKind::FailedPrecondition, message, "see the policy with `cluster-cli policy show`")
+                Error::precondition(message, "see the policy with `cluster-cli policy show`")
             }
             history::Error::Put(PutError::TooManyTags { .. }) => {
-                Error::new(ErrorKind::FailedPrecondition, message, "delete some tags of that manifest, then retry")
+                Error::precondition(message, "delete some tags of that manifest, then retry")
             }
-            history::Error::Put(PutError::Missing { .. }) => Error::new(
-                ErrorKind::FailedPrecondition,
-                message,
-                "push the missing content again, or choose another revision",
-            ),
-            history::Error::Put(PutError::Size { .. }) => Error::new(
-                ErrorKind::FailedPrecondition,
-                message,
-                "clients could not pull that manifest; choose another revision",
-            ),
+            history::Error::Put(PutError::Missing { .. }) => {
+                Error::precondition(message, "push the missing content again, or choose another revision")
+            }
+            history::Error::Put(PutError::Size { .. }) => {
+                Error::precondition(message, "clients could not pull that manifest; choose another revision")
+            }
             history::Error::Put(PutError::Write(WriteFault::OutcomeUnknown | WriteFault::NotYetDurable { .. })) => {
                 Error::new(ErrorKind::OutcomeUnknown, message, "check `cluster-cli tags history` before retrying")
             }
             history::Error::Put(
                 PutError::NotDurable { .. } | PutError::Replicating { .. } | PutError::Write(_) | PutError::Read(_),
-            ) => Error::new(ErrorKind::Unavailable, message, retry_hint),
+            ) => Error::unavailable(message, UNCHANGED_HINT),
             history::Error::Put(PutError::Invalid(_) | PutError::Digest { .. }) => {
-                Error::new(ErrorKind::Internal, message, "")
+                Error::new(ErrorKind::Internal, message, "check the stored manifests with `cluster-cli verify`")
             }
-            history::Error::Read(_) => Error::new(ErrorKind::Unavailable, message, retry_hint),
+            history::Error::Read(_) => Error::unavailable(message, UNCHANGED_HINT),
         }
     }
 }
@@ -293,9 +275,7 @@ impl From<ReadError> for Error {
     fn from(error: ReadError) -> Error {
         let message = error.to_string();
         match error {
-            ReadError::Unavailable { .. } => {
-                Error::new(ErrorKind::Unavailable, message, "retry once a majority of the regions is up")
-            }
+            ReadError::Unavailable { .. } => Error::unavailable(message, "retry once a majority of the regions is up"),
             ReadError::State(_) => Error::new(ErrorKind::Internal, message, "check the node's log and disk"),
         }
     }

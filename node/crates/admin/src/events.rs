@@ -25,7 +25,7 @@ use crate::types::{
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 fn invalid_argument(message: impl ToString) -> Error {
-    Error::invalid(message, "")
+    Error::invalid(message, "see docs/operating/webhooks.md")
 }
 
 fn parse_all<T: FromStr<Err: ToString>>(values: &[String]) -> Result<Vec<T>, Error> {
@@ -110,11 +110,8 @@ fn new_webhook(services: &Services, add: AddWebhook) -> Result<NewWebhook, Error
     let WebhookSettings { format, kinds, prefix, tags, region, timeout_ms, threshold, backoff_ms, skip_backfill } =
         settings.unwrap_or_default();
     let header = |line: &String| line.split_once(':').map(|(name, value)| (name.to_owned(), value.trim().to_owned()));
-    let headers = headers
-        .iter()
-        .map(header)
-        .collect::<Option<_>>()
-        .ok_or_else(|| invalid_argument("a header must have the form `Name: value`"))?;
+    let headers: Option<_> = headers.iter().map(header).collect();
+    let headers = headers.ok_or_else(|| invalid_argument("a header must have the form `Name: value`"))?;
     let subscription = Subscription {
         receiver: String::new(),
         sealed: Vec::new(),
@@ -146,9 +143,7 @@ pub async fn change(
             hooks.redeliver(origin, &name, parse_all(&selection.events)?).await.map(without_secret)
         }
         Change::Remove(_) => hooks.change(origin, &name, WebhookChange::Remove).await.map(without_secret),
-        Change::Pause(is_paused) => {
-            hooks.change(origin, &name, WebhookChange::Pause(is_paused)).await.map(without_secret)
-        }
+        Change::Pause(paused) => hooks.change(origin, &name, WebhookChange::Pause(paused)).await.map(without_secret),
         Change::ReplayFrom(from) => {
             hooks.change(origin, &name, WebhookChange::Replay(Revision(from))).await.map(without_secret)
         }
@@ -168,11 +163,8 @@ async fn ping(services: &Services, name: &str) -> Result<ChangeWebhookResponse, 
         return Ok(ChangeWebhookResponse { pinged, ..ChangeWebhookResponse::default() });
     }
     let message = if detail.is_empty() { pinged } else { format!("{pinged}: {detail}") };
-    Err(Error::new(
-        ErrorKind::Aborted,
-        message,
-        "fix the receiver, or correct the webhook with `cluster-cli webhook add --replace`",
-    ))
+    let hint = "fix the receiver, or correct the webhook with `cluster-cli webhook add --replace`";
+    Err(Error::new(ErrorKind::Aborted, message, hint))
 }
 
 pub async fn show(services: &Services) -> Result<ShowWebhooksResponse, Error> {
@@ -187,24 +179,11 @@ pub async fn show(services: &Services) -> Result<ShowWebhooksResponse, Error> {
 fn webhook_to_api(view: &View, status: WebhookStatus) -> Result<Webhook, view::Error> {
     let state = if status.hook.is_paused { "paused" } else { status.failure().map_or("active", |_| "failing") };
     let WebhookStatus { name, hook, deliveries, backlog } = status;
-    let Subscription {
-        receiver,
-        sealed: _,
-        format,
-        kinds,
-        prefix,
-        tags,
-        region,
-        timeout_ms,
-        threshold,
-        backoff_ms,
-        skip_backfill,
-    } = hook.subscription;
+    let subscription = hook.subscription;
     let name_of = |region: Option<RegionId>| {
         let Some(region) = region else { return Ok::<_, view::Error>(String::new()) };
         Ok(view.region(region)?.map_or_else(|| "(gone)".to_owned(), |row| row.name.to_string()))
     };
-    let (format, kinds, region) = (format.name().to_owned(), kind_names(kinds), name_of(region)?);
     let attempt = |Attempt { position, at_ms, took_ms, result }| WebhookAttempt {
         event: position.to_string(),
         at_ms,
@@ -214,17 +193,17 @@ fn webhook_to_api(view: &View, status: WebhookStatus) -> Result<Webhook, view::E
     };
     Ok(Webhook {
         name,
-        receiver,
+        receiver: subscription.receiver,
         settings: Some(WebhookSettings {
-            format,
-            kinds,
-            prefix,
-            tags,
-            region,
-            timeout_ms,
-            threshold,
-            backoff_ms,
-            skip_backfill,
+            format: subscription.format.name().to_owned(),
+            kinds: kind_names(subscription.kinds),
+            prefix: subscription.prefix,
+            tags: subscription.tags,
+            region: name_of(subscription.region)?,
+            timeout_ms: subscription.timeout_ms,
+            threshold: subscription.threshold,
+            backoff_ms: subscription.backoff_ms,
+            skip_backfill: subscription.skip_backfill,
         }),
         state: state.to_owned(),
         owner: name_of(hook.owner.map(|node| view.node(node)).transpose()?.flatten().map(|node| node.region))?,

@@ -38,11 +38,8 @@ fn read_status(view: &View, repository: &RepositoryName, reference: &Reference) 
     };
     let Some(digest) = digest else {
         let message = format!("there is no image `{}` in repository `{repository}`", reference);
-        return Err(Error::new(
-            ErrorKind::NotFound,
-            message,
-            "see the tags with `curl REGISTRY/v2/REPOSITORY/tags/list`",
-        ));
+        let hint = "see the tags with `curl REGISTRY/v2/REPOSITORY/tags/list`";
+        return Err(Error::new(ErrorKind::NotFound, message, hint));
     };
     let Some(tree) = collect_tree(view, repository, digest)? else {
         let message = format!("the image references more than {REFERENCES_MAX} manifests and blobs");

@@ -3,7 +3,7 @@
 use consensus::{Identity, bootstrap};
 use domain::RegionName;
 
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::peers::fetch_cluster_id;
 use crate::phase::Services;
 use crate::readiness;
@@ -24,7 +24,7 @@ fn check_identity(identity: &Identity, has_left: bool, region: &RegionName) -> R
         let message =
             format!("this node left cluster {} and cannot rejoin as node {}", identity.cluster, identity.node);
         let hint = "stop it, empty its data directory, start it, and run the join again";
-        return Err(Error::new(ErrorKind::FailedPrecondition, message, hint));
+        return Err(Error::precondition(message, hint));
     }
     if identity.region_name == *region { Ok(()) } else { Err(already_member(identity)) }
 }
@@ -38,6 +38,7 @@ mod tests {
     use domain::{ClusterId, NodeId, RegionId, StoreId};
 
     use super::*;
+    use crate::error::ErrorKind;
 
     #[test]
     fn only_identical_join_may_be_repeated() {

@@ -4,7 +4,7 @@ use consensus::{Origin, TransferError};
 use domain::{NodeId, RegionName};
 
 use crate::audit::record_action;
-use crate::error::Error;
+use crate::error::{Error, STATUS_HINT};
 use crate::peers::forward_transfer;
 use crate::phase::Services;
 use crate::types::{TransferLeaderRequest, TransferLeaderResponse};
@@ -38,8 +38,6 @@ fn find_node(services: &Services, text: &str) -> Result<NodeId, Error> {
     let node_id = text.parse().ok().map(NodeId);
     let is_match =
         |node: &&state::rows::Node| !node.removed && (Some(node.region) == region || Some(node.id) == node_id);
-    nodes.iter().find(is_match).map(|node| node.id).ok_or_else(|| {
-        let hint = "run `cluster-cli status` to see regions and nodes";
-        Error::invalid(format!("there is no region or node `{text}` in this cluster"), hint)
-    })
+    let unknown = || Error::invalid(format!("there is no region or node `{text}` in this cluster"), STATUS_HINT);
+    nodes.iter().find(is_match).map(|node| node.id).ok_or_else(unknown)
 }

@@ -1,10 +1,20 @@
-//! Splits listings into pages that fit in one response.
+//! Splits listings into pages that fit in one response, and decodes the cursors of long scans.
+
+use serde::de::DeserializeOwned;
+
+use crate::error::Error;
 
 /// The largest kind of item, a policy, is smaller than 8 KiB.
 const PAGE_ITEMS: usize = 400;
 
-/// Keeps the page that begins at the key `from`, and returns the key of the next page, or "" after the last. Without
-/// `from`, everything stays, for clients that do not page.
+/// Empty input starts a new scan.
+pub(crate) fn decode_cursor<T: Default + DeserializeOwned>(raw: &[u8]) -> Result<T, Error> {
+    let cursor = if raw.is_empty() { Ok(T::default()) } else { serde_json::from_slice(raw) };
+    cursor.map_err(|_| Error::invalid("invalid scan cursor", "run the command again"))
+}
+
+/// Reduces `items` to the page that begins at the key `from`. Returns the key of the next page, or "" on the last page.
+/// Clients that do not paginate send no `from`, and get all items.
 pub(crate) fn keep_page<T>(items: &mut Vec<T>, from: Option<&str>, key: impl Fn(&T) -> &str) -> String {
     let Some(from) = from else { return String::new() };
     items.retain(|item| key(item) >= from);

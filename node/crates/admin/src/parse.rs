@@ -2,7 +2,7 @@
 
 use domain::{Durability, RegionId, RegionName, RepositoryName, Tag};
 
-use crate::error::Error;
+use crate::error::{Error, REGIONS_HINT};
 use crate::phase::Services;
 
 pub fn parse_durability(text: &str) -> Result<Durability, Error> {
@@ -21,7 +21,7 @@ pub(crate) fn parse_tag(text: &str) -> Result<Tag, Error> {
 
 /// Looks up a region by name.
 pub fn resolve_region(services: &Services, name: &str) -> Result<RegionId, Error> {
-    let parsed = RegionName::parse(name).map_err(|error| Error::invalid(error, ""))?;
+    let parsed = RegionName::parse(name).map_err(|error| Error::invalid(error, REGIONS_HINT))?;
     let found = services.metadata.local_view().and_then(|view| view.region_by_name(&parsed))?;
     found.map(|region| region.id).ok_or_else(|| Error::unknown_region(name))
 }

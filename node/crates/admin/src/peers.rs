@@ -11,7 +11,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, LEADER_HINT};
 use crate::phase::Services;
 use crate::types::{NodeStatusRequest, NodeStatusResponse, TransferLeaderRequest, TransferLeaderResponse};
 
@@ -35,8 +35,7 @@ pub(crate) async fn fetch_status(services: &Services, node: NodeId) -> Result<No
 /// Queries the cluster id of the node at peer address `member`.
 pub(crate) async fn fetch_cluster_id(services: &Services, member: &str) -> Result<ClusterId, Error> {
     let hint = "use the peer address (host:port) of a running member";
-    let unreachable =
-        |cause: &str| Error::new(ErrorKind::Unavailable, format!("member {member} cannot be reached: {cause}"), hint);
+    let unreachable = |cause: &str| Error::unavailable(format!("member {member} cannot be reached: {cause}"), hint);
     let endpoint = Endpoint::from_shared(format!("http://{member}"));
     let endpoint =
         endpoint.map_err(|_| Error::invalid(format!("`{member}` is not an address of the form host:port"), hint))?;
@@ -49,7 +48,7 @@ pub(crate) async fn fetch_cluster_id(services: &Services, member: &str) -> Resul
     let response =
         response.map_err(|_| unreachable("timed out"))?.map_err(|status| unreachable(&root_cause(&status)))?;
     let cluster = ClusterId::from_hex(&response.into_inner().cluster);
-    cluster.ok_or_else(|| Error::new(ErrorKind::Unavailable, format!("{member} is not in a cluster yet"), hint))
+    cluster.ok_or_else(|| Error::unavailable(format!("{member} is not in a cluster yet"), hint))
 }
 
 pub(crate) async fn forward_transfer(
@@ -57,10 +56,8 @@ pub(crate) async fn forward_transfer(
     leader: NodeId,
     to: Option<NodeId>,
 ) -> Result<TransferLeaderResponse, Error> {
-    let hint = "check the current leader with `cluster-cli status --verbose`, then retry";
-    let unreachable = |cause: &str| {
-        Error::new(ErrorKind::Unavailable, format!("cannot reach the leader, node {leader}: {cause}"), hint)
-    };
+    let unreachable =
+        |cause: &str| Error::unavailable(format!("cannot reach the leader, node {leader}: {cause}"), LEADER_HINT);
     let channel = services.metadata.channel(leader, ChannelClass::Forward);
     let channel = channel.ok_or_else(|| unreachable("its address is unknown"))?;
     let mut request = Request::new(TransferLeaderRequest { to: to.map_or(String::new(), |node| node.to_string()) });

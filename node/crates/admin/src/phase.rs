@@ -6,7 +6,7 @@ use consensus::{Origin, ProposeError};
 use state::command::{AuthChange, Command};
 use tokio::sync::watch;
 
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 
 /// Handles of the services that run once the node is a member.
 pub struct Services {
@@ -63,19 +63,13 @@ impl Phase {
     /// The services, for an operation that only a cluster member can perform.
     pub fn require_services(&self) -> Result<Arc<Services>, Error> {
         let hint = "select another node with --endpoint, or run `cluster-cli init` or `cluster-cli join` on this one";
-        self.services().ok_or_else(|| Error::new(ErrorKind::Unavailable, "this node is not in a cluster yet", hint))
+        self.services().ok_or_else(|| Error::unavailable("this node is not in a cluster yet", hint))
     }
 }
 
 /// The current phase. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct PhaseCell(watch::Sender<Phase>);
-
-impl Default for PhaseCell {
-    fn default() -> Self {
-        PhaseCell(watch::Sender::new(Phase::default()))
-    }
-}
 
 impl PhaseCell {
     pub fn get(&self) -> Phase {

@@ -13,7 +13,7 @@ use state::rows::{Placement, Region, RetentionRow};
 use state::view::{Error as StateError, View};
 
 use crate::error::Error;
-use crate::paging::keep_page;
+use crate::paging::{decode_cursor, keep_page};
 use crate::parse::{parse_durability, parse_repository};
 use crate::phase::Services;
 use crate::retention;
@@ -90,15 +90,14 @@ fn explain_refusal(services: &Services, error: ProposeError, change: &SetPolicy)
 
 /// Warns about placements that decommissions have reduced to a single replica.
 pub(crate) fn single_replica_warnings(view: &View) -> Result<Vec<String>, StateError> {
-    let (regions, locations) = (view.regions()?, view.failure_domains()?);
+    let (regions, domains) = (view.regions()?, view.failure_domains()?);
     let stays = |region: &&Region| region.state != state::rows::RegionState::Leaving && region.decommission.is_none();
     let warning = |(prefix, placement): (String, Placement)| {
         let Placement::Regions(assigned) = placement else { return None };
         let remaining: Vec<&Region> =
             regions.iter().filter(stays).filter(|region| assigned.contains(&region.id)).collect();
-        let only = remaining
-            .first()
-            .filter(|_| remaining.len() < assigned.len() && locations.count(remaining.iter().map(|row| row.id)) == 1)?;
+        let is_reduced = remaining.len() < assigned.len() && domains.count(remaining.iter().map(|row| row.id)) == 1;
+        let only = remaining.first().filter(|_| is_reduced)?;
         Some(format!(
             "`{prefix}` has only one replica, in {}, because other regions of its placement have left; add one with: \
              cluster-cli policy set '{prefix}' --placement {0},REGION",
@@ -148,9 +147,7 @@ fn policies(
         let quotas = quotas.cloned().map(retention::quota_to_api).collect();
         let retention = match name {
             None => retentions.get_key_value(&prefix),
-            Some(name) => {
-                state::rows::Policy::prefixes(name.as_str()).find_map(|prefix| retentions.get_key_value(prefix))
-            }
+            Some(_) => state::rows::Policy::prefixes(path).find_map(|prefix| retentions.get_key_value(prefix)),
         };
         Policy {
             durability: durability.to_string(),
@@ -181,6 +178,7 @@ struct Cursor {
 /// The repositories to scan, and the proposed policy.
 struct Scope {
     prefix: String,
+    /// Also scan the repositories under `prefix`.
     below: bool,
     placement: Option<Placement>,
     durability: Option<Durability>,
@@ -196,18 +194,9 @@ pub async fn dry_run(services: &Services, request: PreviewPolicyRequest) -> Resu
     drop(view);
     let durability = durability.as_deref().map(parse_durability).transpose()?;
     let scope = Scope { prefix, below, placement, durability };
-    let cursor = if after.is_empty() { Ok(Cursor::default()) } else { serde_json::from_slice(&after) };
-    let cursor = cursor.map_err(|_| Error::invalid_cursor())?;
+    let cursor = decode_cursor(&after)?;
     let (metadata, deadline) = (services.metadata.clone(), clock::now() + BATCH_DURATION);
     Ok(tokio::task::spawn_blocking(move || scan_batch(|| metadata.local_view(), &scope, cursor, deadline)).await??)
-}
-
-impl Scope {
-    /// The next repository in scope after `last`.
-    fn next_repository(&self, view: &View, last: Option<&str>) -> Result<Option<RepositoryName>, StateError> {
-        let next = view.next_repository_under(&self.prefix, last)?;
-        Ok(next.filter(|next| self.below || next.as_str() == self.prefix))
-    }
 }
 
 /// Scans from the cursor until the deadline, and always at least one page. The response's `next` is empty when the scan
@@ -226,7 +215,9 @@ fn scan_batch(
         let resumed = cursor.repository.as_deref().filter(|_| cursor.after.is_some());
         let repository = match resumed.map(RepositoryName::parse) {
             Some(resumed) => resumed.ok(),
-            None => scope.next_repository(&view, cursor.repository.as_deref())?,
+            None => view
+                .next_repository_under(&scope.prefix, cursor.repository.as_deref())?
+                .filter(|next| scope.below || next.as_str() == scope.prefix),
         };
         let Some(repository) = repository else { return Ok(totals.finish(&view.regions()?, None)) };
         let after = cursor.after.as_deref().and_then(|after| Digest::parse(after).ok());
@@ -297,8 +288,8 @@ impl ScanTotals {
             Some(durability) => durability,
             None => view.policy(repository)?.1.durability,
         };
-        let locations = view.failure_domains()?;
-        if locations.count(held) < durability.required_replicas(locations.count(ready)) {
+        let domains = view.failure_domains()?;
+        if domains.count(held) < durability.required_replicas(domains.count(ready)) {
             self.response.below_blobs += 1;
             self.response.below_bytes += blob.size;
             self.list_images(view, repository, digest)?;

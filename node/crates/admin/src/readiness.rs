@@ -100,10 +100,8 @@ impl HealthSnapshot {
         health.stalled_disk = services.metadata.disk_fault();
         let identity = services.metadata.identity();
         health.removed = services.metadata.removal().map(|removal| removal.describe(identity.node));
-        let membership = services
-            .metadata
-            .local_view()
-            .and_then(|view| Ok((view.region(identity.region)?, has_left(&view, identity)?)));
+        let view = services.metadata.local_view();
+        let membership = view.and_then(|view| Ok((view.region(identity.region)?, has_left(&view, identity)?)));
         match membership {
             Ok((row, is_leaving)) => {
                 health.cordoned = row.as_ref().is_some_and(|row| row.cordoned);
@@ -111,9 +109,9 @@ impl HealthSnapshot {
             }
             Err(error) => health.diverged = Some(error.to_string()),
         }
-        let agreement = services.metadata.divergence_status();
-        let reason = agreement.problem(services.metadata.identity().node);
-        match agreement {
+        let divergence = services.metadata.divergence_status();
+        let reason = divergence.problem(services.metadata.identity().node);
+        match divergence {
             DivergenceStatus::InSync => {}
             DivergenceStatus::NoMajority { .. } => health.diverged_without_majority = reason,
             DivergenceStatus::Diverged { .. } => health.diverged = reason,
@@ -152,11 +150,7 @@ impl HealthSnapshot {
     /// A region without quorum stays ready for pulls, so that a partition does not remove it from DNS or load
     /// balancers.
     pub fn readiness(&self, traffic: Traffic) -> Readiness {
-        let ready = self.pull_blocker().is_none()
-            && match traffic {
-                Traffic::Pull => true,
-                Traffic::Push => self.push_blockers().is_empty(),
-            };
+        let ready = self.pull_blocker().is_none() && (traffic == Traffic::Pull || self.push_blockers().is_empty());
         let mut degraded = self.degraded_reasons();
         if self.cordoned {
             // A cordon is not degradation. Clients that still connect are served.
@@ -202,9 +196,8 @@ impl HealthSnapshot {
 
     fn pull_blocker(&self) -> Option<Problem> {
         if let Some(reason) = &self.diverged {
-            return Some(
-                ProblemCode::StateDiverged.with(format!("not serving: this node's state cannot be trusted: {reason}")),
-            );
+            let message = format!("not serving: this node's state cannot be trusted: {reason}");
+            return Some(ProblemCode::StateDiverged.with(message));
         }
         if let (Lifecycle::Member, Some(message)) = (self.lifecycle, &self.removed) {
             return Some(ProblemCode::NodeRemoved.with(format!("not serving: {message}")));
@@ -255,10 +248,8 @@ impl HealthSnapshot {
             let message = "pushes unavailable, and pulls may be stale: a majority of the regions is unreachable";
             list.push(ProblemCode::NoQuorum.with(message));
         } else if !self.store_open {
-            list.push(
-                ProblemCode::StoreNotRegistered
-                    .with("uploads unavailable: the blob store is still being registered with the cluster"),
-            );
+            let message = "uploads unavailable: the blob store is still being registered with the cluster";
+            list.push(ProblemCode::StoreNotRegistered.with(message));
         }
         if let Some(disk) = self.stalled_disk {
             let hint = if disk == DiskFault::Full { "; the node recovers once space is freed" } else { "" };
@@ -268,15 +259,12 @@ impl HealthSnapshot {
             )));
         }
         if self.disk_full {
-            list.push(
-                ProblemCode::StorageFull.with("uploads unavailable: blob storage is full except for its reserve"),
-            );
+            let message = "uploads unavailable: blob storage is full except for its reserve";
+            list.push(ProblemCode::StorageFull.with(message));
         }
         if let Some(reason) = &self.bucket_read_error {
-            list.push(
-                ProblemCode::BucketUnreadable
-                    .with(format!("uploads unavailable, and blobs are served from other regions: {reason}")),
-            );
+            let message = format!("uploads unavailable, and blobs are served from other regions: {reason}");
+            list.push(ProblemCode::BucketUnreadable.with(message));
         }
         if let Some(reason) =
             self.bucket_write_error.as_ref().filter(|reason| self.bucket_read_error.as_ref() != Some(reason))

@@ -10,7 +10,8 @@ use state::command::Command;
 use state::rows::{self, RegionState};
 use state::view::{Error as StateError, View};
 
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, REGIONS_HINT};
+use crate::paging::decode_cursor;
 use crate::parse::resolve_region;
 use crate::phase::Services;
 use crate::replica_scan::{BATCH_DURATION, Cursor, Scope, scan_batch};
@@ -51,7 +52,7 @@ pub async fn cancel_leave(
 pub async fn leave(services: &Services, origin: Origin, request: LeaveRequest) -> Result<LeaveResponse, Error> {
     let LeaveRequest { region, force, dry_run, follow, after } = request;
     let view = services.metadata.view(ReadConsistency::Linearizable, None).await?;
-    let row = view.region_by_name(&RegionName::parse(&region).map_err(|error| Error::invalid(error, ""))?)?;
+    let row = view.region_by_name(&RegionName::parse(&region).map_err(|error| Error::invalid(error, REGIONS_HINT))?)?;
     if follow > 0 {
         // Even when the region's row is gone, Raft may still need its vote.
         let region = row.map_or(RegionId(0), |row| row.id);
@@ -60,7 +61,7 @@ pub async fn leave(services: &Services, origin: Origin, request: LeaveRequest) -
     let row = row.ok_or_else(|| Error::unknown_region(&region))?;
     let voters = services.metadata.reachability().await?;
     if dry_run {
-        let cursor = Cursor::decode(&after).ok_or_else(Error::invalid_cursor)?;
+        let cursor = decode_cursor(&after)?;
         let scope = Scope { region: row.id, unreachable: unreachable_regions(&view, &voters)? };
         return scan_replicas(services, scope, cursor, BATCH_DURATION).await;
     }
@@ -95,18 +96,13 @@ fn check_voters(view: &View, region: &rows::Region, voters: &Reachability) -> Re
         row.map_or_else(|| format!("node {id}"), |row| row.name.to_string())
     };
     let unreachable: Vec<String> = unreachable.iter().filter(|id| !is_leaving(id)).map(name).collect();
-    match unreachable.first() {
-        // This is the last region. `apply` rejects that with a better message.
-        None => Ok(()),
-        Some(first) => Err(Error::new(
-            ErrorKind::FailedPrecondition,
-            quorum_loss_message(region.name.as_str(), &unreachable),
-            &format!(
-                "start the regions that are down, then retry. If one is permanently lost, remove it first: \
-                 cluster-cli leave {first} --force"
-            ),
-        )),
-    }
+    // With none unreachable, this is the last region. `apply` rejects that with a better message.
+    let Some(first) = unreachable.first() else { return Ok(()) };
+    let hint = format!(
+        "start the regions that are down, then retry. If one is permanently lost, remove it first: \
+         cluster-cli leave {first} --force"
+    );
+    Err(Error::precondition(quorum_loss_message(region.name.as_str(), &unreachable), &hint))
 }
 
 fn quorum_loss_message(leaving: &str, unreachable: &[String]) -> String {
@@ -160,12 +156,7 @@ async fn wait_for_outcome(
         drop(view);
         let remaining = deadline.saturating_duration_since(clock::now());
         if remaining.is_zero() {
-            return Ok(LeaveResponse {
-                revision: started_at.0,
-                under_way: true,
-                vote_needed,
-                ..LeaveResponse::default()
-            });
+            return Ok(LeaveResponse { revision: started_at.0, under_way: true, vote_needed, ..Default::default() });
         }
         drop(tokio::time::timeout(remaining, applied.changed()).await);
     }
@@ -188,7 +179,7 @@ async fn explain_abort(services: &Services, view: View, region: RegionId) -> Res
     Ok(match scan_replicas(services, scope, Cursor::default(), EXPLAIN_SCAN_DURATION).await?.last_copies {
         0 => {
             let message = "the region was not removed: the decommission was cancelled, or no other region was ready";
-            Error::new(ErrorKind::FailedPrecondition, message, "check `cluster-cli status`, then retry")
+            Error::precondition(message, "check `cluster-cli status`, then retry")
         }
         // The decommission would have kept waiting if another region could take these blobs.
         count => {
@@ -197,7 +188,7 @@ async fn explain_abort(services: &Services, view: View, region: RegionId) -> Res
                  other region can take them"
             );
             let hint = "check `cluster-cli status`, then retry; --force discards these blobs";
-            Error::new(ErrorKind::FailedPrecondition, message, hint)
+            Error::precondition(message, hint)
         }
     })
 }

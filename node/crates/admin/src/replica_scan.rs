@@ -40,13 +40,6 @@ impl Default for ScanPosition {
     }
 }
 
-impl Cursor {
-    /// Decodes the cursor of a request. Empty input starts a new scan.
-    pub(crate) fn decode(raw: &[u8]) -> Option<Self> {
-        if raw.is_empty() { Some(Cursor::default()) } else { serde_json::from_slice(raw).ok() }
-    }
-}
-
 /// The region to scan, and the unreachable regions whose replicas do not count.
 pub(crate) struct Scope {
     pub(crate) region: RegionId,

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use consensus::{Origin, ReadConsistency};
-use domain::{RepositoryName, Revision};
+use domain::{Digest, RepositoryName, Revision};
 use runtime::clock::{self, Instant};
 use state::rows::{Policy, Quota, QuotaRow, Removal, RemovedItem, Retention, Usage};
 use state::view::{Error as StateError, RetentionCandidates, View, scan_retention};
 use tokio::task::spawn_blocking;
 
 use crate::audit::record_action;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::parse::parse_repository;
 use crate::peers::fetch_status;
 use crate::phase::Services;
@@ -38,7 +38,7 @@ pub async fn run(services: &Services, origin: Origin) -> Result<RunGcResponse, E
     let result = tokio::time::timeout(RUN_WAIT_MAX, services.replication.gc_schedule().run_now()).await;
     if let Ok(Err(reason)) = result {
         let message = format!("garbage collection did not finish: {reason}");
-        return Err(Error::new(ErrorKind::Unavailable, message, "check `cluster-cli status`, then retry"));
+        return Err(Error::unavailable(message, "check `cluster-cli status`, then retry"));
     }
     let view = services.metadata.local_view()?;
     Ok(RunGcResponse { running: result.is_err(), ..spawn_blocking(move || count_removals(&view, since)).await?? })
@@ -182,32 +182,21 @@ pub async fn removals(services: &Services, request: RemovalsRequest) -> Result<R
 /// Lists what one step removed under `prefix`. Blobs belong to no repository, so they only appear for the empty prefix.
 fn removal_to_api(step: Removal, prefix: &str) -> Vec<ApiRemoved> {
     let Removal { revision, at_ms, removed } = step;
-    let convert = |removed: RemovedItem| {
-        let empty = ApiRemoved { revision: revision.0, at_ms, ..ApiRemoved::default() };
-        match removed {
-            RemovedItem::Tag(repository, tag, digest) => ApiRemoved {
-                repository: repository.to_string(),
-                tag: tag.to_string(),
-                digest: digest.to_string(),
-                kind: RemovedKind::Tag.into(),
-                ..empty
-            },
-            RemovedItem::Manifest(repository, digest) => ApiRemoved {
-                repository: repository.to_string(),
-                digest: digest.to_string(),
-                kind: RemovedKind::Manifest.into(),
-                ..empty
-            },
-            RemovedItem::Link(repository, digest) => ApiRemoved {
-                repository: repository.to_string(),
-                digest: digest.to_string(),
-                kind: RemovedKind::Link.into(),
-                ..empty
-            },
-            RemovedItem::Blob(digest, bytes) => {
-                ApiRemoved { digest: digest.to_string(), bytes, kind: RemovedKind::Blob.into(), ..empty }
-            }
+    let entry = |kind: RemovedKind, repository: &str, digest: Digest| ApiRemoved {
+        revision: revision.0,
+        at_ms,
+        kind: kind.into(),
+        repository: repository.to_owned(),
+        digest: digest.to_string(),
+        ..ApiRemoved::default()
+    };
+    let convert = |removed| match removed {
+        RemovedItem::Tag(name, tag, digest) => {
+            ApiRemoved { tag: tag.to_string(), ..entry(RemovedKind::Tag, name.as_str(), digest) }
         }
+        RemovedItem::Manifest(name, digest) => entry(RemovedKind::Manifest, name.as_str(), digest),
+        RemovedItem::Link(name, digest) => entry(RemovedKind::Link, name.as_str(), digest),
+        RemovedItem::Blob(digest, bytes) => ApiRemoved { bytes, ..entry(RemovedKind::Blob, "", digest) },
     };
     let is_below = |removed: &ApiRemoved| Policy::prefixes(&removed.repository).any(|other| other == prefix);
     removed.into_iter().map(convert).filter(is_below).collect()

@@ -21,7 +21,7 @@ use crate::types::{
 };
 use crate::{events, policy, retention};
 
-/// Completes `process`, which holds what only the server knows: its configuration, and problems with its certificate.
+/// This node's status. `process` has the fields that only the server knows: configuration and certificate problems.
 pub fn node_status(phase: &Phase, process: NodeStatusResponse) -> NodeStatusResponse {
     let health = HealthSnapshot::gather(phase);
     let mut status = NodeStatusResponse {
@@ -108,10 +108,7 @@ fn fill_replication(status: &mut NodeStatusResponse, services: &Services) {
     status.scrub = Some(scrub_to_api(&services.replication.scrub_progress()));
     let link = |(node, link): (NodeId, PeerThroughput)| Link {
         node: node.0,
-        round_trip_us: services
-            .metadata
-            .round_trip(node)
-            .map(|took| u64::try_from(took.as_micros()).unwrap_or(u64::MAX)),
+        round_trip_us: services.metadata.round_trip(node).map(|took| took.as_micros().try_into().unwrap_or(u64::MAX)),
         bytes_per_second: link.rate.unwrap_or_default(),
         bytes: link.bytes,
     };
@@ -133,18 +130,15 @@ pub async fn cluster_status(phase: &PhaseCell, local: &NodeStatusResponse) -> Re
         let meta = view.meta()?;
         response.format_level = meta.as_ref().map_or(0, |meta| meta.format_level);
         let now_ms = meta.map_or(0, |meta| meta.cluster_time_ms);
-        let (locations, mut listed) = (view.failure_domains()?, view.regions()?);
+        let (domains, mut listed) = (view.failure_domains()?, view.regions()?);
         listed.retain(is_listed);
         let names: Vec<(RegionId, String)> = listed.iter().map(|row| (row.id, row.name.to_string())).collect();
         for row in listed {
             let paused = view.is_paused(row.id)?;
-            let others = names.iter().filter(|(id, _)| *id != row.id && locations.is_same_domain(*id, row.id));
+            let others = names.iter().filter(|(id, _)| *id != row.id && domains.is_same_domain(*id, row.id));
             let sharing_bucket = others.map(|(_, name)| name.clone()).collect();
-            response.regions.push(RegionStatus {
-                paused,
-                beside: sharing_bucket,
-                ..region_status(row, &services.replication, now_ms)
-            });
+            let status = region_status(row, &services.replication, now_ms);
+            response.regions.push(RegionStatus { paused, beside: sharing_bucket, ..status });
         }
         response.believed = Some(trust_anchors(services, &view)?);
         view.nodes()?
@@ -209,7 +203,7 @@ fn region_status(row: rows::Region, replication: &replication::Handle, now_ms: u
         alone_bytes: under_replicated_bytes,
         paused: false,
         beside: Vec::new(),
-        leaving_permille: row.decommission.map_or(0, |departure| permille(departure.next.as_ref())),
+        leaving_permille: row.decommission.map_or(0, |decommission| permille(decommission.next.as_ref())),
     }
 }
 

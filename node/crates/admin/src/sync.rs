@@ -19,15 +19,11 @@ pub async fn start(services: &Services, origin: Origin, request: SyncRequest) ->
         services.replication.request_scrub();
     }
     let identity = services.metadata.identity();
+    let region = identity.region_name.to_string();
     if confirm_loss {
-        record_action(services, origin, "blobs.confirm-loss", identity.region_name.to_string()).await;
+        record_action(services, origin, "blobs.confirm-loss", region.clone()).await;
     }
-    SyncResponse {
-        node: identity.node.0,
-        region: identity.region_name.to_string(),
-        was_asked: needed_confirmation,
-        number,
-    }
+    SyncResponse { node: identity.node.0, region, was_asked: needed_confirmation, number }
 }
 
 pub fn last_result(services: &Services) -> Result<ComparisonResponse, Error> {
@@ -53,31 +49,18 @@ pub fn last_result(services: &Services) -> Result<ComparisonResponse, Error> {
 }
 
 fn comparison_to_api(region: String, result: PeerComparison) -> RegionComparison {
-    let PeerComparison {
-        error,
-        only_local: only_here,
-        only_remote: only_there,
-        missing,
-        in_backlog,
-        placed_elsewhere,
-        missing_remote,
-        bytes,
-        round_trips,
-        duration_ms,
-        age_ms,
-    } = result;
     RegionComparison {
         region,
-        failed: error,
-        only_here,
-        only_there,
-        missing,
-        coming: in_backlog,
-        elsewhere: placed_elsewhere,
-        missing_there: missing_remote,
-        bytes,
-        round_trips,
-        took_ms: duration_ms,
-        age_ms,
+        failed: result.error,
+        only_here: result.only_local,
+        only_there: result.only_remote,
+        missing: result.missing,
+        coming: result.in_backlog,
+        elsewhere: result.placed_elsewhere,
+        missing_there: result.missing_remote,
+        bytes: result.bytes,
+        round_trips: result.round_trips,
+        took_ms: result.duration_ms,
+        age_ms: result.age_ms,
     }
 }

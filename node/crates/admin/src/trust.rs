@@ -12,7 +12,7 @@ use state::rows::{self, AdmissionToken, OidcBinding, Operator, TokenPurpose};
 use state::view::{Error as StateError, View};
 use tls::{Caller, verify_token_proof};
 
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, VERSION_HINT};
 use crate::phase::Services;
 use crate::types::{
     BindOidcRequest, BindOidcResponse, CreateTokenRequest, CreateTokenResponse, EnrolRequest, EnrolResponse,
@@ -42,11 +42,7 @@ pub trait IdTokenVerifier {
 
 fn mtls_required() -> Error {
     let hint = "certificates, tokens and operators require a cluster created without peer.insecure";
-    Error::new(
-        ErrorKind::FailedPrecondition,
-        "this cluster does not use mTLS: anyone who can reach a node has full access",
-        hint,
-    )
+    Error::precondition("this cluster does not use mTLS: anyone who can reach a node has full access", hint)
 }
 
 fn parse_role(text: &str) -> Result<Role, Error> {
@@ -61,13 +57,13 @@ pub async fn create_token(
 ) -> Result<CreateTokenResponse, Error> {
     let CreateTokenRequest { invitation: token_id, ttl_ms, role, name } = request;
     let keys = services.metadata.keys().ok_or_else(mtls_required)?;
-    let malformed = || Error::invalid("the token id must be 32 bytes long", "");
+    let malformed = || Error::invalid("the token id must be 32 bytes long", VERSION_HINT);
     let token_id = InvitationId::from_slice(&token_id).ok_or_else(malformed)?;
     let purpose = match role.as_str() {
         "" if name.is_empty() => TokenPurpose::Join(None),
         "" => {
             let region = RegionName::parse(&name);
-            TokenPurpose::Join(Some(region.map_err(|error| Error::invalid(error, ""))?))
+            TokenPurpose::Join(Some(region.map_err(|error| Error::invalid(error, "use a region name such as tokyo"))?))
         }
         role => TokenPurpose::Enroll { name, role: parse_role(role)? },
     };
@@ -95,17 +91,13 @@ pub async fn revoke_token(
     request: RevokeTokenRequest,
 ) -> Result<RevokeTokenResponse, Error> {
     let RevokeTokenRequest { id } = request;
-    let view = services.metadata.local_view()?;
-    let all = view.tokens()?;
-    drop(view);
-    let mut matching = all.iter().filter(|token_id| !id.is_empty() && token_id.id.to_string().starts_with(&id));
+    let all = services.metadata.local_view()?.tokens()?;
+    let mut matching = all.iter().filter(|token| !id.is_empty() && token.id.to_string().starts_with(&id));
     let hint = "run `cluster-cli token list` to list the tokens";
     let token_id = match (matching.next(), matching.next()) {
         (Some(one), None) => one.id,
         (None, _) => return Err(Error::invalid(format!("there is no token `{id}`"), hint)),
-        (Some(_), Some(_)) => {
-            return Err(Error::invalid(format!("several token ids start with `{id}`"), hint));
-        }
+        (Some(_), Some(_)) => return Err(Error::invalid(format!("several token ids start with `{id}`"), hint)),
     };
     let revision = services.change_auth(origin, AuthChange::RevokeToken { token: token_id }).await?;
     Ok(RevokeTokenResponse { revision })
@@ -118,7 +110,7 @@ pub async fn enrol(
     caller: Option<Caller>,
     request: EnrolRequest,
 ) -> Result<EnrolResponse, Error> {
-    let EnrolRequest { invitation: token_id, name, id_token } = request;
+    let EnrolRequest { invitation: proof, name, id_token } = request;
     services.metadata.keys().ok_or_else(mtls_required)?;
     let holder = caller.and_then(|caller| caller.public_key);
     let holder = holder.ok_or_else(|| {
@@ -126,37 +118,26 @@ pub async fn enrol(
     })?;
     let key = holder.id();
     if id_token.is_empty() {
-        enrol_with_token(services, &token_id, key).await?;
+        enrol_with_token(services, &proof, key).await?;
     } else {
-        enrol_with_oidc(services, oidc, name, &token_id, &id_token, key).await?;
+        enrol_with_oidc(services, oidc, name, &proof, &id_token, key).await?;
     }
     let view = services.metadata.local_view()?;
-    let (now_ms, operator) = with_cluster_time(&view, view.operator(key))?;
+    let (now_ms, operator) = (view.meta()?.map_or(0, |meta| meta.cluster_time_ms), view.operator(key)?);
     let left_ms = operator.as_ref().and_then(|operator| operator.until_ms).map(|until| until.saturating_sub(now_ms));
     let (name, role) = operator.map(|operator| (operator.name, operator.role.to_string())).unwrap_or_default();
     let anchors = trust_anchors(services, &view)?;
-    let (ca, anchors) = (anchors.authority.clone(), Some(anchors));
-    Ok(EnrolResponse {
-        name,
-        role,
-        authority: ca,
-        believed: anchors,
-        cluster: services.metadata.identity().cluster.to_string(),
-        left_ms,
-    })
-}
-
-fn with_cluster_time<T>(view: &View, read: Result<T, StateError>) -> Result<(u64, T), StateError> {
-    Ok((view.meta()?.map_or(0, |meta| meta.cluster_time_ms), read?))
+    let cluster = services.metadata.identity().cluster.to_string();
+    Ok(EnrolResponse { name, role, authority: anchors.authority.clone(), believed: Some(anchors), cluster, left_ms })
 }
 
 async fn enrol_with_token(services: &Services, proof: &[u8], key: KeyId) -> Result<u64, Error> {
     let hint = "get a new token with `cluster-cli operator invite NAME`";
-    let invalid_token = || Error::new(ErrorKind::FailedPrecondition, InvalidCommand::UnknownToken.to_string(), hint);
+    let invalid_token = || Error::precondition(InvalidCommand::UnknownToken.to_string(), hint);
     let token_id = verify_token_proof(proof, key).ok_or_else(invalid_token)?;
     // Check the token before proposing, so that unauthenticated callers cannot write to the Raft log.
     let view = services.metadata.view(ReadConsistency::Linearizable, None).await;
-    let view = view.map_err(|error| Error::new(ErrorKind::Unavailable, error, "retry"))?;
+    let view = view.map_err(|error| Error::unavailable(error, "retry"))?;
     view.token_purpose(token_id)?.ok_or_else(invalid_token)?;
     drop(view);
     let origin = Origin::new(format!("key {}", &key.to_string()[..12]));
@@ -173,9 +154,7 @@ async fn enrol_with_oidc(
     token: &str,
     key: KeyId,
 ) -> Result<u64, Error> {
-    let view = services.metadata.local_view()?;
-    let binding = view.oidc_binding(&name)?;
-    drop(view);
+    let binding = services.metadata.local_view()?.oidc_binding(&name)?;
     let hint = "create a role binding with `cluster-cli operator bind`; if it was just created, retry";
     let unknown =
         || Error::new(ErrorKind::PermissionDenied, "the token does not match an OIDC role binding for that name", hint);
@@ -185,7 +164,7 @@ async fn enrol_with_oidc(
     }
     let federation = Federation::decode(&binding.oidc_config).ok_or_else(unknown)?;
     let checked = oidc.verify_token(&name, &federation, &services.registry.service(), token).await;
-    if !checked.map_err(|issuer_error| Error::new(ErrorKind::Unavailable, issuer_error, "retry"))? {
+    if !checked.map_err(|issuer_error| Error::unavailable(issuer_error, "retry"))? {
         return Err(unknown());
     }
     let (origin, ttl_ms) = (Origin::new(&name), SESSION_MS);
@@ -204,14 +183,10 @@ pub async fn bind_oidc(
         let hint = "pass --issuer https://…, --client-id, and --claim values that uniquely identify the operator";
         return Err(Error::invalid("OIDC issuer, client id and claims are required", hint));
     }
-    let malformed = || Error::invalid("the login token id must be 32 bytes long", "");
+    let malformed = || Error::invalid("the login token id must be 32 bytes long", VERSION_HINT);
     let secret_hash = InvitationId::from_slice(&secret_hash).ok_or_else(malformed)?;
-    let revision = services
-        .change_auth(
-            origin,
-            AuthChange::BindOidc { name, role: parse_role(&role)?, oidc_config: credential, secret_hash },
-        )
-        .await?;
+    let change = AuthChange::BindOidc { name, role: parse_role(&role)?, oidc_config: credential, secret_hash };
+    let revision = services.change_auth(origin, change).await?;
     Ok(BindOidcResponse { revision, authority: keys.anchor().key_id().as_bytes().to_vec().into() })
 }
 
@@ -219,13 +194,10 @@ pub async fn bind_oidc(
 pub(crate) fn trust_anchors(services: &Services, view: &View) -> Result<TrustAnchors, StateError> {
     let Some(keys) = services.metadata.keys() else { return Ok(TrustAnchors::default()) };
     let nodes: Vec<rows::Node> = view.nodes()?.into_iter().filter(|node| !node.removed).collect();
+    let node_keys = nodes.iter().flat_map(|node| KeyId::decode_list(&node.certificate));
     Ok(TrustAnchors {
         authority: keys.anchor().der().to_vec().into(),
-        keys: nodes
-            .iter()
-            .flat_map(|node| KeyId::decode_list(&node.certificate))
-            .map(|key| Bytes::copy_from_slice(key.as_bytes()))
-            .collect(),
+        keys: node_keys.map(|key| Bytes::copy_from_slice(key.as_bytes())).collect(),
         peers: nodes.into_iter().map(|node| node.peer_address).collect(),
     })
 }
@@ -256,7 +228,7 @@ pub async fn remove_operator(
 /// Lists operators, OIDC role bindings and unexpired tokens.
 pub fn show(services: &Services) -> Result<ShowTrustResponse, Error> {
     let view = services.metadata.local_view()?;
-    let (now_ms, operators) = with_cluster_time(&view, view.operators())?;
+    let (now_ms, operators) = (view.meta()?.map_or(0, |meta| meta.cluster_time_ms), view.operators()?);
     let (tokens, bindings, anchors) = (view.tokens()?, view.oidc_bindings()?, trust_anchors(services, &view)?);
     let operator = |Operator { key, name, role, at_ms, actor, until_ms }: Operator| ApiOperator {
         name,
@@ -280,14 +252,11 @@ pub fn show(services: &Services) -> Result<ShowTrustResponse, Error> {
         };
         ApiPendingToken { id: id.to_string(), role, name, left_ms: expires_ms.saturating_sub(now_ms), by: actor }
     };
+    let is_active = |row: &Operator| row.until_ms.is_none_or(|until| until > now_ms);
     Ok(ShowTrustResponse {
         has_certificates: services.metadata.keys().is_some(),
         believed: Some(anchors),
-        operators: operators
-            .into_iter()
-            .filter(|row| row.until_ms.is_none_or(|until| until > now_ms))
-            .map(operator)
-            .collect(),
+        operators: operators.into_iter().filter(is_active).map(operator).collect(),
         appointments: bindings.into_iter().map(binding).collect(),
         invitations: tokens.into_iter().filter(|row| row.expires_ms > now_ms).map(token).collect(),
     })

@@ -5,7 +5,7 @@ use consensus::Origin;
 use domain::upload_id::uuid;
 
 use crate::audit::record_action;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::paging::keep_page;
 use crate::phase::Services;
 use crate::types::{CancelUploadsRequest, CancelUploadsResponse, ListUploadsRequest, ListUploadsResponse, Upload};
@@ -35,7 +35,7 @@ pub async fn cancel(
         match services.registry.cancel_local_upload(&uuid).await {
             Ok(true) => cancelled.push(uuid),
             Ok(false) => unknown.push(uuid),
-            Err(error) => return Err(Error::new(ErrorKind::Unavailable, format!("{uuid}: {error}"), "retry")),
+            Err(error) => return Err(Error::unavailable(format!("{uuid}: {error}"), "retry")),
         }
     }
     if !cancelled.is_empty() {

@@ -15,6 +15,7 @@ use state::rows::ReplicaAccess;
 use state::view::{Error as StateError, View};
 
 use crate::error::Error;
+use crate::paging::decode_cursor;
 use crate::phase::Services;
 use crate::types::{IntegrityProblem, VerifyRequest, VerifyResponse};
 
@@ -76,11 +77,7 @@ struct Batch<'a> {
 
 pub async fn verify(services: &Services, request: VerifyRequest) -> Result<VerifyResponse, Error> {
     let VerifyRequest { prefix, deep, repair, after } = request;
-    let mut cursor: Cursor = if after.is_empty() {
-        Cursor::default()
-    } else {
-        serde_json::from_slice(&after).map_err(|_| Error::invalid_cursor())?
-    };
+    let mut cursor: Cursor = decode_cursor(&after)?;
     let deadline = clock::now() + BATCH_DURATION;
     let mut batch = Batch { services, options: CheckOptions { deep, repair }, response: VerifyResponse::default() };
     let prefix: Arc<str> = prefix.into();
@@ -176,22 +173,11 @@ fn read_blobs<'a>(view: &View, digests: impl Iterator<Item = &'a Digest>) -> Res
 }
 
 impl Batch<'_> {
-    fn report_problem(
-        &mut self,
-        repository: &RepositoryName,
-        digest: &Digest,
-        region: &str,
-        message: impl Into<String>,
-    ) {
+    fn report_problem(&mut self, repository: &RepositoryName, digest: &Digest, region: &str, message: &str) {
         self.response.broken += 1;
         if self.response.breaks.len() < PROBLEMS_LISTED_MAX {
-            let (repository, digest) = (repository.to_string(), digest.to_string());
-            self.response.breaks.push(IntegrityProblem {
-                repository,
-                digest,
-                region: region.to_owned(),
-                what: message.into(),
-            });
+            let (repository, digest, region) = (repository.to_string(), digest.to_string(), region.to_owned());
+            self.response.breaks.push(IntegrityProblem { repository, digest, region, what: message.to_owned() });
         }
     }
 
@@ -201,14 +187,14 @@ impl Batch<'_> {
         self.response.manifests += digests.len() as u64;
         self.response.tags += tags;
         for (digest, blob) in missing_blobs {
-            self.report_problem(repository, &digest, "", format!("references missing blob {blob}"));
+            self.report_problem(repository, &digest, "", &format!("references missing blob {blob}"));
         }
         for digest in &digests {
             let reference = Reference::Digest(*digest);
             match self.services.registry.manifest(repository, &reference, ReadOptions::default(), false).await {
                 // An unknown manifest was deleted concurrently.
                 Ok(_) | Err(GetError::Unknown { .. } | GetError::UnknownRepository { .. }) => {}
-                Err(error) => self.report_problem(repository, digest, "", format!("manifest is unreadable: {error}")),
+                Err(error) => self.report_problem(repository, digest, "", &format!("manifest is unreadable: {error}")),
             }
         }
     }

@@ -8,6 +8,7 @@ use state::view::Freshness;
 use state::{Batch, TABLE, apply};
 
 use super::*;
+use crate::paging::decode_cursor;
 
 /// A state of one region with one store.
 struct Fixture {
@@ -75,7 +76,7 @@ fn scan_all(fixture: &Fixture) -> Vec<LeaveResponse> {
     let scope = Scope { region: RegionId(1), unreachable: Vec::new() };
     let mut batches: Vec<LeaveResponse> = Vec::new();
     loop {
-        let cursor = Cursor::decode(batches.last().map_or(&[][..], |batch| &batch.next[..])).unwrap();
+        let cursor = decode_cursor(batches.last().map_or(&[][..], |batch| &batch.next[..])).unwrap();
         batches.push(scan_batch(|| fixture.view(), &scope, cursor, clock::now()).unwrap());
         assert!(batches.len() < 100, "the scan terminates");
         if batches.last().unwrap().next.is_empty() {
@@ -103,5 +104,5 @@ fn batched_scan_counts_every_replica() {
 fn empty_region_needs_one_batch() {
     let batches = scan_all(&fixture_with_blobs(0));
     assert_eq!((batches.len(), batches[0].copies), (1, 0));
-    assert!(Cursor::decode(b"nonsense").is_none());
+    assert!(decode_cursor::<Cursor>(b"nonsense").is_err());
 }
