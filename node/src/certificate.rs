@@ -88,7 +88,7 @@ impl Certificate {
             return Err("is expired or not yet valid, while the current certificate is valid");
         }
         for reason in pair.warnings() {
-            tracing::warn!(code = "pem_block_unused", reason, "the certificate or its key has an unused PEM block");
+            tracing::warn!(code = "pem_block_unused", reason, "ignoring a PEM block");
         }
         self.0.server.set_certificate(&pair);
         *current = Some(pair);

@@ -236,5 +236,8 @@ pub(crate) async fn without_quorum(cluster: &TestCluster) {
     strict.send().await.error(503, "UNAVAILABLE");
     let refused = send("POST", "/v2/a/one/blobs/uploads/".to_owned()).await.error(503, "UNAVAILABLE");
     let message = refused.json()["errors"][0]["message"].as_str().unwrap().to_owned();
-    assert!(message.starts_with("paris is cut off from the other regions and cannot accept a push now"), "{message}");
+    assert!(
+        message.starts_with("paris is cut off from the other regions and cannot accept a push or delete now"),
+        "{message}"
+    );
 }

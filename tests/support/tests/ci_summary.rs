@@ -54,3 +54,10 @@ fn unlisted_skip_fails_and_is_named() {
         assert!(!has_passed && summary.contains("culprit"), "{summary}");
     }
 }
+
+#[test]
+fn failure_message_is_repeated() {
+    let log = "noise\nfailures:\n\nthread 'culprit' panicked at a.rs:1:1:\nthe tag is stale\ntest result: FAILED.\n";
+    let (_, text) = summarize(&[FAULTS_PASSED, ("tests.result", "101 5\n"), ("tests.log", log)]);
+    assert!(text.contains("the tag is stale") && !text.contains("noise"), "{text}");
+}

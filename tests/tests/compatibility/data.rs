@@ -18,7 +18,8 @@ use tests::wait;
 use crate::interface::{assert_same_interface, cli_json};
 use crate::release::{self, FIRST, Interface, LATEST, assert_serves};
 
-/// True if `new` equals `old`, apart from added fields. Quota usage is left out: from format level 10 on, it includes manifests.
+/// True if `new` equals `old`, apart from added fields. Quota usage is left out: from format level 10 on, it includes
+/// manifests.
 fn extends(new: &Value, old: &Value) -> bool {
     match (new, old) {
         (Value::Object(new), Value::Object(old)) => old.iter().all(|(name, old)| {

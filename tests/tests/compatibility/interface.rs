@@ -37,7 +37,7 @@ fn help(line: &str) -> Output {
 #[test]
 fn released_commands_and_flags_are_accepted() {
     let mut listed = BTreeSet::new();
-    // A command sorts before its flags. Only a flag that its help does not list, such as an alias, needs a run of its own.
+    // A command sorts before its flags. Only a flag that its help does not list, such as an alias, needs its own run.
     let mut is_accepted = |line: &str| {
         if listed.contains(line) {
             return true;

@@ -95,7 +95,7 @@ async fn files_of_a_newer_release_are_refused_and_left_alone() {
         }
         fs::write(data.join(name), &newer).unwrap();
         let printed = refusal(&mut cluster).await;
-        assert!(printed.contains("install a newer release") && !printed.contains("damaged"), "{name}: {printed}");
+        assert!(printed.contains("install a newer release") && !printed.contains("corrupt"), "{name}: {printed}");
         assert!(fs::read(data.join(name)).unwrap() == newer, "{name} was changed");
         fs::write(data.join(name), original).unwrap();
     }

@@ -84,22 +84,7 @@ async fn users_manage_robots_and_admins_manage_grants() {
         StatusCode::CONFLICT,
         "authentication is disabled"
     );
-    for name in ["ada", "bob"] {
-        cli(&cluster, &["user", "add", name, "--password-stdin"]);
-    }
-    cli(&cluster, &["grant", "ada", "admin", "team"]);
-    cli(&cluster, &["grant", "bob", "push", "other"]);
-    cli(&cluster, &["access", "require-login"]);
-    wait::until("both regions to require authentication", WAIT_TIMEOUT, || async {
-        for region in [0, 1] {
-            let response = cluster.at(region).send(HttpRequest::new(Method::GET, "/v2/")).await.expect("a response");
-            if response.status != StatusCode::UNAUTHORIZED {
-                return Err(response.text());
-            }
-        }
-        Ok(())
-    })
-    .await;
+    add_users_and_require_login(&cluster).await;
 
     // A robot has the permissions that its owner grants it, limited to the owner's permissions.
     let created = send_as(&cluster, &bob, Method::PUT, "/robots/ci", Some(json!({ "ttl_s": 3600 }))).await;
@@ -155,4 +140,23 @@ async fn users_manage_robots_and_admins_manage_grants() {
         assert!(status == StatusCode::UNAUTHORIZED || region == 1, "{status} in region {region}");
     }
     cluster.finish().await;
+}
+
+async fn add_users_and_require_login(cluster: &Cluster) {
+    for name in ["ada", "bob"] {
+        cli(cluster, &["user", "add", name, "--password-stdin"]);
+    }
+    cli(cluster, &["grant", "ada", "admin", "team"]);
+    cli(cluster, &["grant", "bob", "push", "other"]);
+    cli(cluster, &["access", "require-login"]);
+    wait::until("both regions to require authentication", WAIT_TIMEOUT, || async {
+        for region in [0, 1] {
+            let response = cluster.at(region).send(HttpRequest::new(Method::GET, "/v2/")).await.expect("a response");
+            if response.status != StatusCode::UNAUTHORIZED {
+                return Err(response.text());
+            }
+        }
+        Ok(())
+    })
+    .await;
 }

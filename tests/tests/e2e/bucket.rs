@@ -249,7 +249,8 @@ async fn object_store_faults_lose_no_data() {
         };
         let small = Content::new(seed.wrapping_add(number), LAYER_SIZES[0]);
         let large = Content::new(seed.wrapping_add(number), LAYER_SIZES[2]);
-        let (small, large) = (try_push(&cluster, &server, small, reason), try_push(&cluster, &server, large, reason));
+        let (small, large) =
+            (try_push(&cluster, &server, small, fault, reason), try_push(&cluster, &server, large, fault, reason));
         let ((), small, large) = tokio::join!(pulling, small, large);
         println!("{fault:?} for {:?}; small blob accepted: {small}, large blob accepted: {large}", started.elapsed());
         assert!(server.dangling_markers().is_empty(), "{fault:?}: {:?}", server.dangling_markers());
@@ -263,16 +264,16 @@ async fn object_store_faults_lose_no_data() {
 
 /// Returns whether the push succeeded. Asserts that the blob is then in the bucket, or else that the error contains
 /// `reason`.
-async fn try_push(cluster: &Cluster, server: &MinioServer, blob: Content, reason: &str) -> bool {
+async fn try_push(cluster: &Cluster, server: &MinioServer, blob: Content, fault: Fault, reason: &str) -> bool {
     let digest = blob.digest().to_owned();
     let blob = Blob::Generated(blob);
-    // The response deadline, or an error left from the previous fault, can hide the outcome. A client then retries.
+    // A stall can outlast the response deadline, which hides the outcome. A client then retries.
     let accepted = wait::until("a push to succeed or to report the store's error", WAIT_TIMEOUT, || async {
         match cluster.at(0).push_blob("team/app", &blob).await {
             Ok(_) => Ok(true),
             Err(RegistryError::Unavailable(message)) if message.contains(reason) => Ok(false),
-            Err(RegistryError::Unavailable(message) | RegistryError::Unknown(message)) => Err(message),
-            Err(other) => panic!("{other:?}"),
+            Err(RegistryError::Unknown(message)) if fault == Fault::Stalled => Err(message),
+            Err(other) => panic!("{fault:?}: {other:?}"),
         }
     })
     .await;

@@ -164,7 +164,7 @@ async fn check_startup_detects_change(cluster: &mut Cluster, proxy: &Proxy) {
     cluster.stop(0).await;
     proxy.set_faults(&[(Fault::NoRanges, 1000)]);
     cluster.restart(0);
-    await_not_ready(cluster, "cannot do what is needed: ranges").await;
+    await_not_ready(cluster, "lacks required capabilities: ranges").await;
     let changes = logs::await_code(&cluster.regions[0].log(), "bucket_capabilities_changed").await;
     assert!(changes.iter().any(|entry| entry.to_string().contains("ranges")), "{changes:?}");
     proxy.heal();

@@ -206,7 +206,7 @@ async fn region_ready_is_accurate_after_partition_snapshot_and_wipe() {
     cluster.partition(2);
     push(&cluster, count / 3..count).await;
     await_purge(&cluster).await;
-    await_status_text(&operator, "webhook deploy waits for its region").await;
+    await_status_text(&operator, "webhook deploy is stalled").await;
     cluster.heal(2);
     all_ready(count).await;
     assert!(metric(&cluster.regions[2], "longshore_snapshots_installed_total").await.expect("a metric") > installed);

@@ -34,7 +34,6 @@ async fn ci_job_logs_in_only_with_matching_id_token() {
     assert_eq!(create("ci-other", &["--audience", "registry.example.com"]), "registry.example.com");
     cli(&cluster, &["grant", "ci-app", "push", "team"]);
     cli(&cluster, &["access", "require-login"]);
-    let login = |name: &str, token: &str| client::basic(&format!("{name}:{token}"));
     let good = login("ci-app", &issuer.sign(&issuer.claims(&audience), "one"));
     wait::until("the other region to accept the token", WAIT_TIMEOUT, || async {
         let response = cluster
@@ -54,33 +53,7 @@ async fn ci_job_logs_in_only_with_matching_id_token() {
         .await
         .expect("the job has the robot's grants");
 
-    // Tokens with a wrong claim or signature are rejected.
-    let claims_with = |name: &str, value: serde_json::Value| {
-        let mut claims = issuer.claims(&audience);
-        claims[name] = value;
-        claims
-    };
-    let fork = claims_with("repository", json!("fork/app"));
-    let other_issuer = Tripwire::listen();
-    for (description, token) in [
-        ("a job of another repository", issuer.sign(&fork, "one")),
-        ("a job of another branch", issuer.sign(&claims_with("ref", json!("refs/heads/main2")), "one")),
-        ("a wrong audience", issuer.sign(&claims_with("aud", json!("registry.example.com")), "one")),
-        ("an expired token", issuer.sign(&claims_with("exp", json!(now() - 120)), "one")),
-        (
-            "a wrong issuer",
-            issuer.sign(&claims_with("iss", json!(format!("https://{}", other_issuer.address()))), "one"),
-        ),
-        ("a forged signature", issuer.forge(&issuer.claims(&audience))),
-    ] {
-        let response =
-            cluster.at(0).with_authorization(login("ci-app", &token)).send(HttpRequest::new(Method::GET, "/v2/")).await;
-        assert_eq!(response.expect("a response").status, StatusCode::UNAUTHORIZED, "{description}");
-    }
-    other_issuer.assert_untouched();
-    let other = cluster.at(0).with_authorization(login("ci-other", &issuer.sign(&issuer.claims(&audience), "one")));
-    let response = other.send(HttpRequest::new(Method::GET, "/v2/")).await.expect("a response");
-    assert_eq!(response.status, StatusCode::UNAUTHORIZED, "each robot has its own audience");
+    check_wrong_tokens_are_rejected(&cluster, &issuer, &audience).await;
 
     // Unknown key ids must not cause repeated JWKS fetches.
     let requests_before = issuer.jwks_requests();
@@ -278,4 +251,37 @@ async fn issuer_ca_file_extends_system_trust_store() {
         assert_eq!(response.status, StatusCode::OK, "{name}: {}", response.text());
     }
     cluster.finish().await;
+}
+
+fn login(name: &str, token: &str) -> String {
+    client::basic(&format!("{name}:{token}"))
+}
+
+async fn check_wrong_tokens_are_rejected(cluster: &Cluster, issuer: &Issuer, audience: &str) {
+    let claims_with = |name: &str, value: serde_json::Value| {
+        let mut claims = issuer.claims(audience);
+        claims[name] = value;
+        claims
+    };
+    let fork = claims_with("repository", json!("fork/app"));
+    let other_issuer = Tripwire::listen();
+    for (description, token) in [
+        ("a job of another repository", issuer.sign(&fork, "one")),
+        ("a job of another branch", issuer.sign(&claims_with("ref", json!("refs/heads/main2")), "one")),
+        ("a wrong audience", issuer.sign(&claims_with("aud", json!("registry.example.com")), "one")),
+        ("an expired token", issuer.sign(&claims_with("exp", json!(now() - 120)), "one")),
+        (
+            "a wrong issuer",
+            issuer.sign(&claims_with("iss", json!(format!("https://{}", other_issuer.address()))), "one"),
+        ),
+        ("a forged signature", issuer.forge(&issuer.claims(audience))),
+    ] {
+        let response =
+            cluster.at(0).with_authorization(login("ci-app", &token)).send(HttpRequest::new(Method::GET, "/v2/")).await;
+        assert_eq!(response.expect("a response").status, StatusCode::UNAUTHORIZED, "{description}");
+    }
+    other_issuer.assert_untouched();
+    let other = cluster.at(0).with_authorization(login("ci-other", &issuer.sign(&issuer.claims(audience), "one")));
+    let response = other.send(HttpRequest::new(Method::GET, "/v2/")).await.expect("a response");
+    assert_eq!(response.status, StatusCode::UNAUTHORIZED, "each robot has its own audience");
 }

@@ -59,6 +59,11 @@ async fn follower_of_a_leader_without_a_majority_reports_no_quorum() {
             if status == StatusCode::SERVICE_UNAVAILABLE && !has_quorum { Ok(()) } else { Err(status.to_string()) }
         })
         .await;
+        for _ in 0..20 {
+            let ready = cluster.at(survivor).send(HttpRequest::new(Method::GET, "/readyz?for=push")).await;
+            assert_eq!(ready.expect("a response").status, StatusCode::SERVICE_UNAVAILABLE, "readiness flapped");
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
     }
     cluster.restart(2);
     cluster.await_pushable(&cluster.regions[1]).await;

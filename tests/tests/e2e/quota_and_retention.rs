@@ -62,6 +62,17 @@ async fn quota_and_retention_apply_in_every_region() {
         })
         .await;
     }
+    // Followers forward both requests to the leader.
+    for region in &cluster.regions {
+        let gc = |command| cli(&["gc", command, "--json", "--endpoint", &region.endpoint()]);
+        let run: Value = serde_json::from_str(&gc("run")).expect("JSON");
+        assert_eq!(run["tags"], 0, "the remaining tags are protected: {run}");
+        wait::until("the time of the next retention run", WAIT_TIMEOUT, || async {
+            let preview: Value = serde_json::from_str(&gc("preview")).expect("JSON");
+            preview["next_retention_ms"].as_u64().ok_or_else(|| preview.to_string())
+        })
+        .await;
+    }
     let report = cli(&["gc", "report", "team", "--json", "--endpoint", &endpoint]);
     let deleted: Vec<Value> = report.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
     let tags: Vec<&Value> = deleted.iter().filter(|entry| entry["kind"] == "tag").map(|entry| &entry["tag"]).collect();

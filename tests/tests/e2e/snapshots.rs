@@ -117,19 +117,7 @@ async fn kill_during_transfer(cluster: &mut Cluster, receiver: usize, leader: us
 async fn snapshot_transfer_resumes_after_crash() {
     let seed = scale::seed("snapshots");
     let mebibytes = scale::scaled(40, 1024);
-    // The caches keep their default sizes, for which the docs state the memory bound. An empty region has to fill them.
-    let settings = vec![
-        ("raft.snapshot_every", "20".to_owned()),
-        ("raft.log_entries_kept", "10".to_owned()),
-        // A busy machine loses the quorum for moments. Writes wait that out instead of being refused.
-        ("reads.failover_wait_ms_max", "\"30s\"".to_owned()),
-    ];
-    let mut cluster = Cluster::uninitialized(3, Options { settings, ..Options::meshed() }).await;
-    cluster.restart(0);
-    cluster.restart(1);
-    cluster.init(0).await;
-    cluster.join(1, 0, None).await;
-    cluster.await_ready().await;
+    let mut cluster = start_two_of_three_regions().await;
     let leader = cluster.leader().await;
     fill(&cluster.at(leader), seed, mebibytes).await;
 
@@ -241,4 +229,21 @@ async fn long_log_replay_uses_bounded_memory() {
     let last = Content::new(1, 10);
     cluster.at(0).push_blob("bulk/app", &tests::image::Blob::Generated(last)).await.expect("writes resume");
     cluster.finish().await;
+}
+
+async fn start_two_of_three_regions() -> Cluster {
+    // The caches keep their default sizes, for which the docs state the memory bound. An empty region has to fill them.
+    let settings = vec![
+        ("raft.snapshot_every", "20".to_owned()),
+        ("raft.log_entries_kept", "10".to_owned()),
+        // A busy machine loses the quorum for moments. Writes wait that out instead of being refused.
+        ("reads.failover_wait_ms_max", "\"30s\"".to_owned()),
+    ];
+    let mut cluster = Cluster::uninitialized(3, Options { settings, ..Options::meshed() }).await;
+    cluster.restart(0);
+    cluster.restart(1);
+    cluster.init(0).await;
+    cluster.join(1, 0, None).await;
+    cluster.await_ready().await;
+    cluster
 }

@@ -105,7 +105,7 @@ async fn store_migrates_between_disks_and_buckets() {
     proxy.heal();
     migration.assert_move(true, false, "stop it first").await;
     migration.cluster.stop(0).await;
-    migration.assert_move(true, true, "4 were there").await;
+    migration.assert_move(true, true, "4 were already present").await;
     migration.restart_and_pull_all().await;
     migration.push(&LAYER_SIZES[..2]).await;
 

@@ -200,8 +200,8 @@ async fn lists_every_missing_digest() {
 async fn partition_error_includes_advice() {
     let body = body(WriteFault::Unavailable(partitioned()).into()).await;
     let message = body["errors"][0]["message"].as_str().unwrap_or_default().to_owned();
-    let expected = "tokyo is cut off from the other regions and cannot accept a push now; pulls work; \
-                    retry, or push to another region (no leader)";
+    let expected = "tokyo is cut off from the other regions and cannot accept a push or delete now; pulls work; \
+                    retry, or use another region (no leader)";
     assert_eq!(message, expected);
 }
 
