@@ -1,91 +1,90 @@
-//! Errors as people and scripts see them: what happened, why, what to do next, and an exit code.
+//! The CLI's error type: what failed and why, what to do next, and the exit code.
 
 use std::fmt;
-use std::process::ExitCode;
+use std::path::Path;
 
-/// What an exit code means.
+/// The category of a failure. The value is the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
-    /// 1: it failed.
-    Failed,
-    /// 2: wrong usage.
-    Usage,
-    /// 3: not now; a retry may help.
-    NotNow,
-    /// 4: refused, because a promise would break.
-    Refused,
+    Failed = 1,
+    Usage = 2,
+    /// A retry may succeed.
+    Unavailable = 3,
+    /// The operation would violate a guarantee.
+    Refused = 4,
 }
 
-impl Exit {
-    pub(crate) fn code(self) -> u8 {
-        match self {
-            Exit::Failed => 1,
-            Exit::Usage => 2,
-            Exit::NotNow => 3,
-            Exit::Refused => 4,
-        }
-    }
-}
-
-/// An error in three parts.
+/// An error to print to the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
-    /// What happened and why, in one line.
-    pub(crate) what: String,
-    /// Particulars, a line each.
+    /// What failed and why, in one line.
+    pub(crate) message: String,
+    /// Additional context, one line per entry.
     pub(crate) details: Vec<String>,
     /// What to do next; may be empty.
-    pub(crate) next: String,
-    /// Exit code.
+    pub(crate) hint: String,
     pub(crate) exit: Exit,
 }
 
 impl Failure {
-    pub(crate) fn new(exit: Exit, what: impl Into<String>, next: impl Into<String>) -> Self {
-        Failure { what: what.into(), details: Vec::new(), next: next.into(), exit }
+    pub(crate) fn new(exit: Exit, message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Failure { message: message.into(), details: Vec::new(), hint: hint.into(), exit }
     }
 
-    pub(crate) fn failed(what: impl Into<String>, next: impl Into<String>) -> Self {
-        Failure::new(Exit::Failed, what, next)
+    pub(crate) fn failed(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Failure::new(Exit::Failed, message, hint)
+    }
+
+    pub(crate) fn usage(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Failure::new(Exit::Usage, message, hint)
+    }
+
+    pub(crate) fn unavailable(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Failure::new(Exit::Unavailable, message, hint)
+    }
+
+    pub(crate) fn refused(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Failure::new(Exit::Refused, message, hint)
+    }
+
+    /// A failed file operation: `cannot ACTION PATH: REASON`.
+    pub(crate) fn io(action: &str, path: &Path, error: &std::io::Error, hint: &str) -> Self {
+        Failure::failed(format!("cannot {action} {}: {}", path.display(), describe_io_error(error)), hint)
     }
 
     pub(crate) fn with_details(mut self, details: Vec<String>) -> Self {
         self.details = details;
         self
     }
-
-    pub(crate) fn exit_code(&self) -> ExitCode {
-        ExitCode::from(self.exit.code())
-    }
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Further lines are indented, so that quoted text cannot pass for a line of this program.
+        // Indent continuation lines, so that quoted text cannot imitate the CLI's own output.
         let indented = |text: &str| domain::text::escape_lines(text).replace('\n', "\n  ");
-        write!(f, "error: {}", indented(&self.what))?;
+        write!(f, "error: {}", indented(&self.message))?;
         for detail in &self.details {
             write!(f, "\n  {}", indented(detail))?;
         }
-        if !self.next.is_empty() {
-            write!(f, "\nnext: {}", indented(&self.next))?;
+        if !self.hint.is_empty() {
+            write!(f, "\nnext: {}", indented(&self.hint))?;
         }
         Ok(())
     }
 }
 
-/// An I/O error as a person would say it.
-pub(crate) fn explain(error: &std::io::Error) -> String {
+/// Describes an I/O error in lower case, for use inside a message.
+pub(crate) fn describe_io_error(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::NotFound => "no such file or directory".to_owned(),
         std::io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
         std::io::ErrorKind::StorageFull => "the disk is full".to_owned(),
         std::io::ErrorKind::ReadOnlyFilesystem => "the file system is read-only".to_owned(),
-        std::io::ErrorKind::ConnectionRefused => "nothing listens there".to_owned(),
-        std::io::ErrorKind::AlreadyExists => "something of that name is there already".to_owned(),
-        std::io::ErrorKind::NotADirectory => "a part of the path is a file".to_owned(),
-        std::io::ErrorKind::AddrInUse => "another program listens there".to_owned(),
-        // The system's own words, without its number.
+        std::io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
+        std::io::ErrorKind::AlreadyExists => "file already exists".to_owned(),
+        std::io::ErrorKind::NotADirectory => "a path component is not a directory".to_owned(),
+        std::io::ErrorKind::AddrInUse => "address already in use".to_owned(),
+        // Use the operating system's message without the error number.
         _ => {
             let text = error.to_string();
             text.split(" (os error").next().unwrap_or(&text).to_lowercase()
@@ -98,21 +97,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn system_errors_are_told_in_words() {
+    fn io_errors_are_described_without_errno() {
         use std::io::{Error, ErrorKind};
-        assert_eq!(explain(&Error::from(ErrorKind::ConnectionRefused)), "nothing listens there");
-        assert_eq!(explain(&Error::from_raw_os_error(5)), "input/output error");
+        assert_eq!(describe_io_error(&Error::from(ErrorKind::ConnectionRefused)), "connection refused");
+        assert_eq!(describe_io_error(&Error::from_raw_os_error(5)), "input/output error");
         assert_eq!(
-            explain(&Error::other("failed to lookup address information")),
+            describe_io_error(&Error::other("failed to lookup address information")),
             "failed to lookup address information"
         );
     }
 
     #[test]
-    fn three_parts_are_told_in_order() {
+    fn failure_prints_message_details_then_hint() {
         let failure = Failure::new(Exit::Refused, "tokyo holds the last copy of 3 blobs", "bring virginia back")
             .with_details(vec!["sha256:3f…   812 MB".to_owned()]);
-        let told = "error: tokyo holds the last copy of 3 blobs\n  sha256:3f…   812 MB\nnext: bring virginia back";
-        assert_eq!((failure.to_string().as_str(), failure.exit.code()), (told, 4));
+        let expected = "error: tokyo holds the last copy of 3 blobs\n  sha256:3f…   812 MB\nnext: bring virginia back";
+        assert_eq!((failure.to_string().as_str(), failure.exit as u8), (expected, 4));
     }
 }

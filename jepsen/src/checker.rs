@@ -1,142 +1,138 @@
-//! Judges what clients were told. Pure: the same journal gives the same verdicts, on any machine, years later.
+//! Checks the invariants against a recorded run. The checker is pure: the same recording always gives the same
+//! verdicts.
 //!
-//! A promise is broken by one counter-example. It holds only where the run could have shown one: without faults, or with few
-//! requests, nothing is proved.
+//! One counterexample breaks an invariant. An invariant only holds if the run could have exposed a violation, so a run
+//! without faults or with too few requests is inconclusive.
 
+mod authorization;
+pub(crate) mod display;
 mod images;
-mod keeping;
-mod orders;
-mod outbox;
+mod policies;
 mod regions;
 mod register;
-mod rights;
 mod samples;
 mod tags;
-pub(crate) mod words;
+mod webhooks;
+mod write_order;
 
 use serde::{Deserialize, Serialize};
 
-use crate::coverage::faults_for;
+use crate::coverage::{RELEVANT_REQUESTS_MIN, REQUESTS_MIN, SAMPLES_MIN, UPLOADS_MIN, faults_for};
 use crate::invariant::Invariant;
-use crate::journal::{Finding, Installed, Journal, RecoveryKind};
-use crate::workload::{GRACE, Loose, Push, Told, WrongAnswerKind};
+use crate::journal::{Finding, Injection, Journal, RecoveryKind};
+use crate::observations::{GRACE, InvalidResponseKind, Observations, Push, UnreferencedBlob};
 
-pub(crate) use self::samples::{count_history, count_policies, count_rights, count_states, count_upload};
+pub(crate) use self::samples::{count_authorization, count_history, count_policies, count_states, count_upload};
 
-use self::words::count;
+use self::display::format_count;
 
-/// What a run says of one promise.
+/// The result of checking one invariant in one run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Verdict {
     pub(crate) invariant: Invariant,
     /// True if the run is inconclusive unless it tests this invariant.
     #[serde(default)]
     pub(crate) is_required: bool,
-    /// Its number in the list of promises: `1`, `2`, …
+    /// The invariant's number in `docs/internals/testing.md`.
     pub(crate) number: String,
-    /// The promise, in words.
-    pub(crate) promise: String,
-    /// Whether it was kept.
-    pub(crate) kept: Kept,
-    /// What the judgement rests on: `1,204 pushes in 3 regions`.
+    /// The invariant as a sentence.
+    #[serde(rename = "promise")]
+    pub(crate) statement: String,
+    #[serde(rename = "kept")]
+    pub(crate) status: VerdictStatus,
+    /// The evidence, such as `1,204 pushes in 3 regions`.
     pub(crate) basis: String,
 }
 
 #[cfg(test)]
 impl Verdict {
-    pub(crate) fn example(invariant: Invariant, kept: Kept) -> Verdict {
-        let (number, promise, basis) = (invariant.number().to_string(), String::new(), String::new());
-        Verdict { invariant, is_required: false, number, promise, kept, basis }
+    pub(crate) fn example(invariant: Invariant, status: VerdictStatus) -> Verdict {
+        let (number, statement, basis) = (invariant.number().to_string(), String::new(), String::new());
+        Verdict { invariant, is_required: false, number, statement, status, basis }
     }
 }
 
-/// Whether a promise was kept.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Kept {
-    /// It holds.
+pub(crate) enum VerdictStatus {
     Holds,
-    /// It does not: the first counter-example, in words that a person understands.
+    /// Describes the first counterexample.
     Broken(String),
-    /// The run proves nothing: what was missing.
+    /// The run is inconclusive. Describes the missing evidence.
     Unknown(String),
 }
 
-/// Requests without which a run proves nothing: of all kinds, and those that one promise is about.
-pub(crate) const REQUESTS_MIN: usize = 1_000;
-pub(crate) const ABOUT_IT_MIN: usize = 300;
-/// The same for images and pages of lists, and for uploads.
-pub(crate) const FEW: usize = 20;
-pub(crate) const UPLOADS_MIN: usize = 8;
-/// Collected blobs on disks that prove nothing yet, and one more for each ten that were collected.
-const STRAYS_MAX: usize = 3;
-/// How soon a write must be done after everything was healed. Unit: ns.
-const AWAKE_MAX: u64 = 10_000_000_000;
+/// Up to this many collected blobs, plus 10% of all collected blobs, may remain on disk without counting as a
+/// violation.
+const ORPHANS_MAX: usize = 3;
+/// A write must succeed within this time after all faults are healed.
+const RECOVERY_NS_MAX: u64 = 10_000_000_000;
 
-/// A verdict in the making.
-struct Case<'a> {
+/// Collects the reasons why a verdict would be inconclusive.
+struct VerdictBuilder<'a> {
     journal: &'a Journal,
     missing: Vec<String>,
 }
 
-impl Case<'_> {
-    /// Needs at least so many of something.
-    fn needs(mut self, have: usize, least: usize, what: &str) -> Self {
-        if have < least {
-            self.missing.push(format!("{} {what} are too few, {} are needed", count(have), count(least)));
+impl VerdictBuilder<'_> {
+    /// Requires at least `minimum` samples.
+    fn needs(mut self, actual: usize, minimum: usize, description: &str) -> Self {
+        if actual < minimum {
+            self.missing.push(format!("only {} {description}, need {}", format_count(actual), format_count(minimum)));
         }
         self
     }
 
     /// Needs an injected fault of a kind that tests `invariant`.
-    fn needs_fault(mut self, invariant: Invariant, what: &str) -> Self {
-        if faults(self.journal, invariant) == 0 {
-            self.missing.push(format!("{what} in this run"));
+    fn needs_fault(mut self, invariant: Invariant, description: &str) -> Self {
+        if count_faults(self.journal, invariant) == 0 {
+            self.missing.push(format!("{description} in this run"));
         }
         self
     }
 
-    /// Something was left open.
-    fn doubts(mut self, doubt: Option<String>) -> Self {
-        self.missing.extend(doubt);
+    /// Makes the verdict inconclusive if there is a `reason`.
+    fn inconclusive_if(mut self, reason: Option<String>) -> Self {
+        self.missing.extend(reason);
         self
     }
 
-    fn judge(self, invariant: Invariant, promise: &str, basis: String, broken: Option<String>) -> Verdict {
-        let kept = match broken {
-            Some(broken) => Kept::Broken(broken),
-            None if self.missing.is_empty() => Kept::Holds,
-            None => Kept::Unknown(self.missing.join("; ")),
+    fn build(self, invariant: Invariant, statement: &str, basis: String, broken: Option<String>) -> Verdict {
+        let status = match broken {
+            Some(broken) => VerdictStatus::Broken(broken),
+            None if self.missing.is_empty() => VerdictStatus::Holds,
+            None => VerdictStatus::Unknown(self.missing.join("; ")),
         };
         let is_required = self.journal.required_invariants.contains(&invariant);
         Verdict {
             invariant,
             is_required,
             number: invariant.number().to_string(),
-            promise: promise.to_owned(),
-            kept,
+            statement: statement.to_owned(),
+            status,
             basis,
         }
     }
 }
 
 /// The number of injected faults of the kinds that test `invariant`.
-fn faults(journal: &Journal, invariant: Invariant) -> usize {
+fn count_faults(journal: &Journal, invariant: Invariant) -> usize {
     let kinds = faults_for(invariant);
-    journal.faults.iter().filter(|fault| fault.outcome == Installed::Yes && kinds.contains(&fault.kind)).count()
+    journal.faults.iter().filter(|fault| fault.outcome == Injection::Done && kinds.contains(&fault.kind)).count()
 }
 
-/// What several runs say together: one counter-example breaks a promise, and one run that put it to the test is enough.
-pub(crate) fn together(runs: &[Vec<Verdict>]) -> Vec<Verdict> {
-    let rank = |verdict: &Verdict| match verdict.kept {
-        Kept::Broken(_) => 0,
-        Kept::Holds => 1,
-        Kept::Unknown(_) => 2,
+/// Merges the verdicts of several runs. An invariant is broken if any run broke it, and otherwise holds if any run
+/// tested it.
+pub(crate) fn merge_verdicts(runs: &[Vec<Verdict>]) -> Vec<Verdict> {
+    let rank = |verdict: &Verdict| match verdict.status {
+        VerdictStatus::Broken(_) => 0,
+        VerdictStatus::Holds => 1,
+        VerdictStatus::Unknown(_) => 2,
     };
     let mut all: Vec<Verdict> = Vec::new();
     for verdict in runs.iter().flatten() {
-        match all.iter_mut().find(|known| known.invariant == verdict.invariant) {
-            Some(known) if rank(verdict) < rank(known) => *known = verdict.clone(),
+        match all.iter_mut().find(|existing| existing.invariant == verdict.invariant) {
+            Some(existing) if rank(verdict) < rank(existing) => *existing = verdict.clone(),
             Some(_) => {}
             None => all.push(verdict.clone()),
         }
@@ -144,333 +140,376 @@ pub(crate) fn together(runs: &[Vec<Verdict>]) -> Vec<Verdict> {
     all
 }
 
-/// Judges every promise.
-pub(crate) fn judge(journal: &Journal, told: &Told) -> Vec<Verdict> {
-    let case = || {
-        let has_fault = journal.faults.iter().any(|fault| fault.outcome == Installed::Yes);
-        let missing = if has_fault { Vec::new() } else { vec!["no fault was at work".to_owned()] };
-        Case { journal, missing }
+/// Returns one verdict per invariant.
+pub(crate) fn check_all(journal: &Journal, observations: &Observations) -> Vec<Verdict> {
+    let builder = || {
+        let has_fault = journal.faults.iter().any(|fault| fault.outcome == Injection::Done);
+        let missing = if has_fault { Vec::new() } else { vec!["no fault was injected".to_owned()] };
+        VerdictBuilder { journal, missing }
     };
-    let mut verdicts = metadata(told, &case);
-    verdicts.extend(images(told, &case));
-    verdicts.extend(regions(told, &case));
-    verdicts.push(collected(told, case()));
-    verdicts.push(policies(told, case()));
-    verdicts.push(allowed(told, case()));
-    verdicts.push(delivered(told, case()));
-    verdicts.push(steered(case()));
-    verdicts.push(awake(journal, told, case()));
-    verdicts.push(documented(told, case()));
+    let mut verdicts = check_metadata(observations, &builder);
+    verdicts.extend(check_images(observations, &builder));
+    verdicts.extend(check_regions(observations, &builder));
+    verdicts.push(check_garbage_collection(observations, builder()));
+    verdicts.push(check_policies(observations, builder()));
+    verdicts.push(check_authorization(observations, builder()));
+    verdicts.push(check_webhooks(observations, builder()));
+    verdicts.push(check_dns_failover(builder()));
+    verdicts.push(check_liveness(journal, observations, builder()));
+    verdicts.push(check_responses(observations, builder()));
     for finding in journal.findings.iter().filter(|finding| finding.invariant != Invariant::Liveness) {
-        let own = verdicts.iter_mut().find(|verdict| verdict.invariant == finding.invariant);
-        if let Some(verdict) = own.filter(|verdict| !matches!(verdict.kept, Kept::Broken(_))) {
-            verdict.kept = Kept::Broken(tell(finding));
+        let matching = verdicts.iter_mut().find(|verdict| verdict.invariant == finding.invariant);
+        if let Some(verdict) = matching.filter(|verdict| !matches!(verdict.status, VerdictStatus::Broken(_))) {
+            verdict.status = VerdictStatus::Broken(describe_finding(finding));
         }
     }
-    let broken = verdicts.iter().filter(|verdict| matches!(verdict.kept, Kept::Broken(_))).count();
-    for (invariant, promise, what) in [
+    let broken = verdicts.iter().filter(|verdict| matches!(verdict.status, VerdictStatus::Broken(_))).count();
+    for (invariant, statement, description) in [
         (
             Invariant::MembershipChanges,
-            "All of this holds while regions join, leave and are replaced",
-            "no region came or went",
+            "All invariants hold while regions join, leave and are replaced",
+            "no membership change",
         ),
-        (Invariant::ClockIndependence, "No promise rests on wall clocks", "no clock was wrong"),
+        (Invariant::ClockIndependence, "No invariant depends on wall clocks", "no clock skew"),
     ] {
-        let basis = format!("{} such faults", count(faults(journal, invariant)));
-        let why = (broken > 0 && faults(journal, invariant) > 0).then(|| {
-            format!("{broken} other promises are broken in this run, and such faults were at work: see there.")
-        });
-        verdicts.push(case().needs_fault(invariant, what).judge(invariant, promise, basis, why));
+        let basis = format!("{} relevant faults", format_count(count_faults(journal, invariant)));
+        let reason = (broken > 0 && count_faults(journal, invariant) > 0)
+            .then(|| format!("{broken} other invariants are broken in a run with these faults. See their verdicts."));
+        verdicts.push(builder().needs_fault(invariant, description).build(invariant, statement, basis, reason));
     }
     verdicts.sort_by_key(|verdict| verdict.invariant);
     verdicts
 }
 
-fn metadata<'a>(told: &Told, case: &dyn Fn() -> Case<'a>) -> Vec<Verdict> {
-    let (tags, orders) = (tags::check(told), orders::explain(told, case().journal));
-    let undecided = |undecided: usize, of: &str, doubt: Option<&String>| {
-        let why = doubt.map(|doubt| format!(" ({doubt})")).unwrap_or_default();
-        (undecided > 0)
-            .then(|| format!("{} {of} could not be decided, so much may have happened in them{why}", count(undecided)))
+fn check_metadata<'a>(observations: &Observations, builder: &dyn Fn() -> VerdictBuilder<'a>) -> Vec<Verdict> {
+    let (tags, orders) = (tags::check(observations), write_order::check_rounds(observations, builder().journal));
+    let undecided = |undecided: usize, subject: &str, doubt: Option<&String>| {
+        let reason = doubt.map(|doubt| format!(" ({doubt})")).unwrap_or_default();
+        (undecided > 0).then(|| format!("{} {subject} exceeded the search limit{reason}", format_count(undecided)))
     };
     vec![
-        case().needs(tags.operations, ABOUT_IT_MIN, "requests at tags").doubts(undecided(tags.undecided, "tags", None)).judge(
-            Invariant::LinearizableTags,
-            "Every tag is one register: all regions read and write it in one order that respects real time",
-            format!("{} requests at {} tags", count(tags.operations), count(tags.tags)),
-            tags.broken,
-        ),
-        case()
-            .needs(orders.reads, ABOUT_IT_MIN, "reads")
-            .doubts(undecided(orders.undecided, "histories", orders.doubt.as_ref()))
-            .judge(
+        builder()
+            .needs(tags.operations, RELEVANT_REQUESTS_MIN, "tag operations")
+            .inconclusive_if(undecided(tags.undecided, "tags", None))
+            .build(
+                Invariant::LinearizableTags,
+                "Every tag is a linearizable register across all regions",
+                format!("{} operations on {} tags", format_count(tags.operations), format_count(tags.tags)),
+                tags.broken,
+            ),
+        builder()
+            .needs(orders.reads, RELEVANT_REQUESTS_MIN, "reads")
+            .inconclusive_if(undecided(orders.undecided, "histories", orders.undecided_finding.as_ref()))
+            .build(
                 Invariant::WriteOrder,
-                "One order of all writes explains every answer; nobody goes back in time, and everybody sees their own writes",
+                "One order of all writes explains every response, with monotonic reads and read-your-writes",
                 format!(
                     "{} writes, {} of them with unknown outcome, and {} reads in {} histories",
-                    count(orders.writes),
-                    count(orders.happened),
-                    count(orders.reads),
-                    count(orders.rounds)
+                    format_count(orders.writes),
+                    format_count(orders.happened),
+                    format_count(orders.reads),
+                    format_count(orders.rounds)
                 ),
                 orders.broken,
             ),
-        case().needs(orders.pages, FEW, "pages").doubts(undecided(orders.undecided, "histories", None)).judge(
-            Invariant::ListPages,
-            "Every page of a list shows the state at its revision",
-            format!("{} pages", count(orders.pages)),
-            orders.broken_page,
-        ),
+        builder()
+            .needs(orders.pages, SAMPLES_MIN, "pages")
+            .inconclusive_if(undecided(orders.undecided, "histories", None))
+            .build(
+                Invariant::ListPages,
+                "Every page of a list shows the state at its revision",
+                format!("{} pages", format_count(orders.pages)),
+                orders.broken_page,
+            ),
     ]
 }
 
-fn images<'a>(told: &Told, case: &dyn Fn() -> Case<'a>) -> Vec<Verdict> {
-    let images = images::check(told);
-    let acknowledged = images.kept + images.lost;
+fn check_images<'a>(observations: &Observations, builder: &dyn Fn() -> VerdictBuilder<'a>) -> Vec<Verdict> {
+    let images = images::check(observations);
+    let acknowledged = images.intact + images.lost;
     let unread =
-        (images.unread > 0).then(|| format!("{} acknowledged images were not read in the end", count(images.unread)));
-    let regions = told.doors.len();
-    let absent = told.not_on_disk.first().filter(|_| told.quiet.is_some()).map(|(door, digest)| {
-        let (region, digest) = (told.doors.get(*door).map_or("?", String::as_str), words::short(digest));
-        format!("No region lacked anything by its own account, yet {digest} of an acknowledged image was not whole on the disk of {region}.")
-    });
-    let unquiet =
-        told.quiet.is_none().then(|| "some region still lacked something when the last look began".to_owned());
+        (images.unread > 0).then(|| format!("{} acknowledged images have no final read", format_count(images.unread)));
+    let regions = observations.regions.len();
+    let absent = observations.not_on_disk.first().filter(|_| observations.replicated_at.is_some()).map(
+        |(region_index, digest)| {
+            let (region, digest) =
+                (observations.regions.get(*region_index).map_or("?", String::as_str), display::short(digest));
+            format!(
+                "All regions reported an empty backlog, but blob {digest} of an acknowledged image was missing or \
+             incomplete on disk in {region}."
+            )
+        },
+    );
+    let unconverged = observations
+        .replicated_at
+        .is_none()
+        .then(|| "replication had not finished when the final reads started".to_owned());
     vec![
-        case().needs(acknowledged, FEW, "acknowledged images").doubts(unread.clone()).judge(
+        builder().needs(acknowledged, SAMPLES_MIN, "acknowledged images").inconclusive_if(unread.clone()).build(
             Invariant::Durability,
-            "What was acknowledged can be had in every region; what was deleted or refused cannot",
+            "Acknowledged images are available in every region, and deleted or rejected images are not",
             format!(
-                "{} acknowledged images, {} lost, {} blobs read right in every region; {} deleted, {} came back; of those with unknown outcome {} are there and {} are not",
-                count(acknowledged),
-                count(images.lost),
-                count(images.blobs),
-                count(images.deleted),
-                count(images.risen),
-                count(images.recovered),
-                count(images.vanished)
+                "{} acknowledged images, {} lost, {} blobs verified in every region; {} deleted, {} resurrected; \
+                 unknown outcome: {} present, {} absent",
+                format_count(acknowledged),
+                format_count(images.lost),
+                format_count(images.blobs),
+                format_count(images.deleted),
+                format_count(images.resurrected),
+                format_count(images.recovered),
+                format_count(images.vanished)
             ),
-            images.first_lost.clone().or(images.first_risen),
+            images.first_lost.clone().or(images.first_resurrected),
         ),
-        case().needs(told.ends.len(), FEW, "last looks").doubts(unread.clone()).doubts(unquiet).judge(
-            Invariant::Convergence,
-            "Once everything is healed, all regions show the same",
-            format!(
-                "{} images in {regions} regions, {} uneven; {} copies of their blobs on disks, {} missing",
-                count(told.ends.len() / regions.max(1)),
-                count(images.uneven),
-                count(told.on_disk),
-                count(told.not_on_disk.len())
+        builder()
+            .needs(observations.final_reads.len(), SAMPLES_MIN, "final reads")
+            .inconclusive_if(unread.clone())
+            .inconclusive_if(unconverged)
+            .build(
+                Invariant::Convergence,
+                "All regions converge after the faults are healed",
+                format!(
+                    "{} images in {regions} regions, {} inconsistent; {} blob replicas on disk, {} missing",
+                    format_count(observations.final_reads.len() / regions.max(1)),
+                    format_count(images.inconsistent),
+                    format_count(observations.on_disk),
+                    format_count(observations.not_on_disk.len())
+                ),
+                images.first_inconsistent.or(absent),
             ),
-            images.first_uneven.or(absent),
-        ),
-        case().needs(acknowledged, FEW, "acknowledged images").needs_fault(Invariant::RegionLoss, "no region lost its disks").doubts(unread).judge(
-            Invariant::RegionLoss,
-            "What is durable in k regions survives the loss of k - 1",
-            format!("{} acknowledged images, {} lost", count(acknowledged), count(images.lost)),
-            images.first_lost,
-        ),
+        builder()
+            .needs(acknowledged, SAMPLES_MIN, "acknowledged images")
+            .needs_fault(Invariant::RegionLoss, "no region lost its disks")
+            .inconclusive_if(unread)
+            .build(
+                Invariant::RegionLoss,
+                "Data that is durable in k regions survives the loss of k - 1",
+                format!("{} acknowledged images, {} lost", format_count(acknowledged), format_count(images.lost)),
+                images.first_lost,
+            ),
     ]
 }
 
-fn regions<'a>(told: &Told, case: &dyn Fn() -> Case<'a>) -> Vec<Verdict> {
-    let (sights, uploads, states) = (regions::sights(told), regions::uploads(told), regions::states(told));
-    let bodies =
-        sights.whole + told.ends.len() + told.rounds.iter().map(|round| round.events.len() / 10).sum::<usize>();
+fn check_regions<'a>(observations: &Observations, builder: &dyn Fn() -> VerdictBuilder<'a>) -> Vec<Verdict> {
+    let (first_pulls, uploads, states) = (
+        regions::check_first_pulls(observations),
+        regions::check_uploads(observations),
+        regions::check_states(observations),
+    );
+    let bodies = first_pulls.complete
+        + observations.final_reads.len()
+        + observations.rounds.iter().map(|round| round.events.len() / 10).sum::<usize>();
     vec![
-        case().needs(sights.whole, FEW, "images").judge(
+        builder().needs(first_pulls.complete, SAMPLES_MIN, "images").build(
             Invariant::CompleteImages,
-            "A region that shows an image has everything that it names, or can get it",
+            "A region that serves a manifest has or can fetch all its blobs",
             format!(
-                "{} images came into sight whole, {} while their region could not reach those who hold the rest",
-                count(sights.whole),
-                count(sights.waited)
+                "{} images were complete when first visible, {} had temporarily unavailable blobs",
+                format_count(first_pulls.complete),
+                format_count(first_pulls.unavailable)
             ),
-            sights.broken,
+            first_pulls.broken,
         ),
-        case().needs(bodies, FEW, "bodies").judge(
+        builder().needs(bodies, SAMPLES_MIN, "bodies").build(
             Invariant::ContentIntegrity,
-            "A whole answer has the bytes that its digest says; damage breaks it off",
-            "every body that any client read to its end".to_owned(),
-            regions::damaged(told),
+            "A complete response matches its digest, and corruption aborts the response",
+            "every body that a client read completely".to_owned(),
+            regions::find_corruption(observations),
         ),
-        case().needs(uploads.moved, UPLOADS_MIN, "uploads in several regions").judge(
+        builder().needs(uploads.cross_region, UPLOADS_MIN, "cross-region uploads").build(
             Invariant::ResumableUploads,
-            "An upload goes on in any region, and acknowledged bytes stay",
+            "An upload can resume in any region without losing acknowledged bytes",
             format!(
-                "{} pieces, {} uploads through several regions, {} closed, {} given up by their region",
-                count(uploads.pieces),
-                count(uploads.moved),
-                count(uploads.closed),
-                count(uploads.gone)
+                "{} chunks, {} cross-region uploads, {} completed, {} sessions lost",
+                format_count(uploads.chunks),
+                format_count(uploads.cross_region),
+                format_count(uploads.closed),
+                format_count(uploads.gone)
             ),
             uploads.broken,
         ),
-        case().needs(states.compared, FEW, "compared states").judge(
+        builder().needs(states.compared, SAMPLES_MIN, "state comparisons").build(
             Invariant::StateAgreement,
             "Equal revisions mean equal states",
-            format!("{} pairs of states", count(states.compared)),
+            format!("{} pairs of states", format_count(states.compared)),
             states.broken,
         ),
     ]
 }
 
-/// Whether webhooks told of everything.
-fn delivered(told: &Told, case: Case) -> Verdict {
-    let (checked, events) = (outbox::check(told), told.events.len());
-    let twice = checked.as_ref().map(|twice| format!(", {} came twice", count(*twice))).unwrap_or_default();
-    case.needs(told.hooks.len(), 1, "webhooks").needs(events, FEW, "events").judge(
+fn check_webhooks(observations: &Observations, builder: VerdictBuilder) -> Verdict {
+    let (checked, events) = (webhooks::check(observations), observations.events.len());
+    let duplicates =
+        checked.as_ref().map(|duplicates| format!(", {} duplicates", format_count(*duplicates))).unwrap_or_default();
+    builder.needs(observations.hooks.len(), 1, "webhooks").needs(events, SAMPLES_MIN, "events").build(
         Invariant::WebhookDelivery,
-        "Every change is told to every webhook at least once, in the order of its repository, and nothing else is",
-        format!("{} events to each of {} webhooks{twice}", count(events), told.hooks.len()),
+        "Every webhook receives every change at least once, in order per repository, and no spurious events",
+        format!("{} events to each of {} webhooks{duplicates}", format_count(events), observations.hooks.len()),
         checked.err(),
     )
 }
 
-/// Whether the name servers left out who was hurt. Counter-examples come as findings.
-fn steered(case: Case) -> Verdict {
-    let times = case.journal.recoveries.iter().filter(|recovery| recovery.kind == RecoveryKind::DnsFailover).count();
-    case.needs(times, 1, "DNS failovers").judge(
+/// The nemesis checks DNS failover itself, and reports violations as journal findings.
+fn check_dns_failover(builder: VerdictBuilder) -> Verdict {
+    let times = builder.journal.recoveries.iter().filter(|recovery| recovery.kind == RecoveryKind::DnsFailover).count();
+    builder.needs(times, 1, "DNS failovers").build(
         Invariant::DnsFailover,
-        "Clients are sent away from a region that takes no pushes, and back when it does",
-        format!("{} faults, and every other name server asked meanwhile", count(times)),
+        "DNS answers exclude a region while it does not accept pushes, and include it again afterwards",
+        format!("{} faults, each observed on all other name servers", format_count(times)),
         None,
     )
 }
 
-/// Whether anything was collected too soon.
-fn collected(told: &Told, case: Case) -> Verdict {
+/// Checks that garbage collection deleted nothing too early, and that it freed the disk space.
+fn check_garbage_collection(observations: &Observations, builder: VerdictBuilder) -> Verdict {
     let grace = u64::try_from(GRACE.as_nanos()).unwrap_or(u64::MAX);
-    // Who takes longer from the first blob to the manifest may find it gone.
-    let is_soon = |push: &&Push| !push.forgotten.is_empty() && push.put.end - push.begin < grace / 4;
-    let is_kept = |push: &&Push| !case.journal.may_be_lost(push.begin, push.put.end);
-    let forgotten = told.pushes.iter().filter(is_soon).find(is_kept).map(|push| {
+    // A slower push may legitimately find its first blob collected.
+    let is_fast_rejected_push = |push: &&Push| !push.forgotten.is_empty() && push.put.end - push.begin < grace / 4;
+    let had_no_region_loss = |push: &&Push| !builder.journal.may_be_lost(push.begin, push.put.end);
+    let forgotten = observations.pushes.iter().filter(is_fast_rejected_push).find(had_no_region_loss).map(|push| {
         format!(
-            "Client {} had every blob of {}:{} confirmed from {} on, and its manifest was refused at {}: {} was unknown.",
+            "Client {} had all blobs of {}:{} confirmed starting at {}, but its manifest was rejected at {}: {} was \
+             unknown.",
             push.client,
             push.repository,
             push.tag,
-            words::at(push.begin),
-            words::at(push.put.end),
-            words::short(&push.forgotten[0])
+            display::format_seconds(push.begin),
+            display::format_seconds(push.put.end),
+            display::short(&push.forgotten[0])
         )
     });
-    let is_early = |blob: &&Loose| {
-        blob.gone.is_some_and(|gone| gone < blob.at + grace && !case.journal.may_be_lost(blob.at, gone))
+    let is_early = |blob: &&UnreferencedBlob| {
+        blob.gone.is_some_and(|gone| gone < blob.at + grace && !builder.journal.may_be_lost(blob.at, gone))
     };
-    let early = told.loose.iter().find(is_early).map(|blob| {
-        let (digest, at) = (words::short(&blob.digest), words::at(blob.at));
-        format!("{digest} was acknowledged at {at}, and collected before its grace of {} s was over.", GRACE.as_secs())
-    });
-    let gone = told.loose.iter().filter(|blob| blob.gone.is_some()).count();
-    // A region that was just fetching one has bytes without a row, and sweeps them within an hour.
-    let has_many = told.left_on_disk.len() > STRAYS_MAX + gone / 10;
-    let left = told.left_on_disk.first().filter(|_| has_many).map(|(door, digest)| {
-        let (region, digest) = (told.doors.get(*door).map_or("?", String::as_str), words::short(digest));
-        let more = told.left_on_disk.len() - 1;
+    let early = observations.unreferenced.iter().find(is_early).map(|blob| {
+        let (digest, at) = (display::short(&blob.digest), display::format_seconds(blob.at));
         format!(
-            "{digest} was collected, and {region} still had it on its disk long after everything was healed, as it was with {} more.",
-            count(more)
+            "{digest} was acknowledged at {at} and garbage-collected within its grace period of {} s.",
+            GRACE.as_secs()
         )
     });
-    let few = (!told.left_on_disk.is_empty() && !has_many).then(|| {
-        let left = count(told.left_on_disk.len());
-        format!("{left} collected blobs still lie on a disk, and no run waits for the hour in which that is swept")
-    });
-    let nothing = (gone == 0).then(|| format!("nothing was collected: that takes more than {} s", GRACE.as_secs()));
-    case.needs(told.pushes.len(), FEW, "images").doubts(nothing).doubts(few).judge(
-        Invariant::GarbageCollection,
-        "Nothing is collected that somebody counts on, and what is collected leaves the disks",
+    let gone = observations.unreferenced.iter().filter(|blob| blob.gone.is_some()).count();
+    // A region that was fetching a blob during its collection keeps an orphaned file for up to an hour.
+    let has_many = observations.left_on_disk.len() > ORPHANS_MAX + gone / 10;
+    let left = observations.left_on_disk.first().filter(|_| has_many).map(|(region_index, digest)| {
+        let (region, digest) =
+            (observations.regions.get(*region_index).map_or("?", String::as_str), display::short(digest));
+        let more = observations.left_on_disk.len() - 1;
         format!(
-            "{} images over shared layers, {} of {} loose blobs collected",
-            count(told.pushes.len()),
-            count(gone),
-            count(told.loose.len())
+            "{digest} was garbage-collected but remained on disk in {region} long after all faults were healed, as \
+             did {} more.",
+            format_count(more)
+        )
+    });
+    let few = (!observations.left_on_disk.is_empty() && !has_many).then(|| {
+        let left = format_count(observations.left_on_disk.len());
+        format!("{left} collected blobs are still on disk, and the run does not wait for the hourly sweep")
+    });
+    let nothing =
+        (gone == 0).then(|| format!("no blob was garbage-collected, which takes more than {} s", GRACE.as_secs()));
+    builder.needs(observations.pushes.len(), SAMPLES_MIN, "images").inconclusive_if(nothing).inconclusive_if(few).build(
+        Invariant::GarbageCollection,
+        "Garbage collection keeps the blobs that clients rely on, and removes collected blobs from disk",
+        format!(
+            "{} images with shared layers, {} of {} unreferenced blobs collected",
+            format_count(observations.pushes.len()),
+            format_count(gone),
+            format_count(observations.unreferenced.len())
         ),
         forgotten.or(early).or(left),
     )
 }
 
-/// Whether a retention and a quota did what they say.
-fn policies(told: &Told, case: Case) -> Verdict {
-    let found = keeping::check(told);
-    let unseen = told.remains.is_none().then(|| "nobody looked at what is left".to_owned());
-    case.needs(found.looks, FEW, "looks at tags")
-        .needs(found.refused, 1, "manifests beyond a quota")
-        .doubts(unseen)
-        .judge(
+/// Checks retention and quotas.
+fn check_policies(observations: &Observations, builder: VerdictBuilder) -> Verdict {
+    let report = policies::check(observations);
+    let unseen =
+        observations.policy_counts.is_none().then(|| "the final tag and manifest counts were not read".to_owned());
+    builder
+        .needs(report.retention_checks, SAMPLES_MIN, "retention checks")
+        .needs(report.refused, 1, "quota refusals")
+        .inconclusive_if(unseen)
+        .build(
             Invariant::Policies,
-            "A retention takes only what no rule keeps; a quota lets in what it says, no more and no less",
+            "Retention deletes only what no rule protects, and quotas are enforced exactly",
             format!(
-                "{} moves of tags and {} looks at those that stay; {} manifests under a quota, {} refused",
-                count(found.moved),
-                count(found.looks),
-                count(found.added),
-                count(found.refused)
+                "{} tag updates and {} reads of retained tags; {} manifests within quota, {} refused",
+                format_count(report.moved),
+                format_count(report.retention_checks),
+                format_count(report.added),
+                format_count(report.refused)
             ),
-            found.broken,
+            report.broken,
         )
 }
 
-/// Whether anything was done without a right.
-fn allowed(told: &Told, case: Case) -> Verdict {
-    let found = rights::check(told);
-    case.needs(found.used, ABOUT_IT_MIN, "uses of rights").needs(found.refused, FEW, "refusals").judge(
-        Invariant::Authorization,
-        "Nothing is pushed or pulled without a right that was live in the state that did it",
-        format!(
-            "{} changes of rights, {} new secrets, {} uses and {} refusals",
-            count(found.changes),
-            count(found.renewals),
-            count(found.used),
-            count(found.refused)
-        ),
-        found.broken,
-    )
+fn check_authorization(observations: &Observations, builder: VerdictBuilder) -> Verdict {
+    let report = authorization::check(observations);
+    builder
+        .needs(report.allowed, RELEVANT_REQUESTS_MIN, "authorized requests")
+        .needs(report.refused, SAMPLES_MIN, "refusals")
+        .build(
+            Invariant::Authorization,
+            "Every push and pull was permitted at the revision that served it",
+            format!(
+                "{} permission changes, {} secret rotations, {} requests allowed, {} denied",
+                format_count(report.changes),
+                format_count(report.rotations),
+                format_count(report.allowed),
+                format_count(report.refused)
+            ),
+            report.broken,
+        )
 }
 
-fn tell(finding: &Finding) -> String {
+fn describe_finding(finding: &Finding) -> String {
     let region = if finding.region.is_empty() { "the cluster" } else { &finding.region };
-    format!("At {}, in {region}: {}", words::at(finding.at), finding.what)
+    format!("At {}, in {region}: {}", display::format_seconds(finding.at), finding.description)
 }
 
-/// Whether everything works again soon after it was healed, and no node broke down.
-fn awake(journal: &Journal, told: &Told, case: Case) -> Verdict {
-    let found = journal.findings.iter().find(|finding| finding.invariant == Invariant::Liveness).map(tell);
+/// Checks that writes resume soon after healing, and that no node crashed.
+fn check_liveness(journal: &Journal, observations: &Observations, builder: VerdictBuilder) -> Verdict {
+    let report = journal.findings.iter().find(|finding| finding.invariant == Invariant::Liveness).map(describe_finding);
     let slow = journal.recoveries.iter().find(|recovery| {
         recovery.kind == RecoveryKind::WriteAfterHeal
-            && (!recovery.is_well || recovery.span.end - recovery.span.begin > AWAKE_MAX)
+            && (!recovery.succeeded || recovery.span.end - recovery.span.begin > RECOVERY_NS_MAX)
     });
     let slow = slow.map(|recovery| {
-        let waited = words::at(recovery.span.end - recovery.span.begin);
-        let what = if recovery.is_well { "came only after" } else { "did not come within" };
+        let waited = display::format_seconds(recovery.span.end - recovery.span.begin);
+        let description = if recovery.succeeded { "took" } else { "timed out after" };
         format!(
-            "From {} on, \"{}\" was waited for; it {what} {waited}.",
-            words::at(recovery.span.begin),
+            "Starting at {}, \"{}\" {description} {waited}.",
+            display::format_seconds(recovery.span.begin),
             recovery.span.name
         )
     });
     let waits = journal.recoveries.len();
-    case.needs(waits, 1, "measured recoveries").needs(told.requests, REQUESTS_MIN, "requests").judge(
+    builder.needs(waits, 1, "measured recoveries").needs(observations.requests, REQUESTS_MIN, "requests").build(
         Invariant::Liveness,
-        "Writes go on within 10 s once a quorum can talk, and no node breaks down",
-        format!("{} recoveries", count(waits)),
-        found.or(slow),
+        "Writes resume within 10 s once a quorum is connected, and no node crashes",
+        format!("{} recoveries", format_count(waits)),
+        report.or(slow),
     )
 }
 
-/// Whether every refusal was one that clients can rely on.
-fn documented(told: &Told, case: Case) -> Verdict {
-    let wrong: Vec<&String> = told.wrong_answers(WrongAnswerKind::Undocumented).collect();
+/// Checks that every response has a documented status and form.
+fn check_responses(observations: &Observations, builder: VerdictBuilder) -> Verdict {
+    let wrong: Vec<&String> = observations.invalid_responses_of(InvalidResponseKind::Undocumented).collect();
     // Only the clients that record histories validate the form of responses.
-    case.needs(told.requests, REQUESTS_MIN, "requests").needs(told.rounds.len(), 1, "histories").judge(
-        Invariant::DocumentedResponses,
-        "Every answer is one that the documentation foresees",
-        format!("{} requests, {} other answers", count(told.requests), count(wrong.len())),
-        wrong.first().map(|first| (*first).clone()),
-    )
+    builder
+        .needs(observations.requests, REQUESTS_MIN, "requests")
+        .needs(observations.rounds.len(), 1, "histories")
+        .build(
+            Invariant::DocumentedResponses,
+            "Every response matches the documentation",
+            format!(
+                "{} requests, {} undocumented responses",
+                format_count(observations.requests),
+                format_count(wrong.len())
+            ),
+            wrong.first().map(|first| (*first).clone()),
+        )
 }
 
 #[cfg(test)]
-#[path = "checker/judge_test.rs"]
-mod test;
+mod unit_tests;

@@ -1,4 +1,5 @@
-//! What a run leaves behind: who did what when, and which faults were at work. Checkers and the report read nothing else.
+//! The harness's record of a run: phases, faults, recoveries and findings. Together with the client observations, it is
+//! the only input of the checker and the report.
 //!
 //! Names and descriptions are for display only. Every decision uses an enum, so that rewording cannot change a verdict.
 
@@ -9,43 +10,36 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::invariant::Invariant;
-use crate::legacy;
 
-/// A run. All times are nanoseconds since it began, of one monotonic clock.
+/// All times are nanoseconds since the start of the run, from one monotonic clock.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Journal {
-    /// Name of its scenario.
     pub(crate) scenario: String,
-    /// Everything random in it comes from here.
+    /// The seed of all random choices.
     pub(crate) seed: u64,
-    /// Names of the regions, in the order of their first nodes.
+    /// Region names in join order.
     pub(crate) regions: Vec<String>,
     /// The invariants that the run must test to be conclusive.
     pub(crate) required_invariants: Vec<Invariant>,
     /// Faults of the scenario that this machine cannot inject.
     #[serde(default)]
     pub(crate) unsupported_faults: Vec<UnsupportedFault>,
-    /// Parts of the run: `main`, `heal`, `settle`, `final`.
     pub(crate) phases: Vec<Phase>,
-    /// Faults, in the order they began.
+    /// Sorted by start time.
     pub(crate) faults: Vec<Fault>,
-    /// How long things took that should be short.
     pub(crate) recoveries: Vec<Recovery>,
-    /// Broken promises that no client had to see: a node that ended by itself, a panic, no write after everything was healed.
+    /// Violations that the harness observed directly, such as a crash, a panic or a failure to recover.
     pub(crate) findings: Vec<Finding>,
-    /// When regions lost their disks: until an empty node had their place. By name of the region.
+    /// The time from each disk loss until an empty node had joined. Each span is named after its region.
     #[serde(default)]
     pub(crate) losses: Vec<Span>,
 }
 
-/// A part of a run.
+/// A named interval, in nanoseconds since the start of the run.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]
 pub(crate) struct Span {
-    /// What it is called.
     pub(crate) name: String,
-    /// Unit: ns.
     pub(crate) begin: u64,
-    /// Unit: ns.
     pub(crate) end: u64,
 }
 
@@ -131,76 +125,65 @@ pub(crate) enum RecoveryKind {
     DnsFailover,
 }
 
-/// A fault that was to be at work.
+/// An attempt to inject a fault.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Fault {
-    /// Which one, and when.
     pub(crate) span: Span,
     pub(crate) kind: FaultKind,
-    /// Regions it hit.
+    /// The targeted regions.
     pub(crate) regions: Vec<String>,
-    /// What came of it.
-    pub(crate) outcome: Installed,
+    pub(crate) outcome: Injection,
 }
 
-/// Something that should soon be well again.
+/// A measured wait for the cluster to recover.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Recovery {
-    /// What was waited for. Unit of begin and end: ns.
     pub(crate) span: Span,
     pub(crate) kind: RecoveryKind,
-    /// It came; otherwise the wait was given up at its end.
-    pub(crate) is_well: bool,
+    /// False if the wait timed out.
+    #[serde(rename = "is_well")]
+    pub(crate) succeeded: bool,
 }
 
-/// A broken promise.
+/// An invariant violation that the harness observed directly.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Finding {
-    /// When it was seen. Unit: ns.
+    /// Nanoseconds since the start of the run.
     pub(crate) at: u64,
     pub(crate) invariant: Invariant,
     /// The invariant's number, for readers of the JSON file. Empty for liveness.
     #[serde(default)]
-    pub(crate) promise: String,
-    /// Region it was seen in; empty when it is all of them.
+    #[serde(rename = "promise")]
+    pub(crate) number: String,
+    /// Empty if the finding concerns the entire cluster.
     pub(crate) region: String,
-    /// What was seen.
-    pub(crate) what: String,
+    #[serde(rename = "what")]
+    pub(crate) description: String,
 }
 
 impl Finding {
-    pub(crate) fn new(at: u64, invariant: Invariant, region: &str, what: String) -> Finding {
-        let promise = if invariant == Invariant::Liveness { String::new() } else { invariant.number().to_string() };
-        Finding { at, invariant, promise, region: region.to_owned(), what }
+    pub(crate) fn new(at: u64, invariant: Invariant, region: &str, description: String) -> Finding {
+        let number = if invariant == Invariant::Liveness { String::new() } else { invariant.number().to_string() };
+        Finding { at, invariant, number, region: region.to_owned(), description }
     }
 }
 
-/// Whether a fault was at work.
+/// The result of trying to inject a fault.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Installed {
-    /// It was, and was healed.
-    Yes,
-    /// It was not, and nothing was changed.
+pub(crate) enum Injection {
+    /// The fault was injected and healed.
+    #[serde(rename = "yes")]
+    Done,
+    /// The fault was not injected, for this reason.
     Skipped(String),
-    /// Nobody knows: it counts for no verdict.
+    /// The fault may have been injected. No verdict counts it.
     Unknown(String),
 }
 
-/// The file of a run that holds its journal.
-const FILE: &str = "journal.json";
+pub(crate) const FILE: &str = "journal.json";
 
 impl Journal {
-    /// Reads the journal of a run.
-    pub(crate) fn read(run: &Path) -> Result<Journal, String> {
-        let path = run.join(FILE);
-        let text = fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        let invalid = |error: serde_json::Error| format!("{}: {error}", path.display());
-        let mut stored = serde_json::from_slice(&text).map_err(invalid)?;
-        legacy::upgrade_journal(&mut stored);
-        serde_json::from_value(stored).map_err(invalid)
-    }
-
     /// When a phase began and ended. None if the run did not complete it.
     pub(crate) fn phase(&self, kind: PhaseKind) -> Option<&Span> {
         self.phases.iter().find(|phase| phase.kind == kind).map(|phase| &phase.span)
@@ -211,26 +194,26 @@ impl Journal {
         self.phase(PhaseKind::Main).map_or(0, |main| (main.end - main.begin) / 1_000_000_000)
     }
 
-    /// Whether a region may have taken a blob with it that was there at `confirmed` and unknown at `denied`: until it is copied a blob is in
-    /// one region. Unit: ns.
+    /// True if a region loss can explain why a blob that existed at time `confirmed` was missing at time `denied`. A
+    /// blob has only one replica until it is replicated.
     pub(crate) fn may_be_lost(&self, confirmed: u64, denied: u64) -> bool {
         self.losses.iter().any(|loss| loss.begin <= denied && confirmed <= loss.end)
     }
 
-    /// Whether a region was leaving between two times, and its open uploads with it. Unit: ns.
+    /// True if a region was leaving during this interval. Its open uploads are lost with it.
     pub(crate) fn has_left(&self, begin: u64, end: u64) -> bool {
         let leaves = self.faults.iter().filter(|fault| fault.kind == FaultKind::RegionLeave);
         leaves.map(|fault| &fault.span).any(|span| span.begin <= end && begin <= span.end)
     }
 
-    /// Writes it into the folder of its run.
+    /// Writes the journal to the run's directory.
     pub(crate) fn write(&self, run: &Path) -> Result<(), String> {
         let path = run.join(FILE);
         let text = serde_json::to_vec_pretty(self).map_err(|error| error.to_string())?;
         fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    /// How long recoveries took, by their names, the shortest first. Unit: ms.
+    /// Sorted recovery times in milliseconds, by name.
     pub(crate) fn recovery_times(&self) -> BTreeMap<&str, Vec<u64>> {
         let mut times: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
         for Recovery { span, .. } in &self.recoveries {
@@ -241,9 +224,9 @@ impl Journal {
     }
 }
 
-/// The time that so many of a hundred did not exceed; `sorted` has one at least.
-pub(crate) fn percentile(sorted: &[u64], percent: usize) -> u64 {
-    sorted[(sorted.len() * percent).div_ceil(100).saturating_sub(1)]
+/// The nearest-rank percentile, or `None` for an empty slice.
+pub(crate) fn percentile(sorted: &[u64], percent: usize) -> Option<u64> {
+    sorted.get((sorted.len() * percent).div_ceil(100).saturating_sub(1)).copied()
 }
 
 #[cfg(test)]
@@ -251,9 +234,9 @@ mod tests {
     use super::percentile;
 
     #[test]
-    fn percentiles_are_times_that_were_measured() {
+    fn percentile_uses_nearest_rank() {
         let times: Vec<u64> = (1..=200).collect();
-        assert_eq!([0, 50, 99, 100].map(|percent| percentile(&times, percent)), [1, 100, 198, 200]);
-        assert_eq!(percentile(&[7], 50), 7);
+        assert_eq!([0, 50, 99, 100].map(|percent| percentile(&times, percent)), [1, 100, 198, 200].map(Some));
+        assert_eq!((percentile(&[7], 50), percentile(&[], 50)), (Some(7), None));
     }
 }

@@ -65,12 +65,12 @@ fn numbered(number: &Value) -> impl Iterator<Item = Invariant> + use<> {
 mod tests {
     use super::*;
     use crate::checker::Verdict;
-    use crate::journal::{Journal, PhaseKind};
+    use crate::journal::PhaseKind;
 
     #[test]
     fn journal_without_typed_fields_is_readable() {
         let span = |name: &str| json!({ "name": name, "begin": 1, "end": 2 });
-        let finding = |promise: &str| json!({ "at": 1, "promise": promise, "region": "", "what": "" });
+        let finding = |number: &str| json!({ "at": 1, "promise": number, "region": "", "what": "" });
         let stored = json!({
             "scenario": "clocks", "seed": 7, "regions": [], "phases": [span("main")],
             "faults": [{ "span": span("wrong clock"), "regions": [], "outcome": "yes" }],
@@ -79,7 +79,7 @@ mod tests {
         });
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("journal.json"), stored.to_string()).unwrap();
-        let journal = Journal::read(folder.path()).unwrap();
+        let journal = crate::report::read_journal(folder.path()).unwrap();
         assert!(journal.required_invariants.contains(&Invariant::ClockIndependence));
         assert!(journal.phase(PhaseKind::Main).is_some());
         assert_eq!(journal.faults[0].kind, FaultKind::ClockSkew);

@@ -1,143 +1,161 @@
-//! Tries to break every promise of Longshore: real nodes behind a wide-area network of our own, faults, clients that write
-//! down what they were told, and checkers that judge it.
+//! A Jepsen-style fault injection harness for Longshore. It is not Jepsen itself, and is not affiliated with that
+//! project.
+//!
+//! The harness runs real nodes on a simulated wide-area network (`testbed`) and injects faults (`nemesis`). Concurrent
+//! clients record their responses (`workload`), and `checker` verifies the invariants against that recording.
+//!
+//! ```text
+//! injected_bugs, smoke, wan_benchmark   subcommands
+//! runner                                runs scenarios in sequence and prints their results
+//! run                                   the phases of one run
+//! nemesis, workload, report             fault injection; clients; output files
+//! canary, outcome                       availability probes; exit codes
+//! testbed, checker, legacy              nodes, disks and network; verdicts; older run formats
+//! scenario, journal_writer              the list of scenarios; recording of the journal
+//! coverage                              whether a run has tested enough
+//! fault                                 the faults that scenarios choose from
+//! journal, observations, partition      records of the harness and of clients; partition topologies
+//! invariant, link, clock, skip, tool    invariants; link model; timestamps; skipped checks; system tools
+//! ```
 
+mod canary;
 mod checker;
+mod clock;
 mod coverage;
-mod diary;
+mod fault;
+mod injected_bugs;
 mod invariant;
 mod journal;
+mod journal_writer;
 mod legacy;
-mod links;
+mod link;
 mod nemesis;
+mod observations;
 mod outcome;
-mod planted;
-mod pulse;
+mod partition;
 mod report;
 mod run;
+mod runner;
 mod scenario;
 mod skip;
 mod smoke;
+mod testbed;
 mod tool;
+mod wan_benchmark;
 mod workload;
-mod world;
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
-use test_support::skip::Requirement;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::Instant;
 
-use crate::checker::Verdict;
-use crate::journal::{Installed, Journal, UnsupportedFault, percentile};
+use crate::observations::Observations;
 use crate::outcome::Outcome;
-use crate::run::Order;
-use crate::scenario::{SCENARIOS, SECONDS, Scenario};
-use crate::workload::Told;
-use crate::world::Ground;
+use crate::run::RunSpec;
+use crate::runner::{Runner, default_seed, prepare_scenarios, print_summary, run_all, runs_dir};
+use crate::scenario::{DEFAULT_SECONDS, SCENARIOS, Scenario};
 
 #[derive(Debug, Parser)]
-#[command(name = "jepsen", about = "Faults, clients and checkers for Longshore")]
+#[command(name = "jepsen", about = "Jepsen-style fault injection harness for Longshore")]
 struct Arguments {
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Command {
     /// Run a scenario
-    Run(Run),
-    /// Run all short scenarios, one after the other
+    Run(RunOptions),
+    /// Run the smoke scenarios in sequence
     Smoke(smoke::Options),
-    /// Plant mistakes in the nodes, and see how soon each is found
-    Planted(planted::Hunt),
-    /// Measure how well replication uses the links between far regions
-    Links(links::Options),
-    /// Show the scenarios
+    /// Inject known bugs into the nodes and measure how quickly each is detected
+    Planted(injected_bugs::Options),
+    /// Benchmark replication over simulated wide-area links
+    Links(wan_benchmark::Options),
+    /// List the scenarios
     List,
-    /// Judge what a run left behind once more, and write its report again
+    /// Check a recorded run again and regenerate its report
     Judge {
-        /// Folder of the run
+        /// Directory of the run
         run: PathBuf,
     },
-    /// Write a page with what several runs came to, for people who were not there
+    /// Write a Markdown summary of several runs
     Publish {
-        /// Folders of the runs
+        /// Directories of the runs
         #[arg(required = true)]
         runs: Vec<PathBuf>,
-        /// Where the page and its drawing go
-        #[arg(long, value_name = "DIR", default_value = "docs/reports")]
+        /// Output directory for the summary and its chart
+        #[arg(long, value_name = "DIR", default_value = "docs/internals")]
         out: PathBuf,
     },
-    /// Say what a run left behind
+    /// Print the faults, recovery times and findings of a recorded run
     Show {
-        /// Folder of the run
+        /// Directory of the run
         run: PathBuf,
     },
 }
 
 #[derive(Args, Debug)]
-struct Run {
-    /// Its name, as `jepsen list` shows it
+struct RunOptions {
+    /// Scenario name, as shown by `jepsen list`
     scenario: String,
-    /// Everything random comes from it. Default: the process id
+    /// Seed for all random choices. Default: the process id
     #[arg(long)]
     seed: Option<u64>,
     /// Minimum duration of the faults; the run continues until it is conclusive
-    #[arg(long, default_value_t = SECONDS)]
+    #[arg(long, default_value_t = DEFAULT_SECONDS)]
     seconds: u64,
-    /// Where journal, logs and report go. Default: below the build's `target`
+    /// Output directory for the journal, logs and report. Default: under `target/jepsen`
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
-    let done = match Arguments::parse().verb {
-        Verb::Run(run) => begin(&run),
-        Verb::Smoke(options) => smoke(&options),
-        Verb::Planted(hunt) => planted::run(&hunt),
-        Verb::Links(options) => measure(&options),
-        Verb::List => {
+    let result = match Arguments::parse().command {
+        Command::Run(run) => run_one(&run),
+        Command::Smoke(options) => smoke(&options),
+        Command::Planted(options) => injected_bugs::run(&options),
+        Command::Links(options) => measure(&options),
+        Command::List => {
             list();
             Ok(ExitCode::SUCCESS)
         }
-        Verb::Judge { run } => judge(&run),
-        Verb::Publish { runs, out } => publish(&runs, &out),
-        Verb::Show { run } => show(&run),
+        Command::Judge { run } => recheck(&run),
+        Command::Publish { runs, out } => publish(&runs, &out),
+        Command::Show { run } => show(&run),
     };
-    done.unwrap_or_else(|error| {
+    result.unwrap_or_else(|error| {
         eprintln!("the harness failed: {error}");
         Outcome::HarnessFailed.into()
     })
 }
 
-fn judge(run: &Path) -> Result<ExitCode, String> {
-    let (journal, told) = (Journal::read(run)?, Told::read(run)?);
-    let verdicts = checker::judge(&journal, &told);
+fn recheck(run: &Path) -> Result<ExitCode, String> {
+    let (journal, observations) = (report::read_journal(run)?, Observations::read(run)?);
+    let verdicts = checker::check_all(&journal, &observations);
     let command = run::command(&journal.scenario, journal.seed, journal.main_seconds());
-    println!("report: {}", report::write(run, &journal, &told, &verdicts, &command)?.display());
-    sum_up(&journal, &verdicts);
-    let outcome = Outcome::of(&journal, &verdicts);
+    println!("report: {}", report::write(run, &journal, &observations, &verdicts, &command)?.display());
+    print_summary(&journal, &verdicts);
+    let outcome = Outcome::from_verdicts(&journal, &verdicts);
     println!("{}: {}", journal.scenario, outcome.label());
     Ok(outcome.into())
 }
 
-/// Prints the journal without judging the history. Fails only if the journal itself records a broken invariant.
+/// Prints the journal without checking the history. Fails only if the journal itself records a broken invariant.
 fn show(run: &Path) -> Result<ExitCode, String> {
-    let journal = Journal::read(run)?;
-    sum_up(&journal, &[]);
+    let journal = report::read_journal(run)?;
+    print_summary(&journal, &[]);
     Ok(if journal.findings.is_empty() { ExitCode::SUCCESS } else { Outcome::Broken.into() })
 }
 
 fn publish(runs: &[PathBuf], out: &Path) -> Result<ExitCode, String> {
     let read = |run: &PathBuf| {
-        let (journal, told, verdicts) = (Journal::read(run)?, Told::read(run)?, report::verdicts(run)?);
-        let is_wide = SCENARIOS.iter().any(|known| known.name == journal.scenario && known.profile == "wan");
-        Ok::<_, String>(report::Ran::new(&journal, &told, &verdicts, is_wide))
+        let (journal, observations, verdicts) =
+            (report::read_journal(run)?, Observations::read(run)?, report::read_verdicts(run)?);
+        let is_wide = SCENARIOS.iter().any(|scenario| scenario.name == journal.scenario && scenario.profile == "wan");
+        Ok::<_, String>(report::RunSummary::new(&journal, &observations, &verdicts, is_wide))
     };
-    let runs: Vec<report::Ran> = runs.iter().map(read).collect::<Result<_, _>>()?;
+    let runs: Vec<report::RunSummary> = runs.iter().map(read).collect::<Result<_, _>>()?;
     println!("{}", report::publish(out, &runs)?.display());
     Ok(ExitCode::SUCCESS)
 }
@@ -146,186 +164,51 @@ fn list() {
     for scenario in SCENARIOS {
         let smoke = if scenario.smoke_seconds > 0 { "smoke" } else { "" };
         println!("{:10} {} regions  {smoke:5}  {}", scenario.name, scenario.regions, scenario.about);
-        let mut numbers: Vec<_> = scenario.required_invariants().iter().map(|own| own.number().to_string()).collect();
+        let mut numbers: Vec<_> =
+            scenario.required_invariants().iter().map(|invariant| invariant.number().to_string()).collect();
         numbers.dedup();
         println!("{:29}required invariants: {}", "", numbers.join(" "));
     }
 }
 
-/// Folder of the runs: beside the profile that this program was built in.
-fn runs() -> Result<PathBuf, String> {
-    let own = std::env::current_exe().map_err(|error| error.to_string())?;
-    Ok(own.ancestors().nth(2).unwrap_or(Path::new(".")).join("jepsen"))
-}
-
-fn begin(run: &Run) -> Result<ExitCode, String> {
-    let known = |scenario: &&Scenario| scenario.name == run.scenario;
-    let scenario = SCENARIOS.iter().find(known).ok_or_else(|| format!("no scenario is called {}", run.scenario))?;
-    let seed = run.seed.unwrap_or_else(own_seed);
+fn run_one(run: &RunOptions) -> Result<ExitCode, String> {
+    let is_requested = |scenario: &&Scenario| scenario.name == run.scenario;
+    let scenario = SCENARIOS
+        .iter()
+        .find(is_requested)
+        .ok_or_else(|| format!("unknown scenario {}; see `jepsen list`", run.scenario))?;
+    let seed = run.seed.unwrap_or_else(default_seed);
     let folder = match &run.out {
         Some(folder) => folder.clone(),
-        None => runs()?.join(format!("{}-{seed}", scenario.name)),
+        None => runs_dir()?.join(format!("{}-{seed}", scenario.name)),
     };
-    let order = Order { scenario: *scenario, planted: None, seed, seconds: run.seconds, folder };
-    Ok(carry_out(prepare_scenarios(scenario.name)?.as_ref(), &[order]).into())
+    let spec = RunSpec { scenario: *scenario, injected_bug: None, seed, seconds: run.seconds, folder };
+    Ok(run_all(prepare_scenarios(scenario.name)?.as_ref(), &[spec]).into())
 }
 
-fn own_seed() -> u64 {
-    u64::from(std::process::id())
-}
-
-fn measure(options: &links::Options) -> Result<ExitCode, String> {
-    let Some(Stage { ground, runtime }) = Stage::prepare("links")? else { return Ok(Outcome::NotRun.into()) };
-    runtime.block_on(links::measure(&ground, options))?;
+fn measure(options: &wan_benchmark::Options) -> Result<ExitCode, String> {
+    let Some(Runner { host, runtime }) = Runner::prepare("links")? else { return Ok(Outcome::NotRun.into()) };
+    runtime.block_on(wan_benchmark::measure(&host, options))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Runs the scenarios that `options` select.
 fn smoke(options: &smoke::Options) -> Result<ExitCode, String> {
-    let (runs, seed) = (runs()?, options.seed.unwrap_or_else(own_seed));
+    let (runs, seed) = (runs_dir()?, options.seed.unwrap_or_else(default_seed));
     let (selected, left_out) = options.select();
-    let stage = prepare_scenarios("smoke")?;
+    let runner = prepare_scenarios("smoke")?;
     let names = |scenarios: &[&Scenario]| scenarios.iter().map(|scenario| scenario.name).collect::<Vec<_>>().join(", ");
     println!("selected scenarios: {}", names(&selected));
     if !left_out.is_empty() {
         println!("left out by the rotation: {}", names(&left_out));
     }
-    let order = |scenario: &'static Scenario| Order {
+    let spec = |scenario: &'static Scenario| RunSpec {
         scenario: *scenario,
-        planted: None,
+        injected_bug: None,
         seed,
         seconds: options.seconds(scenario),
         folder: runs.join(format!("{}-{seed}", scenario.name)),
     };
-    let orders: Vec<Order> = selected.into_iter().map(order).collect();
-    Ok(carry_out(stage.as_ref(), &orders).into())
-}
-
-/// Why a run has no verdicts.
-#[derive(Debug)]
-enum RunError {
-    Interrupted,
-    Failed(String),
-}
-
-impl fmt::Display for RunError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RunError::Interrupted => out.write_str("interrupted"),
-            RunError::Failed(reason) => out.write_str(reason),
-        }
-    }
-}
-
-/// What runs need of this machine.
-struct Stage {
-    ground: Ground,
-    runtime: tokio::runtime::Runtime,
-}
-
-impl Stage {
-    /// None where the machine does not allow it, which is said then. All programs are built before: the harness leaves the
-    /// machine's network.
-    fn prepare(subject: &str) -> Result<Option<Stage>, String> {
-        let ground = match Ground::prepare() {
-            Ok(ground) => ground,
-            Err(reason) => {
-                skip::report(Requirement::Namespaces, subject, &reason);
-                return Ok(None);
-            }
-        };
-        let runtime = tokio::runtime::Runtime::new().map_err(|error| error.to_string())?;
-        Ok(Some(Stage { ground, runtime }))
-    }
-
-    /// Runs and judges; everything is undone after an interruption too.
-    fn run(&self, order: &Order) -> Result<(Journal, Vec<Verdict>), RunError> {
-        std::fs::create_dir_all(&order.folder)
-            .map_err(|error| RunError::Failed(format!("{}: {error}", order.folder.display())))?;
-        self.runtime.block_on(async {
-            tokio::select! {
-                done = run::run(&self.ground, order) => done.map_err(RunError::Failed),
-                () = interrupted() => Err(RunError::Interrupted),
-            }
-        })
-    }
-}
-
-/// Builds the programs under test and prepares the stage. This restarts the process, so print nothing before it.
-fn prepare_scenarios(subject: &str) -> Result<Option<Stage>, String> {
-    // They are built before the harness leaves the machine's network.
-    tests::binaries::binaries();
-    Stage::prepare(subject)
-}
-
-/// Runs the scenarios in order, judges each on its own, and prints one summary line for each. Returns the worst outcome.
-fn carry_out(stage: Option<&Stage>, orders: &[Order]) -> Outcome {
-    let mut results = Vec::new();
-    let mut is_interrupted = false;
-    for order in orders {
-        let started = Instant::now();
-        let stage = stage.filter(|_| !is_interrupted && order.scenario.can_run());
-        let (outcome, detail) = match stage.map(|stage| run_and_print(stage, order)) {
-            None => (Outcome::NotRun, String::new()),
-            Some(Ok((outcome, detail))) => (outcome, format!(" ({} s{detail})", started.elapsed().as_secs())),
-            Some(Err(error)) => {
-                eprintln!("the harness failed: {error}");
-                is_interrupted = matches!(error, RunError::Interrupted);
-                (Outcome::HarnessFailed, String::new())
-            }
-        };
-        results.push((order.scenario.name, outcome, detail));
-    }
-    println!("summary:");
-    for (name, outcome, detail) in &results {
-        println!("  {name:<14} {}{detail}", outcome.label());
-    }
-    Outcome::worst(results.into_iter().map(|(_, outcome, _)| outcome))
-}
-
-/// Runs one scenario and prints its verdicts. Returns its outcome, and the details for its summary line.
-fn run_and_print(stage: &Stage, order: &Order) -> Result<(Outcome, String), RunError> {
-    println!("{}: repeat with {}", order.scenario.name, order.command());
-    let (journal, verdicts) = stage.run(order)?;
-    println!("report: {}", order.folder.join(report::PAGE).display());
-    sum_up(&journal, &verdicts);
-    let unsupported = journal.unsupported_faults.iter().map(|fault| format!("; cannot inject \"{}\"", fault.name));
-    Ok((Outcome::of(&journal, &verdicts), unsupported.collect()))
-}
-
-/// Ctrl-C or SIGTERM: everything is undone all the same.
-async fn interrupted() {
-    let terminated = async {
-        match signal(SignalKind::terminate()) {
-            Ok(mut signals) => signals.recv().await,
-            Err(_) => std::future::pending().await,
-        }
-    };
-    tokio::select! {
-        _ = tokio::signal::ctrl_c() => {}
-        _ = terminated => {}
-    }
-}
-
-/// Says what came of a run.
-fn sum_up(journal: &Journal, verdicts: &[Verdict]) {
-    let installed = journal.faults.iter().filter(|fault| fault.outcome == Installed::Yes).count();
-    println!("{} with seed {}: {installed} of {} faults", journal.scenario, journal.seed, journal.faults.len());
-    for (name, times) in journal.recovery_times() {
-        let [half, most, all] = [50, 99, 100].map(|percent| percentile(&times, percent));
-        println!("  {name}: {} times, p50 {half} ms, p99 {most} ms, longest {all} ms", times.len());
-    }
-    for verdict in verdicts {
-        println!("  {}", outcome::describe(verdict));
-    }
-    for finding in &journal.findings {
-        println!("  BROKEN after {} ms: {} {}", finding.at / 1_000_000, finding.region, finding.what);
-    }
-    report_unsupported_faults(journal);
-}
-
-fn report_unsupported_faults(journal: &Journal) {
-    for UnsupportedFault { name, reason, .. } in &journal.unsupported_faults {
-        skip::report(Requirement::Namespaces, &journal.scenario, &format!("cannot inject \"{name}\": {reason}"));
-    }
+    let specs: Vec<RunSpec> = selected.into_iter().map(spec).collect();
+    Ok(run_all(runner.as_ref(), &specs).into())
 }

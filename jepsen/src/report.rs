@@ -1,7 +1,8 @@
-//! What a run leaves behind for people: a page that needs no network, and its history for other checkers.
+//! Writes and reads the output of a run: a self-contained HTML report, and the history for external checkers.
 
 mod edn;
 mod html;
+mod markup;
 mod plots;
 mod points;
 mod published;
@@ -9,66 +10,74 @@ mod published;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use serde::de::DeserializeOwned;
+
 use crate::checker::Verdict;
-use crate::journal::Journal;
+use crate::journal::{self, Journal};
 use crate::legacy;
-use crate::workload::Told;
+use crate::observations::Observations;
 
-pub(crate) use self::published::Ran;
+pub(crate) use self::published::RunSummary;
 
-/// The file of a run that people look at.
 pub(crate) const PAGE: &str = "report.html";
 
-/// Writes `report.html`, `verdicts.json`, `told.json` and `history.edn` into the folder of a run; gives the path of the page.
+/// Writes `report.html`, `verdicts.json`, `told.json` and `history.edn` to the run's directory. Returns the path of the
+/// HTML report.
 ///
-/// `command` is what reproduces the run.
+/// `command` is the command line that reproduces the run.
 pub(crate) fn write(
     run: &Path,
     journal: &Journal,
-    told: &Told,
+    observations: &Observations,
     verdicts: &[Verdict],
     command: &str,
 ) -> Result<PathBuf, String> {
-    let keep = |name: &str, text: &[u8]| {
+    let save = |name: &str, text: &[u8]| {
         let path = run.join(name);
         fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))?;
         Ok::<_, String>(path)
     };
     let json = |error: serde_json::Error| error.to_string();
-    keep(VERDICTS, &serde_json::to_vec_pretty(verdicts).map_err(json)?)?;
-    told.write(run)?;
-    keep("history.edn", edn::history(told).as_bytes())?;
-    keep(PAGE, html::page(journal, told, verdicts, command).as_bytes())
+    save(VERDICTS, &serde_json::to_vec_pretty(verdicts).map_err(json)?)?;
+    observations.write(run)?;
+    save("history.edn", edn::history(observations).as_bytes())?;
+    save(PAGE, html::page(journal, observations, verdicts, command).as_bytes())
 }
 
-/// The file with the verdicts of a run.
 const VERDICTS: &str = "verdicts.json";
-/// What several runs came to, and its drawing.
-const PUBLISHED: &str = "faults.md";
-const DRAWING: &str = "recovery.svg";
+/// The summary of several runs, and its chart.
+const PUBLISHED: &str = "fault-report.md";
+const CHART: &str = "recovery.svg";
 
-/// What was judged of a run.
-pub(crate) fn verdicts(run: &Path) -> Result<Vec<Verdict>, String> {
-    let path = run.join(VERDICTS);
-    let text = fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+/// Reads the saved journal of a run.
+pub(crate) fn read_journal(run: &Path) -> Result<Journal, String> {
+    read_json(&run.join(journal::FILE), legacy::upgrade_journal)
+}
+
+/// Reads the saved verdicts of a run.
+pub(crate) fn read_verdicts(run: &Path) -> Result<Vec<Verdict>, String> {
+    read_json(&run.join(VERDICTS), legacy::upgrade_verdicts)
+}
+
+fn read_json<T: DeserializeOwned>(path: &Path, upgrade: fn(&mut serde_json::Value)) -> Result<T, String> {
+    let text = fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
     let invalid = |error: serde_json::Error| format!("{}: {error}", path.display());
     let mut stored = serde_json::from_slice(&text).map_err(invalid)?;
-    legacy::upgrade_verdicts(&mut stored);
+    upgrade(&mut stored);
     serde_json::from_value(stored).map_err(invalid)
 }
 
-/// Writes what several runs came to into `folder`; gives the path of the page.
-pub(crate) fn publish(folder: &Path, runs: &[Ran]) -> Result<PathBuf, String> {
-    let keep = |name: &str, text: String| {
+/// Writes a summary of several runs to `folder`, and returns the path of its page.
+pub(crate) fn publish(folder: &Path, runs: &[RunSummary]) -> Result<PathBuf, String> {
+    let save = |name: &str, text: String| {
         let path = folder.join(name);
         fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))?;
         Ok::<_, String>(path)
     };
     fs::create_dir_all(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-    keep(DRAWING, published::drawing(runs))?;
-    keep(PUBLISHED, published::page(runs, DRAWING))
+    save(CHART, published::chart(runs))?;
+    save(PUBLISHED, published::page(runs, CHART))
 }
 
 #[cfg(test)]
-#[path = "report_test.rs"]
-mod test;
+mod unit_tests;

@@ -1,43 +1,42 @@
-//! Scenarios, as a table.
+//! The table of scenarios.
 
 use test_support::skip::Requirement;
 use tests::bucket::proxy::Fault;
 
+use crate::fault::{FaultSpec, LinkDegradation, MetadataFile, NodeDisk, Rules};
 use crate::invariant::Invariant;
-use crate::nemesis::{Cut, Kind, Part, Rules, Table, Weather};
+use crate::link::{Link, Pair};
+use crate::partition::Partition;
 use crate::skip;
-use crate::world::{Link, Pair};
 
-/// A cluster, and what happens to it.
+/// A cluster layout, a workload and a set of faults.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scenario {
-    /// By which it is run.
     pub(crate) name: &'static str,
-    /// What it is for.
+    /// The description in `jepsen list`.
     pub(crate) about: &'static str,
-    /// How many regions.
     pub(crate) regions: usize,
-    /// Timings of the metadata: `lan` or `wan`.
+    /// The Raft timing profile: `lan` or `wan`.
     pub(crate) profile: &'static str,
-    /// Round trips between the pairs of regions, in turn. Unit: ms.
+    /// Round-trip times, assigned to the pairs of regions cyclically.
     pub(crate) round_trips_ms: &'static [u64],
     /// `section.key` and TOML value, for every node.
     pub(crate) settings: &'static [(&'static str, &'static str)],
-    /// What may happen.
-    pub(crate) kinds: &'static [Kind],
-    /// How many regions may be hurt at once.
-    pub(crate) hurt_max: usize,
-    /// Shortest and longest period. Unit: ms.
+    /// The faults to draw from.
+    pub(crate) kinds: &'static [FaultSpec],
+    /// Maximum number of simultaneously faulty regions.
+    pub(crate) faulty_max: usize,
+    /// Minimum and maximum length of a fault period.
     pub(crate) period_ms: (u64, u64),
-    /// How many clients act at once. None: clients have to log in, and those act whose rights change.
+    /// Number of concurrent clients. Zero selects the authorization workload instead.
     pub(crate) clients: usize,
-    /// Their blobs lie in buckets, not on disks.
+    /// Regions store their blobs in buckets instead of on disk.
     pub(crate) has_buckets: bool,
-    /// The first two of them share one.
+    /// The first two regions share a bucket.
     pub(crate) shares_bucket: bool,
-    /// Webhooks send to a receiver that misbehaves.
+    /// Adds webhooks with an unreliable receiver.
     pub(crate) has_hooks: bool,
-    /// How long faults come in a smoke test; 0 when it is none of them. Unit: s.
+    /// Length of the main phase in `jepsen smoke`, or 0 if this is not a smoke scenario.
     pub(crate) smoke_seconds: u64,
     /// The invariants that its workload must test, whatever the faults are.
     pub(crate) common_invariants: &'static [Invariant],
@@ -65,14 +64,14 @@ const REGISTRY_INVARIANTS: &[Invariant] = &[
 /// The invariants that the harness tests without the default workload.
 const CLUSTER_INVARIANTS: &[Invariant] = &[Invariant::StateAgreement, Invariant::Liveness];
 
-/// How long faults come unless somebody says otherwise. Unit: s.
-pub(crate) const SECONDS: u64 = 600;
+/// Default length of the main phase.
+pub(crate) const DEFAULT_SECONDS: u64 = 600;
 
-/// Snapshots and purges every few seconds: whoever was away needs a snapshot, not the log.
+/// Compacts the log every few seconds, so that a returning node needs a snapshot.
 const SHORT_LOG: &[(&str, &str)] = &[("raft.snapshot_every", "200"), ("raft.log_entries_kept", "200")];
 
-/// What most have in common: three regions near each other, a minority hurt at a time.
-const USUAL: Scenario = Scenario {
+/// Three regions on a LAN, with at most one faulty at a time.
+const DEFAULTS: Scenario = Scenario {
     name: "",
     about: "",
     regions: 3,
@@ -80,7 +79,7 @@ const USUAL: Scenario = Scenario {
     round_trips_ms: &[2],
     settings: &[],
     kinds: &[],
-    hurt_max: 1,
+    faulty_max: 1,
     period_ms: (500, 3000),
     clients: 12,
     has_buckets: false,
@@ -91,331 +90,377 @@ const USUAL: Scenario = Scenario {
     specific_invariants: &[],
 };
 
-/// All of them.
 pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "crashes",
-        about: "nodes are killed, paused, restarted and lose their power, a minority at a time",
-        kinds: &[Kind::Kill, Kind::Pause, Kind::Restart, Kind::PowerLoss, Kind::Transfer],
+        about: "kills, pauses, restarts and power loss on a minority of nodes",
+        kinds: &[
+            FaultSpec::Kill,
+            FaultSpec::Pause,
+            FaultSpec::Restart,
+            FaultSpec::PowerLoss,
+            FaultSpec::TransferLeader,
+        ],
         smoke_seconds: 40,
         specific_invariants: &[Invariant::ResumableUploads, Invariant::Policies],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "cuts",
-        about: "networks fall apart in every way, and come together again",
+        about: "network partitions: split, one-way, ring and bridge",
         regions: 5,
         kinds: &[
-            Kind::Cut(Cut::Apart),
-            Kind::Cut(Cut::Mute),
-            Kind::Cut(Cut::Deaf),
-            Kind::Cut(Cut::Ring),
-            Kind::Cut(Cut::Bridge),
-            Kind::Transfer,
-            Kind::Pause,
+            FaultSpec::Partition(Partition::Split),
+            FaultSpec::Partition(Partition::Outbound),
+            FaultSpec::Partition(Partition::Inbound),
+            FaultSpec::Partition(Partition::Ring),
+            FaultSpec::Partition(Partition::Bridge),
+            FaultSpec::TransferLeader,
+            FaultSpec::Pause,
         ],
-        hurt_max: 2,
+        faulty_max: 2,
         smoke_seconds: 40,
         specific_invariants: &[Invariant::ResumableUploads, Invariant::Policies],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "disks",
-        about: "disks are full, slow, stalled or broken; blobs rot and vanish",
+        about: "full, slow, stalled and failing disks; corrupt and missing files",
         kinds: &[
-            Kind::Full(Part::Log),
-            Kind::Full(Part::Blobs),
-            Kind::Slow(Part::Log),
-            Kind::Slow(Part::Blobs),
-            Kind::Stalled(Part::Log),
-            Kind::Stalled(Part::Blobs),
-            Kind::Broken(Part::Log),
-            Kind::Broken(Part::Blobs),
-            Kind::BitRot,
-            Kind::LostFiles,
-            Kind::Unmounted,
-            Kind::Damaged(Table::State),
-            Kind::Damaged(Table::Log),
+            FaultSpec::DiskFull(NodeDisk::Log),
+            FaultSpec::DiskFull(NodeDisk::Blobs),
+            FaultSpec::DiskSlow(NodeDisk::Log),
+            FaultSpec::DiskSlow(NodeDisk::Blobs),
+            FaultSpec::DiskStalled(NodeDisk::Log),
+            FaultSpec::DiskStalled(NodeDisk::Blobs),
+            FaultSpec::DiskErrors(NodeDisk::Log),
+            FaultSpec::DiskErrors(NodeDisk::Blobs),
+            FaultSpec::BitRot,
+            FaultSpec::LostFiles,
+            FaultSpec::Unmounted,
+            FaultSpec::CorruptMetadata(MetadataFile::State),
+            FaultSpec::CorruptMetadata(MetadataFile::Log),
         ],
         smoke_seconds: 40,
         specific_invariants: &[Invariant::ResumableUploads],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "members",
-        about: "a region is replaced, leaves and joins, while others are killed and logs are short",
-        regions: 4,
-        settings: SHORT_LOG,
-        kinds: &[Kind::Replace, Kind::Leave, Kind::Kill, Kind::Cut(Cut::Apart), Kind::Transfer],
-        smoke_seconds: 40,
-        specific_invariants: &[Invariant::ResumableUploads, Invariant::RegionLoss, Invariant::MembershipChanges],
-        ..USUAL
-    },
-    Scenario {
-        name: "rights",
-        about: "clients have to log in, and their rights and secrets change, while keys roll and regions are replaced, leave, and are cut off",
+        about: "regions are replaced, leave and rejoin, with crashes and frequent log compaction",
         regions: 4,
         settings: SHORT_LOG,
         kinds: &[
-            Kind::Replace,
-            Kind::Leave,
-            Kind::Kill,
-            Kind::Pause,
-            Kind::Cut(Cut::Apart),
-            Kind::Transfer,
-            Kind::Rotate,
+            FaultSpec::Replace,
+            FaultSpec::Leave,
+            FaultSpec::Kill,
+            FaultSpec::Partition(Partition::Split),
+            FaultSpec::TransferLeader,
+        ],
+        smoke_seconds: 40,
+        specific_invariants: &[Invariant::ResumableUploads, Invariant::RegionLoss, Invariant::MembershipChanges],
+        ..DEFAULTS
+    },
+    Scenario {
+        name: "rights",
+        about: "permission and secret changes during key rotations, membership changes and partitions",
+        regions: 4,
+        settings: SHORT_LOG,
+        kinds: &[
+            FaultSpec::Replace,
+            FaultSpec::Leave,
+            FaultSpec::Kill,
+            FaultSpec::Pause,
+            FaultSpec::Partition(Partition::Split),
+            FaultSpec::TransferLeader,
+            FaultSpec::RotateKeys,
         ],
         clients: 0,
         smoke_seconds: 40,
         common_invariants: CLUSTER_INVARIANTS,
         specific_invariants: &[Invariant::Authorization, Invariant::MembershipChanges],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "hooks",
-        about: "webhooks send to a receiver that fails, while their owners are killed, cut off and replaced, and logs are short",
+        about: "webhook delivery to an unreliable receiver during crashes, partitions, replacements and log compaction",
         settings: &[("raft.snapshot_every", "50"), ("raft.log_entries_kept", "50")],
-        kinds: &[Kind::Kill, Kind::PowerLoss, Kind::Pause, Kind::Cut(Cut::Apart), Kind::Transfer, Kind::Replace],
+        kinds: &[
+            FaultSpec::Kill,
+            FaultSpec::PowerLoss,
+            FaultSpec::Pause,
+            FaultSpec::Partition(Partition::Split),
+            FaultSpec::TransferLeader,
+            FaultSpec::Replace,
+        ],
         has_hooks: true,
         smoke_seconds: 40,
         specific_invariants: &[Invariant::WebhookDelivery, Invariant::MembershipChanges],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "names",
-        about: "the nodes answer for the registry's name, while one at a time is gone, cut off, or cannot write",
+        about: "DNS failover while one region is down, partitioned or unable to write",
         kinds: &[
-            Kind::Shunned(&Kind::Kill),
-            Kind::Shunned(&Kind::Pause),
-            Kind::Shunned(&Kind::Cut(Cut::Apart)),
-            Kind::Shunned(&Kind::Cut(Cut::Deaf)),
-            Kind::Shunned(&Kind::Stalled(Part::Log)),
-            Kind::Shunned(&Kind::Full(Part::Blobs)),
+            FaultSpec::DnsFailover(&FaultSpec::Kill),
+            FaultSpec::DnsFailover(&FaultSpec::Pause),
+            FaultSpec::DnsFailover(&FaultSpec::Partition(Partition::Split)),
+            FaultSpec::DnsFailover(&FaultSpec::Partition(Partition::Inbound)),
+            FaultSpec::DnsFailover(&FaultSpec::DiskStalled(NodeDisk::Log)),
+            FaultSpec::DnsFailover(&FaultSpec::DiskFull(NodeDisk::Blobs)),
         ],
         specific_invariants: &[Invariant::DnsFailover],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "wide",
-        about: "three continents with bad links, little processor time and wrong clocks",
+        about: "three continents with degraded links, CPU starvation and clock skew",
         profile: "wan",
         round_trips_ms: &[80, 150, 220],
         kinds: &[
-            Kind::Weather(Weather::Slow),
-            Kind::Weather(Weather::Lossy),
-            Kind::Weather(Weather::Narrow),
-            Kind::Cut(Cut::Apart),
-            Kind::Kill,
-            Kind::Starve,
-            Kind::Clock,
+            FaultSpec::DegradedLinks(LinkDegradation::Slow),
+            FaultSpec::DegradedLinks(LinkDegradation::Lossy),
+            FaultSpec::DegradedLinks(LinkDegradation::LowBandwidth),
+            FaultSpec::Partition(Partition::Split),
+            FaultSpec::Kill,
+            FaultSpec::CpuStarvation,
+            FaultSpec::ClockSkew,
         ],
         smoke_seconds: 40,
         specific_invariants: &[Invariant::ClockIndependence],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "havoc",
-        about: "any number of regions is killed, paused, cut off or without power at the same time",
-        kinds: &[Kind::Kill, Kind::Pause, Kind::PowerLoss, Kind::Cut(Cut::Apart), Kind::Stalled(Part::Log)],
-        hurt_max: 3,
+        about: "simultaneous kills, pauses, partitions and power loss on any number of regions",
+        kinds: &[
+            FaultSpec::Kill,
+            FaultSpec::Pause,
+            FaultSpec::PowerLoss,
+            FaultSpec::Partition(Partition::Split),
+            FaultSpec::DiskStalled(NodeDisk::Log),
+        ],
+        faulty_max: 3,
         smoke_seconds: 40,
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "power",
-        about: "nothing but power losses, of one region or of all",
-        kinds: &[Kind::PowerLoss],
-        hurt_max: 3,
+        about: "repeated power loss on any number of regions",
+        kinds: &[FaultSpec::PowerLoss],
+        faulty_max: 3,
         period_ms: (500, 1500),
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "destroyed",
-        about: "one region of three is lost for good, right after it acknowledged a push",
-        kinds: &[Kind::Destroy],
+        about: "one of three regions is permanently lost right after acknowledging a push",
+        kinds: &[FaultSpec::Destroy],
         period_ms: (1, 100),
-        // What is pushed meanwhile has to be refilled each time.
+        // Fewer clients, because every replacement must backfill all pushed data.
         clients: 8,
         specific_invariants: &[Invariant::RegionLoss, Invariant::MembershipChanges],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "destroyed-5",
-        about: "two regions of five are lost for good, right after one of them acknowledged a push",
+        about: "two of five regions are permanently lost right after one acknowledges a push",
         regions: 5,
-        kinds: &[Kind::Destroy],
-        hurt_max: 2,
+        kinds: &[FaultSpec::Destroy],
+        faulty_max: 2,
         period_ms: (1, 100),
-        // What is pushed meanwhile has to be refilled each time.
+        // Fewer clients, because every replacement must backfill all pushed data.
         clients: 8,
         specific_invariants: &[Invariant::RegionLoss, Invariant::MembershipChanges],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "long-cuts",
-        about: "regions are away for a minute, longer than the others keep their log",
+        about: "one-minute partitions and pauses that outlast the retained log",
         regions: 5,
         settings: SHORT_LOG,
-        kinds: &[Kind::Cut(Cut::Apart), Kind::Cut(Cut::Ring), Kind::Cut(Cut::Bridge), Kind::Pause],
-        hurt_max: 2,
+        kinds: &[
+            FaultSpec::Partition(Partition::Split),
+            FaultSpec::Partition(Partition::Ring),
+            FaultSpec::Partition(Partition::Bridge),
+            FaultSpec::Pause,
+        ],
+        faulty_max: 2,
         period_ms: (60_000, 60_000),
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "rolling",
-        about: "all regions restart one after the other, again and again, and once with a newer format of the metadata",
+        about: "repeated rolling restarts, including one metadata format upgrade",
         settings: &[("raft.format_level_max", "1")],
-        kinds: &[Kind::Roll, Kind::Restart, Kind::Transfer, Kind::Upgrade],
+        kinds: &[FaultSpec::RollingRestart, FaultSpec::Restart, FaultSpec::TransferLeader, FaultSpec::Upgrade],
         specific_invariants: &[Invariant::ResumableUploads, Invariant::Policies],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "clocks",
         about: "wall clocks jump by ten years, leaders change, nodes are paused",
-        kinds: &[Kind::Clock, Kind::Pause, Kind::Transfer],
+        kinds: &[FaultSpec::ClockSkew, FaultSpec::Pause, FaultSpec::TransferLeader],
         specific_invariants: &[Invariant::ClockIndependence, Invariant::Policies],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "starving",
-        about: "processors and disks are too slow for what is asked of them",
-        kinds: &[Kind::Starve, Kind::Slow(Part::Log), Kind::Slow(Part::Blobs), Kind::Weather(Weather::Narrow)],
+        about: "CPU starvation, slow disks and low-bandwidth links",
+        kinds: &[
+            FaultSpec::CpuStarvation,
+            FaultSpec::DiskSlow(NodeDisk::Log),
+            FaultSpec::DiskSlow(NodeDisk::Blobs),
+            FaultSpec::DegradedLinks(LinkDegradation::LowBandwidth),
+        ],
         period_ms: (3000, 15_000),
-        // The run must outlast the grace period in cluster time, which stalls when leaders change often. Long partitions can
-        // leave collected blobs on a disk for an hour. This scenario has neither problem.
+        // The run must outlast the grace period in cluster time, which stalls when leaders change often. Long
+        // partitions can leave collected blobs on a disk for an hour. This scenario has neither problem.
         specific_invariants: &[Invariant::GarbageCollection],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "trials",
-        about: "each fault asks for one thing that has to be refused, or to go on",
+        about: "targeted faults that each test one safety or liveness rule",
         settings: SHORT_LOG,
-        kinds: &[Kind::Needed, Kind::Unanimous, Kind::Restored, Kind::Hung, Kind::Overtaken, Kind::RottenState],
+        kinds: &[
+            FaultSpec::RemoveNeededVoter,
+            FaultSpec::PartitionWithDurabilityAll,
+            FaultSpec::RestoreOldState,
+            FaultSpec::StallLeaderDisk,
+            FaultSpec::StaleLeader,
+            FaultSpec::CorruptManifest,
+        ],
         period_ms: (4000, 8000),
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "moves",
-        about: "bytes have to go elsewhere before they go here: regions leave, placements change, files vanish",
-        kinds: &[Kind::HandOver, Kind::Moved, Kind::Vanished, Kind::Transfer],
+        about: "replicas must move safely when regions leave, placements change or files are lost",
+        kinds: &[
+            FaultSpec::LeaveWithLastReplica,
+            FaultSpec::ChangePlacement,
+            FaultSpec::LostFilesThenSync,
+            FaultSpec::TransferLeader,
+        ],
         period_ms: (2000, 4000),
         smoke_seconds: 40,
         specific_invariants: &[Invariant::ResumableUploads, Invariant::MembershipChanges],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "buckets",
-        about: "blobs lie in buckets, and a store does everything that stores do wrong",
+        about: "object store errors, stalls, corruption and lost responses",
         kinds: &[
-            Kind::Store(Fault::Gone),
-            Kind::Store(Fault::SlowDown),
-            Kind::Store(Fault::Revoked),
-            Kind::Store(Fault::Skewed),
-            Kind::Store(Fault::Stalled),
-            Kind::Store(Fault::Cut),
-            Kind::Store(Fault::FlippedOut),
-            Kind::Store(Fault::FlippedIn),
-            Kind::Store(Fault::LostBegin),
-            Kind::Silent(Fault::LostComplete),
-            Kind::Silent(Fault::NoLists),
-            Kind::Late,
-            Kind::StoreKilled,
-            Kind::Kill,
+            FaultSpec::Store(Fault::Unreachable),
+            FaultSpec::Store(Fault::SlowDown),
+            FaultSpec::Store(Fault::Revoked),
+            FaultSpec::Store(Fault::ClockSkew),
+            FaultSpec::Store(Fault::Stalled),
+            FaultSpec::Store(Fault::Truncated),
+            FaultSpec::Store(Fault::CorruptDownload),
+            FaultSpec::Store(Fault::CorruptUpload),
+            FaultSpec::Store(Fault::LostBegin),
+            FaultSpec::StoreDuringUpload(Fault::LostComplete),
+            FaultSpec::StoreDuringUpload(Fault::NoLists),
+            FaultSpec::LateDeletions,
+            FaultSpec::StoreKilled,
+            FaultSpec::Kill,
         ],
         has_buckets: true,
         smoke_seconds: 40,
         specific_invariants: &[Invariant::ResumableUploads],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "flipped-bits",
-        about: "blobs lie in buckets, and one object in fifty has another bit when it arrives there, or back",
-        kinds: &[Kind::Flips],
+        about: "bit flips in 2% of the transfers to and from the object store",
+        kinds: &[FaultSpec::StoreBitFlips],
         clients: 24,
         has_buckets: true,
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "shared-bucket",
-        about: "two of four regions keep their blobs in one bucket, which may lose some; one of them leaves, or loses its machine",
+        about: "two of four regions share a bucket that loses objects, while one of them leaves or is replaced",
         regions: 4,
         kinds: &[
-            Kind::Store(Fault::Gone),
-            Kind::Store(Fault::SlowDown),
-            Kind::Store(Fault::Cut),
-            Kind::Store(Fault::FlippedOut),
-            Kind::Store(Fault::LostBegin),
-            Kind::Silent(Fault::LostComplete),
-            Kind::Kill,
-            Kind::Pause,
-            Kind::Replace,
-            Kind::Leave,
-            Kind::Emptied,
+            FaultSpec::Store(Fault::Unreachable),
+            FaultSpec::Store(Fault::SlowDown),
+            FaultSpec::Store(Fault::Truncated),
+            FaultSpec::Store(Fault::CorruptDownload),
+            FaultSpec::Store(Fault::LostBegin),
+            FaultSpec::StoreDuringUpload(Fault::LostComplete),
+            FaultSpec::Kill,
+            FaultSpec::Pause,
+            FaultSpec::Replace,
+            FaultSpec::Leave,
+            FaultSpec::SharedBucketLoss,
         ],
         has_buckets: true,
         shares_bucket: true,
         specific_invariants: &[Invariant::ResumableUploads, Invariant::RegionLoss, Invariant::MembershipChanges],
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "leaders",
-        about: "one region at a time is killed, mostly the leader: how soon is the next write taken?",
-        kinds: &[Kind::Kill],
-        ..USUAL
+        about: "measures failover time by killing one region at a time, mostly the leader",
+        kinds: &[FaultSpec::Kill],
+        ..DEFAULTS
     },
     Scenario {
         name: "leaders-wide",
-        about: "the same between three continents",
+        about: "measures failover time across three continents",
         profile: "wan",
         round_trips_ms: &[80, 150, 220],
-        kinds: &[Kind::Kill],
+        kinds: &[FaultSpec::Kill],
         period_ms: (2000, 6000),
-        ..USUAL
+        ..DEFAULTS
     },
     Scenario {
         name: "everything",
-        about: "five regions in three continents, and all faults that leave a majority alone",
+        about: "five regions on three continents, with all faults that preserve a majority",
         regions: 5,
         profile: "wan",
         round_trips_ms: &[10, 80, 80, 220, 80, 80, 220, 10, 150, 150],
         settings: SHORT_LOG,
         kinds: &[
-            Kind::Cut(Cut::Apart),
-            Kind::Cut(Cut::Mute),
-            Kind::Cut(Cut::Deaf),
-            Kind::Cut(Cut::Ring),
-            Kind::Cut(Cut::Bridge),
-            Kind::Weather(Weather::Slow),
-            Kind::Weather(Weather::Lossy),
-            Kind::Kill,
-            Kind::Pause,
-            Kind::Restart,
-            Kind::Starve,
-            Kind::Clock,
-            Kind::PowerLoss,
-            Kind::Full(Part::Log),
-            Kind::Stalled(Part::Blobs),
-            Kind::Broken(Part::Log),
-            Kind::BitRot,
-            Kind::LostFiles,
-            Kind::Unmounted,
-            Kind::Damaged(Table::State),
-            Kind::Damaged(Table::Log),
-            Kind::Replace,
-            Kind::Leave,
-            Kind::Transfer,
+            FaultSpec::Partition(Partition::Split),
+            FaultSpec::Partition(Partition::Outbound),
+            FaultSpec::Partition(Partition::Inbound),
+            FaultSpec::Partition(Partition::Ring),
+            FaultSpec::Partition(Partition::Bridge),
+            FaultSpec::DegradedLinks(LinkDegradation::Slow),
+            FaultSpec::DegradedLinks(LinkDegradation::Lossy),
+            FaultSpec::Kill,
+            FaultSpec::Pause,
+            FaultSpec::Restart,
+            FaultSpec::CpuStarvation,
+            FaultSpec::ClockSkew,
+            FaultSpec::PowerLoss,
+            FaultSpec::DiskFull(NodeDisk::Log),
+            FaultSpec::DiskStalled(NodeDisk::Blobs),
+            FaultSpec::DiskErrors(NodeDisk::Log),
+            FaultSpec::BitRot,
+            FaultSpec::LostFiles,
+            FaultSpec::Unmounted,
+            FaultSpec::CorruptMetadata(MetadataFile::State),
+            FaultSpec::CorruptMetadata(MetadataFile::Log),
+            FaultSpec::Replace,
+            FaultSpec::Leave,
+            FaultSpec::TransferLeader,
         ],
-        hurt_max: 2,
+        faulty_max: 2,
         period_ms: (2000, 10_000),
         specific_invariants: &[Invariant::RegionLoss, Invariant::MembershipChanges, Invariant::ClockIndependence],
-        ..USUAL
+        ..DEFAULTS
     },
 ];
 
 impl Scenario {
-    /// Regions far from each other, to which nothing happens.
-    pub(crate) const fn far(regions: usize, round_trips_ms: &'static [u64]) -> Scenario {
-        Scenario { name: "links", regions, profile: "wan", round_trips_ms, ..USUAL }
+    /// A wide-area cluster without faults, for benchmarks.
+    pub(crate) const fn wide_area(regions: usize, round_trips_ms: &'static [u64]) -> Scenario {
+        Scenario { name: "links", regions, profile: "wan", round_trips_ms, ..DEFAULTS }
     }
 
     /// The invariants that a run must test to be conclusive.
@@ -425,27 +470,27 @@ impl Scenario {
         required
     }
 
-    /// Whether its nodes answer for the registry's name.
-    pub(crate) fn has_name(&self) -> bool {
-        self.kinds.iter().any(|kind| matches!(kind, Kind::Shunned(_)))
+    /// True if the nodes serve DNS for the registry's name.
+    pub(crate) fn has_dns(&self) -> bool {
+        self.kinds.iter().any(|kind| matches!(kind, FaultSpec::DnsFailover(_)))
     }
 
-    /// Whether this machine has what it needs; what is missing is said.
+    /// True if this machine has the required tools. Otherwise reports a skip.
     pub(crate) fn can_run(&self) -> bool {
-        let can_run = !self.has_buckets || tests::bucket::program().is_some();
+        let can_run = !self.has_buckets || tests::bucket::find_minio().is_some();
         if !can_run {
-            let why = "there is no `minio` in the path, and LONGSHORE_TEST_MINIO names none";
-            skip::report(Requirement::Minio, self.name, why);
+            let reason = "MinIO was not found: run .ci/install-tools, or set LONGSHORE_TEST_MINIO";
+            skip::report(Requirement::Minio, self.name, reason);
         }
         can_run
     }
 
-    /// Which of its faults come when is up to these rules and a seed.
+    /// The constraints on this scenario's fault plans.
     pub(crate) fn rules(&self) -> Rules {
-        Rules { regions: self.regions, kinds: self.kinds, hurt_max: self.hurt_max, period_ms: self.period_ms }
+        Rules { regions: self.regions, kinds: self.kinds, faulty_max: self.faulty_max, period_ms: self.period_ms }
     }
 
-    /// The link between two regions while nothing is wrong.
+    /// The link between two regions when no fault is active.
     pub(crate) fn link(&self, (from, to): Pair) -> Link {
         let (low, high) = (from.min(to), from.max(to));
         let pair = (0..low).map(|first| self.regions - 1 - first).sum::<usize>() + high.saturating_sub(low + 1);
@@ -479,7 +524,7 @@ mod test {
                 let has_workload = match invariant {
                     Invariant::Authorization => scenario.clients == 0,
                     Invariant::WebhookDelivery => scenario.has_hooks,
-                    Invariant::DnsFailover => scenario.has_name(),
+                    Invariant::DnsFailover => scenario.has_dns(),
                     Invariant::StateAgreement | Invariant::Liveness => true,
                     _ => invariant.is_derived() || scenario.clients > 0,
                 };
@@ -504,7 +549,7 @@ mod test {
         assert_eq!(names.len(), SCENARIOS.len());
         for scenario in SCENARIOS {
             assert!((3..=7).contains(&scenario.regions), "{}", scenario.name);
-            assert!((1..=scenario.regions).contains(&scenario.hurt_max), "{}", scenario.name);
+            assert!((1..=scenario.regions).contains(&scenario.faulty_max), "{}", scenario.name);
             assert!(!scenario.kinds.is_empty() && !scenario.about.is_empty(), "{}", scenario.name);
         }
     }

@@ -12,10 +12,11 @@ const ALL_SECONDS: u64 = 25;
 /// The options of `jepsen smoke`.
 #[derive(Args, Debug, Default)]
 pub(crate) struct Options {
-    /// Everything random comes from it. Default: the process id
+    /// Seed for all random choices. Default: the process id
     #[arg(long)]
     pub(crate) seed: Option<u64>,
-    /// Minimum duration of the faults in each scenario; a run continues until it is conclusive. Default: 40, or 25 with --all
+    /// Minimum duration of the faults in each scenario; a run continues until it is conclusive. Default: 40, or 25 with
+    /// --all
     #[arg(long)]
     seconds: Option<u64>,
     /// Run only --count of the smoke scenarios. The same key always selects the same scenarios

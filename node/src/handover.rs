@@ -1,87 +1,81 @@
-//! What a region that stops waits for: that blobs which it alone holds are fetched by a region that wants them.
+//! Delays shutdown until other regions have fetched the blobs that only this region holds.
 //!
-//! A push is acknowledged when the regions of its durability have it, and a blob of its own as soon as one has it. Stopped
-//! right after that, the region would take the only copy along until it is back. The rows say which copies those are;
-//! nothing is remembered here.
+//! A blob upload is acknowledged as soon as one region has it, and a manifest once its durability is met. Stopping
+//! right afterwards could make the only replica unavailable until the restart. This module keeps no state; it finds
+//! such blobs in the replicated state.
 
 use std::time::Duration;
 
-use consensus::Watched;
+use consensus::WatchTopic;
 use runtime::clock;
 use state::rows::RegionState;
 use state::view;
 
-/// Rows of one page: each is read together with the holders of its blob.
-const PAGE: usize = 500;
-/// The rows are looked at again after so long, whatever changed.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Rows read per state view. Each row also needs a lookup of the blob's holders.
+const PAGE_SIZE: usize = 500;
+/// Rescan at least this often, even without a change notification.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Waits until no other region wants a blob that only this one holds, for at most `limit`. Without a quorum nobody could
-/// record a copy, so there is nothing to wait for.
+/// Waits up to `limit` until no other region wants a blob that only this one holds. Returns early without quorum,
+/// because no new replica could be recorded.
 pub(crate) async fn wait(metadata: &consensus::Handle, limit: Duration) {
     let started = clock::now();
-    let mut copies = metadata.watch(Watched::Holders);
-    let mut told = false;
-    while metadata.quorum().heard {
-        let reading = metadata.clone();
-        let needed = tokio::task::spawn_blocking(move || is_needed(&reading)).await;
-        match needed {
-            Ok(Ok(true)) => {}
-            Ok(Ok(false)) => break,
-            Ok(Err(error)) => {
-                return tracing::warn!(
-                    code = "handover_scan_failed",
-                    %error,
-                    "the rows do not say which copies are the only ones"
-                );
+    let mut holders = metadata.watch(WatchTopic::Holders);
+    let mut has_logged = false;
+    while metadata.quorum().has_quorum {
+        let task_metadata = metadata.clone();
+        let needed = tokio::task::spawn_blocking(move || has_unreplicated_blobs(&task_metadata)).await;
+        match needed.map_err(|error| error.to_string()).and_then(|scan| scan.map_err(|error| error.to_string())) {
+            Ok(true) => {}
+            Ok(false) if has_logged => {
+                let elapsed_ms = clock::elapsed_ms(started);
+                return tracing::info!(elapsed_ms, "finished waiting for unreplicated blobs");
             }
+            Ok(false) => return,
             Err(error) => {
-                return tracing::warn!(
-                    code = "handover_scan_failed",
-                    %error,
-                    "the rows do not say which copies are the only ones"
-                );
+                return tracing::warn!(code = "handover_scan_failed", %error, "failed to scan for unreplicated blobs");
             }
         }
-        let Some(left) = limit.checked_sub(started.elapsed()) else {
+        let Some(remaining) = limit.checked_sub(started.elapsed()) else {
             let limit_ms = limit.as_millis();
             return tracing::warn!(
                 code = "handover_incomplete",
                 limit_ms,
-                "stopping with copies that no other region has yet; they are back with it"
+                "shutting down with unreplicated blobs; they are unavailable until this node restarts"
             );
         };
-        if !told {
-            told = true;
-            tracing::info!("stopping waits for other regions to fetch what only this one holds");
+        if !has_logged {
+            has_logged = true;
+            tracing::info!("delaying shutdown until other regions fetch unreplicated blobs");
         }
         tokio::select! {
-            changed = copies.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(LOOK_EVERY.min(left)) => {}
+            changed = holders.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(POLL_INTERVAL.min(remaining)) => {}
         }
     }
-    if told {
-        tracing::info!(elapsed_ms = clock::elapsed_ms(started), "other regions have what only this one held");
+    if has_logged {
+        let elapsed_ms = clock::elapsed_ms(started);
+        tracing::info!(elapsed_ms, "quorum lost; no longer waiting for blobs to replicate");
     }
 }
 
-fn is_needed(metadata: &consensus::Handle) -> Result<bool, view::Error> {
-    let own = metadata.identity().region;
-    let regions = metadata.local()?.regions()?;
+fn has_unreplicated_blobs(metadata: &consensus::Handle) -> Result<bool, view::Error> {
+    let local_region = metadata.identity().region;
+    let regions = metadata.local_view()?.regions()?;
     let fetches = |state| matches!(state, RegionState::Ready | RegionState::Backfilling);
-    for region in regions.into_iter().filter(|region| region.id != own && fetches(region.state)) {
+    for region in regions.into_iter().filter(|region| region.id != local_region && fetches(region.state)) {
         let mut last = None;
         loop {
-            // One view a page: a long read would pin pages of the state file.
-            let view = metadata.local()?;
-            let page = view.wanted(region.id, last.as_ref(), PAGE)?;
+            // Open a new view for each page, because a long-lived view pins pages of the state file.
+            let view = metadata.local_view()?;
+            let page = view.wanted(region.id, last.as_ref(), PAGE_SIZE)?;
             for row in &page {
-                if view.is_only_in(own, &row.digest)? {
+                if view.is_only_in(local_region, &row.digest)? {
                     return Ok(true);
                 }
             }
             match page.last() {
-                Some(row) if page.len() == PAGE => last = Some(row.digest),
+                Some(row) if page.len() == PAGE_SIZE => last = Some(row.digest),
                 _ => break,
             }
         }

@@ -1,4 +1,4 @@
-//! What to tell the operator about secrets that a restore without the cluster's keys has lost.
+//! Operator warnings about the secrets that are lost when a backup is restored without the cluster's keys.
 
 pub(crate) const CERTIFICATE: &str = "the cluster's TLS certificate cannot be used, because its key was not restored; \
                                       install or order a new one (`cluster-cli cert --help`)";
@@ -12,7 +12,7 @@ pub(crate) fn webhook(name: &str) -> String {
 
 pub(crate) fn dnssec_key(tag: u32) -> String {
     format!(
-        "DNSSEC key {tag} signs nothing, because it was not restored; run `cluster-cli dns add-key`, replace the DS record, \
-         then run `cluster-cli dns remove-key {tag} --ds-withdrawn`"
+        "DNSSEC key {tag} signs nothing, because it was not restored; run `cluster-cli dns add-key`, replace the DS \
+         record, then run `cluster-cli dns remove-key {tag} --ds-withdrawn`"
     )
 }

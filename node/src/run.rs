@@ -1,4 +1,4 @@
-//! The life of the process: check, bind, open, serve, drain, exit.
+//! The process lifecycle: validate the configuration, bind, start, serve, drain and exit.
 
 use std::io::Read as _;
 use std::net::SocketAddr;
@@ -7,382 +7,315 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use consensus::{Seals, birth};
+use consensus::{Profile, SealKeys, bootstrap};
 use domain::Revision;
+use proto::admin::admin_server::AdminServer;
 use runtime::{TaskKind, Tasks};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::arguments::{Arguments, ConfigFile, ConfigVerb, Run, StoreVerb, Verb};
-use crate::assemble::{House, consensus_config};
+use crate::arguments::{Arguments, ConfigCommand, ConfigFile, NodeCommand, RunOptions, StoreCommand};
 use crate::certificate::Certificate;
-use crate::config::{self, Changes, Config, Loaded, Profile, Source};
+use crate::config::{self, Config, ConfigChanges, LoadMode};
 use crate::dns::Sockets;
 use crate::grpc::AdminService;
-use crate::grpc::connections::{self, Connections, Door};
-use crate::grpc::guard::{self, guarded};
-use crate::say::{fail, say};
+use crate::grpc::auth::{self, with_authorization};
+use crate::grpc::connections::{self, Acceptor, Connections};
+use crate::output::{CommandResult, confirm, fail, print};
+use crate::server::{Server, consensus_config};
 use crate::telemetry::{self, Logs};
-use crate::{descriptors, dump, file_modes, health, http, memory, recover, seal, store};
+use crate::{fd_limit, file_modes, health, http, log_dump, recover, seal, store};
 
 const MIB: u32 = 1024 * 1024;
-/// Connections at the operators' door.
-const OPERATORS_MAX: usize = 64;
-/// Exit code of a node that ran, and ends in order to be started again (`EX_TEMPFAIL` of sysexits).
-const START_AGAIN: u8 = 75;
-/// Longest wait for another voter to take leadership over from a node that stops.
-const HAND_OVER_MAX: Duration = Duration::from_secs(1);
-/// Longest wait for work that no client waits for.
-const ROOMS_END_MAX: Duration = Duration::from_secs(2);
-/// Longest wait for Raft: a leader first waits for its successor, up to an election of the wan profile.
-const RAFT_END_MAX: Duration = Duration::from_secs(6);
+const METRICS_CONNECTIONS_MAX: usize = 64;
+/// Exit code that asks the supervisor to restart the node (`EX_TEMPFAIL` in sysexits).
+const EXIT_RESTART: u8 = 75;
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long shutdown waits for background tasks.
+const SERVICES_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A leader first waits for its successor, which can take a full election with the wan profile.
+const RAFT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Runs what the command line asks for.
+/// Runs the command selected by `arguments`.
 pub fn main(arguments: Arguments) -> ExitCode {
     #[cfg(feature = "planted")]
-    if let Err(code) = crate::planted::take() {
+    if let Err(code) = crate::injected_bug::activate_from_env() {
         return code;
     }
     file_modes::set_umask();
-    match arguments.verb {
-        None => run(&arguments.run),
-        Some(Verb::Config(ConfigVerb::Example)) => {
-            say(&config::render_example());
-            ExitCode::SUCCESS
+    match arguments.command {
+        None => run(&arguments.run).unwrap_or_else(|code| code),
+        Some(command) => run_command(command).err().unwrap_or(ExitCode::SUCCESS),
+    }
+}
+
+fn run_command(command: NodeCommand) -> CommandResult {
+    let load = |file: &ConfigFile| load_config(file, LoadMode::Start);
+    match command {
+        NodeCommand::Config(ConfigCommand::Example) => print(&config::render_example()),
+        NodeCommand::Config(ConfigCommand::Check(file)) => {
+            load_config(&file, LoadMode::Check(|config| seal::read(config).map(drop)))?;
+            print(&format!("{} is valid\n", file.config.display()));
         }
-        Some(Verb::Config(ConfigVerb::Check(file))) => match check(&file) {
-            Ok(_) => {
-                say(&format!("{} is in order\n", file.config.display()));
-                ExitCode::SUCCESS
+        NodeCommand::Store(StoreCommand::Check(file)) => store::check(&load(&file)?)?,
+        NodeCommand::Store(StoreCommand::Move { file, to, finish, leave_unreadable }) => {
+            store::relocate(&load(&file)?, &load(&ConfigFile { config: to, ..file })?, finish, leave_unreadable)?;
+        }
+        NodeCommand::Store(StoreCommand::Format { file, replace }) => store::format(&load(&file)?, replace)?,
+        NodeCommand::Compact(file) => {
+            let files = bootstrap::compact(&consensus_config(&load(&file)?, SealKeys::default()))
+                .map_err(|error| fail(error, "no data was lost; fix the cause and retry"))?;
+            for bootstrap::CompactedFile { file, before, after } in files {
+                print(&format!("{}: {before} bytes, now {after}\n", file.display()));
             }
-            Err(code) => code,
-        },
-        Some(Verb::Store(StoreVerb::Check(file))) => match load(&file) {
-            Ok(loaded) => store::check(&loaded.config),
-            Err(code) => code,
-        },
-        Some(Verb::Store(StoreVerb::Move { file, to, finish, leave_unreadable })) => {
-            let to = ConfigFile { config: to, ..file.clone() };
-            match load(&file).and_then(|from| Ok((from, load(&to)?))) {
-                Ok((from, to)) => store::relocate(&from.config, &to.config, finish, leave_unreadable),
-                Err(code) => code,
-            }
         }
-        Some(Verb::Store(StoreVerb::Format { file, replace })) => match load(&file) {
-            Ok(loaded) => store::format(&loaded.config, replace),
-            Err(code) => code,
-        },
-        Some(Verb::Compact(file)) => match load(&file) {
-            Ok(loaded) => compact(&loaded.config),
-            Err(code) => code,
-        },
-        Some(Verb::Recover { file, yes }) => offline(&file, yes, RECOVER, recover::recover),
-        Some(Verb::Reset { file, yes }) => offline(&file, yes, RESET, recover::reset),
-        Some(Verb::Restore { backup, region, keys, file }) => {
-            offline(&file, true, "", |config| recover::restore(config, &backup, &region, &keys))
+        NodeCommand::Recover { file, yes } => {
+            let config = load(&file)?;
+            confirm(yes, "--yes", RECOVER_WARNING)?;
+            print(&recover::recover(&config)?);
         }
-        Some(Verb::Log { file, from }) => match load(&file) {
-            Ok(loaded) => match dump::print(&consensus_config(&loaded.config, Seals::default()), Revision(from)) {
-                Ok(()) => ExitCode::SUCCESS,
-                Err(why) => fail(&why, "stop the node first, and name its own configuration"),
-            },
-            Err(code) => code,
-        },
-    }
-}
-
-fn load(file: &ConfigFile) -> Result<Loaded, ExitCode> {
-    report(Config::load(&file.config, file.allow_unknown_config))
-}
-
-fn check(file: &ConfigFile) -> Result<Loaded, ExitCode> {
-    report(Config::check(&file.config, file.allow_unknown_config, |config| seal::read(config).map(drop)))
-}
-
-fn report(loaded: Result<Loaded, config::Mistakes>) -> Result<Loaded, ExitCode> {
-    match loaded {
-        Ok(loaded) => {
-            if !loaded.warnings.is_empty() {
-                eprintln!(
-                    "warning: the configuration is accepted, but should be updated\n{}",
-                    config::table(&loaded.warnings)
-                );
-            }
-            Ok(loaded)
+        NodeCommand::Reset { file, yes } => {
+            let config = load(&file)?;
+            confirm(yes, "--yes", RESET_WARNING)?;
+            print(&recover::reset(&config)?);
         }
-        Err(mistakes) => {
-            eprintln!("error: {mistakes}");
-            Err(ExitCode::from(config::EXIT_CODE))
+        NodeCommand::Restore { backup, region, keys, file } => {
+            print(&recover::restore(&load(&file)?, &backup, &region, &keys)?);
+        }
+        NodeCommand::Log { file, from } => {
+            log_dump::print(&consensus_config(&load(&file)?, SealKeys::default()), Revision(from))
+                .map_err(|reason| fail(reason, "stop the node first, and pass its configuration with --config"))?;
         }
     }
+    Ok(())
 }
 
-const RECOVER: &str = "the nodes of all other regions would be out for ever, and what only they know is lost";
-const RESET: &str = "this node would be none any more, and what it promised to others is lost";
-
-/// Does something with the files of a stopped node, if that is confirmed.
-fn offline(file: &ConfigFile, yes: bool, unconfirmed: &str, work: impl FnOnce(&Config) -> recover::Said) -> ExitCode {
-    let loaded = match load(file) {
-        Ok(loaded) => loaded,
-        Err(code) => return code,
-    };
-    if !yes {
-        eprintln!("error: {unconfirmed}");
-        eprintln!("next: run it again with --yes; nothing was changed");
-        return ExitCode::from(2);
+fn load_config(file: &ConfigFile, mode: LoadMode) -> CommandResult<Config> {
+    let loaded = Config::load(&file.config, file.allow_unknown_config, mode).map_err(|errors| {
+        eprintln!("error: {errors}");
+        ExitCode::from(config::EXIT_CODE)
+    })?;
+    if !loaded.warnings.is_empty() {
+        let warnings = config::format_diagnostics(&loaded.warnings);
+        eprintln!("warning: the configuration is accepted, but should be updated\n{warnings}");
     }
-    match work(&loaded.config) {
-        Ok(done) => {
-            say(&done);
-            ExitCode::SUCCESS
-        }
-        Err((what, next)) => fail(&what, next),
-    }
+    Ok(loaded.config)
 }
 
-/// Shrinks the files of a node that does not run.
-fn compact(config: &Config) -> ExitCode {
-    match birth::compact(&consensus_config(config, Seals::default())) {
-        Ok(files) => {
-            for birth::Compacted { file, before, after } in files {
-                say(&format!("{}: {before} bytes, now {after}\n", file.display()));
-            }
-            ExitCode::SUCCESS
-        }
-        Err(error) => fail(&error.to_string(), "nothing was lost; run it again once that is mended"),
-    }
-}
+const RECOVER_WARNING: &str =
+    "this permanently removes the nodes of all other regions, and loses any writes that only they have";
+const RESET_WARNING: &str =
+    "this discards the node's identity and metadata, including Raft entries that it has acknowledged";
 
-fn run(arguments: &Run) -> ExitCode {
-    memory::begin_anew_where_needed();
-    let loaded = match load(&arguments.file) {
-        Ok(loaded) => loaded,
-        Err(code) => return code,
-    };
-    let seals = match seal::read(&loaded.config) {
-        Ok(seals) => seals,
-        Err(error) => return fail(&error, seal::NEXT),
-    };
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return fail(&format!("threads cannot be started: {error}"), "look at the process limits"),
-    };
-    let ConfigFile { config, allow_unknown_config } = &arguments.file;
-    let source = Source { file: config.clone(), allow_unknown: *allow_unknown_config };
-    let code = runtime.block_on(serve(loaded.config, source, seals, arguments.stop_when_stdin_closes));
-    // Blocking work that is still running (a hash, a sync) must not hold the exit up.
+fn run(options: &RunOptions) -> CommandResult<ExitCode> {
+    let config = load_config(&options.file, LoadMode::Start)?;
+    let seals = seal::read(&config).map_err(|error| fail(error, seal::HINT))?;
+    let runtime = tokio::runtime::Runtime::new()
+        .map_err(|error| fail(format!("failed to start threads: {error}"), "check the process limits"))?;
+    let code = runtime.block_on(serve(config, seals, options));
+    // Blocking work that is still running, such as a hash or an fsync, must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
     telemetry::flush_logs();
     code
 }
 
-async fn serve(config: Config, source: Source, seals: Seals, stop_when_stdin_closes: bool) -> ExitCode {
+async fn serve(config: Config, seals: SealKeys, options: &RunOptions) -> CommandResult<ExitCode> {
     let logs = Logs::start(&config.log);
     #[cfg(feature = "planted")]
-    crate::planted::tell();
-    descriptors::raise();
+    crate::injected_bug::log_active();
+    fd_limit::raise();
     file_modes::restrict_existing(&config.storage.data, &config.blobs_directory());
-    note_panics(&config);
-    let certificate = match Certificate::open(&config) {
-        Ok(certificate) => certificate,
-        Err(error) => return fail(&error, "correct http.certificate and http.key"),
-    };
-    let doors = match Doors::bind(&config).await {
-        Ok(doors) => doors,
-        Err(code) => return code,
-    };
-    let work = Work { rooms: Tasks::new(), requests: Tasks::new(), peers: CancellationToken::new() };
-    let house = House::new(config, source, certificate, (work.rooms.clone(), work.requests.clone()), logs, seals);
-    open_doors(&house, &work, doors);
-    work.rooms.spawn(TaskKind::Worker, "memory", memory::give_back(work.rooms.token()));
-    reload_on_hangup(&house, &work);
-    let parent = watch_parent(stop_when_stdin_closes);
+    install_panic_hook(&config);
+    let certificate =
+        Certificate::open(&config).map_err(|error| fail(error, "correct http.certificate and http.key"))?;
+    let listeners = Listeners::bind(&config)?;
+    let groups = TaskGroups { services: Tasks::new(), requests: Tasks::new(), peers: CancellationToken::new() };
+    let tasks = (groups.services.clone(), groups.requests.clone());
+    let server = Server::new(config, options.file.clone(), certificate, tasks, logs, seals);
+    start_listeners(&server, &groups, listeners);
+    groups.services.spawn(TaskKind::Worker, "memory", release_free_memory(groups.services.token()));
+    reload_on_hangup(&server, &groups);
+    let parent = watch_parent(options.stop_when_stdin_closes);
     let code = tokio::select! {
-        opened = house.open() => match opened {
-            Err(error @ birth::Error::Suspected { .. }) => {
-                fail(&error.to_string(), "start it again");
-                ExitCode::from(START_AGAIN)
+        opened = server.open() => match opened {
+            Err(error @ bootstrap::Error::SuspectedCorruption { .. }) => {
+                fail(error, "restart the node");
+                ExitCode::from(EXIT_RESTART)
             }
-            Err(error) => fail(&error.to_string(), ""),
-            Ok(()) => wait_for_end(&work, &parent).await,
+            Err(error) => fail(error, ""),
+            Ok(()) => wait_for_shutdown(&groups, &parent).await,
         },
-        code = wait_for_end(&work, &parent) => code,
+        code = wait_for_shutdown(&groups, &parent) => code,
     };
-    drain(&house, &work).await;
-    code
+    drain(&server, &groups).await;
+    Ok(code)
 }
 
-/// A panic over log or state is remembered beyond the end of the process.
-fn note_panics(config: &Config) {
-    let (data, tell) = (config.storage.data.clone(), std::panic::take_hook());
+async fn release_free_memory(shutdown: CancellationToken) {
+    let mut interval = tokio::time::interval(Duration::from_secs(1));
+    while shutdown.run_until_cancelled(interval.tick()).await.is_some() {
+        allocator::collect();
+    }
+}
+
+/// Records on disk a panic that occurs while accessing the log or state, so that the next start can react to it.
+fn install_panic_hook(config: &Config) {
+    let (data, previous_hook) = (config.storage.data.clone(), std::panic::take_hook());
     std::panic::set_hook(Box::new(move |panic| {
-        birth::note_panic(&data);
-        tell(panic);
+        bootstrap::record_panic(&data);
+        previous_hook(panic);
     }));
 }
 
-/// What runs, by the order in which it ends: clients' requests first, while the rooms still serve them.
-struct Work {
+/// The node's tasks in shutdown order. Client requests finish first, while the services are still running.
+struct TaskGroups {
     requests: Tasks,
-    rooms: Tasks,
+    services: Tasks,
     peers: CancellationToken,
 }
 
-impl Work {
-    /// Waits for others, while there is something to wait for: a node of which a part failed is to start again soon.
+impl TaskGroups {
+    /// Awaits `waiting`, but gives up if a task has failed, because the node should then restart quickly.
     async fn unless_failed(&self, waiting: impl Future<Output = ()>) {
         tokio::select! {
             biased;
-            () = self.rooms.failed() => {}
+            () = self.services.failed() => {}
             () = self.requests.failed() => {}
             () = waiting => {}
         }
     }
 }
 
-/// The sockets that the node listens at.
-struct Doors {
+struct Listeners {
     http: TcpListener,
     peers: TcpListener,
-    operators: TcpListener,
-    names: Option<Sockets>,
+    metrics: TcpListener,
+    dns: Option<Sockets>,
 }
 
-impl Doors {
-    async fn bind(config: &Config) -> Result<Self, ExitCode> {
-        let names = match config.dns.listen {
-            Some(address) => Some(Sockets::bind(address).map_err(|error| taken(address, "dns", &error))?),
-            None => None,
-        };
-        Ok(Doors {
-            names,
-            http: bind(config.http.listen, "http")?,
-            peers: bind(config.peer.listen, "peer")?,
-            operators: bind_operators(config.operator.listen)?,
+impl Listeners {
+    fn bind(config: &Config) -> CommandResult<Self> {
+        let bind_dns =
+            |address| Sockets::bind(address).map_err(|error| report_bind_error(address, "dns.listen", &error));
+        Ok(Listeners {
+            dns: config.dns.listen.map(bind_dns).transpose()?,
+            http: bind(config.http.listen, "http.listen")?,
+            peers: bind(config.peer.listen, "peer.listen")?,
+            metrics: bind_metrics(config.metrics.listen, config.names.as_written("metrics.listen"))?,
         })
     }
 }
 
-fn bind(address: SocketAddr, section: &str) -> Result<TcpListener, ExitCode> {
-    http::listen::bind(address).map_err(|error| taken(address, section, &error))
+fn bind(address: SocketAddr, key: &str) -> CommandResult<TcpListener> {
+    http::listener::bind(address).map_err(|error| report_bind_error(address, key, &error))
 }
 
-/// Files of the first release have no `operator.listen`, and several of its nodes may share a machine.
-fn bind_operators(configured: Option<SocketAddr>) -> Result<TcpListener, ExitCode> {
+/// Falls back to a free port if the default is taken. Configurations from the first release have no `metrics.listen`,
+/// and several such nodes may share a machine.
+fn bind_metrics(configured: Option<SocketAddr>, key: &str) -> CommandResult<TcpListener> {
     let address = configured.unwrap_or(([127, 0, 0, 1], 5100).into());
-    match http::listen::bind(address) {
+    match http::listener::bind(address) {
         Err(error) if configured.is_none() && error.kind() == std::io::ErrorKind::AddrInUse => {
             tracing::warn!(
                 code = "operator_port_in_use",
                 %address,
-                "the default port for metrics is in use, so a free one is taken; set operator.listen"
+                "the default metrics port is in use, so a free port was chosen; set metrics.listen"
             );
-            bind(SocketAddr::new(address.ip(), 0), "operator")
+            bind(SocketAddr::new(address.ip(), 0), key)
         }
-        bound => bound.map_err(|error| taken(address, "operator", &error)),
+        bound => bound.map_err(|error| report_bind_error(address, key, &error)),
     }
 }
 
-/// Says why a door cannot be opened.
-fn taken(address: SocketAddr, section: &str, error: &std::io::Error) -> ExitCode {
-    let why = match error.kind() {
-        std::io::ErrorKind::AddrInUse => "another process listens there".to_owned(),
+fn report_bind_error(address: SocketAddr, key: &str, error: &std::io::Error) -> ExitCode {
+    let reason = match error.kind() {
+        std::io::ErrorKind::AddrInUse => "address already in use".to_owned(),
         std::io::ErrorKind::AddrNotAvailable => "this machine has no such address".to_owned(),
-        std::io::ErrorKind::PermissionDenied => "ports below 1024 need a privilege".to_owned(),
+        std::io::ErrorKind::PermissionDenied => "ports below 1024 require privileges".to_owned(),
         kind => kind.to_string(),
     };
-    fail(&format!("cannot listen on {address}: {why}"), &format!("free it, or set another {section}.listen"))
+    fail(format!("cannot listen on {address}: {reason}"), &format!("free the address, or change {key}"))
 }
 
-fn open_doors(house: &Arc<House>, work: &Work, doors: Doors) {
-    let Doors { http, peers, operators, names } = doors;
-    let health = health::router(house.phase().clone(), house.metrics().clone());
-    open_operators(work, operators, health.clone());
-    let routes = health::beside(house.registry.clone(), health, house.phase().clone());
-    let routes = telemetry::counted(routes, house.metrics(), house.logs().clone());
-    let (ended, tasks) = (work.requests.token(), work.requests.clone());
-    let tls = house.certificate().map(Certificate::server);
-    if let Some(certificate) = house.certificate() {
-        work.rooms.spawn(TaskKind::Worker, "certificate", certificate.clone().keep(work.rooms.token()));
+fn start_listeners(server: &Arc<Server>, groups: &TaskGroups, listeners: Listeners) {
+    let Listeners { http, peers, metrics, dns } = listeners;
+    let health = health::router(server.phase.clone(), server.metrics.clone());
+    serve_metrics(groups, metrics, health.clone());
+    let routes = health::merge_with_registry(server.registry_routes.clone(), health, server.phase.clone());
+    let routes = telemetry::instrument(routes, &server.metrics, server.logs.clone());
+    let (shutdown, tasks) = (groups.requests.token(), groups.requests.clone());
+    let tls = server.certificate.as_ref().map(Certificate::server);
+    if let Some(certificate) = server.certificate.clone() {
+        groups.services.spawn(TaskKind::Worker, "certificate", certificate.watch_files(groups.services.token()));
     }
-    work.requests.spawn_fallible(
-        TaskKind::Door,
-        "http door",
-        http::serve(http, tls, routes, house.limits().clone(), ended, tasks),
-    );
-    open_peers(house, work, peers, descriptors::for_peers());
-    if let Some(names) = names {
-        names.serve(house.names(), &work.rooms);
+    let serving = http::serve(http, tls, routes, server.limits.clone(), shutdown, tasks);
+    groups.requests.spawn_fallible(TaskKind::Listener, "http listener", serving);
+    serve_peers(server, groups, peers);
+    if let Some(dns) = dns {
+        dns.serve(&server.dns_server, &groups.services);
     }
 }
 
-/// The operators' door answers until the end, also while clients' requests are drained.
-fn open_operators(work: &Work, operators: TcpListener, routes: Router) {
-    let limits = http::Limits::new(http::Settings { connections_max: OPERATORS_MAX, ..http::Settings::default() });
-    if let Ok(address) = operators.local_addr() {
-        tracing::info!(%address, "operators are answered");
+/// This listener keeps serving while client requests drain.
+fn serve_metrics(groups: &TaskGroups, metrics: TcpListener, routes: Router) {
+    let limits =
+        http::Limits::new(http::Settings { connections_max: METRICS_CONNECTIONS_MAX, ..http::Settings::default() });
+    if let Ok(address) = metrics.local_addr() {
+        tracing::info!(%address, "metrics listener started");
     }
-    let (ended, tasks) = (work.peers.clone(), work.rooms.clone());
-    work.rooms.spawn_fallible(
-        TaskKind::Door,
-        "operators' door",
-        http::serve(operators, None, routes.into(), limits, ended, tasks),
-    );
+    let serving = http::serve(metrics, None, routes.into(), limits, groups.peers.clone(), groups.services.clone());
+    groups.services.spawn_fallible(TaskKind::Listener, "metrics listener", serving);
 }
 
-fn open_peers(house: &Arc<House>, work: &Work, peers: TcpListener, descriptors_max: u64) {
-    let (stream_mib, connection_mib) = match house.config().raft.profile {
+fn serve_peers(server: &Arc<Server>, groups: &TaskGroups, peers: TcpListener) {
+    let (stream_mib, connection_mib) = match server.config().raft.profile {
         Profile::Lan => (4, 8),
         Profile::Wan => (32, 64),
     };
-    let admin = tonic::service::Routes::new(AdminService::new(Arc::clone(house)).into_server());
-    let routes = http::named(admin.into_axum_router().fallback_service(house.peers.clone()));
-    let routes = guarded(routes, Arc::clone(house));
-    let ended = work.peers.clone();
-    let (connections, own) = (Connections::default(), Arc::clone(house));
-    let door = Door {
-        keys: move || own.keys().map(|keys| keys.server()),
+    let admin = tonic::service::Routes::new(AdminServer::new(AdminService(Arc::clone(server))));
+    let routes = http::propagate_request_id(admin.into_axum_router().fallback_service(server.peer_routes.clone()));
+    let routes = with_authorization(routes, Arc::clone(server));
+    let shutdown = groups.peers.clone();
+    let (connections, key_source) = (Connections::default(), Arc::clone(server));
+    let acceptor = Acceptor {
+        tls_server: move || key_source.keys().map(|keys| keys.server()),
         connections: connections.clone(),
-        descriptors_max,
-        tasks: work.rooms.clone(),
-        ended: ended.clone(),
+        descriptors_max: fd_limit::for_peers(),
+        tasks: groups.services.clone(),
+        shutdown: shutdown.clone(),
     };
-    let incoming = connections::incoming(door, peers, house.socket());
-    let ending = guard::end_those_out(Arc::clone(house), connections, work.rooms.token());
-    work.rooms.spawn(TaskKind::Worker, "peers that are out", ending);
-    work.rooms.spawn_fallible(TaskKind::Door, "peer door", async move {
+    let incoming = connections::incoming(acceptor, peers, server.admin_socket_path());
+    let revocations = auth::close_revoked(Arc::clone(server), connections, groups.services.token());
+    groups.services.spawn(TaskKind::Worker, "close revoked connections", revocations);
+    groups.services.spawn_fallible(TaskKind::Listener, "peer listener", async move {
         tonic::transport::Server::builder()
             .initial_stream_window_size(stream_mib * MIB)
             .initial_connection_window_size(connection_mib * MIB)
             .http2_keepalive_interval(Some(Duration::from_secs(10)))
             .http2_keepalive_timeout(Some(Duration::from_secs(10)))
             .add_routes(tonic::service::Routes::from(routes))
-            .serve_with_incoming_shutdown(incoming, ended.cancelled_owned())
+            .serve_with_incoming_shutdown(incoming, shutdown.cancelled_owned())
             .await
     });
 }
 
-/// Takes the configuration over again at each SIGHUP.
-fn reload_on_hangup(house: &Arc<House>, work: &Work) {
+fn reload_on_hangup(server: &Arc<Server>, groups: &TaskGroups) {
     let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
-    let (house, ended) = (house.clone(), work.rooms.token());
-    work.rooms.spawn(TaskKind::Worker, "reload", async move {
-        loop {
-            tokio::select! {
-                () = ended.cancelled() => return,
-                received = hangup.recv() => if received.is_none() { return },
-            }
-            match house.reload().await {
-                Ok(Changes { adopted, after_restart }) => {
-                    tracing::info!(?adopted, ?after_restart, "configuration was read again");
+    let (server, shutdown) = (server.clone(), groups.services.token());
+    groups.services.spawn(TaskKind::Worker, "reload", async move {
+        while let Some(Some(())) = shutdown.run_until_cancelled(hangup.recv()).await {
+            match server.reload().await {
+                Ok(ConfigChanges { applied, after_restart }) => {
+                    let (applied, after_restart) = (applied.join(","), after_restart.join(","));
+                    tracing::info!(applied, after_restart, "configuration reloaded");
                 }
-                Err(mistakes) => {
-                    let problems = config::table(&mistakes.list);
+                Err(errors) => {
+                    let problems = config::format_diagnostics(&errors.list);
                     tracing::error!(
                         code = "config_reload_failed",
                         problems,
-                        "the configuration has mistakes, the node goes on with what it had"
+                        "invalid configuration; keeping the current one"
                     );
                 }
             }
@@ -390,85 +323,85 @@ fn reload_on_hangup(house: &Arc<House>, work: &Work) {
     });
 }
 
-/// Cancelled when the parent process is gone.
-fn watch_parent(wanted: bool) -> CancellationToken {
-    let gone = CancellationToken::new();
-    if wanted {
-        let told = gone.clone();
-        // A thread of its own: a blocking read on the runtime's pool would hold the exit up.
+/// Returns a token that is cancelled when standard input closes, which happens when the parent process exits.
+fn watch_parent(enabled: bool) -> CancellationToken {
+    let exited = CancellationToken::new();
+    if enabled {
+        let notify = exited.clone();
+        // Use a dedicated thread, because a blocking read on the runtime's pool would delay the exit.
         std::thread::spawn(move || {
             let mut buffer = [0u8; 64];
             while matches!(std::io::stdin().read(&mut buffer), Ok(read) if read > 0) {}
-            told.cancel();
+            notify.cancel();
         });
     }
-    gone
+    exited
 }
 
-async fn wait_for_end(work: &Work, parent: &CancellationToken) -> ExitCode {
+async fn wait_for_shutdown(groups: &TaskGroups, parent: &CancellationToken) -> ExitCode {
     let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {
-        return fail("signals cannot be received", "");
+        return fail("failed to install signal handlers", "check the process limits");
     };
     tokio::select! {
         _ = terminate.recv() => tracing::info!(signal = "SIGTERM", "stopping"),
         _ = interrupt.recv() => tracing::info!(signal = "SIGINT", "stopping"),
-        () = parent.cancelled() => tracing::info!("stopping, the parent process is gone"),
-        () = work.rooms.failed() => return failed(),
-        () = work.requests.failed() => return failed(),
+        () = parent.cancelled() => tracing::info!("stopping because the parent process exited"),
+        () = groups.services.failed() => return report_task_failure(),
+        () = groups.requests.failed() => return report_task_failure(),
     }
     ExitCode::SUCCESS
 }
 
-fn failed() -> ExitCode {
-    fail("a part of the node failed, so it stops", "start it again; the reason is the last error in the log above");
-    ExitCode::from(START_AGAIN)
+fn report_task_failure() -> ExitCode {
+    let hint = "restart the node; the last error in the log above gives the cause";
+    fail("a subsystem failed, so the node is shutting down", hint);
+    ExitCode::from(EXIT_RESTART)
 }
 
-/// Says that the node is not ready, and answers on until those who look at that, and resolvers, send nobody here any more.
-/// Then lets other
-/// regions fetch what only this one holds, closes the clients' door and lets their requests end, and what these have left here
-/// be fetched too. Then it hands leadership on, ends the rooms, and Raft after a durable commit.
-async fn drain(house: &House, work: &Work) {
-    let limit = Duration::from_millis(house.config().shutdown.drain_ms_max.0);
-    let lame_duck = Duration::from_millis(house.config().shutdown.lame_duck_ms.0);
-    let mut handover_left = Duration::from_millis(house.config().shutdown.handover_ms_max.0);
-    house.phase().drain();
-    let remembered = house.names().remembered().min(Duration::from_millis(house.config().shutdown.resolvers_ms_max.0));
-    if remembered > lame_duck {
-        tracing::info!(
-            wait_ms = remembered.as_millis(),
-            "clients are served until resolvers have forgotten this region"
-        );
+/// Shuts down gracefully:
+///
+/// 1. Report not ready, but keep serving until load balancers and resolvers stop sending clients.
+/// 2. Wait for other regions to fetch the blobs that only this one holds.
+/// 3. Close the registry listener and let running requests finish.
+/// 4. Move open uploads to other nodes, and wait for the last pushed blobs to replicate.
+/// 5. Transfer leadership, stop the services, and stop Raft after a durable commit.
+async fn drain(server: &Server, groups: &TaskGroups) {
+    let limit = server.config().shutdown.drain_max.0;
+    let lame_duck = server.config().shutdown.lame_duck.0;
+    let mut handover_left = server.config().shutdown.handover_max.0;
+    server.phase.drain();
+    let dns_cache_time = server.dns_server.resolver_cache_time().min(server.config().shutdown.resolvers_max.0);
+    if dns_cache_time > lame_duck {
+        tracing::info!(wait_ms = dns_cache_time.as_millis(), "delaying shutdown until cached DNS answers expire");
     }
-    // Nobody was sent to a node without rooms.
-    if house.phase().get().rooms().is_some() {
-        work.unless_failed(async {
-            tokio::time::sleep(lame_duck.max(remembered)).await;
-            handover_left = house.await_handover(handover_left).await;
-        })
-        .await;
+    // A node that never started its services has no clients to wait for.
+    if server.phase.get().services().is_some() {
+        let handover = async {
+            tokio::time::sleep(lame_duck.max(dns_cache_time)).await;
+            handover_left = server.wait_for_blob_handover(handover_left).await;
+        };
+        groups.unless_failed(handover).await;
     }
-    work.requests.cancel();
-    if !work.requests.drain(limit).await {
+    groups.requests.cancel();
+    if !groups.requests.drain(limit).await {
         tracing::warn!(
             code = "shutdown_requests_aborted",
-            requests = ?work.requests,
             limit_ms = limit.as_millis(),
-            "some requests did not end in time and are cut off"
+            "drain timed out; aborting the remaining requests"
         );
     }
-    work.unless_failed(async {
-        house.hand_over_uploads(limit).await;
-        let _left = house.await_handover(handover_left).await;
-    })
-    .await;
-    house.hand_over(HAND_OVER_MAX).await;
-    work.peers.cancel();
-    work.rooms.cancel();
-    house.close(RAFT_END_MAX).await;
-    if !work.rooms.drain(ROOMS_END_MAX).await {
-        tracing::debug!(rooms = ?work.rooms, "some work was cut off");
+    let handover = async {
+        server.hand_over_uploads(limit).await;
+        let _left = server.wait_for_blob_handover(handover_left).await;
+    };
+    groups.unless_failed(handover).await;
+    server.transfer_leadership(LEADER_TRANSFER_TIMEOUT).await;
+    groups.peers.cancel();
+    groups.services.cancel();
+    server.close(RAFT_SHUTDOWN_TIMEOUT).await;
+    if !groups.services.drain(SERVICES_SHUTDOWN_TIMEOUT).await {
+        tracing::debug!(tasks = ?groups.services, "aborted the remaining background tasks");
     }
     tracing::info!("stopped");
 }
@@ -480,22 +413,22 @@ mod tests {
     const LONG: Duration = Duration::from_mins(1);
 
     #[tokio::test]
-    async fn who_has_nothing_to_wait_for_does_not_wait() {
-        let work = Work { rooms: Tasks::new(), requests: Tasks::new(), peers: CancellationToken::new() };
-        let text = format!("[shutdown]\nlame_duck_ms = {}", LONG.as_millis());
-        let config = Config::parse("node.toml", &text, &[], false, false).expect("a configuration").config;
-        let house = House::new(
+    async fn unjoined_or_failed_node_skips_shutdown_delay() {
+        let groups = TaskGroups { services: Tasks::new(), requests: Tasks::new(), peers: CancellationToken::new() };
+        let text = format!("[shutdown]\nlame_duck = '{}ms'", LONG.as_millis());
+        let config = Config::parse("node.toml", &text, &[], false, false).expect("valid config").config;
+        let server = Server::new(
             config,
-            Source::default(),
+            ConfigFile::default(),
             None,
-            (work.rooms.clone(), work.requests.clone()),
+            (groups.services.clone(), groups.requests.clone()),
             Logs::default(),
-            Seals::default(),
+            SealKeys::default(),
         );
-        let ended = tokio::time::timeout(LONG / 2, drain(&house, &work)).await;
-        assert!(ended.is_ok(), "nobody was ever sent to a node that belongs to no cluster");
-        work.rooms.fail();
-        let ended = tokio::time::timeout(LONG / 2, work.unless_failed(std::future::pending())).await;
-        assert!(ended.is_ok(), "a node of which a part failed is to start again");
+        let result = tokio::time::timeout(LONG / 2, drain(&server, &groups)).await;
+        assert!(result.is_ok(), "an unjoined node must not wait");
+        groups.services.fail();
+        let result = tokio::time::timeout(LONG / 2, groups.unless_failed(std::future::pending())).await;
+        assert!(result.is_ok(), "a failed node must not wait");
     }
 }

@@ -1,154 +1,140 @@
-//! The verbs of `store`: whether a bucket can keep the blobs, a store that goes elsewhere, and one that begins anew.
+//! The `longshore-node store` commands, which test a bucket, migrate the blob store and reformat it.
 
-use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use blobs::{Checked, Finish, Moved, Place, Progress};
-use consensus::birth;
+use blobs::{BucketReport, Cutover, MigrationProgress, MigrationReport, StorageLocation};
+use consensus::bootstrap;
+use parking_lot::Mutex;
 use runtime::clock;
 
 use crate::config::Config;
-use crate::say::{fail, say};
+use crate::output::{CommandResult, confirm, fail, print};
 
-/// Tries the bucket, and prints a line for each thing that it can do or cannot.
-pub(crate) fn check(config: &Config) -> ExitCode {
+/// Probes the bucket, and prints one line per capability.
+pub(crate) fn check(config: &Config) -> CommandResult {
     let Some(bucket) = config.bucket() else {
-        say(&format!(
-            "the blobs lie on this machine, in {}: there is no bucket to try\n",
-            config.blobs_directory().display()
-        ));
-        return ExitCode::SUCCESS;
+        let root = config.blobs_directory();
+        print(&format!("no bucket is configured; blobs are stored locally in {}\n", root.display()));
+        return Ok(());
     };
-    let Checked { capabilities, guard, changes } = match blobs::check_bucket(&bucket, &config.blobs_directory()) {
-        Ok(found) => found,
-        Err(error) => return fail(&error.to_string(), "correct the keys of [storage] that begin with bucket"),
-    };
-    let mut is_fit = true;
+    let BucketReport { capabilities, integrity, changes } = blobs::check_bucket(&bucket, &config.blobs_directory())
+        .map_err(|error| fail(error, "correct the storage.bucket keys"))?;
+    let mut is_usable = true;
     for capability in &capabilities {
-        let (mark, what) = match &capability.found {
-            Ok(what) => ("yes", what),
-            Err(why) if capability.is_required() => {
-                is_fit = false;
-                ("NO", why)
+        let (mark, message) = match &capability.outcome {
+            Ok(message) => ("yes", message),
+            Err(reason) if capability.is_required() => {
+                is_usable = false;
+                ("NO", reason)
             }
-            Err(why) if capability.is_known => ("no", why),
-            Err(why) => ("?", why),
+            Err(reason) if capability.is_conclusive => ("no", reason),
+            Err(reason) => ("?", reason),
         };
-        say(&format!("{:21} {mark:4} {what}\n", capability.name));
+        print(&format!("{:21} {mark:4} {message}\n", capability.name));
     }
-    changes.iter().for_each(|change| say(&format!("changed since the node looked: {change}\n")));
-    if is_fit {
-        say(&format!("what is sent there is known to be right, for {guard}\n"));
-        say(&format!("{} can keep this region's blobs\n", bucket.url));
-        return ExitCode::SUCCESS;
+    changes.iter().for_each(|change| print(&format!("changed since the node's last probe: {change}\n")));
+    if is_usable {
+        print(&format!("upload integrity: {integrity}\n"));
+        print(&format!("{} can store this region's blobs\n", bucket.url));
+        return Ok(());
     }
-    fail(&format!("{} cannot keep this region's blobs", bucket.url), "mend what is marked NO, or take another store")
+    let hint = "fix the items marked NO, or use another object store";
+    Err(fail(format!("{} cannot store this region's blobs", bucket.url), hint))
 }
 
-/// How often whoever waits is told how far it is.
-const TELL_EVERY: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Takes the blobs over to where another configuration has them.
-pub(crate) fn relocate(from: &Config, to: &Config, finish: bool, leave_unreadable: bool) -> ExitCode {
-    let how = match (finish, leave_unreadable) {
-        (false, _) => Finish::No,
-        (true, false) => Finish::Whole,
-        (true, true) => Finish::Anyway,
+/// Migrates the blobs to the store that `to` configures.
+pub(crate) fn relocate(from: &Config, to: &Config, finish: bool, leave_unreadable: bool) -> CommandResult {
+    let mode = match (finish, leave_unreadable) {
+        (false, _) => Cutover::No,
+        (true, false) => Cutover::IfComplete,
+        (true, true) => Cutover::Force,
     };
-    let next = "what was taken over stays; run it again once that is mended";
+    let hint = "blobs copied so far are kept; fix the cause and retry";
     if from.storage.data != to.storage.data {
-        let what = "storage.data differs between the two: identity, log and metadata stay where they are";
-        return fail(what, "change only what begins with storage.blobs or storage.bucket");
+        let message = "storage.data differs between the two configurations, but this command only moves blobs";
+        return Err(fail(message, "change only storage.blobs and the storage.bucket keys"));
     }
-    let region = match birth::region_of(&from.storage.data) {
-        Ok(Some(region)) => region,
-        Ok(None) => return fail("this node belongs to no cluster, and has no blobs", "name its own configuration"),
-        Err(error) => return fail(&error.to_string(), next),
+    let Some(region) = bootstrap::read_region_id(&from.storage.data).map_err(|error| fail(error, hint))? else {
+        let hint = "pass the node's current configuration with --config";
+        return Err(fail("this node is not in a cluster, so it has no blobs", hint));
     };
-    let place =
-        |config: &Config| Place { root: config.blobs_directory(), bucket: config.bucket(), reserve: config.reserve() };
-    let (began, told) = (clock::now(), Mutex::new(clock::now()));
-    let tell = |moved: Progress| {
-        let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.elapsed() >= TELL_EVERY {
-            *told = clock::now();
-            eprintln!("{}", progress(moved, began.elapsed()));
+    let location = |config: &Config| StorageLocation {
+        root: config.blobs_directory(),
+        bucket: config.bucket(),
+        reserve: config.reserve(),
+    };
+    let (started, last_report) = (clock::now(), Mutex::new(clock::now()));
+    let report_progress = |moved: MigrationProgress| {
+        let mut last_report = last_report.lock();
+        if last_report.elapsed() >= PROGRESS_INTERVAL {
+            *last_report = clock::now();
+            eprintln!("{}", format_progress(moved, started.elapsed()));
         }
     };
-    let moved = match blobs::move_store(&place(from), &place(to), region, how, &tell) {
-        Ok(moved) => moved,
-        Err(error) => return fail(&error.to_string(), next),
-    };
-    let Moved { progress: Progress { blobs, bytes, before, .. }, damaged, unreadable, is_finished } = moved;
-    say(&format!("{blobs} blobs with {} MB were taken over, {before} were there already\n", bytes / 1_000_000));
-    for (digests, what) in [
-        (&damaged, "other bytes than it must, as before; the node finds that out, and other regions give it again"),
-        (&unreadable, "bytes that cannot be read: it stays behind, and other regions give it again if they have it"),
+    let moved = blobs::move_store(&location(from), &location(to), region, mode, &report_progress);
+    let MigrationReport { progress, corrupt, unreadable, is_finished } = moved.map_err(|error| fail(error, hint))?;
+    let MigrationProgress { blobs, bytes, skipped, .. } = progress;
+    print(&format!("copied {blobs} blobs ({} MB); {skipped} were already present\n", bytes / 1_000_000));
+    for (digests, message) in [
+        (&corrupt, "was already corrupt at the source; the node will detect this and repair it from other regions"),
+        (&unreadable, "is unreadable and was not copied; it will be fetched again if another region has it"),
     ] {
-        digests.iter().for_each(|digest| say(&format!("{digest} has {what}\n")));
+        digests.iter().for_each(|digest| print(&format!("{digest} {message}\n")));
     }
     if finish && !is_finished {
-        let what = format!("{} blobs cannot be read, so the old place is the store still", unreadable.len());
-        return fail(&what, "run it again; to go on without them, add --leave-unreadable");
+        let message = format!("{} blobs are unreadable, so the old store remains active", unreadable.len());
+        return Err(fail(message, "retry, or add --leave-unreadable to finish without them"));
     }
-    let old = match (from.bucket(), from.blobs_directory()) {
-        (Some(bucket), _) => bucket.url,
-        (None, root) => root.join("data").display().to_string(),
-    };
-    say(&if finish {
+    let old = from.bucket().map_or_else(|| from.blobs_directory().join("data").display().to_string(), |old| old.url);
+    print(&if finish {
         format!(
-            "the other place is the blob store now\nnext: start the node with the new configuration; what lies in {old} can be deleted \
-             once `cluster-cli sync` finds nothing missing there\n"
+            "the destination is now the active blob store\nnext: start the node with the new configuration; {old} \
+             can be deleted once `cluster-cli sync` reports nothing missing\n"
         )
     } else {
-        "the node still has its blobs where they were\nnext: stop it, and run the same with --finish: that takes over what came since\n"
+        "the node still uses the old store\nnext: stop it, and repeat this command with --finish to copy the \
+         remaining blobs\n"
             .to_owned()
     });
-    ExitCode::SUCCESS
+    Ok(())
 }
 
-fn progress(moved: Progress, took: Duration) -> String {
-    let Progress { prefixes, prefixes_all, blobs, bytes, .. } = moved;
-    let (share, seconds) = (prefixes as f64 / prefixes_all.max(1) as f64, took.as_secs_f64().max(0.001));
+fn format_progress(moved: MigrationProgress, elapsed: Duration) -> String {
+    let MigrationProgress { prefixes, prefixes_total, blobs, bytes, .. } = moved;
+    let (share, seconds) = (prefixes as f64 / prefixes_total.max(1) as f64, elapsed.as_secs_f64().max(0.001));
     let left = seconds * (1.0 - share) / share.max(0.001);
     let (mb, rate) = (bytes / 1_000_000, bytes as f64 / 1e6 / seconds);
-    format!("{:3.0} %  {blobs} blobs, {mb} MB taken over at {rate:.0} MB/s, about {left:.0} s left", share * 100.0)
+    format!("{:3.0} %  {blobs} blobs, {mb} MB copied at {rate:.0} MB/s, about {left:.0} s left", share * 100.0)
 }
 
-/// Gives the blob store up, so that the next birth formats it.
-pub(crate) fn format(config: &Config, replace: bool) -> ExitCode {
+/// Discards the blob store, so that the next `init` or `join` formats it.
+pub(crate) fn format(config: &Config, replace: bool) -> CommandResult {
     if let Some(bucket) = config.bucket() {
-        let next = "for an empty store name another prefix in storage.bucket; what lies below this one is deleted at its provider";
-        return fail(&format!("the blobs of this region lie in {}, which is not emptied from here", bucket.url), next);
+        let hint = "for an empty store, set another prefix in storage.bucket, and delete the old objects with your \
+             provider's tools";
+        let message =
+            format!("this region's blobs are stored in {}, and this command does not empty buckets", bucket.url);
+        return Err(fail(message, hint));
     }
     let root = config.blobs_directory();
-    let shown = root.display();
-    if !replace {
-        let what = format!("every blob in {shown} would be given up here and fetched again from the other regions");
-        eprintln!("error: {what}");
-        eprintln!("next: run it again with --replace; nothing was changed");
-        return ExitCode::from(2);
-    }
-    match blobs::give_up(&root) {
-        Ok(()) => {
-            say(&format!(
-                "the blob store at {shown} was given up; the next init or join formats it\n{}",
-                rejoin_steps(config)
-            ));
-            ExitCode::SUCCESS
-        }
-        Err(error) => fail(&error.to_string(), "stop the node, look at the disk, then run it again"),
-    }
+    let path = root.display();
+    let warning = format!("this discards every blob in {path}; they are then fetched again from other regions");
+    confirm(replace, "--replace", &warning)?;
+    blobs::wipe(&root).map_err(|error| fail(error, "stop the node, check the disk, then retry"))?;
+    print(&format!("the blob store at {path} was discarded; the next init or join formats it\n"));
+    print(&rejoin_steps(config));
+    Ok(())
 }
 
-/// The commands that let an emptied node replace its former self.
+/// The commands that rejoin a wiped node as its own replacement.
 fn rejoin_steps(config: &Config) -> String {
-    let (region, node) = match birth::member_of(&config.storage.data) {
+    let (region, node) = match bootstrap::read_region_and_node(&config.storage.data) {
         Ok(Some((region, node))) => (region.to_string(), node.to_string()),
         Ok(None) | Err(_) => ("REGION".to_owned(), "NODE".to_owned()),
     };
-    let (create_token, proof) = if config.peer.insecure {
+    let (create_token, auth_flag) = if config.peer.insecure {
         (String::new(), "--insecure")
     } else {
         let command = format!("cluster-cli token create --join --region {region} --endpoint MEMBER");
@@ -159,6 +145,7 @@ fn rejoin_steps(config: &Config) -> String {
     let peer = if peer.contains('[') { format!("'{peer}'") } else { peer };
     format!(
         "next: empty {data} too, start the node, then rejoin. MEMBER is the peer address of a running member.\n\
-         {create_token}  cluster-cli join MEMBER --node {peer} --region {region} --replace {node} {proof}  # on this machine\n"
+         {create_token}  cluster-cli join MEMBER --node {peer} --region {region} --replace {node} {auth_flag}  \
+         # on this machine\n"
     )
 }

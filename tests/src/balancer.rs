@@ -1,8 +1,8 @@
-//! A balancer before several regions that hands every request to the next one, whatever connection it comes on.
+//! A round-robin HTTP load balancer. It picks a region for each request, not for each connection.
 //!
-//! It passes bodies on as they come, both ways, and an answer as soon as its head is there, also while the request's body
-//! is still being sent. It changes nothing but what belongs to a connection, and repeats nothing. One that asks for health
-//! leaves regions out that say that they take no pushes.
+//! Bodies are streamed in both directions. A response is forwarded as soon as its headers arrive, even while the
+//! request body is still being sent. The balancer changes only hop-by-hop headers and never retries. Optional health
+//! checks exclude regions that do not accept pushes.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -22,97 +22,102 @@ use tls::Protocol;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::client::{Ask, BothWays, Client};
+use crate::client::{ByteStream, Client, HttpRequest};
 
-/// Pause between two questions for a region's health, and how long one may take.
+/// Pause between two health checks of a region.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
-/// The same as the interval of many a balancer's default: a region that says nothing for so long gets nothing.
-const HEALTH_DEADLINE: Duration = Duration::from_secs(2);
+/// A region that takes longer to respond is unhealthy. Many load balancers have a similar default.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
-type Answered = Response<Either<Incoming, Full<Bytes>>>;
+type ProxyResponse = Response<Either<Incoming, Full<Bytes>>>;
 
-/// A listening balancer. Ends, with all its connections, when it is dropped.
+/// A running load balancer. Dropping it closes the listener and all connections.
 #[derive(Debug)]
 pub struct Balancer {
     address: SocketAddr,
     tasks: JoinSet<()>,
 }
 
-/// Who is told of every request that has got the head of its answer: the region that gave it, and what it was.
-pub type Witness = Box<dyn Fn(&str, &Method, &Uri, StatusCode) + Send + Sync>;
+/// Called with the region, method, URI and status when the response headers of a request arrive.
+pub type RequestObserver = Box<dyn Fn(&str, &Method, &Uri, StatusCode) + Send + Sync>;
 
-/// How a balancer speaks TLS, to clients and to regions alike.
-pub struct Encrypted {
-    server: tls::Server,
+/// TLS settings for both client connections and upstream connections.
+pub struct TlsSettings {
+    server: tls::TlsServer,
     client: tls::Client,
 }
 
-impl Encrypted {
-    /// It shows the certificate (PEM) that the regions show, and believes no other.
-    pub fn by(certificate: &str, key: &str) -> Encrypted {
-        let pair = tls::Pair::parse(certificate, key).expect("a certificate and its key");
-        Encrypted {
-            server: tls::Server::new(&pair, &[Protocol::Http1]).expect("a server"),
+impl TlsSettings {
+    /// Presents the regions' own certificate (PEM), and trusts only that certificate.
+    pub fn from_pem(certificate: &str, key: &str) -> TlsSettings {
+        let pair = tls::CertificatePair::parse(certificate, key).expect("a certificate and its key");
+        TlsSettings {
+            server: tls::TlsServer::new(&pair, &[Protocol::Http1]).expect("a server"),
             client: tls::Client::trusting(certificate.as_bytes(), Protocol::Http1).expect("a client"),
         }
     }
 }
 
-/// What its connections share.
+/// State shared by all connections.
 struct Shared {
-    encrypted: Option<Encrypted>,
+    tls_settings: Option<TlsSettings>,
     regions: Vec<String>,
-    /// Which of them are given requests.
+    /// Indexed like `regions`.
     healthy: Vec<AtomicBool>,
-    turn: AtomicUsize,
-    witness: Option<Witness>,
-    callers: Callers,
+    cursor: AtomicUsize,
+    observer: Option<RequestObserver>,
+    upstreams: Upstreams,
 }
 
-/// Connections to those whose answers are passed on: one for each request.
+/// Owns the upstream connections. Each request opens a new one.
 #[derive(Debug, Default)]
-pub(crate) struct Callers(Mutex<JoinSet<()>>);
+pub(crate) struct Upstreams(Mutex<JoinSet<()>>);
 
 impl Balancer {
-    /// Listens on a free loopback port before `regions` (`host:port` of their registries).
+    /// Listens on a free loopback port. `regions` holds the `host:port` of each registry.
     pub async fn listen(regions: Vec<String>) -> Balancer {
-        Balancer::begin(0, regions, None, None).await.0
+        Balancer::start(0, regions, None, None).await.0
     }
 
-    /// The same, and asks each region every 200 ms whether it takes pushes; those that do not get no requests.
-    pub async fn listen_to_the_healthy(regions: Vec<String>) -> Balancer {
-        let (mut balancer, shared) = Balancer::begin(0, regions, None, None).await;
+    /// Like [`Balancer::listen`], but skips regions that do not accept pushes. Checks each region every 200 ms.
+    pub async fn listen_with_health_checks(regions: Vec<String>) -> Balancer {
+        let (mut balancer, shared) = Balancer::start(0, regions, None, None).await;
         for region in 0..shared.regions.len() {
-            balancer.tasks.spawn(watch(shared.clone(), region));
+            balancer.tasks.spawn(poll_health(shared.clone(), region));
         }
         balancer
     }
 
-    /// Listens on this loopback port (0: a free one), speaks TLS and nothing else, and tells `witness` of every request.
-    pub async fn listen_on(port: u16, regions: Vec<String>, witness: Witness, encrypted: Encrypted) -> Balancer {
-        Balancer::begin(port, regions, Some(witness), Some(encrypted)).await.0
-    }
-
-    async fn begin(
+    /// Listens for TLS only on a loopback port (0 picks a free one), and reports every request to `observer`.
+    pub async fn listen_on(
         port: u16,
         regions: Vec<String>,
-        witness: Option<Witness>,
-        encrypted: Option<Encrypted>,
+        observer: RequestObserver,
+        tls_settings: TlsSettings,
+    ) -> Balancer {
+        Balancer::start(port, regions, Some(observer), Some(tls_settings)).await.0
+    }
+
+    async fn start(
+        port: u16,
+        regions: Vec<String>,
+        observer: Option<RequestObserver>,
+        tls_settings: Option<TlsSettings>,
     ) -> (Balancer, Arc<Shared>) {
-        assert!(!regions.is_empty(), "a balancer stands before something");
+        assert!(!regions.is_empty(), "a load balancer needs at least one region");
         let listener = TcpListener::bind(("127.0.0.1", port)).await.expect("the loopback port is free");
-        let address = listener.local_addr().expect("it listens");
+        let address = listener.local_addr().expect("the listener is bound");
         let healthy = regions.iter().map(|_| AtomicBool::new(true)).collect();
         let shared = Arc::new(Shared {
-            encrypted,
+            tls_settings,
             regions,
             healthy,
-            turn: AtomicUsize::new(0),
-            witness,
-            callers: Callers::default(),
+            cursor: AtomicUsize::new(0),
+            observer,
+            upstreams: Upstreams::default(),
         });
         let mut tasks = JoinSet::new();
-        let own = shared.clone();
+        let task_state = shared.clone();
         tasks.spawn(async move {
             let mut clients = JoinSet::new();
             loop {
@@ -121,34 +126,34 @@ impl Balancer {
                     Some(_) = clients.join_next() => continue,
                 };
                 if let Ok((stream, _)) = accepted {
-                    clients.spawn(serve(own.clone(), stream));
+                    clients.spawn(serve(task_state.clone(), stream));
                 }
             }
         });
         (Balancer { address, tasks }, shared)
     }
 
-    /// `host:port` that clients use.
+    /// The `host:port` that clients connect to.
     pub fn address(&self) -> String {
         self.address.to_string()
     }
 }
 
-/// Asks a region for its health for as long as the balancer lives.
-async fn watch(shared: Arc<Shared>, region: usize) {
+/// Polls a region's readiness until the balancer is dropped.
+async fn poll_health(shared: Arc<Shared>, region: usize) {
     let client = Client::new(shared.regions[region].clone());
     loop {
-        let ask = Ask::new(Method::GET, "/readyz?for=push").within(HEALTH_DEADLINE);
-        let takes_pushes = client.send(ask).await.is_ok_and(|answer| answer.status.is_success());
-        shared.healthy[region].store(takes_pushes, Ordering::Relaxed);
+        let request = HttpRequest::new(Method::GET, "/readyz?for=push").with_timeout(HEALTH_TIMEOUT);
+        let accepts_pushes = client.send(request).await.is_ok_and(|response| response.status.is_success());
+        shared.healthy[region].store(accepts_pushes, Ordering::Relaxed);
         tokio::time::sleep(HEALTH_INTERVAL).await;
     }
 }
 
 async fn serve(shared: Arc<Shared>, stream: TcpStream) {
     stream.set_nodelay(true).ok();
-    let stream: Box<dyn BothWays> = match &shared.encrypted {
-        Some(Encrypted { server, .. }) => {
+    let stream: Box<dyn ByteStream> = match &shared.tls_settings {
+        Some(TlsSettings { server, .. }) => {
             let Ok((stream, _)) = server.accept(stream).await else { return };
             Box::new(stream)
         }
@@ -156,52 +161,53 @@ async fn serve(shared: Arc<Shared>, stream: TcpStream) {
     };
     let service = service_fn(move |request| {
         let shared = shared.clone();
-        async move { Ok::<_, Infallible>(shared.pass_on(request).await) }
+        async move { Ok::<_, Infallible>(shared.handle(request).await) }
     });
-    // What breaks is seen by the client, or was its doing.
+    // The client either caused a connection error or sees it itself.
     http1::Builder::new().serve_connection(TokioIo::new(stream), service).await.ok();
 }
 
 impl Shared {
-    /// The next region that is healthy; if none is, the next one.
-    fn next(&self) -> &str {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let all = self.regions.len();
-        let mut turns = (turn..turn + all).map(|turn| turn % all);
-        let healthy = turns.find(|region| self.healthy[*region].load(Ordering::Relaxed));
-        &self.regions[healthy.unwrap_or(turn % all)]
+    /// Picks the next healthy region, or simply the next region if none is healthy.
+    fn pick_region(&self) -> &str {
+        let cursor = self.cursor.fetch_add(1, Ordering::Relaxed);
+        let count = self.regions.len();
+        let mut candidates = (cursor..cursor + count).map(|cursor| cursor % count);
+        let healthy = candidates.find(|region| self.healthy[*region].load(Ordering::Relaxed));
+        &self.regions[healthy.unwrap_or(cursor % count)]
     }
 
-    async fn pass_on(&self, request: Request<Incoming>) -> Answered {
-        let region = self.next();
+    async fn handle(&self, request: Request<Incoming>) -> ProxyResponse {
+        let region = self.pick_region();
         let (method, uri) = (request.method().clone(), request.uri().clone());
-        let client = self.encrypted.as_ref().map(|encrypted| &encrypted.client);
-        let asked = self.callers.ask_by(region, client, request).await.map(|answer| answer.map(Either::Left));
-        let mut answer = asked.unwrap_or_else(|why| {
-            let mut answer = Response::new(Either::Right(Full::from(format!("{region}: {why}"))));
-            *answer.status_mut() = StatusCode::BAD_GATEWAY;
-            answer
+        let client = self.tls_settings.as_ref().map(|tls_settings| &tls_settings.client);
+        let result =
+            self.upstreams.forward_with_tls(region, client, request).await.map(|response| response.map(Either::Left));
+        let mut response = result.unwrap_or_else(|reason| {
+            let mut response = Response::new(Either::Right(Full::from(format!("{region}: {reason}"))));
+            *response.status_mut() = StatusCode::BAD_GATEWAY;
+            response
         });
-        if let Some(witness) = &self.witness {
-            witness(region, &method, &uri, answer.status());
+        if let Some(observer) = &self.observer {
+            observer(region, &method, &uri, response.status());
         }
-        // A client may still be sending what nobody reads: its connection is not used again.
-        answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-        answer
+        // The client may still be sending an unread body, so the connection cannot be reused.
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        response
     }
 }
 
-impl Callers {
-    /// Passes a request on to `host:port`, but for what belongs to a connection.
-    pub(crate) async fn ask<B>(&self, address: &str, request: Request<B>) -> Result<Response<Incoming>, String>
+impl Upstreams {
+    /// Forwards a request to `host:port` without its hop-by-hop headers.
+    pub(crate) async fn forward<B>(&self, address: &str, request: Request<B>) -> Result<Response<Incoming>, String>
     where
         B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + Unpin + 'static,
     {
-        self.ask_by(address, None, request).await
+        self.forward_with_tls(address, None, request).await
     }
 
-    /// The same; with a `client` over TLS.
-    async fn ask_by<B>(
+    /// Forwards a request, over TLS if `client` is given.
+    async fn forward_with_tls<B>(
         &self,
         address: &str,
         client: Option<&tls::Client>,
@@ -214,7 +220,7 @@ impl Callers {
     {
         let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
         stream.set_nodelay(true).map_err(|error| error.to_string())?;
-        let stream: Box<dyn BothWays> = match client.zip(address.rsplit_once(':')) {
+        let stream: Box<dyn ByteStream> = match client.zip(address.rsplit_once(':')) {
             Some((client, (host, _))) => {
                 Box::new(client.connect(host, stream).await.map_err(|error| error.to_string())?)
             }
@@ -229,7 +235,7 @@ impl Callers {
                 driver.await.ok();
             });
         }
-        // Both belong to the client's own connection.
+        // These headers apply only to the client's connection.
         request.headers_mut().remove(CONNECTION);
         request.headers_mut().remove(EXPECT);
         sender.send_request(request).await.map_err(|error| error.to_string())
@@ -242,20 +248,20 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::client::{Ask, Client};
+    use crate::client::{Client, HttpRequest};
 
-    /// Answers every connection with its name.
-    async fn named(name: &'static str) -> (String, JoinSet<()>) {
+    /// Starts a server that responds to every request with `name`.
+    async fn start_named_server(name: &'static str) -> (String, JoinSet<()>) {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("loopback ports are free");
-        let address = listener.local_addr().expect("it listens").to_string();
+        let address = listener.local_addr().expect("the listener is bound").to_string();
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut head = [0; 1024];
-                let read = stream.read(&mut head).await.expect("a request comes");
-                assert!(head[..read].ends_with(b"\r\n\r\n"), "a head in one piece");
-                let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{name}", name.len());
-                stream.write_all(answer.as_bytes()).await.expect("the balancer listens");
+                let read = stream.read(&mut head).await.expect("a request arrives");
+                assert!(head[..read].ends_with(b"\r\n\r\n"), "the headers must arrive in one read");
+                let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{name}", name.len());
+                stream.write_all(response.as_bytes()).await.expect("the balancer listens");
             }
         });
         (address, tasks)
@@ -263,12 +269,12 @@ mod tests {
 
     #[tokio::test]
     async fn every_request_goes_to_the_next_region() {
-        let regions = [named("a").await, named("b").await, named("c").await];
+        let regions = [start_named_server("a").await, start_named_server("b").await, start_named_server("c").await];
         let balancer = Balancer::listen(regions.iter().map(|(address, _)| address.clone()).collect()).await;
         let client = Client::new(balancer.address());
         let mut seen = String::new();
         for _ in 0..7 {
-            seen += &client.send(Ask::new(Method::GET, "/")).await.expect("it answers").text();
+            seen += &client.send(HttpRequest::new(Method::GET, "/")).await.expect("the balancer responds").text();
         }
         assert_eq!(seen, "abcabca");
     }

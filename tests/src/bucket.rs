@@ -1,4 +1,4 @@
-//! An object store on this machine, for regions whose blobs lie in a bucket.
+//! Runs a local MinIO server for regions that store their blobs in a bucket.
 
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpStream};
@@ -16,24 +16,27 @@ use crate::environment::isolate;
 
 pub mod proxy;
 
-/// Names the program, where it is not in the path.
-const VARIABLE: &str = "LONGSHORE_TEST_MINIO";
+/// Path of the MinIO binary, if it is not in `PATH`.
+const MINIO_VARIABLE: &str = "LONGSHORE_TEST_MINIO";
 const USER: &str = "longshore";
 const SECRET: &str = "longshore-secret";
-/// How often it is looked at whether it has started, and the pause between.
-const LOOKS_MAX: usize = 3000;
-const LOOK: Duration = Duration::from_millis(20);
+/// Limits the wait for startup to about one minute.
+const STARTUP_POLLS_MAX: usize = 3000;
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Names a file with stores that somebody started, for every region of every test: see `tests/stores/run`.
-const STORES: &str = "LONGSHORE_TEST_STORES";
+/// Path of a file that lists external object stores for all tests to use. See `tests/stores/run`.
+const STORES_VARIABLE: &str = "LONGSHORE_TEST_STORES";
 
-/// Where region `index` of a cluster is to keep its blobs, if somebody started stores for that. No two clusters share a `name`.
-pub(crate) fn given(index: usize, name: &str) -> Vec<(&'static str, String)> {
-    let Some(file) = std::env::var_os(STORES) else { return Vec::new() };
+/// Bucket settings for region `index`, or nothing if no external stores are configured. `name` must be unique to the
+/// cluster.
+pub(crate) fn external_store_settings(index: usize, name: &str) -> Vec<(&'static str, String)> {
+    let Some(file) = std::env::var_os(STORES_VARIABLE) else { return Vec::new() };
     let text = fs::read_to_string(&file).expect("LONGSHORE_TEST_STORES names a file");
     let stores: Vec<&str> = text.lines().collect();
     let fields: Vec<&str> = stores[index % stores.len()].split(' ').collect();
-    let [bucket, endpoint, keys] = fields[..] else { panic!("a line has a bucket, its server and a file with keys") };
+    let [bucket, endpoint, keys] = fields[..] else {
+        panic!("each line must hold a bucket, an endpoint and a credentials file")
+    };
     vec![
         ("storage.bucket", quoted(format!("{bucket}/{name}/{index}"))),
         ("storage.bucket_endpoint", quoted(endpoint)),
@@ -41,9 +44,9 @@ pub(crate) fn given(index: usize, name: &str) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// A MinIO server. It ends with the test.
+/// A MinIO server, killed on drop.
 #[derive(Debug)]
-pub struct Server {
+pub struct MinioServer {
     program: PathBuf,
     address: SocketAddr,
     directory: PathBuf,
@@ -53,43 +56,44 @@ pub struct Server {
 }
 
 /// Finds MinIO: in `LONGSHORE_TEST_MINIO`, where `.ci/install-tools` puts it, or in `PATH`.
-pub fn program() -> Option<PathBuf> {
-    let named = std::env::var_os(VARIABLE).map(PathBuf::from);
+pub fn find_minio() -> Option<PathBuf> {
+    let named = std::env::var_os(MINIO_VARIABLE).map(PathBuf::from);
     // A program is two levels below the target directory, and a test program three.
-    let own = std::env::current_exe().unwrap_or_default();
-    let installed = own.ancestors().skip(2).take(2).map(|target| target.join("tools/bin"));
+    let executable = std::env::current_exe().unwrap_or_default();
+    let installed = executable.ancestors().skip(2).take(2).map(|target| target.join("tools/bin"));
     let paths = std::env::var_os("PATH").unwrap_or_default();
     let folders = installed.chain(std::env::split_paths(&paths));
     named.or_else(|| folders.map(|folder| folder.join("minio")).find(|file| file.is_file()))
 }
 
-impl Server {
-    /// Like [`Server::start`], on a reserved loopback port. Without MinIO, reports the test as skipped and returns `None`.
-    pub fn start_or_skip(directory: &Path, buckets: &[&str]) -> Option<Server> {
-        let Some(program) = program() else {
-            skip(Requirement::Minio, &format!("MinIO was not found: run .ci/install-tools, or set {VARIABLE}"));
+impl MinioServer {
+    /// Like [`Server::start`], on a reserved loopback port. Without MinIO, reports the test as skipped and returns
+    /// `None`.
+    pub fn start_or_skip(directory: &Path, buckets: &[&str]) -> Option<MinioServer> {
+        let Some(program) = find_minio() else {
+            skip(Requirement::Minio, &format!("MinIO was not found: run .ci/install-tools, or set {MINIO_VARIABLE}"));
             return None;
         };
         let ports = Ports::reserve(1);
-        let mut server = Server::start(program, ports.address(0), directory, buckets);
+        let mut server = MinioServer::start(program, ports.address(0), directory, buckets);
         server.reservation = Some(ports);
         Some(server)
     }
 
-    /// Starts one that keeps everything in `directory`, with one bucket for each of `buckets`.
-    pub fn start(program: PathBuf, address: SocketAddr, directory: &Path, buckets: &[&str]) -> Server {
+    /// Starts a server that stores its data in `directory` and has the given buckets.
+    pub fn start(program: PathBuf, address: SocketAddr, directory: &Path, buckets: &[&str]) -> MinioServer {
         for bucket in buckets {
             fs::create_dir_all(directory.join("objects").join(bucket)).expect("the test directory is writable");
         }
         let keys = format!("aws_access_key_id = {USER}\naws_secret_access_key = {SECRET}\n");
         fs::write(directory.join("keys"), keys).expect("the test directory is writable");
         let mut server =
-            Server { program, address, directory: directory.to_path_buf(), process: None, reservation: None };
+            MinioServer { program, address, directory: directory.to_path_buf(), process: None, reservation: None };
         server.restart();
         server
     }
 
-    /// Starts it again, and waits until it takes connections.
+    /// Restarts the server and waits until it accepts connections.
     pub fn restart(&mut self) {
         self.kill();
         let log = File::options().append(true).create(true).open(self.directory.join("log"));
@@ -105,20 +109,20 @@ impl Server {
             .env("MINIO_BROWSER", "off")
             .env("MINIO_UPDATE", "off")
             .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a file can be shared"))
+            .stdout(log.try_clone().expect("the file handle can be cloned"))
             .stderr(log)
             .spawn();
         self.process = Some(child.expect("the server starts"));
-        let is_there = |_| {
-            std::thread::sleep(LOOK);
+        let is_listening = |_| {
+            std::thread::sleep(STARTUP_POLL_INTERVAL);
             TcpStream::connect(self.address).is_ok()
         };
-        assert!((0..LOOKS_MAX).any(is_there), "the object store does not start: see its log");
+        assert!((0..STARTUP_POLLS_MAX).any(is_listening), "MinIO did not start; see its log");
     }
 
-    /// Starts it again with a certificate; what a region has to be told then, beyond [`Server::settings`].
-    pub fn encrypt(&mut self) -> Vec<(&'static str, String)> {
-        let (folder, pair) = (self.directory.join("certificates"), certificate::shown());
+    /// Restarts the server with TLS. Returns the node settings needed in addition to [`MinioServer::settings`].
+    pub fn enable_tls(&mut self) -> Vec<(&'static str, String)> {
+        let (folder, pair) = (self.directory.join("certificates"), certificate::shared());
         fs::create_dir_all(&folder).expect("the test directory is writable");
         for (name, text) in [("public.crt", &pair.certificate), ("private.key", &pair.key)] {
             fs::write(folder.join(name), text).expect("the test directory is writable");
@@ -130,7 +134,7 @@ impl Server {
         ]
     }
 
-    /// `kill -9`.
+    /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill().ok();
@@ -138,25 +142,24 @@ impl Server {
         }
     }
 
-    /// SIGSTOP or SIGCONT: it takes connections, and answers nothing.
-    pub fn hang(&self, hangs: bool) {
-        let process = self.process.as_ref().expect("it runs");
-        let signal = if hangs { Signal::STOP } else { Signal::CONT };
-        kill_process(Pid::from_child(process), signal).expect("it can be signalled");
+    /// Sends SIGSTOP or SIGCONT. A paused server accepts connections but never responds.
+    pub fn set_paused(&self, is_paused: bool) {
+        let process = self.process.as_ref().expect("the server is running");
+        let signal = if is_paused { Signal::STOP } else { Signal::CONT };
+        kill_process(Pid::from_child(process), signal).expect("the server can be signalled");
     }
 
-    /// Where it listens.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What a region has to be told to keep its blobs in a bucket, below a prefix.
+    /// Node settings that store blobs in `bucket` under `prefix`.
     pub fn settings(&self, bucket: &str, prefix: &str) -> Vec<(&'static str, String)> {
-        self.settings_by(self.address, bucket, prefix)
+        self.settings_via(self.address, bucket, prefix)
     }
 
-    /// The same for one that finds it at another address.
-    pub fn settings_by(&self, address: SocketAddr, bucket: &str, prefix: &str) -> Vec<(&'static str, String)> {
+    /// Like [`MinioServer::settings`], for a node that connects through `address`, such as a proxy.
+    pub fn settings_via(&self, address: SocketAddr, bucket: &str, prefix: &str) -> Vec<(&'static str, String)> {
         vec![
             ("storage.bucket", quoted(format!("s3://{bucket}/{prefix}"))),
             ("storage.bucket_endpoint", quoted(format!("http://{address}"))),
@@ -164,10 +167,10 @@ impl Server {
         ]
     }
 
-    /// Where objects lie whose keys contain `part`: one folder each.
+    /// Paths of the objects whose key contains `part`. MinIO stores each object as a directory.
     pub fn objects(&self, part: &str) -> Vec<PathBuf> {
-        let (mut found, mut open) = (Vec::new(), vec![self.directory.join("objects")]);
-        while let Some(folder) = open.pop() {
+        let (mut found, mut pending) = (Vec::new(), vec![self.directory.join("objects")]);
+        while let Some(folder) = pending.pop() {
             if folder.join("xl.meta").exists() {
                 if folder.to_string_lossy().contains(part) {
                     found.push(folder);
@@ -175,47 +178,48 @@ impl Server {
                 continue;
             }
             let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
-            // Its own files begin with a dot.
-            let is_own = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
-            open.extend(entries.filter(|path| path.is_dir() && !is_own(path)));
+            // MinIO's internal files start with a dot.
+            let is_internal =
+                |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
+            pending.extend(entries.filter(|path| path.is_dir() && !is_internal(path)));
         }
         found
     }
 
-    /// Uploads that were begun and neither completed nor aborted.
+    /// Multipart uploads that were neither completed nor aborted.
     pub fn uploads(&self) -> Vec<PathBuf> {
-        let begun = self.directory.join("objects/.minio.sys/multipart");
-        let entries = fs::read_dir(begun).into_iter().flatten().flatten().map(|entry| entry.path());
+        let multipart_dir = self.directory.join("objects/.minio.sys/multipart");
+        let entries = fs::read_dir(multipart_dir).into_iter().flatten().flatten().map(|entry| entry.path());
         let has_any = |path: &PathBuf| fs::read_dir(path).is_ok_and(|mut uploads| uploads.next().is_some());
         entries.filter(|path| path.is_dir() && has_any(path)).collect()
     }
 
-    /// Bytes of large blobs that nothing stands for: what an upload left that never became one.
+    /// Data objects of large blobs that no marker refers to. An interrupted upload leaves these behind.
     pub fn orphans(&self) -> Vec<PathBuf> {
-        let known: Vec<String> = self.objects("/data/").iter().map(|path| name(path)).collect();
+        let known: Vec<String> = self.objects("/data/").iter().map(|path| file_name(path)).collect();
         let is_known = |copy: String| known.iter().any(|known| known.contains(&format!("-{copy}.")));
-        self.objects("/large/").into_iter().filter(|path| !is_known(name(path))).collect()
+        self.objects("/large/").into_iter().filter(|path| !is_known(file_name(path))).collect()
     }
 
-    /// What stands for a large blob whose bytes are not there.
-    pub fn hollow(&self) -> Vec<PathBuf> {
+    /// Markers of large blobs whose data object is missing.
+    pub fn dangling_markers(&self) -> Vec<PathBuf> {
         // Listed first, because a concurrent upload writes its pointer after its data.
         let pointers = self.objects("/data/");
-        let known: Vec<String> = self.objects("/large/").iter().map(|path| name(path)).collect();
-        let is_hollow = |path: &PathBuf| {
-            let name = name(path);
+        let known: Vec<String> = self.objects("/large/").iter().map(|path| file_name(path)).collect();
+        let is_dangling = |path: &PathBuf| {
+            let name = file_name(path);
             let copy = name.split_once('-').and_then(|(_, copy)| copy.split_once('.'));
             copy.is_some_and(|(copy, size)| size != "groups" && !known.iter().any(|known| known == copy))
         };
-        pointers.into_iter().filter(is_hollow).filter(|path| path.join("xl.meta").exists()).collect()
+        pointers.into_iter().filter(is_dangling).filter(|path| path.join("xl.meta").exists()).collect()
     }
 }
 
-fn name(path: &Path) -> String {
+fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-impl Drop for Server {
+impl Drop for MinioServer {
     fn drop(&mut self) {
         self.kill();
     }

@@ -1,4 +1,4 @@
-//! Regions on this machine: started, killed, cut off, wiped and brought back as a test likes.
+//! A local cluster of node processes that a test can start, kill, partition, wipe and restore.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use tempfile::TempDir;
 use test_support::ports::Ports;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use crate::admin::ClusterStatus;
 use crate::binaries;
 use crate::bucket;
 use crate::certificate;
@@ -16,9 +17,8 @@ use crate::client::Client;
 use crate::config::{self, Settings};
 use crate::logs;
 use crate::mesh::Mesh;
-use crate::network::ClusterStatus;
 use crate::process::Process;
-pub use crate::region::{Door, Region};
+pub use crate::region::{HttpTransport, Region};
 use crate::registry::Registry;
 use crate::wait;
 
@@ -41,8 +41,8 @@ const ALWAYS_ALLOWED: &[&str] = &[
     "connection_limit_reduced",
 ];
 
-/// How long anything that should happen by itself may take on a slow machine.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+/// The default timeout for waiting on a condition. It allows for slow machines.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How a cluster is started.
 #[derive(Clone, Debug)]
@@ -51,19 +51,18 @@ pub struct Options {
     pub profile: &'static str,
     /// Durability of all repositories.
     pub durability: &'static str,
-    /// How the registries are spoken to.
-    pub door: Door,
-    /// Clients of the registry have to log in; those that the cluster gives out do.
+    pub transport: HttpTransport,
+    /// Require authentication. The clients that [`Cluster`] returns are logged in.
     pub login: bool,
-    /// Lay a proxy under every connection between regions.
+    /// Route all traffic between regions through proxies.
     pub meshed: bool,
-    /// Round trip between regions; needs `meshed`.
+    /// Round-trip time between regions. Requires `meshed`.
     pub round_trip: Duration,
     /// `section.key` and TOML value, for every region.
     pub settings: Vec<(&'static str, String)>,
-    /// The same, for the last region alone.
-    pub last: Vec<(&'static str, String)>,
-    /// Codes of the warnings and errors that this test expects in the logs. See [`logs::complaints`].
+    /// Like `settings`, for the last region only.
+    pub last_region_settings: Vec<(&'static str, String)>,
+    /// Codes of the warnings and errors that this test expects in the logs. See [`logs::unexpected_lines`].
     pub allowed: Vec<&'static str>,
     /// Another `longshore-node` to create the cluster with. Restarts use this build.
     pub first_binary: Option<PathBuf>,
@@ -74,12 +73,12 @@ impl Default for Options {
         Options {
             profile: "lan",
             durability: "majority",
-            door: Door::Plain,
+            transport: HttpTransport::Plain,
             login: false,
             meshed: false,
             round_trip: Duration::ZERO,
             settings: Vec::new(),
-            last: Vec::new(),
+            last_region_settings: Vec::new(),
             allowed: Vec::new(),
             first_binary: None,
         }
@@ -87,34 +86,34 @@ impl Default for Options {
 }
 
 impl Options {
-    /// With proxies between the regions.
+    /// Default options with proxies between the regions.
     pub fn meshed() -> Options {
         Options { meshed: true, ..Options::default() }
     }
 }
 
-/// A cluster of regions. Clusters of one test program run one after the other: two cores are few.
+/// A local cluster. A test process runs at most three at a time.
 pub struct Cluster {
     /// The regions, in the order they joined.
     pub regions: Vec<Region>,
-    /// The links between them, when the options asked for some.
+    /// The proxies between the regions, if [`Options::meshed`] is set.
     pub mesh: Option<Mesh>,
     options: Options,
-    nodes_minted: u64,
+    nodes_admitted: u64,
     directory: Option<TempDir>,
     _ports: Ports,
-    _turn: SemaphorePermit<'static>,
+    _permit: SemaphorePermit<'static>,
 }
 
 impl Cluster {
-    /// Starts `count` regions and waits until all of them take pushes.
+    /// Starts `count` regions and waits until all of them accept pushes.
     pub async fn start(count: usize, options: Options) -> Cluster {
         Cluster::start_with_spare(count, 0, options).await
     }
 
-    /// The same, and `spare` nodes that belong to nothing and do not run yet.
+    /// Like [`Cluster::start`], and also configures `spare` regions without starting or joining them.
     pub async fn start_with_spare(count: usize, spare: usize, options: Options) -> Cluster {
-        let mut cluster = Cluster::unborn(count + spare, options).await;
+        let mut cluster = Cluster::uninitialized(count + spare, options).await;
         for index in 0..count {
             cluster.regions[index]
                 .start_binary(cluster.options.first_binary.as_ref().unwrap_or(&binaries::binaries().node), &[]);
@@ -130,7 +129,7 @@ impl Cluster {
         cluster
     }
 
-    /// Has clients log in, and gives out one login that may do everything.
+    /// Turns on authentication and creates a robot with full permissions.
     async fn require_login(&mut self) {
         let endpoint = self.regions[0].endpoint();
         let run = |arguments: &[&str]| {
@@ -145,58 +144,59 @@ impl Cluster {
         self.regions.iter_mut().for_each(|region| region.login = Some(format!("tests:{secret}")));
         for region in self.regions.iter().filter(|region| region.is_running()) {
             let client = Client::new(region.registry()).with_tokens();
-            let ask = || crate::client::Ask::new(http::Method::GET, "/v2/");
-            wait::until("a region to give tokens, and to ask for them", PATIENCE, || async {
-                let answers = (client.send(ask()).await, client.logged_out().send(ask()).await);
-                let is_so = matches!(&answers, (Ok(with), Ok(without)) if with.status == 200 && without.status == 401);
-                if is_so { Ok(()) } else { Err(format!("{answers:?}")) }
+            let request = || crate::client::HttpRequest::new(http::Method::GET, "/v2/");
+            wait::until("the region to issue and require tokens", WAIT_TIMEOUT, || async {
+                let responses = (client.send(request()).await, client.logged_out().send(request()).await);
+                let is_enforced =
+                    matches!(&responses, (Ok(with), Ok(without)) if with.status == 200 && without.status == 401);
+                if is_enforced { Ok(()) } else { Err(format!("{responses:?}")) }
             })
             .await;
         }
     }
 
-    /// Lays out `count` regions; none has a process yet.
-    pub async fn unborn(count: usize, options: Options) -> Cluster {
-        // They mostly wait, and two cores carry three of them.
-        static TURNS: Semaphore = Semaphore::const_new(3);
-        let turn = TURNS.acquire().await.expect("nobody closes it");
+    /// Creates the directories and configuration of `count` regions without starting them.
+    pub async fn uninitialized(count: usize, options: Options) -> Cluster {
+        // Clusters are mostly idle, so two cores can run three.
+        static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(3);
+        let permit = CLUSTER_SLOTS.acquire().await.expect("the semaphore is never closed");
         let directory = tempfile::Builder::new().prefix("longshore-").tempdir().expect("a temporary directory");
-        let mesh = if options.meshed { Some(Mesh::lay(count).await) } else { None };
+        let mesh = if options.meshed { Some(Mesh::start(count).await) } else { None };
         raise_open_file_limit();
         let ports = Ports::reserve(u16::try_from(3 * count).expect("a cluster has few regions"));
         let mut regions = Vec::new();
         for (index, name) in NAMES.iter().enumerate().take(count) {
-            let own = directory.path().join(name);
-            fs::create_dir_all(&own).expect("the temporary directory is writable");
+            let region_dir = directory.path().join(name);
+            fs::create_dir_all(&region_dir).expect("the temporary directory is writable");
             let [http, peer, operator] = [0, 1, 2].map(|offset| ports.address(3 * index + offset));
-            let door = options.door;
+            let transport = options.transport;
             regions.push(Region {
                 name,
                 http,
-                door,
+                transport,
                 peer,
                 operator,
                 node: 0,
                 login: None,
-                directory: own,
+                directory: region_dir,
                 process: None,
             });
         }
         let directory = Some(directory);
-        let cluster = Cluster { regions, mesh, options, nodes_minted: 0, directory, _ports: ports, _turn: turn };
+        let cluster = Cluster { regions, mesh, options, nodes_admitted: 0, directory, _ports: ports, _permit: permit };
         for index in 0..count {
             cluster.configure(index, &[]);
         }
         cluster
     }
 
-    /// Writes the configuration of a region, with `more` beyond the options; it counts from the next start.
-    pub fn configure(&self, index: usize, more: &[(&str, String)]) {
+    /// Writes a region's configuration file for its next start. `overrides` take precedence over the options.
+    pub fn configure(&self, index: usize, overrides: &[(&str, String)]) {
         let region = &self.regions[index];
         let mut settings: Settings = config::base(region.http, region.peer, &region.data(), self.options.profile);
         settings.set("operator.listen", config::quoted(region.operator));
-        if region.door != Door::Plain {
-            let pair = certificate::shown();
+        if region.transport != HttpTransport::Plain {
+            let pair = certificate::shared();
             for (key, name, text) in
                 [("http.certificate", "registry.crt", &pair.certificate), ("http.key", "registry.key", &pair.key)]
             {
@@ -208,89 +208,89 @@ impl Cluster {
         if let Some(mesh) = &self.mesh {
             settings.set("peer.via", config::via(&mesh.via(index)));
         }
-        let last = if index + 1 == self.regions.len() { &self.options.last[..] } else { &[] };
+        let last = if index + 1 == self.regions.len() { &self.options.last_region_settings[..] } else { &[] };
         let name = self.directory().file_name().unwrap_or_default().to_string_lossy();
-        for (key, value) in bucket::given(index, &name) {
+        for (key, value) in bucket::external_store_settings(index, &name) {
             settings.set(key, value);
         }
         for (key, value) in self.options.settings.iter().chain(last) {
             settings.set(key, value.clone());
         }
-        for (key, value) in more {
+        for (key, value) in overrides {
             settings.set(key, value.clone());
         }
         fs::write(region.directory.join("node.toml"), settings.render()).expect("the temporary directory is writable");
     }
 
-    /// Directory of the whole test.
+    /// The temporary directory that holds all regions.
     pub fn directory(&self) -> &Path {
-        self.directory.as_ref().expect("kept until the end").path()
+        self.directory.as_ref().expect("the directory is only taken on drop").path()
     }
 
-    /// Makes a region the first of the cluster.
+    /// Bootstraps the cluster on one region.
     pub async fn init(&mut self, index: usize) {
-        self.foresee(index);
+        self.route_next_node(index);
         let region = &self.regions[index];
         let durability = self.options.durability;
-        let what = format!("{} to begin the cluster", region.name);
-        let node = wait::until(&what, PATIENCE, || async {
+        let description = format!("{} to initialize the cluster", region.name);
+        let node = wait::until(&description, WAIT_TIMEOUT, || async {
             let mut admin = region.admin().await?;
             let status = admin.node_status().await?;
             if status.is_member { Ok(status.node) } else { admin.init(region.name, durability).await }
         })
         .await;
-        wait::until("the socket of its own machine", PATIENCE, || async {
+        wait::until("the admin socket to appear", WAIT_TIMEOUT, || async {
             let endpoint = region.endpoint();
             if endpoint.starts_with("unix:") { Ok(()) } else { Err(endpoint) }
         })
         .await;
-        self.born(index, node);
+        self.record_node_id(index, node);
     }
 
-    /// Makes a region a member, through `member`.
+    /// Joins region `index` to the cluster through region `member`.
     pub async fn join(&mut self, index: usize, member: usize, replace: Option<u64>) {
-        self.foresee(index);
+        self.route_next_node(index);
         let region = &self.regions[index];
-        let inviting = &self.regions[member];
-        let member = inviting.peer.to_string();
-        let what = format!("{} to join", region.name);
-        let node = wait::until(&what, PATIENCE, || async {
+        let member_region = &self.regions[member];
+        let member = member_region.peer.to_string();
+        let description = format!("{} to join", region.name);
+        let node = wait::until(&description, WAIT_TIMEOUT, || async {
             let mut admin = region.admin().await?;
             let status = admin.node_status().await?;
             if status.is_member {
                 return Ok(status.node);
             }
-            let token = inviting.admin().await?.invite(region.name).await?;
+            let token = member_region.admin().await?.create_join_token(region.name).await?;
             admin.join(&member, region.name, replace, &token).await
         })
         .await;
-        self.born(index, node);
+        self.record_node_id(index, node);
     }
 
-    /// The others dial a node as soon as it is minted: its links must lead somewhere by then.
-    fn foresee(&mut self, index: usize) {
+    /// Points the proxies for the next node id at this region, because peers dial a node as soon as it is admitted.
+    fn route_next_node(&mut self, index: usize) {
         let peer = self.regions[index].peer;
-        let next = self.nodes_minted + 1;
+        let next = self.nodes_admitted + 1;
         let round_trip = self.options.round_trip;
         if let Some(mesh) = &mut self.mesh {
-            mesh.settle(next, index, peer);
+            mesh.register_node(next, index, peer);
             mesh.delay_all(round_trip);
         }
     }
 
-    fn born(&mut self, index: usize, node: u64) {
-        self.nodes_minted += 1;
-        assert_eq!(node, self.nodes_minted, "ids are minted in the order of births");
+    fn record_node_id(&mut self, index: usize, node: u64) {
+        self.nodes_admitted += 1;
+        assert_eq!(node, self.nodes_admitted, "node ids must be allocated in join order");
         self.regions[index].node = node;
     }
 
-    /// Waits until every running region takes pushes and counts as ready.
+    /// Waits until every running region accepts pushes, is ready and is a voter.
     pub async fn await_ready(&self) {
         let running: Vec<&Region> = self.regions.iter().filter(|region| region.is_running()).collect();
         for region in &running {
             self.await_pushable(region).await;
         }
-        wait::until("all regions to be ready", PATIENCE, || async {
+        wait::until("all regions to be ready", WAIT_TIMEOUT, || async {
             let status = self.cluster_status().await?;
             let is_ready = |region: &&Region| status.regions.iter().any(|row| row.name == region.name && row.is_ready);
             let is_done = running.iter().all(is_ready) && status.voters.len() >= running.len();
@@ -299,84 +299,85 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until a region says that it takes pushes.
+    /// Waits until a region reports that it accepts pushes.
     pub async fn await_pushable(&self, region: &Region) {
         let client = Client::new(region.registry());
-        let what = format!("{} to take pushes (log {})", region.name, region.log().display());
-        wait::until(&what, PATIENCE, || async {
-            let ask = crate::client::Ask::new(http::Method::GET, "/readyz?for=push").within(Duration::from_secs(3));
-            let answer = client.send(ask).await.map_err(|failure| format!("{failure:?}"))?;
-            if answer.status.is_success() { Ok(()) } else { Err(format!("{} {}", answer.status, answer.text())) }
+        let description = format!("{} to accept pushes (log {})", region.name, region.log().display());
+        wait::until(&description, WAIT_TIMEOUT, || async {
+            let request = crate::client::HttpRequest::new(http::Method::GET, "/readyz?for=push")
+                .with_timeout(Duration::from_secs(3));
+            let response = client.send(request).await.map_err(|failure| format!("{failure:?}"))?;
+            if response.status.is_success() { Ok(()) } else { Err(format!("{} {}", response.status, response.text())) }
         })
         .await;
     }
 
-    /// The cluster as the first region sees it that answers.
+    /// The cluster status from the first region that responds.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, String> {
-        let mut last = "no region runs".to_owned();
+        let mut last_error = "no region is running".to_owned();
         for region in self.regions.iter().filter(|region| region.is_running()) {
             match async { region.admin().await?.cluster_status().await }.await {
                 Ok(status) => return Ok(status),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
-    /// The region that leads, by its own word; the newest term wins.
+    /// Waits for a leader and returns its index. If several regions claim leadership, the highest term wins.
     pub async fn leader(&self) -> usize {
-        wait::until("a leader", PATIENCE, || async {
+        wait::until("a leader", WAIT_TIMEOUT, || async {
             let mut found: Option<(u64, usize)> = None;
             for (index, region) in self.regions.iter().enumerate().filter(|(_, region)| region.is_running()) {
                 if let Ok(status) = region.status().await
                     && status.is_leader
-                    && status.is_quorum_heard
+                    && status.has_quorum
                 {
                     found = found.max(Some((status.term, index)));
                 }
             }
-            found.map(|(_, index)| index).ok_or_else(|| "nobody leads".to_owned())
+            found.map(|(_, index)| index).ok_or_else(|| "no leader".to_owned())
         })
         .await
     }
 
-    /// A region that does not lead.
+    /// The index of a running follower.
     pub async fn follower(&self) -> usize {
         let leader = self.leader().await;
         let follows = |(index, region): (usize, &Region)| (index != leader && region.is_running()).then_some(index);
         self.regions.iter().enumerate().find_map(follows).expect("more than one region runs")
     }
 
-    /// `kill -9`.
+    /// Kills a region with SIGKILL.
     pub fn kill(&mut self, index: usize) {
         self.regions[index].process.take().expect("the region runs").kill();
     }
 
-    /// `kill -9`, and all its data is gone.
+    /// Kills a region and deletes all its data.
     pub fn destroy(&mut self, index: usize) {
         self.kill(index);
         fs::remove_dir_all(self.regions[index].data()).expect("a dead region's data can be removed");
     }
 
-    /// Takes a region's process out, to end it while others use the cluster.
-    pub fn release(&mut self, index: usize) -> Process {
+    /// Hands over a region's process, so that the caller can stop it while the cluster is borrowed elsewhere.
+    pub fn take_process(&mut self, index: usize) -> Process {
         self.regions[index].process.take().expect("the region runs")
     }
 
-    /// SIGTERM, and waits for a clean end.
+    /// Sends SIGTERM and waits for a clean exit.
     pub async fn stop(&mut self, index: usize) {
-        let mut process = self.release(index);
+        let mut process = self.take_process(index);
         process.terminate();
-        let status = process.exit(PATIENCE).await;
-        assert!(status.success(), "{} ended with {status} after SIGTERM", self.regions[index].name);
+        let status = process.await_exit(WAIT_TIMEOUT).await;
+        assert!(status.success(), "{} exited with {status} after SIGTERM", self.regions[index].name);
     }
 
-    /// Starts a region again that was killed or stopped.
+    /// Restarts a killed or stopped region.
     pub fn restart(&mut self, index: usize) {
         self.regions[index].start();
     }
 
-    /// Brings a destroyed region back: a new node with a new store under the region's name.
+    /// Replaces the node of a destroyed region with a new node and an empty store.
     pub async fn rejoin(&mut self, index: usize, member: usize) {
         let old = self.regions[index].node;
         self.regions[index].start();
@@ -384,12 +385,12 @@ impl Cluster {
     }
 
     fn links(&self) -> &Mesh {
-        self.mesh.as_ref().expect("the options asked for a mesh")
+        self.mesh.as_ref().expect("`Options::meshed` is set")
     }
 
-    /// Cuts a region off from all others; its clients still reach it.
-    pub fn cut(&self, index: usize) {
-        self.links().cut(index);
+    /// Partitions a region from all others. Its clients can still reach it.
+    pub fn partition(&self, index: usize) {
+        self.links().partition(index);
     }
 
     /// Closes every connection between a region and the others.
@@ -397,7 +398,7 @@ impl Cluster {
         self.links().reset(index);
     }
 
-    /// Undoes [`Cluster::cut`].
+    /// Undoes [`Cluster::partition`].
     pub fn heal(&self, index: usize) {
         self.links().heal(index);
     }
@@ -407,26 +408,26 @@ impl Cluster {
         Registry::at(self.regions[index].registry())
     }
 
-    /// A client whose every request goes to the next region.
-    pub fn rotating(&self) -> Registry {
-        Registry::rotating(self.regions.iter().map(|region| region.registry()))
+    /// A client that sends its requests to all regions round-robin.
+    pub fn round_robin(&self) -> Registry {
+        Registry::round_robin(self.regions.iter().map(|region| region.registry()))
     }
 
-    /// Waits until no running region wants anything, and all of them have applied the same.
-    pub async fn await_quiet(&self, within: Duration) {
-        wait::until("the backlog to be empty", within, || async {
+    /// Waits until the replication backlog of every running region is empty.
+    pub async fn await_empty_backlog(&self, timeout: Duration) {
+        wait::until("the backlog to be empty", timeout, || async {
             let status = self.cluster_status().await?;
             let running = |name: &str| self.regions.iter().any(|region| region.name == name && region.is_running());
-            let open: Vec<_> =
+            let lagging: Vec<_> =
                 status.regions.iter().filter(|row| running(&row.name) && row.backlog_blobs > 0).collect();
-            if open.is_empty() { Ok(()) } else { Err(format!("{open:?}")) }
+            if lagging.is_empty() { Ok(()) } else { Err(format!("{lagging:?}")) }
         })
         .await;
     }
 
     /// Waits until all running regions have applied the same index, and compares their state hashes.
-    pub async fn assert_same_state(&self, within: Duration) {
-        let hashes = wait::until("all regions to apply the same index", within, || async {
+    pub async fn assert_same_state(&self, timeout: Duration) {
+        let hashes = wait::until("all regions to apply the same index", timeout, || async {
             let mut hashes = Vec::new();
             for region in self.regions.iter().filter(|region| region.is_running()) {
                 let status = region.status().await?;
@@ -438,29 +439,29 @@ impl Cluster {
         })
         .await;
         let differ = hashes.iter().any(|(_, hash)| *hash != hashes[0].1 || hash.1.is_empty());
-        assert!(!differ, "equal indexes, different states: {hashes:?}");
+        assert!(!differ, "state hashes differ at the same index: {hashes:?}");
     }
 
-    /// Ends all regions cleanly and looks through what they wrote.
+    /// Shuts down all regions and fails on unexpected warnings or errors in their logs.
     pub async fn finish(mut self) {
         for region in self.regions.iter().filter(|region| region.is_running()) {
             region.process().terminate();
         }
         for region in &mut self.regions {
             if let Some(mut process) = region.process.take() {
-                let status = process.exit(PATIENCE).await;
-                assert!(status.success(), "{} ended with {status} after SIGTERM", region.name);
+                let status = process.await_exit(WAIT_TIMEOUT).await;
+                assert!(status.success(), "{} exited with {status} after SIGTERM", region.name);
             }
         }
-        let complaints = self.complaints();
-        assert!(complaints.is_empty(), "unlisted lines in the logs:\n{}", complaints.join("\n"));
+        let unexpected_log_lines = self.unexpected_log_lines();
+        assert!(unexpected_log_lines.is_empty(), "unexpected log lines:\n{}", unexpected_log_lines.join("\n"));
     }
 
-    fn complaints(&self) -> Vec<String> {
+    fn unexpected_log_lines(&self) -> Vec<String> {
         let mut all = Vec::new();
         let allowed = [self.options.allowed.as_slice(), ALWAYS_ALLOWED].concat();
         for region in &self.regions {
-            let found = logs::complaints(&region.log(), &allowed);
+            let found = logs::unexpected_lines(&region.log(), &allowed);
             all.extend(found.into_iter().map(|line| format!("{}: {line}", region.name)));
         }
         all
@@ -472,12 +473,12 @@ impl Drop for Cluster {
         for region in &mut self.regions {
             region.process = None;
         }
-        // A failed test leaves its files, so that a person can look.
+        // Keep the files of a failed test for debugging.
         if std::thread::panicking()
             && let Some(directory) = self.directory.take()
         {
             println!("files of the failed test are kept in {}", directory.keep().display());
-            self.complaints().iter().take(20).for_each(|line| println!("{line}"));
+            self.unexpected_log_lines().iter().take(20).for_each(|line| println!("{line}"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Images to push: a config, layers, a manifest; and indexes over them.
+//! Generates test images and indexes.
 
 use bytes::Bytes;
 use serde_json::json;
@@ -12,33 +12,30 @@ pub const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 
-/// A manifest, ready to be put.
+/// A serialized manifest.
 #[derive(Clone, Debug)]
 pub struct Manifest {
-    /// Its media type.
     pub media_type: &'static str,
-    /// Its bytes.
     pub body: Bytes,
     /// `sha256:…`
     pub digest: String,
 }
 
 impl Manifest {
-    /// A manifest of these bytes.
     pub fn new(media_type: &'static str, body: Bytes) -> Manifest {
         let digest = sha256(&body);
         Manifest { media_type, body, digest }
     }
 
-    /// An index without children, of about `len` bytes. Other numbers share nothing with it.
-    pub fn bare(number: u64, len: usize) -> Manifest {
-        let words = format!("{number:016x}").repeat(len / 16);
-        let notes = json!({"org.example.words": words});
-        let body = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [], "annotations": notes});
+    /// An index without children, padded to about `len` bytes. Each `number` gives different content.
+    pub fn padded_index(number: u64, len: usize) -> Manifest {
+        let padding = format!("{number:016x}").repeat(len / 16);
+        let annotations = json!({"org.example.words": padding});
+        let body = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [], "annotations": annotations});
         Manifest::new(INDEX, Bytes::from(body.to_string()))
     }
 
-    /// An index over `children`.
+    /// A multi-platform index of `children`.
     pub fn index(children: &[&Manifest]) -> Manifest {
         let architectures = ["amd64", "arm64", "riscv64", "s390x"];
         let entries: Vec<_> = children
@@ -56,22 +53,19 @@ impl Manifest {
     }
 }
 
-/// An image: everything that has to be pushed.
+/// A manifest and its blobs.
 #[derive(Clone, Debug)]
 pub struct Image {
     /// Config first, then the layers.
     pub blobs: Vec<Blob>,
-    /// Its manifest.
     pub manifest: Manifest,
 }
 
-/// A blob of an image: generated content, or a few given bytes.
+/// A config or layer blob.
 #[derive(Clone, Debug)]
 pub enum Blob {
-    /// Made from a seed.
     Generated(Content),
-    /// As given.
-    Given(Bytes),
+    Literal(Bytes),
 }
 
 impl Blob {
@@ -79,42 +73,39 @@ impl Blob {
     pub fn digest(&self) -> String {
         match self {
             Blob::Generated(content) => content.digest().to_owned(),
-            Blob::Given(bytes) => sha256(bytes),
+            Blob::Literal(bytes) => sha256(bytes),
         }
     }
 
-    /// Unit: bytes.
     pub fn len(&self) -> u64 {
         match self {
             Blob::Generated(content) => content.len(),
-            Blob::Given(bytes) => bytes.len() as u64,
+            Blob::Literal(bytes) => bytes.len() as u64,
         }
     }
 
-    /// Whether there is nothing.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
 impl Image {
-    /// An image under `seed` with layers of these sizes. Other seeds share nothing with it.
+    /// Generates an image with layers of these sizes. Images with different seeds share no blobs.
     pub fn new(seed: u64, layer_sizes: &[u64]) -> Image {
         let mut layers = Vec::new();
         for (index, size) in layer_sizes.iter().enumerate() {
             layers.push(Content::new(seed.wrapping_mul(1_000_003).wrapping_add(index as u64 + 1), *size));
         }
-        Image::over(seed, &layers)
+        Image::from_layers(seed, &layers)
     }
 
-    /// An image over given layers.
-    pub fn over(seed: u64, layers: &[Content]) -> Image {
+    pub fn from_layers(seed: u64, layers: &[Content]) -> Image {
         let layer_ids: Vec<_> = layers.iter().map(|layer| layer.digest().to_owned()).collect();
         let config = json!({
             "architecture": "amd64", "os": "linux", "author": format!("seed {seed}"),
             "rootfs": {"type": "layers", "diff_ids": layer_ids},
         });
-        let config = Blob::Given(Bytes::from(config.to_string()));
+        let config = Blob::Literal(Bytes::from(config.to_string()));
         let entries: Vec<_> = layers
             .iter()
             .map(|layer| json!({"mediaType": LAYER, "digest": layer.digest(), "size": layer.len()}))

@@ -1,19 +1,18 @@
-//! Harness of the end-to-end suites: starts regions as processes of their own, cuts, kills and wipes them, and speaks
-//! to them as clients do.
+//! The end-to-end test harness. It runs regions as separate processes, injects faults, and talks to them as a client.
 //!
-//! Nothing here waits for a fixed time: [`wait::until`] polls a condition up to a deadline. Nothing here looks into a
-//! node: what a suite knows comes through HTTP, the CLI, files on the disk and the process table.
+//! Tests never sleep for a fixed time: [`wait::until`] polls a condition up to a deadline. Nodes are black boxes,
+//! observed only through their APIs, the CLI, their files and the process table.
 
+pub mod admin;
 pub mod balancer;
 pub mod binaries;
 pub mod bucket;
 pub mod certificate;
 pub mod client;
 pub mod cluster;
+pub mod concurrent;
 pub mod config;
 pub mod content;
-pub mod crowd;
-pub mod defences;
 pub mod environment;
 pub mod fuzz;
 pub mod history;
@@ -22,9 +21,8 @@ pub mod issuer;
 pub mod logs;
 pub mod mesh;
 pub mod metrics;
-pub mod network;
-pub mod network_callers;
 pub mod operator;
+pub mod peer_caller;
 pub mod power;
 pub mod process;
 pub mod proxy;
@@ -33,7 +31,8 @@ pub mod region;
 pub mod registry;
 pub mod resolver;
 pub mod scale;
-pub mod stolen;
+pub mod security_controls;
+pub mod stolen_keys;
 pub mod strace;
 pub mod tripwire;
 pub mod wait;

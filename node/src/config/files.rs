@@ -5,46 +5,46 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net::SocketAddr;
 use std::path::Path;
 
-use super::explain;
+use super::describe_io_error;
 use super::keys::Config;
-use super::reader::{Mistake, Reader};
+use super::reader::{Diagnostic, Reader};
 
-/// Reads the seal key as a start does, and says why it cannot be used.
+/// Loads the seal key the same way as at startup, and returns the reason if it is unusable.
 pub(crate) type SealCheck = fn(&Config) -> Result<(), String>;
 
 /// Checks `peer.seal_key_file`. `peer.seal_key_command` is not run, because it may have side effects.
-pub(super) fn check_seal(config: &Config, reader: &Reader, check: SealCheck) -> Option<Mistake> {
+pub(super) fn check_seal(config: &Config, reader: &Reader, check: SealCheck) -> Option<Diagnostic> {
     config.peer.seal_key_file.as_ref()?;
-    let remedy = "name a readable file with the seal key, and leave peer.seal_key_command unset";
-    Some(reader.mistake("peer", "seal_key_file", check(config).err()?, remedy))
+    let remedy = "provide a readable file with the seal key, and leave peer.seal_key_command unset";
+    Some(reader.diagnostic("peer.seal_key_file", check(config).err()?, remedy))
 }
 
-/// Checks the files without which a node starts, but loses a feature.
-pub(super) fn check_optional(config: &Config, reader: &Reader) -> Vec<Mistake> {
-    let mut mistakes = Vec::new();
-    if let Some(file) = &config.http.issuer_authorities
-        && let Err(why) = check_authorities(file)
+/// Checks optional files. If one is unusable, the node starts without the corresponding feature.
+pub(super) fn check_optional(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
+    let mut errors = Vec::new();
+    if let Some(file) = &config.http.issuer_ca_file
+        && let Err(reason) = check_ca_file(file)
     {
-        let (problem, remedy) = (format!("{}: {why}", file.display()), "name a readable PEM file of CA certificates");
-        mistakes.push(reader.mistake("http", "issuer_authorities", problem, remedy));
+        let remedy = "provide a readable PEM file of CA certificates";
+        errors.push(reader.diagnostic("http.issuer_ca_file", format!("{}: {reason}", file.display()), remedy));
     }
     if let Some(socket) = &config.peer.socket
-        && let Some(why) = socket_problem(socket)
+        && let Some(reason) = socket_problem(socket)
     {
-        mistakes.push(reader.mistake("peer", "socket", format!("{}: {why}", socket.display()), "set another path"));
+        errors.push(reader.diagnostic("peer.socket", format!("{}: {reason}", socket.display()), "set another path"));
     }
-    mistakes
+    errors
 }
 
-fn check_authorities(file: &Path) -> Result<(), String> {
-    let pem = fs::read(file).map_err(|error| explain(&error))?;
+fn check_ca_file(file: &Path) -> Result<(), String> {
+    let pem = fs::read(file).map_err(|error| describe_io_error(&error))?;
     tls::Client::trusting(&pem, tls::Protocol::Http1).map(drop).map_err(|error| error.to_string())
 }
 
-/// A missing directory is no problem: a service manager may create it at the start.
+/// A missing parent directory is accepted, because a service manager may create it at startup.
 fn socket_problem(path: &Path) -> Option<&'static str> {
     if SocketAddr::from_pathname(path).is_err() {
         return Some("the path of a socket is limited to 107 bytes");
     }
-    fs::metadata(path).is_ok_and(|found| !found.file_type().is_socket()).then_some("exists and is not a socket")
+    fs::metadata(path).is_ok_and(|metadata| !metadata.file_type().is_socket()).then_some("exists and is not a socket")
 }

@@ -1,68 +1,72 @@
-//! From a TOML file and the environment to typed values, collecting every mistake on the way.
+//! Converts a TOML file and environment variables to typed values, collecting all errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use domain::text::escape;
 use toml::de::{DeTable, DeValue};
 
-use super::schema::{self, Key, Preset, Section};
-use super::value::{Raw, Value};
+use super::schema::{self, KeyNames, Preset, Section};
+use super::value::{RawValue, Value};
 
-/// The longest string in a value.
+/// Maximum length of a string in a value.
 const VALUE_BYTES_MAX: usize = 64 * 1024;
-/// Mistakes that are printed.
-pub(super) const SHOWN_MAX: usize = 100;
-/// Characters of a key or a value that a message repeats.
+/// Maximum number of diagnostics printed.
+pub(super) const DIAGNOSTICS_SHOWN_MAX: usize = 100;
+/// Maximum length of a key or value quoted in a message.
 const QUOTED_CHARS_MAX: usize = 80;
 
-/// Escapes a text, and leaves out its middle if it has more than `chars_max` characters.
+/// Escapes `text`, and elides its middle if it is longer than `chars_max`.
 pub(super) fn printable(text: &str, chars_max: usize) -> String {
     let chars: Vec<char> = escape(text).chars().collect();
     if chars.len() <= chars_max {
         return chars.into_iter().collect();
     }
-    let kept = (chars_max - 1) / 2;
-    chars[..kept].iter().chain(&['…']).chain(&chars[chars.len() - kept..]).collect()
+    let half = (chars_max - 1) / 2;
+    chars[..half].iter().chain(&['…']).chain(&chars[chars.len() - half..]).collect()
 }
 
-/// One thing that is wrong, where, and what to do.
+/// A configuration error or warning, with its location and a suggested fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mistake {
+pub struct Diagnostic {
     /// `file:line`, or the environment variable.
-    pub place: String,
+    pub location: String,
     /// Key, as `section.key`; empty for a syntax error.
     pub key: String,
-    /// What is wrong.
     pub problem: String,
-    /// What to do.
     pub remedy: String,
 }
 
-impl Mistake {
-    /// The same mistake with short fields that are safe to print.
-    pub(super) fn escaped(&self) -> Mistake {
-        let [place, key, problem, remedy] =
-            [&self.place, &self.key, &self.problem, &self.remedy].map(|field| printable(field, 400));
-        Mistake { place, key, problem, remedy }
+impl Diagnostic {
+    pub(crate) fn new(location: &str, key: &str, problem: impl Into<String>, remedy: &str) -> Diagnostic {
+        Diagnostic { location: location.into(), key: key.into(), problem: problem.into(), remedy: remedy.into() }
+    }
+
+    /// Returns a copy whose fields are shortened and safe to print.
+    pub(super) fn escaped(&self) -> Diagnostic {
+        let [location, key, problem, remedy] =
+            [&self.location, &self.key, &self.problem, &self.remedy].map(|field| printable(field, 400));
+        Diagnostic { location, key, problem, remedy }
     }
 }
 
-struct Found {
-    raw: Raw,
-    place: String,
+struct RawEntry {
+    raw: RawValue,
+    location: String,
+    is_variable: bool,
 }
 
-/// Values found, by section and key.
+/// The raw values of a configuration, indexed by `section.key`.
 pub struct Reader {
     sections: &'static [Section],
     file: String,
     /// Byte offsets of the line feeds in the file.
     line_ends: Vec<usize>,
-    found: BTreeMap<(String, String), Found>,
-    /// Wrong values.
-    pub mistakes: Vec<Mistake>,
-    /// Keys nobody knows.
-    pub unknown: Vec<Mistake>,
+    entries: BTreeMap<&'static str, RawEntry>,
+    pub(super) names: KeyNames,
+    /// Syntax errors and invalid values.
+    pub errors: Vec<Diagnostic>,
+    /// Unknown keys.
+    pub unknown: Vec<Diagnostic>,
 }
 
 impl Reader {
@@ -72,8 +76,9 @@ impl Reader {
             sections,
             file: file.to_owned(),
             line_ends: text.match_indices('\n').map(|(offset, _)| offset).collect(),
-            found: BTreeMap::new(),
-            mistakes: Vec::new(),
+            entries: BTreeMap::new(),
+            names: KeyNames::default(),
+            errors: Vec::new(),
             unknown: Vec::new(),
         };
         reader.read_file(text);
@@ -81,96 +86,98 @@ impl Reader {
         reader
     }
 
-    /// The value of a key; `None` when it is wrong, which is then noted.
-    pub fn take<T: Value>(&mut self, section: &str, key: &str, preset: Preset) -> Option<T> {
-        match (self.found.get(&(section.to_owned(), key.to_owned())), preset) {
-            (Some(found), _) if found.raw.longest_text_bytes() > VALUE_BYTES_MAX => {
-                let problem = format!("a value of {} bytes is too long", found.raw.longest_text_bytes());
-                let remedy = format!("write at most {} KiB", VALUE_BYTES_MAX / 1024);
-                self.mistakes.push(self.mistake(section, key, problem, &remedy));
+    /// Parses the value of a key. If it is invalid, records an error and returns `None`.
+    pub fn take<T: Value>(&mut self, path: &str, preset: Preset) -> Option<T> {
+        match (self.entries.get(path), preset) {
+            (Some(entry), _) if entry.raw.longest_text_bytes() > VALUE_BYTES_MAX => {
+                let problem = format!("a value of {} bytes is too long", entry.raw.longest_text_bytes());
+                let remedy = format!("use at most {} KiB", VALUE_BYTES_MAX / 1024);
+                self.errors.push(self.diagnostic(path, problem, &remedy));
                 None
             }
-            (Some(found), _) => {
-                let value = T::read(&found.raw);
+            (Some(entry), _) => {
+                let value = T::read(&entry.raw);
                 if value.is_none() {
-                    self.mistakes.push(Mistake {
-                        place: found.place.clone(),
-                        key: format!("{section}.{key}"),
-                        problem: format!(
-                            "{} is not accepted here",
-                            printable(&found.raw.to_string(), QUOTED_CHARS_MAX)
-                        ),
-                        remedy: format!("write {}", T::ACCEPTS),
-                    });
+                    let problem =
+                        format!("{} is not accepted here", printable(&entry.raw.to_string(), QUOTED_CHARS_MAX));
+                    self.errors.push(self.diagnostic(path, problem, &format!("use {}", T::ACCEPTS)));
                 }
                 value
             }
             (None, Preset::Set(text)) => {
-                let parsed = DeValue::parse(text).expect("defaults are valid TOML, every one is read by a test");
+                let parsed = DeValue::parse(text).expect("tests verify that every default is valid TOML");
                 T::read(&convert(parsed.get_ref()))
             }
             (None, Preset::Unset(_)) => T::unset(),
         }
     }
 
-    /// A value that was given and can be read, without noting anything.
-    pub(super) fn given<T: Value>(&self, section: &str, key: &str) -> Option<T> {
-        let raw = &self.found.get(&(section.to_owned(), key.to_owned()))?.raw;
+    /// Returns the value if it was set explicitly and is valid. Records no error.
+    pub(super) fn explicit_value<T: Value>(&self, path: &str) -> Option<T> {
+        let raw = &self.entries.get(path)?.raw;
         T::read(raw).filter(|_| raw.longest_text_bytes() <= VALUE_BYTES_MAX)
     }
 
-    /// Where a key was set; the file itself when it was not.
-    pub fn place(&self, section: &str, key: &str) -> String {
-        self.found
-            .get(&(section.to_owned(), key.to_owned()))
-            .map_or_else(|| self.file.clone(), |found| found.place.clone())
+    /// Builds a diagnostic that points at a key, or just at the file if the key is not set.
+    pub(super) fn diagnostic(&self, path: &str, problem: impl Into<String>, remedy: &str) -> Diagnostic {
+        let location = self.entries.get(path).map_or(&self.file, |entry| &entry.location);
+        Diagnostic::new(location, self.names.as_written(path), problem, remedy)
     }
 
-    /// What is wrong with a key, told at its place.
-    pub(super) fn mistake(&self, section: &str, key: &str, problem: String, remedy: &str) -> Mistake {
-        Mistake { place: self.place(section, key), key: format!("{section}.{key}"), problem, remedy: remedy.to_owned() }
+    fn is_section(&self, name: &str) -> bool {
+        schema::paths(self.sections).any(|(path, _)| path.split('.').next() == Some(name))
+    }
+
+    /// Stores the value of the key or alias `path`. Returns false if there is no such key.
+    fn insert(&mut self, path: &str, mut raw: RawValue, location: &str) -> bool {
+        let Some((path, key)) = schema::paths(self.sections).find(|(known, _)| *known == path) else { return false };
+        let is_variable = matches!(raw, RawValue::Variable(_));
+        // The old names of durations include their unit.
+        if path.contains("_ms")
+            && let Some(Ok(ms)) = raw.integer().map(u64::try_from)
+        {
+            raw = RawValue::Text(format!("{ms}ms"));
+        }
+        let other_path = self.names.0.insert(key.path, path).filter(|other| *other != path);
+        let other = self.entries.insert(key.path, RawEntry { raw, location: location.to_owned(), is_variable });
+        if let (Some(other), Some(other_path)) = (other, other_path)
+            && other.is_variable == is_variable
+        {
+            let problem = format!("is the same setting as {other_path} ({})", other.location);
+            self.errors.push(Diagnostic::new(location, path, problem, &format!("keep only {}", key.path)));
+        }
+        true
     }
 
     fn read_file(&mut self, text: &str) {
         let (document, errors) = DeTable::parse_recoverable(text);
-        let mut broken = BTreeSet::new();
+        let mut invalid_lines = BTreeSet::new();
         for error in errors {
-            let line = error.span().map_or(1, |span| self.line_of(span.start));
-            broken.insert(format!("{}:{line}", self.file));
-            self.mistakes.push(Mistake {
-                place: format!("{}:{line}", self.file),
-                key: String::new(),
-                problem: error.message().trim_end().replace('\n', ", "),
-                remedy: "correct the TOML".to_owned(),
-            });
+            let location = self.location_of(error.span().map_or(0, |span| span.start));
+            let problem = error.message().trim_end().replace('\n', ", ");
+            self.errors.push(Diagnostic::new(&location, "", problem, "correct the TOML"));
+            invalid_lines.insert(location);
         }
         for (section, value) in document.get_ref() {
-            let place = format!("{}:{}", self.file, self.line_of(section.span().start));
+            let location = self.location_of(section.span().start);
             match value.get_ref() {
-                DeValue::Table(table) => self.read_section(section.get_ref(), table, &place),
-                DeValue::String(_)
-                | DeValue::Integer(_)
-                | DeValue::Float(_)
-                | DeValue::Boolean(_)
-                | DeValue::Datetime(_)
-                | DeValue::Array(_) => self.note_unknown(place, section.get_ref().to_string()),
+                DeValue::Table(table) => self.read_section(section.get_ref(), table, &location),
+                _ => self.record_unknown(location, section.get_ref().to_string()),
             }
         }
-        // What is left of a line that is no TOML names no key.
-        self.unknown.retain(|unknown| !broken.contains(&unknown.place));
+        // Do not also report the fragments of a line with a syntax error as unknown keys.
+        self.unknown.retain(|unknown| !invalid_lines.contains(&unknown.location));
     }
 
-    fn read_section(&mut self, section: &str, table: &DeTable<'_>, place: &str) {
-        if !self.sections.iter().any(|known| known.name == section) && table.is_empty() {
-            self.note_unknown(place.to_owned(), section.to_owned());
+    fn read_section(&mut self, section: &str, table: &DeTable<'_>, location: &str) {
+        if !self.is_section(section) && table.is_empty() {
+            self.record_unknown(location.to_owned(), section.to_owned());
         }
         for (key, value) in table {
-            let place = format!("{}:{}", self.file, self.line_of(key.span().start));
-            if schema::find(self.sections, section, key.get_ref()).is_some() {
-                let found = Found { raw: convert(value.get_ref()), place };
-                self.found.insert((section.to_owned(), key.get_ref().to_string()), found);
-            } else {
-                self.note_unknown(place, format!("{section}.{}", key.get_ref()));
+            let location = self.location_of(key.span().start);
+            let path = format!("{section}.{}", key.get_ref());
+            if !self.insert(&path, convert(value.get_ref()), &location) {
+                self.record_unknown(location, path);
             }
         }
     }
@@ -179,87 +186,71 @@ impl Reader {
         for (variable, value) in environment {
             let Some(rest) = variable.strip_prefix("LONGSHORE_") else { continue };
             let rest = rest.to_ascii_lowercase();
-            let section = self
-                .sections
-                .iter()
-                .find(|section| rest.strip_prefix(section.name).is_some_and(|rest| rest.starts_with('_')));
             // Variables outside our sections belong to others: cluster-cli, tests, container orchestrators.
-            let Some(section) = section else { continue };
-            let name = &rest[section.name.len() + 1..];
-            if schema::find(self.sections, section.name, name).is_some() {
-                let found = Found { raw: Raw::Variable(value.clone()), place: variable.clone() };
-                self.found.insert((section.name.to_owned(), name.to_owned()), found);
-            } else if !name.contains("service_") && !name.starts_with("port") {
-                self.note_unknown(variable.clone(), format!("{}.{name}", section.name));
+            let Some((section, name)) = rest.split_once('_').filter(|(section, _)| self.is_section(section)) else {
+                continue;
+            };
+            // Kubernetes sets variables for each service, and earlier releases ignored all of LONGSHORE_METRICS_*.
+            let may_be_foreign = name.contains("service_") || name.starts_with("port") || section == "metrics";
+            let path = format!("{section}.{name}");
+            if !self.insert(&path, RawValue::Variable(value.clone()), variable) && !may_be_foreign {
+                self.record_unknown(variable.clone(), path);
             }
         }
     }
 
-    fn note_unknown(&mut self, place: String, key: String) {
+    fn record_unknown(&mut self, location: String, key: String) {
         let key = printable(&key, QUOTED_CHARS_MAX);
-        let suggestion = if self.unknown.len() < SHOWN_MAX { nearest(self.sections, &key) } else { None };
+        let suggestion =
+            if self.unknown.len() < DIAGNOSTICS_SHOWN_MAX { suggest_key(self.sections, &key) } else { None };
         let remedy = match suggestion {
-            Some(known) => format!("did you mean {known}?"),
+            Some(candidate) => format!("did you mean {candidate}?"),
             None => "remove it, or start with --allow-unknown-config".to_owned(),
         };
-        self.unknown.push(Mistake { place, key, problem: "unknown key".to_owned(), remedy });
+        self.unknown.push(Diagnostic { location, key, problem: "unknown key".to_owned(), remedy });
     }
 
-    /// Line of a byte offset, from 1.
-    fn line_of(&self, offset: usize) -> usize {
-        1 + self.line_ends.partition_point(|end| *end < offset)
+    /// The `file:line` of a byte offset.
+    fn location_of(&self, offset: usize) -> String {
+        format!("{}:{}", self.file, 1 + self.line_ends.partition_point(|end| *end < offset))
     }
 }
 
-fn convert(value: &DeValue<'_>) -> Raw {
+fn convert(value: &DeValue<'_>) -> RawValue {
     match value {
-        DeValue::String(text) => Raw::Text(text.to_string()),
+        DeValue::String(text) => RawValue::Text(text.to_string()),
         DeValue::Integer(number) => {
             let digits = number.as_str().replace('_', "");
-            i128::from_str_radix(&digits, number.radix()).map_or(Raw::Other("a number out of range"), Raw::Integer)
+            i128::from_str_radix(&digits, number.radix())
+                .map_or(RawValue::Other("a number out of range"), RawValue::Integer)
         }
-        DeValue::Boolean(flag) => Raw::Flag(*flag),
-        DeValue::Float(_) => Raw::Other("a number with a fraction"),
-        DeValue::Datetime(_) => Raw::Other("a date"),
+        DeValue::Boolean(flag) => RawValue::Flag(*flag),
+        DeValue::Float(_) => RawValue::Other("a number with a fraction"),
+        DeValue::Datetime(_) => RawValue::Other("a date"),
         DeValue::Array(items) => {
-            let text = |item: &toml::Spanned<DeValue<'_>>| match item.get_ref() {
-                DeValue::String(text) => Some(text.to_string()),
-                _ => None,
-            };
-            items
-                .iter()
-                .map(text)
-                .collect::<Option<Vec<_>>>()
-                .map_or(Raw::Other("a list with more than strings"), Raw::List)
+            let texts: Option<_> = items.iter().map(|item| item.get_ref().as_str().map(str::to_owned)).collect();
+            texts.map_or(RawValue::Other("a list with non-string items"), RawValue::List)
         }
         DeValue::Table(table) => {
-            let pair = |key: &str, value: &DeValue<'_>| match value {
-                DeValue::String(text) => Some((key.to_owned(), text.to_string())),
-                _ => None,
-            };
-            let pairs = table.iter().map(|(key, value)| pair(key.get_ref(), value.get_ref()));
-            pairs.collect::<Option<BTreeMap<_, _>>>().map_or(Raw::Other("a table with more than strings"), Raw::Table)
+            let pair = |key: &str, value: &DeValue<'_>| Some((key.to_owned(), value.as_str()?.to_owned()));
+            let pairs: Option<_> = table.iter().map(|(key, value)| pair(key.get_ref(), value.get_ref())).collect();
+            pairs.map_or(RawValue::Other("a table with non-string values"), RawValue::Table)
         }
     }
 }
 
-/// The known key most like `key`: the same name in another section, or a few letters off.
-fn nearest(sections: &[Section], key: &str) -> Option<String> {
-    let name = key.rsplit('.').next().unwrap_or(key);
-    let all = || sections.iter().flat_map(|section| section.keys);
-    let full = |found: &Key| format!("{}.{}", found.section, found.name);
-    let by_spelling = all().map(|known| (distance(key, &full(known)), full(known))).min()?;
-    if by_spelling.0 <= 2 {
-        return Some(by_spelling.1);
+/// Suggests a known key with a similar spelling, or with the same name in another section.
+fn suggest_key(sections: &'static [Section], key: &str) -> Option<&'static str> {
+    let (distance, nearest) =
+        schema::paths(sections).map(|(path, known)| (edit_distance(key, path), known.path)).min()?;
+    match schema::paths(sections).find(|(path, _)| path.rsplit('.').next() == key.rsplit('.').next()) {
+        Some((_, same_name)) if distance > 2 => Some(same_name.path),
+        _ => (distance <= (1 + key.len() / 4).max(2)).then_some(nearest),
     }
-    if let Some(known) = all().find(|known| known.name == name) {
-        return Some(full(known));
-    }
-    (by_spelling.0 <= 1 + key.len() / 4).then_some(by_spelling.1)
 }
 
 /// Levenshtein distance.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, from) in a.chars().enumerate() {

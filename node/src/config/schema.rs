@@ -1,39 +1,58 @@
-//! What a key and a section of the configuration are.
+//! Types that describe configuration keys and sections.
 
-/// What a key holds when nobody sets it.
+use std::collections::BTreeMap;
+
+/// The default of a key.
 #[derive(Clone, Copy, Debug)]
 pub enum Preset {
-    /// This TOML text.
+    /// The default value, as TOML.
     Set(&'static str),
-    /// Nothing; the TOML text is an example.
+    /// No default. The TOML text is only an example.
     Unset(&'static str),
 }
 
-/// A key, for the reader, the example file and the docs.
+/// Describes a key for the parser, the example file and the docs.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
-    /// Its section.
-    pub section: &'static str,
-    /// Its name in the section.
+    /// `section.name`.
+    pub path: &'static str,
+    /// The paths that earlier releases used. They are accepted without a warning.
+    pub aliases: &'static [&'static str],
+    pub type_name: &'static str,
     pub name: &'static str,
-    /// Its documentation, line by line.
+    /// Lines of help text.
     pub doc: &'static [&'static str],
-    /// What it holds when nobody sets it.
     pub preset: Preset,
 }
 
-/// A section, for the example file.
+/// Describes a section for the parser and the example file.
 #[derive(Clone, Copy, Debug)]
 pub struct Section {
-    /// Its name.
     pub name: &'static str,
-    /// Its documentation, line by line.
+    /// Lines of help text.
     pub doc: &'static [&'static str],
-    /// Its keys.
     pub keys: &'static [Key],
 }
 
-/// The key of that name.
-pub fn find(sections: &'static [Section], section: &str, name: &str) -> Option<&'static Key> {
-    sections.iter().find(|known| known.name == section)?.keys.iter().find(|key| key.name == name)
+/// The name under which each key was set, by path, so that messages can use the same name.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KeyNames(pub(super) BTreeMap<&'static str, &'static str>);
+
+impl KeyNames {
+    pub(crate) fn as_written<'a>(&self, path: &'a str) -> &'a str {
+        self.0.get(path).copied().unwrap_or(path)
+    }
+}
+
+/// Configurations that differ only in their use of aliases are equal.
+impl PartialEq for KeyNames {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+/// Every accepted path, including aliases, with the key that it sets.
+pub(super) fn paths(sections: &'static [Section]) -> impl Iterator<Item = (&'static str, &'static Key)> {
+    let keys = sections.iter().flat_map(|section| section.keys);
+    keys.flat_map(|key| key.aliases.iter().chain([&key.path]).map(move |path| (*path, key)))
 }

@@ -1,80 +1,75 @@
-//! Typed values of configuration keys: what is accepted, and how it reads back.
+//! The value types of configuration keys, and their parsers.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use domain::{NodeId, Place, units};
+use consensus::Profile;
+use derive_more::Display;
+use domain::{Coordinates, NodeId, units};
 use ipnet::IpNet;
 
-/// A value as written, before it has a type.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Raw {
-    /// A TOML string.
+/// An untyped value from the file or the environment.
+#[derive(Clone, Debug, Display, PartialEq)]
+pub enum RawValue {
+    #[display("{_0:?}")]
     Text(String),
-    /// A TOML integer.
     Integer(i128),
-    /// A TOML boolean.
     Flag(bool),
-    /// A TOML table of strings.
+    #[display("a table")]
     Table(BTreeMap<String, String>),
-    /// A TOML list of strings.
+    #[display("this list")]
     List(Vec<String>),
-    /// An environment variable: text that may stand for any type.
+    /// An environment variable, which can be parsed as any type.
+    #[display("{_0:?}")]
     Variable(String),
-    /// Anything no key accepts; the kind is named.
+    /// A TOML type that no key accepts, described for the error message.
     Other(&'static str),
 }
 
-impl Raw {
-    /// The length of the longest string in it.
+impl RawValue {
     pub(super) fn longest_text_bytes(&self) -> usize {
         match self {
-            Raw::Text(text) | Raw::Variable(text) => text.len(),
-            Raw::List(items) => items.iter().map(String::len).max().unwrap_or(0),
-            Raw::Table(table) => table.values().map(String::len).max().unwrap_or(0),
-            Raw::Integer(_) | Raw::Flag(_) | Raw::Other(_) => 0,
+            RawValue::Text(text) | RawValue::Variable(text) => text.len(),
+            RawValue::List(items) => items.iter().map(String::len).max().unwrap_or(0),
+            RawValue::Table(table) => table.values().map(String::len).max().unwrap_or(0),
+            RawValue::Integer(_) | RawValue::Flag(_) | RawValue::Other(_) => 0,
         }
     }
 
     fn text(&self) -> Option<&str> {
         match self {
-            Raw::Text(text) | Raw::Variable(text) => Some(text),
-            Raw::Integer(_) | Raw::Flag(_) | Raw::Table(_) | Raw::List(_) | Raw::Other(_) => None,
+            RawValue::Text(text) | RawValue::Variable(text) => Some(text),
+            _ => None,
         }
     }
 
-    fn integer(&self) -> Option<i128> {
+    /// The items of a list, or of comma-separated text.
+    pub(super) fn items(&self) -> Option<Vec<&str>> {
         match self {
-            Raw::Integer(number) => Some(*number),
-            Raw::Text(text) | Raw::Variable(text) => text.trim().parse().ok(),
-            Raw::Flag(_) | Raw::Table(_) | Raw::List(_) | Raw::Other(_) => None,
+            RawValue::List(items) => Some(items.iter().map(String::as_str).collect()),
+            _ => Some(self.text()?.split(',').filter(|item| !item.trim().is_empty()).collect()),
+        }
+    }
+
+    pub(super) fn integer(&self) -> Option<i128> {
+        match self {
+            RawValue::Integer(number) => Some(*number),
+            _ => self.text()?.trim().parse().ok(),
         }
     }
 }
 
-impl fmt::Display for Raw {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Raw::Text(text) | Raw::Variable(text) => write!(f, "{text:?}"),
-            Raw::Integer(number) => write!(f, "{number}"),
-            Raw::Flag(flag) => write!(f, "{flag}"),
-            Raw::Table(_) => f.write_str("a table"),
-            Raw::List(_) => f.write_str("this list"),
-            Raw::Other(kind) => f.write_str(kind),
-        }
-    }
-}
-
-/// Something a key can hold.
+/// A type that a configuration key can have.
 pub trait Value: Sized {
-    /// What to write instead of a wrong value: completes "write …".
-    const ACCEPTS: &'static str;
+    /// The name of the type in the reference page.
+    const NAME: &'static str;
+    /// Describes the valid values. Completes the hint "use …".
+    const ACCEPTS: &'static str = Self::NAME;
 
-    /// Reads it; `None` when it is not what [`Value::ACCEPTS`] says.
-    fn read(raw: &Raw) -> Option<Self>;
+    /// Parses `raw`. Returns `None` if it does not match [`Value::ACCEPTS`].
+    fn read(raw: &RawValue) -> Option<Self>;
 
     /// The value of a key that is not set; `None` when the key has a default instead.
     fn unset() -> Option<Self> {
@@ -83,9 +78,10 @@ pub trait Value: Sized {
 }
 
 impl<T: Value> Value for Option<T> {
+    const NAME: &'static str = T::NAME;
     const ACCEPTS: &'static str = T::ACCEPTS;
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         T::read(raw).map(Some)
     }
 
@@ -95,13 +91,14 @@ impl<T: Value> Value for Option<T> {
 }
 
 impl Value for bool {
+    const NAME: &'static str = "boolean";
     const ACCEPTS: &'static str = "true or false";
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         match raw {
-            Raw::Flag(flag) => Some(*flag),
-            Raw::Variable(text) => text.trim().to_ascii_lowercase().parse().ok(),
-            Raw::Text(_) | Raw::Integer(_) | Raw::Table(_) | Raw::List(_) | Raw::Other(_) => None,
+            RawValue::Flag(flag) => Some(*flag),
+            RawValue::Variable(text) => text.trim().to_ascii_lowercase().parse().ok(),
+            _ => None,
         }
     }
 }
@@ -111,21 +108,22 @@ impl Value for bool {
 pub struct Count(pub u64);
 
 impl Value for Count {
+    const NAME: &'static str = "count";
     const ACCEPTS: &'static str = "a whole number of at least 1";
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         u64::try_from(raw.integer()?).ok().filter(|count| *count > 0).map(Count)
     }
 }
 
-/// A number of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ByteSize(pub u64);
 
 impl Value for ByteSize {
+    const NAME: &'static str = "size";
     const ACCEPTS: &'static str = "a size such as \"64MiB\", \"2GiB\" or a number of bytes";
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         if let Some(number) = raw.integer() {
             return u64::try_from(number).ok().map(ByteSize);
         }
@@ -138,9 +136,10 @@ impl Value for ByteSize {
 pub struct Bandwidth(pub u64);
 
 impl Value for Bandwidth {
+    const NAME: &'static str = "rate";
     const ACCEPTS: &'static str = "a rate in bytes such as \"100MiB/s\"";
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         let size = raw.text()?.trim().strip_suffix(['s', 'S'])?.strip_suffix('/')?;
         // By convention "100Mb/s" counts bits. Reading it as bytes would allow eight times as much.
         if size.trim_end().ends_with('b') && size.contains(char::is_uppercase) {
@@ -155,68 +154,48 @@ impl Value for Bandwidth {
 pub struct Span(pub Duration);
 
 impl Span {
-    /// Unit: milliseconds.
     pub fn as_ms(self) -> u64 {
         u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX)
     }
 }
 
 impl Value for Span {
-    const ACCEPTS: &'static str = "a duration such as \"24h\", \"15min\", \"30s\" or \"500ms\"";
+    const NAME: &'static str = "duration";
+    const ACCEPTS: &'static str = "a duration with a unit, such as \"24h\", \"15min\", \"30s\" or \"500ms\"";
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         units::parse_duration_ms(raw.text()?).ok().map(|ms| Span(Duration::from_millis(ms)))
     }
 }
 
-/// Milliseconds, for keys that end in `_ms_max`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Millis(pub u64);
-
-impl Value for Millis {
-    const ACCEPTS: &'static str = "a number of milliseconds or a duration such as \"3s\"";
-
-    fn read(raw: &Raw) -> Option<Self> {
-        if let Some(number) = raw.integer() {
-            return u64::try_from(number).ok().map(Millis);
-        }
-        units::parse_duration_ms(raw.text()?).ok().map(Millis)
-    }
-}
-
 impl Value for SocketAddr {
+    const NAME: &'static str = "IP:port";
     const ACCEPTS: &'static str = "an IP address and a port such as \"127.0.0.1:5000\" or \"[::]:5000\"";
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         raw.text()?.trim().parse().ok()
     }
 }
 
-/// `host:port` as others dial it.
+/// A `host:port` address that other nodes dial.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPort(pub String);
 
 impl HostPort {
-    /// Parses `host:port`, the port from 1.
+    /// Parses `host:port`. Port 0 is invalid.
     pub fn parse(text: &str) -> Option<Self> {
         let (host, port) = text.rsplit_once(':')?;
-        let port_is_good = port.parse::<u16>().is_ok_and(|port| port > 0);
-        let host_is_good = !host.is_empty() && !host.contains(['/', ' ', '@']);
-        (port_is_good && host_is_good).then(|| HostPort(text.to_owned()))
-    }
-
-    /// Whether it can only mean this machine.
-    pub fn is_loopback(&self) -> bool {
-        let host = self.0.rsplit_once(':').map_or(self.0.as_str(), |(host, _)| host);
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+        let is_valid_port = port.parse::<u16>().is_ok_and(|port| port > 0);
+        let is_valid_host = !host.is_empty() && !host.contains(['/', ' ', '@']);
+        (is_valid_port && is_valid_host).then(|| HostPort(text.to_owned()))
     }
 }
 
 impl Value for HostPort {
+    const NAME: &'static str = "host:port";
     const ACCEPTS: &'static str = "a host and a port such as \"paris.example.com:7000\"";
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         HostPort::parse(raw.text()?.trim())
     }
 }
@@ -226,54 +205,49 @@ impl Value for HostPort {
 pub struct Via(pub BTreeMap<NodeId, String>);
 
 impl Value for Via {
+    const NAME: &'static str = "table";
     const ACCEPTS: &'static str =
         "a table from node id to address such as { 2 = \"10.0.0.2:7000\" } (environment: \"2=10.0.0.2:7000,3=…\")";
 
-    fn read(raw: &Raw) -> Option<Self> {
-        let pairs: Vec<(String, String)> = match raw {
-            Raw::Table(table) => table.iter().map(|(node, address)| (node.clone(), address.clone())).collect(),
-            Raw::Variable(text) => {
-                let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-                let split = |item: &str| item.split_once('=').map(|(a, b)| (a.trim().to_owned(), b.trim().to_owned()));
-                items.map(split).collect::<Option<Vec<_>>>()?
-            }
-            Raw::Text(_) | Raw::Integer(_) | Raw::Flag(_) | Raw::List(_) | Raw::Other(_) => return None,
-        };
-        let parse = |(node, address): (String, String)| {
+    fn read(raw: &RawValue) -> Option<Self> {
+        let parse = |node: &str, address: &str| {
             let node = node.parse::<u64>().ok().filter(|node| *node > 0)?;
-            HostPort::parse(&address).map(|address| (NodeId(node), address.0))
+            Some((NodeId(node), HostPort::parse(address)?.0))
         };
-        pairs.into_iter().map(parse).collect::<Option<BTreeMap<_, _>>>().map(Via)
+        let parse_item = |item: &str| item.split_once('=').and_then(|(node, to)| parse(node.trim(), to.trim()));
+        let addresses = match raw {
+            RawValue::Table(table) => table.iter().map(|(node, address)| parse(node, address)).collect(),
+            RawValue::Variable(_) => raw.items()?.into_iter().map(parse_item).collect(),
+            _ => None,
+        };
+        addresses.map(Via)
     }
 }
 
-/// Addresses and networks.
+/// A list of CIDR networks. A bare IP address is a network of one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Networks(pub Vec<IpNet>);
 
 impl Value for Networks {
-    const ACCEPTS: &'static str = "a list of addresses and networks such as [\"10.0.0.0/8\", \"192.0.2.7\"] (environment: \"10.0.0.0/8,192.0.2.7\")";
+    const NAME: &'static str = "list of networks";
+    const ACCEPTS: &'static str = "a list of addresses and networks such as [\"10.0.0.0/8\", \"192.0.2.7\"] \
+         (environment: \"10.0.0.0/8,192.0.2.7\")";
 
-    fn read(raw: &Raw) -> Option<Self> {
-        let items: Vec<&str> = match raw {
-            Raw::List(items) => items.iter().map(String::as_str).collect(),
-            Raw::Text(text) | Raw::Variable(text) => text.split(',').filter(|item| !item.trim().is_empty()).collect(),
-            Raw::Integer(_) | Raw::Flag(_) | Raw::Table(_) | Raw::Other(_) => return None,
-        };
+    fn read(raw: &RawValue) -> Option<Self> {
         let network = |item: &str| item.trim().parse().or_else(|_| item.trim().parse::<IpAddr>().map(IpNet::from)).ok();
-        items.into_iter().map(network).collect::<Option<_>>().map(Networks)
+        raw.items()?.into_iter().map(network).collect::<Option<_>>().map(Networks)
     }
 }
 
-/// Addresses alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses(pub Vec<IpAddr>);
 
 impl Value for Addresses {
+    const NAME: &'static str = "list of IP addresses";
     const ACCEPTS: &'static str =
         "a list of addresses such as [\"192.0.2.7\", \"2001:db8::7\"] (environment: \"192.0.2.7,2001:db8::7\")";
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         let Networks(networks) = Networks::read(raw)?;
         let address = |network: IpNet| (network.prefix_len() == network.max_prefix_len()).then(|| network.addr());
         networks.into_iter().map(address).collect::<Option<_>>().map(Addresses)
@@ -281,18 +255,19 @@ impl Value for Addresses {
 }
 
 impl Value for PathBuf {
+    const NAME: &'static str = "path";
     const ACCEPTS: &'static str = "a path such as \"/var/lib/longshore\"";
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         raw.text().filter(|text| !text.is_empty()).map(PathBuf::from)
     }
 }
 
-/// Any text, such as a command.
 impl Value for String {
-    const ACCEPTS: &'static str = "a text in quotes";
+    const NAME: &'static str = "string";
+    const ACCEPTS: &'static str = "a quoted string";
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         raw.text().filter(|text| !text.trim().is_empty()).map(str::to_owned)
     }
 }
@@ -302,112 +277,113 @@ impl Value for String {
 pub struct Url(pub String);
 
 impl Value for Url {
+    const NAME: &'static str = "URL";
     const ACCEPTS: &'static str = "a URL without a path such as \"https://paris.registry.example.com\"";
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         let Endpoint(text) = Endpoint::read(raw)?;
         (!text.split_once("://")?.1.contains('/')).then_some(Url(text))
     }
 }
 
-/// The URL of an object store. It may have a path: Azurite has its account there.
+/// The URL of an object store. It may have a path, which Azurite uses for the account name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint(pub String);
 
 impl Value for Endpoint {
+    const NAME: &'static str = "URL";
     const ACCEPTS: &'static str = "a URL such as \"https://minio.example.com:9000\"";
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         let text = raw.text()?.trim().trim_end_matches('/');
         let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"))?;
-        let good = !rest.is_empty() && !rest.starts_with('/') && !rest.contains(['?', '#', '@', ' ']);
-        good.then(|| Endpoint(text.to_owned()))
+        let is_valid = !rest.is_empty() && !rest.starts_with('/') && !rest.contains(['?', '#', '@', ' ']);
+        is_valid.then(|| Endpoint(text.to_owned()))
     }
 }
 
-/// A place on earth: `"latitude,longitude"` in degrees.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Position(pub Place);
-
-impl Value for Position {
+impl Value for Coordinates {
+    const NAME: &'static str = "coordinates";
     const ACCEPTS: &'static str = "latitude and longitude in degrees such as \"48.86,2.35\"";
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         let (latitude, longitude) = raw.text()?.split_once(',')?;
-        let micros = |text: &str, most: f64| {
+        let micros = |text: &str, degrees_max: f64| {
             let degrees: f64 = text.trim().parse().ok()?;
             // The range check makes the conversion exact: at most 180,000,000 in magnitude.
-            (degrees.abs() <= most).then(|| (degrees * 1e6).round() as i32)
+            (degrees.abs() <= degrees_max).then(|| (degrees * 1e6).round() as i32)
         };
-        Some(Position(Place { latitude_micros: micros(latitude, 90.0)?, longitude_micros: micros(longitude, 180.0)? }))
+        Some(Coordinates { latitude_micros: micros(latitude, 90.0)?, longitude_micros: micros(longitude, 180.0)? })
     }
 }
 
-/// Declares an enum of fixed words.
-macro_rules! choice {
-    ($(#[doc = $doc:literal])* $name:ident, $accepts:literal, { $($(#[doc = $word_doc:literal])* $word:ident = $text:literal),+ $(,)? }) => {
-        $(#[doc = $doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum $name { $($(#[doc = $word_doc])* $word),+ }
-
-        impl Value for $name {
-            const ACCEPTS: &'static str = $accepts;
-
-            fn read(raw: &Raw) -> Option<Self> {
-                match raw.text()?.trim().to_ascii_lowercase().as_str() {
-                    $($text => Some($name::$word),)+
-                    _ => None,
-                }
-            }
-        }
-    };
+/// Looks up a case-insensitive keyword.
+fn keyword<T>(raw: &RawValue, choices: [(&str, T); 2]) -> Option<T> {
+    let text = raw.text()?.trim();
+    choices.into_iter().find_map(|(word, value)| text.eq_ignore_ascii_case(word).then_some(value))
 }
 
-choice!(
-    /// Settings that suit the round trips between the regions.
-    Profile, "\"lan\" or \"wan\"", {
-        /// A few milliseconds.
-        Lan = "lan",
-        /// 50 to 250 ms.
-        Wan = "wan",
-    }
-);
-choice!(
-    /// What a manifest HEAD gets that cannot be proved fresh.
-    StaleHead, "\"serve\" or \"refuse\"", {
-        /// Local state, marked.
-        Serve = "serve",
-        /// 503.
-        Refuse = "refuse",
-    }
-);
-choice!(
-    /// Whether a leader answers strict reads under its lease.
-    ReadLease, "\"on\" or \"off\"", {
-        /// At once.
-        On = "on",
-        /// After a round trip.
-        Off = "off",
-    }
-);
-choice!(
-    /// How log lines look.
-    LogFormat, "\"text\" or \"json\"", {
-        /// For people.
-        Text = "text",
-        /// One object per line.
-        Json = "json",
-    }
-);
+impl Value for Profile {
+    const NAME: &'static str = "\"lan\" or \"wan\"";
 
-/// What is logged: a level or per-module directives.
+    fn read(raw: &RawValue) -> Option<Self> {
+        keyword(raw, [("lan", Profile::Lan), ("wan", Profile::Wan)])
+    }
+}
+
+/// Response to a manifest HEAD when a linearizable read is unavailable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StaleHead {
+    Serve,
+    Refuse,
+}
+
+impl Value for StaleHead {
+    const NAME: &'static str = "\"serve\" or \"refuse\"";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        keyword(raw, [("serve", StaleHead::Serve), ("refuse", StaleHead::Refuse)])
+    }
+}
+
+/// Whether the leader serves linearizable reads from its lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadLease {
+    On,
+    Off,
+}
+
+impl Value for ReadLease {
+    const NAME: &'static str = "\"on\" or \"off\"";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        keyword(raw, [("on", ReadLease::On), ("off", ReadLease::Off)])
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    Text,
+    Json,
+}
+
+impl Value for LogFormat {
+    const NAME: &'static str = "\"text\" or \"json\"";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        keyword(raw, [("text", LogFormat::Text), ("json", LogFormat::Json)])
+    }
+}
+
+/// The log filter: a level or per-module directives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogLevel(pub String);
 
 impl Value for LogLevel {
+    const NAME: &'static str = "log filter";
     const ACCEPTS: &'static str = "error, warn, info, debug, trace, or directives such as \"info,consensus=debug\"";
 
-    fn read(raw: &Raw) -> Option<Self> {
+    fn read(raw: &RawValue) -> Option<Self> {
         let directives: Option<Vec<_>> = raw.text()?.split(',').map(normalize_directive).collect();
         Some(LogLevel(directives?.join(",")))
     }

@@ -1,61 +1,63 @@
-//! Looks at the other regions: each node is asked how it is, and what it sees, and the door of its registry is tried.
+//! Health checks of other regions. Each node reports its own health and its view of the others, and then its registry
+//! is probed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use admin::phase::Services;
 use consensus::ChannelClass;
-use dns::Seen;
+use dns::ProbeStatus;
 use domain::{NodeId, RegionId};
 use futures_util::future::join_all;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{LookAroundRequest, LookAroundResponse};
 use tokio::time::timeout;
 
+use super::eligibility::Cause;
 use super::probe;
 use super::round_trips::{Report, Reports};
-use crate::phase::Rooms;
 
-/// How long a node may take to answer.
-const LOOK_MAX: Duration = Duration::from_millis(1500);
-/// And its registry after that: up to four round trips, half way round the earth.
-const PROBE_MAX: Duration = Duration::from_secs(2);
-/// How long a node may take to send its round trips, half a megabyte at most.
-const REPORT_MAX: Duration = Duration::from_secs(20);
+const HEALTH_RPC_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Allows for four round trips to the other side of the world.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A round-trip report is at most half a megabyte.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What was seen.
-pub(super) struct Looks {
-    /// By this node.
-    pub(super) own: BTreeMap<RegionId, Seen>,
-    /// By all nodes that can be heard and that look.
-    pub(super) together: BTreeMap<RegionId, Seen>,
-    /// By this node, if pulls are enough.
-    pub(super) pulls: BTreeMap<RegionId, Seen>,
+/// The results of one round of health checks.
+pub(super) struct HealthResults {
+    /// As observed by this node.
+    pub(super) local: BTreeMap<RegionId, ProbeStatus>,
+    /// Combined from all reachable nodes that run health checks.
+    pub(super) combined: BTreeMap<RegionId, ProbeStatus>,
+    /// As observed by this node, counting a region as healthy if it serves pulls.
+    pub(super) pulls: BTreeMap<RegionId, ProbeStatus>,
+    /// Why each region that is not healthy in `combined` failed.
+    pub(super) causes: BTreeMap<RegionId, Cause>,
 }
 
-/// A node as it is looked at.
+/// A node to check.
 struct Target {
     node: NodeId,
     region: RegionId,
-    /// Where clients are sent, under which name.
+    /// The addresses advertised for the node's region.
     addresses: Vec<IpAddr>,
     name: Option<String>,
-    /// Its public URL when it joined.
+    /// The public URL that the node had when it joined.
     url: String,
 }
 
-/// What was seen of a node.
-struct Look {
-    seen: Seen,
+struct NodeHealth {
+    failure: Option<Cause>,
     serves_pulls: bool,
-    /// The regions that it finds unwell, if that counts.
-    unwell: Option<Vec<u32>>,
+    /// The regions that the node considers unhealthy. `None` if it runs no health checks.
+    unhealthy: Option<Vec<u32>>,
 }
 
-fn targets(rooms: &Rooms) -> Result<Vec<Target>, state::view::Error> {
-    let (view, own) = (rooms.metadata.local()?, rooms.metadata.identity().node);
-    let (mut targets, name) = (Vec::new(), view.dns_zone()?.map(|zone| zone.served.name));
-    for node in view.nodes()?.into_iter().filter(|node| !node.removed && node.id != own) {
+fn targets(services: &Services) -> Result<Vec<Target>, state::view::Error> {
+    let (view, local_node) = (services.metadata.local_view()?, services.metadata.identity().node);
+    let (mut targets, name) = (Vec::new(), view.dns_zone()?.map(|zone| zone.settings.name));
+    for node in view.nodes()?.into_iter().filter(|node| !node.removed && node.id != local_node) {
         let Some(region) = view.region(node.region)? else { continue };
         let (addresses, name) = (view.dns_region(region.id)?.registry, name.clone());
         targets.push(Target { node: node.id, region: region.id, addresses, name, url: region.public_url });
@@ -63,70 +65,116 @@ fn targets(rooms: &Rooms) -> Result<Vec<Target>, state::view::Error> {
     Ok(targets)
 }
 
-async fn ask(rooms: &Rooms, node: NodeId, request: LookAroundRequest, within: Duration) -> Option<LookAroundResponse> {
-    let channel = rooms.metadata.channel(node, ChannelClass::Forward)?;
+pub(crate) async fn query_node(
+    services: &Services,
+    node: NodeId,
+    request: LookAroundRequest,
+    time_limit: Duration,
+) -> Option<LookAroundResponse> {
+    let channel = services.metadata.channel(node, ChannelClass::Forward)?;
     let mut client = AdminClient::new(channel);
-    let asked = timeout(within, client.look_around(request)).await;
-    asked.ok()?.ok().map(tonic::Response::into_inner)
+    let result = timeout(time_limit, client.look_around(request)).await;
+    result.ok()?.ok().map(tonic::Response::into_inner)
 }
 
-async fn look_at(rooms: &Rooms, Target { node, addresses, name, url, .. }: &Target) -> Look {
-    let said = ask(rooms, *node, LookAroundRequest::default(), LOOK_MAX).await.unwrap_or_default();
-    // Scheme and port may have changed since it joined; older releases do not say so.
-    let url = if said.public_url.is_empty() { url } else { &said.public_url };
-    let serves_pulls =
-        (said.is_well || said.serves_pulls) && probe::answers(url, name.as_deref(), addresses, PROBE_MAX).await;
-    let seen = if said.is_leaving { Seen::Leaving } else { seen_if(said.is_well && serves_pulls) };
-    Look { seen, serves_pulls, unwell: said.looks.then_some(said.unwell) }
+async fn check_node(services: &Services, Target { node, addresses, name, url, .. }: &Target) -> NodeHealth {
+    let Some(response) = query_node(services, *node, LookAroundRequest::default(), HEALTH_RPC_TIMEOUT).await else {
+        return NodeHealth { failure: Some(Cause::Unreachable), serves_pulls: false, unhealthy: None };
+    };
+    // Scheme and port may have changed since the node joined. Older releases do not report the current URL.
+    let url = if response.public_url.is_empty() { url } else { &response.public_url };
+    let serves_pulls = (response.is_well || response.serves_pulls)
+        && probe::is_reachable(url, name.as_deref(), addresses, PROBE_TIMEOUT).await;
+    let failure = diagnose(&response, serves_pulls);
+    NodeHealth { failure, serves_pulls, unhealthy: response.looks.then_some(response.unwell) }
 }
 
-fn seen_if(is_well: bool) -> Seen {
-    if is_well { Seen::Well } else { Seen::Unwell }
-}
-
-/// Looks once. `itself` and `serves_pulls` say how this node is.
-pub(super) async fn look(rooms: &Rooms, itself: Seen, serves_pulls: bool) -> Looks {
-    let here = rooms.metadata.identity().region;
-    let targets = targets(rooms).unwrap_or_default();
-    let looked = join_all(targets.iter().map(|target| look_at(rooms, target))).await;
-    let mut own = BTreeMap::from([(here, itself)]);
-    let mut pulls = BTreeMap::from([(here, serves_pulls)]);
-    for (target, Look { seen, serves_pulls, .. }) in targets.iter().zip(&looked) {
-        *pulls.entry(target.region).or_default() |= serves_pulls;
-        // A node that takes the place of another one is not well before it has.
-        let known = own.entry(target.region).or_insert(*seen);
-        *known = if *known == Seen::Unwell { *seen } else { *known };
+fn diagnose(response: &LookAroundResponse, has_passed_probe: bool) -> Option<Cause> {
+    match response {
+        LookAroundResponse { is_leaving: true, .. } => Some(Cause::Draining),
+        LookAroundResponse { is_well: true, .. } => (!has_passed_probe).then_some(Cause::ProbeFailed),
+        LookAroundResponse { serves_pulls: true, .. } => Some(Cause::NoPushes),
+        LookAroundResponse { .. } => Some(Cause::NoPulls),
     }
-    let together = own.iter().map(|(region, seen)| {
-        let others = targets.iter().zip(&looked).filter(|(target, _)| target.region != *region);
-        let told = others
-            .filter_map(|(_, look)| look.unwell.as_ref())
-            .map(|unwell| if unwell.contains(&region.0) { Seen::Unwell } else { Seen::Well });
-        // A region knows best that it is not well, but only others know whether it can be reached.
-        let all: Vec<Seen> =
-            if *region == here && *seen != Seen::Well { vec![*seen] } else { told.chain([*seen]).collect() };
-        (*region, Seen::together(&all))
-    });
-    let pulls = pulls.into_iter().map(|(region, serves)| (region, seen_if(serves))).collect();
-    Looks { together: together.collect(), own, pulls }
 }
 
-/// Fetches what other regions measured since they were asked last; whether there was something. Apart from the looks, so that
-/// a long report makes nobody seem unwell. A region that is silent keeps its report, and so gets its clients back.
-pub(super) async fn fetch_reports(rooms: &Rooms, reports: &Reports) -> bool {
-    let (known, here) = (reports.all(), rooms.metadata.identity().region);
-    let Ok(mut targets) = targets(rooms) else { return false };
-    targets.retain(|target| target.region != here);
-    let gone = known.keys().filter(|region| **region != here && targets.iter().all(|target| target.region != **region));
-    gone.for_each(|region| reports.set(*region, None));
+pub(super) fn status_of(failure: Option<Cause>) -> ProbeStatus {
+    if failure == Some(Cause::Draining) { ProbeStatus::Draining } else { health_from(failure.is_none()) }
+}
+
+fn health_from(is_healthy: bool) -> ProbeStatus {
+    if is_healthy { ProbeStatus::Healthy } else { ProbeStatus::Unhealthy }
+}
+
+/// Runs one round of health checks. `failure` and `serves_pulls` describe this node.
+pub(super) async fn check_regions(services: &Services, failure: Option<Cause>, serves_pulls: bool) -> HealthResults {
+    let local_region = services.metadata.identity().region;
+    let targets = targets(services).unwrap_or_default();
+    let results = join_all(targets.iter().map(|target| check_node(services, target))).await;
+    let mut failures = BTreeMap::from([(local_region, failure)]);
+    let mut pulls = BTreeMap::from([(local_region, serves_pulls)]);
+    for (target, NodeHealth { failure, serves_pulls, .. }) in targets.iter().zip(&results) {
+        *pulls.entry(target.region).or_default() |= serves_pulls;
+        // During a replacement a region has two nodes. The new one is unhealthy until it takes over, so prefer the
+        // other.
+        let current = failures.entry(target.region).or_insert(*failure);
+        *current = if status_of(*current) == ProbeStatus::Unhealthy { *failure } else { *current };
+    }
+    let local: BTreeMap<_, _> = failures.iter().map(|(region, failure)| (*region, status_of(*failure))).collect();
+    let combined = local.iter().map(|(region, health)| {
+        let others = targets.iter().zip(&results).filter(|(target, _)| target.region != *region);
+        let reports = others.filter_map(|(_, result)| result.unhealthy.as_ref());
+        let reported = reports.map(|unhealthy| health_from(!unhealthy.contains(&region.0)));
+        // A node's report that it is unhealthy is final, but only other nodes can confirm that it is reachable.
+        let all: Vec<ProbeStatus> = if *region == local_region && *health != ProbeStatus::Healthy {
+            vec![*health]
+        } else {
+            reported.chain([*health]).collect()
+        };
+        (*region, ProbeStatus::combine(&all))
+    });
+    let pulls = pulls.into_iter().map(|(region, serves)| (region, health_from(serves))).collect();
+    let combined: BTreeMap<_, _> = combined.collect();
+    let failed = combined.iter().filter(|(_, health)| **health != ProbeStatus::Healthy);
+    let causes = failed.map(|(region, _)| (*region, failures[region].unwrap_or(Cause::ReportedByOthers))).collect();
+    HealthResults { local, combined, pulls, causes }
+}
+
+/// Fetches changed round-trip reports from other regions, and returns whether there were any. This is separate from the
+/// health checks, so that a large report cannot time one out. An unreachable region keeps its report, so it regains its
+/// clients when it returns.
+pub(super) async fn fetch_reports(services: &Services, reports: &Reports) -> bool {
+    let (current, local_region) = (reports.all(), services.metadata.identity().region);
+    let Ok(mut targets) = targets(services) else { return false };
+    targets.retain(|target| target.region != local_region);
+    let is_gone = |region| region != local_region && targets.iter().all(|target| target.region != region);
+    current.keys().filter(|region| is_gone(**region)).for_each(|region| reports.set(*region, None));
     let fetched = targets.into_iter().map(|Target { node, region, .. }| {
-        let round_trips_unless = Some(known.get(&region).map_or(0, |report| report.version));
+        let known_version = current.get(&region).map_or(0, |report| report.version);
+        let request = LookAroundRequest { round_trips_unless: Some(known_version) };
         async move {
-            let told = ask(rooms, node, LookAroundRequest { round_trips_unless }, REPORT_MAX).await?.round_trips?;
-            let times = told.times.iter().filter_map(|time| Some((time.network.parse().ok()?, time.ms))).collect();
-            reports.set(region, (told.version != 0).then_some(Report { version: told.version, times }));
+            let reported = query_node(services, node, request, REPORT_TIMEOUT).await?.round_trips?;
+            let times = reported.times.iter().filter_map(|time| Some((time.network.parse().ok()?, time.ms))).collect();
+            reports.set(region, (reported.version != 0).then_some(Report { version: reported.version, times }));
             Some(())
         }
     });
     join_all(fetched).await.iter().any(Option::is_some)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_check_has_one_cause() {
+        let pull_only = LookAroundResponse { serves_pulls: true, ..LookAroundResponse::default() };
+        let healthy = LookAroundResponse { is_well: true, ..pull_only.clone() };
+        assert_eq!(diagnose(&healthy, true), None);
+        assert_eq!(diagnose(&healthy, false), Some(Cause::ProbeFailed));
+        assert_eq!(diagnose(&pull_only, true), Some(Cause::NoPushes));
+        assert_eq!(diagnose(&LookAroundResponse::default(), false), Some(Cause::NoPulls));
+        let draining = LookAroundResponse { is_leaving: true, ..pull_only };
+        assert_eq!(status_of(diagnose(&draining, true)), ProbeStatus::Draining);
+    }
 }

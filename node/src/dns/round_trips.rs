@@ -1,28 +1,29 @@
-//! Measures the clients of this region's registry. What was measured lives in memory, where the other nodes fetch it.
+//! Measures the round-trip times of this region's registry clients. The results are kept in memory, and other nodes
+//! fetch them.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use dns::{RoundTrips, Times};
+use dns::{RttByNetwork, RttTracker};
 use domain::RegionId;
-use runtime::{Tasks, clock, random};
+use parking_lot::Mutex;
+use runtime::{clock, random};
 
-use super::Names;
+use super::DnsServer;
 #[cfg(target_os = "linux")]
 use super::tcp_info::clients;
 
-/// How often the open connections are sampled, and after how many samples others are told of what is new.
-const SAMPLE_EVERY: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 const SAMPLES_PER_REPORT: u64 = 5;
 
-/// What one region measured.
+/// The round-trip times measured by one region.
 #[derive(Debug)]
 pub(crate) struct Report {
-    /// Another one for other times; never 0.
+    /// Changes whenever `times` changes. Never 0.
     pub(crate) version: u64,
-    pub(crate) times: Times,
+    pub(crate) times: RttByNetwork,
 }
 
 /// The last report of each region.
@@ -31,17 +32,17 @@ pub(crate) struct Reports(Mutex<BTreeMap<RegionId, Arc<Report>>>);
 
 impl Reports {
     pub(crate) fn all(&self) -> BTreeMap<RegionId, Arc<Report>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
-    /// The round trip between a region and a client's network. Unit: milliseconds.
-    pub(crate) fn time(&self, region: RegionId, client: IpAddr) -> Option<u32> {
-        self.all().get(&region)?.times.get(&dns::measured_as(client)).copied()
+    /// The round-trip time between a region and a client's network.
+    pub(crate) fn round_trip_ms(&self, region: RegionId, client: IpAddr) -> Option<u32> {
+        self.all().get(&region)?.times.get(&dns::rtt_network(client)).copied()
     }
 
-    /// Replaces the report of a region, or forgets it.
+    /// Replaces or removes the report of a region.
     pub(super) fn set(&self, region: RegionId, report: Option<Report>) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         match report {
             Some(report) => all.insert(region, Arc::new(report)),
             None => all.remove(&region),
@@ -50,29 +51,28 @@ impl Reports {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn clients(_door: SocketAddr) -> std::io::Result<Vec<(IpAddr, u32)>> {
+fn clients(_listener: SocketAddr) -> std::io::Result<Vec<(IpAddr, u32)>> {
     Err(std::io::ErrorKind::Unsupported.into())
 }
 
-/// Samples until the end.
-pub(super) async fn measure(names: Names, here: RegionId, door: SocketAddr, tasks: Tasks) {
-    let (mut trips, mut has_failed) = (RoundTrips::default(), false);
+/// Samples the open connections until shutdown, and publishes a report when the times change.
+pub(super) async fn measure(dns_server: DnsServer, local_region: RegionId, listener: SocketAddr) {
+    let (mut trips, mut has_failed) = (RttTracker::default(), false);
     for sample in 1.. {
-        tokio::select! {
-            () = tokio::time::sleep(SAMPLE_EVERY) => {}
-            () = tasks.cancelled() => return,
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        let samples =
+            tokio::task::spawn_blocking(move || clients(listener)).await.unwrap_or_else(|error| Err(error.into()));
+        if let (Err(error), false) = (&samples, has_failed) {
+            tracing::info!(%error, "cannot measure client round-trip times on this system");
         }
-        let found = tokio::task::spawn_blocking(move || clients(door)).await.unwrap_or_else(|error| Err(error.into()));
-        if let (Err(error), false) = (&found, has_failed) {
-            tracing::info!(%error, "round trips of clients cannot be measured on this system");
-        }
-        has_failed = found.is_err();
-        trips.note(&found.unwrap_or_default(), clock::elapsed_ms(names.0.began));
+        has_failed = samples.is_err();
+        trips.record(&samples.unwrap_or_default(), clock::elapsed_ms(dns_server.0.started));
         if sample % SAMPLES_PER_REPORT == 0 {
-            let times = trips.times();
-            if names.reports().all().get(&here).is_none_or(|told| told.times != times) {
-                names.reports().set(here, Some(Report { version: u64::from_le_bytes(random::bytes()) | 1, times }));
-                names.0.stale.notify_one();
+            let times = trips.min_rtts();
+            if dns_server.reports().all().get(&local_region).is_none_or(|published| published.times != times) {
+                let version = u64::from_le_bytes(random::bytes()) | 1;
+                dns_server.reports().set(local_region, Some(Report { version, times }));
+                dns_server.0.view_outdated.notify_one();
             }
         }
     }

@@ -1,220 +1,202 @@
-//! Connections to the peer door: taken, proved, and ended when who made them is out.
+//! Accepts, authenticates and tracks connections to the peer listener and the admin socket.
 //!
-//! Handshakes run side by side and have a deadline: one that hangs holds up nobody else. What a connection may ask for is
-//! decided for each request ([`super::guard`]); connections of those who may ask for nothing any more are closed, with the
-//! streams on them. Whoever is not known yet gives way: of too many handshakes, and of too many connections that asked for nothing
-//! a stranger may not ask for, the oldest ends. Those who belong here are through in milliseconds.
+//! Handshakes run concurrently and have a timeout, so a stalled one blocks no others. [`super::auth`] authorizes each
+//! request. When a caller's access is revoked, its connections and their streams are closed.
+//!
+//! Pending handshakes and unauthenticated connections are bounded, and the oldest is evicted at the limit. Legitimate
+//! callers authenticate within milliseconds, so a flood rarely evicts them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use runtime::{TaskKind, Tasks};
-use tls::{Caller, PeerServer, ServerStream};
+use tls::{Caller, PeerServer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-use crate::http::listen;
+use crate::http::listener::{self, ACCEPT_RETRY_DELAY, EvictionQueue, TLS_HANDSHAKE_BYTE};
 
-/// Longest time for a handshake.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// Handshakes at once.
+// Security control: peer-handshake-timeout
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKES_MAX: usize = 512;
-/// Connections at once of those who are not known.
-const STRANGERS_MAX: usize = 256;
-/// How long a stranger's connection lasts: a node that joins waits so long for its answer.
-const STRANGER_MAX: Duration = Duration::from_secs(60);
-/// How long one lasts over which nothing is asked.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Connections that wait to be served.
-const WAITING_MAX: usize = 64;
-/// Pause after a failed accept: it fails again at once while no file descriptor is free.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How often it is tried to listen at the socket in the file system: its directory comes with the node's birth.
-const SOCKET_AGAIN: Duration = Duration::from_millis(50);
-/// The first byte of every handshake (a record of TLS that is part of one). Source: RFC 8446 §5.1.
-const HANDSHAKE: u8 = 0x16;
+const UNAUTHENTICATED_CONNECTIONS_MAX: usize = 256;
+/// Maximum lifetime of an unauthenticated connection. A joining node waits this long for its response.
+const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a new connection may stay open without sending a request.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const ACCEPT_QUEUE_MAX: usize = 64;
+/// Interval between attempts to bind the admin socket, whose directory is only created at bootstrap.
+const SOCKET_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// How a connection came in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
-    /// Encrypted, with both ends proved.
-    Encrypted,
-    /// Plain, from this machine or from another one.
+pub(crate) enum Transport {
+    /// Mutual TLS.
+    Tls,
+    /// Unencrypted TCP.
     Plain {
-        /// From this machine.
-        is_near: bool,
+        /// The client is on this machine.
+        is_local: bool,
     },
-    /// Through the socket in the data directory: only who runs the node, or root, opens it.
+    /// The Unix admin socket, which only the node's user and root can open.
     Socket,
 }
 
-/// What is known of a connection; goes with each of its requests.
+/// Connection details attached to each request.
 #[derive(Clone, Debug)]
-pub(crate) struct Link {
-    pub(crate) way: Way,
-    /// What it proved.
+pub(crate) struct ConnectionInfo {
+    pub(crate) transport: Transport,
+    /// The identity presented in the TLS handshake.
     pub(crate) caller: Caller,
-    /// From where it came; none through a socket in the file system.
+    /// The client's address. `None` for the admin socket.
     pub(crate) remote: Option<IpAddr>,
-    /// Something was allowed to it that strangers may not ask for.
-    pub(crate) was_known: Arc<AtomicBool>,
-    /// Something was asked over it.
-    pub(crate) has_asked: Arc<AtomicBool>,
+    /// Set once a request has been authorized for a known node or operator.
+    pub(crate) is_authenticated: Arc<AtomicBool>,
+    pub(crate) has_sent_request: Arc<AtomicBool>,
 }
 
-impl Link {
-    fn new(way: Way, caller: Caller, remote: Option<IpAddr>) -> Self {
-        Link { way, caller, remote, was_known: Arc::default(), has_asked: Arc::default() }
+impl ConnectionInfo {
+    fn new(transport: Transport, caller: Caller, remote: Option<IpAddr>) -> Self {
+        ConnectionInfo { transport, caller, remote, is_authenticated: Arc::default(), has_sent_request: Arc::default() }
     }
 }
 
-/// Connections that are open, by who made them. Cheap to clone.
+/// Tracks the open connections and their callers. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Connections(Arc<Open>);
+pub(crate) struct Connections(Arc<ConnectionTable>);
 
 #[derive(Default)]
-struct Open {
-    next: AtomicU64,
-    /// In the order in which they came.
+struct ConnectionTable {
+    next_id: AtomicU64,
+    /// Ordered by arrival.
     open: Mutex<BTreeMap<u64, Entry>>,
 }
 
 #[derive(Clone)]
 struct Entry {
-    link: Link,
+    info: ConnectionInfo,
     since: Instant,
-    ended: CancellationToken,
+    cancel: CancellationToken,
 }
 
 impl Entry {
-    /// Nothing was allowed to it that strangers may not ask for.
-    fn is_strange(&self) -> bool {
-        self.link.way != Way::Socket && !self.link.was_known.load(Ordering::Relaxed) && !self.ended.is_cancelled()
+    fn is_unauthenticated(&self) -> bool {
+        self.info.transport != Transport::Socket
+            && !self.info.is_authenticated.load(Ordering::Relaxed)
+            && !self.cancel.is_cancelled()
     }
 }
 
 impl Connections {
-    fn open(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Entry>> {
-        // Every entry of the map is whole.
-        self.0.open.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Closes authenticated connections whose caller `is_revoked`, and returns their number.
+    pub(crate) fn close_revoked(&self, is_revoked: impl Fn(&Caller) -> bool) -> usize {
+        // Release the lock first, because `is_revoked` may read the state.
+        let all: Vec<_> = self.0.open.lock().values().cloned().collect();
+        // Only TLS connections have credentials that can be revoked.
+        let should_close = |info: &ConnectionInfo| {
+            info.transport == Transport::Tls
+                && info.is_authenticated.load(Ordering::Relaxed)
+                && is_revoked(&info.caller)
+        };
+        let revoked = all.into_iter().filter(|entry| !entry.cancel.is_cancelled() && should_close(&entry.info));
+        // Security control: revoked-connections-closed
+        revoked.map(|entry| entry.cancel.cancel()).count()
     }
 
-    /// Closes those that were more than strangers and whose callers `is_out` now; how many they were.
-    pub(crate) fn end(&self, is_out: impl Fn(&Caller) -> bool) -> usize {
-        // Judged without the lock: it may read the state.
-        let all: Vec<_> = self.open().values().cloned().collect();
-        // Who came another way proved nothing that could lapse.
-        let counts =
-            |link: &Link| link.way == Way::Encrypted && link.was_known.load(Ordering::Relaxed) && is_out(&link.caller);
-        let out = all.into_iter().filter(|entry| !entry.ended.is_cancelled() && counts(&entry.link));
-        out.map(|entry| entry.ended.cancel()).count()
-    }
-
-    /// Closes those that stayed strange for too long.
-    pub(crate) fn end_strangers(&self) {
-        let open = self.open();
-        for entry in open.values().filter(|entry| entry.is_strange()) {
-            let longest = if entry.link.has_asked.load(Ordering::Relaxed) { STRANGER_MAX } else { SILENCE_MAX };
-            if entry.since.elapsed() > longest {
-                entry.ended.cancel();
+    /// Closes connections that did not authenticate in time.
+    pub(crate) fn close_unauthenticated(&self) {
+        let open = self.0.open.lock();
+        for entry in open.values().filter(|entry| entry.is_unauthenticated()) {
+            let has_sent_request = entry.info.has_sent_request.load(Ordering::Relaxed);
+            let timeout = if has_sent_request { UNAUTHENTICATED_TIMEOUT } else { FIRST_REQUEST_TIMEOUT };
+            if entry.since.elapsed() > timeout {
+                entry.cancel.cancel();
             }
         }
     }
 
-    fn note(&self, link: &Link) -> Noted {
-        let (number, ended) = (self.0.next.fetch_add(1, Ordering::Relaxed), CancellationToken::new());
-        let mut open = self.open();
-        open.insert(number, Entry { link: link.clone(), since: clock::now(), ended: ended.clone() });
-        if open.len() > STRANGERS_MAX {
-            let mut strangers = open.values().filter(|entry| entry.is_strange());
-            let oldest = strangers.next().map(|entry| entry.ended.clone());
-            if strangers.count() >= STRANGERS_MAX {
+    fn register(&self, stream: Pin<Box<dyn Stream>>, info: ConnectionInfo) -> Connection {
+        let (id, cancel) = (self.0.next_id.fetch_add(1, Ordering::Relaxed), CancellationToken::new());
+        let mut open = self.0.open.lock();
+        open.insert(id, Entry { info: info.clone(), since: clock::now(), cancel: cancel.clone() });
+        if open.len() > UNAUTHENTICATED_CONNECTIONS_MAX {
+            let mut unauthenticated = open.values().filter(|entry| entry.is_unauthenticated());
+            let oldest = unauthenticated.next().map(|entry| entry.cancel.clone());
+            if unauthenticated.count() >= UNAUTHENTICATED_CONNECTIONS_MAX {
                 oldest.inspect(CancellationToken::cancel);
             }
         }
         drop(open);
-        Noted { connections: self.clone(), number, ended: Box::pin(ended.cancelled_owned()) }
+        let registration = Registration { connections: self.clone(), id, cancel: Box::pin(cancel.cancelled_owned()) };
+        Connection { stream, info, registration }
     }
 }
 
-/// An open connection's place in the list.
-struct Noted {
+/// Removes the connection from [`Connections`] when dropped.
+struct Registration {
     connections: Connections,
-    number: u64,
-    ended: Pin<Box<WaitForCancellationFutureOwned>>,
+    id: u64,
+    cancel: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-impl Drop for Noted {
+impl Drop for Registration {
     fn drop(&mut self) {
-        self.connections.open().remove(&self.number);
+        self.connections.0.open.lock().remove(&self.id);
     }
 }
 
-/// One connection.
 pub(crate) struct Connection {
-    stream: Stream,
-    link: Link,
-    noted: Noted,
+    stream: Pin<Box<dyn Stream>>,
+    info: ConnectionInfo,
+    registration: Registration,
 }
 
-enum Stream {
-    Plain(TcpStream),
-    Encrypted(Box<ServerStream<TcpStream>>),
-    Socket(UnixStream),
-}
+trait Stream: AsyncRead + AsyncWrite + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Send> Stream for S {}
 
 impl Connected for Connection {
-    type ConnectInfo = Link;
+    type ConnectInfo = ConnectionInfo;
 
-    fn connect_info(&self) -> Link {
-        self.link.clone()
+    fn connect_info(&self) -> ConnectionInfo {
+        self.info.clone()
     }
-}
-
-macro_rules! delegate {
-    ($connection:expr, $stream:ident => $call:expr) => {
-        match &mut $connection.stream {
-            Stream::Plain($stream) => $call,
-            Stream::Encrypted($stream) => $call,
-            Stream::Socket($stream) => $call,
-        }
-    };
 }
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.noted.ended.as_mut().poll(cx).is_ready() {
+        if self.registration.cancel.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        delegate!(self, stream => Pin::new(stream).poll_read(cx, buffer))
+        self.stream.as_mut().poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        delegate!(self, stream => Pin::new(stream).poll_write(cx, bytes))
+        self.stream.as_mut().poll_write(cx, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        delegate!(self, stream => Pin::new(stream).poll_flush(cx))
+        self.stream.as_mut().poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        delegate!(self, stream => Pin::new(stream).poll_shutdown(cx))
+        self.stream.as_mut().poll_shutdown(cx)
     }
 
     fn poll_write_vectored(
@@ -222,110 +204,92 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        delegate!(self, stream => Pin::new(stream).poll_write_vectored(cx, bytes))
+        self.stream.as_mut().poll_write_vectored(cx, bytes)
     }
 
     fn is_write_vectored(&self) -> bool {
-        match &self.stream {
-            Stream::Plain(stream) => stream.is_write_vectored(),
-            Stream::Encrypted(stream) => stream.is_write_vectored(),
-            Stream::Socket(stream) => stream.is_write_vectored(),
-        }
+        self.stream.is_write_vectored()
     }
 }
 
-/// What takes connections needs to know.
+/// State shared by the accept loops.
 #[derive(Clone)]
-pub(crate) struct Door<K> {
-    /// The node's end of encrypted connections, once it has one.
-    pub(crate) keys: K,
+pub(crate) struct Acceptor<K> {
+    /// Returns the TLS acceptor, once the node has a certificate.
+    pub(crate) tls_server: K,
     pub(crate) connections: Connections,
-    /// File descriptors that connections may take.
+    /// File descriptor budget for connections.
     pub(crate) descriptors_max: u64,
     pub(crate) tasks: Tasks,
-    /// Cancelled when no more connections are taken.
-    pub(crate) ended: CancellationToken,
+    /// Stops the accept loops.
+    pub(crate) shutdown: CancellationToken,
 }
 
-/// Takes connections over TCP, and over a socket in the file system where there is one.
+/// Accepts connections on the TCP listener and, if it can be bound, on the admin socket.
 pub(crate) fn incoming<K: Fn() -> Option<PeerServer> + Clone + Send + Sync + 'static>(
-    door: Door<K>,
+    acceptor: Acceptor<K>,
     listener: TcpListener,
     socket: PathBuf,
 ) -> ReceiverStream<io::Result<Connection>> {
-    let (sender, taken) = mpsc::channel(WAITING_MAX);
-    let mut handshakes: VecDeque<CancellationToken> = VecDeque::new();
-    door.tasks.spawn(TaskKind::Worker, "peer socket", take_near(door.clone(), socket, sender.clone()));
-    let tasks = door.tasks.clone();
+    let (sender, receiver) = mpsc::channel(ACCEPT_QUEUE_MAX);
+    let (tasks, mut handshakes) = (acceptor.tasks.clone(), EvictionQueue::default());
+    tasks.spawn(TaskKind::Worker, "peer socket", serve_admin_socket(acceptor.clone(), socket, sender.clone()));
     tasks.spawn(TaskKind::Worker, "peer connections", async move {
-        loop {
-            let accepted = tokio::select! {
-                () = door.ended.cancelled() => return,
-                accepted = listener.accept() => accepted,
-            };
+        while let Some(accepted) = acceptor.shutdown.run_until_cancelled(listener.accept()).await {
             let stream = match accepted {
-                Ok((stream, _)) if listen::is_beyond(&stream, door.descriptors_max) => continue,
+                Ok((stream, _)) if listener::exceeds_fd_budget(&stream, acceptor.descriptors_max) => continue,
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    tracing::debug!(%error, "a peer's connection could not be accepted");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tracing::debug!(%error, "failed to accept a peer connection");
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
-            handshakes.retain(|pending| !pending.is_cancelled());
-            if handshakes.len() >= HANDSHAKES_MAX
-                && let Some(oldest) = handshakes.pop_front()
-            {
-                oldest.cancel();
-            }
-            let given_up = CancellationToken::new();
-            handshakes.push_back(given_up.clone());
-            let (door, sender) = (door.clone(), sender.clone());
-            let tasks = door.tasks.clone();
+            let evicted = CancellationToken::new();
+            handshakes.push(evicted.clone(), HANDSHAKES_MAX);
+            let (acceptor, sender) = (acceptor.clone(), sender.clone());
+            let tasks = acceptor.tasks.clone();
             tasks.spawn(TaskKind::Request, "peer handshake", async move {
-                // Cancelled when it is through as well: then it is no longer pending.
-                let through = given_up.clone().drop_guard();
-                let shaken = tokio::select! {
-                    shaken = tokio::time::timeout(HANDSHAKE_MAX, shake(&door, stream)) => shaken,
-                    () = given_up.cancelled() => return,
+                // Also cancel the token on completion, which marks the handshake as no longer pending.
+                let pending_guard = evicted.clone().drop_guard();
+                let result = tokio::select! {
+                    result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, stream)) => result,
+                    () = evicted.cancelled() => return,
                 };
-                drop(through);
-                match shaken {
+                drop(pending_guard);
+                match result {
                     Ok(Ok(connection)) => drop(sender.send(Ok(connection)).await),
-                    Ok(Err(error)) => tracing::debug!(%error, "no handshake with a peer"),
-                    Err(_) => tracing::debug!("a peer's handshake took too long"),
+                    Ok(Err(error)) => tracing::debug!(%error, "peer handshake failed"),
+                    Err(_) => tracing::debug!("peer handshake timed out"),
                 }
             });
         }
     });
-    ReceiverStream::new(taken)
+    ReceiverStream::new(receiver)
 }
 
-async fn shake<K: Fn() -> Option<PeerServer>>(door: &Door<K>, stream: TcpStream) -> io::Result<Connection> {
-    listen::prepare(&stream)?;
+async fn handshake<K: Fn() -> Option<PeerServer>>(acceptor: &Acceptor<K>, stream: TcpStream) -> io::Result<Connection> {
+    listener::set_socket_options(&stream)?;
     let remote = Some(stream.peer_addr()?.ip().to_canonical());
     let mut first = [0];
     if stream.peek(&mut first).await? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let (stream, link) = if first[0] == HANDSHAKE {
-        let Some(server) = (door.keys)() else {
-            return Err(io::Error::other("this node has no certificate yet"));
-        };
+    if first[0] == TLS_HANDSHAKE_BYTE {
+        let server = (acceptor.tls_server)().ok_or_else(|| io::Error::other("this node has no certificate yet"))?;
         let (stream, caller) = server.accept(stream).await?;
-        (Stream::Encrypted(Box::new(stream)), Link::new(Way::Encrypted, caller, remote))
-    } else {
-        let (far, near) = (stream.peer_addr()?.ip(), stream.local_addr()?.ip());
-        let is_near = far.is_loopback() || far == near;
-        (Stream::Plain(stream), Link::new(Way::Plain { is_near }, Caller::default(), remote))
-    };
-    let noted = door.connections.note(&link);
-    Ok(Connection { stream, link, noted })
+        return Ok(acceptor
+            .connections
+            .register(Box::pin(stream), ConnectionInfo::new(Transport::Tls, caller, remote)));
+    }
+    let (remote_ip, local_ip) = (stream.peer_addr()?.ip(), stream.local_addr()?.ip());
+    let is_local = remote_ip.is_loopback() || remote_ip == local_ip;
+    let info = ConnectionInfo::new(Transport::Plain { is_local }, Caller::default(), remote);
+    Ok(acceptor.connections.register(Box::pin(stream), info))
 }
 
-/// Listens at the socket of whoever runs the node, once there is a data directory. One that another process answers at is left
-/// alone.
-fn listen_near(path: &Path) -> io::Result<UnixListener> {
+/// Binds the admin socket. A stale socket file is replaced, but one that another process listens on is not.
+fn bind_admin_socket(path: &Path) -> io::Result<UnixListener> {
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
         return Err(io::ErrorKind::AddrInUse.into());
     }
@@ -338,50 +302,45 @@ fn listen_near(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Whether the socket is open, after a wait: that takes a moment once there is a data directory for it.
-pub(super) async fn is_near_open(path: &Path) -> bool {
+/// Waits briefly for the admin socket, which is bound shortly after the data directory appears. Returns whether it is
+/// up.
+pub(super) async fn wait_for_admin_socket(path: &Path) -> bool {
     let opened = async {
         while tokio::net::UnixStream::connect(path).await.is_err() {
-            tokio::time::sleep(SOCKET_AGAIN / 5).await;
+            tokio::time::sleep(SOCKET_RETRY_DELAY / 5).await;
         }
     };
-    tokio::time::timeout(SOCKET_AGAIN * 20, opened).await.is_ok()
+    tokio::time::timeout(SOCKET_RETRY_DELAY * 20, opened).await.is_ok()
 }
 
-/// Connections of whoever runs this node.
-async fn take_near<K>(door: Door<K>, path: PathBuf, sender: mpsc::Sender<io::Result<Connection>>) {
-    let mut said = false;
+async fn serve_admin_socket<K>(acceptor: Acceptor<K>, path: PathBuf, sender: mpsc::Sender<io::Result<Connection>>) {
+    let mut has_logged = false;
     let socket = loop {
-        match listen_near(&path) {
+        match bind_admin_socket(&path) {
             Ok(socket) => break socket,
-            Err(error) if error.kind() != io::ErrorKind::NotFound && !said => {
-                said = true;
-                tracing::info!(path = %path.display(), %error, "no socket for who runs this node");
+            Err(error) if error.kind() != io::ErrorKind::NotFound && !has_logged => {
+                has_logged = true;
+                tracing::info!(path = %path.display(), %error, "failed to bind the admin socket; will retry");
             }
             Err(_) => {}
         }
         tokio::select! {
-            () = door.ended.cancelled() => return,
-            () = tokio::time::sleep(SOCKET_AGAIN) => {}
+            () = acceptor.shutdown.cancelled() => return,
+            () = tokio::time::sleep(SOCKET_RETRY_DELAY) => {}
         }
     };
-    loop {
-        let accepted = tokio::select! {
-            () = door.ended.cancelled() => return,
-            accepted = socket.accept() => accepted,
-        };
+    while let Some(accepted) = acceptor.shutdown.run_until_cancelled(socket.accept()).await {
         let Ok((stream, _)) = accepted else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
-        let own = rustix::process::geteuid().as_raw();
-        if !stream.peer_cred().is_ok_and(|who| who.uid() == own || who.uid() == 0) {
-            tracing::warn!(code = "admin_socket_access_denied", "somebody else than the node's user tried its socket");
+        let node_uid = rustix::process::geteuid().as_raw();
+        if !stream.peer_cred().is_ok_and(|peer| peer.uid() == node_uid || peer.uid() == 0) {
+            tracing::warn!(code = "admin_socket_access_denied", "denied another user access to the admin socket");
             continue;
         }
-        let link = Link::new(Way::Socket, Caller::default(), None);
-        let noted = door.connections.note(&link);
-        if sender.send(Ok(Connection { stream: Stream::Socket(stream), link, noted })).await.is_err() {
+        let info = ConnectionInfo::new(Transport::Socket, Caller::default(), None);
+        if sender.send(Ok(acceptor.connections.register(Box::pin(stream), info))).await.is_err() {
             return;
         }
     }

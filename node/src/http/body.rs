@@ -1,4 +1,5 @@
-//! Bodies: of requests, watched for idleness and drained when they are refused; of answers, counted while they stream.
+//! Body wrappers. Request bodies get an idle timeout and are drained when rejected. Response bodies can be observed as
+//! they stream.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,199 +18,171 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 
 use super::deadline::ResponseTimer;
-use super::error::{Code, Failure};
-use super::pools::Place;
+use super::error::{ApiError, Code};
+use super::pools::RequestPermit;
 
-/// Bytes of a refused body that are read, so that its client gets to see the answer instead of a reset. Unit: bytes.
+/// How much of a rejected body is read, so that the client receives the response instead of a connection reset.
 const DRAIN_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Longest time spent on that.
-const DRAIN_MAX: Duration = Duration::from_secs(5);
-/// Size and time limits for a body that is read before its client is known.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Size and time limits for a body that is read before authentication.
 const UNAUTHENTICATED_BYTES_MAX: usize = 64 * 1024;
 const UNAUTHENTICATED_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// A request's body: pieces of data, ending in an error when the client pauses for too long or goes away.
+/// A request body as a stream that fails if the client idles too long or disconnects.
 ///
-/// Dropped before its end it is drained for a bounded while in the background; the answer goes out meanwhile. A client
-/// that waits for `100 Continue` sends nothing unless somebody reads, and is not made to.
+/// If dropped early, it is drained in the background for a limited time while the response is sent. An unread body
+/// whose client expects `100 Continue` is not drained, because that would ask the client to send it.
 pub(super) struct RequestBody {
     body: Option<Body>,
-    announced: Option<u64>,
-    /// Set while its client is waited for.
+    /// `None` for a chunked body, which may still be empty.
+    pub(super) content_length: Option<u64>,
+    /// Set while waiting for the client.
     idle: Option<Pin<Box<Sleep>>>,
     idle_max: Duration,
     tasks: Tasks,
     is_untouched: bool,
     waits_for_continue: bool,
-    left: Left,
-    timer: ResponseTimer,
-}
-
-/// Whether a body was given up before its end: then the connection ends with the answer, and the answer says so. Source:
-/// RFC 9112 §9.6.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Left(Arc<AtomicBool>);
-
-impl Left {
-    /// True once that is so.
-    pub(super) fn ends_the_connection(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
+    /// Set if the body was dropped before its end. The response must then carry `Connection: close` (RFC 9112 §9.6).
+    pub(super) abandoned: Arc<AtomicBool>,
+    pub(super) timer: ResponseTimer,
 }
 
 impl RequestBody {
     pub(super) fn new(body: Body, headers: &HeaderMap, idle_max: Duration, tasks: Tasks) -> Self {
-        let announced = headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
+        let content_length = headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
         RequestBody {
-            announced,
+            content_length,
             idle: None,
             idle_max,
             tasks,
             is_untouched: true,
             waits_for_continue: headers.contains_key(header::EXPECT),
-            left: Left::default(),
-            timer: ResponseTimer::new(!body.is_end_stream(), announced),
+            abandoned: Arc::default(),
+            timer: ResponseTimer::new(!body.is_end_stream(), content_length),
             body: Some(body),
         }
     }
 
-    pub(super) fn response_timer(&self) -> ResponseTimer {
-        self.timer.clone()
-    }
-
-    /// Tells later what became of it.
-    pub(super) fn left(&self) -> Left {
-        self.left.clone()
-    }
-
-    /// `Content-Length`. A chunked body has none, and may be empty all the same.
-    pub(super) fn announced(&self) -> Option<u64> {
-        self.announced
-    }
-
     /// The length, if it is known before the body is read.
     pub(super) fn length(&self) -> Option<u64> {
-        if self.is_empty() { Some(0) } else { self.announced }
+        if self.is_empty() { Some(0) } else { self.content_length }
     }
 
-    /// Certainly empty.
+    /// True only if the body is known to be empty.
     pub(super) fn is_empty(&self) -> bool {
         self.body.as_ref().is_none_or(Body::is_end_stream)
     }
 
-    /// The whole body of a client that is not known yet. It uses no budget: the number of such requests is bounded.
-    pub(super) async fn collect_unauthenticated(self) -> Result<Bytes, Failure> {
+    /// Buffers the body of an unauthenticated request. It needs no memory budget, because the number of such requests
+    /// is bounded.
+    pub(super) async fn collect_unauthenticated(self) -> Result<Bytes, ApiError> {
         let collecting = self.collect(UNAUTHENTICATED_BYTES_MAX, &[], Duration::ZERO);
+        let seconds = UNAUTHENTICATED_TIME_MAX.as_secs();
         let (status, problem) = match tokio::time::timeout(UNAUTHENTICATED_TIME_MAX, collecting).await {
             Ok(Ok((bytes, _))) => return Ok(bytes),
             Ok(Err(CollectError::TooLarge { .. })) => {
                 (StatusCode::BAD_REQUEST, format!("is larger than {UNAUTHENTICATED_BYTES_MAX} bytes"))
             }
             Ok(Err(_)) => (StatusCode::BAD_REQUEST, "is incomplete; send it again".to_owned()),
-            Err(_) => (StatusCode::REQUEST_TIMEOUT, format!("did not arrive within {UNAUTHENTICATED_TIME_MAX:?}")),
+            Err(_) => (StatusCode::REQUEST_TIMEOUT, format!("did not arrive within {seconds}s")),
         };
-        Err(Failure::new(status, Code::Unsupported, format!("the request body {problem}")))
+        Err(ApiError::new(status, Code::Unsupported, format!("the request body {problem}")))
     }
 
-    /// The whole body, if it is not longer than `bytes_max`, with its share of each budget (unit: bytes). The share grows
-    /// with what has come, so that a client that only announces bytes takes none from the others; each piece waits for
-    /// its part of it for `turn_max`.
+    /// Buffers a body of up to `bytes_max`, taking one permit per byte from each budget. Permits are taken as data
+    /// arrives, so a client cannot exhaust a budget by merely announcing a length. Each piece waits up to
+    /// `budget_timeout` for its permits.
     pub(super) async fn collect(
         mut self,
         bytes_max: usize,
         budgets: &[&Arc<Semaphore>],
-        turn_max: Duration,
+        budget_timeout: Duration,
     ) -> Result<(Bytes, Vec<OwnedSemaphorePermit>), CollectError> {
-        if let Some(announced) = self.announced.filter(|announced| *announced > bytes_max as u64) {
-            return Err(CollectError::TooLarge { given: usize::try_from(announced).unwrap_or(usize::MAX) });
+        if let Some(content_length) = self.content_length.filter(|content_length| *content_length > bytes_max as u64) {
+            return Err(CollectError::TooLarge { given: usize::try_from(content_length).unwrap_or(usize::MAX) });
         }
-        let mut whole = BytesMut::new();
+        let mut buffer = BytesMut::new();
         let mut shares = Vec::new();
         for budget in budgets {
-            shares.push(turn(budget, 0, turn_max).await?);
+            shares.push(reserve(budget, 0, budget_timeout).await?);
         }
         while let Some(piece) = self.next().await {
-            let piece = piece.map_err(CollectError::Broken)?;
-            if whole.len() + piece.len() > bytes_max {
-                return Err(CollectError::TooLarge { given: whole.len() + piece.len() });
+            let piece = piece.map_err(CollectError::Interrupted)?;
+            if buffer.len() + piece.len() > bytes_max {
+                return Err(CollectError::TooLarge { given: buffer.len() + piece.len() });
             }
             for (share, budget) in shares.iter_mut().zip(budgets) {
-                share.merge(turn(budget, piece.len(), turn_max).await?);
+                share.merge(reserve(budget, piece.len(), budget_timeout).await?);
             }
-            if whole.is_empty() && self.is_empty() {
+            if buffer.is_empty() && self.is_empty() {
                 return Ok((piece, shares));
             }
-            whole.extend_from_slice(&piece);
+            buffer.extend_from_slice(&piece);
         }
-        Ok((whole.freeze(), shares))
+        Ok((buffer.freeze(), shares))
     }
 }
 
-async fn turn(budget: &Arc<Semaphore>, bytes: usize, turn_max: Duration) -> Result<OwnedSemaphorePermit, CollectError> {
+async fn reserve(budget: &Arc<Semaphore>, bytes: usize, wait: Duration) -> Result<OwnedSemaphorePermit, CollectError> {
     let bytes = u32::try_from(bytes).map_err(|_| CollectError::Busy)?;
-    match tokio::time::timeout(turn_max, budget.clone().acquire_many_owned(bytes)).await {
-        Ok(Ok(permit)) => Ok(permit),
-        Ok(Err(_)) | Err(_) => Err(CollectError::Busy),
-    }
+    let acquired = tokio::time::timeout(wait, budget.clone().acquire_many_owned(bytes)).await;
+    acquired.ok().and_then(Result::ok).ok_or(CollectError::Busy)
 }
 
-/// Why a body could not be had as a whole.
 #[derive(Debug)]
 pub(super) enum CollectError {
-    /// It is longer than allowed.
     TooLarge {
-        /// Bytes announced, or seen so far.
+        /// Bytes announced, or received so far.
         given: usize,
     },
-    /// Other bodies take the whole budget.
+    /// The memory budget is exhausted.
     Busy,
-    /// It broke off.
-    Broken(BodyError),
+    /// The client disconnected or timed out.
+    Interrupted(BodyError),
 }
 
 impl Stream for RequestBody {
     type Item = Result<Bytes, BodyError>;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
         this.is_untouched = false;
-        this.timer.note_poll();
+        this.timer.record_poll();
         let Some(body) = this.body.as_mut() else { return Poll::Ready(None) };
         let item = loop {
-            match Pin::new(&mut *body).poll_frame(context) {
+            match Pin::new(&mut *body).poll_frame(cx) {
                 Poll::Ready(Some(Ok(frame))) => {
                     this.idle = None;
                     if let Ok(data) = frame.into_data() {
-                        this.timer.note_read(data.len() as u64);
+                        this.timer.record_read(data.len() as u64);
                         return Poll::Ready(Some(Ok(data)));
                     }
                 }
-                Poll::Ready(Some(Err(error))) => break Some(Err(BodyError::of_client(error.to_string()))),
+                Poll::Ready(Some(Err(error))) => break Some(Err(BodyError::from_client(error.to_string()))),
                 Poll::Ready(None) => break None,
                 Poll::Pending => {
                     let idle = this.idle.get_or_insert_with(|| Box::pin(tokio::time::sleep(this.idle_max)));
-                    if idle.as_mut().poll(context).is_pending() {
+                    if idle.as_mut().poll(cx).is_pending() {
                         return Poll::Pending;
                     }
                     let detail = format!("the client sent nothing for {} s", this.idle_max.as_secs());
-                    break Some(Err(BodyError::of_client(detail)));
+                    break Some(Err(BodyError::from_client(detail)));
                 }
             }
         };
         this.body = None;
-        this.timer.note_end();
+        this.timer.record_end();
         Poll::Ready(item)
     }
 }
 
-use std::future::Future as _;
-
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        self.timer.note_end();
+        self.timer.record_end();
         let Some(mut body) = self.body.take().filter(|body| !body.is_end_stream()) else { return };
-        // What a client sent right behind such a body was sometimes never read, nobody knows why: nothing may follow it.
-        self.left.0.store(true, Ordering::Relaxed);
+        // A request sent right after an abandoned body was sometimes never read, for unknown reasons. Close the
+        // connection.
+        self.abandoned.store(true, Ordering::Relaxed);
         if self.is_untouched && self.waits_for_continue {
             return;
         }
@@ -223,43 +196,38 @@ impl Drop for RequestBody {
                     }
                 }
             };
-            // Past the bound the connection is closed on the client, which had its answer in the meantime.
-            let _ = tokio::time::timeout(DRAIN_MAX, drain).await;
+            // After the timeout the connection is closed. The client has received its response by then.
+            let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain).await;
         });
     }
 }
 
-/// Who watches a body, or only keeps something until it has ended.
-pub(crate) trait Watch: Unpin {
-    /// So many bytes more have passed.
-    fn more(&mut self, _bytes: u64) {}
-    /// There are no others.
-    fn end(&mut self) {}
+/// Observes a body's progress, or just holds a resource until the body is dropped.
+pub(crate) trait BodyObserver: Unpin {
+    /// Called for each frame with its data length.
+    fn on_data(&mut self, _bytes: u64) {}
+    /// Called when the body has ended normally.
+    fn on_end(&mut self) {}
 }
 
-/// A request's place among those at work.
-impl Watch for Arc<Place> {}
+/// Holds a request's permit while its response streams.
+impl BodyObserver for Arc<RequestPermit> {}
 
-/// A body that somebody watches. Who watches is dropped when the body has ended, whichever way.
-pub(crate) struct Watched<W> {
-    /// The body.
+/// A body with an observer, which is dropped together with the body however the transfer ends.
+pub(crate) struct ObservedBody<W> {
     pub(crate) body: Body,
-    /// Who watches it.
-    pub(crate) watch: W,
+    pub(crate) observer: W,
 }
 
-impl<W: Watch> http_body::Body for Watched<W> {
+impl<W: BodyObserver> http_body::Body for ObservedBody<W> {
     type Data = Bytes;
     type Error = axum::Error;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(context);
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
         match &polled {
-            Poll::Ready(Some(Ok(frame))) => self.watch.more(frame.data_ref().map_or(0, |data| data.len() as u64)),
-            Poll::Ready(None) => self.watch.end(),
+            Poll::Ready(Some(Ok(frame))) => self.observer.on_data(frame.data_ref().map_or(0, |data| data.len() as u64)),
+            Poll::Ready(None) => self.observer.on_end(),
             Poll::Ready(Some(Err(_))) | Poll::Pending => {}
         }
         polled
@@ -284,12 +252,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_takes_of_the_budget_what_has_come() {
+    async fn budget_is_charged_for_received_bytes() {
         let tasks = Tasks::new();
         let budget = Arc::new(Semaphore::new(5));
         let pieces = || vec![Bytes::from_static(b"ab"), Bytes::from_static(b"c")];
         let collected = body(pieces(), &tasks).collect(10, &[&budget], Duration::ZERO).await;
-        let Ok((bytes, share)) = collected else { panic!("not collected") };
+        let Ok((bytes, share)) = collected else { panic!("failed to collect the body") };
         assert_eq!((bytes.as_ref(), share[0].num_permits(), budget.available_permits()), (&b"abc"[..], 3, 2));
         let refused = body(pieces(), &tasks).collect(10, &[&budget], Duration::ZERO).await;
         assert!(matches!(refused, Err(CollectError::Busy)));
@@ -307,7 +275,7 @@ mod tests {
             Ok::<_, std::io::Error>(vec![byte])
         });
         let body = RequestBody::new(Body::from_stream(drip), &HeaderMap::new(), Duration::from_mins(1), Tasks::new());
-        let failure = body.collect_unauthenticated().await.expect_err("it takes a minute");
+        let failure = body.collect_unauthenticated().await.expect_err("the body takes a minute to arrive");
         assert_eq!(failure.into_response().status(), StatusCode::REQUEST_TIMEOUT);
     }
 }

@@ -1,21 +1,26 @@
-//! Errors as clients see them: status, one of the specification's codes, and a message a person can act on.
+//! Maps errors to OCI error responses: a status, an error code and an actionable message.
 //!
-//! Every error of the registry's rooms is mapped here, exhaustively and without `_`, so that a new variant does not
-//! compile before somebody has decided what clients are told.
+//! The matches have no `_` arm, so a new error variant does not compile until it has a mapping.
 
 use axum::body::Body;
+use derive_more::with_trait::Display;
 use domain::{Digest, Revision, content_range};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
-use registry::{Exceeded, ReadFault, WriteFault, blob, listing, manifest, referrers, upload};
+use itertools::Itertools as _;
+use registry::manifest::{GetError, PutError};
+use registry::{QuotaExceeded, ReadFault, WriteFault, blob, listing, manifest, referrers, upload};
 use replication::handle::FetchError;
 use serde_json::{Value, json};
 
-use super::names::{self, OUTCOME, REVISION};
+use super::header_names::{self, OUTCOME, REVISION};
 
-/// Codes of errors. On 4xx only those of the specification; the last two on 5xx.
+pub(super) type HttpResult = Result<Response<Body>, ApiError>;
+
+/// OCI error codes. 4xx responses use only those in the specification, and 5xx responses use the last two.
 ///
 /// Source: OCI distribution-spec, "Error Codes".
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Display, PartialEq, Eq)]
+#[display(rename_all = "SCREAMING_SNAKE_CASE")]
 pub(super) enum Code {
     BlobUnknown,
     BlobUploadInvalid,
@@ -30,144 +35,146 @@ pub(super) enum Code {
     Denied,
     Unauthorized,
     Unsupported,
+    #[display("TOOMANYREQUESTS")]
     TooManyRequests,
     Unknown,
     Unavailable,
 }
 
-impl Code {
-    fn text(self) -> &'static str {
-        match self {
-            Code::BlobUnknown => "BLOB_UNKNOWN",
-            Code::BlobUploadInvalid => "BLOB_UPLOAD_INVALID",
-            Code::BlobUploadUnknown => "BLOB_UPLOAD_UNKNOWN",
-            Code::DigestInvalid => "DIGEST_INVALID",
-            Code::ManifestBlobUnknown => "MANIFEST_BLOB_UNKNOWN",
-            Code::ManifestInvalid => "MANIFEST_INVALID",
-            Code::ManifestUnknown => "MANIFEST_UNKNOWN",
-            Code::NameInvalid => "NAME_INVALID",
-            Code::NameUnknown => "NAME_UNKNOWN",
-            Code::SizeInvalid => "SIZE_INVALID",
-            Code::Denied => "DENIED",
-            Code::Unauthorized => "UNAUTHORIZED",
-            Code::Unsupported => "UNSUPPORTED",
-            Code::TooManyRequests => "TOOMANYREQUESTS",
-            Code::Unknown => "UNKNOWN",
-            Code::Unavailable => "UNAVAILABLE",
-        }
-    }
-}
-
-/// One entry of an error's body.
+/// One element of the `errors` array.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Entry {
     message: String,
     detail: Value,
 }
 
-/// Of what there is too much: why a request is answered 429.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Busy {
-    /// Requests at work.
+/// The limit that caused a 429 response. It is displayed as its metric label.
+#[derive(Clone, Copy, Debug, Display, PartialEq, Eq)]
+#[display(rename_all = "lowercase")]
+pub(crate) enum Overload {
+    /// Active requests.
     Requests,
-    /// Requests that wait.
+    /// Waiting requests.
     Waiters,
-    /// Bytes of manifests.
+    /// Buffered manifest bytes.
     Manifests,
     /// Upload sessions.
     Uploads,
-    /// Writes to the cluster's log.
+    /// Raft proposals.
     Writes,
     /// Fetches from other regions.
     Fetches,
-    /// Logins.
+    /// Login attempts.
     Logins,
     /// Bytes that other regions still need before a manifest is durable.
     Replication,
 }
 
-impl Busy {
-    /// As metrics name it.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Busy::Requests => "requests",
-            Busy::Waiters => "waiters",
-            Busy::Manifests => "manifests",
-            Busy::Uploads => "uploads",
-            Busy::Writes => "writes",
-            Busy::Fetches => "fetches",
-            Busy::Logins => "logins",
-            Busy::Replication => "replication",
-        }
-    }
-}
-
-/// An answer that is an error.
+/// An error response.
 #[derive(Clone, Debug)]
-pub(super) struct Failure {
-    busy: Option<Busy>,
+pub(super) struct ApiError {
+    overload: Option<Overload>,
     status: StatusCode,
     code: Code,
     entries: Vec<Entry>,
     headers: Vec<(HeaderName, HeaderValue)>,
 }
 
-/// Seconds after which a client that was told to come back should.
+/// Default value of `Retry-After`.
 pub(crate) const RETRY_AFTER_S: u16 = 2;
-/// The same, where bytes have to travel first.
-const RETRY_AFTER_BYTES_S: u16 = 5;
+/// `Retry-After` while blobs are still replicating.
+const RETRY_AFTER_REPLICATION_S: u16 = 5;
 
-impl Failure {
-    pub(super) fn new(status: StatusCode, code: Code, message: impl std::fmt::Display) -> Self {
+impl ApiError {
+    pub(super) fn new(status: StatusCode, code: Code, message: impl Display) -> Self {
         let entries = vec![Entry { message: message.to_string(), detail: Value::Null }];
-        Failure { busy: None, status, code, entries, headers: Vec::new() }
+        ApiError { overload: None, status, code, entries, headers: Vec::new() }
     }
 
-    /// 400.
-    pub(super) fn bad(code: Code, message: impl std::fmt::Display) -> Self {
-        Failure::new(StatusCode::BAD_REQUEST, code, message)
+    pub(super) fn bad_request(code: Code, message: impl Display) -> Self {
+        ApiError::new(StatusCode::BAD_REQUEST, code, message)
     }
 
-    /// 404 of a path that the registry does not have.
-    pub(super) fn not_found(path: &str) -> Self {
-        let shown: String = path.chars().take(200).collect();
-        Failure::new(StatusCode::NOT_FOUND, Code::Unsupported, format_args!("`{shown}` is no path of the registry"))
+    /// 400 for a request that no more specific code describes.
+    pub(super) fn unsupported(message: impl Display) -> Self {
+        ApiError::bad_request(Code::Unsupported, message)
     }
 
-    /// 405.
+    fn denied(message: impl Display) -> Self {
+        ApiError::new(StatusCode::FORBIDDEN, Code::Denied, message)
+    }
+
+    fn not_found(code: Code, message: impl Display) -> Self {
+        ApiError::new(StatusCode::NOT_FOUND, code, message)
+    }
+
+    pub(super) fn unknown_path(path: &str) -> Self {
+        ApiError::not_found(Code::Unsupported, format_args!("`{path:.200}` is not a registry endpoint"))
+    }
+
     pub(super) fn wrong_method(method: &Method, allowed: &[Method]) -> Self {
-        let list = allowed.iter().map(Method::as_str).collect::<Vec<_>>().join(", ");
-        let shown: String = method.as_str().chars().take(20).collect();
-        let message = format!("{shown} is not known here, {list} are");
-        let failure = Failure::new(StatusCode::METHOD_NOT_ALLOWED, Code::Unsupported, message);
-        failure.with(header::ALLOW, &list)
+        let list = allowed.iter().map(Method::as_str).join(", ");
+        let truncated: String = method.as_str().chars().take(20).collect();
+        let message = format!("method {truncated} is not allowed here; allowed: {list}");
+        let failure = ApiError::new(StatusCode::METHOD_NOT_ALLOWED, Code::Unsupported, message);
+        failure.with_header(header::ALLOW, &list)
     }
 
-    /// 429.
-    pub(super) fn too_many(busy: Busy, message: impl std::fmt::Display) -> Self {
-        let failure = Failure::new(StatusCode::TOO_MANY_REQUESTS, Code::TooManyRequests, message);
-        Failure { busy: Some(busy), ..failure.retry_after(1) }
+    pub(super) fn too_many(overload: Overload, message: impl Display) -> Self {
+        let failure = ApiError::new(StatusCode::TOO_MANY_REQUESTS, Code::TooManyRequests, message);
+        ApiError { overload: Some(overload), ..failure.retry_after(1) }
     }
 
-    /// 412: what is there is not what the client named.
-    pub(super) fn precondition(message: impl std::fmt::Display, current: Option<Digest>) -> Self {
+    /// 412, with the current digest as detail.
+    pub(super) fn precondition(message: impl Display, current: Option<Digest>) -> Self {
         let detail = json!({ "current": current.map(|digest| digest.to_string()) });
-        Failure::new(StatusCode::PRECONDITION_FAILED, Code::Denied, message).detail(detail)
+        ApiError::new(StatusCode::PRECONDITION_FAILED, Code::Denied, message).with_detail(detail)
     }
 
-    /// 503.
-    pub(super) fn unavailable(message: impl std::fmt::Display) -> Self {
-        Failure::new(StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable, message).retry_after(RETRY_AFTER_S)
+    pub(super) fn unavailable(message: impl Display) -> Self {
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable, message).retry_after(RETRY_AFTER_S)
     }
 
-    /// 500: ours to look into.
-    pub(super) fn internal(error: &dyn std::fmt::Display) -> Self {
-        tracing::error!(code = "internal_error", error = %error, "request failed for a reason no client can cause");
-        Failure::new(StatusCode::INTERNAL_SERVER_ERROR, Code::Unknown, error)
+    /// 500. Also logs the error.
+    pub(super) fn internal(error: &dyn Display) -> Self {
+        tracing::error!(code = "internal_error", %error, "request failed with an internal error");
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, Code::Unknown, error)
     }
 
-    /// Sets a header, whatever it was before; values that cannot be one are left out.
-    pub(super) fn with(mut self, name: HeaderName, value: &str) -> Self {
+    /// A bearer challenge points to the token endpoint at `origin`. Source: distribution's "Token Authentication
+    /// Specification", RFC 6750 §3.
+    pub(super) fn from_auth(error: auth::Error, origin: &str, service: &str) -> Self {
+        use auth::Error;
+        let unauthorized = || ApiError::new(StatusCode::UNAUTHORIZED, Code::Unauthorized, &error);
+        let challenge = |scope: &str, error: &str| {
+            let mut value = format!("Bearer realm=\"{origin}/token\",service=\"{service}\"");
+            for (name, text) in [("scope", scope), ("error", error)] {
+                if !text.is_empty() {
+                    value.push_str(&format!(",{name}=\"{text}\""));
+                }
+            }
+            unauthorized().with_header(header::WWW_AUTHENTICATE, &value)
+        };
+        match &error {
+            Error::LoginRequired { scope, .. } => challenge(scope, ""),
+            Error::InvalidCredentials { scope, .. } => challenge(scope, "invalid_token"),
+            Error::InsufficientScope { scope } => challenge(scope, "insufficient_scope"),
+            Error::LoginFailed(_) => unauthorized(),
+            Error::PasswordRequired => unauthorized().with_header(header::WWW_AUTHENTICATE, "Basic realm=\"registry\""),
+            Error::AccountsDisabled => ApiError::new(StatusCode::CONFLICT, Code::Unsupported, &error),
+            Error::Denied(_) => ApiError::denied(&error),
+            Error::InvalidRequest(_) => ApiError::unsupported(&error),
+            Error::TooManyLogins(_) => ApiError::too_many(Overload::Logins, &error),
+            Error::TooManyChanges => ApiError::too_many(Overload::Writes, &error),
+            Error::Unavailable(_) => ApiError::unavailable(&error),
+            Error::Read(fault) => fault.clone().into(),
+            Error::Write(fault) => fault.clone().into(),
+            Error::Internal(_) => ApiError::internal(&error),
+        }
+    }
+
+    /// Sets or replaces a header. An invalid value is ignored.
+    pub(super) fn with_header(mut self, name: HeaderName, value: &str) -> Self {
         if let Ok(value) = HeaderValue::from_str(value) {
             self.headers.retain(|(set, _)| *set != name);
             self.headers.push((name, value));
@@ -176,28 +183,28 @@ impl Failure {
     }
 
     fn retry_after(self, seconds: u16) -> Self {
-        self.with(header::RETRY_AFTER, &seconds.to_string())
+        self.with_header(header::RETRY_AFTER, &seconds.to_string())
     }
 
-    /// Which state says so: what is not there is told from a proved one.
-    fn at(self, revision: Revision) -> Self {
-        self.with(names::REVISION, &revision.to_string())
+    /// Adds the revision of the linearizable read that found the resource missing.
+    fn with_revision(self, revision: Revision) -> Self {
+        self.with_header(header_names::REVISION, &revision.to_string())
     }
 
-    fn detail(mut self, detail: Value) -> Self {
+    fn with_detail(mut self, detail: Value) -> Self {
         for entry in &mut self.entries {
             entry.detail = detail.clone();
         }
         self
     }
 
-    /// The response. On HEAD its body is left out on the way.
+    /// The connection layer strips the body for HEAD requests.
     pub(super) fn into_response(self) -> Response<Body> {
-        let (status, busy) = (self.status, self.busy);
+        let (status, overload) = (self.status, self.overload);
         let (headers, body) = self.into_parts();
         let mut response = Response::new(Body::from(body));
-        if let Some(busy) = busy {
-            response.extensions_mut().insert(busy);
+        if let Some(overload) = overload {
+            response.extensions_mut().insert(overload);
         }
         *response.status_mut() = status;
         *response.headers_mut() = headers;
@@ -206,10 +213,10 @@ impl Failure {
 
     /// The response's headers and body.
     pub(super) fn into_parts(self) -> (HeaderMap, String) {
-        let code = self.code.text();
+        let code = self.code.to_string();
         let id = runtime::correlation::current();
         let entry = |Entry { mut message, detail }: Entry| {
-            // What a client cannot mend is looked up by somebody else, who knows of it what the client printed.
+            // An operator investigating a server error often has only the message that the client printed.
             if self.status.is_server_error()
                 && let Some(id) = &id
             {
@@ -221,236 +228,223 @@ impl Failure {
         let errors: Vec<Value> = self.entries.into_iter().map(entry).collect();
         let body = json!({ "errors": errors }).to_string();
         let mut headers: HeaderMap = self.headers.into_iter().collect();
-        headers.insert(names::API_VERSION, names::API_VERSION_VALUE);
+        headers.insert(header_names::API_VERSION, header_names::API_VERSION_VALUE);
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
         (headers, body)
     }
-
-    #[cfg(test)]
-    fn shape(&self) -> (u16, &'static str, bool) {
-        (self.status.as_u16(), self.code.text(), self.headers.iter().any(|(name, _)| name == header::RETRY_AFTER))
-    }
 }
 
-impl From<ReadFault> for Failure {
+impl From<ReadFault> for ApiError {
     fn from(fault: ReadFault) -> Self {
         match &fault {
-            ReadFault::Unavailable(_) => Failure::unavailable(&fault),
+            ReadFault::Unavailable(_) => ApiError::unavailable(&fault),
             ReadFault::Internal { .. } => {
-                tracing::error!(
-                    code = "request_storage_failed",
-                    error = %fault,
-                    "a request cannot be answered from this region's disk"
-                );
-                Failure::unavailable(&fault)
+                tracing::error!(code = "request_storage_failed", error = %fault, "request failed: local storage error");
+                ApiError::unavailable(&fault)
             }
         }
     }
 }
 
-impl From<WriteFault> for Failure {
+impl From<WriteFault> for ApiError {
     fn from(fault: WriteFault) -> Self {
         match &fault {
-            WriteFault::Busy => Failure::too_many(Busy::Writes, &fault),
-            WriteFault::Unavailable(_) => Failure::unavailable(&fault),
-            WriteFault::Unknown => {
-                Failure::new(StatusCode::GATEWAY_TIMEOUT, Code::Unknown, &fault).with(OUTCOME, "unknown")
+            WriteFault::Busy => ApiError::too_many(Overload::Writes, &fault),
+            WriteFault::Unavailable(_) => ApiError::unavailable(&fault),
+            WriteFault::OutcomeUnknown => {
+                ApiError::new(StatusCode::GATEWAY_TIMEOUT, Code::Unknown, &fault).with_header(OUTCOME, "unknown")
             }
-            WriteFault::Applied { revision, .. } => Failure::new(StatusCode::GATEWAY_TIMEOUT, Code::Unknown, &fault)
-                .with(OUTCOME, "applied")
-                .with(REVISION, &revision.to_string()),
+            WriteFault::NotYetDurable { revision, .. } => {
+                ApiError::new(StatusCode::GATEWAY_TIMEOUT, Code::Unknown, &fault)
+                    .with_header(OUTCOME, "applied")
+                    .with_header(REVISION, &revision.to_string())
+            }
             WriteFault::Quota(exceeded) => {
-                let Exceeded { prefix, what, used, asked, allowed } = exceeded.as_ref();
-                let what = what.to_string();
-                let detail =
-                    json!({ "prefix": prefix, "bounds": what, "used": used, "asked": asked, "allowed": allowed });
-                Failure::new(StatusCode::FORBIDDEN, Code::Denied, &fault).detail(detail)
+                let QuotaExceeded { prefix, resource, used, requested, allowed } = exceeded.as_ref();
+                let resource = resource.to_string();
+                let detail = json!({
+                    "prefix": prefix, "bounds": resource, "used": used, "asked": requested, "allowed": allowed
+                });
+                ApiError::denied(&fault).with_detail(detail)
             }
-            WriteFault::Denied => Failure::new(StatusCode::FORBIDDEN, Code::Denied, &fault),
-            WriteFault::Internal { .. } => Failure::internal(&fault),
+            WriteFault::Denied => ApiError::denied(&fault),
+            WriteFault::Internal { .. } => ApiError::internal(&fault),
         }
     }
 }
 
-impl From<FetchError> for Failure {
+impl From<FetchError> for ApiError {
     fn from(error: FetchError) -> Self {
         let detail = |digest: &Digest| json!({ "digest": digest.to_string() });
         match &error {
             FetchError::NoHolder { digest } => {
-                let message = format!("{error}: no open region has its bytes; push it again to heal it");
-                Failure::unavailable(message).detail(detail(digest))
+                let message = format!("{error}: no active region has a replica; push the blob again to restore it");
+                ApiError::unavailable(message).with_detail(detail(digest))
             }
-            FetchError::Busy { digest, .. } => Failure::too_many(Busy::Fetches, &error).detail(detail(digest)),
+            FetchError::Busy { digest, .. } => {
+                ApiError::too_many(Overload::Fetches, &error).with_detail(detail(digest))
+            }
             FetchError::Unreachable { digest, .. } | FetchError::Local { digest, .. } => {
-                Failure::unavailable(&error).detail(detail(digest))
+                ApiError::unavailable(&error).with_detail(detail(digest))
             }
         }
     }
 }
 
-impl From<blob::ReadError> for Failure {
+impl From<blob::ReadError> for ApiError {
     fn from(error: blob::ReadError) -> Self {
         match error {
-            blob::ReadError::Unknown { digest, revision, .. } => {
-                Failure::new(StatusCode::NOT_FOUND, Code::BlobUnknown, &error)
-                    .detail(json!({ "digest": digest.to_string() }))
-                    .at(revision)
-            }
+            blob::ReadError::Unknown { digest, revision, .. } => ApiError::not_found(Code::BlobUnknown, &error)
+                .with_detail(json!({ "digest": digest.to_string() }))
+                .with_revision(revision),
             blob::ReadError::Fetch(error) => error.into(),
             blob::ReadError::Read(fault) => fault.into(),
         }
     }
 }
 
-impl From<blob::DeleteError> for Failure {
+impl From<blob::DeleteError> for ApiError {
     fn from(error: blob::DeleteError) -> Self {
         match error {
-            blob::DeleteError::Unknown { .. } => Failure::new(StatusCode::NOT_FOUND, Code::BlobUnknown, &error),
+            blob::DeleteError::Unknown { .. } => ApiError::not_found(Code::BlobUnknown, &error),
             blob::DeleteError::Referenced { .. } => {
-                let failure = Failure::new(StatusCode::METHOD_NOT_ALLOWED, Code::Denied, &error);
-                failure.with(header::ALLOW, "GET, HEAD")
+                let failure = ApiError::new(StatusCode::METHOD_NOT_ALLOWED, Code::Denied, &error);
+                failure.with_header(header::ALLOW, "GET, HEAD")
             }
-            blob::DeleteError::Precondition { current } => Failure::precondition(&error, Some(current)),
+            blob::DeleteError::Precondition { current } => ApiError::precondition(&error, Some(current)),
             blob::DeleteError::Write(fault) => fault.into(),
             blob::DeleteError::Read(fault) => fault.into(),
         }
     }
 }
 
-impl From<upload::Error> for Failure {
+impl From<upload::Error> for ApiError {
     fn from(error: upload::Error) -> Self {
+        use upload::Error;
         match error {
-            upload::Error::Unknown | upload::Error::Ended { .. } => {
-                Failure::new(StatusCode::NOT_FOUND, Code::BlobUploadUnknown, &error)
+            Error::Unknown | Error::Ended { .. } => ApiError::not_found(Code::BlobUploadUnknown, &error),
+            Error::Offset { .. } => ApiError::new(StatusCode::RANGE_NOT_SATISFIABLE, Code::BlobUploadInvalid, &error),
+            Error::Busy { .. } | Error::Moved | Error::Full { .. } | Error::OwnerUnreachable { .. } => {
+                ApiError::unavailable(&error)
             }
-            upload::Error::Offset { .. } => {
-                Failure::new(StatusCode::RANGE_NOT_SATISFIABLE, Code::BlobUploadInvalid, &error)
+            Error::Body { .. } | Error::Preempted => ApiError::bad_request(Code::BlobUploadInvalid, &error),
+            Error::Length { .. } => ApiError::bad_request(Code::SizeInvalid, &error),
+            Error::Digest(ref mismatch) => {
+                let detail =
+                    json!({ "expected": mismatch.expected.to_string(), "actual": mismatch.actual.to_string() });
+                ApiError::bad_request(Code::DigestInvalid, &error).with_detail(detail)
             }
-            upload::Error::Busy { .. } | upload::Error::Moved => Failure::unavailable(&error),
-            upload::Error::Body { .. } | upload::Error::Overtaken => Failure::bad(Code::BlobUploadInvalid, &error),
-            upload::Error::Length { .. } => Failure::bad(Code::SizeInvalid, &error),
-            upload::Error::Digest(ref wrong) => {
-                let detail = json!({ "expected": wrong.expected.to_string(), "actual": wrong.actual.to_string() });
-                Failure::bad(Code::DigestInvalid, &error).detail(detail)
+            Error::TooMany => ApiError::too_many(Overload::Uploads, &error),
+            Error::Storage { .. } => {
+                tracing::error!(code = "upload_failed", %error, "upload failed");
+                ApiError::unavailable(&error)
             }
-            upload::Error::TooMany => Failure::too_many(Busy::Uploads, &error),
-            upload::Error::Full { .. } | upload::Error::OwnerUnreachable { .. } => Failure::unavailable(&error),
-            upload::Error::Storage { .. } => {
-                tracing::error!(code = "upload_failed", error = %error, "upload failed");
-                Failure::unavailable(&error)
-            }
-            upload::Error::Write(fault) => fault.into(),
-            upload::Error::Read(fault) => fault.into(),
+            Error::Write(fault) => fault.into(),
+            Error::Read(fault) => fault.into(),
         }
     }
 }
 
-impl From<content_range::Error> for Failure {
+impl From<content_range::Error> for ApiError {
     fn from(error: content_range::Error) -> Self {
-        Failure::bad(Code::BlobUploadInvalid, error)
+        ApiError::bad_request(Code::BlobUploadInvalid, error)
     }
 }
 
-impl From<manifest::GetError> for Failure {
-    fn from(error: manifest::GetError) -> Self {
+impl From<GetError> for ApiError {
+    fn from(error: GetError) -> Self {
         match error {
-            manifest::GetError::UnknownRepository { revision, .. } => {
-                Failure::new(StatusCode::NOT_FOUND, Code::NameUnknown, &error).at(revision)
+            GetError::UnknownRepository { revision, .. } => {
+                ApiError::not_found(Code::NameUnknown, &error).with_revision(revision)
             }
-            manifest::GetError::Unknown { ref reference, revision, .. } => {
-                Failure::new(StatusCode::NOT_FOUND, Code::ManifestUnknown, &error)
-                    .detail(json!({ "reference": reference.to_string() }))
-                    .at(revision)
-            }
-            manifest::GetError::Read(fault) => fault.into(),
+            GetError::Unknown { ref reference, revision, .. } => ApiError::not_found(Code::ManifestUnknown, &error)
+                .with_detail(json!({ "reference": reference.to_string() }))
+                .with_revision(revision),
+            GetError::Read(fault) => fault.into(),
         }
     }
 }
 
-impl From<manifest::PutError> for Failure {
-    fn from(error: manifest::PutError) -> Self {
+impl From<PutError> for ApiError {
+    fn from(error: PutError) -> Self {
         match error {
-            manifest::PutError::Invalid(error) => error.into(),
-            manifest::PutError::Digest { .. } => Failure::bad(Code::DigestInvalid, &error),
-            manifest::PutError::Missing { ref repository, ref digests } => {
+            PutError::Invalid(error) => error.into(),
+            PutError::Digest { .. } => ApiError::bad_request(Code::DigestInvalid, &error),
+            PutError::Missing { ref repository, ref digests } => {
                 let entry = |digest: &Digest| Entry {
-                    message: format!("`{digest}` is not in `{repository}`; push it before the manifest that names it"),
+                    message: format!(
+                        "`{digest}` is not in `{repository}`; push it before the manifest that references it"
+                    ),
                     detail: json!({ "digest": digest.to_string() }),
                 };
                 let entries = digests.iter().map(entry).collect();
-                Failure { entries, ..Failure::bad(Code::ManifestBlobUnknown, "") }
+                ApiError { entries, ..ApiError::bad_request(Code::ManifestBlobUnknown, "") }
             }
-            manifest::PutError::Size { digest, stated, held } => {
+            PutError::Size { digest, stated, held } => {
                 let detail = json!({ "digest": digest.to_string(), "stated": stated, "held": held });
-                Failure::bad(Code::ManifestInvalid, &error).detail(detail)
+                ApiError::bad_request(Code::ManifestInvalid, &error).with_detail(detail)
             }
-            manifest::PutError::Precondition { current } => Failure::precondition(&error, current),
-            manifest::PutError::Immutable { .. } | manifest::PutError::TooManyTags { .. } => {
-                Failure::new(StatusCode::FORBIDDEN, Code::Denied, &error)
-            }
-            manifest::PutError::NotDurable { .. } => Failure::unavailable(&error).retry_after(RETRY_AFTER_BYTES_S),
-            manifest::PutError::Replicating { .. } => Failure::too_many(Busy::Replication, &error),
-            manifest::PutError::Write(fault) => fault.into(),
-            manifest::PutError::Read(fault) => fault.into(),
+            PutError::Precondition { current } => ApiError::precondition(&error, current),
+            PutError::Immutable { .. } | PutError::TooManyTags { .. } => ApiError::denied(&error),
+            PutError::NotDurable { .. } => ApiError::unavailable(&error).retry_after(RETRY_AFTER_REPLICATION_S),
+            PutError::Replicating { .. } => ApiError::too_many(Overload::Replication, &error),
+            PutError::Write(fault) => fault.into(),
+            PutError::Read(fault) => fault.into(),
         }
     }
 }
 
-impl From<domain::manifest::Error> for Failure {
+impl From<domain::manifest::Error> for ApiError {
     fn from(error: domain::manifest::Error) -> Self {
         use domain::manifest::Error;
         match &error {
-            Error::TooLarge { .. } => Failure::new(StatusCode::PAYLOAD_TOO_LARGE, Code::ManifestInvalid, &error),
+            Error::TooLarge { .. } => ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, Code::ManifestInvalid, &error),
             Error::NoType
-            | Error::Type { .. }
-            | Error::TypesDiffer { .. }
+            | Error::UnsupportedType { .. }
+            | Error::TypeMismatch { .. }
             | Error::Json { .. }
             | Error::Schema1
             | Error::SchemaVersion { .. }
-            | Error::Missing { .. }
+            | Error::MissingField { .. }
             | Error::Ambiguous { .. }
             | Error::TooManyChildren
             | Error::ArtifactType { .. }
-            | Error::SizesDiffer { .. }
-            | Error::Digest(_) => Failure::bad(Code::ManifestInvalid, &error),
+            | Error::SizeMismatch { .. }
+            | Error::Digest(_) => ApiError::bad_request(Code::ManifestInvalid, &error),
         }
     }
 }
 
-impl From<manifest::DeleteError> for Failure {
+impl From<manifest::DeleteError> for ApiError {
     fn from(error: manifest::DeleteError) -> Self {
         match error {
-            manifest::DeleteError::UnknownRepository { .. } => {
-                Failure::new(StatusCode::NOT_FOUND, Code::NameUnknown, &error)
-            }
-            manifest::DeleteError::Unknown { .. } => Failure::new(StatusCode::NOT_FOUND, Code::ManifestUnknown, &error),
-            manifest::DeleteError::Immutable { .. } => Failure::new(StatusCode::FORBIDDEN, Code::Denied, &error),
-            manifest::DeleteError::Precondition { current } => Failure::precondition(&error, Some(current)),
+            manifest::DeleteError::UnknownRepository { .. } => ApiError::not_found(Code::NameUnknown, &error),
+            manifest::DeleteError::Unknown { .. } => ApiError::not_found(Code::ManifestUnknown, &error),
+            manifest::DeleteError::Immutable { .. } => ApiError::denied(&error),
+            manifest::DeleteError::Precondition { current } => ApiError::precondition(&error, Some(current)),
             manifest::DeleteError::Write(fault) => fault.into(),
             manifest::DeleteError::Read(fault) => fault.into(),
         }
     }
 }
 
-impl From<listing::Error> for Failure {
+impl From<listing::Error> for ApiError {
     fn from(error: listing::Error) -> Self {
         match error {
             listing::Error::UnknownRepository { revision, .. } => {
-                Failure::new(StatusCode::NOT_FOUND, Code::NameUnknown, &error).at(revision)
+                ApiError::not_found(Code::NameUnknown, &error).with_revision(revision)
             }
             listing::Error::Read(fault) => fault.into(),
         }
     }
 }
 
-impl From<referrers::Error> for Failure {
+impl From<referrers::Error> for ApiError {
     fn from(error: referrers::Error) -> Self {
-        let referrers::Error(fault) = error;
-        fault.into()
+        error.0.into()
     }
 }
 
 #[cfg(test)]
-#[path = "error_test.rs"]
 mod tests;

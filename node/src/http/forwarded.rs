@@ -7,10 +7,10 @@ use std::net::IpAddr;
 use http::HeaderMap;
 use http::uri::Authority;
 
-/// The elements of a list, the client's first. One that is not text is empty.
+/// The elements of a list header, starting at the client's end. An element that is not UTF-8 becomes empty.
 ///
-/// Quotes do not protect a comma: none of the values read here has one, and a client's open quote must not swallow what the
-/// proxy appends.
+/// Quotes do not protect a comma: none of the values read here has one, and a client's open quote must not swallow what
+/// the proxy appends.
 fn elements<'a>(headers: &'a HeaderMap, name: &'static str) -> impl DoubleEndedIterator<Item = &'a str> {
     let parts = headers.get_all(name).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
     parts.map(|part| std::str::from_utf8(part).unwrap_or_default().trim())
@@ -20,13 +20,12 @@ fn elements<'a>(headers: &'a HeaderMap, name: &'static str) -> impl DoubleEndedI
 fn parameters<'a>(headers: &'a HeaderMap, name: &'static str) -> impl DoubleEndedIterator<Item = &'a str> {
     elements(headers, "forwarded").map(move |element| {
         let mut pairs = element.split(';').filter_map(|pair| pair.split_once('='));
-        pairs
-            .find(|(key, _)| key.trim().eq_ignore_ascii_case(name))
-            .map_or("", |(_, value)| value.trim().trim_matches('"'))
+        let pair = pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name));
+        pair.map_or("", |(_, value)| value.trim().trim_matches('"'))
     })
 }
 
-/// The addresses that a request came through, the nearest first. None stands for a hidden or malformed one.
+/// The addresses that a request passed through, nearest first. A hidden or malformed address is `None`.
 pub(super) fn hops(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
     // A proxy that writes `X-Forwarded-For` usually passes on whatever `Forwarded` its client sent.
     let standard = parameters(headers, "for").filter(|_| !headers.contains_key("x-forwarded-for"));
@@ -46,17 +45,18 @@ pub(super) fn is_https(headers: &HeaderMap) -> bool {
         || elements(headers, "x-forwarded-ssl").any(|value| value.eq_ignore_ascii_case("on"))
 }
 
-/// The host and port that the client dialled, if the proxy reports either. `own` is the request's `Host`.
-pub(super) fn host(headers: &HeaderMap, own: &str) -> Option<String> {
+/// The host and port that the client dialled, if the proxy reports either.
+pub(super) fn host(headers: &HeaderMap, host_header: &str) -> Option<String> {
     let mut hosts = elements(headers, "x-forwarded-host").chain(parameters(headers, "host"));
-    let (reported, own) = (hosts.find_map(|host| host.parse::<Authority>().ok()), own.parse::<Authority>().ok());
+    let reported = hosts.find_map(|host| host.parse::<Authority>().ok());
+    let host_header = host_header.parse::<Authority>().ok();
     let port = elements(headers, "x-forwarded-port").find_map(|port| port.parse::<u16>().ok());
-    let host = reported.or_else(|| port.and(own.clone()))?;
+    let host = reported.or_else(|| port.and(host_header.clone()))?;
     Some(match (host.port(), port) {
         // A proxy behind a TLS balancer reports its own port 80, so neither default port is written.
         (Some(_), _) | (None, Some(0 | 80 | 443)) => host.to_string(),
         (None, Some(port)) => format!("{host}:{port}"),
         // Some proxies report the name alone and keep the port in `Host`.
-        (None, None) => own.as_ref().filter(|own| own.host() == host.host()).unwrap_or(&host).to_string(),
+        (None, None) => host_header.as_ref().filter(|other| other.host() == host.host()).unwrap_or(&host).to_string(),
     })
 }

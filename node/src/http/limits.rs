@@ -1,87 +1,84 @@
-//! What a door allows at once. All of it can be changed while the door is open.
+//! The concurrency and memory limits of a listener. All of them can be changed at runtime.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
+use domain::fair_share::Client;
 use domain::limits::MANIFEST_BYTES_MAX;
-use domain::shares::Client;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 
-use super::places::Places;
+use super::connection_limit::ConnectionLimiter;
+use super::fair_share::{Account, Holder};
 use super::pools::Pools;
 use super::settings::Settings;
-use super::shares::{Account, Holder};
 use super::unauthenticated::UnauthenticatedPool;
 
-/// By account, and also by address where the registry requires no login.
+/// Keyed by account, and also by address if the registry requires no login.
 type Budgets = HashMap<(Account, Option<Client>), Arc<Semaphore>>;
 
-/// The limits in force, and who takes what of them. Cheap to clone.
+/// The current limits and their usage. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Limits(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     settings: RwLock<Arc<Settings>>,
-    /// Bytes of manifests that may still be received.
     manifest_bytes: RwLock<Arc<Semaphore>>,
     account_manifest_bytes: Mutex<Budgets>,
     unauthenticated: UnauthenticatedPool,
     pools: Arc<Pools>,
-    places: Places,
+    connections: ConnectionLimiter,
 }
 
 impl Limits {
-    /// Limits of a door that opens.
     pub fn new(settings: Settings) -> Self {
-        let (pools, places) = (Pools::new(&settings), Places::new(settings.connections_max));
-        let manifest_bytes = RwLock::new(Arc::new(Semaphore::new(settings.manifest_bytes_max)));
         let unauthenticated = UnauthenticatedPool::default();
         unauthenticated.resize(settings.connections_max);
         Limits(Arc::new(Shared {
-            settings: RwLock::new(Arc::new(settings)),
-            manifest_bytes,
+            manifest_bytes: RwLock::new(Arc::new(Semaphore::new(settings.manifest_bytes_max))),
             account_manifest_bytes: Mutex::default(),
             unauthenticated,
-            pools,
-            places,
+            pools: Pools::new(&settings),
+            connections: ConnectionLimiter::new(settings.connections_max),
+            settings: RwLock::new(Arc::new(settings)),
         }))
     }
 
-    /// Changes them. What was admitted before keeps its place, so that more may be at work than allowed until it ends.
+    /// Applies new limits. Admitted requests keep their permits, so usage can exceed a lowered limit until they finish.
     pub fn set(&self, settings: Settings) {
         self.0.pools.resize(&settings);
-        self.0.places.resize(settings.connections_max);
+        self.0.connections.resize(settings.connections_max);
         self.0.unauthenticated.resize(settings.connections_max);
-        let mut now = self.0.settings.write().unwrap_or_else(PoisonError::into_inner);
-        if now.manifest_bytes_max != settings.manifest_bytes_max {
+        let mut current = self.0.settings.write();
+        if current.manifest_bytes_max != settings.manifest_bytes_max {
             let bytes = Arc::new(Semaphore::new(settings.manifest_bytes_max));
-            *self.0.manifest_bytes.write().unwrap_or_else(PoisonError::into_inner) = bytes;
+            *self.0.manifest_bytes.write() = bytes;
         }
-        *now = Arc::new(settings);
+        *current = Arc::new(settings);
     }
 
-    /// As they are set now.
     pub fn settings(&self) -> Arc<Settings> {
-        self.0.settings.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.settings.read().clone()
     }
 
-    /// Places taken and places there are, by pool.
+    /// Permits in use and capacity, by pool.
     pub fn usage(&self) -> Vec<(&'static str, (usize, usize))> {
-        let others = [("connections", self.0.places.usage()), ("unauthenticated", self.0.unauthenticated.usage())];
+        let others = [("connections", self.0.connections.usage()), ("unauthenticated", self.0.unauthenticated.usage())];
         others.into_iter().chain(self.0.pools.usage()).collect()
     }
 
-    /// Bytes of manifests that may still be received.
+    /// Memory budget for manifests being received.
     pub(super) fn manifest_bytes(&self) -> Arc<Semaphore> {
-        self.0.manifest_bytes.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.manifest_bytes.read().clone()
     }
 
-    /// The part of [`Limits::manifest_bytes`] that one account may use: three quarters, and at least one whole manifest.
+    /// The part of [`Limits::manifest_bytes`] that one account may use: three quarters, and at least one whole
+    /// manifest.
     pub(super) fn manifest_bytes_of(&self, holder: &Holder) -> Arc<Semaphore> {
         let bytes = (self.settings().manifest_bytes_max / 4 * 3).max(MANIFEST_BYTES_MAX);
         let key = (holder.account.clone(), (holder.account == Account::Open).then(|| holder.address.clone()));
-        let mut budgets = self.0.account_manifest_bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut budgets = self.0.account_manifest_bytes.lock();
         budgets.retain(|_, budget| Arc::strong_count(budget) > 1);
         budgets.entry(key).or_insert_with(|| Arc::new(Semaphore::new(bytes))).clone()
     }
@@ -94,8 +91,8 @@ impl Limits {
         &self.0.pools
     }
 
-    pub(super) fn places(&self) -> &Places {
-        &self.0.places
+    pub(super) fn connections(&self) -> &ConnectionLimiter {
+        &self.0.connections
     }
 }
 
@@ -105,16 +102,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lower_limits_hold_for_who_comes_and_not_for_who_is_there() {
+    fn lowered_limits_apply_only_to_new_requests() {
         let limits = Limits::new(Settings { pulls_max: 2, ..Settings::default() });
-        let enter = || limits.pools().enter(Pool::Pulls, Client::at([127, 0, 0, 1].into()));
+        let enter = || limits.pools().try_acquire(Pool::Pulls, Client::from_address([127, 0, 0, 1].into()));
         let both = (enter().expect("free"), enter().expect("free"));
         let bytes = limits.manifest_bytes();
         limits.set(Settings { pulls_max: 1, manifest_bytes_max: 7, ..Settings::default() });
         assert!(enter().is_none());
         assert_eq!((bytes.available_permits(), limits.manifest_bytes().available_permits()), (64 << 20, 7));
         drop(both.0);
-        assert!(enter().is_none(), "one is still at work");
+        assert!(enter().is_none(), "one request is still active");
         drop(both.1);
         assert!(enter().is_some());
         limits.set(Settings { pulls_max: 3, ..Settings::default() });
@@ -127,7 +124,7 @@ mod tests {
         let budget = |name: &str, address: u8| {
             limits.manifest_bytes_of(&Holder {
                 account: Account::Named(name.into()),
-                address: Client::at([192, 0, 2, address].into()),
+                address: Client::from_address([192, 0, 2, address].into()),
             })
         };
         let _held = budget("ada", 1).try_acquire_many_owned(48 << 20).expect("three quarters");

@@ -1,37 +1,27 @@
-//! Pages of lists: `n`, `last`, and the `Link` to the next page.
+//! Pagination of listings: the `n` and `last` parameters and the `Link` header.
 
 use domain::Revision;
-use domain::query::{Query, escape, rows};
-use registry::Asked;
-use registry::listing::PageOf;
+use domain::query::{Query, escape, parse_page_size};
+use registry::ReadOptions;
+use registry::listing::PageRequest;
 
-use super::error::{Code, Failure};
+use super::error::ApiError;
 
-/// Which page is asked for.
-pub(super) fn page(query: &Query) -> Result<PageOf, Failure> {
-    let rows = match query.get("n") {
-        None => None,
-        Some(text) => Some(rows(text).ok_or_else(|| Failure::bad(Code::Unsupported, "n is not a number of rows"))?),
-    };
-    Ok(PageOf { rows, last: query.get("last").map(str::to_owned) })
+pub(super) fn page(query: &Query) -> Result<PageRequest, ApiError> {
+    let invalid = || ApiError::unsupported("`n` must be a non-negative integer");
+    let rows = query.get("n").map(|text| parse_page_size(text).ok_or_else(invalid)).transpose()?;
+    Ok(PageRequest { rows, last: query.get("last").map(str::to_owned) })
 }
 
-/// The revision that the page before showed: this one must not show less. Set by us, so nonsense is ignored.
-pub(super) fn after_the_page_before(query: &Query, asked: Asked) -> Asked {
-    asked.after(query.get("rev").and_then(|text| text.parse().ok()).map(Revision))
+/// Makes this page at least as fresh as the previous one. The server generates `rev`, so an invalid value is ignored.
+pub(super) fn with_previous_revision(query: &Query, options: ReadOptions) -> ReadOptions {
+    options.after(query.get("rev").and_then(|text| text.parse().ok()).map(Revision))
 }
 
-/// The `Link` to the page after `last`: path-only, one, and keeping what was asked. `n` only where the client gave one.
+/// The relative `Link` to the page after `last`. It repeats `n` and `artifactType` only if the client sent them.
 pub(super) fn link(path: &str, query: &Query, last: &str, revision: Revision) -> String {
-    let mut parts = Vec::new();
-    for name in ["n", "artifactType"] {
-        if let Some(value) = query.get(name) {
-            parts.push(format!("{name}={}", escape(value)));
-        }
-    }
-    parts.push(format!("last={}", escape(last)));
-    parts.push(format!("rev={revision}"));
-    format!("<{path}?{}>; rel=\"next\"", parts.join("&"))
+    let repeat = |name| query.get(name).map(|value| format!("{name}={}&", escape(value))).unwrap_or_default();
+    format!("<{path}?{}{}last={}&rev={revision}>; rel=\"next\"", repeat("n"), repeat("artifactType"), escape(last))
 }
 
 #[cfg(test)]
@@ -42,22 +32,23 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_next_page_is_asked_for_as_this_one_was(
+        fn next_link_round_trips_parameters(
             n in proptest::option::of("\\PC{0,6}"), kind in proptest::option::of("\\PC{0,20}"), last in "\\PC{0,30}",
             revision in any::<u64>()
         ) {
-            let asked = [("n", &n), ("artifactType", &kind), ("other", &kind)];
-            let asked = asked.iter().filter_map(|(name, value)| value.as_ref().map(|value| format!("{name}={}", escape(value))));
-            let query = Query::parse(&asked.collect::<Vec<_>>().join("&"));
+            let pairs = [("n", &n), ("artifactType", &kind), ("other", &kind)];
+            let pairs = pairs.iter().filter_map(|(name, value)| Some(format!("{name}={}", escape(value.as_ref()?))));
+            let query = Query::parse(&pairs.collect::<Vec<_>>().join("&"));
             let text = link("/v2/a/tags/list", &query, &last, Revision(revision));
             let next = text.strip_prefix("</v2/a/tags/list?").and_then(|text| text.strip_suffix(">; rel=\"next\""));
             let next = next.unwrap_or_else(|| panic!("{text}"));
-            prop_assert!(next.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"%&=-._~".contains(&byte)), "{}", next);
+            let is_escaped = next.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"%&=-._~".contains(&byte));
+            prop_assert!(is_escaped, "{}", next);
             let next = Query::parse(next);
             prop_assert_eq!((next.get("n"), next.get("artifactType")), (query.get("n"), query.get("artifactType")));
             prop_assert_eq!((next.get("last"), next.get("other")), (Some(last.as_str()), None));
-            let asked = after_the_page_before(&next, Asked::default());
-            prop_assert_eq!(asked.after, Some(Revision(revision)));
+            let options = with_previous_revision(&next, ReadOptions::default());
+            prop_assert_eq!(options.after, Some(Revision(revision)));
         }
     }
 
@@ -74,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn the_link_is_path_only_and_keeps_the_question() {
+    fn link_is_relative_and_keeps_parameters() {
         let query = Query::parse("n=2&last=a&artifactType=application%2Fx%2Bjson&other=1");
         let text = link("/v2/a/referrers/d", &query, "sha256:ab", Revision(7));
         assert_eq!(
@@ -88,10 +79,10 @@ mod tests {
     }
 
     #[test]
-    fn the_next_page_comes_after_the_one_before() {
-        let asked = |text: &str| after_the_page_before(&Query::parse(text), Asked::default()).after;
-        assert_eq!(asked("rev=7"), Some(Revision(7)));
-        assert_eq!(asked("rev=x"), None);
-        assert_eq!(asked(""), None);
+    fn rev_parameter_sets_minimum_revision() {
+        let revision = |text: &str| with_previous_revision(&Query::parse(text), ReadOptions::default()).after;
+        assert_eq!(revision("rev=7"), Some(Revision(7)));
+        assert_eq!(revision("rev=x"), None);
+        assert_eq!(revision(""), None);
     }
 }

@@ -1,16 +1,17 @@
 //! Bounds the requests whose client is not known yet: they wait for a body, a password check or an issuer's keys.
 //!
-//! A full pool never refuses a new request, because anyone could then block all logins by filling it. Instead it evicts the
-//! oldest request of the address that has the most.
+//! A full pool never refuses a new request, because anyone could then block all logins by filling it. Instead it evicts
+//! the oldest request of the address that has the most.
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use domain::shares::Client;
+use domain::fair_share::Client;
+use itertools::Itertools as _;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::error::{Busy, Failure};
+use super::error::{ApiError, Overload};
 
 const REQUESTS_MAX: usize = 256;
 const DEADLINE: Duration = Duration::from_secs(15);
@@ -31,27 +32,28 @@ struct Entry<'a>(&'a UnauthenticatedPool, u64);
 
 impl Drop for Entry<'_> {
     fn drop(&mut self) {
-        self.0.lock().waiting.remove(&self.1);
+        self.0.0.lock().waiting.remove(&self.1);
     }
 }
 
 impl UnauthenticatedPool {
     pub(super) fn resize(&self, connections_max: usize) {
-        self.lock().max = connections_max.div_ceil(8).min(REQUESTS_MAX);
+        self.0.lock().max = connections_max.div_ceil(8).min(REQUESTS_MAX);
     }
 
     /// Requests in the pool, and its size.
     pub(super) fn usage(&self) -> (usize, usize) {
-        let requests = self.lock();
+        let requests = self.0.lock();
         (requests.waiting.len(), requests.max)
     }
 
-    /// Runs `work`, which must be safe to cancel. Work that never waits, such as checking a token, takes no place.
+    /// Runs `work`, which must be safe to cancel. Work that never waits, such as checking a token, does not enter the
+    /// pool.
     pub(super) async fn run<T>(
         &self,
         address: &Client,
-        work: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
+        work: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
         tokio::select! {
             biased;
             result = work => result,
@@ -59,17 +61,13 @@ impl UnauthenticatedPool {
         }
     }
 
-    async fn occupy(&self, address: &Client) -> Failure {
+    async fn occupy(&self, address: &Client) -> ApiError {
         let (sender, evicted) = oneshot::channel();
-        let _entry = Entry(self, self.lock().insert(address.clone(), sender));
+        let _entry = Entry(self, self.0.lock().insert(address.clone(), sender));
         match tokio::time::timeout(DEADLINE, evicted).await {
-            Ok(_) => Failure::too_many(Busy::Logins, "too many unauthenticated requests are in progress; retry"),
-            Err(_) => Failure::unavailable(format!("authentication took more than {} s; retry", DEADLINE.as_secs())),
+            Ok(_) => ApiError::too_many(Overload::Logins, "too many unauthenticated requests are in progress; retry"),
+            Err(_) => ApiError::unavailable(format!("authentication took more than {} s; retry", DEADLINE.as_secs())),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Requests> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -78,8 +76,7 @@ impl Requests {
         self.last_id += 1;
         self.waiting.insert(self.last_id, (address, sender));
         if self.waiting.len() > self.max {
-            let mut counts = HashMap::<&Client, usize>::new();
-            self.waiting.values().for_each(|(address, _)| *counts.entry(address).or_default() += 1);
+            let counts = self.waiting.values().counts_by(|(address, _)| address);
             // `max_by_key` returns the last of equal elements, which is the oldest here.
             if let Some((&id, _)) = self.waiting.iter().rev().max_by_key(|(_, (address, _))| counts[address]) {
                 self.waiting.remove(&id);
@@ -95,7 +92,7 @@ mod tests {
 
     use super::*;
 
-    /// Runs requests, each given as its address and duration in seconds, in a pool of three places.
+    /// Runs requests, each given as its address and duration in seconds, in a pool of size three.
     async fn statuses(requests: &[(u8, u64)]) -> Vec<u16> {
         let pool = UnauthenticatedPool::default();
         pool.resize(24);
@@ -106,7 +103,7 @@ mod tests {
                 }
                 Ok(200)
             };
-            let result = pool.run(&Client::at([192, 0, 2, address].into()), work).await;
+            let result = pool.run(&Client::from_address([192, 0, 2, address].into()), work).await;
             result.unwrap_or_else(|failure| failure.into_response().status().as_u16())
         };
         let statuses = join_all(requests.iter().map(run)).await;

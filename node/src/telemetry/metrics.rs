@@ -1,73 +1,67 @@
-//! Metrics, computed when they are asked for from the rows and handles that drive the work.
+//! The Prometheus registry. Most metrics are computed from the live state at scrape time.
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use admin::phase::PhaseCell;
+use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
-use prometheus_client::registry::Registry;
-use runtime::durations::Counted;
+use prometheus_client::registry::{self, Registry};
+use runtime::histogram::HistogramSnapshot;
 
-use super::names::{Kind, METRICS};
+use super::names::Metric;
 use super::samples::{Number, Value, samples};
 use crate::certificate::Certificate;
 use crate::http::Limits;
-use crate::phase::PhaseCell;
 
 /// The metrics of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct Metrics(Arc<Mutex<Registry>>);
 
 impl Metrics {
-    /// Metrics of the node in this phase, with such a door, which shows that certificate.
     pub fn new(phase: PhaseCell, limits: Limits, certificate: Option<Certificate>) -> Self {
         let mut registry = Registry::default();
-        registry.register_collector(Box::new(Rows(phase, limits, certificate)));
+        registry.register_collector(Box::new(NodeCollector(phase, limits, certificate)));
         Metrics(Arc::new(Mutex::new(registry)))
     }
 
-    /// Lets another room of the roof register metrics of its own.
-    pub fn register(&self, add: impl FnOnce(&mut Registry)) {
-        add(&mut self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner));
+    /// Lets another module register its own metrics.
+    pub(crate) fn register(&self, metric: Metric, value: &(impl registry::Metric + Clone)) {
+        self.0.lock().register(metric.name, metric.help, value.clone());
     }
 
-    /// OpenMetrics text.
+    /// Renders the OpenMetrics text format.
     pub fn render(&self) -> Result<String, fmt::Error> {
         let mut rendered = String::new();
-        let registry = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        text::encode(&mut rendered, &registry)?;
+        text::encode(&mut rendered, &self.0.lock())?;
         Ok(rendered)
     }
 }
 
-struct Rows(PhaseCell, Limits, Option<Certificate>);
+struct NodeCollector(PhaseCell, Limits, Option<Certificate>);
 
-impl fmt::Debug for Rows {
+impl fmt::Debug for NodeCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Rows")
+        f.write_str("NodeCollector")
     }
 }
 
-impl Collector for Rows {
+impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         for (metric, value) in samples(&self.0.get(), &self.1, self.2.as_ref()) {
-            let kind = match metric.kind {
-                Kind::Gauge => MetricType::Gauge,
-                Kind::Counter => MetricType::Counter,
-                Kind::Histogram => MetricType::Histogram,
-            };
-            let mut line = encoder.encode_descriptor(metric.name, metric.help, None, kind)?;
+            let mut line = encoder.encode_descriptor(metric.name, metric.help, None, metric.kind)?;
             match value {
-                Value::One(number) => encode_number(line, metric.kind, number)?,
-                Value::Each(label, numbers) => {
+                Value::Single(number) => encode_number(line, metric.kind, number)?,
+                Value::Labelled(label, numbers) => {
                     for (name, number) in numbers {
                         encode_number(line.encode_family(&[(label, name.as_str())])?, metric.kind, number)?;
                     }
                 }
-                Value::Durations(Counted { buckets, count, sum }) => {
+                Value::Durations(HistogramSnapshot { buckets, count, sum }) => {
                     line.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
                 }
             }
@@ -76,56 +70,55 @@ impl Collector for Rows {
     }
 }
 
-fn encode_number(line: MetricEncoder<'_>, kind: Kind, number: Number) -> Result<(), fmt::Error> {
+fn encode_number(line: MetricEncoder<'_>, kind: MetricType, number: Number) -> Result<(), fmt::Error> {
     match (kind, number) {
-        (Kind::Counter, Number::Whole(value)) => ConstCounter::new(value).encode(line),
-        (Kind::Counter, Number::Real(value)) => ConstCounter::new(value).encode(line),
-        (_, Number::Whole(value)) => ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(line),
-        (_, Number::Real(value)) => ConstGauge::new(value).encode(line),
+        (MetricType::Counter, Number::Integer(value)) => ConstCounter::new(value).encode(line),
+        (MetricType::Counter, Number::Float(value)) => ConstCounter::new(value).encode(line),
+        (_, Number::Integer(value)) => ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(line),
+        (_, Number::Float(value)) => ConstGauge::new(value).encode(line),
     }
-}
-
-/// The table of docs/operations.md.
-pub fn markdown_table() -> String {
-    let mut table = "| Metric | Kind | Meaning |\n| --- | --- | --- |\n".to_owned();
-    for metric in METRICS {
-        let (suffix, kind) = match metric.kind {
-            Kind::Counter => ("_total", "counter"),
-            Kind::Gauge => ("", "gauge"),
-            Kind::Histogram => ("", "histogram"),
-        };
-        table.push_str(&format!("| `{}{suffix}` | {kind} | {} |\n", metric.name, metric.help));
-    }
-    table
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::http::Settings;
+    use crate::telemetry::names::METRICS;
 
     #[test]
-    fn an_unjoined_node_says_that_it_is_not_ready() {
+    fn unjoined_node_reports_not_ready() {
         let rendered = Metrics::new(PhaseCell::default(), Limits::new(Settings::default()), None).render().unwrap();
         assert!(rendered.contains("\nlongshore_ready 0\n"), "{rendered}");
         assert!(rendered.contains("# HELP longshore_ready 1 when this region serves pulls"), "{rendered}");
     }
 
     #[test]
-    fn names_are_ours_and_documented_once() {
-        // What every process has bears the names that every dashboard knows.
-        let is_ours = |name: &str| name.starts_with("longshore_") || name.starts_with("process_");
+    fn metric_names_are_prefixed_and_unique() {
+        // Process metrics use the standard Prometheus names.
+        let has_prefix = |name: &str| name.starts_with("longshore_") || name.starts_with("process_");
         let mut names: Vec<&str> = METRICS.iter().map(|metric| metric.name).collect();
-        assert!(names.iter().all(|name| is_ours(name) && !name.ends_with("_total")));
+        assert!(names.iter().all(|name| has_prefix(name) && !name.ends_with("_total")));
         names.sort_unstable();
         names.dedup();
         assert_eq!(names.len(), METRICS.len());
     }
 
+    fn markdown_table() -> String {
+        let mut table = "| Metric | Type | Meaning |\n| --- | --- | --- |\n".to_owned();
+        for metric in METRICS {
+            let (suffix, kind) = match metric.kind {
+                MetricType::Counter => ("_total", "counter"),
+                MetricType::Gauge => ("", "gauge"),
+                MetricType::Histogram => ("", "histogram"),
+                other => panic!("undocumented metric type {other:?}"),
+            };
+            table.push_str(&format!("| `{}{suffix}` | {kind} | {} |\n", metric.name, metric.help));
+        }
+        table
+    }
+
     #[test]
-    fn the_operations_guide_lists_the_metrics_as_they_are() {
-        let guide = include_str!("../../../docs/operations.md");
-        let table = markdown_table();
-        assert!(guide.contains(&table), "docs/operations.md should contain:\n{table}");
+    fn documented_metrics_are_up_to_date() {
+        crate::config::tests::reference::assert_generated("metrics.md", &markdown_table());
     }
 }

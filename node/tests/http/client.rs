@@ -1,4 +1,4 @@
-//! A plain HTTP client: one connection a request, nothing retried, nothing hidden.
+//! A minimal HTTP client that uses one connection per request and never retries.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,35 +11,33 @@ use hyper::body::Frame;
 use hyper_util::rt::TokioIo;
 use runtime::{TaskKind, Tasks};
 
-/// Longest wait for an answer.
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-type Out = http_body_util::combinators::BoxBody<Bytes, std::io::Error>;
+type RequestBody = http_body_util::combinators::BoxBody<Bytes, std::io::Error>;
 
-/// An answer, read to its end.
+/// A fully buffered response, with chainable assertions.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct TestResponse {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
-    pub(crate) asked: String,
+    pub(crate) request_line: String,
 }
 
-/// A request in the making.
-pub(crate) struct Asking {
-    door: SocketAddr,
+pub(crate) struct TestRequest {
+    address: SocketAddr,
     method: Method,
     path: String,
     headers: Vec<(String, String)>,
-    body: Out,
+    body: RequestBody,
     tasks: Tasks,
 }
 
-impl Asking {
-    pub(crate) fn new(door: SocketAddr, method: &str, path: &str, tasks: Tasks) -> Self {
+impl TestRequest {
+    pub(crate) fn new(address: SocketAddr, method: &str, path: &str, tasks: Tasks) -> Self {
         let body = Full::new(Bytes::new()).map_err(|never| match never {}).boxed();
         let method = Method::from_bytes(method.as_bytes()).unwrap();
-        Asking { door, method, path: path.to_owned(), headers: Vec::new(), body, tasks }
+        TestRequest { address, method, path: path.to_owned(), headers: Vec::new(), body, tasks }
     }
 
     pub(crate) fn header(mut self, name: &str, value: impl Into<String>) -> Self {
@@ -47,13 +45,13 @@ impl Asking {
         self
     }
 
-    /// A body with `Content-Length`.
+    /// Sends the body with `Content-Length`.
     pub(crate) fn body(mut self, bytes: impl Into<Bytes>) -> Self {
         self.body = Full::new(bytes.into()).map_err(|never| match never {}).boxed();
         self
     }
 
-    /// A body in chunked coding.
+    /// Sends the body with chunked transfer encoding.
     pub(crate) fn chunked(mut self, bytes: impl Into<Bytes>) -> Self {
         let bytes: Bytes = bytes.into();
         let pieces: Vec<Bytes> = bytes.chunks(100_000).map(Bytes::copy_from_slice).collect();
@@ -62,13 +60,13 @@ impl Asking {
         self
     }
 
-    /// Sends it; an error where the connection broke.
-    pub(crate) async fn try_send(self) -> Result<Answer, hyper::Error> {
-        let asked = format!("{} {} at {}", self.method, self.path, self.door);
-        let stream = tokio::net::TcpStream::connect(self.door).await.unwrap();
+    /// Returns an error if the connection fails.
+    pub(crate) async fn try_send(self) -> Result<TestResponse, hyper::Error> {
+        let request_line = format!("{} {} at {}", self.method, self.path, self.address);
+        let stream = tokio::net::TcpStream::connect(self.address).await.unwrap();
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         self.tasks.spawn(TaskKind::Request, "client", async move {
-            // Its end shows in the answer.
+            // A connection error also surfaces in the response.
             let _ = connection.await;
         });
         let mut request = Request::builder().method(self.method).uri(&self.path).header("host", "example.com");
@@ -76,44 +74,45 @@ impl Asking {
             request = request.header(name, value);
         }
         let sent = sender.send_request(request.body(self.body).unwrap());
-        let response = tokio::time::timeout(LIMIT, sent).await.unwrap_or_else(|_| panic!("no answer to {asked}"))?;
+        let response =
+            tokio::time::timeout(TIMEOUT, sent).await.unwrap_or_else(|_| panic!("no response to {request_line}"))?;
         let (parts, body) = response.into_parts();
         let body = body.collect().await?.to_bytes();
-        Ok(Answer { status: parts.status.as_u16(), headers: parts.headers, body, asked })
+        Ok(TestResponse { status: parts.status.as_u16(), headers: parts.headers, body, request_line })
     }
 
-    /// Sends it and wants an answer.
-    pub(crate) async fn send(self) -> Answer {
-        let asked = format!("{} {}", self.method, self.path);
-        self.try_send().await.unwrap_or_else(|error| panic!("{asked}: {error}"))
+    /// Panics if the connection fails.
+    pub(crate) async fn send(self) -> TestResponse {
+        let request_line = format!("{} {}", self.method, self.path);
+        self.try_send().await.unwrap_or_else(|error| panic!("{request_line}: {error}"))
     }
 }
 
-impl Answer {
-    /// Wants a status. Every error body is checked on the way.
+impl TestResponse {
+    /// Asserts the status and the headers that every response must have.
     #[track_caller]
     pub(crate) fn expect(self, status: u16) -> Self {
         let text = String::from_utf8_lossy(&self.body[..self.body.len().min(500)]).into_owned();
-        assert_eq!(self.status, status, "{}: {text}", self.asked);
-        assert_eq!(self.header("docker-distribution-api-version"), Some("registry/2.0"), "{}", self.asked);
-        assert!(self.headers.contains_key("longshore-region"), "{}", self.asked);
+        assert_eq!(self.status, status, "{}: {text}", self.request_line);
+        assert_eq!(self.header("docker-distribution-api-version"), Some("registry/2.0"), "{}", self.request_line);
+        assert!(self.headers.contains_key("longshore-region"), "{}", self.request_line);
         if status == StatusCode::SERVICE_UNAVAILABLE || status == StatusCode::TOO_MANY_REQUESTS {
-            assert!(self.headers.contains_key("retry-after"), "{}", self.asked);
+            assert!(self.headers.contains_key("retry-after"), "{}", self.request_line);
         }
         self
     }
 
-    /// Wants an error with a code of the specification, or without a body on HEAD.
+    /// Asserts the status and the OCI error code. A HEAD response must have no body instead.
     #[track_caller]
     pub(crate) fn error(self, status: u16, code: &str) -> Self {
-        let answer = self.expect(status);
-        if answer.asked.starts_with("HEAD") {
-            assert!(answer.body.is_empty(), "{}", answer.asked);
+        let response = self.expect(status);
+        if response.request_line.starts_with("HEAD") {
+            assert!(response.body.is_empty(), "{}", response.request_line);
         } else {
-            let body: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
-            assert_eq!(body["errors"][0]["code"], code, "{}: {body}", answer.asked);
+            let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+            assert_eq!(body["errors"][0]["code"], code, "{}: {body}", response.request_line);
         }
-        answer
+        response
     }
 
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
@@ -121,19 +120,26 @@ impl Answer {
     }
 
     #[track_caller]
-    pub(crate) fn has(self, name: &str, value: impl AsRef<str>) -> Self {
-        assert_eq!(self.header(name), Some(value.as_ref()), "{name} of {}", self.asked);
+    pub(crate) fn has_header(self, name: &str, value: impl AsRef<str>) -> Self {
+        assert_eq!(self.header(name), Some(value.as_ref()), "{name} of {}", self.request_line);
         self
     }
 
     #[track_caller]
-    pub(crate) fn is(self, bytes: &[u8]) -> Self {
-        assert!(self.body == bytes, "{} bytes of {} are not the {} wanted", self.body.len(), self.asked, bytes.len());
+    pub(crate) fn has_body(self, bytes: &[u8]) -> Self {
+        assert!(
+            self.body == bytes,
+            "the {}-byte body of {} differs from the expected {} bytes",
+            self.body.len(),
+            self.request_line,
+            bytes.len()
+        );
         self
     }
 
     pub(crate) fn location(&self) -> String {
-        let location = self.header("location").unwrap_or_else(|| panic!("no Location: {}", self.asked)).to_owned();
+        let location =
+            self.header("location").unwrap_or_else(|| panic!("no Location: {}", self.request_line)).to_owned();
         assert!(location.starts_with("/v2/"), "{location} is not path-absolute");
         location
     }

@@ -1,7 +1,7 @@
-//! Disks that keep what was synced, and of the rest whatever the moment of the crash leaves.
+//! Simulated disks. A crash preserves all synced data and a random subset of the unsynced sectors.
 //!
-//! Ledgers lie here; the small files of a node are real ones, in a folder in memory. Where a ledger has its name there lies
-//! a *token*, a file that says which of the played ones it is: renamed, linked and removed by the product like any other.
+//! Only database files are simulated. A node's small files are real files on tmpfs. Each database's path holds a
+//! placeholder file with the index of the simulated file, so the node can rename, link and delete it as usual.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -11,28 +11,28 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kv::ledger::simulated::Storage;
+use kv::database::simulated::Storage;
 
-use crate::dice::Dice;
+use crate::rng::SeededRng;
 use crate::trace::Trace;
 
 const PAGE: usize = 4096;
-/// What a disk writes whole or not at all.
+/// The unit of atomic writes.
 const SECTOR: usize = 512;
-const TOKEN: &str = "a ledger of the simulation: ";
+const PLACEHOLDER_PREFIX: &str = "a ledger of the simulation: ";
 
 type Page = Arc<[u8; PAGE]>;
 
 /// The bytes of a file. Cheap to clone.
 #[derive(Clone, Default)]
-struct Image {
+struct FileImage {
     length: u64,
     pages: Vec<Page>,
 }
 
-impl Image {
+impl FileImage {
     fn set_length(&mut self, length: u64) {
-        let pages = usize::try_from(length).expect("it fits in memory").div_ceil(PAGE);
+        let pages = usize::try_from(length).expect("length fits in usize").div_ceil(PAGE);
         if self.pages.len() != pages {
             let zeros: Page = Arc::new([0; PAGE]);
             self.pages.resize(pages, zeros);
@@ -40,9 +40,9 @@ impl Image {
         self.length = length;
     }
 
-    /// Parts of pages that a range covers: page, where it begins there, and how long it is.
-    fn parts(offset: u64, length: usize) -> impl Iterator<Item = (usize, usize, usize)> {
-        let offset = usize::try_from(offset).expect("it fits in memory");
+    /// Splits a byte range by page. Yields the page index, the offset in the page and the length.
+    fn split_by_page(offset: u64, length: usize) -> impl Iterator<Item = (usize, usize, usize)> {
+        let offset = usize::try_from(offset).expect("offset fits in usize");
         let mut at = offset;
         std::iter::from_fn(move || {
             let left = offset + length - at;
@@ -53,30 +53,30 @@ impl Image {
     }
 }
 
-/// One file, as its process sees it and as the disk has it.
+/// A file's contents, both as the process sees them and as they are on disk.
 #[derive(Default)]
 struct File {
     drive: usize,
-    seen: Image,
-    durable: Image,
-    /// Sectors written since the last sync, a bit each, by page.
+    visible: FileImage,
+    durable: FileImage,
+    /// For each page, a bitmap of the sectors written since the last sync.
     unsynced: BTreeMap<usize, u8>,
 }
 
 impl File {
-    /// Brings sectors to the disk where `reaches` says so.
-    fn settle(&mut self, mut reaches: impl FnMut() -> bool) {
-        if self.durable.length != self.seen.length && reaches() {
-            self.durable.set_length(self.seen.length);
+    /// Persists the file length and each unsynced sector for which `should_persist` returns true.
+    fn persist(&mut self, mut should_persist: impl FnMut() -> bool) {
+        if self.durable.length != self.visible.length && should_persist() {
+            self.durable.set_length(self.visible.length);
         }
         for (page, sectors) in std::mem::take(&mut self.unsynced) {
-            if page >= self.durable.pages.len() || page >= self.seen.pages.len() {
+            if page >= self.durable.pages.len() || page >= self.visible.pages.len() {
                 continue;
             }
             for sector in (0..PAGE / SECTOR).filter(|sector| sectors & (1 << sector) != 0) {
-                if reaches() {
+                if should_persist() {
                     let bytes = sector * SECTOR..(sector + 1) * SECTOR;
-                    let new = &self.seen.pages[page][bytes.clone()];
+                    let new = &self.visible.pages[page][bytes.clone()];
                     Arc::make_mut(&mut self.durable.pages[page])[bytes].copy_from_slice(new);
                 }
             }
@@ -84,50 +84,46 @@ impl File {
     }
 }
 
-/// What a folder keeps without power: its names in order.
+/// The durable contents of a directory, sorted by name.
 #[derive(Clone)]
-pub struct Kept(Vec<(OsString, Item)>);
+pub struct DirectoryImage(Vec<(OsString, Item)>);
 
 #[derive(Clone)]
 enum Item {
-    Folder(Kept),
+    Folder(DirectoryImage),
     File(Vec<u8>),
-    Ledger(Image),
+    Database(FileImage),
 }
 
-/// What is wrong with a drive.
+/// A drive's failure mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
-    /// Nothing.
     #[default]
-    Well,
-    /// Every sync fails, and nobody knows what reached the disk.
+    Healthy,
+    /// Every sync fails after persisting a random subset of the sectors.
     FailsSyncs,
-    /// Syncs say that they are done, and are not: the planted bug, for no product can live with it.
-    Lies,
-    /// The power is gone.
-    Dead,
+    PoweredOff,
 }
 
 struct Drive {
     folder: PathBuf,
     health: Health,
-    /// The drive that has what this one kept when its power went.
-    next: Option<usize>,
-    /// The power goes at the end of so many more writes and syncs.
-    left: Option<u64>,
+    /// After a power loss, the drive that holds the surviving data.
+    successor: Option<usize>,
+    /// Writes and syncs remaining until a scheduled power loss.
+    steps_left: Option<u64>,
 }
 
-/// Called when the power of a drive goes by itself.
-pub type Failed = Arc<dyn Fn(usize) + Send + Sync>;
+/// Called with the index of a drive that lost power.
+pub type PowerLossCallback = Arc<dyn Fn(usize) + Send + Sync>;
 
 /// All drives. Cheap to clone.
 #[derive(Clone)]
 pub struct Disks {
     state: Arc<Mutex<State>>,
-    dice: Dice,
+    rng: SeededRng,
     trace: Trace,
-    failed: Failed,
+    on_power_loss: PowerLossCallback,
 }
 
 #[derive(Default)]
@@ -136,28 +132,27 @@ struct State {
     files: Vec<File>,
 }
 
-fn gone() -> io::Error {
-    io::Error::other("the power of this disk is gone")
+fn power_loss_error() -> io::Error {
+    io::Error::other("the disk has lost power")
 }
 
 impl Disks {
-    /// No drives yet.
-    pub fn new(dice: Dice, trace: Trace, failed: Failed) -> Self {
-        Disks { state: Arc::default(), dice, trace, failed }
+    pub fn new(rng: SeededRng, trace: Trace, on_power_loss: PowerLossCallback) -> Self {
+        Disks { state: Arc::default(), rng, trace, on_power_loss }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A drive for what lies in a folder; its number.
+    /// Adds a drive mounted at `folder`. Returns its index.
     pub fn mount(&self, folder: PathBuf) -> usize {
         let mut state = self.state();
-        state.drives.push(Drive { folder, health: Health::Well, next: None, left: None });
+        state.drives.push(Drive { folder, health: Health::Healthy, successor: None, steps_left: None });
         state.drives.len() - 1
     }
 
-    /// A drive for a new folder beside another drive's; its number and the folder.
+    /// Adds a drive in a sibling directory of `drive`. Returns its index and path.
     pub fn mount_beside(&self, drive: usize) -> (usize, PathBuf) {
         let folder = {
             let state = self.state();
@@ -166,201 +161,205 @@ impl Disks {
         (self.mount(folder.clone()), folder)
     }
 
-    /// How a drive is from now on.
+    /// Has no effect on a drive that has lost power.
     pub fn set_health(&self, drive: usize, health: Health) {
-        let known = &mut self.state().drives[drive].health;
-        if *known != Health::Dead {
-            *known = health;
+        let current = &mut self.state().drives[drive].health;
+        if *current != Health::PoweredOff {
+            *current = health;
         }
     }
 
-    /// Nothing is wrong with a drive, nor will be.
+    /// Clears sync faults and cancels a scheduled power loss.
     pub fn heal(&self, drive: usize) {
         let mut state = self.state();
-        let Drive { health, left, .. } = &mut state.drives[drive];
-        *left = None;
-        if *health != Health::Dead {
-            *health = Health::Well;
+        let Drive { health, steps_left, .. } = &mut state.drives[drive];
+        *steps_left = None;
+        if *health != Health::PoweredOff {
+            *health = Health::Healthy;
         }
     }
 
-    /// The power of a drive goes at the end of so many more writes and syncs.
+    /// Schedules a power loss after `steps` more writes and syncs.
     pub fn fail_after(&self, drive: usize, steps: u64) {
-        self.state().drives[drive].left = Some(steps);
+        self.state().drives[drive].steps_left = Some(steps);
     }
 
-    /// Opens the ledger with a name, or makes it.
+    /// Opens or creates a simulated database file.
     pub fn open(&self, path: &Path) -> io::Result<Arc<dyn Storage>> {
-        let token = fs::read_to_string(path).ok();
+        let placeholder = fs::read_to_string(path).ok();
         let mut state = self.state();
         let drive = state.drives.iter().rposition(|drive| path.starts_with(&drive.folder));
-        let drive = drive.ok_or_else(|| io::Error::other(format!("{} lies on no drive", path.display())))?;
-        if state.drives[drive].health == Health::Dead {
-            return Err(gone());
+        let drive = drive.ok_or_else(|| io::Error::other(format!("{} is not on a simulated drive", path.display())))?;
+        if state.drives[drive].health == Health::PoweredOff {
+            return Err(power_loss_error());
         }
-        let file = match token.as_deref().and_then(number) {
+        let file = match placeholder.as_deref().and_then(parse_placeholder) {
             Some(file) => file,
             None => {
                 state.files.push(File { drive, ..File::default() });
                 let file = state.files.len() - 1;
-                fs::write(path, format!("{TOKEN}{file}"))?;
+                fs::write(path, format!("{PLACEHOLDER_PREFIX}{file}"))?;
                 file
             }
         };
-        Ok(Arc::new(Open { disks: self.clone(), file }))
+        Ok(Arc::new(OpenFile { disks: self.clone(), file }))
     }
 
-    /// The drive that has what another one kept when its power went, and the folder there.
-    pub fn rescued(&self, drive: usize) -> (usize, PathBuf) {
+    /// Returns the index and path of the drive that holds the data that survived a power loss on `drive`.
+    pub fn successor(&self, drive: usize) -> (usize, PathBuf) {
         let state = self.state();
-        let next = state.drives[drive].next.unwrap_or(drive);
-        (next, state.drives[next].folder.clone())
+        let successor = state.drives[drive].successor.unwrap_or(drive);
+        (successor, state.drives[successor].folder.clone())
     }
 
-    /// What a folder would have if the power went now, and everything that was synced were there.
-    pub fn kept(&self, folder: &Path) -> io::Result<Kept> {
+    /// Captures what `folder` would contain after a power loss that discards all unsynced data.
+    pub fn durable_image(&self, folder: &Path) -> io::Result<DirectoryImage> {
         let mut names = Vec::new();
         if folder.is_dir() {
             for entry in fs::read_dir(folder)? {
                 names.push(entry?.file_name());
             }
         }
-        // A folder gives its names in any order.
+        // `read_dir` order is not deterministic.
         names.sort();
-        let one = |name: OsString| {
+        let capture = |name: OsString| {
             let path = folder.join(&name);
             if path.is_dir() {
-                return Ok((name, Item::Folder(self.kept(&path)?)));
+                return Ok((name, Item::Folder(self.durable_image(&path)?)));
             }
             let bytes = fs::read(&path)?;
-            let ledger = std::str::from_utf8(&bytes).ok().and_then(number);
-            Ok((name, ledger.map_or(Item::File(bytes), |file| Item::Ledger(self.state().files[file].durable.clone()))))
+            let database = std::str::from_utf8(&bytes).ok().and_then(parse_placeholder);
+            Ok((
+                name,
+                database.map_or(Item::File(bytes), |file| Item::Database(self.state().files[file].durable.clone())),
+            ))
         };
-        names.into_iter().map(one).collect::<io::Result<_>>().map(Kept)
+        names.into_iter().map(capture).collect::<io::Result<_>>().map(DirectoryImage)
     }
 
-    /// Puts into a folder of a drive what another one kept.
-    pub fn lay(&self, kept: &Kept, folder: &Path, drive: usize) -> io::Result<()> {
+    /// Writes a captured image into `folder` on `drive`.
+    pub fn restore(&self, directory: &DirectoryImage, folder: &Path, drive: usize) -> io::Result<()> {
         fs::create_dir_all(folder)?;
-        for (name, item) in &kept.0 {
+        for (name, item) in &directory.0 {
             let path = folder.join(name);
             match item {
-                Item::Folder(kept) => self.lay(kept, &path, drive)?,
+                Item::Folder(directory) => self.restore(directory, &path, drive)?,
                 Item::File(bytes) => fs::write(path, bytes)?,
-                Item::Ledger(image) => {
+                Item::Database(image) => {
                     let mut state = self.state();
-                    let (seen, durable) = (image.clone(), image.clone());
-                    state.files.push(File { drive, seen, durable, unsynced: BTreeMap::new() });
-                    fs::write(path, format!("{TOKEN}{}", state.files.len() - 1))?;
+                    let (visible, durable) = (image.clone(), image.clone());
+                    state.files.push(File { drive, visible, durable, unsynced: BTreeMap::new() });
+                    fs::write(path, format!("{PLACEHOLDER_PREFIX}{}", state.files.len() - 1))?;
                 }
             }
         }
         Ok(())
     }
 
-    /// How often the power of any drive went.
+    /// The number of power losses across all drives.
     pub fn crashes(&self) -> u64 {
-        self.state().drives.iter().filter(|drive| drive.health == Health::Dead).count() as u64
+        self.state().drives.iter().filter(|drive| drive.health == Health::PoweredOff).count() as u64
     }
 
-    /// Takes a step of a file's drive into account; whether the power goes with it.
+    /// Counts one I/O operation. Returns the file's drive, its health, and whether the power fails during this
+    /// operation.
     fn step(&self, file: usize) -> io::Result<(usize, Health, bool)> {
         let mut state = self.state();
         let drive = state.files[file].drive;
-        let Drive { health, left, .. } = &mut state.drives[drive];
-        if *health == Health::Dead {
-            return Err(gone());
+        let Drive { health, steps_left, .. } = &mut state.drives[drive];
+        if *health == Health::PoweredOff {
+            return Err(power_loss_error());
         }
-        let is_last = *left == Some(0);
-        *left = left.map(|left| left.saturating_sub(1));
-        Ok((drive, *health, is_last))
+        let loses_power = *steps_left == Some(0);
+        *steps_left = steps_left.map(|steps_left| steps_left.saturating_sub(1));
+        Ok((drive, *health, loses_power))
     }
 
-    /// The power of a drive goes now: of what was not synced so many of a hundred sectors reach the disk, and nothing after
-    /// them. The files lie on another drive then, for the next start.
-    pub fn cut_power(&self, drive: usize, share: u64) {
+    /// Cuts the power now. Each unsynced sector survives with probability `persisted_percent`, and all later writes
+    /// fail. The surviving files are copied to a new drive for the next start.
+    pub fn cut_power(&self, drive: usize, persisted_percent: u64) {
         let from = {
             let mut state = self.state();
-            if state.drives[drive].health == Health::Dead {
+            if state.drives[drive].health == Health::PoweredOff {
                 return;
             }
-            state.drives[drive].health = Health::Dead;
+            state.drives[drive].health = Health::PoweredOff;
             for file in state.files.iter_mut().filter(|file| file.drive == drive) {
-                file.settle(|| self.dice.percent(share));
+                file.persist(|| self.rng.percent(persisted_percent));
             }
             state.drives[drive].folder.clone()
         };
-        let (next, to) = self.mount_beside(drive);
-        self.state().drives[drive].next = Some(next);
-        self.kept(&from).and_then(|kept| self.lay(&kept, &to, next)).expect("files in memory are copied");
-        (self.failed)(drive);
+        let (successor, to) = self.mount_beside(drive);
+        self.state().drives[drive].successor = Some(successor);
+        self.durable_image(&from)
+            .and_then(|image| self.restore(&image, &to, successor))
+            .expect("failed to copy the surviving files");
+        (self.on_power_loss)(drive);
     }
 
     fn lose_power(&self, drive: usize) {
-        self.cut_power(drive, *self.dice.pick(&[0, 10, 50, 90, 100]));
+        self.cut_power(drive, *self.rng.pick(&[0, 10, 50, 90, 100]));
     }
 }
 
-fn number(token: &str) -> Option<usize> {
-    token.strip_prefix(TOKEN)?.parse().ok()
+fn parse_placeholder(placeholder: &str) -> Option<usize> {
+    placeholder.strip_prefix(PLACEHOLDER_PREFIX)?.parse().ok()
 }
 
-/// An open file.
-struct Open {
+struct OpenFile {
     disks: Disks,
     file: usize,
 }
 
-impl fmt::Debug for Open {
+impl fmt::Debug for OpenFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "simulated file {}", self.file)
     }
 }
 
-impl Storage for Open {
+impl Storage for OpenFile {
     fn length(&self) -> io::Result<u64> {
-        Ok(self.disks.state().files[self.file].seen.length)
+        Ok(self.disks.state().files[self.file].visible.length)
     }
 
-    fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let state = self.disks.state();
-        let seen = &state.files[self.file].seen;
-        if offset + into.len() as u64 > seen.length {
+        let visible = &state.files[self.file].visible;
+        if offset + buffer.len() as u64 > visible.length {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "read beyond the end"));
         }
-        let mut rest = into;
-        for (page, at, length) in Image::parts(offset, rest.len()) {
+        let mut rest = buffer;
+        for (page, at, length) in FileImage::split_by_page(offset, rest.len()) {
             let (part, left) = rest.split_at_mut(length);
-            part.copy_from_slice(&seen.pages[page][at..at + length]);
+            part.copy_from_slice(&visible.pages[page][at..at + length]);
             rest = left;
         }
         Ok(())
     }
 
     fn set_length(&self, length: u64) -> io::Result<()> {
-        let (drive, _, is_last) = self.disks.step(self.file)?;
+        let (drive, _, loses_power) = self.disks.step(self.file)?;
         self.disks.trace.step("length", self.file as u64, &length.to_le_bytes());
-        self.disks.state().files[self.file].seen.set_length(length);
-        if is_last {
+        self.disks.state().files[self.file].visible.set_length(length);
+        if loses_power {
             self.disks.lose_power(drive);
-            return Err(gone());
+            return Err(power_loss_error());
         }
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        let (drive, health, is_last) = self.disks.step(self.file)?;
+        let (drive, health, loses_power) = self.disks.step(self.file)?;
         self.disks.trace.step("sync", self.file as u64, &[]);
-        if is_last {
+        if loses_power {
             self.disks.lose_power(drive);
-            return Err(gone());
+            return Err(power_loss_error());
         }
         let mut state = self.disks.state();
         match health {
-            Health::Well | Health::Dead => state.files[self.file].settle(|| true),
-            Health::Lies => {}
+            Health::Healthy | Health::PoweredOff => state.files[self.file].persist(|| true),
             Health::FailsSyncs => {
-                state.files[self.file].settle(|| self.disks.dice.percent(50));
+                state.files[self.file].persist(|| self.disks.rng.percent(50));
                 return Err(io::Error::other("input/output error"));
             }
         }
@@ -368,27 +367,27 @@ impl Storage for Open {
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let (drive, _, is_last) = self.disks.step(self.file)?;
+        let (drive, _, loses_power) = self.disks.step(self.file)?;
         self.disks.trace.step("write", (self.file as u64) << 40 | offset, bytes);
         {
             let mut state = self.disks.state();
-            let File { seen, unsynced, .. } = &mut state.files[self.file];
-            if offset + bytes.len() as u64 > seen.length {
+            let File { visible, unsynced, .. } = &mut state.files[self.file];
+            if offset + bytes.len() as u64 > visible.length {
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, "write beyond the end"));
             }
             let mut rest = bytes;
-            for (page, at, length) in Image::parts(offset, bytes.len()) {
+            for (page, at, length) in FileImage::split_by_page(offset, bytes.len()) {
                 let (part, left) = rest.split_at(length);
-                Arc::make_mut(&mut seen.pages[page])[at..at + length].copy_from_slice(part);
+                Arc::make_mut(&mut visible.pages[page])[at..at + length].copy_from_slice(part);
                 for sector in at / SECTOR..=(at + length - 1) / SECTOR {
                     *unsynced.entry(page).or_default() |= 1 << sector;
                 }
                 rest = left;
             }
         }
-        if is_last {
+        if loses_power {
             self.disks.lose_power(drive);
-            return Err(gone());
+            return Err(power_loss_error());
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! A machine with a node of the product: started, killed and started again from what its disk has kept.
+//! A simulated host that runs the real consensus code. It can crash and restart from the data that survived on its
+//! disk.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,79 +8,77 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use consensus::simulated::Dial;
-use consensus::{Config, Handle, Opened, Profile};
-use domain::{Durability, NodeId, Place, RegionName, StoreId};
+use consensus::{Config, Handle, OpenOutcome, Profile};
+use domain::{Coordinates, Durability, NodeId, RegionName, StoreId};
 use futures_util::StreamExt;
 use hyper_util::rt::TokioIo;
-use kv::ledger::{Entry, Ledger, Sync};
+use kv::database::{CommitMode, Database, Entry};
 use runtime::{TaskKind, Tasks};
 use state::command::NewNode;
 use tokio::sync::{Notify, mpsc};
 use tonic::transport::Endpoint;
 
-use crate::dice::Dice;
-use crate::disk::{Disks, Kept};
+use crate::disk::{DirectoryImage, Disks};
 use crate::network::{self, Network, Stream};
+use crate::rng::SeededRng;
 use crate::trace::Trace;
 
 const PORT: u16 = 7000;
-/// The log's table of entries, by index.
+/// The table of Raft log entries, keyed by index.
 const ENTRIES: &str = "entries";
-/// Longest time until a node that was killed has ended for itself too.
-const END_MAX: Duration = Duration::from_secs(20);
+/// How long to wait for a crashed node's leftover tasks to stop.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How a node comes to be.
-pub enum Birth {
-    /// As the first of a cluster.
+/// How a new node becomes a cluster member.
+pub enum BootstrapMode {
+    /// Create a new cluster.
     Init,
-    /// By a member that is asked, maybe in the place of another node.
+    /// Join an existing cluster.
     Join {
-        /// Who is asked.
-        member: network::Host,
-        /// Whose place it takes.
+        /// The member that receives the join request.
+        member: network::HostId,
         replace: Option<NodeId>,
     },
 }
 
-/// A machine. Cheap to clone.
+/// A simulated host. Cheap to clone.
 #[derive(Clone)]
 pub struct Host {
     inner: Arc<Inner>,
 }
 
 struct Inner {
-    number: network::Host,
+    number: network::HostId,
     profile: Profile,
     network: Network,
     disks: Disks,
     trace: Trace,
     state: Mutex<State>,
-    /// The power is gone.
-    lost: Notify,
+    crashed: Notify,
 }
 
 #[derive(Default)]
 struct State {
     drive: usize,
     folder: PathBuf,
-    /// Its node's id, once it has one.
+    /// `None` until the node is bootstrapped.
     node: Option<NodeId>,
-    /// How often it was given an empty disk.
-    emptied: u8,
-    running: Option<Running>,
+    /// How many times the disk was replaced by an empty one.
+    wipes: u8,
+    running: Option<NodeProcess>,
 }
 
 #[derive(Clone)]
-struct Running {
+struct NodeProcess {
     handle: Handle,
     tasks: Tasks,
     alive: Arc<AtomicBool>,
 }
 
 impl Host {
-    /// A machine with an empty disk.
+    /// Creates a host with an empty disk.
     pub fn new(
-        number: network::Host,
+        number: network::HostId,
         profile: Profile,
         root: &Path,
         network: &Network,
@@ -90,7 +89,7 @@ impl Host {
         let folder = root.join("0");
         let state = State { drive: disks.mount(folder.clone()), folder, ..State::default() };
         let (network, disks, trace) = (network.clone(), disks.clone(), trace.clone());
-        let inner = Inner { number, profile, network, disks, trace, state: Mutex::new(state), lost: Notify::new() };
+        let inner = Inner { number, profile, network, disks, trace, state: Mutex::new(state), crashed: Notify::new() };
         Host { inner: Arc::new(inner) }
     }
 
@@ -98,54 +97,52 @@ impl Host {
         self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Its number in the network.
-    pub fn number(&self) -> network::Host {
+    /// The host's address on the simulated network.
+    pub fn number(&self) -> network::HostId {
         self.inner.number
     }
 
-    /// The drive that it has now.
+    /// The index of the current drive. It changes after each crash.
     pub fn drive(&self) -> usize {
         self.state().drive
     }
 
-    /// Its node's id, whether it runs or not.
+    /// The node id, which is also available while the node is down.
     pub fn node(&self) -> Option<NodeId> {
         self.state().node
     }
 
-    /// Its node and what ends with its process, while it runs.
+    /// The node's handle and tasks, or `None` while it is down.
     pub fn process(&self) -> Option<(Handle, Tasks)> {
         self.state().running.as_ref().map(|running| (running.handle.clone(), running.tasks.clone()))
     }
 
-    /// Its node, while it runs.
+    /// Returns `None` while the node is down.
     pub fn handle(&self) -> Option<Handle> {
         self.state().running.as_ref().map(|running| running.handle.clone())
     }
 
-    /// Whether it was given an empty disk.
-    pub fn was_emptied(&self) -> bool {
-        self.state().emptied > 0
+    pub fn was_wiped(&self) -> bool {
+        self.state().wipes > 0
     }
 
-    /// Gives it an empty disk.
-    pub fn empty(&self) {
+    pub fn wipe_disk(&self) {
         let mut state = self.state();
-        state.emptied += 1;
-        state.folder = state.folder.with_file_name(format!("empty-{}", state.emptied));
+        state.wipes += 1;
+        state.folder = state.folder.with_file_name(format!("empty-{}", state.wipes));
         state.drive = self.inner.disks.mount(state.folder.clone());
     }
 
     fn store(&self) -> StoreId {
         let mut id = [u8::try_from(self.number()).unwrap_or(u8::MAX); 16];
-        id[0] = self.state().emptied;
+        id[0] = self.state().wipes;
         StoreId(id)
     }
 
     fn config(&self, alive: &Arc<AtomicBool>) -> Config {
         let (from, network, alive) = (self.number(), self.inner.network.clone(), alive.clone());
         let dial = move |endpoint: &Endpoint| {
-            // Nobody has the number 0.
+            // Ports below `PORT` map to host 0, which does not exist.
             let to = endpoint.uri().port_u16().unwrap_or_default().saturating_sub(PORT);
             let (network, alive) = (network.clone(), alive.clone());
             endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
@@ -169,7 +166,7 @@ impl Host {
             insecure: true,
             token: None,
             bucket: None,
-            seals: consensus::Seals::default(),
+            seal_keys: consensus::SealKeys::default(),
             witness: false,
             login: false,
             format_level_max: state::FORMAT_LEVEL,
@@ -177,119 +174,118 @@ impl Host {
         }
     }
 
-    /// Brings a node to life here.
-    pub async fn bear(&self, birth: Birth) -> Result<(), consensus::birth::Error> {
+    /// Creates a node on this host and starts it.
+    pub async fn bootstrap(&self, mode: BootstrapMode) -> Result<(), consensus::bootstrap::Error> {
         let (tasks, alive) = (Tasks::new(), Arc::new(AtomicBool::new(true)));
         let config = self.config(&alive);
         let node = NewNode {
-            region: RegionName::parse(&format!("r{}", self.number())).expect("a region's name"),
-            place: Place::default(),
+            region: RegionName::parse(&format!("r{}", self.number())).expect("valid region name"),
+            location: Coordinates::default(),
             public_url: format!("http://r{}.example.com", self.number()),
             peer_address: config.peer_address.clone(),
             certificate: Vec::new(),
         };
         let (store, folder) = (self.store(), config.data.clone());
-        let format: consensus::birth::FormatStore = Box::new(move |_, _| Ok(store.into()));
-        let handle = match birth {
-            Birth::Init => Handle::init(config, node, Durability::Local, format, tasks.clone()).await?,
-            Birth::Join { member, replace } => {
+        let format: consensus::bootstrap::FormatStore = Box::new(move |_, _| Ok(store.into()));
+        let handle = match mode {
+            BootstrapMode::Init => Handle::init(config, node, Durability::Local, format, tasks.clone()).await?,
+            BootstrapMode::Join { member, replace } => {
                 let member = format!("127.0.0.1:{}", PORT + member);
                 Handle::join(config, member, node, replace, format, tasks.clone()).await?
             }
         };
-        self.serve(&folder, Running { handle, tasks, alive });
+        self.serve(&folder, NodeProcess { handle, tasks, alive });
         Ok(())
     }
 
-    /// Starts the node from what its disk has.
-    pub async fn start(&self) -> Result<(), consensus::birth::Error> {
+    /// Starts the node from the data on disk.
+    pub async fn start(&self) -> Result<(), consensus::bootstrap::Error> {
         let (tasks, alive) = (Tasks::new(), Arc::new(AtomicBool::new(true)));
         let config = self.config(&alive);
         let folder = config.data.clone();
         match Handle::open(config, Some(self.store().into()), tasks.clone()).await? {
-            Opened::Unjoined => {}
-            Opened::Member(handle) => self.serve(&folder, Running { handle, tasks, alive }),
+            OpenOutcome::Unjoined => {}
+            OpenOutcome::Member(handle) => self.serve(&folder, NodeProcess { handle, tasks, alive }),
         }
         Ok(())
     }
 
-    fn serve(&self, folder: &Path, running: Running) {
+    fn serve(&self, folder: &Path, running: NodeProcess) {
         if self.state().folder != folder {
-            // The power went while it started.
-            return end(running);
+            // The host lost power during startup.
+            return stop_process(running);
         }
         let mut routes = tonic::service::RoutesBuilder::default();
         running.handle.add_services(&mut routes);
-        let door = self.inner.network.listen(self.number());
-        running.tasks.spawn(TaskKind::Door, "peer-door", take(routes, door));
-        self.inner.trace.say(&format!("host {} serves as node {}", self.number(), running.handle.identity().node));
+        let listener = self.inner.network.listen(self.number());
+        running.tasks.spawn(TaskKind::Listener, "peer-listener", serve_peers(routes, listener));
+        self.inner.trace.log(&format!("host {} serves as node {}", self.number(), running.handle.identity().node));
         let mut state = self.state();
         state.node = Some(running.handle.identity().node);
         state.running = Some(running);
     }
 
-    /// The machine lost its power: what ran there has no part in anything from now on.
-    pub fn gone(&self, said: bool) {
-        self.inner.network.lose(self.number(), said);
+    /// Disconnects and stops the node, then switches to the drive with the surviving data.
+    pub fn on_power_loss(&self, reset_connections: bool) {
+        self.inner.network.disconnect(self.number(), reset_connections);
         let running = {
             let mut state = self.state();
-            (state.drive, state.folder) = self.inner.disks.rescued(state.drive);
+            (state.drive, state.folder) = self.inner.disks.successor(state.drive);
             state.running.take()
         };
-        self.inner.trace.say(&format!("host {} is gone", self.number()));
+        self.inner.trace.log(&format!("host {} crashed", self.number()));
         if let Some(running) = running {
-            end(running);
+            stop_process(running);
         }
-        self.inner.lost.notify_one();
+        self.inner.crashed.notify_one();
     }
 
-    /// Its node's id, and what its disk has.
-    pub fn kept(&self) -> (Option<NodeId>, Kept) {
+    /// Captures the node id and the durable contents of the disk.
+    pub fn capture(&self) -> (Option<NodeId>, DirectoryImage) {
         let State { node, folder, .. } = &*self.state();
-        (*node, self.inner.disks.kept(folder).expect("files in memory are read"))
+        (*node, self.inner.disks.durable_image(folder).expect("failed to read the host's files"))
     }
 
-    /// Gives an empty machine the disk of another one, and its node with it.
-    pub fn adopt(&self, (node, kept): &(Option<NodeId>, Kept)) {
+    /// Restores a captured node id and disk onto an empty host.
+    pub fn restore(&self, (node, image): &(Option<NodeId>, DirectoryImage)) {
         let mut state = self.state();
         state.node = *node;
-        self.inner.disks.lay(kept, &state.folder, state.drive).expect("files in memory are written");
+        self.inner.disks.restore(image, &state.folder, state.drive).expect("failed to restore the host's files");
     }
 
-    /// Whether an entry of the log, or a later one, would still be there if the power went now.
-    pub fn has_kept(&self, index: u64) -> bool {
+    /// True if the log entry at `index`, or a later one, would survive a power loss now.
+    pub fn has_durable_entry(&self, index: u64) -> bool {
         let disks = &self.inner.disks;
-        let (_, kept) = self.kept();
+        let (_, image) = self.capture();
         let (drive, folder) = disks.mount_beside(self.drive());
-        let newest = || -> Result<Option<Entry>, kv::ledger::Error> {
-            disks.lay(&kept, &folder, drive).expect("files in memory are written");
-            Ledger::open(&folder.join("raft.redb"), 1 << 20, &[ENTRIES])?.write()?.table(ENTRIES)?.last()
+        let newest = || -> Result<Option<Entry>, kv::database::Error> {
+            disks.restore(&image, &folder, drive).expect("failed to copy the host's files");
+            Database::open(&folder.join("raft.redb"), 1 << 20, &[ENTRIES])?.write()?.table(ENTRIES)?.last()
         };
-        // A log that has just begun after a received state has none.
+        // The log is empty right after a snapshot is installed.
         newest().is_ok_and(|newest| newest.is_none_or(|(key, _)| *key >= index.to_be_bytes()[..]))
     }
 
-    /// Changes a bit of an entry in the log, while the node is down.
-    pub fn rot(&self, dice: &Dice) -> Result<(), kv::ledger::Error> {
-        let log = Ledger::open(&self.state().folder.join("raft.redb"), 1 << 20, &[ENTRIES])?;
+    /// Flips one bit in a log entry. The node must be down.
+    pub fn corrupt_log_entry(&self, rng: &SeededRng) -> Result<(), kv::database::Error> {
+        let log = Database::open(&self.state().folder.join("raft.redb"), 1 << 20, &[ENTRIES])?;
         let entries: Vec<Entry> = log.read()?.scan_all(ENTRIES)?.collect::<Result<_, _>>()?;
         let Some(newest) = entries.last() else { return Ok(()) };
-        // Nobody but this node may have the newest ones.
-        let (key, mut value) = if dice.percent(50) { newest } else { dice.pick(&entries) }.clone();
-        let at = usize::try_from(dice.within(0..value.len() as u64)).expect("a place in memory");
-        value[at] ^= 1 << dice.within(0..8);
+        // Favor the newest entry, because no other node may have it.
+        let (key, mut value) = if rng.percent(50) { newest } else { rng.pick(&entries) }.clone();
+        let offset = usize::try_from(rng.in_range(0..value.len() as u64)).expect("offset fits in usize");
+        value[offset] ^= 1 << rng.in_range(0..8);
         let write = log.write()?;
         write.table(ENTRIES)?.put(&key, &value)?;
-        write.commit(Sync::Durable)
+        write.commit(CommitMode::Durable)
     }
 
-    /// Waits until the power is gone.
-    pub async fn lost(&self) {
-        self.inner.lost.notified().await;
+    pub async fn wait_for_crash(&self) {
+        self.inner.crashed.notified().await;
     }
 
-    /// Waits until the node wants to be started anew, as it does when its disk failed and answers again.
-    pub async fn wants_restart(&self) {
+    /// Waits until the node requests a restart, which it does when a failed disk recovers.
+    pub async fn wait_for_restart_request(&self) {
         loop {
             let tasks = self.state().running.as_ref().map(|running| running.tasks.clone());
             match tasks {
@@ -300,23 +296,24 @@ impl Host {
     }
 }
 
-/// What has no part in anything any more does not know it, and is told so that it costs no time.
-fn end(Running { handle, tasks, alive }: Running) {
+/// A crashed node's tasks can no longer affect the run. Stop them so that they do not waste CPU time.
+fn stop_process(NodeProcess { handle, tasks, alive }: NodeProcess) {
     alive.store(false, Ordering::Release);
     tasks.cancel();
     Tasks::new().spawn(TaskKind::Request, "end", async move {
-        drop(tokio::time::timeout(END_MAX, handle.shutdown()).await);
+        drop(tokio::time::timeout(SHUTDOWN_TIMEOUT, handle.shutdown()).await);
     });
 }
 
-/// Answers whoever connects. The date of an answer would be the real one.
-async fn take(routes: tonic::service::RoutesBuilder, door: mpsc::Receiver<std::io::Result<Stream>>) {
-    let dated = tower::util::MapResponseLayer::new(|mut response: http::Response<_>| {
+/// Serves the peer gRPC API. The `Date` header is fixed, because the real date would make runs nondeterministic.
+async fn serve_peers(routes: tonic::service::RoutesBuilder, listener: mpsc::Receiver<std::io::Result<Stream>>) {
+    let fixed_date = tower::util::MapResponseLayer::new(|mut response: http::Response<_>| {
         let date = http::HeaderValue::from_static("Fri, 15 Jan 2027 08:00:00 GMT");
         response.headers_mut().insert(http::header::DATE, date);
         response
     });
-    let incoming = futures_util::stream::unfold(door, async |mut door| door.recv().await.map(|next| (next, door)));
-    let served = tonic::transport::Server::builder().layer(dated).add_routes(routes.routes());
-    drop(served.serve_with_incoming(incoming.boxed()).await);
+    let incoming =
+        futures_util::stream::unfold(listener, async |mut listener| listener.recv().await.map(|next| (next, listener)));
+    let server = tonic::transport::Server::builder().layer(fixed_date).add_routes(routes.routes());
+    drop(server.serve_with_incoming(incoming.boxed()).await);
 }

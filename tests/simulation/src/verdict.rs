@@ -1,29 +1,28 @@
-//! The first promise that did not hold, if any.
+//! Records the first violated guarantee of a run.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::trace::Trace;
 
-/// What a run came to. Clones know the same.
+/// Clones share the same verdict.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict(Arc<Mutex<Option<String>>>);
 
 impl Verdict {
-    fn first(&self) -> std::sync::MutexGuard<'_, Option<String>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Option<String>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A promise was broken.
-    pub fn broken(&self, trace: &Trace, what: String) {
-        let mut first = self.first();
+    /// Records a violation, unless an earlier one exists.
+    pub fn fail(&self, trace: &Trace, violation: String) {
+        let mut first = self.lock();
         if first.is_none() {
-            trace.say(&format!("BROKEN: {what}"));
-            *first = Some(format!("{what} (after {} ms)", trace.now_ms()));
+            trace.log(&format!("VIOLATION: {violation}"));
+            *first = Some(format!("{violation} (after {} ms)", trace.now_ms()));
         }
     }
 
-    /// The first one that was broken.
-    pub fn is_broken(&self) -> Option<String> {
-        self.first().clone()
+    pub fn violation(&self) -> Option<String> {
+        self.lock().clone()
     }
 }

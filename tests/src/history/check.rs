@@ -1,106 +1,110 @@
-//! Whether some order explains a history.
+//! The entry point of the history checker, and the pagination check.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::bounds::Bounds;
-use super::event::{Event, Question, Request, Said};
-use super::model::Contents;
-use super::replay::{Found, replay};
-use super::settle::{Happened, Search, Settled};
+use super::event::{Event, ReadTarget, Request, ResponseDetail};
+use super::model::ManifestCatalog;
+use super::replay::{ReplayResult, replay};
+use super::search::{AssumedWrites, Search, SearchResult};
 
-/// Findings that are told of one history.
+/// Maximum number of findings reported by one replay.
 const FINDINGS_MAX: usize = 8;
 
-/// What a history that is explained was made of.
+/// Statistics of a consistent history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Writes that have a place of their own in the order.
+    /// Writes with their own position in the order.
     pub writes: usize,
     /// Puts that changed nothing.
     pub unchanged: usize,
-    /// Reads that show exactly the state at the revision they name.
+    /// Reads that match the state at their revision.
     pub exact: usize,
-    /// Refusals and other answers that name no revision, and hold in a state of their time.
+    /// Responses without a revision that match some state during the request.
     pub between: usize,
-    /// Writes of unknown outcome that happened.
-    pub happened: usize,
-    /// Walks through all pages of a list.
-    pub walks: usize,
+    /// Writes with unknown outcome that must have been applied.
+    pub assumed: usize,
+    /// Paginated listings.
+    pub listings: usize,
 }
 
-/// Answers that no order explains.
+/// Responses that are inconsistent with every order that was tried.
 #[derive(Clone, Debug)]
 pub struct Contradiction {
-    /// The first ones, in words.
+    /// Descriptions of the first inconsistent responses.
     pub findings: Vec<String>,
-    /// No order does. Otherwise writes of unknown outcome could have happened in more ways than were tried.
+    /// False if the search gave up before trying every placement of the writes with unknown outcome.
     pub is_certain: bool,
 }
 
 impl Contradiction {
-    /// What is `left` when unknown writes explain as much as they can says more than what they would explain: it comes first.
-    fn of(mut left: Vec<String>, findings: Vec<String>, is_certain: bool) -> Contradiction {
-        left.extend(findings);
-        Contradiction { findings: left, is_certain }
+    /// `remaining` holds the findings of the best order that the search found. They are the most useful, so they come
+    /// first.
+    fn new(mut remaining: Vec<String>, findings: Vec<String>, is_certain: bool) -> Contradiction {
+        remaining.extend(findings);
+        Contradiction { findings: remaining, is_certain }
     }
 }
 
-/// Finds an order that explains every answer; in words, what contradicts it.
+/// Searches for an order that explains every response.
 ///
-/// Begins with an empty registry. Writes of unknown outcome may have happened at any time after they began, or never.
-pub fn check(contents: &Arc<Contents>, events: &[Event]) -> Result<Summary, Contradiction> {
-    let walks = walks(events).map_err(|findings| Contradiction { findings, is_certain: true })?;
-    let bounds = Bounds::of(events);
-    let mut happened = Happened::new();
-    let mut found = replay(contents, events, &bounds, &happened, FINDINGS_MAX);
-    if let Some(first) = found.first.clone() {
-        let findings = std::mem::take(&mut found.findings);
-        match Search::new(contents, events, &bounds).settle(&first) {
-            Settled::Explained(better, writes) => (found, happened) = (better, writes),
-            Settled::Contradiction(left) => return Err(Contradiction::of(left, findings, true)),
-            Settled::TooMany(left) => return Err(Contradiction::of(left, findings, false)),
+/// The registry starts empty. A write with unknown outcome may have been applied at any time after it started, or
+/// never.
+pub fn check(contents: &Arc<ManifestCatalog>, events: &[Event]) -> Result<Summary, Contradiction> {
+    let listings = check_pagination(events).map_err(|findings| Contradiction { findings, is_certain: true })?;
+    let bounds = Bounds::from_events(events);
+    let mut assumed = AssumedWrites::new();
+    let mut result = replay(contents, events, &bounds, &assumed, FINDINGS_MAX);
+    if let Some(first) = result.first.clone() {
+        let findings = std::mem::take(&mut result.findings);
+        match Search::new(contents, events, &bounds).run(&first) {
+            SearchResult::Explained(better, writes) => (result, assumed) = (better, writes),
+            SearchResult::Contradiction(remaining) => return Err(Contradiction::new(remaining, findings, true)),
+            SearchResult::LimitReached(remaining) => return Err(Contradiction::new(remaining, findings, false)),
         }
     }
-    let Found { findings: _, first: _, writes, unchanged, exact, between } = found;
-    Ok(Summary { writes, unchanged, exact, between, happened: happened.values().map(Vec::len).sum(), walks })
+    let ReplayResult { findings: _, first: _, writes, unchanged, exact, between } = result;
+    Ok(Summary { writes, unchanged, exact, between, assumed: assumed.values().map(Vec::len).sum(), listings })
 }
 
-/// Checks that each walk through a list goes on where its page before ended, in a state that is as new, and ends where
-/// no page follows. What the pages themselves show is held against their states; together that means: what was there
-/// throughout is listed once, and what never was, never.
-fn walks(events: &[Event]) -> Result<usize, Vec<String>> {
-    let mut walks: BTreeMap<u64, Vec<&Event>> = BTreeMap::new();
+/// Checks that each page of a listing continues from the previous one, that its revision is no older, and that no page
+/// follows the last. Returns the number of listings.
+///
+/// The replay checks each page's content. Together, the two checks ensure that a tag that existed throughout is listed
+/// exactly once, and one that never existed is not listed.
+fn check_pagination(events: &[Event]) -> Result<usize, Vec<String>> {
+    let mut listings: BTreeMap<u64, Vec<&Event>> = BTreeMap::new();
     for event in events {
         if let Request::Read(read) = &event.request
-            && let Question::Tags { walk, .. } = &read.question
-            && event.answer().is_some_and(|answer| answer.status == 200)
+            && let ReadTarget::Tags { walk, .. } = &read.target
+            && event.response().is_some_and(|response| response.status == 200)
         {
-            walks.entry(*walk).or_default().push(event);
+            listings.entry(*walk).or_default().push(event);
         }
     }
     let mut findings = Vec::new();
-    for pages in walks.values_mut() {
+    for pages in listings.values_mut() {
         pages.sort_by_key(|page| page.start);
         for pair in pages.windows(2) {
-            if let Err(why) = follows(pair[0], pair[1]) {
-                findings.push(format!("{}\n    follows {}\n    {why}", pair[1], pair[0]));
+            if let Err(reason) = check_next_page(pair[0], pair[1]) {
+                findings.push(format!("{}\n    follows {}\n    {reason}", pair[1], pair[0]));
             }
         }
     }
-    if findings.is_empty() { Ok(walks.len()) } else { Err(findings) }
+    if findings.is_empty() { Ok(listings.len()) } else { Err(findings) }
 }
 
-fn follows(page: &Event, next: &Event) -> Result<(), &'static str> {
+fn check_next_page(page: &Event, next: &Event) -> Result<(), &'static str> {
     if next.revision() < page.revision() {
-        return Err("the page shows an older state than the one before");
+        return Err("the page has an older revision than the previous page");
     }
-    let Some(Said::Tags { tags, more: true }) = page.answer().map(|answer| &answer.said) else {
-        return Err("a page follows the last one");
+    let Some(ResponseDetail::Tags { tags, more: true }) = page.response().map(|response| &response.detail) else {
+        return Err("the listing continues after its final page");
     };
-    let Request::Read(read) = &next.request else { return Err("no page follows") };
-    match &read.question {
-        Question::Tags { last, .. } if last.as_ref() == tags.last() => Ok(()),
-        _ => Err("the page does not go on where the one before ended"),
+    let Request::Read(read) = &next.request else { return Err("the next request of the listing is not a read") };
+    match &read.target {
+        ReadTarget::Tags { last, .. } if last.as_ref() == tags.last() => Ok(()),
+        _ => Err("the page does not start where the previous one ended"),
     }
 }

@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-/// Runs the summary of the selected steps `tests` and `faults` on these files, and returns whether it passed and what it printed.
+/// Runs the summary of the selected steps `tests` and `faults` on these files, and returns whether it passed and what
+/// it printed.
 fn summarize(files: &[(&str, &str)]) -> (bool, String) {
     let logs = tempfile::tempdir().expect("a temporary directory");
     let passed = [("tests.result", "0 5\n"), ("tests.log", "test result: ok. 7 passed; 0 failed;\n"), ("skips", "")];
@@ -52,4 +53,11 @@ fn unlisted_skip_fails_and_is_named() {
         let (has_passed, summary) = summarize(&[FAULTS_PASSED, (file, text)]);
         assert!(!has_passed && summary.contains("culprit"), "{summary}");
     }
+}
+
+#[test]
+fn failure_message_is_repeated() {
+    let log = "noise\nfailures:\n\nthread 'culprit' panicked at a.rs:1:1:\nthe tag is stale\ntest result: FAILED.\n";
+    let (_, text) = summarize(&[FAULTS_PASSED, ("tests.result", "101 5\n"), ("tests.log", log)]);
+    assert!(text.contains("the tag is stale") && !text.contains("noise"), "{text}");
 }

@@ -1,14 +1,15 @@
-//! Pins: which copies must not be removed now (design §8).
+//! Pins protect replicas from deletion while a Raft proposal about them is pending.
 //!
-//! Copies are either pinned, by any number of holders, or being removed, by one; the two exclude each other, so a retry
-//! that pins an old copy cannot race its removal.
+//! A replica is either pinned by any number of owners, or claimed for removal by one. The two states exclude each
+//! other, so a retry that pins an old replica cannot race with its removal.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use domain::{CopyId, Digest};
+use domain::{Digest, ReplicaId};
+use parking_lot::Mutex;
 
-type Key = (Digest, CopyId);
+type Key = (Digest, ReplicaId);
 
 #[derive(Debug)]
 enum State {
@@ -16,68 +17,62 @@ enum State {
     Removing,
 }
 
-/// The copies that are pinned or being removed.
+/// The replicas that are pinned or claimed for removal.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pins {
     table: Arc<Mutex<HashMap<Key, State>>>,
 }
 
-/// Keeps freshly placed bytes from being swept or quarantined until dropped (design §8, pins).
+/// Prevents a replica from being deleted or quarantined until it is dropped.
 #[derive(Debug)]
 pub struct Pin {
     pins: Pins,
     key: Key,
 }
 
-/// The right to remove a copy, until dropped: meanwhile nobody pins it and nobody else removes it.
+/// The exclusive right to remove a replica. The replica cannot be pinned until this is dropped.
 #[derive(Debug)]
-pub struct Removal {
+pub struct RemovalClaim {
     pins: Pins,
     key: Key,
 }
 
 impl Pins {
-    fn table(&self) -> MutexGuard<'_, HashMap<Key, State>> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Pins a copy; `None` while it is being removed.
-    pub(crate) fn pin(&self, digest: Digest, copy: CopyId) -> Option<Pin> {
+    /// Returns `None` while the replica is claimed for removal.
+    pub(crate) fn pin(&self, digest: Digest, copy: ReplicaId) -> Option<Pin> {
         let key = (digest, copy);
-        match self.table().entry(key).or_insert(State::Pinned(0)) {
+        match self.table.lock().entry(key).or_insert(State::Pinned(0)) {
             State::Pinned(count) => *count += 1,
             State::Removing => return None,
         }
         Some(Pin { pins: self.clone(), key })
     }
 
-    /// The right to remove a copy; `None` while it is pinned or being removed by another.
-    pub(crate) fn remove(&self, digest: Digest, copy: CopyId) -> Option<Removal> {
+    /// Returns `None` while the replica is pinned or already claimed.
+    pub(crate) fn claim_removal(&self, digest: Digest, copy: ReplicaId) -> Option<RemovalClaim> {
         let key = (digest, copy);
-        let mut table = self.table();
+        let mut table = self.table.lock();
         if table.contains_key(&key) {
             return None;
         }
         table.insert(key, State::Removing);
-        Some(Removal { pins: self.clone(), key })
+        Some(RemovalClaim { pins: self.clone(), key })
     }
 
-    /// Whether a copy is pinned.
-    pub(crate) fn is_pinned(&self, digest: Digest, copy: CopyId) -> bool {
-        matches!(self.table().get(&(digest, copy)), Some(State::Pinned(_)))
+    pub(crate) fn is_pinned(&self, digest: Digest, copy: ReplicaId) -> bool {
+        matches!(self.table.lock().get(&(digest, copy)), Some(State::Pinned(_)))
     }
 }
 
 impl Pin {
-    /// Which copy is pinned.
-    pub fn copy(&self) -> (Digest, CopyId) {
+    pub fn replica(&self) -> (Digest, ReplicaId) {
         self.key
     }
 }
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let mut table = self.pins.table();
+        let mut table = self.pins.table.lock();
         if let Some(State::Pinned(count)) = table.get_mut(&self.key) {
             *count -= 1;
             if *count == 0 {
@@ -87,23 +82,22 @@ impl Drop for Pin {
     }
 }
 
-impl Removal {
-    /// Pins the copy instead of removing it; between the two nobody else removes it.
+impl RemovalClaim {
+    /// Atomically converts the claim into a pin.
     pub fn into_pin(self) -> Pin {
-        self.pins.table().insert(self.key, State::Pinned(1));
+        self.pins.table.lock().insert(self.key, State::Pinned(1));
         Pin { pins: self.pins.clone(), key: self.key }
     }
 
-    /// Which copy may be removed.
-    pub fn copy(&self) -> (Digest, CopyId) {
+    pub fn replica(&self) -> (Digest, ReplicaId) {
         self.key
     }
 }
 
-impl Drop for Removal {
+impl Drop for RemovalClaim {
     fn drop(&mut self) {
-        let mut table = self.pins.table();
-        // Unless it became a pin.
+        let mut table = self.pins.table.lock();
+        // Keep the entry if the claim became a pin.
         if let Some(State::Removing) = table.get(&self.key) {
             table.remove(&self.key);
         }
@@ -117,22 +111,22 @@ mod tests {
     #[test]
     fn pinning_and_removing_exclude_each_other() {
         let pins = Pins::default();
-        let (digest, copy) = (Digest::Sha256([1; 32]), CopyId([2; 16]));
+        let (digest, copy) = (Digest::Sha256([1; 32]), ReplicaId([2; 16]));
         let first = pins.pin(digest, copy).unwrap();
         let second = pins.pin(digest, copy).unwrap();
         drop(first);
         assert!(pins.is_pinned(digest, copy));
-        assert!(pins.remove(digest, copy).is_none());
+        assert!(pins.claim_removal(digest, copy).is_none());
         drop(second);
         assert!(!pins.is_pinned(digest, copy));
-        let removal = pins.remove(digest, copy).unwrap();
+        let removal = pins.claim_removal(digest, copy).unwrap();
         assert!(pins.pin(digest, copy).is_none());
-        assert!(pins.remove(digest, copy).is_none());
+        assert!(pins.claim_removal(digest, copy).is_none());
         drop(removal);
         assert!(pins.pin(digest, copy).is_some());
-        let kept = pins.remove(digest, copy).unwrap().into_pin();
-        assert!(pins.is_pinned(digest, copy) && pins.remove(digest, copy).is_none());
-        drop((pins.pin(digest, copy).unwrap(), kept));
-        assert!(pins.table().is_empty());
+        let converted = pins.claim_removal(digest, copy).unwrap().into_pin();
+        assert!(pins.is_pinned(digest, copy) && pins.claim_removal(digest, copy).is_none());
+        drop((pins.pin(digest, copy).unwrap(), converted));
+        assert!(pins.table.lock().is_empty());
     }
 }

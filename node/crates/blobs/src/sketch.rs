@@ -1,28 +1,29 @@
-//! Sketches of a set of digests, small enough to send, from which two stores learn in what they differ: rateless set
-//! reconciliation (Yang, Gilad, Alizadeh, "Practical Rateless Set Reconciliation", SIGCOMM 2024). Pure.
+//! Compact sketches of a set of digests, from which two stores compute their difference. This is the rateless
+//! invertible Bloom lookup table of Yang, Gilad and Alizadeh, "Practical Rateless Set Reconciliation", SIGCOMM 2024. No
+//! I/O.
 //!
-//! A cell has the sum of some elements, a sum of their checks, and their number. The first cell has all elements, later ones
-//! ever fewer. The difference of two sketches has only what one of the sets lacks; a cell with one element left gives it away,
-//! and taking that out of the other cells leaves more such cells. Some 1.4 cells for each difference are enough, however large
-//! the sets are; who has too few asks for the next ones.
+//! Each cell holds the XOR of some elements, the XOR of their checksums, and their count. The first cell covers all
+//! elements, and later cells cover progressively fewer. Subtracting two sketches cancels the common elements. A cell
+//! with one remaining element (a pure cell) reveals it, and removing that element from other cells yields more pure
+//! cells. About 1.4 cells per difference suffice, regardless of set size. If decoding fails, the caller requests more
+//! cells.
 
 use domain::Digest;
 
-/// An element: the first bytes of a digest. Which digest that is says the replicated state.
+/// The first 16 bytes of a digest. The full digest is looked up in the replicated state.
 pub type Element = u128;
 
-/// A sum over some elements.
+/// A summary of a subset of the elements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cell {
-    /// Exclusive or of the elements.
+    /// The XOR of the elements.
     pub sum: Element,
-    /// The same of their checks.
+    /// The XOR of their checksums.
     pub check: u32,
-    /// How many there are; of a difference, how many more one side has.
+    /// The number of elements. In a difference, ours minus theirs.
     pub count: i64,
 }
 
-/// The element of a digest.
 pub fn element(digest: &Digest) -> Element {
     let mut first = [0; 16];
     first.copy_from_slice(&digest.raw()[..16]);
@@ -39,70 +40,57 @@ fn halves(element: Element) -> (u64, u64) {
     ((element >> 64) as u64, element as u64)
 }
 
-/// Tells an element from a sum of several.
-fn check(element: Element) -> u32 {
+/// Distinguishes a single element from the XOR of several.
+fn checksum(element: Element) -> u32 {
     let (high, low) = halves(element);
     (mix(high ^ 0x9e37_79b9_7f4a_7c15).rotate_left(21) ^ mix(low)) as u32
 }
 
-/// The cells that an element belongs to, in order. The chance to be in cell i is 1 / (1 + i / 2).
-struct Places {
-    random: u64,
-    next: u64,
+/// The indices of an element's cells, ascending. The probability of cell i is 1 / (1 + i / 2).
+fn cell_indices(element: Element) -> impl Iterator<Item = usize> {
+    let (high, low) = halves(element);
+    // A multiplicative generator needs an odd seed.
+    let (mut random, mut next) = (mix(high.rotate_left(32) ^ low) | 1, 0u64);
+    std::iter::from_fn(move || {
+        let index = usize::try_from(next).ok()?;
+        random = random.wrapping_mul(0xda94_2042_e4dd_58b5);
+        let spread = 4_294_967_296.0 / ((random as f64) + 1.0).sqrt() - 1.0;
+        let step = ((next as f64 + 1.5) * spread).ceil().max(1.0);
+        // A huge step is past the end of any sketch, so its exact value does not matter.
+        next = next.saturating_add(if step < 1e15 { step as u64 } else { u64::MAX });
+        Some(index)
+    })
 }
 
-impl Places {
-    fn of(element: Element) -> Self {
-        let (high, low) = halves(element);
-        // The generator is multiplicative: it must not begin with an even number.
-        Places { random: mix(high.rotate_left(32) ^ low) | 1, next: 0 }
-    }
-}
-
-impl Iterator for Places {
-    type Item = usize;
-
-    fn next(&mut self) -> Option<usize> {
-        let place = usize::try_from(self.next).ok()?;
-        self.random = self.random.wrapping_mul(0xda94_2042_e4dd_58b5);
-        let spread = 4_294_967_296.0 / ((self.random as f64) + 1.0).sqrt() - 1.0;
-        let step = ((self.next as f64 + 1.5) * spread).ceil().max(1.0);
-        // What lies beyond all cells may be anywhere there.
-        self.next = self.next.saturating_add(if step < 1e15 { step as u64 } else { u64::MAX });
-        Some(place)
-    }
-}
-
-/// The first cells of a set.
+/// A prefix of a set's unbounded sequence of cells.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sketch {
     cells: Vec<Cell>,
 }
 
 impl Sketch {
-    /// Of the empty set, with so many cells.
+    /// A sketch of the empty set.
     pub fn new(cells: usize) -> Self {
         Sketch { cells: vec![Cell::default(); cells] }
     }
 
-    /// The cells.
     pub fn cells(&self) -> &[Cell] {
         &self.cells
     }
 
-    /// Puts an element in, or takes it out.
-    pub fn change(&mut self, element: Element, comes: bool) {
-        let check = check(element);
-        for place in Places::of(element) {
-            let Some(cell) = self.cells.get_mut(place) else { return };
+    /// Inserts or removes an element.
+    pub fn update(&mut self, element: Element, is_insert: bool) {
+        let check = checksum(element);
+        for index in cell_indices(element) {
+            let Some(cell) = self.cells.get_mut(index) else { return };
             cell.sum ^= element;
             cell.check ^= check;
-            cell.count += if comes { 1 } else { -1 };
+            cell.count += if is_insert { 1 } else { -1 };
         }
     }
 }
 
-/// In what two sets differ.
+/// The symmetric difference of two sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Difference {
     /// Elements of ours that they lack.
@@ -111,32 +99,27 @@ pub struct Difference {
     pub theirs: Vec<Element>,
 }
 
-/// Reads the difference of two sets from as many cells as both sketches have; none when these are too few.
+/// Decodes the difference from the cells that both sketches have. None if there are too few.
 pub fn difference(ours: &[Cell], theirs: &[Cell]) -> Option<Difference> {
     let mut cells: Vec<Cell> = ours.iter().zip(theirs).map(|(ours, theirs)| subtract(ours, theirs)).collect();
     let mut found = Difference::default();
-    let mut pure: Vec<usize> = (0..cells.len()).filter(|place| is_pure(&cells[*place])).collect();
-    while let Some(place) = pure.pop() {
-        let cell = cells[place];
+    let mut pure: Vec<usize> = (0..cells.len()).filter(|index| is_pure(&cells[*index])).collect();
+    while let Some(index) = pure.pop() {
+        let cell = cells[index];
         if !is_pure(&cell) {
             continue;
         }
-        // Of a sketch that two sets of sums fooled there would be no end.
+        // A checksum collision could otherwise make this loop endless.
         if found.ours.len() + found.theirs.len() > cells.len() {
             return None;
         }
-        if cell.count > 0 {
-            found.ours.push(cell.sum)
-        } else {
-            found.theirs.push(cell.sum)
-        }
-        for place in Places::of(cell.sum) {
-            let Some(other) = cells.get_mut(place) else { break };
-            other.sum ^= cell.sum;
-            other.check ^= cell.check;
-            other.count -= cell.count;
+        let side = if cell.count > 0 { &mut found.ours } else { &mut found.theirs };
+        side.push(cell.sum);
+        for index in cell_indices(cell.sum) {
+            let Some(other) = cells.get_mut(index) else { break };
+            *other = subtract(other, &cell);
             if is_pure(other) {
-                pure.push(place);
+                pure.push(index);
             }
         }
     }
@@ -148,39 +131,40 @@ fn subtract(ours: &Cell, theirs: &Cell) -> Cell {
 }
 
 fn is_pure(cell: &Cell) -> bool {
-    cell.count.abs() == 1 && cell.check == check(cell.sum)
+    cell.count.abs() == 1 && cell.check == checksum(cell.sum)
 }
 
-/// Cells that an estimate looks at.
-const ESTIMATED_BY: usize = 64;
+const ESTIMATE_CELLS: usize = 64;
 
-/// Parts of all elements that are in each of the first cells. From place p the next one is up to k places on with the chance
-/// 1 - ((p + 1.5) / (p + 1.5 + k))², as [`Places`] draws it. The 1 / (1 + p / 2) of the paper is some hundredths off in the first cells.
-fn shares(cells: usize) -> Vec<f64> {
+/// The expected fraction of all elements in each of the first cells. In [`cell_indices`], the step after index p is at
+/// most k with probability 1 - ((p + 1.5) / (p + 1.5 + k))². The paper's 1 / (1 + p / 2) is off by a few hundredths in
+/// the first cells.
+fn cell_fractions(cells: usize) -> Vec<f64> {
     let beyond = |from: usize, steps: usize| {
-        let at = from as f64 + 1.5;
-        (at / (at + steps as f64)).powi(2)
+        let base = from as f64 + 1.5;
+        (base / (base + steps as f64)).powi(2)
     };
-    let mut shares = vec![1.0];
-    for place in 1..cells {
-        let from = |(from, share): (usize, &f64)| share * (beyond(from, place - from - 1) - beyond(from, place - from));
-        shares.push(shares.iter().enumerate().map(from).sum());
+    let mut fractions = vec![1.0];
+    for index in 1..cells {
+        let from =
+            |(from, fraction): (usize, &f64)| fraction * (beyond(from, index - from - 1) - beyond(from, index - from));
+        fractions.push(fractions.iter().enumerate().map(from).sum());
     }
-    shares
+    fractions
 }
 
-/// About how many differences there are, by cells that were too few to read them; at least as many as a third of the cells.
+/// Estimates the number of differences after decoding failed. The result is at least a third of the cell count.
 pub fn estimate(ours: &[Cell], theirs: &[Cell]) -> usize {
     let surplus = ours.iter().zip(theirs).next().map_or(0, |(ours, theirs)| ours.count - theirs.count) as f64;
-    // Each element is in a cell by chance, and counts there as one more or one less. What one set has in all more than the other
-    // gives the count that is to be expected; the square of its distance from that tells how many there are.
+    // Each differing element adds +1 or -1 to a random subset of cells. The difference in set size gives each cell's
+    // expected count, and the variance around it is proportional to the number of differences.
     let cells = ours.len().min(theirs.len());
-    let shares = shares(cells.min(ESTIMATED_BY));
-    let seen = ours.iter().zip(theirs).zip(&shares).skip(1).map(|((ours, theirs), share)| {
+    let fractions = cell_fractions(cells.min(ESTIMATE_CELLS));
+    let samples = ours.iter().zip(theirs).zip(&fractions).skip(1).map(|((ours, theirs), fraction)| {
         let count = (ours.count - theirs.count) as f64;
-        (count - share * surplus).powi(2) / (share * (1.0 - share))
+        (count - fraction * surplus).powi(2) / (fraction * (1.0 - fraction))
     });
-    let mean = seen.sum::<f64>() / shares.len().saturating_sub(1).max(1) as f64;
+    let mean = samples.sum::<f64>() / fractions.len().saturating_sub(1).max(1) as f64;
     (mean.max(surplus.abs()) as usize).max(cells / 3 + 1)
 }
 
@@ -194,48 +178,48 @@ mod tests {
 
     fn sketch(cells: usize, elements: impl Iterator<Item = u64>) -> Sketch {
         let mut sketch = Sketch::new(cells);
-        elements.for_each(|number| sketch.change(numbered(number), true));
+        elements.for_each(|number| sketch.update(numbered(number), true));
         sketch
     }
 
-    /// Cells that it takes to read so many differences of two sets, half on each side.
+    /// The cells needed to decode this many differences, half of them on each side.
     fn cells_needed(differences: u64, seed: u64) -> usize {
         let base = seed << 32;
-        let most = usize::try_from(differences * 4 + 20).unwrap();
-        let ours = sketch(most, base..base + 5_000);
+        let limit = usize::try_from(differences * 4 + 20).unwrap();
+        let ours = sketch(limit, base..base + 5_000);
         let moved = differences / 2;
-        let theirs = sketch(most, base + moved..base + 5_000 + differences - moved);
-        let reads = |cells: usize| difference(&ours.cells()[..cells], &theirs.cells()[..cells]);
-        let needed = (1..=most).step_by((most / 200).max(1)).find(|cells| reads(*cells).is_some());
+        let theirs = sketch(limit, base + moved..base + 5_000 + differences - moved);
+        let decode = |cells: usize| difference(&ours.cells()[..cells], &theirs.cells()[..cells]);
+        let needed = (1..=limit).step_by((limit / 200).max(1)).find(|cells| decode(*cells).is_some());
         let needed = needed.expect("four cells for each difference are enough");
-        let Difference { ours, theirs } = reads(needed).unwrap();
+        let Difference { ours, theirs } = decode(needed).unwrap();
         assert_eq!((ours.len() as u64, theirs.len() as u64), (moved, differences - moved));
         assert!(ours.iter().all(|element| (base..base + moved).any(|number| numbered(number) == *element)));
         needed
     }
 
     #[test]
-    fn equal_sets_need_one_cell_and_others_little_more_than_their_differences() {
+    fn cells_needed_are_proportional_to_differences() {
         assert_eq!(cells_needed(0, 1), 1);
-        for (differences, most) in [(10, 2.6), (100, 1.9), (1_000, 1.6)] {
+        for (differences, limit) in [(10, 2.6), (100, 1.9), (1_000, 1.6)] {
             let rounds = 10;
             let cells: usize = (0..rounds).map(|seed| cells_needed(differences, seed)).sum();
             let mean = cells as f64 / (rounds * differences) as f64;
             println!("{differences} differences: {mean:.2} cells each");
-            assert!(mean < most, "{differences} differences take {mean:.2} cells each");
+            assert!(mean < limit, "{differences} differences take {mean:.2} cells each");
         }
     }
 
     #[test]
-    fn what_goes_leaves_no_trace() {
+    fn removal_undoes_insertion() {
         let mut changed = sketch(64, 0..100);
-        (50..100).for_each(|number| changed.change(numbered(number), false));
+        (50..100).for_each(|number| changed.update(numbered(number), false));
         assert_eq!(changed, sketch(64, 0..50));
     }
 
     #[test]
-    fn the_estimate_is_of_the_right_size() {
-        // Half on each side, and all on one: a region that was away lacks what the others took.
+    fn estimate_is_within_factor_of_two() {
+        // Split the differences evenly, and also put all on one side, as after a region's outage.
         for (differences, left) in [50_u64, 500, 5_000, 50_000].into_iter().flat_map(|all| [(all, all / 2), (all, 0)]) {
             let (ours, theirs) = (sketch(16, 0..60_000), sketch(16, left..60_000 + differences - left));
             let estimate = estimate(ours.cells(), theirs.cells()) as u64;

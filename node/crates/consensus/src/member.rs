@@ -1,267 +1,99 @@
-//! This node's Raft while it runs: what the rooms above share of it.
+//! The running member that higher modules share: a [`Context`], and one component per responsibility.
 //!
-//! Owns what is known of the others at this moment: who leads, whether a quorum is heard, whether this node counts.
+//! Each component owns its state and holds only the components that it needs. [`Member::new`] wires them together.
 
-mod clients;
-mod contact;
-mod copies;
+mod access;
+mod authentication;
+mod context;
 mod disks;
-mod ending;
 mod fenced;
-mod leadership;
-mod muster;
-mod newcomers;
-mod promise;
-mod roster;
-mod who;
+mod key_directory;
+mod leader_check;
+mod lifecycle;
+mod log_replicas;
+mod membership;
+mod quorum;
+mod topology;
+mod transfer;
+mod unknown_peers;
+mod vote_lease;
 
-use std::collections::BTreeSet;
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::ops::Deref;
+use std::sync::Arc;
 
-use domain::{Incarnation, NodeId, Revision};
-use openraft::async_runtime::watch::WatchReceiver;
-use runtime::Tasks;
-use runtime::clock::{self, Instant};
 use state::command::StoreClaim;
-use state::view::{self, Freshness, View};
 use tokio::sync::watch;
 
-use self::contact::Contact;
-pub(crate) use self::leadership::Audience;
-pub(crate) use self::who::has;
-use crate::log::LogStore;
-use crate::machine::{Raft, Spools, StateFile};
-use crate::model::{Agreement, Config, Disk, Identity, Quorum, Removal, Timing, is_majority};
-use crate::network::peers::Peers;
+use self::access::AccessCache;
+use self::authentication::PeerAuthenticator;
+pub(crate) use self::context::Context;
+use self::disks::DiskHealth;
+use self::fenced::FencedNodes;
+use self::leader_check::LeaderCheck;
+use self::log_replicas::LogReplicas;
+use self::quorum::QuorumTracker;
+use self::topology::TopologyCache;
+use self::transfer::LeadershipTransfer;
+pub(crate) use self::transfer::Successors;
+use self::vote_lease::VoteLease;
 
-/// A running member. Cheap to clone.
+/// A running member. Cheap to clone. Dereferences to its [`Components`], and through them to its [`Context`].
 #[derive(Clone)]
-pub(crate) struct Member {
-    inner: Arc<Inner>,
+pub(crate) struct Member(Arc<Components>);
+
+pub(crate) struct Components {
+    context: Arc<Context>,
+    pub(crate) disks: Arc<DiskHealth>,
+    pub(crate) quorum: Arc<QuorumTracker>,
+    pub(crate) leader_check: LeaderCheck,
+    pub(crate) vote_lease: VoteLease,
+    pub(crate) transfer: LeadershipTransfer,
+    pub(crate) topology: Arc<TopologyCache>,
+    pub(crate) log_replicas: LogReplicas,
+    pub(crate) access: Arc<AccessCache>,
+    pub(crate) authenticator: PeerAuthenticator,
+    pub(crate) fenced: FencedNodes,
+    pub(crate) claims: watch::Sender<Option<StoreClaim>>,
 }
 
-/// What a member is made of.
-pub(crate) struct Parts {
-    pub(crate) raft: Raft,
-    pub(crate) identity: Identity,
-    pub(crate) incarnation: Incarnation,
-    pub(crate) config: Config,
-    pub(crate) timing: Timing,
-    pub(crate) peers: Peers,
-    pub(crate) file: Arc<StateFile>,
-    pub(crate) spools: Arc<Spools>,
-    pub(crate) log: LogStore,
-    pub(crate) tasks: Tasks,
-    /// Whose vote was stored last before the start.
-    pub(crate) voted_for: Option<NodeId>,
+impl Deref for Member {
+    type Target = Components;
+
+    fn deref(&self) -> &Components {
+        &self.0
+    }
 }
 
-struct Inner {
-    parts: Parts,
-    began: Instant,
-    contact: Mutex<Contact>,
-    quorum: watch::Sender<Quorum>,
-    claim: watch::Sender<Option<StoreClaim>>,
-    /// The disk that does not answer.
-    hung: watch::Sender<Option<Disk>>,
-    /// That of the blobs does not, as the house says.
-    blobs_hang: AtomicBool,
-    /// This node ends by its own wish.
-    stopping: AtomicBool,
-    roster: roster::Known,
-    clients: clients::Known,
-    newcomers: newcomers::Newcomers,
-    fenced: fenced::FencedNodes,
+impl Deref for Components {
+    type Target = Context;
+
+    fn deref(&self) -> &Context {
+        &self.context
+    }
 }
 
 impl Member {
-    pub(crate) fn new(parts: Parts) -> Self {
-        let quorum = Quorum {
-            leader: None,
-            is_leader: false,
-            heard: false,
-            term: 0,
-            applied: Revision(0),
-            committed: Revision(0),
-        };
-        Member {
-            inner: Arc::new(Inner {
-                parts,
-                began: clock::now(),
-                contact: Mutex::new(Contact { lost_since: Some(clock::now()), ..Contact::default() }),
-                quorum: watch::Sender::new(quorum),
-                claim: watch::Sender::new(None),
-                hung: watch::Sender::new(None),
-                blobs_hang: AtomicBool::new(false),
-                stopping: AtomicBool::new(false),
-                roster: roster::Known::default(),
-                clients: clients::Known::default(),
-                newcomers: newcomers::Newcomers::default(),
-                fenced: Mutex::default(),
-            }),
-        }
-    }
-
-    pub(crate) fn raft(&self) -> &Raft {
-        &self.inner.parts.raft
-    }
-
-    pub(crate) fn identity(&self) -> &Identity {
-        &self.inner.parts.identity
-    }
-
-    pub(crate) fn incarnation(&self) -> Incarnation {
-        self.inner.parts.incarnation
-    }
-
-    pub(crate) fn config(&self) -> &Config {
-        &self.inner.parts.config
-    }
-
-    pub(crate) fn timing(&self) -> &Timing {
-        &self.inner.parts.timing
-    }
-
-    pub(crate) fn peers(&self) -> &Peers {
-        &self.inner.parts.peers
-    }
-
-    pub(crate) fn file(&self) -> &Arc<StateFile> {
-        &self.inner.parts.file
-    }
-
-    pub(crate) fn spools(&self) -> &Arc<Spools> {
-        &self.inner.parts.spools
-    }
-
-    pub(crate) fn log(&self) -> &LogStore {
-        &self.inner.parts.log
-    }
-
-    pub(crate) fn tasks(&self) -> &Tasks {
-        &self.inner.parts.tasks
-    }
-
-    pub(crate) fn claims(&self) -> &watch::Sender<Option<StoreClaim>> {
-        &self.inner.claim
-    }
-
-    /// Set when this node ends Raft by its own wish.
-    pub(crate) fn stopping(&self) -> &AtomicBool {
-        &self.inner.stopping
-    }
-
-    /// A majority has another state: nothing is served from this one.
-    pub(crate) fn is_diverged(&self) -> bool {
-        matches!(*self.file().agreement().borrow(), Agreement::Diverged { .. })
-    }
-
-    /// The disk damaged this node's state, and another node can give its own: until then nothing is denied or decided here.
-    /// Without another node there is nothing better to wait for.
-    pub(crate) fn is_damaged(&self) -> bool {
-        *self.file().damaged().borrow() && self.voters().iter().any(|node| *node != self.identity().node)
-    }
-
-    /// How long nobody has accepted writes because states differ without a majority; none while that is not so.
-    pub(crate) fn undecided_for(&self) -> Option<Duration> {
-        match &*self.file().agreement().borrow() {
-            Agreement::Undecided { since, .. } => Some(since.elapsed()),
-            Agreement::Agrees | Agreement::Diverged { .. } => None,
-        }
-    }
-
-    /// Why this node's state stands in the way, if it does.
-    pub(crate) fn state_obstacle(&self) -> Option<String> {
-        let me = self.identity().node;
-        let removed = self.removal().map(|removal| removal.sentence(me));
-        removed.or_else(|| self.file().agreement().borrow().obstacle(me))
-    }
-
-    /// The leader as the library knows it, whether it is heard or not.
-    pub(crate) fn raft_leader(&self) -> Option<NodeId> {
-        self.raft().metrics().borrow_watched().current_leader.map(NodeId)
-    }
-
-    /// Everybody who votes, by the newest membership; in a joint one both sets.
-    pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.membership_config.voter_ids().map(NodeId).collect()
-    }
-
-    /// Highest index applied here.
-    pub(crate) fn applied(&self) -> Revision {
-        Revision(*self.file().applied().borrow())
-    }
-
-    /// Waits until `index` is applied here; false when `limit` ran out first.
-    pub(crate) async fn wait_applied(&self, index: Revision, limit: Duration) -> bool {
-        if self.applied() >= index {
-            return true;
-        }
-        let mut applied = self.file().applied().subscribe();
-        let reached = applied.wait_for(|applied| *applied >= index.0);
-        matches!(tokio::time::timeout(limit, reached).await, Ok(Ok(_)))
-    }
-
-    /// A view of what is applied here.
-    pub(crate) fn local_view(&self, freshness: Freshness) -> Result<View, view::Error> {
-        self.file().view(freshness)
-    }
-
-    /// Who has a vote for good, by the newest membership that is committed: in a joint one whoever is in both sets, for the
-    /// old voters alone are needed as well.
-    pub(crate) fn settled_voters(&self) -> BTreeSet<NodeId> {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow_watched();
-        in_all(metrics.committed_membership_config.membership().get_joint_config())
-    }
-
-    /// Whether these nodes are a majority of the voters; in a joint membership, of both sets.
-    pub(crate) fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow_watched();
-        majority(metrics.membership_config.membership().get_joint_config(), nodes)
-    }
-
-    /// That this node was taken out of the cluster, once it knows.
-    pub(crate) fn removal(&self) -> Option<Removal> {
-        *self.file().removal().borrow()
-    }
-
-    /// This node answers for nothing any more: a majority has another state, or it was taken out.
-    pub(crate) fn serves_nothing(&self) -> bool {
-        self.is_diverged() || self.removal().is_some()
-    }
-}
-
-fn in_all(sets: &[BTreeSet<u64>]) -> BTreeSet<NodeId> {
-    let Some((first, others)) = sets.split_first() else { return BTreeSet::new() };
-    first.iter().filter(|id| others.iter().all(|set| set.contains(id))).copied().map(NodeId).collect()
-}
-
-fn majority(voters: &[BTreeSet<u64>], nodes: &BTreeSet<NodeId>) -> bool {
-    let ids = |voters: &BTreeSet<u64>| voters.iter().copied().map(NodeId).collect();
-    voters.iter().all(|voters| is_majority(&ids(voters), nodes))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_majority_is_one_of_every_set_of_a_joint_membership() {
-        let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
-        let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<NodeId>>();
-        let three = [set(&[1, 2, 3])];
-        assert!(majority(&three, &nodes(&[1, 3])));
-        assert!(!majority(&three, &nodes(&[1])));
-        assert!(!majority(&three, &nodes(&[1, 4])), "a learner has no vote");
-        assert!(!majority(&[set(&[1, 2])], &nodes(&[2])), "half is no majority");
-        let joint = [set(&[1, 2, 3]), set(&[3, 4, 5])];
-        assert!(!majority(&joint, &nodes(&[1, 2, 3])));
-        assert!(majority(&joint, &nodes(&[2, 3, 4])));
+    pub(crate) fn new(context: Context) -> Self {
+        let context = Arc::new(context);
+        let vote_lease = VoteLease::new(context.clone());
+        let disks = Arc::new(DiskHealth::new(context.clone()));
+        let quorum = Arc::new(QuorumTracker::new(context.clone(), disks.clone()));
+        let leader_check = LeaderCheck { context: context.clone(), quorum: quorum.clone() };
+        let topology = Arc::new(TopologyCache::new(context.clone()));
+        let access = Arc::new(AccessCache::new(context.state_file.clone(), context.peers.keys().cloned()));
+        Member(Arc::new(Components {
+            transfer: LeadershipTransfer { context: context.clone(), disks: disks.clone(), quorum: quorum.clone() },
+            log_replicas: LogReplicas { context: context.clone(), quorum: quorum.clone(), topology: topology.clone() },
+            authenticator: PeerAuthenticator::new(context.clone(), topology.clone(), access.clone()),
+            fenced: FencedNodes::new(context.clone()),
+            claims: watch::Sender::new(None),
+            context,
+            disks,
+            quorum,
+            leader_check,
+            vote_lease,
+            topology,
+            access,
+        }))
     }
 }

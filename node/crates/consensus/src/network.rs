@@ -1,15 +1,14 @@
-//! Connections to other nodes, what is asked of them, and what openraft sends through them. Wire types are converted here
-//! and go no further.
+//! Peer connections, RPC clients and openraft's transport. Protobuf types are converted here and not passed further.
 
 pub(crate) mod address_book;
-pub(crate) mod answers;
 mod appends;
 pub(crate) mod calls;
-pub(crate) mod client;
 pub(crate) mod correlation;
-mod failure;
+mod errors;
 pub(crate) mod forward;
+pub(crate) mod join_protocol;
 pub(crate) mod lease;
-pub(crate) mod library;
 pub(crate) mod peers;
+pub(crate) mod responses;
 pub(crate) mod snapshots;
+pub(crate) mod transport;

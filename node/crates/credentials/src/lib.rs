@@ -1,13 +1,13 @@
-//! Floor 1: by what clients of the registry prove who they are: passwords of people, secrets of robots, and the tokens that stand
-//! for them for a while. The one door to argon2.
+//! Layer 1: client credentials. Covers user passwords, robot secrets and the short-lived tokens issued in exchange for
+//! them. This is the only crate that uses argon2.
 //!
 //! ```text
-//! secret        passwords and robots' secrets, and what is kept of them
-//! federation    logins that rest on tokens of others
-//! oidc          tokens that foreign issuers wrote
-//! pkce          ties the end of an OAuth login to its start
-//! webhook       signatures that receivers of webhooks verify
-//! signer        texts that only this cluster can have written
+//! secret        hashes and verifies passwords and robot secrets
+//! federation    accounts that authenticate with OIDC ID tokens
+//! oidc          verifies ID tokens from external issuers
+//! pkce          PKCE challenge and verifier for OAuth logins
+//! webhook       signs webhook requests
+//! signer        signs and verifies the cluster's own tokens with HMAC
 //! ```
 
 mod federation;
@@ -19,22 +19,23 @@ mod webhook;
 
 pub use federation::Federation;
 pub use pkce::Pkce;
-pub use secret::{Kept, hash_password, new_robot_secret};
+pub use secret::{StoredCredential, hash_password, new_robot_secret};
 pub use signer::Signer;
 pub use webhook::WebhookKey;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-/// Name and secret of `Authorization: Basic …`, without the word. None where it is malformed. Source: RFC 7617 §2.
-pub fn read_basic(text: &str) -> Option<(String, String)> {
+/// Decodes the name and secret that follow `Basic ` in an `Authorization` header (RFC 7617 §2). Returns `None` if
+/// malformed.
+pub fn decode_basic_auth(text: &str) -> Option<(String, String)> {
     let decoded = String::from_utf8(STANDARD.decode(text.trim()).ok()?).ok()?;
     let (name, secret) = decoded.split_once(':')?;
     Some((name.to_owned(), secret.to_owned()))
 }
 
-/// `Authorization` of somebody with a password or a secret. Source: RFC 7617 §2.
-pub fn write_basic(name: &str, secret: &str) -> String {
+/// Builds an `Authorization` header value, including the `Basic ` prefix (RFC 7617 §2).
+pub fn basic_auth_header(name: &str, secret: &str) -> String {
     format!("Basic {}", STANDARD.encode(format!("{name}:{secret}")))
 }
 
@@ -43,14 +44,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn basic_credentials_end_the_name_at_the_first_colon() {
-        let read = |text: &str| read_basic(&STANDARD.encode(text));
-        assert_eq!(read("ada:a:b"), Some(("ada".to_owned(), "a:b".to_owned())));
-        assert_eq!(read(":"), Some((String::new(), String::new())));
-        assert_eq!(read("ada"), None);
-        let written = write_basic("ada", "a:b");
-        assert_eq!(written.strip_prefix("Basic ").and_then(read_basic), read("ada:a:b"));
-        assert_eq!(read_basic("not base64!"), None);
-        assert_eq!(read_basic(&STANDARD.encode([0xff, b':'])), None);
+    fn basic_auth_splits_at_first_colon() {
+        let decode = |text: &str| decode_basic_auth(&STANDARD.encode(text));
+        assert_eq!(decode("ada:a:b"), Some(("ada".to_owned(), "a:b".to_owned())));
+        assert_eq!(decode(":"), Some((String::new(), String::new())));
+        assert_eq!(decode("ada"), None);
+        let header = basic_auth_header("ada", "a:b");
+        assert_eq!(header.strip_prefix("Basic ").and_then(decode_basic_auth), decode("ada:a:b"));
+        assert_eq!(decode_basic_auth("not base64!"), None);
+        assert_eq!(decode_basic_auth(&STANDARD.encode([0xff, b':'])), None);
     }
 }

@@ -1,190 +1,182 @@
-//! Tokens of foreign issuers (OpenID Connect): who wrote one, whether it is meant for this cluster, and what it says.
+//! Verifies OpenID Connect ID tokens (JWTs) from external issuers.
 //!
-//! Knows no network and no clock: whoever asks brings the issuer's keys and the time. A token never says how it is to be
-//! verified. The keys do, and whatever it brings or points to (`jwk`, `jku`, `x5c`, `x5u`) is not looked at.
+//! This module does no I/O: the caller supplies the issuer's keys and the current time. The issuer's keys determine
+//! which algorithms are allowed. Keys that a token embeds or links to (`jwk`, `jku`, `x5c`, `x5u`) are ignored.
+//!
+//! The `jsonwebtoken` crate is deliberately not used. Since version 10 its built-in backends are aws-lc-rs and
+//! RustCrypto, so it would add a second signature library beside ring, which does all the cryptography here. Most of
+//! this module is policy that would remain around any library: size limits, rejecting duplicate JSON keys, choosing the
+//! algorithm by key, and validating against the caller's clock. Discovery reads a few fields of one JSON document,
+//! which does not justify `openidconnect`.
 //!
 //! ```text
-//! discovery   what an issuer says of itself
-//! keys        what an issuer publishes to verify its tokens by
-//! token       a token taken apart, before anybody believes it
+//! discovery   the issuer's discovery document
+//! keys        the issuer's public keys (JWKS) and signature verification
+//! token       parses a JWT without verifying it
 //! ```
 
 mod discovery;
 mod keys;
 mod token;
 
-pub use discovery::Discovered;
+pub use discovery::DiscoveryDocument;
 pub use keys::KeySet;
 
 use serde_json::{Map, Value};
 
-use token::Token;
+use token::UnverifiedToken;
 
-/// How far the clocks of issuers may be off. Unit: seconds.
+/// Tolerated clock skew between the issuer and this node.
 const LEEWAY_S: u64 = 60;
-/// Latest time that a token may name, the end of the year 9999. Unit: seconds since 1970. Milliseconds lie above it.
-const TIME_S_MAX: u64 = 253_402_300_799;
+/// Latest accepted Unix timestamp: the end of the year 9999. This rejects timestamps mistakenly given in milliseconds.
+const TIMESTAMP_S_MAX: u64 = 253_402_300_799;
 
-/// What a token has to say to be believed.
+/// The values that a token is validated against.
 #[derive(Clone, Copy, Debug)]
-pub struct Expected<'a> {
-    /// Its `iss`, byte for byte.
+pub struct Validation<'a> {
+    /// Must equal the `iss` claim byte for byte.
     pub issuer: &'a str,
-    /// What its `aud` has to name. An empty one is never named.
+    /// Must appear in the `aud` claim. An empty audience never matches.
     pub audience: &'a str,
-    /// The time. Unit: seconds since 1970, UTC.
+    /// Current Unix time in seconds.
     pub now_s: u64,
 }
 
-/// Why a token is not believed.
+/// The reason an ID token was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
-    /// Text of another kind, too long, or with a name that stands twice in one object.
-    #[error("it is no JSON Web Token")]
+pub enum IdTokenError {
+    /// The token is not a JWT, is too long, or contains duplicate JSON keys.
+    #[error("the token is not a well-formed JWT")]
     Malformed,
-    /// A token that is not to be read without knowing some extension.
-    #[error("it demands an extension (`crit`), and none is known here")]
-    Extended,
-    /// A key that its issuer does not publish, or not as one that can be used.
-    #[error("its issuer publishes no usable key of the name that it gives")]
+    #[error("the token requires an unsupported extension (`crit` header)")]
+    UnsupportedExtension,
+    #[error("the issuer's JWKS has no usable key that matches the token's `kid`")]
     UnknownKey,
-    /// No signature, or one of a kind that the key is not made for.
-    #[error("it is not signed in the way that its issuer's key is made for")]
-    Algorithm,
-    /// A signature by another key, or of another text.
-    #[error("its signature is not the one of its issuer")]
-    Signature,
-    /// Another issuer, or none.
-    #[error("it is not issued by `{expected}`")]
-    Issuer {
-        /// Who should have.
-        expected: String,
-    },
-    /// Other audiences, or none.
-    #[error("it is not meant for the audience `{expected}`")]
-    Audience {
-        /// Who should be meant.
-        expected: String,
-    },
-    /// A claim that has to be there, or that is of the wrong kind.
-    #[error("its claim `{name}` is missing or malformed")]
-    Claim {
-        /// Which.
-        name: &'static str,
-    },
-    /// A token that was good once.
-    #[error("it expired {ago_s} s ago")]
-    Expired {
-        /// For how long it has been over. Unit: seconds.
-        ago_s: u64,
-    },
-    /// A token that is not good yet.
-    #[error("its claim `{name}` lies {ahead_s} s in the future: the clocks disagree, or it is used too early")]
-    Early {
-        /// Which.
-        name: &'static str,
-        /// How far. Unit: seconds.
-        ahead_s: u64,
-    },
+    /// The token is unsigned, or uses an algorithm that the key does not allow.
+    #[error("the token's signature algorithm is not allowed for the issuer's key")]
+    AlgorithmMismatch,
+    #[error("the token's signature is invalid")]
+    InvalidSignature,
+    #[error("the token was not issued by `{expected}`")]
+    WrongIssuer { expected: String },
+    #[error("the token's audience does not include `{expected}`")]
+    WrongAudience { expected: String },
+    #[error("the token's `{name}` claim is missing or malformed")]
+    InvalidClaim { name: &'static str },
+    #[error("the token expired {ago_s} s ago")]
+    Expired { ago_s: u64 },
+    #[error("the token is not valid yet: its `{name}` claim is {ahead_s} s in the future; check for clock skew")]
+    NotYetValid { name: &'static str, ahead_s: u64 },
 }
 
-/// The issuer that a token claims to be of. Unverified: good for choosing whose keys to ask for, and for nothing else.
-pub fn issuer(token: &str) -> Option<String> {
-    Token::read(token)?.payload.get("iss")?.as_str().map(str::to_owned)
+/// Returns the `iss` claim without verifying the token. Use it only to choose which issuer's keys to fetch.
+pub fn unverified_issuer(token: &str) -> Option<String> {
+    UnverifiedToken::parse(token)?.payload.get("iss")?.as_str().map(str::to_owned)
 }
 
-/// What a token says, if its issuer wrote it for this audience and it holds now. Source: RFC 7515 §5.2, RFC 7519 §7.2.
-pub fn verify(token: &str, keys: &KeySet, expected: &Expected<'_>) -> Result<Claims, Refused> {
-    let Claims(all) = verify_untimed(token, keys, expected)?;
-    let expires_s = time(&all, "exp")?.ok_or(Refused::Claim { name: "exp" })?;
+/// Verifies the signature, issuer, audience and validity period, and returns the claims (RFC 7515 §5.2, RFC 7519 §7.2).
+pub fn verify(token: &str, keys: &KeySet, expected: &Validation<'_>) -> Result<Claims, IdTokenError> {
+    let Claims(claims) = verify_ignoring_time(token, keys, expected)?;
+    // Security control: id-token-expiry-required
+    let expires_s = timestamp_claim(&claims, "exp")?.ok_or(IdTokenError::InvalidClaim { name: "exp" })?;
     let ago_s = expected.now_s.saturating_sub(expires_s);
+    // Security control: id-token-expiry
     if ago_s >= LEEWAY_S {
-        return Err(Refused::Expired { ago_s });
+        return Err(IdTokenError::Expired { ago_s });
     }
     for name in ["nbf", "iat"] {
-        let ahead_s = time(&all, name)?.unwrap_or(0).saturating_sub(expected.now_s);
+        let ahead_s = timestamp_claim(&claims, name)?.unwrap_or(0).saturating_sub(expected.now_s);
+        // Security control: id-token-not-before
         if ahead_s > LEEWAY_S {
-            return Err(Refused::Early { name, ahead_s });
+            return Err(IdTokenError::NotYetValid { name, ahead_s });
         }
     }
-    // It has to be about somebody (OpenID Connect Core 1.0 §2).
-    let subject = all.get("sub").and_then(Value::as_str).filter(|subject| !subject.is_empty());
-    subject.ok_or(Refused::Claim { name: "sub" })?;
-    Ok(Claims(all))
+    // An ID token must have a subject (OpenID Connect Core 1.0 §2).
+    let subject = claims.get("sub").and_then(Value::as_str).filter(|subject| !subject.is_empty());
+    // Security control: id-token-subject
+    subject.ok_or(IdTokenError::InvalidClaim { name: "sub" })?;
+    Ok(Claims(claims))
 }
 
 /// Verifies only the signature, issuer and audience. That is enough to explain a refusal, but not to accept a token.
-pub fn verify_untimed(token: &str, keys: &KeySet, expected: &Expected<'_>) -> Result<Claims, Refused> {
-    let token = Token::read(token).ok_or(Refused::Malformed)?;
+pub fn verify_ignoring_time(token: &str, keys: &KeySet, expected: &Validation<'_>) -> Result<Claims, IdTokenError> {
+    let token = UnverifiedToken::parse(token).ok_or(IdTokenError::Malformed)?;
+    // Security control: id-token-critical-header
     if token.header.contains_key("crit") {
-        return Err(Refused::Extended);
+        return Err(IdTokenError::UnsupportedExtension);
     }
-    keys.check(&token)?;
-    let all = token.payload;
-    if all.get("iss").and_then(Value::as_str) != Some(expected.issuer) {
-        return Err(Refused::Issuer { expected: expected.issuer.to_owned() });
+    keys.verify_signature(&token)?;
+    let claims = token.payload;
+    // Security control: id-token-issuer
+    if claims.get("iss").and_then(Value::as_str) != Some(expected.issuer) {
+        return Err(IdTokenError::WrongIssuer { expected: expected.issuer.to_owned() });
     }
-    let is_meant = all.get("aud").is_some_and(|meant| is_or_contains(meant, expected.audience));
-    if expected.audience.is_empty() || !is_meant {
-        return Err(Refused::Audience { expected: expected.audience.to_owned() });
+    let has_audience = claims.get("aud").is_some_and(|audience| is_or_contains(audience, expected.audience));
+    // Security control: id-token-audience
+    // Security control: id-token-empty-audience
+    if expected.audience.is_empty() || !has_audience {
+        return Err(IdTokenError::WrongAudience { expected: expected.audience.to_owned() });
     }
-    Ok(Claims(all))
+    Ok(Claims(claims))
 }
 
-/// A time that a token names, in whole seconds; none where it does not name it. Source: RFC 7519 §2, `NumericDate`.
-fn time(claims: &Map<String, Value>, name: &'static str) -> Result<Option<u64>, Refused> {
+/// Reads a `NumericDate` claim (RFC 7519 §2), truncated to seconds. Returns `None` if the claim is absent.
+fn timestamp_claim(claims: &Map<String, Value>, name: &'static str) -> Result<Option<u64>, IdTokenError> {
     let Some(value) = claims.get(name) else { return Ok(None) };
-    let whole = value.as_u64().or_else(|| {
+    let timestamp_s = value.as_u64().or_else(|| {
         let seconds = std::time::Duration::try_from_secs_f64(value.as_f64()?).ok()?;
         Some(seconds.as_secs())
     });
-    whole.filter(|seconds| *seconds <= TIME_S_MAX).map(Some).ok_or(Refused::Claim { name })
+    // Security control: id-token-timestamp-range
+    timestamp_s.filter(|seconds| *seconds <= TIMESTAMP_S_MAX).map(Some).ok_or(IdTokenError::InvalidClaim { name })
 }
 
-/// Whether a claim is exactly this text, or a list that contains it.
+/// True if `claim` equals `text` or is an array that contains it.
 fn is_or_contains(claim: &Value, text: &str) -> bool {
     match claim {
-        Value::String(only) => only == text,
-        Value::Array(several) => several.iter().any(|one| one.as_str() == Some(text)),
+        // Security control: claim-exact-match
+        Value::String(value) => value == text,
+        Value::Array(items) => items.iter().any(|item| item.as_str() == Some(text)),
         _ => false,
     }
 }
 
-/// What a verified token says.
+/// The claims of a verified token.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Claims(Map<String, Value>);
 
 impl Claims {
-    /// Whether a claim is this text, or a list that contains exactly this text; numbers and booleans are as JSON writes them.
+    /// True if the claim equals `value` or is an array that contains that string. A numeric or boolean claim is
+    /// compared in its JSON form.
     ///
-    /// A name with dots leads into objects where no claim has the whole of it: `kubernetes.io.namespace` is the
-    /// `namespace` in `kubernetes.io`.
-    pub fn has(&self, name: &str, value: &str) -> bool {
-        find(&self.0, name)
-            .is_some_and(|claim| is_or_contains(claim, value) || text(claim).is_some_and(|text| text == value))
+    /// If no claim has the exact name, dots select nested fields: `kubernetes.io.namespace` is the field `namespace` of
+    /// the claim `kubernetes.io`.
+    pub fn has_value(&self, name: &str, value: &str) -> bool {
+        find_claim(&self.0, name).is_some_and(|claim| {
+            is_or_contains(claim, value) || scalar_to_string(claim).is_some_and(|text| text == value)
+        })
     }
 }
 
-fn text(claim: &Value) -> Option<String> {
+fn scalar_to_string(claim: &Value) -> Option<String> {
     match claim {
         Value::String(text) => Some(text.clone()),
         Value::Number(number) => Some(number.to_string()),
-        Value::Bool(is_so) => Some(is_so.to_string()),
+        Value::Bool(flag) => Some(flag.to_string()),
         Value::Null | Value::Array(_) | Value::Object(_) => None,
     }
 }
 
-/// The member that a name leads to. The longest beginning that is a member counts, and no shorter one is tried after it: what
-/// a name means does not change with what else a token holds deeper down.
-fn find<'a>(object: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
+/// Resolves a dotted claim name. The longest prefix that is a key wins. There is no backtracking, so the contents of a
+/// nested object cannot change which claim a name refers to.
+fn find_claim<'a>(object: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     if let Some(exact) = object.get(name) {
         return Some(exact);
     }
     let mut splits = name.rmatch_indices('.').map(|(at, _)| (&name[..at], &name[at + 1..]));
-    let (inner, rest) = splits.find_map(|(start, rest)| Some((object.get(start)?, rest)))?;
-    find(inner.as_object()?, rest)
+    let (inner, rest) = splits.find_map(|(prefix, rest)| Some((object.get(prefix)?, rest)))?;
+    find_claim(inner.as_object()?, rest)
 }
 
 #[cfg(test)]
-#[path = "oidc/oidc_test.rs"]
 mod tests;

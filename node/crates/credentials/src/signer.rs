@@ -1,62 +1,57 @@
-//! Texts that only this cluster can have written: HMAC-SHA256 with a key that all its nodes have.
+//! Signs and verifies tokens with HMAC-SHA256 and a key shared by all nodes of the cluster.
 //!
-//! There is one way to sign, and no text says which: nobody can ask for another one.
-
-use std::fmt;
+//! Tokens have no algorithm field, so an attacker cannot select a weaker algorithm.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::hmac;
 
-/// Longest text that is read at all. Unit: bytes.
-const TEXT_BYTES_MAX: usize = 8 * 1024;
-/// Bytes of a short tag.
+const TOKEN_BYTES_MAX: usize = 8 * 1024;
+/// Length of the truncated MAC from [`Signer::tag`], before hex encoding.
 const TAG_BYTES: usize = 12;
 
-/// Signs for one purpose. Cheap to clone.
-#[derive(Clone)]
+/// An HMAC key for a single purpose. Cheap to clone.
+#[derive(Clone, derive_more::Debug)]
+#[debug("Signer")]
 pub struct Signer(hmac::Key);
 
-impl fmt::Debug for Signer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Signer")
-    }
-}
-
 impl Signer {
-    /// A signer that shares its secret with those of other purposes, and accepts nothing of theirs.
+    /// Derives a key from `secret` and `purpose`. Signers with different purposes reject each other's tokens.
     pub fn new(secret: &[u8], purpose: &str) -> Signer {
+        // Security control: signer-purpose
         let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), purpose.as_bytes());
         Signer(hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref()))
     }
 
-    /// A signer for another purpose, whose key changes whenever this one's does.
+    /// Derives a signer for another purpose. Rotating this signer's key also rotates the derived key.
     #[must_use]
     pub fn derive(&self, purpose: &str) -> Signer {
         Signer::new(hmac::sign(&self.0, b"\0derived key").as_ref(), purpose)
     }
 
-    /// A text that holds `payload`, which everybody can read, and proves that it was signed.
+    /// Returns the token `<payload>.<mac>`, with both parts in base64url. The payload is not encrypted.
     pub fn sign(&self, payload: &[u8]) -> String {
         let mac = hmac::sign(&self.0, payload);
         format!("{}.{}", URL_SAFE_NO_PAD.encode(payload), URL_SAFE_NO_PAD.encode(mac))
     }
 
-    /// What a text holds that was signed so; none for any other.
-    pub fn read(&self, text: &str) -> Option<Vec<u8>> {
-        if text.len() > TEXT_BYTES_MAX {
+    /// Returns the payload if `token` was signed with this key.
+    pub fn verify(&self, token: &str) -> Option<Vec<u8>> {
+        if token.len() > TOKEN_BYTES_MAX {
             return None;
         }
-        let (payload, mac) = text.split_once('.')?;
+        let (payload, mac) = token.split_once('.')?;
         let (payload, mac) = (URL_SAFE_NO_PAD.decode(payload).ok()?, URL_SAFE_NO_PAD.decode(mac).ok()?);
+        // Security control: cluster-token-signature
         hmac::verify(&self.0, &payload, &mac).ok()?;
         Some(payload)
     }
 
-    /// A short tag by which something is known again that others write down.
-    pub fn tag(&self, of: &[&str]) -> String {
+    /// Returns a truncated, hex-encoded MAC of `parts`, to authenticate values that clients store and send back.
+    pub fn tag(&self, parts: &[&str]) -> String {
         let mut context = hmac::Context::with_key(&self.0);
-        for part in of {
+        for part in parts {
+            // Security control: mac-length-prefix
             context.update(&(part.len() as u64).to_be_bytes());
             context.update(part.as_bytes());
         }
@@ -69,21 +64,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_signed_for_the_same_purpose_is_read() {
+    fn verify_requires_same_secret_purpose_and_payload() {
         let signer = Signer::new(b"secret", "token");
-        let text = signer.sign(b"{}");
-        assert_eq!(signer.read(&text).as_deref(), Some(b"{}".as_slice()));
+        let token = signer.sign(b"{}");
+        assert_eq!(signer.verify(&token).as_deref(), Some(b"{}".as_slice()));
         for (secret, purpose) in [("other", "token"), ("secret", "session")] {
-            assert_eq!(Signer::new(secret.as_bytes(), purpose).read(&text), None, "{secret}, {purpose}");
+            assert_eq!(Signer::new(secret.as_bytes(), purpose).verify(&token), None, "{secret}, {purpose}");
         }
-        for at in 0..text.len() {
-            let mut damaged = text.clone().into_bytes();
-            damaged[at] = if damaged[at] == b'A' { b'B' } else { b'A' };
-            let damaged = String::from_utf8(damaged).expect("ASCII");
-            assert_eq!(signer.read(&damaged), None, "{damaged}");
-            assert_eq!(signer.read(&text[..at]), None, "cut at {at}");
+        for offset in 0..token.len() {
+            let mut tampered = token.clone().into_bytes();
+            tampered[offset] = if tampered[offset] == b'A' { b'B' } else { b'A' };
+            let tampered = String::from_utf8(tampered).expect("ASCII");
+            assert_eq!(signer.verify(&tampered), None, "{tampered}");
+            assert_eq!(signer.verify(&token[..offset]), None, "truncated at {offset}");
         }
-        // Tokens of other makers, with whatever they say of themselves: no signature, one with a public key, one of their own.
+        // JWTs are rejected whatever their header says: unsigned, HS256, or with an embedded key.
         for foreign in [
             "eyJhbGciOiJub25lIn0.eyJzdWIiOiJhZGEifQ.",
             "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJhZGEifQ.c2lnbmF0dXJl",
@@ -91,13 +86,13 @@ mod tests {
             ".",
             "",
         ] {
-            assert_eq!(signer.read(foreign), None, "{foreign}");
+            assert_eq!(signer.verify(foreign), None, "{foreign}");
         }
-        assert_eq!(signer.read(&"A".repeat(1 << 20)), None);
+        assert_eq!(signer.verify(&"A".repeat(1 << 20)), None);
     }
 
     #[test]
-    fn a_tag_is_of_its_parts_and_their_order() {
+    fn tag_depends_on_part_boundaries_and_order() {
         let signer = Signer::new(b"secret", "session");
         let tag = signer.tag(&["ab", "c"]);
         assert_eq!((tag.len(), signer.tag(&["ab", "c"]) == tag), (24, true));

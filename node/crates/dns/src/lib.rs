@@ -1,43 +1,44 @@
-//! Floor 1: the registry's own name, answered by its nodes. Which region for whom, and what a DNS packet asks for.
+//! Layer 1: authoritative GeoDNS for the registry's domain name. Parses queries and directs each client to the nearest
+//! healthy region.
 //!
-//! Everything here is a plain function of what it is given: no socket, no clock, no log. The roof (`node/src/dns`) listens, and
-//! says which regions may be answered. Where a rule comes from an RFC it stands beside it.
+//! This crate does no I/O, reads no clock and writes no logs. The server (`node/src/dns`) owns the sockets and decides
+//! which regions are eligible. See `docs/operating/dns.md`.
 //!
 //! ```text
-//! reply            a packet comes, a packet goes
-//! defence          how often somebody is answered; cookies that prove an address
-//! ask              what a packet asks for
-//! view             what there is below the name, for whom
-//! round_trips      how fast regions reach networks of clients
-//! zone             the names, and the records that are the same for everybody
-//! record_set       records of one name and type
-//! key              keys of DNSSEC
-//! choice           the nearest regions
-//! health           which regions are well
-//! countries        the operator's table of addresses by country
-//! atlas            what is known of addresses
+//! response         builds the response to a query packet
+//! rate_limit       response rate limiting and DNS cookies
+//! query            parses queries and EDNS options
+//! view             precomputed answers for each client origin
+//! round_trips      latency-based routing from measured round-trip times
+//! ranking          ranks regions by distance
+//! zone             zone settings and the records that do not depend on the client
+//! record_set       RRsets and their signatures
+//! dnssec           DNSSEC keys
+//! health           tracks region health for failover
+//! geoip            parses the operator's GeoIP database
+//! prefix_map       maps IP addresses to client origins
 //! ```
 
-mod ask;
-mod atlas;
-mod choice;
-mod countries;
-mod defence;
+mod dnssec;
+mod geoip;
 mod health;
-mod key;
+mod prefix_map;
+mod query;
+mod ranking;
+mod rate_limit;
 mod record_set;
-mod reply;
+mod response;
 mod round_trips;
 mod view;
 mod zone;
 
-pub use ask::Over;
-pub use atlas::{Atlas, Block, Origin};
-pub use countries::{BadTable, read_countries};
-pub use defence::{Cookies, Limit};
-pub use health::{Health, Seen};
-pub use key::Key;
-pub use reply::{Defence, Request, Said, reply};
-pub use round_trips::{RoundTrips, Times, fastest, measured_as};
-pub use view::{View, Why};
-pub use zone::{BadZone, Region, Zone};
+pub use dnssec::DnssecKey;
+pub use geoip::{GeoIpError, parse_geoip};
+pub use health::{HealthTracker, ProbeStatus};
+pub use prefix_map::{AddressRange, Origin, PrefixMap};
+pub use query::Transport;
+pub use rate_limit::{CookieSigner, ResponseRateLimiter};
+pub use response::{DnsResponse, ReflectionProtection, Request, respond};
+pub use round_trips::{RttByNetwork, RttTracker, latency_overrides, rtt_network};
+pub use view::{RoutingDecision, ZoneView};
+pub use zone::{InvalidZoneName, Region, Zone};

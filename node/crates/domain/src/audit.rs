@@ -1,43 +1,43 @@
-//! Who did what: records that hang together, so that nobody can take one out or change it unseen.
+//! Audit records. They form a hash chain, so removing or changing a record is detectable.
 
 use crate::Revision;
 
-/// By which a record is tied to all before it: a blake3 value.
-pub type Link = [u8; 32];
+/// The BLAKE3 hash that chains a record to all earlier records.
+pub type ChainHash = [u8; 32];
 
-/// The link before the first record.
-pub const FIRST: Link = [0; 32];
+/// The hash that precedes the first record.
+pub const INITIAL_HASH: ChainHash = [0; 32];
 
-/// One deed.
+/// One entry of the audit log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
-    /// Log index of the entry that did it.
+    /// Index of the Raft log entry that performed the action.
     pub revision: Revision,
-    /// Wall time of the region that accepted it. Unit: milliseconds since the Unix epoch.
+    /// Wall-clock time in the accepting region, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// Who: `user:` and a client of the registry, `user:` alone for one that is not known; `system`; or an operator.
+    /// `user:NAME` for a registry client, `user:` for an anonymous client, `system`, or an operator.
     pub actor: String,
-    /// Region that accepted it; empty when it was none yet.
+    /// The region that accepted the request. Empty if the node had no region yet.
     pub region: String,
-    /// From which address, where that is known.
+    /// The client's address, if known.
     pub address: String,
-    /// Id of the client's request, where it has one.
+    /// The client's request id, if any.
     pub request: String,
-    /// What was done, such as `manifest.push`.
+    /// The action, such as `manifest.push`.
     pub action: String,
-    /// To what: a repository with its tag or digest, a region, a name.
+    /// The object of the action: a repository with a tag or digest, a region, or a name.
     pub target: String,
-    /// What else there is to say: names and values.
+    /// Additional name-value pairs.
     pub details: Vec<(String, String)>,
 }
 
 impl Record {
-    /// The link of this record, behind the one `before` it. Each field goes in with its length, so that none can take over
-    /// from its neighbour.
-    pub fn link(&self, before: &Link) -> Link {
+    /// Hashes this record together with the `previous` hash. Strings are length-prefixed, so moving bytes between
+    /// adjacent fields changes the hash.
+    pub fn chain_hash(&self, previous: &ChainHash) -> ChainHash {
         let Record { revision, at_ms, actor, region, address, request, action, target, details } = self;
         let mut hasher = blake3::Hasher::new();
-        hasher.update(before).update(&revision.0.to_be_bytes()).update(&at_ms.to_be_bytes());
+        hasher.update(previous).update(&revision.0.to_be_bytes()).update(&at_ms.to_be_bytes());
         let mut text = |text: &str| {
             hasher.update(&(text.len() as u64).to_be_bytes()).update(text.as_bytes());
         };
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_field_changes_without_its_link() {
+    fn hash_covers_every_field() {
         let record = Record {
             revision: Revision(7),
             at_ms: 1,
@@ -69,9 +69,12 @@ mod tests {
             target: "a:v1".to_owned(),
             details: vec![("a".to_owned(), "b".to_owned())],
         };
-        let link = record.link(&FIRST);
-        let mut others = vec![record.link(&link), Record { revision: Revision(8), ..record.clone() }.link(&FIRST)];
-        others.push(Record { at_ms: 2, ..record.clone() }.link(&FIRST));
+        let hash = record.chain_hash(&INITIAL_HASH);
+        let mut others = vec![
+            record.chain_hash(&hash),
+            Record { revision: Revision(8), ..record.clone() }.chain_hash(&INITIAL_HASH),
+        ];
+        others.push(Record { at_ms: 2, ..record.clone() }.chain_hash(&INITIAL_HASH));
         let changes: [fn(&mut Record); 9] = [
             |record| record.actor.push('x'),
             |record| record.region.push('x'),
@@ -81,17 +84,17 @@ mod tests {
             |record| record.target.push('x'),
             |record| record.details.clear(),
             |record| record.details[0].1.push('x'),
-            // A letter that moves over to the next field.
+            // Move one character into the next field.
             |record| (record.actor, record.region) = ("ad".to_owned(), "aeu".to_owned()),
         ];
         for change in changes {
             let mut changed = record.clone();
             change(&mut changed);
-            others.push(changed.link(&FIRST));
+            others.push(changed.chain_hash(&INITIAL_HASH));
         }
-        assert!(others.iter().all(|other| *other != link));
+        assert!(others.iter().all(|other| *other != hash));
         others.sort_unstable();
         others.dedup();
-        assert_eq!(others.len(), 12, "each has another link");
+        assert_eq!(others.len(), 12, "all hashes must differ");
     }
 }

@@ -1,39 +1,34 @@
-//! `Content-Range` of upload chunks: `FIRST-LAST`, both inclusive, digits alone.
+//! Parses the `Content-Range` header of an upload chunk: `FIRST-LAST`, both inclusive, digits only.
 
-use crate::digest::clip;
+use crate::digest::truncate_input;
 
-/// Where a chunk says it lies.
+/// The position of a chunk within its upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// First byte.
     pub offset: u64,
-    /// Unit: bytes, at least 1.
+    /// In bytes; at least 1.
     pub length: u64,
 }
 
-/// Not of the form. HTTP 400 BLOB_UPLOAD_INVALID; nothing changes.
+/// A malformed header. HTTP 400 BLOB_UPLOAD_INVALID; the upload is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("Content-Range `{text}` is not FIRST-LAST with FIRST <= LAST")]
+#[error("invalid Content-Range `{text}`: expected FIRST-LAST with FIRST <= LAST")]
 pub struct Error {
-    /// The beginning of what was given.
+    /// The input, truncated.
     pub text: String,
 }
 
-/// Reads the header's value.
-///
-/// Source: OCI distribution-spec, "Pushing a blob in chunks": `^[0-9]+-[0-9]+$`.
+/// Parses `^[0-9]+-[0-9]+$` (OCI distribution-spec, "Pushing a blob in chunks").
 pub fn parse(text: &str) -> Result<Chunk, Error> {
-    let bad = || Error { text: clip(text) };
+    let bad = || Error { text: truncate_input(text) };
     let number = |digits: &str| {
         let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
         is_number.then(|| digits.parse::<u64>().ok()).flatten()
     };
     let (first, last) = text.split_once('-').ok_or_else(bad)?;
     let (Some(first), Some(last)) = (number(first), number(last)) else { return Err(bad()) };
-    match last.checked_sub(first).and_then(|span| span.checked_add(1)) {
-        Some(length) => Ok(Chunk { offset: first, length }),
-        None => Err(bad()),
-    }
+    let length = last.checked_sub(first).and_then(|span| span.checked_add(1)).ok_or_else(bad)?;
+    Ok(Chunk { offset: first, length })
 }
 
 #[cfg(test)]
@@ -41,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_first_dash_last_is_read() {
+    fn accepts_only_first_dash_last() {
         assert_eq!(parse("0-511"), Ok(Chunk { offset: 0, length: 512 }));
         assert_eq!(parse("7-7"), Ok(Chunk { offset: 7, length: 1 }));
         for bad in [

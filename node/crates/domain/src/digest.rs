@@ -3,21 +3,20 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// Digest algorithms a client may name.
+use data_encoding::HEXLOWER;
+
+/// The supported digest algorithms (OCI image-spec, descriptor, "Registered Algorithms").
 ///
-/// Source: OCI image-spec, descriptor, "Registered Algorithms". The discriminant is the permanent algorithm byte of
-/// stored keys (ground.md §1).
+/// The discriminant is stored in database keys and must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Algorithm {
-    /// SHA-256, 32 bytes.
     Sha256 = 1,
-    /// SHA-512, 64 bytes.
     Sha512 = 2,
 }
 
 impl Algorithm {
-    /// The name as written before the colon.
+    /// The prefix before the colon.
     pub fn name(self) -> &'static str {
         match self {
             Algorithm::Sha256 => "sha256",
@@ -25,7 +24,7 @@ impl Algorithm {
         }
     }
 
-    /// Length of a raw digest. Unit: bytes.
+    /// Length of a raw digest in bytes.
     pub fn raw_bytes(self) -> usize {
         match self {
             Algorithm::Sha256 => 32,
@@ -38,72 +37,49 @@ impl Algorithm {
         match name {
             "sha256" => Ok(Algorithm::Sha256),
             "sha512" => Ok(Algorithm::Sha512),
-            _ => Err(Error::Algorithm { name: clip(name) }),
+            _ => Err(Error::Algorithm { name: truncate_input(name) }),
         }
     }
 }
 
-/// A content digest. Two digests of the same bytes under different algorithms are two identities.
+/// A content digest. The same bytes hashed with different algorithms count as different blobs.
 ///
-/// Ordered by algorithm byte, then raw bytes, as stored keys are.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// Digests sort like their database keys: by algorithm byte, then by raw bytes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Debug)]
 pub enum Digest {
-    /// `sha256:…`
+    #[debug("{self}")]
     Sha256([u8; 32]),
-    /// `sha512:…`
+    #[debug("{self}")]
     Sha512([u8; 64]),
 }
 
-/// Why a digest was refused.
+/// An invalid digest. Quoted input is truncated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// No `algorithm:hex` shape.
     #[error("digest `{text}` is not of the form algorithm:hex")]
-    Shape {
-        /// The beginning of what was given.
-        text: String,
-    },
-    /// An algorithm this registry does not know.
+    Malformed { text: String },
     #[error("digest algorithm `{name}` is not supported, use sha256 or sha512")]
-    Algorithm {
-        /// The beginning of what was given.
-        name: String,
-    },
-    /// Wrong length, or characters that are not lower-case hex.
-    #[error("digest `{text}` is not {digits} lower-case hex digits after the colon")]
-    Hex {
-        /// The beginning of what was given.
-        text: String,
-        /// Digits that were expected.
-        digits: usize,
-    },
-    /// Raw bytes of a length that does not fit the algorithm.
-    #[error("raw digest has {given} bytes and algorithm byte {algorithm}")]
-    Raw {
-        /// Algorithm byte found.
-        algorithm: u8,
-        /// Bytes found.
-        given: usize,
-    },
+    Algorithm { name: String },
+    #[error("digest `{text}` must have {digits} lower-case hex digits after the colon")]
+    Hex { text: String, digits: usize },
+    /// An unknown algorithm byte, or a length that does not match the algorithm.
+    #[error("invalid raw digest: {given} bytes with algorithm byte {algorithm}")]
+    Raw { algorithm: u8, given: usize },
 }
 
 impl Digest {
     /// Parses `sha256:…` or `sha512:…` strictly: lower-case hex of the exact length.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let (name, hex) = text.split_once(':').ok_or_else(|| Error::Shape { text: clip(text) })?;
+        let (name, hex) = text.split_once(':').ok_or_else(|| Error::Malformed { text: truncate_input(text) })?;
         let algorithm = Algorithm::parse(name)?;
         let digits = algorithm.raw_bytes() * 2;
-        let bad = || Error::Hex { text: clip(text), digits };
-        if hex.len() != digits {
-            return Err(bad());
-        }
+        let bad = || Error::Hex { text: truncate_input(text), digits };
         match algorithm {
             Algorithm::Sha256 => decode_hex::<32>(hex).map(Digest::Sha256).ok_or_else(bad),
             Algorithm::Sha512 => decode_hex::<64>(hex).map(Digest::Sha512).ok_or_else(bad),
         }
     }
 
-    /// Builds a digest from its algorithm and raw bytes.
     pub fn from_raw(algorithm: Algorithm, raw: &[u8]) -> Result<Self, Error> {
         let bad = || Error::Raw { algorithm: algorithm as u8, given: raw.len() };
         match algorithm {
@@ -112,7 +88,6 @@ impl Digest {
         }
     }
 
-    /// The algorithm.
     pub fn algorithm(&self) -> Algorithm {
         match self {
             Digest::Sha256(_) => Algorithm::Sha256,
@@ -133,15 +108,12 @@ impl Digest {
         encode_hex(self.raw())
     }
 
-    /// The key form: algorithm byte, then raw bytes (ground.md §1).
+    /// Encodes the digest as a database key: the algorithm byte, then the raw bytes.
     pub fn to_key(&self) -> Vec<u8> {
-        let mut key = Vec::with_capacity(1 + self.raw().len());
-        key.push(self.algorithm() as u8);
-        key.extend_from_slice(self.raw());
-        key
+        [&[self.algorithm() as u8], self.raw()].concat()
     }
 
-    /// Reads a key form from the front of `bytes` and returns it with the rest.
+    /// Decodes a key from the start of `bytes`. Returns the digest and the remaining bytes.
     pub fn split_key(bytes: &[u8]) -> Result<(Self, &[u8]), Error> {
         let (&byte, rest) = bytes.split_first().ok_or(Error::Raw { algorithm: 0, given: 0 })?;
         let algorithm = match byte {
@@ -154,7 +126,7 @@ impl Digest {
         Ok((Digest::from_raw(algorithm, raw)?, rest))
     }
 
-    /// Reads exactly one key form.
+    /// Decodes a key and rejects trailing bytes.
     pub fn from_key(bytes: &[u8]) -> Result<Self, Error> {
         let (digest, rest) = Digest::split_key(bytes)?;
         if rest.is_empty() { Ok(digest) } else { Err(Error::Raw { algorithm: bytes[0], given: bytes.len() - 1 }) }
@@ -163,21 +135,14 @@ impl Digest {
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // In one piece, on the stack: most answers of the registry say one or two.
+        // Format on the stack and write once, because most responses contain one or two digests.
         let mut text = [0; TEXT_BYTES_MAX];
         let name = self.algorithm().name().as_bytes();
         text[..name.len()].copy_from_slice(name);
         text[name.len()] = b':';
-        let hex = &mut text[name.len() + 1..];
         let len = name.len() + 1 + 2 * self.raw().len();
-        hex.chunks_exact_mut(2).zip(self.raw()).for_each(|(digits, byte)| digits.copy_from_slice(&hex_of(*byte)));
+        HEXLOWER.encode_mut(self.raw(), &mut text[name.len() + 1..len]);
         f.write_str(std::str::from_utf8(&text[..len]).map_err(|_| fmt::Error)?)
-    }
-}
-
-impl fmt::Debug for Digest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 
@@ -189,50 +154,27 @@ impl FromStr for Digest {
     }
 }
 
-/// Longest text of a digest: an algorithm's name, a colon and the digits of 64 bytes.
+/// Length of the longest digest: the algorithm name, a colon and 64 bytes in hex.
 const TEXT_BYTES_MAX: usize = 6 + 1 + 128;
 
-fn hex_of(byte: u8) -> [u8; 2] {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]
-}
-
-/// Lower-case hex digits of `bytes`.
+/// Encodes `bytes` as lower-case hex.
 pub fn encode_hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() * 2);
-    text.extend(bytes.iter().flat_map(|byte| hex_of(*byte)).map(char::from));
-    text
+    HEXLOWER.encode(bytes)
 }
 
-/// Bytes of exactly `2 N` lower-case hex digits, else `None`.
+/// Decodes exactly `2 * N` lower-case hex digits.
 pub fn decode_hex<const N: usize>(hex: &str) -> Option<[u8; N]> {
-    let hex = hex.as_bytes();
-    if hex.len() != N * 2 {
-        return None;
-    }
     let mut raw = [0; N];
-    for (at, pair) in hex.chunks_exact(2).enumerate() {
-        raw[at] = nibble(pair[0])? << 4 | nibble(pair[1])?;
-    }
-    Some(raw)
+    (hex.len() == N * 2 && HEXLOWER.decode_mut(hex.as_bytes(), &mut raw).is_ok()).then_some(raw)
 }
 
-/// Bytes of lower-case hex digits, two each, else `None`.
+/// Decodes any even number of lower-case hex digits.
 pub fn decode_hex_bytes(hex: &str) -> Option<Vec<u8>> {
-    let pairs = hex.as_bytes().chunks(2);
-    pairs.map(|pair| Some(nibble(*pair.first()?)? << 4 | nibble(*pair.get(1)?)?)).collect()
+    HEXLOWER.decode(hex.as_bytes()).ok()
 }
 
-fn nibble(digit: u8) -> Option<u8> {
-    match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        _ => None,
-    }
-}
-
-/// At most 80 characters of foreign text, for messages.
-pub(crate) fn clip(text: &str) -> String {
+/// Truncates untrusted input to 80 characters for an error message.
+pub(crate) fn truncate_input(text: &str) -> String {
     text.chars().take(80).collect()
 }
 

@@ -1,11 +1,10 @@
-//! Durability of a repository (design §6).
+//! A repository's durability policy. See docs/operating/replication.md.
 
-use std::fmt;
-
-/// In how many regions every blob below a manifest must be durable before the manifest is acknowledged.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The number of regions that must durably store every blob of a manifest before its push is acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum Durability {
-    /// The accepting region alone.
+    /// Only the region that accepted the push.
     Local,
     /// ⌊ready / 2⌋ + 1 of the ready regions of the placement.
     #[default]
@@ -16,11 +15,9 @@ pub enum Durability {
     AtLeast(u32),
 }
 
-/// Why a durability was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("durability `{text}` is none of local, majority, all or a number from 1 to 7")]
+#[error("invalid durability `{text}`: expected local, majority, all or a number from 1 to 7")]
 pub struct Error {
-    /// What was given.
     pub text: String,
 }
 
@@ -33,13 +30,13 @@ impl Durability {
             "all" => Ok(Durability::All),
             number => match number.parse::<u32>() {
                 Ok(k @ 1..=7) => Ok(Durability::AtLeast(k)),
-                _ => Err(Error { text: crate::digest::clip(text) }),
+                _ => Err(Error { text: crate::digest::truncate_input(text) }),
             },
         }
     }
 
-    /// Copies needed when `ready` regions of the placement are ready; at least 1.
-    pub fn copies_needed(self, ready: u32) -> u32 {
+    /// The number of replicas required when the placement has `ready` ready regions. Always at least 1.
+    pub fn required_replicas(self, ready: u32) -> u32 {
         match self {
             Durability::Local => 1,
             Durability::Majority => ready / 2 + 1,
@@ -49,30 +46,19 @@ impl Durability {
     }
 }
 
-impl fmt::Display for Durability {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Durability::Local => f.write_str("local"),
-            Durability::Majority => f.write_str("majority"),
-            Durability::All => f.write_str("all"),
-            Durability::AtLeast(k) => write!(f, "{k}"),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn majority_is_the_table_of_the_design() {
-        let needed: Vec<u32> = (0..=5).map(|ready| Durability::Majority.copies_needed(ready)).collect();
+    fn majority_is_more_than_half_of_ready_regions() {
+        let needed: Vec<u32> = (0..=5).map(|ready| Durability::Majority.required_replicas(ready)).collect();
         assert_eq!(needed, [1, 1, 2, 2, 3, 3]);
-        assert_eq!(Durability::All.copies_needed(0), 1);
+        assert_eq!(Durability::All.required_replicas(0), 1);
     }
 
     #[test]
-    fn text_round_trips_and_nonsense_is_refused() {
+    fn parses_only_valid_policies() {
         for text in ["local", "majority", "all", "1", "7"] {
             assert_eq!(Durability::parse(text).map(|d| d.to_string()), Ok(text.to_owned()));
         }

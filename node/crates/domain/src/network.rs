@@ -1,36 +1,33 @@
-//! Blocks of addresses.
+//! IPv4 and IPv6 CIDR blocks.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::str::FromStr;
 
-/// Bits before an IPv4 address in the IPv6 address that stands for it (RFC 4291 §2.5.5.2).
+use ipnet::Ipv6Net;
+
+/// Prefix length of IPv4-mapped IPv6 addresses (RFC 4291 §2.5.5.2).
 const MAPPED_BITS: u8 = 96;
 
-/// A block of addresses, such as `192.0.2.0/24`. An IPv4 block is the block of IPv6 addresses that stand for it, so that both
-/// kinds have one order.
+/// A CIDR block, such as `192.0.2.0/24`. IPv4 blocks are stored as IPv4-mapped IPv6 blocks, so both families share one
+/// ordering.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Network {
-    first: u128,
-    length: u8,
-}
+pub struct Network(Ipv6Net);
 
-/// Why a block was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{text}` is not a block of addresses such as 192.0.2.0/24 or 2001:db8::/32{}", hint(.meant))]
+#[error("`{text}` is not a CIDR block such as 192.0.2.0/24 or 2001:db8::/32{}", hint(.suggestion))]
 pub struct Error {
-    /// What was given.
     pub text: String,
-    /// The block that contains what was given, when that has bits beyond its length.
-    pub meant: Option<Network>,
+    /// The enclosing block, if the input had host bits set.
+    pub suggestion: Option<Network>,
 }
 
-fn hint(meant: &Option<Network>) -> String {
-    meant.map(|meant| format!(": did you mean {meant}?")).unwrap_or_default()
+fn hint(suggestion: &Option<Network>) -> String {
+    suggestion.map(|suggestion| format!(": did you mean {suggestion}?")).unwrap_or_default()
 }
 
-/// An address as a number: the same order as in [`Network`].
-pub fn number(address: IpAddr) -> u128 {
+/// Converts an address to an integer with the same ordering as [`Network`].
+pub fn address_bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
         IpAddr::V6(address) => address.to_bits(),
@@ -38,67 +35,58 @@ pub fn number(address: IpAddr) -> u128 {
 }
 
 impl Network {
-    /// The block of this length around an address; none where the length is too large. Unit: bits of the address.
-    pub fn around(address: IpAddr, length: u8) -> Option<Network> {
-        let length = match address {
-            IpAddr::V4(_) if length <= 32 => length + MAPPED_BITS,
-            IpAddr::V6(_) if length <= 128 => length,
-            IpAddr::V4(_) | IpAddr::V6(_) => return None,
-        };
-        Some(Network { first: number(address) & !rest(length), length })
+    /// The block with prefix `length` that contains `address`. `None` if the prefix is too long for the address family.
+    pub fn containing(address: IpAddr, length: u8) -> Option<Network> {
+        let length = if address.is_ipv4() { length.checked_add(MAPPED_BITS)? } else { length };
+        Some(Network(Ipv6Net::new(address_bits(address).into(), length).ok()?.trunc()))
     }
 
-    /// From its parts as [`Network::parts`] gives them; none where they belong to no block.
+    /// The inverse of [`Network::parts`]. `None` if the parts are not a valid block.
     pub fn from_parts(first: u128, length: u8) -> Option<Network> {
-        (length <= 128 && first & rest(length) == 0).then_some(Network { first, length })
+        Ipv6Net::new(first.into(), length).ok().filter(|block| *block == block.trunc()).map(Network)
     }
 
-    /// First address as a number, and length in bits of IPv6.
+    /// The first address as an integer, and the IPv6 prefix length.
     pub fn parts(self) -> (u128, u8) {
-        (self.first, self.length)
+        (self.0.addr().to_bits(), self.0.prefix_len())
     }
 
-    /// Last address, as a number.
+    /// The last address as an integer.
     pub fn last(self) -> u128 {
-        self.first | rest(self.length)
+        self.0.broadcast().to_bits()
     }
-}
-
-/// The bits behind a prefix.
-fn rest(length: u8) -> u128 {
-    u128::MAX.checked_shr(length.into()).unwrap_or(0)
 }
 
 impl FromStr for Network {
     type Err = Error;
 
-    /// `192.0.2.0/24`; an address alone is a block of one.
+    /// Parses `192.0.2.0/24`. An address without a prefix length is a single-address block.
     fn from_str(text: &str) -> Result<Self, Error> {
-        let refused = |meant| Error { text: text.chars().take(100).collect(), meant };
+        let invalid = |suggestion| Error { text: text.chars().take(100).collect(), suggestion };
         let (address, length) = match text.split_once('/') {
             Some((address, length)) => (address, Some(length)),
             None => (text, None),
         };
-        let address: IpAddr = address.parse().map_err(|_| refused(None))?;
+        // The parser of `ipnet` would accept `010.0.0.0`, which other programs read as octal.
+        let address: IpAddr = address.parse().map_err(|_| invalid(None))?;
         let length = match length {
             Some(length) if length.bytes().all(|byte| byte.is_ascii_digit()) => {
-                length.parse().map_err(|_| refused(None))?
+                length.parse().map_err(|_| invalid(None))?
             }
-            Some(_) => return Err(refused(None)),
+            Some(_) => return Err(invalid(None)),
             None if address.is_ipv4() => 32,
             None => 128,
         };
-        let block = Network::around(address, length).ok_or_else(|| refused(None))?;
-        if block.first == number(address) { Ok(block) } else { Err(refused(Some(block))) }
+        let block = Network::containing(address, length).ok_or_else(|| invalid(None))?;
+        if block.0.addr().to_bits() == address_bits(address) { Ok(block) } else { Err(invalid(Some(block))) }
     }
 }
 
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let first = Ipv6Addr::from_bits(self.first);
-        match first.to_ipv4_mapped() {
-            Some(first) if self.length >= MAPPED_BITS => write!(f, "{first}/{}", self.length - MAPPED_BITS),
-            _ => write!(f, "{first}/{}", self.length),
+        match self.0.addr().to_ipv4_mapped().zip(self.0.prefix_len().checked_sub(MAPPED_BITS)) {
+            Some((first, length)) => write!(f, "{first}/{length}"),
+            None => write!(f, "{}", self.0),
         }
     }
 }
@@ -108,24 +96,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_are_written_as_they_are_read() {
+    fn text_round_trips() {
         for text in ["192.0.2.0/24", "0.0.0.0/0", "255.255.255.255/32", "2001:db8::/32", "::/0", "2001:db8::1/128"] {
             assert_eq!(text.parse::<Network>().unwrap().to_string(), text);
         }
         assert_eq!("192.0.2.7".parse::<Network>().unwrap().to_string(), "192.0.2.7/32");
-        for text in ["", "/24", "192.0.2.0/33", "192.0.2.0/+24", "2001:db8::/129", "192.0.2/24", "example.com/24"] {
+        for text in [
+            "",
+            "/24",
+            "192.0.2.0/33",
+            "192.0.2.0/+24",
+            "2001:db8::/129",
+            "192.0.2/24",
+            "010.0.0.0/8",
+            "10.0.0.0/200",
+            "example.com/24",
+        ] {
             assert!(text.parse::<Network>().is_err(), "{text}");
         }
     }
 
     #[test]
-    fn an_address_within_a_block_is_answered_with_the_block() {
+    fn error_suggests_enclosing_block() {
         let error = "192.0.2.7/24".parse::<Network>().unwrap_err();
         assert!(error.to_string().ends_with("did you mean 192.0.2.0/24?"), "{error}");
     }
 
     #[test]
-    fn parts_that_are_no_block_are_refused() {
+    fn rejects_invalid_parts() {
         let (first, length) = "192.0.2.0/24".parse::<Network>().unwrap().parts();
         assert_eq!(Network::from_parts(first, length).unwrap().to_string(), "192.0.2.0/24");
         assert!(Network::from_parts(first + 1, length).is_none() && Network::from_parts(0, 129).is_none());

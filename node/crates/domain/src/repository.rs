@@ -1,39 +1,33 @@
 //! Repository names.
 
-use std::fmt;
 use std::sync::Arc;
 
-use crate::digest::clip;
+use crate::digest::truncate_input;
 use crate::limits::REPOSITORY_NAME_BYTES_MAX;
 
 /// A repository name such as `team/api`, valid by construction. Cheap to clone.
 ///
 /// Source: OCI distribution-spec, "Pulling manifests", `<name>`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display, derive_more::Debug)]
+#[debug("{_0}")]
 pub struct RepositoryName(Arc<str>);
 
-/// Why a repository name was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Longer than [`REPOSITORY_NAME_BYTES_MAX`].
     #[error("repository name has {given} bytes, at most {REPOSITORY_NAME_BYTES_MAX} are allowed")]
-    TooLong {
-        /// Bytes given.
-        given: usize,
-    },
-    /// Not of the specification's form.
+    TooLong { given: usize },
     #[error(
-        "repository name `{text}` is not lower-case letters and digits, joined by `.`, `_`, `__` or dashes, \
-         in components parted by `/`"
+        "invalid repository name `{text}`: use lower-case letters and digits, joined by `.`, `_`, `__` or dashes, in \
+         components separated by `/`"
     )]
-    Shape {
-        /// The beginning of what was given.
+    Malformed {
+        /// The input, truncated.
         text: String,
     },
 }
 
 impl RepositoryName {
-    /// Parses a name: `[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*` components parted by `/`.
+    /// Parses components of the form `[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*`, separated by `/`.
     pub fn parse(text: &str) -> Result<Self, Error> {
         if text.len() > REPOSITORY_NAME_BYTES_MAX {
             return Err(Error::TooLong { given: text.len() });
@@ -41,39 +35,26 @@ impl RepositoryName {
         if text.split('/').all(is_component) {
             Ok(RepositoryName(text.into()))
         } else {
-            Err(Error::Shape { text: clip(text) })
+            Err(Error::Malformed { text: truncate_input(text) })
         }
     }
 
-    /// The name.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
 fn is_component(text: &str) -> bool {
-    let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let bytes = text.as_bytes();
     let (Some(&first), Some(&last)) = (bytes.first(), bytes.last()) else { return false };
-    if !is_word(first) || !is_word(last) {
+    if !is_alphanumeric(first) || !is_alphanumeric(last) {
         return false;
     }
-    bytes.split(|&byte| is_word(byte)).all(|separator| match separator {
+    bytes.split(|&byte| is_alphanumeric(byte)).all(|separator| match separator {
         [] | [b'.'] | [b'_'] | [b'_', b'_'] => true,
         dashes => dashes.iter().all(|&byte| byte == b'-'),
     })
-}
-
-impl fmt::Display for RepositoryName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for RepositoryName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
 }
 
 #[cfg(test)]

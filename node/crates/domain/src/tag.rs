@@ -1,53 +1,38 @@
-//! Tags.
+//! Tag names.
 
-use std::fmt;
 use std::sync::Arc;
 
-use crate::digest::clip;
+use crate::digest::truncate_input;
 use crate::limits::TAG_BYTES_MAX;
 
 /// A tag such as `latest`, valid by construction. Cheap to clone. Ordered by bytes, as listings are.
 ///
 /// Source: OCI distribution-spec, `[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127}`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display, derive_more::Debug)]
+#[debug("{_0}")]
 pub struct Tag(Arc<str>);
 
-/// Why a tag was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "tag `{text}` is not 1 to {TAG_BYTES_MAX} of letters, digits, `_`, `.` and `-`, beginning with none of the last two"
+    "invalid tag `{text}`: use 1 to {TAG_BYTES_MAX} letters, digits, `_`, `.` and `-`, not starting with `.` or `-`"
 )]
 pub struct Error {
-    /// The beginning of what was given.
+    /// The input, truncated.
     pub text: String,
 }
 
 impl Tag {
-    /// Parses a tag.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let bytes = text.as_bytes();
-        let is_word = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
-        let good = bytes.first().is_some_and(is_word)
+        let is_name_char = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
+        let valid = bytes.first().is_some_and(is_name_char)
             && bytes.len() <= TAG_BYTES_MAX
-            && bytes.iter().all(|byte| is_word(byte) || matches!(byte, b'.' | b'-'));
-        if good { Ok(Tag(text.into())) } else { Err(Error { text: clip(text) }) }
+            && bytes.iter().all(|byte| is_name_char(byte) || matches!(byte, b'.' | b'-'));
+        if valid { Ok(Tag(text.into())) } else { Err(Error { text: truncate_input(text) }) }
     }
 
-    /// The tag.
     pub fn as_str(&self) -> &str {
         &self.0
-    }
-}
-
-impl fmt::Display for Tag {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for Tag {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 
@@ -57,8 +42,8 @@ mod tests {
 
     #[test]
     fn tags_follow_the_specification() {
-        for good in ["a", "_", "V1.0-rc_1", "0"] {
-            assert!(Tag::parse(good).is_ok(), "{good}");
+        for valid in ["a", "_", "V1.0-rc_1", "0"] {
+            assert!(Tag::parse(valid).is_ok(), "{valid}");
         }
         let long = "a".repeat(129);
         for bad in ["", ".a", "-a", "a:b", "a/b", "a+b", long.as_str(), "ä"] {

@@ -6,10 +6,10 @@ use bytesize::Unit;
 
 use crate::text::escape;
 
-/// The longest text that is parsed.
+/// Longer input is rejected.
 const TEXT_BYTES_MAX: usize = 64;
 
-/// A text that is not a size or a duration.
+/// An invalid size or duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` {problem}")]
 pub struct Error {
@@ -23,7 +23,8 @@ impl Error {
     }
 }
 
-/// Parses a size such as `500MB`, `10gb`, `1.5 GiB` or `10Gi` into bytes. `G` and `GB` are decimal, `Gi` and `GiB` binary.
+/// Parses a size such as `500MB`, `10gb`, `1.5 GiB` or `10Gi` into bytes. `G` and `GB` are decimal, `Gi` and `GiB`
+/// binary.
 pub fn parse_size(text: &str) -> Result<u64, Error> {
     let text = text.trim();
     let invalid = || Error::new(text, "is not a size; write one such as 500MB, 10Gi or 1.5TB");
@@ -32,7 +33,7 @@ pub fn parse_size(text: &str) -> Result<u64, Error> {
     let factor = unit.trim_start().parse::<Unit>().map_err(|_| invalid())? * 1_u64;
     // `ByteSize::from_str` saturates and truncates: it makes 4.1GB one byte too small.
     let bytes = match number.parse::<u64>() {
-        Ok(whole) => whole.checked_mul(factor),
+        Ok(integer) => integer.checked_mul(factor),
         Err(_) => {
             let bytes = number.parse::<f64>().map_err(|_| invalid())? * factor as f64;
             (bytes < u64::MAX as f64).then(|| bytes.round() as u64)
@@ -46,7 +47,7 @@ pub fn parse_duration_ms(text: &str) -> Result<u64, Error> {
     let text = text.trim();
     let invalid = || Error::new(text, "is not a duration; write one such as 30s, 1h30m or 7d");
     let out_of_range = || Error::new(text, "is too long or too precise; write a whole number of ms, s, min, h or d");
-    if text.len() > TEXT_BYTES_MAX {
+    if text.is_empty() || text.len() > TEXT_BYTES_MAX {
         return Err(invalid());
     }
     if text.split(|char: char| !char.is_alphabetic()).any(|unit| unit == "M") {
@@ -71,11 +72,13 @@ pub fn parse_duration_ms(text: &str) -> Result<u64, Error> {
         })?;
         total = total.saturating_add(duration);
     }
-    if text.is_empty() {
-        return Err(invalid());
-    }
-    let is_whole = total.subsec_nanos().is_multiple_of(1_000_000);
-    u64::try_from(total.as_millis()).ok().filter(|_| is_whole).ok_or_else(out_of_range)
+    let is_exact_ms = total.subsec_nanos().is_multiple_of(1_000_000);
+    u64::try_from(total.as_millis()).ok().filter(|_| is_exact_ms).ok_or_else(out_of_range)
+}
+
+/// Formats milliseconds for a message, such as `1h 30m`.
+pub fn format_duration_ms(ms: u64) -> String {
+    humantime::format_duration(std::time::Duration::from_millis(ms)).to_string()
 }
 
 #[cfg(test)]

@@ -1,25 +1,26 @@
-//! Ids of upload sessions as clients see them: `<uuid>.<node>.<mac>`. Whether the MAC is one of this cluster is for the
-//! registry to judge; here it is 32 bytes.
+//! The client-visible upload session id: `<uuid>.<node>.<mac>`. This module checks the syntax, and the `registry` crate
+//! verifies the MAC.
 
-use std::fmt;
+use uuid::Uuid;
 
 use crate::NodeId;
 use crate::digest::{decode_hex, encode_hex};
 
-/// What an id says. One session has one spelling.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A parsed upload id. Each session has exactly one valid string form.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{}.{node}.{}", uuid(session), encode_hex(mac))]
 pub struct UploadId {
-    /// The session in its owner's store.
+    /// The session's id in the owner's blob store.
     pub session: [u8; 16],
-    /// The owner.
+    /// The node that owns the session.
     pub node: NodeId,
-    /// Proves, once verified, that this cluster made the id for the repository it is used with.
+    /// Once verified, shows that this cluster issued the id for the repository in the request.
     pub mac: [u8; 32],
 }
 
-/// Not of the form. HTTP 404 BLOB_UPLOAD_UNKNOWN.
+/// A malformed id. HTTP 404 BLOB_UPLOAD_UNKNOWN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("upload session id is not UUID.NODE.MAC")]
+#[error("invalid upload session id: expected UUID.NODE.MAC")]
 pub struct Error;
 
 impl UploadId {
@@ -30,33 +31,23 @@ impl UploadId {
             return Err(Error);
         };
         let number: u64 = node.parse().map_err(|_| Error)?;
-        // One session has one spelling: no `+1`, no `01`.
+        // Reject non-canonical numbers such as `+1` and `01`.
         if number.to_string() != node {
             return Err(Error);
         }
-        let session = read_uuid(uuid).ok_or(Error)?;
+        let session = parse_uuid(uuid).ok_or(Error)?;
         Ok(UploadId { session, node: NodeId(number), mac: decode_hex(mac).ok_or(Error)? })
     }
 }
 
-impl fmt::Display for UploadId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", uuid(&self.session), self.node, encode_hex(&self.mac))
-    }
+/// Formats 16 bytes as a lower-case UUID with hyphens.
+pub fn uuid(bytes: &[u8; 16]) -> String {
+    Uuid::from_bytes(*bytes).to_string()
 }
 
-/// The UUID of a session, for `Docker-Upload-UUID` and logs.
-pub fn uuid(session: &[u8; 16]) -> String {
-    let hex = encode_hex(session);
-    format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
-}
-
-fn read_uuid(text: &str) -> Option<[u8; 16]> {
-    let lengths = text.split('-').map(str::len);
-    if !lengths.eq([8, 4, 4, 4, 12]) {
-        return None;
-    }
-    decode_hex(&text.replace('-', ""))
+/// Parses only the form that [`uuid()`] returns.
+pub fn parse_uuid(text: &str) -> Option<[u8; 16]> {
+    Uuid::try_parse(text).ok().map(Uuid::into_bytes).filter(|bytes| uuid(bytes) == text)
 }
 
 #[cfg(test)]
@@ -64,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_session_has_one_spelling() {
+    fn accepts_only_canonical_form() {
         let id = UploadId { session: [0xab; 16], node: NodeId(3), mac: [0xcd; 32] };
         let text = id.to_string();
         assert_eq!(text, format!("abababab-abab-abab-abab-abababababab.3.{}", "cd".repeat(32)));
@@ -72,8 +63,9 @@ mod tests {
         for (from, to) in
             [(".3.", ".+3."), (".3.", ".03."), ("ab-", "AB-"), ("ab-", "ab"), ("cdcd", "cd"), (".3.", ".")]
         {
-            assert_eq!(UploadId::parse(&text.replacen(from, to, 1)), Err(Error), "{from} for {to}");
+            assert_eq!(UploadId::parse(&text.replacen(from, to, 1)), Err(Error), "replaced {from} with {to}");
         }
+        assert_eq!(UploadId::parse(&text.replace('-', "")), Err(Error));
         assert_eq!(UploadId::parse(&format!("{text}.")), Err(Error));
     }
 }

@@ -1,101 +1,111 @@
-//! Sends for the webhooks that this node owns: those that are bound to its region, and all others while it leads.
+//! Delivers events for the webhooks that this node owns. A node owns the webhooks bound to its region. The leader also
+//! owns all unbound webhooks.
 //!
-//! One task has all queues, so that webhooks which keep up share each read of the rows and each report. A node sends only under
-//! a claim of its own that it has applied, and so knows every report of the owners before it.
+//! One task holds all queues, so webhooks that are caught up share event reads and progress reports. A node delivers
+//! only after it has applied its own claim, so it has seen every report from earlier owners.
 
-mod courier;
+mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::{Applied, Origin, ProposeError, Watched};
-use domain::planted::{Mistake, makes};
+use consensus::{AppliedProposal, Origin, ProposeError, WatchTopic};
+use domain::injected::{Bug, is_active};
 use domain::{RegionId, Revision};
 use runtime::clock::{self, Instant};
-use state::command::{Command, Events, HookChange};
+use state::command::{Command, EventsChange, WebhookChange};
 use state::rows::{Region, RegionState, Subscription, Webhook};
 use state::view;
 use tokio::task::JoinSet;
 
-use self::courier::{Courier, Landed};
-use crate::format::Registry;
+use self::worker::{CompletedDelivery, DeliveryWorker};
+use crate::format::RegistryInfo;
+use crate::metadata::Metadata;
 use crate::notice::Notice;
 use crate::{rows, secrets, sender};
 
-/// How often an idle node looks whether it leads.
-const IDLE: Duration = Duration::from_millis(200);
-/// Shortest time between two reports. What was delivered within it comes twice when its owner dies.
-const REPORT_EVERY: Duration = Duration::from_millis(100);
-/// For each webhook that was just given events to send in batches, the next read waits so much longer: fewer, fuller requests.
-const GATHER_EACH: Duration = Duration::from_millis(5);
-/// With it half of all events still leave within 50 ms.
-const GATHER_MAX: Duration = Duration::from_millis(50);
-/// Events in one read.
-const PAGE: usize = 250;
+/// How often an idle node checks whether it has become the leader.
+const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+/// Minimum interval between progress reports. If the owner crashes, events delivered since its last report are
+/// delivered again.
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+/// Each batching webhook that just got events delays the next read by this much, which yields fewer and larger
+/// requests.
+const BATCH_DELAY_PER_WEBHOOK: Duration = Duration::from_millis(5);
+/// Caps the batching delay so that half of all events are still sent within 50 ms.
+const BATCH_DELAY_MAX: Duration = Duration::from_millis(50);
+const EVENTS_PER_PAGE: usize = 250;
 
-/// What one state says of webhooks.
-struct Known {
+/// Webhook and region settings, read from one view of the state.
+struct DispatchSettings {
     hooks: BTreeMap<String, Webhook>,
     regions: Vec<Region>,
-    registry: Arc<Registry>,
+    registry: Arc<RegistryInfo>,
 }
 
-impl Known {
-    /// The region that a webhook is bound to, while there is one.
-    fn bound(&self, region: Option<RegionId>) -> Option<&Region> {
+impl DispatchSettings {
+    /// Returns the region that a webhook is bound to, unless it is leaving or removed.
+    fn bound_region(&self, region: Option<RegionId>) -> Option<&Region> {
         self.regions.iter().find(|row| Some(row.id) == region && row.state != RegionState::Leaving)
     }
 }
 
 struct Dispatcher {
-    metadata: consensus::Handle,
-    /// None when it has to be read again.
-    known: Option<Arc<Known>>,
-    /// Revisions of this task's own claims.
+    metadata: Metadata,
+    /// `None` when the settings must be reloaded.
+    settings: Option<Arc<DispatchSettings>>,
+    /// The revision at which this task claimed each webhook.
     claims: BTreeMap<String, Revision>,
-    couriers: BTreeMap<String, Courier>,
-    requests: JoinSet<Landed>,
-    /// One at a time.
-    proposals: JoinSet<(Events, Result<Applied, ProposeError>)>,
+    workers: BTreeMap<String, DeliveryWorker>,
+    requests: JoinSet<CompletedDelivery>,
+    /// Holds at most one proposal.
+    proposals: JoinSet<(EventsChange, Result<AppliedProposal, ProposeError>)>,
     proposed_at: Instant,
-    /// The rows may have events that a courier has room for.
-    has_news: bool,
-    /// For how long news gather before they are read, beyond the usual pace.
-    gather: Duration,
-    /// Secrets may be sealed with a key that was replaced.
-    checks_seals: bool,
+    /// There may be unread events that a worker has capacity for.
+    has_unread_events: bool,
+    /// Extra delay before the next read, to let batches fill.
+    batch_delay: Duration,
+    /// Some secrets may still be sealed with a key that was rotated out.
+    should_check_seals: bool,
 }
 
-/// Runs until it is dropped.
-pub(crate) async fn run(metadata: consensus::Handle) {
-    let (mut cluster, mut applied) = (metadata.watch(Watched::Cluster), metadata.watch(Watched::Applied));
-    let mut own = Dispatcher {
+/// Delivers events until the future is dropped.
+pub(crate) async fn run(metadata: Metadata) {
+    let (mut cluster, mut applied) =
+        (metadata.reads.watch(WatchTopic::Cluster), metadata.reads.watch(WatchTopic::Applied));
+    let mut dispatcher = Dispatcher {
         metadata,
-        known: None,
+        settings: None,
         claims: BTreeMap::new(),
-        couriers: BTreeMap::new(),
+        workers: BTreeMap::new(),
         requests: JoinSet::new(),
         proposals: JoinSet::new(),
         proposed_at: clock::now(),
-        has_news: false,
-        gather: Duration::ZERO,
-        checks_seals: false,
+        has_unread_events: false,
+        batch_delay: Duration::ZERO,
+        should_check_seals: false,
     };
-    let mut turned_at = clock::now();
+    let mut last_tick = clock::now();
     loop {
-        let is_busy = own.has_news || own.couriers.values().any(Courier::is_busy);
-        let has_hooks = own.known.as_ref().is_none_or(|known| !known.hooks.is_empty());
+        let is_busy = dispatcher.has_unread_events || dispatcher.workers.values().any(DeliveryWorker::is_busy);
+        let has_hooks = dispatcher.settings.as_ref().is_none_or(|settings| !settings.hooks.is_empty());
+        let awaits_events = !dispatcher.has_unread_events && !dispatcher.workers.is_empty();
+        let interval = if is_busy { rows::POLL_INTERVAL + dispatcher.batch_delay } else { IDLE_INTERVAL };
         tokio::select! {
-            Ok(()) = cluster.changed() => (own.known, own.has_news) = (None, true),
-            Ok(()) = applied.changed(), if !own.has_news && !own.couriers.is_empty() => own.has_news = true,
-            Some(landed) = own.requests.join_next() => own.land(landed.expect("a request does not panic")),
-            Some(ended) = own.proposals.join_next() => own.settle(ended.expect("a proposal does not panic")),
-            () = tokio::time::sleep_until(turned_at + if is_busy { rows::PACE + own.gather } else { IDLE }), if has_hooks => {
-                turned_at = clock::now();
-                if let Err(error) = own.turn().await {
-                    tracing::debug!(%error, "webhooks wait for the state");
-                    (turned_at, own.has_news) = (turned_at + IDLE, true);
+            Ok(()) = cluster.changed() => (dispatcher.settings, dispatcher.has_unread_events) = (None, true),
+            Ok(()) = applied.changed(), if awaits_events => dispatcher.has_unread_events = true,
+            Some(completed) = dispatcher.requests.join_next() => {
+                dispatcher.on_delivery_completed(completed.expect("delivery task panicked"));
+            }
+            Some(outcome) = dispatcher.proposals.join_next() => {
+                dispatcher.on_proposal_completed(outcome.expect("proposal task panicked"));
+            }
+            () = tokio::time::sleep_until(last_tick + interval), if has_hooks => {
+                last_tick = clock::now();
+                if let Err(error) = dispatcher.tick().await {
+                    tracing::debug!(%error, "webhook dispatcher failed to read metadata; will retry");
+                    (last_tick, dispatcher.has_unread_events) = (last_tick + IDLE_INTERVAL, true);
                 }
             }
             else => return,
@@ -104,131 +114,139 @@ pub(crate) async fn run(metadata: consensus::Handle) {
 }
 
 impl Dispatcher {
-    /// Takes up and gives up webhooks, reads what is new, sends what is due, and says how far all have come.
-    async fn turn(&mut self) -> Result<(), view::Error> {
-        let known = self.known().await?;
-        self.claims.retain(|name, claim| known.hooks.get(name).is_some_and(|hook| hook.fence <= *claim));
-        self.couriers.retain(|name, courier| self.claims.get(name) == Some(&courier.fence));
-        let (quorum, here) = (self.metadata.quorum(), self.metadata.identity().region);
+    /// Updates webhook ownership, reads new events, starts due deliveries and reports progress.
+    async fn tick(&mut self) -> Result<(), view::Error> {
+        let settings = self.load_settings().await?;
+        self.claims.retain(|name, claim| settings.hooks.get(name).is_some_and(|hook| hook.fence <= *claim));
+        self.workers.retain(|name, worker| self.claims.get(name) == Some(&worker.fence));
+        let (quorum, local_region) = (self.metadata.reads.quorum(), self.metadata.reads.identity().region);
         let mut unclaimed = Vec::new();
-        for (name, hook) in &known.hooks {
-            let bound = known.bound(hook.subscription.region);
-            let is_own = quorum.heard && bound.map_or(quorum.is_leader, |region| region.id == here);
+        for (name, hook) in &settings.hooks {
+            let bound_region = settings.bound_region(hook.subscription.region);
+            let is_owner =
+                quorum.has_quorum && bound_region.map_or(quorum.is_leader, |region| region.id == local_region);
             match self.claims.get(name) {
-                None if is_own => unclaimed.push(name.clone()),
-                Some(claim) if *claim == hook.fence && !self.couriers.contains_key(name) => {
-                    let courier = Courier::new(&self.metadata, name, hook, known.registry.clone()).await?;
-                    self.couriers.insert(name.clone(), courier);
-                    self.has_news = true;
+                None if is_owner => unclaimed.push(name.clone()),
+                Some(claim) if *claim == hook.fence && !self.workers.contains_key(name) => {
+                    let worker = DeliveryWorker::new(&self.metadata, name, hook, settings.registry.clone()).await?;
+                    self.workers.insert(name.clone(), worker);
+                    self.has_unread_events = true;
                 }
                 _ => {}
             }
-            if let Some(courier) = self.couriers.get_mut(name) {
-                courier.follow(is_own, hook, bound, &known.registry);
+            if let Some(worker) = self.workers.get_mut(name) {
+                worker.update_settings(is_owner, hook, bound_region, &settings.registry);
             }
         }
-        self.gather = Duration::ZERO;
-        if std::mem::take(&mut self.has_news) {
-            self.read().await?;
+        self.batch_delay = Duration::ZERO;
+        if std::mem::take(&mut self.has_unread_events) {
+            self.read_events().await?;
         }
-        self.couriers.values_mut().for_each(|courier| courier.launch(&mut self.requests));
-        let may_propose = quorum.heard && self.proposals.is_empty() && self.proposed_at.elapsed() >= REPORT_EVERY;
-        if may_propose && let Some(change) = self.next_change(unclaimed, &known, quorum.is_leader) {
+        self.workers.values_mut().for_each(|worker| worker.start_due_deliveries(&mut self.requests));
+        let may_propose =
+            quorum.has_quorum && self.proposals.is_empty() && self.proposed_at.elapsed() >= REPORT_INTERVAL;
+        if may_propose && let Some(change) = self.next_change(unclaimed, &settings, quorum.is_leader) {
             let metadata = self.metadata.clone();
             self.proposed_at = clock::now();
             self.proposals.spawn(async move {
-                (change.clone(), metadata.propose(Origin::system(), Command::Events(change)).await)
+                (change.clone(), metadata.writes.propose(Origin::system(), Command::Events(change)).await)
             });
         }
         Ok(())
     }
 
-    async fn known(&mut self) -> Result<Arc<Known>, view::Error> {
-        if let Some(known) = &self.known {
-            return Ok(known.clone());
+    async fn load_settings(&mut self) -> Result<Arc<DispatchSettings>, view::Error> {
+        if let Some(settings) = &self.settings {
+            return Ok(settings.clone());
         }
         let metadata = self.metadata.clone();
-        let known = rows::read(self.metadata.local()?, move |view| {
-            let (hooks, registry) = (view.webhooks()?.into_iter().collect(), sender::registry(&metadata, view)?);
-            Ok(Arc::new(Known { hooks, regions: view.regions()?, registry: Arc::new(registry) }))
+        let settings = rows::read(self.metadata.reads.local_view()?, move |view| {
+            let (hooks, registry) = (view.webhooks()?.into_iter().collect(), sender::registry_info(&metadata, view)?);
+            Ok(Arc::new(DispatchSettings { hooks, regions: view.regions()?, registry: Arc::new(registry) }))
         });
-        self.checks_seals = true;
-        Ok(self.known.insert(known.await?).clone())
+        self.should_check_seals = true;
+        Ok(self.settings.insert(settings.await?).clone())
     }
 
-    /// One page for all couriers that stand at the same place.
-    async fn read(&mut self) -> Result<(), view::Error> {
-        let places: BTreeSet<_> = self.couriers.values().filter_map(Courier::wants).collect();
-        if places.is_empty() {
+    /// Reads one page of events per distinct position. Workers at the same position share the page.
+    async fn read_events(&mut self) -> Result<(), view::Error> {
+        let positions: BTreeSet<_> = self.workers.values().filter_map(DeliveryWorker::next_read_position).collect();
+        if positions.is_empty() {
             return Ok(());
         }
-        let unseen = if makes(Mistake::TellOnNews) { self.metadata.log_purged() } else { Revision(0) };
-        let pages: BTreeMap<_, _> = rows::read(self.metadata.local()?, move |view| {
-            let page = |after| Notice::after(view, domain::event::Position::before(unseen).max(after), PAGE);
-            places.into_iter().map(|after| Ok((after, page(after)?))).collect()
+        let unseen = if is_active(Bug::TellOnNews) { self.metadata.reads.log_purged() } else { Revision(0) };
+        let pages: BTreeMap<_, _> = rows::read(self.metadata.reads.local_view()?, move |view| {
+            let page =
+                |after| Notice::read_after(view, domain::event::Position::before(unseen).max(after), EVENTS_PER_PAGE);
+            positions.into_iter().map(|after| Ok((after, page(after)?))).collect()
         })
         .await?;
-        for courier in self.couriers.values_mut() {
-            if let Some(page) = courier.wants().and_then(|after| pages.get(&after)) {
-                courier.offer(page);
-                self.has_news |= page.len() == PAGE;
-                self.gather += GATHER_EACH * u32::from(courier.has_batches());
+        for worker in self.workers.values_mut() {
+            if let Some(page) = worker.next_read_position().and_then(|after| pages.get(&after)) {
+                worker.enqueue(page);
+                self.has_unread_events |= page.len() == EVENTS_PER_PAGE;
+                self.batch_delay += BATCH_DELAY_PER_WEBHOOK * u32::from(worker.has_batches());
             }
         }
-        // Who is behind does not wait.
-        self.gather = self.gather.min(if self.has_news { Duration::ZERO } else { GATHER_MAX });
+        // Skip the batching delay while any worker has a backlog.
+        self.batch_delay = self.batch_delay.min(if self.has_unread_events { Duration::ZERO } else { BATCH_DELAY_MAX });
         Ok(())
     }
 
-    fn next_change(&mut self, unclaimed: Vec<String>, known: &Known, leads: bool) -> Option<Events> {
+    fn next_change(
+        &mut self,
+        unclaimed: Vec<String>,
+        settings: &DispatchSettings,
+        is_leader: bool,
+    ) -> Option<EventsChange> {
         if !unclaimed.is_empty() {
-            return Some(Events::Claim(self.metadata.identity().node, unclaimed));
+            return Some(EventsChange::Claim(self.metadata.reads.identity().node, unclaimed));
         }
-        if let Some((name, _)) = self.couriers.iter().find(|(_, courier)| courier.is_dismissed) {
-            return Some(Events::Hook(name.clone(), HookChange::Pause(true)));
+        if let Some((name, _)) = self.workers.iter().find(|(_, worker)| worker.is_unsubscribed) {
+            return Some(EventsChange::Webhook(name.clone(), WebhookChange::Pause(true)));
         }
-        if leads && self.checks_seals {
-            match self.seal_anew(known) {
-                None => self.checks_seals = false,
+        if is_leader && self.should_check_seals {
+            match self.reseal_secrets(settings) {
+                None => self.should_check_seals = false,
                 change => return change,
             }
         }
-        let reports: Vec<_> = self.couriers.values().filter_map(Courier::report).collect();
-        (!reports.is_empty()).then_some(Events::Report(reports))
+        let reports: Vec<_> = self.workers.values().filter_map(DeliveryWorker::due_report).collect();
+        (!reports.is_empty()).then_some(EventsChange::Report(reports))
     }
 
-    /// Nodes do not keep replaced keys for ever, and who was taken out has them.
-    fn seal_anew(&self, known: &Known) -> Option<Events> {
-        let sealer = self.metadata.sealer()?;
-        known.hooks.iter().find_map(|(name, hook)| {
-            let sealed = sealer.seal_anew(&secrets::place(name), &hook.subscription.sealed)?;
+    /// Re-encrypts one webhook's secrets with the current key. Nodes eventually discard old keys, and removed nodes
+    /// still know them.
+    fn reseal_secrets(&self, settings: &DispatchSettings) -> Option<EventsChange> {
+        let sealer = self.metadata.security.sealer()?;
+        settings.hooks.iter().find_map(|(name, hook)| {
+            let sealed = sealer.reseal(&secrets::sealing_context(name), &hook.subscription.sealed)?;
             let subscription = Box::new(Subscription { sealed, ..hook.subscription.clone() });
-            Some(Events::Hook(name.clone(), HookChange::Set { subscription, replaces: Some(hook.changed) }))
+            Some(EventsChange::Webhook(name.clone(), WebhookChange::Set { subscription, replaces: Some(hook.changed) }))
         })
     }
 
-    fn land(&mut self, landed: Landed) {
-        let Some(courier) = self.couriers.get_mut(&landed.name).filter(|courier| courier.fence == landed.fence) else {
-            return;
-        };
-        let was_full = courier.wants().is_none();
-        courier.land(landed);
-        courier.launch(&mut self.requests);
-        self.has_news |= was_full;
+    fn on_delivery_completed(&mut self, completed: CompletedDelivery) {
+        let worker = self.workers.get_mut(&completed.name);
+        let Some(worker) = worker.filter(|worker| worker.fence == completed.fence) else { return };
+        let was_full = worker.next_read_position().is_none();
+        worker.complete(completed);
+        worker.start_due_deliveries(&mut self.requests);
+        self.has_unread_events |= was_full;
     }
 
-    /// A proposal has ended. One that failed is made anew from how things stand then.
-    fn settle(&mut self, ended: (Events, Result<Applied, ProposeError>)) {
-        match ended {
-            (_, Err(error)) => tracing::debug!(%error, "webhooks are reported later"),
-            (Events::Claim(_, names), Ok(applied)) => {
+    /// A failed proposal needs no handling: a later tick builds a new one from the current state.
+    fn on_proposal_completed(&mut self, outcome: (EventsChange, Result<AppliedProposal, ProposeError>)) {
+        match outcome {
+            (_, Err(error)) => tracing::debug!(%error, "failed to commit a webhook update; will retry"),
+            (EventsChange::Claim(_, names), Ok(applied)) => {
                 self.claims.extend(names.into_iter().map(|name| (name, applied.revision)));
-                self.has_news = true;
+                self.has_unread_events = true;
             }
-            (Events::Report(reports), Ok(_)) => {
+            (EventsChange::Report(reports), Ok(_)) => {
                 for report in reports {
-                    if let Some(courier) = self.couriers.get_mut(&report.name) {
-                        courier.reported(report);
+                    if let Some(worker) = self.workers.get_mut(&report.name) {
+                        worker.on_report_committed(report);
                     }
                 }
             }

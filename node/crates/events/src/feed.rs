@@ -1,8 +1,8 @@
-//! Events in pages, from this region's own state. Every region has the same ones in the same order.
+//! The paginated event feed, served from local state. Every region has the same events in the same order.
 
 use std::sync::Arc;
 
-use consensus::{Demand, ReadError, Watched};
+use consensus::{ReadConsistency, ReadError, WatchTopic};
 use domain::event::Position;
 use domain::{ClusterId, Revision};
 use state::view::{self, Freshness};
@@ -11,45 +11,44 @@ use tokio::sync::Semaphore;
 use crate::notice::{self, Notice};
 use crate::rows;
 
-/// Events in a page.
-const PAGE: usize = 500;
+const EVENTS_PER_PAGE: usize = 500;
 
-/// Where a reader begins.
+/// The point in the feed at which a client starts reading.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Start {
-    /// With the oldest event that is kept.
+pub enum FeedStart {
+    /// At the oldest retained event.
     Oldest,
-    /// With the next one that happens.
+    /// At the next event to occur.
     Now,
-    /// With those of this revision.
+    /// At the first event of this revision.
     From(Revision),
-    /// After the one with this id, or where a page ended.
+    /// After this event id or page cursor.
     After(String),
 }
 
-/// Some events.
+/// One page of the feed.
 #[derive(Clone, Debug)]
 pub struct Page {
     /// Oldest first.
     pub notices: Vec<Notice>,
-    /// The id after which the next page begins.
+    /// The cursor for the next page.
     pub next: String,
-    /// There is more already.
-    pub more: bool,
-    /// The state that it was read from.
+    /// More events are already available.
+    pub has_more: bool,
+    /// The revision at which the page was read.
     pub revision: Revision,
-    /// How sure that is of being the newest.
+    /// Whether the page may be stale.
     pub freshness: Freshness,
     end: Position,
 }
 
-/// Why there is no page. Nothing has changed.
+/// A failed feed read. It has no side effects.
 #[derive(Debug, thiserror::Error)]
 pub enum FeedError {
-    /// Asking again does not help.
-    #[error("`{0:.100}` is not the id of an event of this cluster")]
-    Id(String),
-    /// Asking again, or elsewhere, may help.
+    /// Not retryable.
+    #[error("`{0:.100}` is not a valid event id for this cluster")]
+    InvalidId(String),
+    /// Retryable, on this node or another.
     #[error(transparent)]
     Read(#[from] ReadError),
 }
@@ -57,64 +56,68 @@ pub enum FeedError {
 /// Reads events. Cheap to clone.
 #[derive(Clone)]
 pub struct Feed {
-    metadata: consensus::Handle,
-    /// However many read through all events, they take one thread from pulls and pushes.
-    turn: Arc<Semaphore>,
+    reads: consensus::Reads,
+    /// Limits all feed readers together to one blocking thread, so that they cannot starve pulls and pushes.
+    read_permits: Arc<Semaphore>,
 }
 
-/// Incarnation and position in an id of this cluster.
-fn parse(cluster: ClusterId, id: &str) -> Option<(u32, Position)> {
+/// Extracts the incarnation and position from an event id. Returns `None` for a malformed id or one from another
+/// cluster.
+fn parse_event_id(cluster: ClusterId, id: &str) -> Option<(u32, Position)> {
     let (incarnation, _) = id.trim_start_matches("gap-").strip_prefix(&format!("{cluster}-"))?.split_once('/')?;
     Some((incarnation.parse().ok()?, id.parse().ok()?))
 }
 
-/// Where a reader of some incarnation goes on. A recovery may have lost what it read last, and uses those revisions again.
-fn resume(incarnation: u32, position: Position, recoveries: &[(u32, Revision)]) -> Position {
+/// Rewinds a cursor to the first disaster recovery after its incarnation, if it points past that. A recovery may lose
+/// the latest events and reuse their revisions.
+fn resume_position(incarnation: u32, position: Position, recoveries: &[(u32, Revision)]) -> Position {
     let next = recoveries.iter().find(|(later, _)| *later > incarnation);
-    next.map_or(position, |(_, began)| position.min(Position::before(*began)))
+    next.map_or(position, |(_, recovered_at)| position.min(Position::before(*recovered_at)))
 }
 
 impl Feed {
-    /// The feed of a node.
-    pub fn new(metadata: consensus::Handle) -> Feed {
-        Feed { metadata, turn: Arc::new(Semaphore::new(1)) }
+    pub fn new(reads: consensus::Reads) -> Feed {
+        Feed { reads, read_permits: Arc::new(Semaphore::new(1)) }
     }
 
-    /// The cluster that ids name.
+    /// The cluster id that prefixes every event id.
     pub fn cluster(&self) -> ClusterId {
-        self.metadata.identity().cluster
+        self.reads.identity().cluster
     }
 
-    /// The next page, which may be empty.
-    pub async fn page(&self, start: &Start, demand: Demand) -> Result<Page, FeedError> {
-        let (view, cluster) = (self.metadata.view(demand, None).await?, self.cluster());
+    /// Reads one page, which may be empty.
+    pub async fn page(&self, start: &FeedStart, consistency: ReadConsistency) -> Result<Page, FeedError> {
+        let (view, cluster) = (self.reads.view(consistency, None).await?, self.cluster());
         let log = view.event_log().map_err(ReadError::from)?;
         let mut incarnation = view.meta().map_err(ReadError::from)?.map_or(0, |meta| meta.incarnation);
         let after = match start {
-            Start::Oldest => log.dropped,
-            Start::Now => log.newest,
-            Start::From(revision) => Position::before(*revision),
-            Start::After(id) => {
-                let (known, position) = parse(cluster, id).ok_or_else(|| FeedError::Id(id.clone()))?;
-                incarnation = incarnation.max(known);
-                resume(known, position, &log.recoveries)
+            FeedStart::Oldest => log.dropped,
+            FeedStart::Now => log.newest,
+            FeedStart::From(revision) => Position::before(*revision),
+            FeedStart::After(id) => {
+                let (cursor_incarnation, position) =
+                    parse_event_id(cluster, id).ok_or_else(|| FeedError::InvalidId(id.clone()))?;
+                incarnation = incarnation.max(cursor_incarnation);
+                resume_position(cursor_incarnation, position, &log.recoveries)
             }
         };
         let (revision, freshness) = (view.revision(), view.freshness());
-        let _turn = self.turn.acquire().await;
-        let notices = rows::read(view, move |view| Notice::after(view, after, PAGE)).await.map_err(ReadError::from)?;
+        let _permit = self.read_permits.acquire().await;
+        let notices = rows::read(view, move |view| Notice::read_after(view, after, EVENTS_PER_PAGE)).await;
+        let notices = notices.map_err(ReadError::from)?;
         let end = notices.last().map_or(after, Notice::position);
         let next = notice::id(cluster, incarnation, end);
-        Ok(Page { notices, next, more: end < log.newest, revision, freshness, end })
+        Ok(Page { notices, next, has_more: end < log.newest, revision, freshness, end })
     }
 
-    /// Waits until there are events after a page, or the state cannot say. Give it a deadline; it may be dropped.
-    pub async fn news(&self, page: &Page) {
-        let mut applied = self.metadata.watch(Watched::Applied);
-        let newest = || Ok::<_, view::Error>(self.metadata.local()?.event_log()?.newest);
+    /// Waits until there are events after `page`, or the state is unreadable. Cancel-safe. The caller must apply a
+    /// timeout.
+    pub async fn wait_for_events(&self, page: &Page) {
+        let mut applied = self.reads.watch(WatchTopic::Applied);
+        let newest = || Ok::<_, view::Error>(self.reads.local_view()?.event_log()?.newest);
         while newest().is_ok_and(|newest| newest <= page.end) && applied.changed().await.is_ok() {
-            // Many readers must not each look at every entry.
-            tokio::time::sleep(rows::PACE).await;
+            // Throttle, so that waiting readers do not all wake up for every log entry.
+            tokio::time::sleep(rows::POLL_INTERVAL).await;
         }
     }
 }
@@ -124,16 +127,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_from_before_a_recovery_misses_nothing_that_came_after_it() {
+    fn cursor_from_before_recovery_misses_no_later_events() {
         let (cluster, at) = (ClusterId([7; 16]), |revision| Position { revision: Revision(revision), number: 2 });
         let id = notice::id(cluster, 1, at(90));
-        assert_eq!(parse(cluster, &id), Some((1, at(90))));
-        assert_eq!(parse(cluster, &format!("gap-{id}")), Some((1, at(90))));
-        assert_eq!(parse(ClusterId([8; 16]), &id), None);
+        assert_eq!(parse_event_id(cluster, &id), Some((1, at(90))));
+        assert_eq!(parse_event_id(cluster, &format!("gap-{id}")), Some((1, at(90))));
+        assert_eq!(parse_event_id(ClusterId([8; 16]), &id), None);
         let recoveries = [(2, Revision(80)), (3, Revision(200))];
-        assert_eq!(resume(1, at(90), &recoveries), Position::before(Revision(80)));
-        assert_eq!(resume(1, at(70), &recoveries), at(70));
-        assert_eq!(resume(2, at(90), &recoveries), at(90));
-        assert_eq!(resume(3, at(300), &recoveries), at(300));
+        assert_eq!(resume_position(1, at(90), &recoveries), Position::before(Revision(80)));
+        assert_eq!(resume_position(1, at(70), &recoveries), at(70));
+        assert_eq!(resume_position(2, at(90), &recoveries), at(90));
+        assert_eq!(resume_position(3, at(300), &recoveries), at(300));
     }
 }

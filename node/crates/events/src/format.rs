@@ -1,126 +1,126 @@
-//! Which events a webhook sends, and how each format writes them. Plain functions.
+//! Event filtering and payload formats for webhooks: CloudEvents, Docker distribution and Azure Container Registry
+//! (ACR). Does no I/O.
 
 use std::borrow::Cow;
 
 use domain::ClusterId;
-use domain::calendar::timestamp;
+use domain::calendar::format_rfc3339;
 use domain::event::{Format, Kind};
 use serde_json::{Value, json};
-use state::rows::{Cause, Event, Fact, Subscription};
+use state::rows::{Event, EventData, EventOrigin, Subscription};
 
-use crate::notice::{Notice, compact};
+use crate::notice::{Notice, without_empty_fields};
 
 const JSON: &str = "application/json";
 const CLOUD_EVENT: &str = "application/cloudevents+json";
-const CLOUD_EVENTS: &str = "application/cloudevents-batch+json";
-/// Events in one request of the batched format.
+const CLOUD_EVENT_BATCH: &str = "application/cloudevents-batch+json";
+/// Maximum events per request in the batch format.
 const BATCH_MAX: usize = 100;
 
-/// What is known of the registry that speaks.
+/// Identifies the sending registry in payloads.
 #[derive(Clone, Debug)]
-pub(crate) struct Registry {
+pub(crate) struct RegistryInfo {
     pub(crate) cluster: ClusterId,
-    /// Name and public URL of each region, that of the sender first.
+    /// Name and public URL of each region. The sender's region comes first.
     pub(crate) regions: Vec<(String, String)>,
 }
 
-impl Registry {
-    /// URL and host of a region; those of the sender for one that is gone.
-    fn reach(&self, region: &str) -> (&str, &str) {
-        let found = self.regions.iter().find(|(name, _)| name == region).or(self.regions.first());
-        let url = found.map_or("", |(_, url)| url.trim_end_matches('/'));
+impl RegistryInfo {
+    /// Falls back to the sender's region if `region` was removed.
+    fn url_and_host(&self, region: &str) -> (&str, &str) {
+        let entry = self.regions.iter().find(|(name, _)| name == region).or(self.regions.first());
+        let url = entry.map_or("", |(_, url)| url.trim_end_matches('/'));
         (url, url.split_once("://").map_or(url, |(_, host)| host))
     }
 }
 
-/// A request before it is signed.
+/// An unsigned webhook request.
 #[derive(Clone, Debug)]
 pub(crate) struct Message {
-    /// The same whenever the same is sent.
+    /// Stable across retries of the same content.
     pub(crate) id: String,
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: String,
 }
 
 impl Message {
-    fn new(id: String, content_type: &str, body: &Value) -> Message {
-        Message::of_text(id, content_type, body.to_string())
-    }
-
-    fn of_text(id: String, content_type: &str, body: String) -> Message {
-        Message { id, headers: vec![("content-type".to_owned(), content_type.to_owned())], body }
+    fn new(id: String, content_type: &str, body: impl ToString) -> Message {
+        Message { id, headers: vec![("content-type".to_owned(), content_type.to_owned())], body: body.to_string() }
     }
 }
 
-/// How many events a request may have.
+/// Maximum events per request.
 pub(crate) fn batch_max(format: Format) -> usize {
     if format == Format::CloudEventsBatch { BATCH_MAX } else { 1 }
 }
 
-/// Whether a webhook sends this. `bound` names its region, if it has one.
-pub(crate) fn is_for(subscription: &Subscription, bound: Option<&str>, notice: &Notice) -> bool {
-    let Some(fact) = notice.fact() else { return true };
-    let is_elsewhere = fact.kind == Kind::RegionReady && subscription.region.is_some() && bound != Some(&fact.name);
-    // These formats have one word for both, and say it once for each tag.
-    let says_push = matches!(subscription.format, Format::DockerV1 | Format::DockerV2 | Format::Acr);
-    let is_said_twice = says_push && fact.is_tagged && subscription.kinds.has(Kind::TagMoved);
-    let is_skipped = fact.is_backfill && subscription.skip_backfill;
-    subscription.matches(fact) && !is_elsewhere && !is_said_twice && !is_skipped
+/// True if `notice` passes the webhook's filters. Gaps always pass.
+pub(crate) fn should_deliver(subscription: &Subscription, bound_region: Option<&str>, notice: &Notice) -> bool {
+    let Some(data) = notice.fact() else { return true };
+    let is_other_region =
+        data.kind == Kind::RegionReady && subscription.region.is_some() && bound_region != Some(&data.name);
+    // These formats report both a manifest push and a tag move as `push`, and send only one per tag.
+    let uses_push_action = matches!(subscription.format, Format::DockerV1 | Format::DockerV2 | Format::Acr);
+    let is_duplicate = uses_push_action && data.is_tagged && subscription.kinds.contains(Kind::TagMoved);
+    let is_skipped = data.is_backfill && subscription.skip_backfill;
+    subscription.matches(data) && !is_other_region && !is_duplicate && !is_skipped
 }
 
-/// The request for some notices: one, or up to [`batch_max`].
-pub(crate) fn message(format: Format, registry: &Registry, first: &Notice, more: &[Notice]) -> Message {
+/// Builds the request for one notice, or for a batch of up to [`batch_max`].
+pub(crate) fn message(format: Format, registry: &RegistryInfo, first: &Notice, more: &[Notice]) -> Message {
     let id = first.id(registry.cluster);
     match (format, first) {
         (Format::DockerV1 | Format::DockerV2, Notice::Event(event)) => {
-            Message::new(id.clone(), docker_type(format), &json!({ "events": [docker(registry, &id, event)] }))
+            let body = json!({ "events": [docker_payload(registry, &id, event)] });
+            Message::new(id, docker_content_type(format), body)
         }
-        (Format::Acr, Notice::Event(event)) => Message::new(id.clone(), JSON, &acr(registry, &id, event)),
-        (Format::CloudEvents, _) => Message::of_text(id, CLOUD_EVENT, cloud_text(registry, first).into_owned()),
+        (Format::Acr, Notice::Event(event)) => Message::new(id.clone(), JSON, acr_payload(registry, &id, event)),
+        (Format::CloudEvents, _) => Message::new(id, CLOUD_EVENT, cloud_event_text(registry, first)),
         (Format::CloudEventsBatch, _) => {
-            let all: Vec<_> = std::iter::once(first).chain(more).map(|notice| cloud_text(registry, notice)).collect();
+            let all: Vec<_> =
+                std::iter::once(first).chain(more).map(|notice| cloud_event_text(registry, notice)).collect();
             let id = more.last().map_or(id.clone(), |last| format!("{id}-{}", last.position()));
-            Message::of_text(id, CLOUD_EVENTS, ["[", &all.join(","), "]"].concat())
+            Message::new(id, CLOUD_EVENT_BATCH, ["[", &all.join(","), "]"].concat())
         }
         _ => wrap(format, registry, id, first.to_json(registry.cluster)),
     }
 }
 
-/// A request that tells of nothing, and that a receiver which works takes.
-pub(crate) fn ping(format: Format, registry: &Registry, at_ms: u64) -> Message {
+/// Builds a request without events, which any healthy receiver accepts.
+pub(crate) fn ping(format: Format, registry: &RegistryInfo, at_ms: u64) -> Message {
     let id = format!("ping-{}-{at_ms}", registry.cluster);
-    wrap(format, registry, id.clone(), json!({ "id": id, "kind": "ping", "time": timestamp(at_ms) }))
+    wrap(format, registry, id.clone(), json!({ "id": id, "kind": "ping", "time": format_rfc3339(at_ms) }))
 }
 
-/// Our own JSON within a format.
-fn wrap(format: Format, registry: &Registry, id: String, data: Value) -> Message {
+/// Wraps Longshore's native JSON in the envelope of `format`.
+fn wrap(format: Format, registry: &RegistryInfo, id: String, data: Value) -> Message {
     let kind = data["kind"].as_str().unwrap_or_default().to_owned();
     match format {
-        // GitLab refuses an envelope with an action that it does not know, and takes an empty one.
+        // GitLab rejects an envelope with an unknown action, but accepts an empty one.
         Format::DockerV1 | Format::DockerV2 => {
-            Message::new(id, docker_type(format), &json!({ "events": [], kind: data }))
+            Message::new(id, docker_content_type(format), json!({ "events": [], kind: data }))
         }
         Format::Acr => {
-            let said = json!({
-                "id": uuid(&id), "timestamp": data["time"], "action": kind, "after": data["after"], "through": data["through"],
+            let payload = json!({
+                "id": uuid(&id), "timestamp": data["time"], "action": kind,
+                "after": data["after"], "through": data["through"],
             });
-            Message::new(id, JSON, &compact(said))
+            Message::new(id, JSON, without_empty_fields(payload))
         }
-        Format::CloudEvents => Message::new(id, CLOUD_EVENT, &cloud_event(registry, data)),
-        Format::CloudEventsBatch => Message::new(id, CLOUD_EVENTS, &json!([cloud_event(registry, data)])),
+        Format::CloudEvents => Message::new(id, CLOUD_EVENT, cloud_event(registry, data)),
+        Format::CloudEventsBatch => Message::new(id, CLOUD_EVENT_BATCH, json!([cloud_event(registry, data)])),
         Format::CloudEventsBinary => {
             let mut message = Message::new(id, JSON, &data);
             let event = cloud_event(registry, data);
             let header = |name| Some((format!("ce-{name}"), event[name].as_str()?.to_owned()));
-            message
-                .headers
-                .extend(["specversion", "id", "source", "type", "subject", "time"].into_iter().filter_map(header));
+            let attributes = ["specversion", "id", "source", "type", "subject", "time"];
+            message.headers.extend(attributes.into_iter().filter_map(header));
             message
         }
     }
 }
 
-fn cloud_text<'a>(registry: &Registry, notice: &'a Notice) -> Cow<'a, str> {
+fn cloud_event_text<'a>(registry: &RegistryInfo, notice: &'a Notice) -> Cow<'a, str> {
     let write = || cloud_event(registry, notice.to_json(registry.cluster)).to_string();
     match notice {
         Notice::Event(event) => event.cloud_event.get_or_init(write).into(),
@@ -128,9 +128,9 @@ fn cloud_text<'a>(registry: &Registry, notice: &'a Notice) -> Cow<'a, str> {
     }
 }
 
-/// Source: CloudEvents 1.0, "Context Attributes" and the JSON event format.
-fn cloud_event(registry: &Registry, data: Value) -> Value {
-    compact(json!({
+/// Follows CloudEvents 1.0, "Context Attributes" and the JSON event format.
+fn cloud_event(registry: &RegistryInfo, data: Value) -> Value {
+    without_empty_fields(json!({
         "specversion": "1.0",
         "id": data["id"],
         "source": format!("urn:longshore:{}", registry.cluster),
@@ -142,14 +142,14 @@ fn cloud_event(registry: &Registry, data: Value) -> Value {
     }))
 }
 
-fn docker_type(format: Format) -> &'static str {
+fn docker_content_type(format: Format) -> &'static str {
     match format {
         Format::DockerV2 => "application/vnd.docker.distribution.events.v2+json",
         _ => "application/vnd.docker.distribution.events.v1+json",
     }
 }
 
-/// An id as receivers of distribution and ACR parse it. Source: RFC 9562 §5.8.
+/// Derives a version 8 UUID (RFC 9562 §5.8) from an event id, because distribution and ACR receivers expect a UUID.
 fn uuid(id: &str) -> String {
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&blake3::hash(id.as_bytes()).as_bytes()[..16]);
@@ -158,51 +158,55 @@ fn uuid(id: &str) -> String {
     domain::upload_id::uuid(&bytes)
 }
 
-/// The region that an event names as its host: where the image has arrived, or else where the request came in.
-fn region_of(event: &Event) -> &str {
-    if event.fact.kind == Kind::RegionReady { &event.fact.name } else { &event.cause.region }
+/// The region to report as the host: the one that replicated the image for `region-ready`, otherwise the one that
+/// accepted the request.
+fn host_region(event: &Event) -> &str {
+    if event.data.kind == Kind::RegionReady { &event.data.name } else { &event.origin.region }
 }
 
-/// Source: "Azure Container Registry webhook reference". The log does not know user agents.
-fn acr(registry: &Registry, id: &str, event: &Event) -> Value {
-    let Fact { kind, repository, tag, digest, media_type, size, .. } = &event.fact;
+/// Follows the "Azure Container Registry webhook reference". The user agent is a constant, because events do not record
+/// it.
+fn acr_payload(registry: &RegistryInfo, id: &str, event: &Event) -> Value {
+    let EventData { kind, repository, tag, digest, media_type, size, .. } = &event.data;
     let (action, method, size) = match kind {
         Kind::ManifestDeleted | Kind::TagDeleted | Kind::BlobDeleted => ("delete", "DELETE", None),
         Kind::BlobMounted => ("mount", "POST", *size),
         _ => ("push", "PUT", *size),
     };
-    let target = compact(json!({
+    let target = without_empty_fields(json!({
         "mediaType": media_type,
         "size": size,
         "length": size,
-        // With a digest receivers would take it that the manifest is gone.
+        // Given a digest, receivers would assume that the manifest was deleted too.
         "digest": digest.filter(|_| *kind != Kind::TagDeleted).map(|digest| digest.to_string()),
         "repository": repository.as_ref().map(ToString::to_string),
         "tag": tag.as_ref().map(ToString::to_string),
     }));
-    let (_, host) = registry.reach(region_of(event));
-    // What the cluster does by itself has no request: receivers get the event's id, for they expect one.
-    let request = if event.cause.request.is_empty() { &uuid(id) } else { &event.cause.request };
+    let (_, host) = registry.url_and_host(host_region(event));
+    // Receivers expect a request id. Events that the cluster itself causes have none, so use the event id.
+    let request = if event.origin.request.is_empty() { &uuid(id) } else { &event.origin.request };
     let request = json!({ "id": request, "host": host, "method": method, "useragent": "longshore" });
-    json!({ "id": uuid(id), "timestamp": timestamp(event.cause.at_ms), "action": action, "target": target, "request": request })
+    let timestamp = format_rfc3339(event.origin.at_ms);
+    json!({ "id": uuid(id), "timestamp": timestamp, "action": action, "target": target, "request": request })
 }
 
-/// What ACR says, and more. Source: distribution, "Work with notifications".
-fn docker(registry: &Registry, id: &str, event: &Event) -> Value {
-    let (Event { cause: Cause { actor, address, .. }, fact, .. }, region) = (event, region_of(event));
-    let (mut said, (url, host)) = (acr(registry, id, event), registry.reach(region));
-    said["request"]["addr"] = address.as_str().into();
-    said["actor"] = json!({ "name": actor });
-    said["source"] = json!({ "addr": host, "instanceID": region });
+/// A superset of the ACR payload. Follows "Work with notifications" in the distribution documentation.
+fn docker_payload(registry: &RegistryInfo, id: &str, event: &Event) -> Value {
+    let (Event { origin: EventOrigin { actor, address, .. }, data, .. }, region) = (event, host_region(event));
+    let (mut payload, (url, host)) = (acr_payload(registry, id, event), registry.url_and_host(region));
+    payload["request"]["addr"] = address.as_str().into();
+    payload["actor"] = json!({ "name": actor });
+    payload["source"] = json!({ "addr": host, "instanceID": region });
     let mut resource = "manifests";
-    if fact.kind == Kind::BlobMounted {
+    if data.kind == Kind::BlobMounted {
         resource = "blobs";
-        said["target"]["mediaType"] = "application/octet-stream".into();
-        said["target"]["fromRepository"] = fact.name.as_str().into();
+        payload["target"]["mediaType"] = "application/octet-stream".into();
+        payload["target"]["fromRepository"] = data.name.as_str().into();
     }
-    if let Some((repository, digest)) = fact.repository.as_ref().zip(fact.digest).filter(|_| said["action"] != "delete")
+    if let Some((repository, digest)) =
+        data.repository.as_ref().zip(data.digest).filter(|_| payload["action"] != "delete")
     {
-        said["target"]["url"] = format!("{url}/v2/{repository}/{resource}/{digest}").into();
+        payload["target"]["url"] = format!("{url}/v2/{repository}/{resource}/{digest}").into();
     }
-    said
+    payload
 }

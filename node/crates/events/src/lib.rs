@@ -1,32 +1,35 @@
-//! Floor 4: tells others what happened. The events themselves are rows that `apply` writes; the feed and the webhooks read them.
+//! Layer 5: the event feed and webhook delivery. Both read the event rows that the state machine writes in `apply`.
 //!
 //! ```text
-//! handle               the door: what operators ask of webhooks
-//! dispatch, arrivals   sends for the webhooks that this node owns; says which images this region has whole
-//! sender               one request to a receiver
-//! feed, queue, format  events in pages; what a webhook sends next (no I/O); how it is written
-//! secrets, egress      what is sealed of a webhook; where one may send
-//! notice, answer       an event or a gap; what came of a request
-//! rows                 reads of the state, off the async threads
+//! handle               public API: webhook management and status
+//! dispatch, arrivals   delivery for the webhooks this node owns; reports of fully replicated images
+//! sender               signed HTTP requests to a receiver
+//! feed, queue, format  paginated event feed; ordering and retries (no I/O); payload formats
+//! secrets, egress      encrypted webhook settings; SSRF protection
+//! notice, status       an event or a gap; the outcome of a request
+//! rows                 state reads on the blocking thread pool
+//! metadata             the handles to `consensus`
 //! ```
 
-mod answer;
 mod arrivals;
 mod dispatch;
 mod egress;
 mod feed;
 mod format;
 mod handle;
+mod metadata;
 mod notice;
 mod queue;
 mod rows;
 mod secrets;
 mod sender;
+mod status;
 
-pub use answer::Answer;
-pub use egress::is_never_asked;
-pub use feed::{Feed, FeedError, Page, Start};
-pub use handle::{Error, Handle, NewWebhook, Standing};
+pub use egress::is_always_blocked;
+pub use feed::{Feed, FeedError, FeedStart, Page};
+pub use handle::{Error, Handle, NewWebhook, WebhookStatus};
+pub use metadata::Metadata;
 pub use notice::{Notice, SharedEvent};
-pub use secrets::place as sealing_context;
-pub use sender::Reply;
+pub use secrets::sealing_context;
+pub use sender::DeliveryOutcome;
+pub use status::DeliveryStatus;

@@ -1,36 +1,35 @@
-//! What a reader is told: an event, or that some are no longer kept.
+//! The entries of the event stream: events, and gaps that replace expired events.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use domain::ClusterId;
-use domain::calendar::timestamp;
+use domain::calendar::format_rfc3339;
 use domain::event::{Kind, Position};
 use serde_json::{Value, json};
-use state::rows::{Cause, Event, Fact};
+use state::rows::{Event, EventData, EventOrigin};
 use state::view::{self, View};
 
 /// An event or a gap. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// Something happened.
     Event(Arc<SharedEvent>),
-    /// The reader is too far behind: exactly the events between these two are no longer kept.
+    /// The reader fell too far behind. Exactly the events in `(after, through]` have expired.
     Gap {
-        /// The last that it has had.
+        /// The last event that the reader received.
         after: Position,
-        /// The last that it has missed.
+        /// The last event that the reader missed.
         through: Position,
-        /// Incarnation of the cluster that says so.
+        /// The cluster's incarnation when the gap was detected.
         incarnation: u32,
     },
 }
 
-/// An event as all webhooks have it that read it together.
+/// An event shared by all webhooks that read it in the same page.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SharedEvent {
     event: Event,
-    /// Its text as a CloudEvent, written by the first that sends it.
+    /// The serialized CloudEvent, cached by the first webhook that sends it.
     pub(crate) cloud_event: OnceLock<String>,
 }
 
@@ -48,13 +47,13 @@ impl From<Event> for Notice {
     }
 }
 
-/// The id of what stands at a position: the same in every region, and never that of another event.
+/// Formats an event id. Ids are unique, and identical in every region.
 pub(crate) fn id(cluster: ClusterId, incarnation: u32, position: Position) -> String {
     format!("{cluster}-{incarnation}/{position}")
 }
 
-/// An object without the fields that say nothing.
-pub(crate) fn compact(mut value: Value) -> Value {
+/// Removes null and empty-string fields from a JSON object.
+pub(crate) fn without_empty_fields(mut value: Value) -> Value {
     if let Some(fields) = value.as_object_mut() {
         fields.retain(|_, field| !field.is_null() && field.as_str() != Some(""));
     }
@@ -62,8 +61,8 @@ pub(crate) fn compact(mut value: Value) -> Value {
 }
 
 impl Notice {
-    /// What comes after a position, oldest first: at most `limit`, which is 1 or more.
-    pub(crate) fn after(view: &View, after: Position, limit: usize) -> Result<Vec<Notice>, view::Error> {
+    /// Reads up to `limit` notices after a position, oldest first. `limit` must be at least 1.
+    pub(crate) fn read_after(view: &View, after: Position, limit: usize) -> Result<Vec<Notice>, view::Error> {
         let (log, mut notices) = (view.event_log()?, Vec::new());
         if after < log.dropped {
             let incarnation = view.meta()?.map_or(0, |meta| meta.incarnation);
@@ -75,7 +74,7 @@ impl Notice {
         Ok(notices)
     }
 
-    /// Where a reader stands who has had it.
+    /// The reader's cursor after it has consumed this notice.
     pub fn position(&self) -> Position {
         match self {
             Notice::Event(event) => event.position,
@@ -83,42 +82,51 @@ impl Notice {
         }
     }
 
-    /// What happened; none for a gap.
-    pub fn fact(&self) -> Option<&Fact> {
+    /// The event's content, or `None` for a gap.
+    pub fn fact(&self) -> Option<&EventData> {
         match self {
-            Notice::Event(event) => Some(&event.fact),
+            Notice::Event(event) => Some(&event.data),
             Notice::Gap { .. } => None,
         }
     }
 
-    /// The name of its kind.
     pub fn kind(&self) -> &'static str {
-        self.fact().map_or("gap", |fact| fact.kind.name())
+        self.fact().map_or("gap", |data| data.kind.name())
     }
 
-    /// By which a receiver knows it again, and after which a reader goes on.
+    /// The id that receivers deduplicate by, and that feed clients resume from.
     pub fn id(&self, cluster: ClusterId) -> String {
         match self {
-            Notice::Event(event) => id(cluster, event.cause.incarnation, event.position),
+            Notice::Event(event) => id(cluster, event.origin.incarnation, event.position),
             Notice::Gap { through, incarnation, .. } => format!("gap-{}", id(cluster, *incarnation, *through)),
         }
     }
 
-    /// As the feed and the data of a CloudEvent have it (docs/events.md).
+    /// The JSON used in the feed and as CloudEvent `data` (docs/reference/events.md).
     pub fn to_json(&self, cluster: ClusterId) -> Value {
         let mut value = match self {
             Notice::Gap { after, through, .. } => json!({ "after": after.to_string(), "through": through.to_string() }),
             Notice::Event(event) => {
-                let Cause { at_ms, actor, region, request, incarnation: _, address: _ } = &event.cause;
-                let Fact { kind, repository, tag, digest, media_type, size, previous, name, is_tagged: _, is_backfill } =
-                    &event.fact;
-                let named = match kind {
+                let EventOrigin { at_ms, actor, region, request, incarnation: _, address: _ } = &event.origin;
+                let EventData {
+                    kind,
+                    repository,
+                    tag,
+                    digest,
+                    media_type,
+                    size,
+                    previous,
+                    name,
+                    is_tagged: _,
+                    is_backfill,
+                } = &event.data;
+                let name_key = match kind {
                     Kind::PolicyChanged => "prefix",
                     Kind::BlobMounted => "from",
                     _ => "region",
                 };
-                compact(json!({
-                    "time": timestamp(*at_ms),
+                without_empty_fields(json!({
+                    "time": format_rfc3339(*at_ms),
                     "actor": actor,
                     "accepted_in": region,
                     "request_id": request,
@@ -128,7 +136,7 @@ impl Notice {
                     "previous_digest": previous.map(|digest| digest.to_string()),
                     "media_type": media_type,
                     "size": size,
-                    named: name,
+                    name_key: name,
                     "backfill": is_backfill.then_some(true),
                 }))
             }

@@ -1,26 +1,26 @@
-//! The one door to sled: a cache of this node's own, rebuildable knowledge.
+//! A wrapper of sled, for node-local data that can be rebuilt.
 //!
-//! sled 0.34 does not survive power cuts (its `flush` is no fsync and a damaged tree may open empty), so nothing whose
-//! loss breaks a promise lives here: whoever stores something must be able to make it again. A marker file tells
-//! whether the last process closed the cache properly; without it, or when sled panics or fails while opening, the
-//! directory is discarded and the owner is told to rebuild.
+//! sled 0.34 does not survive power failures: its `flush` is not an fsync, and a corrupt tree may open as empty. So no
+//! durability guarantee may depend on this cache. A marker file records a clean shutdown. If the marker is missing, or
+//! sled fails or panics while opening, the data is discarded and the caller must rebuild it.
 //!
-//! Layout: `<directory>/CLEAN` (the marker, removed at start) and `<directory>/tree/` (sled's files).
+//! Layout: `<directory>/CLEAN` (the marker, removed on open) and `<directory>/tree/` (sled's files).
 
 use std::fs;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use crate::guard::guarded;
+use parking_lot::Mutex;
 
-/// Largest value accepted. Unit: bytes. sled keeps larger ones in files of their own that it never syncs.
+use crate::panics::catch_panic;
+
+/// sled stores larger values in separate files, which it never syncs.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
-/// Cache memory unless configured. Unit: bytes.
+/// The default memory limit.
 pub const CACHE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// How long a close waits for sled's threads: 5 seconds. Past it the rows are not kept.
+/// Closing waits up to 5 seconds for sled's threads. After a timeout, the next open discards the data.
 const RELEASE_POLLS_MAX: usize = 5000;
 const RELEASE_POLL: Duration = Duration::from_millis(1);
 const MARKER: &str = "CLEAN";
@@ -30,160 +30,121 @@ const MARKER_TEXT: &[u8] = b"longshore cache 1\n";
 /// A key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
-/// How to open a cache.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Its directory, made when absent. Whatever is in it may be deleted.
+    /// Created if missing. The cache may delete its contents.
     pub directory: PathBuf,
-    /// Memory for cached pages. Unit: bytes.
+    /// The memory limit for cached pages.
     pub cache_bytes: u64,
 }
 
-impl Config {
-    /// A cache in `directory` with the default memory.
-    pub fn new(directory: impl Into<PathBuf>) -> Self {
-        Config { directory: directory.into(), cache_bytes: CACHE_BYTES }
-    }
-}
-
-/// Whether what the previous process stored is still there.
+/// Whether the previous process's data survived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contents {
-    /// The last process closed the cache; its rows are here.
-    Kept,
+    /// The cache was closed cleanly.
+    Preserved,
     /// The cache is empty and must be rebuilt.
     Empty,
 }
 
-/// Why the cache failed. The owner goes on without it.
+/// A cache failure. The caller should continue without the cache.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The directory cannot be made, read or emptied.
+    /// The directory cannot be created, read or cleared.
     #[error("cache directory `{path}` cannot be used: {source}")]
-    Directory {
-        /// The directory.
-        path: PathBuf,
-        /// What the system said.
-        source: std::io::Error,
-    },
+    Directory { path: PathBuf, source: std::io::Error },
     /// sled failed.
     #[error("cache failed: {detail}")]
-    Failed {
-        /// What it said.
-        detail: String,
-    },
+    Failed { detail: String },
     /// A value above [`VALUE_BYTES_MAX`].
     #[error("cached value has {given} bytes, at most {VALUE_BYTES_MAX} are allowed")]
-    TooLarge {
-        /// Bytes given.
-        given: usize,
-    },
-    /// The cache was closed.
+    TooLarge { given: usize },
     #[error("cache is closed")]
     Closed,
 }
 
 /// An ordered map of bytes to bytes. All methods block; call them off the async threads.
+#[derive(derive_more::Debug)]
 pub struct Cache {
     directory: PathBuf,
+    #[debug(skip)]
     db: Mutex<Option<sled::Db>>,
 }
 
-impl std::fmt::Debug for Cache {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Cache").field("directory", &self.directory).finish_non_exhaustive()
-    }
-}
-
 impl Cache {
-    /// Opens the cache, discarding what an unclean end left behind. An error means that not even an empty cache could
-    /// be made.
+    /// Opens the cache, and discards its data after an unclean shutdown. Fails only if even an empty cache cannot be
+    /// created.
     pub fn open(config: &Config) -> Result<(Self, Contents), Error> {
         let directory = &config.directory;
         let tree = directory.join(TREE);
-        let at_directory = |source| Error::Directory { path: directory.clone(), source };
-        fs::create_dir_all(directory).map_err(at_directory)?;
-        let clean = take_marker(directory).map_err(at_directory)?;
+        let directory_error = |source| Error::Directory { path: directory.clone(), source };
+        fs::create_dir_all(directory).map_err(directory_error)?;
+        let cache = |db| Cache { directory: directory.clone(), db: Mutex::new(Some(db)) };
+        let clean = take_marker(directory).map_err(directory_error)?;
         if clean
             && tree.is_dir()
             && let Ok(db) = open_tree(&tree, config.cache_bytes)
         {
-            return Ok((Cache::of(directory, db), Contents::Kept));
+            return Ok((cache(db), Contents::Preserved));
         }
-        tracing::info!(directory = %directory.display(), clean, "cache is discarded and will be rebuilt");
-        remove_all(&tree).map_err(at_directory)?;
+        tracing::info!(directory = %directory.display(), clean, "discarding the cache; it will be rebuilt");
+        remove_all(&tree).map_err(directory_error)?;
         let db = open_tree(&tree, config.cache_bytes)?;
-        Ok((Cache::of(directory, db), Contents::Empty))
+        Ok((cache(db), Contents::Empty))
     }
 
-    fn of(directory: &Path, db: sled::Db) -> Self {
-        Cache { directory: directory.to_path_buf(), db: Mutex::new(Some(db)) }
+    /// Runs `work` on the tree. An error or a panic in sled closes the cache permanently.
+    fn with_db<T>(&self, work: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, Error> {
+        let db = self.db.lock().clone().ok_or(Error::Closed)?;
+        // After a failure no marker is written, so the next start discards the tree.
+        call_sled(|| work(&db)).inspect_err(|_| *self.db.lock() = None)
     }
 
-    fn slot(&self) -> MutexGuard<'_, Option<sled::Db>> {
-        self.db.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
-    /// Runs `work` on the open tree; a panic inside sled becomes an error and closes the cache for good.
-    fn with<T>(&self, work: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, Error> {
-        let db = self.slot().clone().ok_or(Error::Closed)?;
-        let outcome = match guarded(|| work(&db)) {
-            Ok(Ok(value)) => return Ok(value),
-            Ok(Err(error)) => error.to_string(),
-            Err(panic) => panic,
-        };
-        // Without its marker the tree is discarded at the next start.
-        *self.slot() = None;
-        Err(Error::Failed { detail: outcome })
-    }
-
-    /// The value of a key.
     pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        self.with(|db| Ok(db.get(key)?.map(|value| value.to_vec())))
+        self.with_db(|db| Ok(db.get(key)?.map(|value| value.to_vec())))
     }
 
-    /// Stores a value.
     pub fn put(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         if value.len() > VALUE_BYTES_MAX {
             return Err(Error::TooLarge { given: value.len() });
         }
-        self.with(|db| db.insert(key, value).map(|_| ()))
+        self.with_db(|db| db.insert(key, value).map(|_| ()))
     }
 
-    /// Removes a key; absent is fine.
+    /// Succeeds if the key does not exist.
     pub fn delete(&self, key: &[u8]) -> Result<(), Error> {
-        self.with(|db| db.remove(key).map(|_| ()))
+        self.with_db(|db| db.remove(key).map(|_| ()))
     }
 
     /// At most `limit` rows between the bounds, in key order.
     pub fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, limit: usize) -> Result<Vec<Row>, Error> {
-        self.with(|db| {
+        self.with_db(|db| {
             let rows = db.range::<&[u8], _>((from, to)).take(limit);
             rows.map(|row| row.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
         })
     }
 
-    /// Writes everything down and leaves the marker, so that the next open keeps the rows. Later calls fail with
+    /// Syncs the data and writes the marker, so that the next open keeps the rows. Later calls fail with
     /// [`Error::Closed`].
     pub fn close(&self) -> Result<(), Error> {
-        let db = self.slot().take().ok_or(Error::Closed)?;
-        let flushed = guarded(|| db.flush());
-        if guarded(|| drop(db)).is_err() || !matches!(flushed, Ok(Ok(_))) {
+        let db = self.db.lock().take().ok_or(Error::Closed)?;
+        let flushed = catch_panic(|| db.flush());
+        if catch_panic(|| drop(db)).is_err() || !matches!(flushed, Ok(Ok(_))) {
             return Err(Error::Failed { detail: "the tree could not be flushed".to_owned() });
         }
-        let at_directory = |source| Error::Directory { path: self.directory.clone(), source };
+        let directory_error = |source| Error::Directory { path: self.directory.clone(), source };
         let tree = self.directory.join(TREE);
-        wait_until_released(&tree.join("db")).map_err(at_directory)?;
-        sync_files(&tree).map_err(at_directory)?;
+        wait_until_released(&tree.join("db")).map_err(directory_error)?;
+        sync_files(&tree).map_err(directory_error)?;
         let marker = self.directory.join(MARKER);
         fs::write(&marker, MARKER_TEXT)
             .and_then(|()| fs::File::open(&marker)?.sync_all())
             .and_then(|()| fs::File::open(&self.directory)?.sync_all())
-            .map_err(at_directory)
+            .map_err(directory_error)
     }
 }
 
-/// Waits until sled's own threads have let go of its file: until then they may write, and nobody else can open it.
+/// Waits until sled's background threads unlock the file. Until then they may write to it, and it cannot be reopened.
 fn wait_until_released(file: &Path) -> std::io::Result<()> {
     let file = fs::File::open(file)?;
     for _ in 0..RELEASE_POLLS_MAX {
@@ -196,7 +157,7 @@ fn wait_until_released(file: &Path) -> std::io::Result<()> {
     Err(std::io::ErrorKind::TimedOut.into())
 }
 
-/// Removes the marker durably; true when it was there and whole.
+/// Removes the marker durably, and returns whether it was valid.
 fn take_marker(directory: &Path) -> std::io::Result<bool> {
     let marker = directory.join(MARKER);
     let text = match fs::read(&marker) {
@@ -222,15 +183,15 @@ fn remove_all(path: &Path) -> std::io::Result<()> {
 }
 
 fn open_tree(path: &Path, cache_bytes: u64) -> Result<sled::Db, Error> {
-    let opened = guarded(|| sled::Config::new().path(path).cache_capacity(cache_bytes).open());
-    match opened {
-        Ok(Ok(db)) => Ok(db),
-        Ok(Err(error)) => Err(Error::Failed { detail: error.to_string() }),
-        Err(panic) => Err(Error::Failed { detail: panic }),
-    }
+    call_sled(|| sled::Config::new().path(path).cache_capacity(cache_bytes).open())
 }
 
-/// sled's flush leaves file contents to the kernel; the marker may only promise what is on the disk.
+fn call_sled<T>(work: impl FnOnce() -> sled::Result<T>) -> Result<T, Error> {
+    let result = catch_panic(work).map_err(|detail| Error::Failed { detail })?;
+    result.map_err(|error| Error::Failed { detail: error.to_string() })
+}
+
+/// sled's flush does not sync, and the marker must only be written once the data is durable.
 fn sync_files(directory: &Path) -> std::io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -248,11 +209,11 @@ mod tests {
     use super::*;
 
     fn open(directory: &Path) -> (Cache, Contents) {
-        Cache::open(&Config::new(directory)).unwrap()
+        Cache::open(&Config { directory: directory.into(), cache_bytes: CACHE_BYTES }).unwrap()
     }
 
     #[test]
-    fn rows_survive_a_clean_close_and_nothing_else() {
+    fn rows_survive_only_a_clean_close() {
         let directory = tempfile::tempdir().unwrap();
         let (cache, contents) = open(directory.path());
         assert_eq!(contents, Contents::Empty);
@@ -268,7 +229,7 @@ mod tests {
         assert!(matches!(cache.get(&[4]), Err(Error::Closed)));
 
         let (cache, contents) = open(directory.path());
-        assert_eq!(contents, Contents::Kept);
+        assert_eq!(contents, Contents::Preserved);
         assert_eq!(cache.range(Bound::Unbounded, Bound::Unbounded, 1000).unwrap().len(), 99);
         drop(cache);
 
@@ -279,18 +240,18 @@ mod tests {
     }
 
     #[test]
-    fn a_close_waits_until_the_last_thread_has_let_go_of_the_file() {
+    fn close_waits_for_file_lock_release() {
         let directory = tempfile::tempdir().unwrap();
         let (cache, _) = open(directory.path());
         cache.put(b"key", b"value").unwrap();
-        let held = cache.slot().clone().unwrap();
+        let held = cache.db.lock().clone().unwrap();
         let late = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(50));
             drop(held);
         });
         cache.close().unwrap();
         let (cache, contents) = open(directory.path());
-        assert_eq!(contents, Contents::Kept);
+        assert_eq!(contents, Contents::Preserved);
         assert_eq!(cache.get(b"key").unwrap().as_deref(), Some(b"value".as_slice()));
         late.join().unwrap();
     }
@@ -310,7 +271,7 @@ mod tests {
         cache.put(b"key", b"again").unwrap();
         drop(cache);
 
-        // A file where the directory should be, and a marker that is not ours.
+        // Replace the tree directory with a file, and write an invalid marker.
         fs::remove_dir_all(directory.path().join(TREE)).unwrap();
         fs::write(directory.path().join(TREE), b"file").unwrap();
         fs::write(directory.path().join(MARKER), b"other").unwrap();

@@ -1,8 +1,7 @@
-//! Blobs: is it there, read it, unlink it.
+//! Blob operations: HEAD, GET and DELETE.
 
-use blobs::handle::ByteStream;
 use consensus::Origin;
-use domain::{ByteRange, Digest, Reference, RepositoryName, Revision};
+use domain::{Digest, Reference, RepositoryName, Revision};
 use replication::handle::FetchError;
 use state::command::Command;
 use state::outcome::Refusal;
@@ -11,226 +10,149 @@ use state::{View, rows, view};
 use crate::condition::{Condition, current_text};
 use crate::deletion::Deletions;
 use crate::fault::{AsOf, ReadFault, WriteFault};
-use crate::read::{Asked, Consistency, Reads};
+use crate::read::{Consistency, MetadataClient, ReadOptions};
 
-/// Why a blob is not shown.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ReadError {
-    /// Proved: the repository does not hold it, or it is about to be collected and must be uploaded again. HTTP 404.
+    /// The blob is not in the repository, or is close to garbage collection and must be uploaded again. Confirmed by a
+    /// linearizable read at `revision`. HTTP 404.
     #[error("blob `{digest}` is not known in `{repository}`")]
-    Unknown {
-        /// The blob.
-        digest: Digest,
-        /// The repository.
-        repository: RepositoryName,
-        /// The state that says so.
-        revision: Revision,
-    },
-    /// Its bytes cannot be had now. HTTP 503, never 404.
+    Unknown { digest: Digest, repository: RepositoryName, revision: Revision },
+    /// The blob exists, but its data is currently unavailable. HTTP 503, never 404.
     #[error(transparent)]
     Fetch(#[from] FetchError),
-    /// The answer cannot be proved.
     #[error(transparent)]
     Read(#[from] ReadFault),
 }
 
-impl ReadError {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            ReadError::Unknown { .. } => false,
-            ReadError::Fetch(_) => true,
-            ReadError::Read(fault) => fault.is_retryable(),
-        }
-    }
-
-    /// Reads change nothing.
-    pub fn has_no_side_effects(&self) -> bool {
-        true
-    }
-}
-
-/// Why a blob was not unlinked.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeleteError {
-    /// The repository does not hold it. HTTP 404.
+    /// HTTP 404.
     #[error("blob `{digest}` is not known in `{repository}`")]
-    Unknown {
-        /// The blob.
-        digest: Digest,
-        /// The repository.
-        repository: RepositoryName,
-    },
-    /// A manifest of the repository names it. HTTP 405.
-    #[error("blob `{digest}` is named by a manifest of `{repository}`; delete that manifest first")]
-    Referenced {
-        /// The blob.
-        digest: Digest,
-        /// The repository.
-        repository: RepositoryName,
-    },
-    /// `If-Match` or `If-None-Match` does not hold. HTTP 412.
-    #[error("the precondition does not hold: {}", current_text(Some(*.current)))]
-    Precondition {
-        /// What is there now.
-        current: Digest,
-    },
-    /// The write was not done, or is not known to be.
+    Unknown { digest: Digest, repository: RepositoryName },
+    /// HTTP 405.
+    #[error("blob `{digest}` is referenced by a manifest in `{repository}`; delete that manifest first")]
+    Referenced { digest: Digest, repository: RepositoryName },
+    /// `If-Match` or `If-None-Match` failed. HTTP 412.
+    #[error("precondition failed: {}", current_text(Some(*.current)))]
+    Precondition { current: Digest },
     #[error(transparent)]
     Write(#[from] WriteFault),
-    /// A proof that the answer needs.
     #[error(transparent)]
     Read(#[from] ReadFault),
-}
-
-impl DeleteError {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            DeleteError::Unknown { .. } | DeleteError::Referenced { .. } | DeleteError::Precondition { .. } => false,
-            DeleteError::Write(fault) => fault.is_retryable(),
-            DeleteError::Read(fault) => fault.is_retryable(),
-        }
-    }
-
-    /// Whether certainly nothing changed.
-    pub fn has_no_side_effects(&self) -> bool {
-        match self {
-            DeleteError::Unknown { .. }
-            | DeleteError::Referenced { .. }
-            | DeleteError::Precondition { .. }
-            | DeleteError::Read(_) => true,
-            DeleteError::Write(fault) => fault.has_no_side_effects(),
-        }
-    }
 }
 
 fn unknown(repository: &RepositoryName, digest: Digest, as_of: AsOf) -> ReadError {
     ReadError::Unknown { digest, repository: repository.clone(), revision: as_of.revision }
 }
 
-/// A blob that the repository holds.
+/// The result of a successful blob lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
-    /// Its row.
+pub struct BlobInfo {
     pub row: rows::Blob,
-    /// Which state says so.
     pub as_of: AsOf,
 }
 
-/// The row of a blob that the repository shows.
-pub(crate) fn linked(
+/// Returns the blob's row if the blob is linked to the repository.
+pub(crate) fn find_linked(
     view: &View,
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<Option<rows::Blob>, view::Error> {
     match view.link(repository, digest)? {
         Some(link) if link.present => view.blob(digest),
+        // Security control: blob-repository-link
         Some(_) | None => Ok(None),
     }
 }
 
-/// The row of a blob that a client may count on without sending its bytes: linked, not about to be collected, and held
-/// by an open store.
-pub(crate) fn dependable(
+/// Returns the blob's row if a client may skip uploading it. The blob must be linked, not close to garbage collection,
+/// and have a replica in an open store.
+pub(crate) fn find_reusable(
     view: &View,
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<Option<rows::Blob>, view::Error> {
     let Some(link) = view.link(repository, digest)? else { return Ok(None) };
     let Some(meta) = view.meta()? else { return Ok(None) };
-    if !link.present || is_fading(&link, meta.cluster_time_ms, meta.gc_grace_ms) || view.holders(digest)?.is_empty() {
+    if !link.present || is_near_gc(&link, meta.cluster_time_ms, meta.gc_grace_ms) || view.holders(digest)?.is_empty() {
         return Ok(None);
     }
     view.blob(digest)
 }
 
-/// Whether a link is so old without a reference that a client must not count on it: it uploads again, which renews it
-/// (design §8).
-fn is_fading(link: &rows::Link, now_ms: u64, grace_ms: u64) -> bool {
+/// True if the link has been unreferenced for more than half the grace period. The client must then upload the blob
+/// again, which restarts the grace period.
+fn is_near_gc(link: &rows::Link, now_ms: u64, grace_ms: u64) -> bool {
     link.unreferenced_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) > grace_ms / 2)
 }
 
-/// Blobs of repositories.
 pub(crate) struct Blobs {
-    reads: Reads,
+    metadata: MetadataClient,
     deletions: Deletions,
     store: blobs::Handle,
     replication: replication::Handle,
 }
 
 impl Blobs {
-    pub(crate) fn new(reads: Reads, store: blobs::Handle, replication: replication::Handle) -> Self {
-        Blobs { deletions: Deletions::new(reads.clone()), reads, store, replication }
+    pub(crate) fn new(metadata: MetadataClient, store: blobs::Handle, replication: replication::Handle) -> Self {
+        Blobs { deletions: Deletions::new(metadata.clone()), metadata, store, replication }
     }
 
-    /// Whether a client may count on the blob.
+    /// Succeeds only if the client may skip uploading the blob.
     pub(crate) async fn head(
         &self,
         repository: &RepositoryName,
         digest: Digest,
-        asked: Asked,
-    ) -> Result<Found, ReadError> {
-        let find = |view: &View| dependable(view, repository, &digest);
-        let (row, as_of) = self.reads.prove_point(asked, find).await?;
+        options: ReadOptions,
+    ) -> Result<BlobInfo, ReadError> {
+        let find = |view: &View| find_reusable(view, repository, &digest);
+        let (row, as_of) = self.metadata.lookup(options, find).await?;
         let row = row.ok_or_else(|| unknown(repository, digest, as_of))?;
-        // Clients skip the upload of a blob that HEAD finds. A local read asks no other region, and a stale one denies nothing.
-        let may_deny = asked.consistency != Some(Consistency::Local) && !as_of.stale;
-        if may_deny && self.replication.is_last_copy_corrupt(digest).await {
+        // Clients skip the upload of a blob that HEAD finds, so hide a blob whose last replica is corrupt. Local reads
+        // must not contact other regions, and stale reads must not return 404.
+        let may_return_not_found = options.consistency != Some(Consistency::Local) && !as_of.stale;
+        if may_return_not_found && self.replication.is_last_replica_corrupt(digest).await {
             return Err(unknown(repository, digest, as_of));
         }
-        Ok(Found { row, as_of })
+        Ok(BlobInfo { row, as_of })
     }
 
-    /// The blob, for reading it. What is linked and lies here needs no proof, once this region has proved its state since it began.
+    /// Looks up a blob for a GET. A linked blob with a local replica needs no read index, provided that this node has
+    /// completed a linearizable read since it started.
     pub(crate) async fn find(
         &self,
         repository: &RepositoryName,
         digest: Digest,
-        asked: Asked,
-    ) -> Result<Found, ReadError> {
-        if asked.consistency != Some(Consistency::Strict)
-            && self.reads.metadata().was_proved()
-            && let Some(found) = self.find_here(repository, &digest, asked)?
+        options: ReadOptions,
+    ) -> Result<BlobInfo, ReadError> {
+        if options.consistency != Some(Consistency::Strict)
+            && self.metadata.reads.has_completed_read_index()
+            && let Some(info) = self.find_local(repository, &digest, options)?
         {
-            return Ok(found);
+            return Ok(info);
         }
-        let (row, as_of) = self.reads.prove_point(asked, |view| linked(view, repository, &digest)).await?;
+        let (row, as_of) = self.metadata.lookup(options, |view| find_linked(view, repository, &digest)).await?;
         let row = row.ok_or_else(|| unknown(repository, digest, as_of))?;
-        Ok(Found { row, as_of })
+        Ok(BlobInfo { row, as_of })
     }
 
-    fn find_here(
+    fn find_local(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
-        asked: Asked,
-    ) -> Result<Option<Found>, ReadFault> {
-        let view = self.reads.metadata().local()?;
-        if asked.min_revision.is_some_and(|least| view.revision() < least) {
+        options: ReadOptions,
+    ) -> Result<Option<BlobInfo>, ReadFault> {
+        let view = self.metadata.reads.local_view()?;
+        if options.min_revision.is_some_and(|minimum| view.revision() < minimum) {
             return Ok(None);
         }
-        let Some(row) = linked(&view, repository, digest)? else { return Ok(None) };
-        let is_here = view.copy_in(digest, self.store.store())?.is_some();
-        Ok(is_here.then(|| Found { row, as_of: AsOf::at(view.revision()) }))
+        let Some(row) = find_linked(&view, repository, digest)? else { return Ok(None) };
+        let has_local_replica = view.replica_in(digest, self.store.store())?.is_some();
+        Ok(has_local_replica.then(|| BlobInfo { row, as_of: AsOf::at(view.revision()) }))
     }
 
-    /// Verified bytes of a blob that was found.
-    pub(crate) async fn read(
-        &self,
-        digest: Digest,
-        row: rows::Blob,
-        range: ByteRange,
-    ) -> Result<ByteStream<FetchError>, ReadError> {
-        Ok(self.replication.read(digest, row, range).await?)
-    }
-
-    /// Where a client can read a blob that was found itself.
-    pub(crate) async fn address(&self, digest: Digest) -> Option<String> {
-        self.replication.address(digest).await
-    }
-
-    /// Takes a blob out of a repository, if the condition holds.
+    /// Unlinks a blob from a repository if the condition holds.
     pub(crate) async fn delete(
         &self,
         repository: &RepositoryName,
@@ -239,9 +161,9 @@ impl Blobs {
         origin: Origin,
     ) -> Result<AsOf, DeleteError> {
         if condition.is_some_and(|condition| !condition.holds(&digest)) {
-            // What is not there is unknown, as without a condition.
-            let find = |view: &View| linked(view, repository, &digest);
-            let (row, _) = self.reads.prove_point(Asked::default().strict(), find).await?;
+            // A missing blob returns 404 regardless of the condition.
+            let find = |view: &View| find_linked(view, repository, &digest);
+            let (row, _) = self.metadata.lookup(ReadOptions::default().strict(), find).await?;
             let unknown = || DeleteError::Unknown { digest, repository: repository.clone() };
             return Err(row.map_or_else(unknown, |_| DeleteError::Precondition { current: digest }));
         }
@@ -252,11 +174,11 @@ impl Blobs {
         };
         let repository = repository.clone();
         match refusal {
-            Refusal::Unknown { .. } | Refusal::UnknownRepository | Refusal::UnknownManifest => {
+            Refusal::UnknownDigests { .. } | Refusal::UnknownRepository | Refusal::UnknownManifest => {
                 Err(DeleteError::Unknown { digest, repository })
             }
             Refusal::Referenced => Err(DeleteError::Referenced { digest, repository }),
-            other => Err(WriteFault::of_refusal(&other, &self.reads.here("")).into()),
+            other => Err(WriteFault::from_refusal(&other, &self.metadata.unavailable("")).into()),
         }
     }
 }
@@ -266,11 +188,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_fades_at_half_its_grace() {
+    fn link_is_near_gc_after_half_the_grace_period() {
         let link = |since| rows::Link { present: true, references: 0, unreferenced_since_ms: since };
-        assert!(!is_fading(&link(None), u64::MAX, 100));
-        assert!(!is_fading(&link(Some(50)), 100, 100));
-        assert!(is_fading(&link(Some(50)), 101, 100));
-        assert!(!is_fading(&link(Some(50)), 0, 100));
+        assert!(!is_near_gc(&link(None), u64::MAX, 100));
+        assert!(!is_near_gc(&link(Some(50)), 100, 100));
+        assert!(is_near_gc(&link(Some(50)), 101, 100));
+        assert!(!is_near_gc(&link(Some(50)), 0, 100));
     }
 }

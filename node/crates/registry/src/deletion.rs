@@ -1,67 +1,66 @@
-//! Deleting what a reference names, until that is as durable as its repository asks for.
+//! Deletes tags, manifests and blob links, and waits until the deletion meets the repository's durability policy.
 //!
-//! A deletion that was not durable in time is sent again, and finds nothing then: it waits for the first one, as long as
-//! that is young enough to be sent again. Of tags the state tells when they were deleted; of digests this process remembers
-//! what was deleted through it, and no other does. What never was there is waited for by nobody.
+//! If that wait times out, the client retries and finds nothing to delete. The retry then waits for the original
+//! deletion to become durable, provided that it is within the deduplication window. The revision of a tag deletion
+//! comes from the tag history. Deletions by digest are remembered only by the process that proposed them. Deleting
+//! something that never existed does not wait.
 
-use std::future::Future;
-
-use consensus::{Applied, Origin, ProposeError};
+use consensus::{AppliedProposal, Origin, ProposeError};
 use domain::{Digest, Reference, RepositoryName, Revision};
 use state::command::Command;
 use state::outcome::Refusal;
 
+use crate::bounded_map::BoundedMap;
 use crate::fault::{self, AsOf, WriteFault};
-use crate::read::Reads;
-use crate::recent::Recent;
+use crate::read::MetadataClient;
 
-/// A digest in its repository.
 type Key = (RepositoryName, Digest);
 
-/// Digests deleted through this process lately, and the revision of that; none where its outcome is not known.
+/// The revisions at which this process recently deleted digests. `None` means that the outcome is unknown.
 #[derive(Default)]
-struct Deleted(Recent<Key, Option<Revision>>);
+struct RecentDeletions(BoundedMap<Key, Option<Revision>>);
 
-impl Deleted {
-    /// Sees the proposal of a deletion through, and notes it before: its client may leave at any moment from then on.
-    async fn through(
+impl RecentDeletions {
+    /// Awaits the proposal of a deletion. Records it first, because the client may disconnect and cancel this future.
+    async fn track(
         &self,
         key: Key,
-        proposing: impl Future<Output = Result<Applied, ProposeError>>,
-    ) -> Result<Applied, ProposeError> {
-        let before = self.0.note(key.clone(), None);
-        let proposed = proposing.await;
-        match &proposed {
+        proposal: impl Future<Output = Result<AppliedProposal, ProposeError>>,
+    ) -> Result<AppliedProposal, ProposeError> {
+        let previous = self.0.insert(key.clone(), None);
+        let result = proposal.await;
+        match &result {
             Ok(applied) => {
-                self.0.note(key, Some(applied.revision));
+                self.0.insert(key, Some(applied.revision));
             }
-            Err(error) if error.has_no_side_effects() => self.0.take_back(&key, &None, before),
+            Err(error) if error.has_no_side_effects() => self.0.revert(&key, &None, previous),
             Err(_) => {}
         }
-        proposed
+        result
     }
 
-    /// When a digest was deleted; `applied` is what has been applied by now.
-    fn at(&self, key: Key, applied: Revision) -> Option<Revision> {
-        // What is not known was before this, and grows old from now on.
-        let revision = self.0.of(&key)?.unwrap_or(applied);
-        self.0.note(key, Some(revision));
+    /// The revision at which the digest was deleted. `applied` is this node's latest applied revision.
+    fn revision_of(&self, key: Key, applied: Revision) -> Option<Revision> {
+        // For an unknown outcome, store `applied` as an upper bound so that the entry eventually leaves the
+        // deduplication window.
+        let revision = self.0.get(&key)?.unwrap_or(applied);
+        self.0.insert(key, Some(revision));
         Some(revision)
     }
 }
 
-/// Deletions of one kind of thing.
+/// Handles deletions for one resource type, either blobs or manifests.
 pub(crate) struct Deletions {
-    reads: Reads,
-    deleted: Deleted,
+    metadata: MetadataClient,
+    deleted: RecentDeletions,
 }
 
 impl Deletions {
-    pub(crate) fn new(reads: Reads) -> Self {
-        Deletions { reads, deleted: Deleted::default() }
+    pub(crate) fn new(metadata: MetadataClient) -> Self {
+        Deletions { metadata, deleted: RecentDeletions::default() }
     }
 
-    /// Proposes `command`, which deletes what the reference names. What it is refused for is left to the caller.
+    /// Proposes `command`, which deletes `reference`. The caller interprets a refusal.
     pub(crate) async fn propose(
         &self,
         origin: Origin,
@@ -69,46 +68,49 @@ impl Deletions {
         repository: &RepositoryName,
         reference: &Reference,
     ) -> Result<Result<AsOf, Refusal>, WriteFault> {
-        let proposing = self.reads.metadata().propose(origin, command);
-        let proposed = match reference {
-            Reference::Tag(_) => proposing.await,
-            Reference::Digest(digest) => self.deleted.through((repository.clone(), *digest), proposing).await,
+        let proposal = self.metadata.writes.propose(origin, command);
+        let result = match reference {
+            Reference::Tag(_) => proposal.await,
+            Reference::Digest(digest) => self.deleted.track((repository.clone(), *digest), proposal).await,
         };
-        let error = match proposed {
+        let error = match result {
             Ok(applied) => {
-                self.reads.settle(repository, applied.revision).await?;
+                self.metadata.await_durable(repository, applied.revision).await?;
                 return Ok(Ok(AsOf::at(applied.revision)));
             }
             Err(error) => error,
         };
-        let refusal = fault::of_proposal(error, &self.reads.here(""))?;
-        if matches!(refusal, Refusal::UnknownRepository | Refusal::UnknownManifest | Refusal::Unknown { .. })
+        let refusal = fault::extract_refusal(error, &self.metadata.unavailable(""))?;
+        if matches!(refusal, Refusal::UnknownRepository | Refusal::UnknownManifest | Refusal::UnknownDigests { .. })
             && let Some(revision) = self.deleted_at(repository, reference)?
         {
-            self.reads.settle(repository, revision).await?;
+            self.metadata.await_durable(repository, revision).await?;
         }
         Ok(Err(refusal))
     }
 
-    /// When something was deleted that is not there; none when it never was, or so long ago that nobody asks again for that
-    /// deletion: a leader that does not know yet what a silent region has would have each request wait for it in vain.
+    /// The revision at which `reference` was deleted. `None` if it never existed, or if the deletion is too old to be
+    /// retried. Without that cutoff, every request would time out under a new leader that does not know an unreachable
+    /// region's progress.
     fn deleted_at(&self, repository: &RepositoryName, reference: &Reference) -> Result<Option<Revision>, WriteFault> {
-        let view = self.reads.metadata().local().map_err(|_| WriteFault::Unknown)?;
+        let view = self.metadata.reads.local_view().map_err(|_| WriteFault::OutcomeUnknown)?;
         let revision = match reference {
             Reference::Tag(tag) => {
-                let newest = view.tag_history(repository, tag, 1).map_err(|_| WriteFault::Unknown)?;
+                let newest = view.tag_history(repository, tag, 1).map_err(|_| WriteFault::OutcomeUnknown)?;
                 newest.first().map(|last| last.revision)
             }
-            Reference::Digest(digest) => self.deleted.at((repository.clone(), *digest), self.reads.revisions().applied),
+            Reference::Digest(digest) => {
+                self.deleted.revision_of((repository.clone(), *digest), self.metadata.revisions().applied)
+            }
         };
-        let meta = view.meta().map_err(|_| WriteFault::Unknown)?;
-        Ok(revision.filter(|revision| may_be_retried(*revision, meta.map_or(Revision(0), |meta| meta.horizon))))
+        let meta = view.meta().map_err(|_| WriteFault::OutcomeUnknown)?;
+        Ok(revision.filter(|revision| may_be_retried(*revision, meta.map_or(Revision(0), |meta| meta.dedup_horizon))))
     }
 }
 
-/// Whether a client may still send a write of that revision again: one from below the request horizon would be refused.
-fn may_be_retried(revision: Revision, horizon: Revision) -> bool {
-    revision >= horizon
+/// True if `revision` is within the deduplication window. Retries of older writes are refused.
+fn may_be_retried(revision: Revision, window_start: Revision) -> bool {
+    revision >= window_start
 }
 
 #[cfg(test)]
@@ -118,25 +120,25 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_deletion_is_known_when_its_client_leaves_before_the_commit_and_not_when_it_was_refused() {
-        let (deleted, applied) = (Deleted::default(), Revision(9));
+    async fn remembers_abandoned_deletion_but_not_refused_one() {
+        let (deleted, applied) = (RecentDeletions::default(), Revision(9));
         let key = || (RepositoryName::parse("a").expect("valid"), Digest::Sha256([1; 32]));
-        let refused = deleted.through(key(), async { Err(ProposeError::Busy) });
-        assert!(refused.await.is_err() && deleted.at(key(), applied).is_none());
+        let refused = deleted.track(key(), async { Err(ProposeError::Busy) });
+        assert!(refused.await.is_err() && deleted.revision_of(key(), applied).is_none());
         {
-            let mut left = std::pin::pin!(deleted.through(key(), std::future::pending()));
-            assert!(futures_util::poll!(&mut left).is_pending());
+            let mut abandoned = std::pin::pin!(deleted.track(key(), std::future::pending()));
+            assert!(futures_util::poll!(&mut abandoned).is_pending());
         }
-        assert_eq!(deleted.at(key(), applied), Some(applied));
-        assert_eq!(deleted.at(key(), Revision(10)), Some(applied), "it grows old");
-        let again = async { Ok(Applied { revision: Revision(12), outcome: Outcome::Done }) };
-        assert!(deleted.through(key(), again).await.is_ok());
-        assert_eq!(deleted.at(key(), Revision(13)), Some(Revision(12)));
+        assert_eq!(deleted.revision_of(key(), applied), Some(applied));
+        assert_eq!(deleted.revision_of(key(), Revision(10)), Some(applied), "the stored revision must not advance");
+        let retry = async { Ok(AppliedProposal { revision: Revision(12), outcome: Outcome::Done }) };
+        assert!(deleted.track(key(), retry).await.is_ok());
+        assert_eq!(deleted.revision_of(key(), Revision(13)), Some(Revision(12)));
     }
 
     #[test]
-    fn a_deletion_of_long_ago_is_waited_for_by_nobody() {
-        let horizon = Revision(7);
-        assert_eq!([6, 7, 8].map(|revision| may_be_retried(Revision(revision), horizon)), [false, true, true]);
+    fn deletion_outside_deduplication_window_is_not_awaited() {
+        let window_start = Revision(7);
+        assert_eq!([6, 7, 8].map(|revision| may_be_retried(Revision(revision), window_start)), [false, true, true]);
     }
 }

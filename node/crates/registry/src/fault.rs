@@ -1,213 +1,171 @@
-//! Facts that the errors of several operations share.
+//! Error types shared by several registry operations.
 
-use consensus::{ProposeError, ReadError};
+use consensus::ProposeError;
 use domain::{RegionName, Revision};
-use state::outcome::{Bounded, Refusal};
+use state::outcome::{QuotaResource, Refusal};
 use state::view::{self, Freshness, View};
 
-/// Which state an answer reflects.
+/// The revision that a response reflects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AsOf {
-    /// The log index.
     pub revision: Revision,
-    /// It could not be proved to be the newest: the answer carries the stale warning.
+    /// No quorum confirmed that this is the latest revision, so the response carries a stale warning.
     pub stale: bool,
 }
 
 impl AsOf {
-    /// Of a view.
-    pub fn of(view: &View) -> Self {
+    pub fn from_view(view: &View) -> Self {
         AsOf { revision: view.revision(), stale: view.freshness() == Freshness::Stale }
     }
 
-    /// Of a write that was applied at `revision`.
+    /// For a write that was applied at `revision`.
     pub fn at(revision: Revision) -> Self {
         AsOf { revision, stale: false }
     }
 }
 
-/// A region cannot do now what it was asked; nothing changed.
+/// The reason that a region temporarily cannot serve a request. The request changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unavailable {
-    /// The region that answers.
+    /// The responding region.
     pub region: RegionName,
-    /// No quorum of the regions is heard.
-    pub cut_off: bool,
-    /// What failed, for people.
+    /// The region cannot reach a quorum.
+    pub is_partitioned: bool,
+    /// The cause, shown to the client.
     pub detail: String,
 }
 
-/// Why a read has no answer.
+/// A failed metadata read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadFault {
-    /// The answer cannot be proved now. HTTP 503.
-    #[error("{}", .0.of_a_read())]
+    /// The required consistency is temporarily unavailable. HTTP 503.
+    #[error("{}", .0.read_message())]
     Unavailable(Unavailable),
-    /// State or storage cannot be read: the disk fails, or damaged them. The node mends that or is started again, and other
-    /// regions can answer. HTTP 503.
-    #[error("the region's state cannot be read; retry, or ask another region ({detail})")]
-    Internal {
-        /// What happened.
-        detail: String,
-    },
+    /// A disk error or corruption. Other regions can serve the request until this node repairs itself or restarts. HTTP
+    /// 503.
+    #[error("the region's state cannot be read; retry, or use another region ({detail})")]
+    Internal { detail: String },
 }
 
-/// Why a write was not done, or is not known to be.
+/// A metadata write that failed or has an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteFault {
-    /// Too much is in flight; nothing changed. HTTP 429.
+    /// The write was not applied. HTTP 429.
     #[error("too many writes are in flight, retry in a moment")]
     Busy,
-    /// Certainly not applied. HTTP 503.
-    #[error("{}", .0.of_a_write())]
+    /// The write was definitely not applied. HTTP 503.
+    #[error("{}", .0.write_message())]
     Unavailable(Unavailable),
-    /// It may have happened, and may still happen. HTTP 504.
+    /// The write may have been applied, or may be applied later. HTTP 504.
     #[error("the outcome of the write is not known yet; sending it again is safe")]
-    Unknown,
-    /// Applied, and not yet durable in as many regions as its repository asks for. HTTP 504, retryable.
+    OutcomeUnknown,
+    /// The write was applied but does not meet the durability policy yet. HTTP 504, retryable.
     #[error(
-        "the write is applied, and durable in {have} of the {need} regions that its repository asks for; sending it again \
-         is safe, and waits for the others"
+        "the write is applied, and durable in {have} of the {need} regions that the repository requires; it is safe \
+         to retry, and the retry waits for the remaining regions"
     )]
-    Applied {
-        /// The log index.
+    NotYetDurable {
         revision: Revision,
-        /// Regions it is durable in.
+        /// Regions in which the write is durable.
         have: u32,
-        /// Regions needed.
+        /// Regions that the policy requires.
         need: u32,
     },
-    /// More than a quota allows; nothing changed. HTTP 403.
+    /// The write would exceed a quota and was not applied. HTTP 403.
     #[error(transparent)]
-    Quota(Box<Exceeded>),
-    /// Whoever asks may not do that, or no longer; nothing changed. HTTP 403.
-    #[error("you may not do that here")]
+    Quota(Box<QuotaExceeded>),
+    /// The client lacks permission, possibly because it was just revoked. The write was not applied. HTTP 403.
+    #[error("permission denied for this operation")]
     Denied,
     /// Refused for a reason that no client can cause. HTTP 500.
     #[error("the write was refused: {detail}")]
-    Internal {
-        /// What happened.
-        detail: String,
-    },
+    Internal { detail: String },
 }
 
-/// A quota that would be exceeded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the quota of {} is {}: {} are in use, and this needs {} more{}",
-    whose(.prefix), bound(*.what, *.allowed), amount(*.what, *.used), amount(*.what, *.asked), grace_note(*.what)
+    describe_scope(.prefix), format_limit(*.resource, *.allowed), format_amount(*.resource, *.used),
+    format_amount(*.resource, *.requested), grace_note(*.resource)
 )]
-pub struct Exceeded {
-    /// The quota's prefix.
+pub struct QuotaExceeded {
+    /// The repository prefix that the quota applies to.
     pub prefix: String,
-    /// What it bounds.
-    pub what: Bounded,
-    /// What is used of it.
+    pub resource: QuotaResource,
     pub used: u64,
-    /// What would come to it.
-    pub asked: u64,
-    /// What there may be.
+    /// The amount that the write would add.
+    pub requested: u64,
     pub allowed: u64,
 }
 
-fn whose(prefix: &str) -> String {
+fn describe_scope(prefix: &str) -> String {
     if prefix.is_empty() { "the whole registry".to_owned() } else { format!("`{prefix}`") }
 }
 
-fn grace_note(what: Bounded) -> &'static str {
-    match what {
-        Bounded::Bytes | Bounded::Repositories => {
+fn grace_note(resource: QuotaResource) -> &'static str {
+    match resource {
+        QuotaResource::Bytes | QuotaResource::Repositories => {
             "; layers of deleted images count until the grace period of garbage collection ends"
         }
-        Bounded::Manifests | Bounded::Tags => "",
+        QuotaResource::Manifests | QuotaResource::Tags => "",
     }
 }
 
-fn bound(what: Bounded, allowed: u64) -> String {
-    if what == Bounded::Bytes { amount(what, allowed) } else { format!("{allowed} {what}") }
+fn format_limit(what: QuotaResource, allowed: u64) -> String {
+    if what == QuotaResource::Bytes { format_amount(what, allowed) } else { format!("{allowed} {what}") }
 }
 
-/// Bytes in the unit that people would choose, to a tenth of it.
-fn amount(what: Bounded, count: u64) -> String {
+/// Formats a byte count with a decimal unit and one fractional digit, and other counts as plain numbers.
+fn format_amount(what: QuotaResource, count: u64) -> String {
     let units = [("TB", 1_000_000_000_000), ("GB", 1_000_000_000), ("MB", 1_000_000), ("kB", 1_000)];
-    match units.into_iter().find(|(_, unit)| what == Bounded::Bytes && count >= *unit) {
+    match units.into_iter().find(|(_, unit)| what == QuotaResource::Bytes && count >= *unit) {
         Some((name, unit)) => format!("{}.{} {name}", count / unit, count % unit / (unit / 10)),
         None => count.to_string(),
     }
 }
 
 impl Unavailable {
-    fn of_a_write(&self) -> String {
-        let Unavailable { region, cut_off, detail } = self;
-        if *cut_off {
-            format!(
-                "{region} is cut off from the other regions and cannot accept a push now; pulls work; \
-                 retry, or push to another region ({detail})"
-            )
-        } else {
-            format!("{region} cannot accept a push now; retry, or push to another region ({detail})")
-        }
+    fn write_message(&self) -> String {
+        let (subject, detail) = (self.subject(), &self.detail);
+        let pulls = if self.is_partitioned { "pulls work; " } else { "" };
+        format!("{subject} cannot accept a push or delete now; {pulls}retry, or use another region ({detail})")
     }
 
-    fn of_a_read(&self) -> String {
-        let Unavailable { region, cut_off, detail } = self;
-        if *cut_off {
-            format!(
-                "{region} is cut off from the other regions and cannot prove this answer; \
-                 retry, or ask another region ({detail})"
-            )
-        } else {
-            format!("{region} cannot prove this answer now; retry, or ask another region ({detail})")
-        }
+    fn read_message(&self) -> String {
+        let (subject, detail) = (self.subject(), &self.detail);
+        format!("{subject} cannot confirm that its data is current; retry, or use another region ({detail})")
     }
-}
 
-impl ReadFault {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            ReadFault::Unavailable(_) | ReadFault::Internal { .. } => true,
-        }
+    fn subject(&self) -> String {
+        let cause = if self.is_partitioned { " is cut off from the other regions and" } else { "" };
+        format!("{}{cause}", self.region)
     }
 }
 
 impl WriteFault {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            WriteFault::Busy | WriteFault::Unavailable(_) | WriteFault::Unknown | WriteFault::Applied { .. } => true,
-            WriteFault::Quota(_) | WriteFault::Denied | WriteFault::Internal { .. } => false,
-        }
-    }
-
-    /// Whether certainly nothing changed.
-    pub fn has_no_side_effects(&self) -> bool {
-        !matches!(self, WriteFault::Unknown | WriteFault::Applied { .. })
-    }
-
-    /// A refusal that the operation has no answer of its own for.
-    pub(crate) fn of_refusal(refusal: &Refusal, here: &Unavailable) -> Self {
+    /// Converts a refusal for which the operation has no specific error.
+    pub(crate) fn from_refusal(refusal: &Refusal, context: &Unavailable) -> Self {
         let detail = refusal.to_string();
         match refusal {
-            Refusal::Unborn
-            | Refusal::Born
-            | Refusal::Level { .. }
+            Refusal::Uninitialized
+            | Refusal::AlreadyInitialized
+            | Refusal::LevelNotActive { .. }
             | Refusal::TooOld
             | Refusal::Fenced
-            | Refusal::NotYetDurable { .. } => WriteFault::Unavailable(Unavailable { detail, ..here.clone() }),
+            | Refusal::NotYetDurable { .. } => WriteFault::Unavailable(Unavailable { detail, ..context.clone() }),
             Refusal::Denied => WriteFault::Denied,
-            Refusal::Quota { prefix, what, used, asked, allowed } => {
-                let (prefix, what, used, asked, allowed) = (prefix.clone(), *what, *used, *asked, *allowed);
-                WriteFault::Quota(Box::new(Exceeded { prefix, what, used, asked, allowed }))
+            &Refusal::QuotaExceeded { ref prefix, resource, used, requested, allowed } => {
+                let prefix = prefix.clone();
+                WriteFault::Quota(Box::new(QuotaExceeded { prefix, resource, used, requested, allowed }))
             }
             Refusal::UnknownRepository
             | Refusal::UnknownManifest
-            | Refusal::Unknown { .. }
-            | Refusal::SizeDiffers { .. }
+            | Refusal::UnknownDigests { .. }
+            | Refusal::SizeMismatch { .. }
             | Refusal::Precondition { .. }
             | Refusal::Immutable { .. }
             | Refusal::Referenced
-            | Refusal::LastCopies { .. }
+            | Refusal::LastReplicas { .. }
             | Refusal::Invalid(_) => WriteFault::Internal { detail },
         }
     }
@@ -219,21 +177,13 @@ impl From<view::Error> for ReadFault {
     }
 }
 
-/// Splits a failed proposal into the refusal, which the operation judges, and the rest.
-pub(crate) fn of_proposal(error: ProposeError, here: &Unavailable) -> Result<Refusal, WriteFault> {
+/// Returns the state machine's refusal for the caller to interpret, and any other failure as an error.
+pub(crate) fn extract_refusal(error: ProposeError, context: &Unavailable) -> Result<Refusal, WriteFault> {
     match error {
         ProposeError::Refused(refusal) => Ok(refusal),
         ProposeError::Busy => Err(WriteFault::Busy),
-        ProposeError::Unavailable { detail } => Err(WriteFault::Unavailable(Unavailable { detail, ..here.clone() })),
-        ProposeError::Unknown => Err(WriteFault::Unknown),
-    }
-}
-
-/// A failed read of the metadata room.
-pub(crate) fn of_read(error: ReadError, here: &Unavailable) -> ReadFault {
-    match error {
-        ReadError::Unavailable { detail } => ReadFault::Unavailable(Unavailable { detail, ..here.clone() }),
-        ReadError::State(error) => ReadFault::from(error),
+        ProposeError::Unavailable { detail } => Err(WriteFault::Unavailable(Unavailable { detail, ..context.clone() })),
+        ProposeError::Unknown => Err(WriteFault::OutcomeUnknown),
     }
 }
 
@@ -242,17 +192,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quota_says_what_is_used_and_allowed() {
-        let exceeded = Exceeded {
+    fn quota_error_shows_usage_and_limit() {
+        let exceeded = QuotaExceeded {
             prefix: "team".to_owned(),
-            what: Bounded::Bytes,
+            resource: QuotaResource::Bytes,
             used: 99_950_000_000,
-            asked: 52_428_800,
+            requested: 52_428_800,
             allowed: 100_000_000_000,
         };
-        let said = "the quota of `team` is 100.0 GB: 99.9 GB are in use, and this needs 52.4 MB more";
-        assert_eq!(exceeded.to_string(), format!("{said}{}", grace_note(Bounded::Bytes)));
-        let tags = Exceeded { prefix: String::new(), what: Bounded::Tags, used: 9, asked: 2, allowed: 10 };
+        let expected = "the quota of `team` is 100.0 GB: 99.9 GB are in use, and this needs 52.4 MB more";
+        assert_eq!(exceeded.to_string(), format!("{expected}{}", grace_note(QuotaResource::Bytes)));
+        let tags =
+            QuotaExceeded { prefix: String::new(), resource: QuotaResource::Tags, used: 9, requested: 2, allowed: 10 };
         assert_eq!(tags.to_string(), "the quota of the whole registry is 10 tags: 9 are in use, and this needs 2 more");
     }
 }

@@ -1,44 +1,44 @@
-//! The door of the room: one method for each thing that clients ask of a registry.
+//! The crate's public API, with one method per registry operation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use blobs::handle::{ByteStream, OpenUpload};
-use consensus::{Demand, Origin, Watched};
+use consensus::{Origin, ReadConsistency, WatchTopic};
 use credentials::Signer;
-use domain::shares::Client;
+use domain::fair_share::Client;
 use domain::{ByteRange, Digest, NodeId, Reference, RegionName, RepositoryName, Revision, Tag};
 use replication::handle::FetchError;
 use runtime::Tasks;
-use runtime::durations::Counted;
-use state::access::Access;
-use state::command::Trust;
+use runtime::histogram::HistogramSnapshot;
+use state::access::AccessControl;
+use state::command::AuthChange;
 use state::rows;
 
 use crate::blob::{self, Blobs};
 use crate::condition::Condition;
 use crate::fault::{AsOf, ReadFault};
-use crate::history::{self, Past, RolledBack};
-use crate::listing::{self, Page, PageOf};
+use crate::history::{self, HistoryEntry, Rollback};
+use crate::listing::{self, Page, PageRequest};
 use crate::logins::FailedLogins;
-use crate::manifest::{self, Manifests, Put, Stored};
-use crate::pulls::Pulls;
-use crate::read::{Asked, Reads, Revisions};
-use crate::referrers::{self, Of};
-use crate::rights;
-use crate::upload::{self, Closing, Mounted, Patch, Recorded, Session, Uploads};
+use crate::manifest::{self, Manifests, PutOutcome, PutRequest};
+use crate::metadata::Metadata;
+use crate::permissions;
+use crate::pulls::PullTracker;
+use crate::read::{MetadataClient, ReadOptions, Revisions};
+use crate::referrers::{self, ReferrersQuery};
+use crate::upload::{self, BlobCommit, CloseRequest, MountOutcome, Patch, Session, Uploads};
 
-/// How the room behaves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// How long the blobs of a manifest keep their priority while they are not durable.
+    /// How long a manifest's blobs keep replication priority while they are not yet durable.
     pub durability_wait_max: Duration,
     /// Longest time from a request's last byte to its response.
     pub response_max: Duration,
-    /// Longest wait for the owner of a session to answer at all (design §4).
+    /// Timeout for the first response from the node that owns an upload session.
     pub owner_wait_max: Duration,
-    /// Whether a manifest HEAD that cannot be proved is answered from local state, marked, or refused (design §5).
+    /// Without quorum, serve a manifest HEAD from local state with a stale warning instead of failing it.
     pub serve_stale_head: bool,
 }
 
@@ -53,14 +53,15 @@ impl Default for Config {
     }
 }
 
-/// The room's handle. Cheap to clone.
+/// A handle to the registry. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     inner: Arc<Inner>,
 }
 
 struct Inner {
-    reads: Reads,
+    metadata: MetadataClient,
+    replication: replication::Handle,
     blobs: Blobs,
     manifests: Manifests,
     uploads: Uploads,
@@ -68,183 +69,185 @@ struct Inner {
 }
 
 impl Handle {
-    /// Opens the room and starts its workers. `tasks` owns the work of the room, `requests` that of the clients: once it
-    /// ends no client waits for a quorum any more.
+    /// Starts the background workers on `tasks`. `requests` owns the client requests; cancelling it ends their waits
+    /// for a quorum.
     pub fn start(
         config: Config,
-        metadata: consensus::Handle,
+        metadata: Metadata,
         blobs: blobs::Handle,
         replication: replication::Handle,
         tasks: Tasks,
         requests: Tasks,
     ) -> Self {
         let Config { durability_wait_max, response_max, owner_wait_max, serve_stale_head } = config;
-        let reads = Reads::new(metadata, response_max);
+        let metadata = MetadataClient::new(metadata, response_max);
         let logins = FailedLogins::default();
-        tasks.keep("failed logins", {
-            let (logins, reads, tasks) = (logins.clone(), reads.clone(), tasks.clone());
-            move || logins.clone().run(reads.clone(), tasks.clone())
+        tasks.supervise("failed logins", {
+            let (logins, metadata, tasks) = (logins.clone(), metadata.clone(), tasks.clone());
+            move || logins.clone().run(metadata.clone(), tasks.clone())
         });
-        let pulls = Pulls::default();
-        tasks.keep("pulls", {
-            let (pulls, reads, tasks) = (pulls.clone(), reads.clone(), tasks.clone());
-            move || pulls.clone().run(reads.clone(), tasks.clone())
+        let pulls = PullTracker::default();
+        tasks.supervise("pulls", {
+            let (pulls, metadata, tasks) = (pulls.clone(), metadata.clone(), tasks.clone());
+            move || pulls.clone().run(metadata.clone(), tasks.clone())
         });
         let uploads =
-            Uploads::start(reads.clone(), blobs.clone(), replication.clone(), tasks, requests, owner_wait_max);
+            Uploads::start(metadata.clone(), blobs.clone(), replication.clone(), tasks, requests, owner_wait_max);
         let manifests =
-            Manifests::new(reads.clone(), replication.clone(), durability_wait_max, serve_stale_head, pulls);
-        let blobs = Blobs::new(reads.clone(), blobs, replication);
-        Handle { inner: Arc::new(Inner { reads, blobs, manifests, uploads, logins }) }
+            Manifests::new(metadata.clone(), replication.clone(), durability_wait_max, serve_stale_head, pulls);
+        let blobs = Blobs::new(metadata.clone(), blobs, replication.clone());
+        Handle { inner: Arc::new(Inner { metadata, replication, blobs, manifests, uploads, logins }) }
     }
 
-    /// Adds the service by which other nodes pass on requests for sessions that live here.
+    /// Registers the gRPC service that receives forwarded requests for this node's upload sessions.
     pub fn add_services(&self, routes: &mut tonic::service::RoutesBuilder) {
         self.inner.uploads.add_services(routes);
     }
 
-    /// This node.
     pub fn node(&self) -> NodeId {
-        self.inner.reads.metadata().identity().node
+        self.inner.metadata.reads.identity().node
     }
 
     /// Longest time from a request's last byte to its response.
     pub fn response_max(&self) -> Duration {
-        self.inner.reads.response_max()
+        self.inner.metadata.response_max
     }
 
-    /// This node's region.
     pub fn region(&self) -> &RegionName {
-        self.inner.reads.region()
+        self.inner.metadata.region()
     }
 
-    /// Clients and their rights, as they are known here.
-    pub fn access(&self) -> Result<Arc<Access>, ReadFault> {
-        Ok(self.inner.reads.metadata().access()?)
+    /// Accounts and permissions from local state, which may be stale.
+    pub fn access(&self) -> Result<Arc<AccessControl>, ReadFault> {
+        Ok(self.inner.metadata.security.access()?)
     }
 
-    /// Waits until the state here is of the present; false when that takes longer. A region that joins goes through the past first, when
-    /// others had rights.
-    pub async fn is_of_the_present(&self, limit: Duration) -> bool {
-        let metadata = self.inner.reads.metadata();
-        if metadata.is_known_here() {
+    /// Waits until the local state includes this node's own membership. Returns `false` on timeout. A joining node
+    /// first replays old state, whose permissions may be outdated.
+    pub async fn wait_until_caught_up(&self, limit: Duration) -> bool {
+        let metadata = &self.inner.metadata;
+        if metadata.reads.has_applied_own_join() {
             return true;
         }
-        let mut changes = metadata.watch(Watched::Cluster);
-        let arrived = async { while !metadata.is_known_here() && changes.changed().await.is_ok() {} };
-        tokio::time::timeout(limit, arrived).await.is_ok()
+        let mut changes = metadata.reads.watch(WatchTopic::Cluster);
+        let caught_up = async { while !metadata.reads.has_applied_own_join() && changes.changed().await.is_ok() {} };
+        tokio::time::timeout(limit, caught_up).await.is_ok()
     }
 
-    /// Whether the state judges once more what clients ask for.
-    pub fn judges_clients(&self) -> bool {
-        self.inner.reads.metadata().format_level() >= state::TRUST_LEVEL
+    /// True if the state machine authorizes client commands again when it applies them.
+    pub fn authorizes_on_apply(&self) -> bool {
+        self.inner.metadata.reads.format_level() >= state::AUTH_LEVEL
     }
 
-    /// Whether users may change rights: every node of the cluster has to judge it alike.
-    pub fn has_accounts(&self) -> bool {
-        self.inner.reads.metadata().format_level() >= state::PEOPLE_LEVEL
+    /// True if users may change permissions. This needs a format level at which all nodes authorize such changes
+    /// identically.
+    pub fn supports_self_service(&self) -> bool {
+        self.inner.metadata.reads.format_level() >= state::IDENTITY_LEVEL
     }
 
-    /// For how long this region has heard of no change of them; none while it hears a majority.
-    pub fn cut_off_for(&self) -> Option<Duration> {
-        self.inner.reads.metadata().cut_off_for()
+    /// How long this region has been without quorum contact, and so without permission updates. `None` while it has
+    /// quorum.
+    pub fn time_without_quorum(&self) -> Option<Duration> {
+        self.inner.metadata.reads.quorum_lost_for()
     }
 
-    /// Whether it is known to have heard a majority no longer ago than that.
-    pub async fn has_heard_within(&self, most: Duration) -> bool {
-        self.inner.reads.metadata().has_heard_within(most).await
+    /// True if this region is known to have had quorum contact within `max_age`.
+    pub async fn had_quorum_within(&self, max_age: Duration) -> bool {
+        self.inner.metadata.reads.had_quorum_within(max_age).await
     }
 
-    /// Clients and their rights as of now, if that can be proved soon.
-    pub async fn access_proved(&self) -> Option<Arc<Access>> {
-        self.inner.reads.view(Demand::Strict, None).await.ok()?;
+    /// Accounts and permissions after a linearizable read. `None` if that read fails.
+    pub async fn access_linearizable(&self) -> Option<Arc<AccessControl>> {
+        self.inner.metadata.view(ReadConsistency::Linearizable, None).await.ok()?;
         self.access().ok()
     }
 
-    /// Somebody showed a wrong password. Names that nobody has are not kept: people write passwords there.
-    pub fn login_failed(&self, name: Option<&str>, address: &str) {
-        self.inner.logins.note(name.unwrap_or_default(), address);
+    /// Records a failed login. Pass `None` for an unknown account, because users sometimes type their password as the
+    /// name.
+    pub fn record_failed_login(&self, name: Option<&str>, address: &str) {
+        self.inner.logins.record(name.unwrap_or_default(), address);
     }
 
-    /// Changes rights for a client, as far as that client may.
-    pub async fn change_rights(&self, origin: Origin, change: Trust) -> Result<Revision, rights::Error> {
-        rights::change(&self.inner.reads, origin, change).await
+    /// Changes permissions on behalf of a client, if the client is authorized to.
+    pub async fn change_permissions(&self, origin: Origin, change: AuthChange) -> Result<Revision, permissions::Error> {
+        permissions::change(&self.inner.metadata, origin, change).await
     }
 
-    /// The service that tokens are for: one in every region.
+    /// The service name in bearer tokens, which is the same in every region.
     pub fn service(&self) -> String {
-        format!("longshore/{}", self.inner.reads.metadata().identity().cluster)
+        format!("longshore/{}", self.inner.metadata.reads.identity().cluster)
     }
 
-    /// Signs tokens of clients.
-    pub fn tokens(&self) -> Result<Signer, ReadFault> {
-        let known = self.inner.reads.metadata().tokens()?;
-        let why = "no secret signs tokens yet: the cluster was just born, or a node was taken out a moment ago";
-        known.ok_or_else(|| ReadFault::Unavailable(self.inner.reads.here(why)))
+    /// The signer for clients' bearer tokens.
+    pub fn token_signer(&self) -> Result<Signer, ReadFault> {
+        let signer = self.inner.metadata.security.token_signer()?;
+        let reason = "the token signing key is not available yet because the cluster was just created or a node was \
+             just removed";
+        signer.ok_or_else(|| ReadFault::Unavailable(self.inner.metadata.unavailable(reason)))
     }
 
-    /// The same, waited for: the secret comes a moment after a cluster's birth, and after a node was taken out.
-    pub async fn tokens_within(&self, limit: Duration) -> Result<Signer, ReadFault> {
-        let mut changes = self.inner.reads.metadata().watch(Watched::Cluster);
-        let came = async { while self.tokens().is_err() && changes.changed().await.is_ok() {} };
-        let _late = tokio::time::timeout(limit, came).await;
-        self.tokens()
+    /// Like `token_signer`, but waits for the key, which is generated shortly after bootstrap and after each node
+    /// removal.
+    pub async fn wait_for_token_signer(&self, limit: Duration) -> Result<Signer, ReadFault> {
+        let mut changes = self.inner.metadata.reads.watch(WatchTopic::Cluster);
+        let available = async { while self.token_signer().is_err() && changes.changed().await.is_ok() {} };
+        let _timed_out = tokio::time::timeout(limit, available).await;
+        self.token_signer()
     }
 
-    /// Signs for a purpose, the same in every region.
+    /// A signer whose key is specific to `purpose` and the same in every region.
     pub fn signer(&self, purpose: &str) -> Signer {
-        self.inner.reads.metadata().signer(purpose)
+        self.inner.metadata.security.signer(purpose)
     }
 
     /// How long manifest puts waited for their blobs to be durable.
-    pub fn durability_waits(&self) -> Counted {
-        self.inner.manifests.durability_waits().counted()
+    pub fn durability_waits(&self) -> HistogramSnapshot {
+        self.inner.manifests.durability_waits.snapshot()
     }
 
-    /// How far this region is.
     pub fn revisions(&self) -> Revisions {
-        self.inner.reads.revisions()
+        self.inner.metadata.revisions()
     }
 }
 
 /// Blobs.
 impl Handle {
-    /// Whether a client may count on the blob: HEAD.
+    /// Handles HEAD. Succeeds only if the client may skip uploading the blob.
     pub async fn blob_head(
         &self,
         repository: &RepositoryName,
         digest: Digest,
-        asked: Asked,
-    ) -> Result<blob::Found, blob::ReadError> {
-        self.inner.blobs.head(repository, digest, asked).await
+        options: ReadOptions,
+    ) -> Result<blob::BlobInfo, blob::ReadError> {
+        self.inner.blobs.head(repository, digest, options).await
     }
 
-    /// The blob, for reading it: GET.
+    /// Looks up a blob for a GET.
     pub async fn blob_find(
         &self,
         repository: &RepositoryName,
         digest: Digest,
-        asked: Asked,
-    ) -> Result<blob::Found, blob::ReadError> {
-        self.inner.blobs.find(repository, digest, asked).await
+        options: ReadOptions,
+    ) -> Result<blob::BlobInfo, blob::ReadError> {
+        self.inner.blobs.find(repository, digest, options).await
     }
 
-    /// Verified bytes of a blob that was found, from here or fetched through.
+    /// Streams a verified range of a blob, from the local store or by fetch-through.
     pub async fn blob_read(
         &self,
         digest: Digest,
         row: rows::Blob,
         range: ByteRange,
     ) -> Result<ByteStream<FetchError>, blob::ReadError> {
-        self.inner.blobs.read(digest, row, range).await
+        Ok(self.inner.replication.read(digest, row, range).await?)
     }
 
-    /// An address by which a client can read a blob that was found past this region, for a while.
-    pub async fn blob_address(&self, digest: Digest) -> Option<String> {
-        self.inner.blobs.address(digest).await
+    /// A short-lived presigned URL for downloading the blob directly from the bucket.
+    pub async fn blob_presigned_url(&self, digest: Digest) -> Option<String> {
+        self.inner.replication.presigned_url(digest).await
     }
 
-    /// Takes a blob out of a repository, if the condition holds: DELETE.
+    /// Unlinks a blob from a repository if the condition holds.
     pub async fn blob_delete(
         &self,
         repository: &RepositoryName,
@@ -258,19 +261,19 @@ impl Handle {
 
 /// Upload sessions.
 impl Handle {
-    /// Opens a session here. Clients have shares of the places for them.
+    /// Opens a session on this node. Session slots are shared fairly between clients.
     pub async fn create_upload(&self, repository: &RepositoryName, client: &Client) -> Result<Session, upload::Error> {
         self.inner.uploads.create(repository, client).await
     }
 
-    /// Opens a session, takes the whole body and closes it.
-    pub async fn upload_whole(
+    /// Uploads a blob in a single request.
+    pub async fn upload_monolithic(
         &self,
         repository: &RepositoryName,
         client: &Client,
-        closing: Closing,
-    ) -> Result<Recorded, upload::Error> {
-        self.inner.uploads.whole(repository, client, closing).await
+        request: CloseRequest,
+    ) -> Result<BlobCommit, upload::Error> {
+        self.inner.uploads.upload_monolithic(repository, client, request).await
     }
 
     /// A session's durable offset.
@@ -289,37 +292,37 @@ impl Handle {
         self.inner.uploads.append(repository, id, client, patch).await
     }
 
-    /// Closes a session: its bytes become a blob of the repository.
+    /// Completes an upload and adds the blob to the repository.
     pub async fn close(
         &self,
         repository: &RepositoryName,
         id: &str,
         client: &Client,
-        closing: Closing,
-    ) -> Result<Recorded, upload::Error> {
-        self.inner.uploads.close(repository, id, client, closing).await
+        request: CloseRequest,
+    ) -> Result<BlobCommit, upload::Error> {
+        self.inner.uploads.close(repository, id, client, request).await
     }
 
-    /// Moves the sessions that are in use to other nodes, because this node stops. Those that cannot be moved stay here.
+    /// Moves active sessions to other nodes before shutdown. Sessions that cannot be moved stay on this node.
     pub async fn hand_over_uploads(&self) {
         self.inner.uploads.hand_over().await;
     }
 
-    /// Ends a session and frees its staging.
+    /// Cancels a session and deletes its staged data.
     pub async fn cancel_upload(&self, repository: &RepositoryName, id: &str) -> Result<(), upload::Error> {
         self.inner.uploads.cancel(repository, id).await
     }
 
-    /// A repository below one of these prefixes that holds a blob, if it is soon found.
-    pub async fn source_of(
+    /// Searches a bounded number of repositories under `prefixes` for one that contains the blob.
+    pub async fn find_mount_source(
         &self,
         digest: Digest,
-        below: &BTreeSet<String>,
-    ) -> Result<Option<RepositoryName>, upload::Error> {
-        self.inner.uploads.source(digest, below).await
+        prefixes: &BTreeSet<String>,
+    ) -> Result<Option<RepositoryName>, ReadFault> {
+        self.inner.uploads.find_mount_source(digest, prefixes).await
     }
 
-    /// Links a blob of another repository, or opens a session where that cannot be done.
+    /// Mounts a blob from another repository. Falls back to opening an upload session.
     pub async fn mount(
         &self,
         repository: &RepositoryName,
@@ -327,41 +330,41 @@ impl Handle {
         from: Option<RepositoryName>,
         origin: Origin,
         client: &Client,
-    ) -> Result<Mounted, upload::Error> {
+    ) -> Result<MountOutcome, upload::Error> {
         self.inner.uploads.mount(repository, digest, from, origin, client).await
     }
 
-    /// The sessions that live on this node, the one that was used last first.
+    /// This node's sessions, most recently used first.
     pub async fn uploads(&self) -> Vec<OpenUpload> {
-        self.inner.uploads.open().await
+        self.inner.uploads.list_local().await
     }
 
-    /// Ends a session that lives on this node, by its UUID; false when there is none.
-    pub async fn end_upload(&self, uuid: &str) -> Result<bool, upload::Error> {
-        self.inner.uploads.end(uuid).await
+    /// Cancels one of this node's sessions. Returns `false` if it does not exist.
+    pub async fn cancel_local_upload(&self, uuid: &str) -> Result<bool, upload::Error> {
+        self.inner.uploads.cancel_local(uuid).await
     }
 }
 
 /// Manifests and tags.
 impl Handle {
-    /// A manifest by tag or digest. `heads` says that its facts alone are asked for (HEAD), and that the client acts on
-    /// what it is told about the tag.
+    /// Looks up a manifest by tag or digest. With `is_head` the body is not read, and [`Config::serve_stale_head`]
+    /// applies.
     pub async fn manifest(
         &self,
         repository: &RepositoryName,
         reference: &Reference,
-        asked: Asked,
-        heads: bool,
-    ) -> Result<manifest::Found, manifest::GetError> {
-        self.inner.manifests.get(repository, reference, asked, heads).await
+        options: ReadOptions,
+        is_head: bool,
+    ) -> Result<manifest::StoredManifest, manifest::GetError> {
+        self.inner.manifests.get(repository, reference, options, is_head).await
     }
 
     /// Stores a manifest and moves its tags.
-    pub async fn manifest_put(&self, put: Put) -> Result<Stored, manifest::PutError> {
+    pub async fn manifest_put(&self, put: PutRequest) -> Result<PutOutcome, manifest::PutError> {
         self.inner.manifests.put(put).await
     }
 
-    /// Deletes a manifest with its tags, or a tag alone, if the condition holds.
+    /// Deletes a tag, or a manifest with all its tags, if the condition holds.
     pub async fn manifest_delete(
         &self,
         repository: &RepositoryName,
@@ -372,52 +375,55 @@ impl Handle {
         self.inner.manifests.delete(repository, reference, condition, origin).await
     }
 
-    /// The newest moves of a tag, newest first; deleted tags keep theirs.
+    /// A tag's history, newest first. Deleted tags keep their history.
     pub async fn tag_history(
         &self,
         repository: &RepositoryName,
         tag: &Tag,
         limit: usize,
-    ) -> Result<(Vec<Past>, AsOf), history::Error> {
-        history::list(&self.inner.reads, repository, tag, limit).await
+    ) -> Result<(Vec<HistoryEntry>, AsOf), history::Error> {
+        history::list(&self.inner.metadata, repository, tag, limit).await
     }
 
-    /// Puts a tag back to what it named at a revision, or before its last move.
+    /// Restores a tag to its manifest at revision `at`, or by default to its previous manifest.
     pub async fn tag_rollback(
         &self,
         repository: &RepositoryName,
         tag: &Tag,
         at: Option<Revision>,
         origin: Origin,
-    ) -> Result<RolledBack, history::Error> {
+    ) -> Result<Rollback, history::Error> {
         history::rollback(&self.inner.manifests, repository, tag, at, origin).await
     }
 }
 
-/// Lists.
+/// Listings.
 impl Handle {
-    /// Tags of a repository.
     pub async fn tags(
         &self,
         repository: &RepositoryName,
-        page: PageOf,
-        asked: Asked,
+        page: PageRequest,
+        options: ReadOptions,
     ) -> Result<Page<String>, listing::Error> {
-        listing::tags(&self.inner.reads, repository, page, asked).await
+        listing::tags(&self.inner.metadata, repository, page, options).await
     }
 
-    /// Repositories of the registry.
+    /// Lists all repositories, or only those under `prefixes`.
     pub async fn catalog(
         &self,
-        below: Option<BTreeSet<String>>,
-        page: PageOf,
-        asked: Asked,
+        prefixes: Option<BTreeSet<String>>,
+        page: PageRequest,
+        options: ReadOptions,
     ) -> Result<Page<String>, listing::Error> {
-        listing::catalog(&self.inner.reads, below, page, asked).await
+        listing::catalog(&self.inner.metadata, prefixes, page, options).await
     }
 
-    /// What refers to a subject.
-    pub async fn referrers(&self, of: Of, asked: Asked) -> Result<referrers::Page, referrers::Error> {
-        referrers::list(&self.inner.reads, of, asked).await
+    /// Lists the manifests that refer to a subject.
+    pub async fn referrers(
+        &self,
+        query: ReferrersQuery,
+        options: ReadOptions,
+    ) -> Result<referrers::Page, referrers::Error> {
+        referrers::list(&self.inner.metadata, query, options).await
     }
 }

@@ -1,65 +1,62 @@
-//! Logins that failed: gathered in memory, and written down with who did what, once in a while.
+//! Counts failed logins in memory and periodically writes them to the audit log.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::Origin;
+use parking_lot::Mutex;
 use runtime::Tasks;
-use state::command::{Command, LoginFailures, Trust};
+use state::command::{AuthChange, Command, LoginFailures};
 use tracing::debug;
 
-use crate::read::Reads;
+use crate::read::MetadataClient;
 
-/// Accounts in one report; the rest is one sum.
+/// Maximum accounts per report. Failures of further accounts are summed into one entry.
 const ACCOUNTS_MAX: usize = 99;
-/// However many try, the log grows by one entry in this time.
-const EVERY: Duration = Duration::from_secs(30);
+/// Failed logins add at most one Raft log entry per interval, however many there are.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Name and address.
+/// The account name and the client address.
 type Account = (String, String);
 
-/// What failed since the last report.
+/// Failure counts since the last report.
 #[derive(Clone, Default)]
 pub(crate) struct FailedLogins(Arc<Mutex<BTreeMap<Account, u64>>>);
 
 impl FailedLogins {
-    /// One more. Names that nobody has are empty.
-    pub(crate) fn note(&self, name: &str, address: &str) {
-        let mut counts = self.counts();
+    /// `name` is empty for an unknown account.
+    pub(crate) fn record(&self, name: &str, address: &str) {
+        let mut counts = self.0.lock();
         let account = (name.to_owned(), address.to_owned());
         let account =
             if counts.len() < ACCOUNTS_MAX || counts.contains_key(&account) { account } else { Account::default() };
         *counts.entry(account).or_default() += 1;
     }
 
-    fn counts(&self) -> MutexGuard<'_, BTreeMap<Account, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Reports until shutdown.
-    pub(crate) async fn run(self, reads: Reads, tasks: Tasks) {
+    pub(crate) async fn run(self, metadata: MetadataClient, tasks: Tasks) {
         loop {
             tokio::select! {
                 () = tasks.cancelled() => return,
-                () = tokio::time::sleep(EVERY) => {}
+                () = tokio::time::sleep(REPORT_INTERVAL) => {}
             }
-            let counts = std::mem::take(&mut *self.counts());
+            let counts = std::mem::take(&mut *self.0.lock());
             if counts.is_empty() {
                 continue;
             }
-            let one = |((name, address), count): (&Account, &u64)| LoginFailures {
+            let to_entry = |((name, address), count): (&Account, &u64)| LoginFailures {
                 name: name.clone(),
                 address: address.clone(),
                 count: *count,
             };
-            let failures = Command::Trust(Trust::FailedLogins(counts.iter().map(one).collect()));
-            if let Err(error) = reads.metadata().propose(Origin::system(), failures).await {
-                debug!(%error, "failed logins are reported later");
-                let mut newer = self.counts();
+            let failures = Command::Auth(AuthChange::FailedLogins(counts.iter().map(to_entry).collect()));
+            if let Err(error) = metadata.writes.propose(Origin::system(), failures).await {
+                debug!(%error, "could not report failed logins; will retry");
+                let mut pending = self.0.lock();
                 for (account, count) in counts {
-                    let account = if newer.len() < ACCOUNTS_MAX { account } else { Account::default() };
-                    *newer.entry(account).or_default() += count;
+                    let account = if pending.len() < ACCOUNTS_MAX { account } else { Account::default() };
+                    *pending.entry(account).or_default() += count;
                 }
             }
         }

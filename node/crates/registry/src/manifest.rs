@@ -1,4 +1,4 @@
-//! Manifests: read, put, delete.
+//! Manifest operations: GET, PUT and DELETE.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,225 +10,107 @@ use domain::digest::Algorithm;
 use domain::manifest as document;
 use domain::{Digest, Reference, RepositoryName, Revision, Tag};
 use ring::digest as hash;
-use runtime::Durations;
+use runtime::DurationHistogram;
 use state::View;
 use state::command::{Command, ManifestChild, Precondition, PutManifest};
-use state::outcome::{Counted, Invalid, Outcome, Refusal};
+use state::outcome::{InvalidCommand, LimitKind, Refusal};
 
 use crate::condition::{Condition, current_text};
 use crate::deletion::Deletions;
 use crate::fault::{AsOf, ReadFault, Unavailable, WriteFault};
-use crate::pulls::Pulls;
-use crate::read::{Asked, Reads, blocking};
+use crate::pulls::PullTracker;
+use crate::read::{MetadataClient, ReadOptions, blocking};
 
 mod get;
-
-pub use get::{Found, GetError};
-
 mod propose;
-mod proved;
+mod verify;
 
-/// Bodies from which on hashing and parsing leave the async threads. Unit: bytes.
+pub use get::{GetError, StoredManifest};
+
+/// Bodies of at least this size are hashed and parsed on the blocking thread pool.
 const BLOCKING_BYTES_MIN: usize = 32 * 1024;
 
-/// Why a manifest was not stored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PutError {
-    /// Not a manifest that this registry stores. HTTP 400, 413 when too large.
+    /// HTTP 400, or 413 if the manifest is too large.
     #[error(transparent)]
     Invalid(#[from] document::Error),
     /// The body does not hash to the digest in the URL. HTTP 400.
     #[error("content hashes to `{actual}`, not to `{expected}`")]
-    Digest {
-        /// What the client said.
-        expected: Digest,
-        /// What the bytes are.
-        actual: Digest,
-    },
-    /// Blobs or manifests it names are not in the repository. HTTP 400 MANIFEST_BLOB_UNKNOWN.
-    #[error("the manifest names {} blobs or manifests that `{repository}` does not hold", digests.len())]
-    Missing {
-        /// The repository.
-        repository: RepositoryName,
-        /// All of them.
-        digests: Vec<Digest>,
-    },
-    /// A descriptor says another size than what it names has here: no client that compares them could pull it. HTTP 400.
-    #[error("`{digest}` has {held} bytes, and the manifest says {stated}")]
-    Size {
-        /// What the descriptor names.
-        digest: Digest,
-        /// Size that it says. Unit: bytes.
-        stated: u64,
-        /// Size of what the repository holds. Unit: bytes.
-        held: u64,
-    },
-    /// `If-Match` or `If-None-Match` does not hold. HTTP 412.
-    #[error("the precondition does not hold: {}", current_text(*.current))]
-    Precondition {
-        /// What the tag names now.
-        current: Option<Digest>,
-    },
-    /// A policy forbids the tag to move. HTTP 403.
+    Digest { expected: Digest, actual: Digest },
+    /// HTTP 400 MANIFEST_BLOB_UNKNOWN.
+    #[error("the manifest references {} blobs or manifests that are not in `{repository}`", digests.len())]
+    Missing { repository: RepositoryName, digests: Vec<Digest> },
+    /// A descriptor declares the wrong size, so clients that verify sizes could not pull the manifest. HTTP 400.
+    #[error("`{digest}` has {held} bytes, but the manifest declares {stated}")]
+    Size { digest: Digest, stated: u64, held: u64 },
+    /// `If-Match` or `If-None-Match` failed. HTTP 412.
+    #[error("precondition failed: {}", current_text(*.current))]
+    Precondition { current: Option<Digest> },
+    /// HTTP 403.
     #[error("tag `{tag}` is immutable by the policy of `{prefix}`")]
-    Immutable {
-        /// The tag.
-        tag: String,
-        /// The policy's prefix.
-        prefix: String,
-    },
-    /// So many tags name the manifest already that no more may. HTTP 403.
-    #[error("at most {allowed} tags may name one manifest; delete some of them first")]
-    TooManyTags {
-        /// How many there may be.
-        allowed: u64,
-    },
-    /// Its blobs did not become durable in enough regions in time; nothing changed. HTTP 503.
+    Immutable { tag: String, prefix: String },
+    /// HTTP 403.
+    #[error("at most {allowed} tags may point to one manifest; delete some of them first")]
+    TooManyTags { allowed: u64 },
+    /// The blobs were not replicated to enough regions in time. The manifest was not stored. HTTP 503.
     #[error(
-        "{missing} blobs of the manifest are in {have} of the {need} regions that their durability asks for; retry: they are on their way"
+        "{missing} blobs of the manifest are in {have} of the {need} regions that the durability policy requires; \
+         retry later"
     )]
     NotDurable {
-        /// Blobs short of it.
+        /// The number of under-replicated blobs.
         missing: usize,
-        /// Regions the least durable one is in.
+        /// The lowest replica count among them.
         have: u32,
-        /// Regions needed.
+        /// The required replica count.
         need: u32,
     },
-    /// Its blobs are still being copied, and the client cannot wait longer; nothing changed. HTTP 429, which containerd
-    /// retries five times. It retries 503 at most once.
+    /// Replication is progressing, but the response deadline has passed. The manifest was not stored. HTTP 429, which
+    /// containerd retries five times, whereas it retries 503 at most once. The fields are those of `NotDurable`.
     #[error(
-        "{missing} blobs of the manifest are in {have} of the {need} regions that its durability needs; replication continues, push again in a moment"
+        "{missing} blobs of the manifest are in {have} of the {need} regions that the durability policy requires; \
+         replication continues, push again in a moment"
     )]
-    Replicating {
-        /// Blobs that are not durable yet.
-        missing: usize,
-        /// Regions that hold the least durable one.
-        have: u32,
-        /// Regions needed.
-        need: u32,
-    },
-    /// The write was not done, or is not known to be.
+    Replicating { missing: usize, have: u32, need: u32 },
     #[error(transparent)]
     Write(#[from] WriteFault),
-    /// A proof that the answer needs.
     #[error(transparent)]
     Read(#[from] ReadFault),
 }
 
-impl PutError {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            PutError::NotDurable { .. } | PutError::Replicating { .. } => true,
-            PutError::Invalid(_)
-            | PutError::Digest { .. }
-            | PutError::Missing { .. }
-            | PutError::Size { .. }
-            | PutError::Precondition { .. }
-            | PutError::Immutable { .. }
-            | PutError::TooManyTags { .. } => false,
-            PutError::Write(fault) => fault.is_retryable(),
-            PutError::Read(fault) => fault.is_retryable(),
-        }
-    }
-
-    /// Whether certainly nothing changed.
-    pub fn has_no_side_effects(&self) -> bool {
-        match self {
-            PutError::Write(fault) => fault.has_no_side_effects(),
-            PutError::Invalid(_)
-            | PutError::Digest { .. }
-            | PutError::Missing { .. }
-            | PutError::Size { .. }
-            | PutError::Precondition { .. }
-            | PutError::Immutable { .. }
-            | PutError::TooManyTags { .. }
-            | PutError::NotDurable { .. }
-            | PutError::Replicating { .. }
-            | PutError::Read(_) => true,
-        }
-    }
-}
-
-/// Why a manifest or tag was not deleted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeleteError {
     /// No such repository. HTTP 404 NAME_UNKNOWN.
     #[error("repository `{repository}` is not known")]
-    UnknownRepository {
-        /// The repository.
-        repository: RepositoryName,
-    },
+    UnknownRepository { repository: RepositoryName },
     /// No such manifest or tag. HTTP 404 MANIFEST_UNKNOWN.
     #[error("`{reference}` is not known in `{repository}`")]
-    Unknown {
-        /// The repository.
-        repository: RepositoryName,
-        /// What was to go.
-        reference: Reference,
-    },
-    /// A policy forbids it. HTTP 403.
+    Unknown { repository: RepositoryName, reference: Reference },
+    /// HTTP 403.
     #[error("tag `{tag}` is immutable by the policy of `{prefix}`")]
-    Immutable {
-        /// The tag.
-        tag: String,
-        /// The policy's prefix.
-        prefix: String,
-    },
-    /// `If-Match` or `If-None-Match` does not hold. HTTP 412.
-    #[error("the precondition does not hold: {}", current_text(Some(*.current)))]
-    Precondition {
-        /// What is there now.
-        current: Digest,
-    },
-    /// The write was not done, or is not known to be.
+    Immutable { tag: String, prefix: String },
+    /// `If-Match` or `If-None-Match` failed. HTTP 412.
+    #[error("precondition failed: {}", current_text(Some(*.current)))]
+    Precondition { current: Digest },
     #[error(transparent)]
     Write(#[from] WriteFault),
-    /// A proof that the answer needs.
     #[error(transparent)]
     Read(#[from] ReadFault),
 }
 
-impl DeleteError {
-    /// Whether the same request may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            DeleteError::UnknownRepository { .. }
-            | DeleteError::Unknown { .. }
-            | DeleteError::Immutable { .. }
-            | DeleteError::Precondition { .. } => false,
-            DeleteError::Write(fault) => fault.is_retryable(),
-            DeleteError::Read(fault) => fault.is_retryable(),
-        }
-    }
-
-    /// Whether certainly nothing changed.
-    pub fn has_no_side_effects(&self) -> bool {
-        match self {
-            DeleteError::UnknownRepository { .. }
-            | DeleteError::Unknown { .. }
-            | DeleteError::Immutable { .. }
-            | DeleteError::Precondition { .. }
-            | DeleteError::Read(_) => true,
-            DeleteError::Write(fault) => fault.has_no_side_effects(),
-        }
-    }
-}
-
-/// Asked before a put waits for the durability of its blobs, which may take minutes: whether it may.
+/// Decides whether a put may wait for its blobs to replicate, which can take minutes.
 #[derive(Clone)]
-pub struct Patience(Arc<dyn Fn() -> bool + Send + Sync>);
+pub struct WaitPolicy(Arc<dyn Fn() -> bool + Send + Sync>);
 
-impl Patience {
-    /// As that says at the time.
+impl WaitPolicy {
+    /// `may_wait` is called before each wait.
     pub fn new(may_wait: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        Patience(Arc::new(may_wait))
+        WaitPolicy(Arc::new(may_wait))
     }
 
-    /// It may.
-    pub fn endless() -> Self {
-        Patience::new(|| true)
+    pub fn always() -> Self {
+        WaitPolicy::new(|| true)
     }
 
     fn may_wait(&self) -> bool {
@@ -236,113 +118,100 @@ impl Patience {
     }
 }
 
-impl fmt::Debug for Patience {
+impl fmt::Debug for WaitPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Patience")
+        f.write_str("WaitPolicy")
     }
 }
 
 /// A manifest to store.
 #[derive(Clone, Debug)]
-pub struct Put {
-    /// Repository.
+pub struct PutRequest {
     pub repository: RepositoryName,
-    /// What the URL names.
+    /// The tag or digest in the URL.
     pub reference: Reference,
-    /// Tags from `?tag=`, for a put by digest; distinct.
+    /// Distinct tags from `?tag=`, for a put by digest.
     pub tags: Vec<Tag>,
-    /// The exact bytes.
+    /// Stored verbatim.
     pub body: Bytes,
-    /// `Content-Type`.
     pub content_type: Option<String>,
     /// `If-Match`, `If-None-Match`.
     pub condition: Option<Condition>,
-    /// Who asks.
+    /// The client, for authorization and the audit log.
     pub origin: Origin,
-    /// Whether it may wait for its blobs.
-    pub patience: Patience,
+    pub wait_policy: WaitPolicy,
 }
 
-/// A manifest that was stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stored {
-    /// Its digest, as the client named it, else sha256.
+pub struct PutOutcome {
+    /// Uses the algorithm of the digest in the URL, or SHA-256 for a put by tag.
     pub digest: Digest,
-    /// Revision of its last move.
+    /// The revision of the latest change to the manifest or its tags.
     pub revision: Revision,
-    /// Its subject: `OCI-Subject`.
+    /// Returned in the `OCI-Subject` header.
     pub subject: Option<Digest>,
-    /// Tags from `?tag=`: `OCI-Tag`.
+    /// The tags from `?tag=`, returned in the `OCI-Tag` header.
     pub tags: Vec<Tag>,
 }
 
-/// Manifests of repositories, and the tags that name them.
 pub(crate) struct Manifests {
-    reads: Reads,
+    pub(crate) metadata: MetadataClient,
     deletions: Deletions,
     replication: replication::Handle,
     durability_wait_max: Duration,
     serve_stale_head: bool,
-    proved: proved::Proved,
-    durability_waits: Durations,
-    pulls: Pulls,
+    verifier: verify::BodyVerifier,
+    pub(crate) durability_waits: DurationHistogram,
+    pulls: PullTracker,
 }
 
 impl Manifests {
     pub(crate) fn new(
-        reads: Reads,
+        metadata: MetadataClient,
         replication: replication::Handle,
         durability_wait_max: Duration,
         serve_stale_head: bool,
-        pulls: Pulls,
+        pulls: PullTracker,
     ) -> Self {
-        let deletions = Deletions::new(reads.clone());
         Manifests {
-            reads,
-            deletions,
+            deletions: Deletions::new(metadata.clone()),
+            metadata,
             replication,
             durability_wait_max,
             serve_stale_head,
-            proved: proved::Proved::default(),
-            durability_waits: Durations::default(),
+            verifier: verify::BodyVerifier::default(),
+            durability_waits: DurationHistogram::default(),
             pulls,
         }
     }
 
-    pub(crate) fn durability_waits(&self) -> &Durations {
-        &self.durability_waits
-    }
-
-    pub(crate) fn reads(&self) -> &Reads {
-        &self.reads
-    }
-
     /// Stores a manifest and moves its tags.
-    pub(crate) async fn put(&self, put: Put) -> Result<Stored, PutError> {
-        let Put { repository, reference, tags, body, content_type, condition, origin, patience } = put;
+    pub(crate) async fn put(&self, put: PutRequest) -> Result<PutOutcome, PutError> {
+        let PutRequest { repository, reference, tags, body, content_type, condition, origin, wait_policy } = put;
         let algorithm = match &reference {
             Reference::Digest(digest) => digest.algorithm(),
             Reference::Tag(_) => Algorithm::Sha256,
         };
-        let (parsed, actual, body) = examine(body, content_type, algorithm).await?;
-        let (moved, echoed) = match reference {
+        let (parsed, actual, body) = parse_and_hash(body, content_type, algorithm).await?;
+        let (tags_to_set, echoed_tags) = match reference {
             Reference::Digest(expected) if expected != actual => return Err(PutError::Digest { expected, actual }),
             Reference::Digest(_) => (tags.clone(), tags),
             Reference::Tag(tag) => (vec![tag], Vec::new()),
         };
-        let any = condition == Some(Condition::Present);
+        let matches_any = condition == Some(Condition::Present);
         let precondition = match condition {
-            Some(Condition::Present) => Some(self.present(&repository, actual, &moved).await?),
-            other => other.and_then(Condition::precondition),
+            Some(Condition::Present) => Some(self.resolve_match_any(&repository, actual, &tags_to_set).await?),
+            other => other.and_then(Condition::into_precondition),
         };
         let subject = parsed.subject.map(|subject| subject.digest);
-        let command = command(repository.clone(), parsed, actual, body, moved, precondition);
-        let revision = self.propose_put(origin, command, repository, any, &patience).await?;
-        Ok(Stored { digest: actual, revision, subject, tags: echoed })
+        let command = build_command(repository.clone(), parsed, actual, body, tags_to_set, precondition);
+        let revision = self.propose_put(origin, command, repository, matches_any, &wait_policy).await?;
+        Ok(PutOutcome { digest: actual, revision, subject, tags: echoed_tags })
     }
 
-    /// `If-Match: *` as a precondition that `apply` can judge: what is there now, as a proved read says.
-    async fn present(
+    /// Turns `If-Match: *` into a precondition that the state machine can check: the current digests, from a
+    /// linearizable read.
+    async fn resolve_match_any(
         &self,
         repository: &RepositoryName,
         digest: Digest,
@@ -360,11 +229,11 @@ impl Manifests {
             }
             Ok(Some(current))
         };
-        let (current, _) = self.reads.prove(Asked::default().strict(), find).await?;
+        let (current, _) = self.metadata.query(ReadOptions::default().strict(), find).await?;
         current.map(Precondition::Matches).ok_or(PutError::Precondition { current: None })
     }
 
-    /// Deletes a manifest with its tags, or a tag alone, if the condition holds.
+    /// Deletes a tag, or a manifest with all its tags, if the condition holds.
     pub(crate) async fn delete(
         &self,
         repository: &RepositoryName,
@@ -374,13 +243,13 @@ impl Manifests {
     ) -> Result<AsOf, DeleteError> {
         let command = match reference {
             Reference::Digest(digest) if condition.as_ref().is_some_and(|condition| !condition.holds(digest)) => {
-                return Err(self.keeps(repository, *digest).await?);
+                return Err(self.failed_condition_error(repository, *digest).await?);
             }
             Reference::Digest(digest) => Command::DeleteManifest { repository: repository.clone(), digest: *digest },
             Reference::Tag(tag) => Command::DeleteTag {
                 repository: repository.clone(),
                 tag: tag.clone(),
-                precondition: condition.and_then(Condition::precondition),
+                precondition: condition.and_then(Condition::into_precondition),
             },
         };
         let refusal = match self.deletions.propose(origin, command, repository, reference).await? {
@@ -390,19 +259,24 @@ impl Manifests {
         let repository = repository.clone();
         match refusal {
             Refusal::UnknownRepository => Err(DeleteError::UnknownRepository { repository }),
-            Refusal::UnknownManifest | Refusal::Unknown { .. } => {
+            Refusal::UnknownManifest | Refusal::UnknownDigests { .. } => {
                 Err(DeleteError::Unknown { repository, reference: reference.clone() })
             }
             Refusal::Immutable { tag, prefix } => Err(DeleteError::Immutable { tag, prefix }),
             Refusal::Precondition { current: Some(current) } => Err(DeleteError::Precondition { current }),
-            other => Err(WriteFault::of_refusal(&other, &self.reads.here("")).into()),
+            other => Err(WriteFault::from_refusal(&other, &self.metadata.unavailable("")).into()),
         }
     }
 
-    /// Why a manifest stays whose digest does not meet the condition: what is not there is unknown, as without one.
-    async fn keeps(&self, repository: &RepositoryName, digest: Digest) -> Result<DeleteError, ReadFault> {
+    /// The error for a delete whose digest fails the condition. A missing manifest returns 404 regardless of the
+    /// condition.
+    async fn failed_condition_error(
+        &self,
+        repository: &RepositoryName,
+        digest: Digest,
+    ) -> Result<DeleteError, ReadFault> {
         let reference = Reference::Digest(digest);
-        match self.get(repository, &reference, Asked::default().strict(), true).await {
+        match self.get(repository, &reference, ReadOptions::default().strict(), true).await {
             Ok(_) => Ok(DeleteError::Precondition { current: digest }),
             Err(GetError::UnknownRepository { repository, .. }) => Ok(DeleteError::UnknownRepository { repository }),
             Err(GetError::Unknown { repository, reference, .. }) => Ok(DeleteError::Unknown { repository, reference }),
@@ -411,32 +285,20 @@ impl Manifests {
     }
 }
 
-fn put_revision(outcome: &Outcome) -> Option<Revision> {
-    match outcome {
-        Outcome::ManifestPut { revision } => Some(*revision),
-        Outcome::Done
-        | Outcome::Minted { .. }
-        | Outcome::StoreOpened { .. }
-        | Outcome::StoreForgotten { .. }
-        | Outcome::Refused(_)
-        | Outcome::Stays(_) => None,
-    }
-}
-
-fn put_error(refusal: Refusal, repository: &RepositoryName, here: &Unavailable) -> PutError {
+fn put_error(refusal: Refusal, repository: &RepositoryName, context: &Unavailable) -> PutError {
     match refusal {
-        Refusal::Unknown { digests } => PutError::Missing { repository: repository.clone(), digests },
-        Refusal::SizeDiffers { digest, stated, held } => PutError::Size { digest, stated, held },
+        Refusal::UnknownDigests { digests } => PutError::Missing { repository: repository.clone(), digests },
+        Refusal::SizeMismatch { digest, declared, actual } => PutError::Size { digest, stated: declared, held: actual },
         Refusal::Precondition { current } => PutError::Precondition { current },
         Refusal::Immutable { tag, prefix } => PutError::Immutable { tag, prefix },
-        Refusal::Invalid(Invalid::TooMany { what: Counted::TagsOfManifest, allowed, .. }) => {
+        Refusal::Invalid(InvalidCommand::TooMany { kind: LimitKind::TagsPerManifest, allowed, .. }) => {
             PutError::TooManyTags { allowed }
         }
-        other => WriteFault::of_refusal(&other, here).into(),
+        other => WriteFault::from_refusal(&other, context).into(),
     }
 }
 
-fn command(
+fn build_command(
     repository: RepositoryName,
     parsed: document::Manifest,
     digest: Digest,
@@ -446,8 +308,8 @@ fn command(
 ) -> PutManifest {
     let document::Manifest { media_type, children, subject, artifact_type, annotations } = parsed;
     let child = |child: document::Child| {
-        let document::Child { digest, size, exempt, may_be_manifest } = child;
-        ManifestChild { digest, size, exempt, may_be_manifest }
+        let document::Child { digest, size, is_external, may_be_manifest } = child;
+        ManifestChild { digest, size, exempt: is_external, may_be_manifest }
     };
     PutManifest {
         repository,
@@ -463,8 +325,7 @@ fn command(
     }
 }
 
-/// Parses and hashes a body.
-async fn examine(
+async fn parse_and_hash(
     body: Bytes,
     content_type: Option<String>,
     algorithm: Algorithm,
@@ -472,21 +333,20 @@ async fn examine(
     let large = body.len() >= BLOCKING_BYTES_MIN;
     let work = move || {
         let parsed = document::parse(&body, content_type.as_deref())?;
-        Ok::<_, document::Error>((parsed, digest_of(algorithm, &body), body))
+        Ok::<_, document::Error>((parsed, compute_digest(algorithm, &body), body))
     };
     Ok(if large { blocking(work).await?? } else { work()? })
 }
 
-/// The digest of bytes.
-pub fn digest_of(algorithm: Algorithm, bytes: &[u8]) -> Digest {
+pub fn compute_digest(algorithm: Algorithm, bytes: &[u8]) -> Digest {
     let hash = match algorithm {
         Algorithm::Sha256 => hash::digest(&hash::SHA256, bytes),
         Algorithm::Sha512 => hash::digest(&hash::SHA512, bytes),
     };
-    Digest::from_raw(algorithm, hash.as_ref()).expect("a hash has the length of its algorithm")
+    Digest::from_raw(algorithm, hash.as_ref()).expect("the hash length matches its algorithm")
 }
 
-/// A short fingerprint of an answer, for its `ETag`.
+/// A short hash of a response body, used as its `ETag`.
 pub fn fingerprint(bytes: &[u8]) -> String {
     domain::digest::encode_hex(&hash::digest(&hash::SHA256, bytes).as_ref()[..16])
 }

@@ -1,122 +1,118 @@
-//! Pulls of manifests, told to the state where a retention keeps what is pulled.
+//! Records manifest pulls for retention policies that keep recently pulled images.
 //!
-//! They are gathered in memory and reported in batches, each manifest anew only when its last pull has aged by a part of the
-//! time that the retention asks for; sooner when many have come. What a crash takes along is the last two seconds of them.
+//! Pulls are buffered in memory and proposed in batches, early if the buffer fills up. A manifest is reported again
+//! only after a fraction of the retention period has passed. A crash loses the last two seconds of pulls.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use consensus::{Origin, Watched};
+use consensus::{Origin, WatchTopic};
 use domain::limits::REPORT_DIGESTS_MAX;
 use domain::{Digest, RepositoryName};
+use parking_lot::Mutex;
 use runtime::Tasks;
 use runtime::clock;
-use state::PULL_REPORT_PARTS as PARTS;
+use state::PULL_REPORTS_PER_WINDOW;
 use state::command::Command;
 use state::view::{Error, View};
 use tokio::sync::Notify;
 use tracing::debug;
 
-use crate::read::{Reads, blocking};
+use crate::read::{MetadataClient, blocking};
 
-/// Manifests that are remembered between two reports; half as many are reported at once.
-const NOTED_MAX: usize = 20_000;
-/// Unit: milliseconds.
-const EVERY_MS_MIN: u64 = 200;
-/// Unit: milliseconds.
-const EVERY_MS_MAX: u64 = 2_000;
+/// Maximum manifests buffered between reports. Reaching half of it triggers a report.
+const PENDING_MAX: usize = 20_000;
+const INTERVAL_MS_MIN: u64 = 200;
+const INTERVAL_MS_MAX: u64 = 2_000;
 
 type Manifests = HashSet<(RepositoryName, Digest)>;
 
-/// What was pulled since the last report.
+/// The manifests pulled since the last report.
 #[derive(Clone, Default)]
-pub(crate) struct Pulls {
+pub(crate) struct PullTracker {
     inner: Arc<Inner>,
 }
 
 #[derive(Default)]
 struct Inner {
-    /// Some retention asks for pulls.
-    asked: AtomicBool,
-    noted: Mutex<Manifests>,
-    many: Notify,
+    /// True if any retention policy uses pull times.
+    is_enabled: AtomicBool,
+    pending: Mutex<Manifests>,
+    flush: Notify,
 }
 
-impl Pulls {
-    /// A manifest was pulled. Costs nothing where no retention asks for it.
-    pub(crate) fn note(&self, repository: &RepositoryName, digest: Digest) {
-        if !self.inner.asked.load(Ordering::Relaxed) {
+impl PullTracker {
+    /// Does nothing unless a retention policy uses pull times.
+    pub(crate) fn record(&self, repository: &RepositoryName, digest: Digest) {
+        if !self.inner.is_enabled.load(Ordering::Relaxed) {
             return;
         }
-        let mut noted = self.noted();
-        if noted.len() < NOTED_MAX {
-            noted.insert((repository.clone(), digest));
+        let mut pending = self.inner.pending.lock();
+        if pending.len() < PENDING_MAX {
+            pending.insert((repository.clone(), digest));
         }
-        if noted.len() >= NOTED_MAX / 2 {
-            self.inner.many.notify_one();
+        if pending.len() >= PENDING_MAX / 2 {
+            self.inner.flush.notify_one();
         }
-    }
-
-    fn noted(&self) -> MutexGuard<'_, Manifests> {
-        self.inner.noted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reports until shutdown.
-    pub(crate) async fn run(self, reads: Reads, tasks: Tasks) {
-        let mut changes = reads.metadata().watch(Watched::Cluster);
+    pub(crate) async fn run(self, metadata: MetadataClient, tasks: Tasks) {
+        let mut changes = metadata.reads.watch(WatchTopic::Cluster);
         let mut last = clock::now();
         loop {
-            let shortest_ms = reads.metadata().local().and_then(|view| shortest_ms(&view)).unwrap_or_default();
-            self.inner.asked.store(shortest_ms.is_some(), Ordering::Relaxed);
-            let every_ms = shortest_ms.map_or(EVERY_MS_MAX, |ms| (ms / PARTS).clamp(EVERY_MS_MIN, EVERY_MS_MAX));
-            let due = last + Duration::from_millis(every_ms);
+            let shortest_ms =
+                metadata.reads.local_view().and_then(|view| shortest_retention_ms(&view)).unwrap_or_default();
+            self.inner.is_enabled.store(shortest_ms.is_some(), Ordering::Relaxed);
+            let interval_ms = shortest_ms.map_or(INTERVAL_MS_MAX, |ms| ms / PULL_REPORTS_PER_WINDOW);
+            let due = last + Duration::from_millis(interval_ms.clamp(INTERVAL_MS_MIN, INTERVAL_MS_MAX));
             tokio::select! {
                 () = tasks.cancelled() => return,
                 () = tokio::time::sleep_until(due) => {}
-                () = self.inner.many.notified() => {}
+                () = self.inner.flush.notified() => {}
                 changed = changes.changed() => match changed {
                     Ok(()) => continue,
                     Err(_) => return,
                 },
             }
             last = clock::now();
-            let noted: Manifests = std::mem::take(&mut *self.noted());
-            if !noted.is_empty() {
-                self.report(&reads, noted).await;
+            let pending: Manifests = std::mem::take(&mut *self.inner.pending.lock());
+            if !pending.is_empty() {
+                self.report(&metadata, pending).await;
             }
         }
     }
 
-    /// Reports what the state does not know well enough; what cannot be told now is told the next time.
-    async fn report(&self, reads: &Reads, noted: Manifests) {
-        let metadata = reads.metadata().clone();
-        let Ok(Ok(due)) = blocking(move || due(&metadata.local()?, noted)).await else { return };
+    /// Proposes the pulls that are due. A failed batch is buffered for the next report.
+    async fn report(&self, metadata: &MetadataClient, pending: Manifests) {
+        let reads = metadata.reads.clone();
+        let Ok(Ok(due)) = blocking(move || select_due(&reads.local_view()?, pending)).await else { return };
         for manifests in due.chunks(REPORT_DIGESTS_MAX) {
-            let command = Command::Pulled { manifests: manifests.to_vec() };
-            if let Err(error) = reads.metadata().propose(Origin::system(), command).await {
-                debug!(manifests = manifests.len(), error = %error, "pulls not reported yet");
-                manifests.iter().for_each(|(repository, digest)| self.note(repository, *digest));
+            let command = Command::RecordPulls { manifests: manifests.to_vec() };
+            if let Err(error) = metadata.writes.propose(Origin::system(), command).await {
+                debug!(manifests = manifests.len(), error = %error, "could not report pulls; will retry");
+                manifests.iter().for_each(|(repository, digest)| self.record(repository, *digest));
             }
         }
     }
 }
 
-/// The shortest time for which a retention keeps what is pulled.
-fn shortest_ms(view: &View) -> Result<Option<u64>, Error> {
+/// The shortest period for which any retention policy keeps pulled manifests.
+fn shortest_retention_ms(view: &View) -> Result<Option<u64>, Error> {
     Ok(view.retentions()?.iter().filter_map(|(_, row)| row.retention.pulled_ms).min())
 }
 
-/// Those whose last pull the state takes for much older.
-fn due(view: &View, noted: Manifests) -> Result<Vec<(RepositoryName, Digest)>, Error> {
+/// Selects the manifests whose recorded pull time is missing or outdated.
+fn select_due(view: &View, pending: Manifests) -> Result<Vec<(RepositoryName, Digest)>, Error> {
     let now_ms = view.meta()?.map_or(0, |meta| meta.cluster_time_ms);
     let mut due = Vec::new();
-    for (repository, digest) in noted {
+    for (repository, digest) in pending {
         let (_, row) = view.retention(&repository)?;
         let Some(pulled_ms) = row.retention.pulled_ms else { continue };
-        let known = view.pulled_at(&repository, &digest)?;
-        if known.is_none_or(|at_ms| at_ms + pulled_ms / PARTS <= now_ms) {
+        let recorded_ms = view.pulled_at(&repository, &digest)?;
+        if recorded_ms.is_none_or(|at_ms| at_ms + pulled_ms / PULL_REPORTS_PER_WINDOW <= now_ms) {
             due.push((repository, digest));
         }
     }

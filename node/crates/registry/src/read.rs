@@ -1,225 +1,215 @@
-//! Reads: which proof was asked for, and never a negative answer without one (design §5).
+//! Metadata reads at the requested consistency. "Not found" is only ever returned from a linearizable read.
 //!
-//! [`Reads`] is also how the rooms above reach the agreed state at all: they propose through it, and say of its region
-//! what it cannot do now.
+//! The other modules also use [`MetadataClient`] to propose commands and to build "unavailable" errors.
 
 use std::time::Duration;
 
-use consensus::{Agreement, Demand, Disk};
-use domain::planted::{Mistake, makes};
+use consensus::{DiskFault, DivergenceStatus, ReadConsistency, ReadError};
+use domain::injected::{Bug, is_active};
 use domain::{RegionName, RepositoryName, Revision};
 use runtime::clock;
 use state::view::{self, Freshness, View};
 
-use crate::fault::{self, AsOf, ReadFault, Unavailable, WriteFault};
+use crate::fault::{AsOf, ReadFault, Unavailable, WriteFault};
+use crate::metadata::Metadata;
 
-/// Longest wait for an applied write to become durable in more regions than a majority. Unit: waits through a fail-over.
-const SETTLE_WAITS: u32 = 3;
+/// Timeout for an applied write to reach more regions than a majority, in multiples of the failover timeout.
+const DURABILITY_TIMEOUT_FAILOVERS: u32 = 3;
 
-/// Consistency that a request may demand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consistency {
     /// Linearizable or 503.
     Strict,
-    /// This region's applied state. A negative answer is proved even then.
+    /// Read this region's applied state. "Not found" still requires a linearizable read.
     Local,
 }
 
-/// What a request asks of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Asked {
+pub struct ReadOptions {
     /// `Longshore-Consistency`.
     pub consistency: Option<Consistency>,
-    /// `Longshore-Min-Revision`: waited for, within bounds.
+    /// `Longshore-Min-Revision`. The read waits a bounded time for this revision.
     pub min_revision: Option<Revision>,
-    /// The revision that the page before showed. A read that is proved now shows that state or a later one, if it was
-    /// ever shown; a client may write anything here.
+    /// The revision of the previous page. It is untrusted client input, so the read never waits for it. A linearizable
+    /// read is at least as new as any revision that was really served.
     pub after: Option<Revision>,
 }
 
-impl Asked {
-    /// The demand of a pull.
-    pub(crate) fn demand(&self) -> Demand {
+impl ReadOptions {
+    /// The consistency level to request from `consensus`.
+    pub(crate) fn level(&self) -> ReadConsistency {
         match self.consistency {
-            Some(Consistency::Strict) => Demand::Strict,
-            Some(Consistency::Local) => Demand::Local,
-            None => Demand::Pull,
+            Some(Consistency::Strict) => ReadConsistency::Linearizable,
+            Some(Consistency::Local) => ReadConsistency::Local,
+            None => ReadConsistency::Pull,
         }
     }
 
-    /// The demands to try in turn where `here` is applied. A page that comes after a later state than that needs a proof,
-    /// which brings the state.
-    fn demands(&self, here: Revision) -> [Demand; 2] {
-        let is_behind = self.after.is_some_and(|after| here < after);
-        [if is_behind { Demand::Strict } else { self.demand() }, Demand::Strict]
+    /// The consistency levels to try, in order. If the previous page is newer than `applied`, even the first attempt is
+    /// linearizable, which makes the node catch up.
+    fn levels_to_try(&self, applied: Revision) -> [ReadConsistency; 2] {
+        let is_behind = self.after.is_some_and(|after| applied < after);
+        [if is_behind { ReadConsistency::Linearizable } else { self.level() }, ReadConsistency::Linearizable]
     }
 
-    /// The same read, but not of an older state than the page before showed.
+    /// Requires state at least as new as the previous page.
     #[must_use]
     pub fn after(self, revision: Option<Revision>) -> Self {
-        Asked { after: revision, ..self }
+        ReadOptions { after: revision, ..self }
     }
 
-    /// The same read, but proved or refused.
+    /// Requires a linearizable read.
     #[must_use]
     pub fn strict(self) -> Self {
-        Asked { consistency: Some(Consistency::Strict), ..self }
+        ReadOptions { consistency: Some(Consistency::Strict), ..self }
     }
 }
 
-/// How far this region is.
+/// This node's position in the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revisions {
-    /// Newest revision that is applied here.
     pub applied: Revision,
-    /// Newest revision that is known here as committed.
+    /// The latest revision that this node knows to be committed.
     pub committed: Revision,
-    /// A quorum is heard: there is no much newer one.
+    /// The node has quorum contact, so `committed` is close to the true value.
     pub is_current: bool,
 }
 
-/// The agreed state, as this region can prove it. Cheap to clone.
+/// Access to the replicated metadata. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Reads {
-    metadata: consensus::Handle,
-    response_max: Duration,
+pub(crate) struct MetadataClient {
+    pub(crate) reads: consensus::Reads,
+    pub(crate) writes: consensus::Writes,
+    pub(crate) peers: consensus::PeerChannels,
+    pub(crate) security: consensus::Security,
+    /// Longest time from a request's last byte to its response.
+    pub(crate) response_max: Duration,
 }
 
-impl Reads {
-    pub(crate) fn new(metadata: consensus::Handle, response_max: Duration) -> Self {
-        Reads { metadata, response_max }
+impl MetadataClient {
+    pub(crate) fn new(metadata: Metadata, response_max: Duration) -> Self {
+        let Metadata { reads, writes, peers, security } = metadata;
+        MetadataClient { reads, writes, peers, security, response_max }
     }
 
-    /// Longest time from a request's last byte to its response.
-    pub(crate) fn response_max(&self) -> Duration {
-        self.response_max
-    }
-
-    /// Longest wait of a request for other regions. It leaves time for a commit and a precise response.
+    /// How long a request may wait for other regions. It leaves time to commit and to return a specific error.
     pub(crate) fn wait_max(&self) -> Duration {
         self.response_max.saturating_sub(Duration::from_secs(4))
     }
 
-    pub(crate) fn metadata(&self) -> &consensus::Handle {
-        &self.metadata
-    }
-
-    /// This node's region.
     pub(crate) fn region(&self) -> &RegionName {
-        &self.metadata.identity().region_name
+        &self.reads.identity().region_name
     }
 
     pub(crate) fn revisions(&self) -> Revisions {
-        let quorum = self.metadata.quorum();
-        Revisions { applied: quorum.applied, committed: quorum.committed, is_current: quorum.heard }
+        let quorum = self.reads.quorum();
+        Revisions { applied: quorum.applied, committed: quorum.committed, is_current: quorum.has_quorum }
     }
 
-    /// The facts of "not now", as they stand.
-    pub(crate) fn here(&self, detail: &str) -> Unavailable {
-        // A region whose state or own disk stands in the way says so in `detail`; it is no question of the network.
-        let has_disk = !self.metadata.has_stopped() && !self.metadata.hung_disk().is_some_and(Disk::holds_up_writes);
-        let stands_alone = self.metadata.agreement() != Agreement::Agrees || !has_disk;
-        let cut_off = !self.metadata.quorum().heard && !stands_alone;
-        Unavailable { region: self.region().clone(), cut_off, detail: detail.to_owned() }
+    /// Builds an "unavailable" error from the region's current condition.
+    pub(crate) fn unavailable(&self, detail: &str) -> Unavailable {
+        // Do not blame the network for diverged state or a failed disk. `detail` explains those.
+        let is_disk_healthy =
+            !self.reads.has_stopped() && !self.reads.disk_fault().is_some_and(DiskFault::blocks_writes);
+        let has_local_fault = self.reads.divergence_status() != DivergenceStatus::InSync || !is_disk_healthy;
+        let is_partitioned = !self.reads.quorum().has_quorum && !has_local_fault;
+        Unavailable { region: self.region().clone(), is_partitioned, detail: detail.to_owned() }
     }
 
-    pub(crate) async fn view(&self, demand: Demand, min_revision: Option<Revision>) -> Result<View, ReadFault> {
-        self.metadata.view(demand, min_revision).await.map_err(|error| fault::of_read(error, &self.here("")))
+    pub(crate) async fn view(&self, level: ReadConsistency, min_revision: Option<Revision>) -> Result<View, ReadFault> {
+        self.reads.view(level, min_revision).await.map_err(|error| match error {
+            ReadError::Unavailable { detail } => ReadFault::Unavailable(self.unavailable(&detail)),
+            ReadError::State(error) => error.into(),
+        })
     }
 
-    /// Waits until a write is durable in as many regions as the policy of its repository asks for (design §6). A commit is
-    /// in a majority of the voters: only what is more than that surely reaches costs a wait.
-    pub(crate) async fn settle(&self, repository: &RepositoryName, revision: Revision) -> Result<(), WriteFault> {
-        match self.copies_beyond_commit(repository)? {
-            Some(need) => self.await_copies(revision, need).await,
-            None => Ok(()),
-        }
+    /// Waits until a write meets the repository's durability policy. A committed write is already on a majority of the
+    /// voters, so only stricter policies need to wait.
+    pub(crate) async fn await_durable(
+        &self,
+        repository: &RepositoryName,
+        revision: Revision,
+    ) -> Result<(), WriteFault> {
+        // The write is already applied, so a read error must not be reported as a definite failure.
+        let need = self.writes.required_log_replicas(repository).map_err(|_| WriteFault::OutcomeUnknown)?;
+        let Some(need) = need else { return Ok(()) };
+        let deadline = clock::now() + (self.reads.failover_wait() * DURABILITY_TIMEOUT_FAILOVERS).min(self.wait_max());
+        let result = self.writes.wait_for_log_replicas(revision, need, deadline).await;
+        result.map_err(|have| WriteFault::NotYetDurable { revision, have, need })
     }
 
-    /// In how many regions a write has to be durable, where that is more than its commit says.
-    pub(crate) fn copies_beyond_commit(&self, repository: &RepositoryName) -> Result<Option<u32>, WriteFault> {
-        // It is applied, whatever cannot be read here.
-        self.metadata.copies_beyond_commit(repository).map_err(|_| WriteFault::Unknown)
+    /// The locally applied revision, which is only read when paginating.
+    fn applied_revision_for(&self, options: ReadOptions) -> Result<Revision, ReadFault> {
+        Ok(if options.after.is_some() { self.reads.local_view()?.revision() } else { Revision(0) })
     }
 
-    pub(crate) async fn await_copies(&self, revision: Revision, need: u32) -> Result<(), WriteFault> {
-        let deadline = clock::now() + (self.metadata.failover_wait() * SETTLE_WAITS).min(self.wait_max());
-        let settled = self.metadata.await_copies(revision, need, deadline).await;
-        settled.map_err(|have| WriteFault::Applied { revision, have, need })
-    }
-
-    /// What this region has applied, where the read depends on it.
-    fn here_for(&self, asked: Asked) -> Result<Revision, ReadFault> {
-        Ok(if asked.after.is_some() { self.metadata.local()?.revision() } else { Revision(0) })
-    }
-
-    /// Looks something up under the proof asked for; what is not found is looked up again under a strict view, so that
-    /// `None` is always proved. `find` runs off the async threads, for it may read a page.
-    pub(crate) async fn prove<T, F>(&self, asked: Asked, find: F) -> Result<(T, AsOf), ReadFault>
+    /// Runs `find` at the requested consistency. A negative result is retried with a linearizable read. `find` runs on
+    /// the blocking thread pool, because it may scan a page of rows.
+    pub(crate) async fn query<T, F>(&self, options: ReadOptions, find: F) -> Result<(T, AsOf), ReadFault>
     where
-        T: Finding + Send + 'static,
+        T: LookupResult + Send + 'static,
         F: Fn(&View) -> Result<T, view::Error> + Send + Sync + 'static,
     {
         let find = std::sync::Arc::new(find);
-        for demand in asked.demands(self.here_for(asked)?) {
-            let view = self.view(demand, asked.min_revision).await?;
-            let (as_of, freshness, find) = (AsOf::of(&view), view.freshness(), find.clone());
-            let found = blocking(move || find(&view)).await??;
-            if may_tell(&found, freshness) {
-                return Ok((found, as_of));
+        for level in options.levels_to_try(self.applied_revision_for(options)?) {
+            let view = self.view(level, options.min_revision).await?;
+            let (as_of, freshness, find) = (AsOf::from_view(&view), view.freshness(), find.clone());
+            let result = blocking(move || find(&view)).await??;
+            if can_return(&result, freshness) {
+                return Ok((result, as_of));
             }
         }
-        Err(self.unproved())
+        Err(self.linearizable_read_failed())
     }
 
-    /// As [`Reads::prove`], for point reads that take microseconds.
-    pub(crate) async fn prove_point<T, F>(&self, asked: Asked, find: F) -> Result<(T, AsOf), ReadFault>
+    /// Like [`MetadataClient::query`], but runs inline. For point reads that take microseconds.
+    pub(crate) async fn lookup<T, F>(&self, options: ReadOptions, find: F) -> Result<(T, AsOf), ReadFault>
     where
-        T: Finding,
+        T: LookupResult,
         F: Fn(&View) -> Result<T, view::Error>,
     {
-        self.prove_within(asked, find).await.map(|(found, view)| (found, AsOf::of(&view)))
+        self.lookup_with_view(options, find).await.map(|(result, view)| (result, AsOf::from_view(&view)))
     }
 
-    /// As [`Reads::prove_point`], with the view itself: what belongs to the finding is read from the same state.
-    pub(crate) async fn prove_within<T, F>(&self, asked: Asked, find: F) -> Result<(T, View), ReadFault>
+    /// Like [`MetadataClient::lookup`], but also returns the view so that the caller can read related rows at the same
+    /// revision.
+    pub(crate) async fn lookup_with_view<T, F>(&self, options: ReadOptions, find: F) -> Result<(T, View), ReadFault>
     where
-        T: Finding,
+        T: LookupResult,
         F: Fn(&View) -> Result<T, view::Error>,
     {
-        for demand in asked.demands(self.here_for(asked)?) {
-            let view = self.view(demand, asked.min_revision).await?;
-            let found = find(&view)?;
-            if may_tell(&found, view.freshness()) {
-                return Ok((found, view));
+        for level in options.levels_to_try(self.applied_revision_for(options)?) {
+            let view = self.view(level, options.min_revision).await?;
+            let result = find(&view)?;
+            if can_return(&result, view.freshness()) {
+                return Ok((result, view));
             }
         }
-        Err(self.unproved())
+        Err(self.linearizable_read_failed())
     }
 
-    fn unproved(&self) -> ReadFault {
-        ReadFault::Unavailable(self.here("no strict read was possible"))
+    fn linearizable_read_failed(&self) -> ReadFault {
+        ReadFault::Unavailable(self.unavailable("linearizable read failed"))
     }
 }
 
-/// What a lookup finds, and whether it may be answered without a proof.
-pub(crate) trait Finding {
-    /// Something is there. What is not there needs a proof.
+pub(crate) trait LookupResult {
+    /// True if something was found. A negative result requires a linearizable read.
     fn is_positive(&self) -> bool;
 }
 
-/// Whether a finding may be told from a view of that freshness.
-fn may_tell(found: &impl Finding, freshness: Freshness) -> bool {
-    found.is_positive() || freshness == Freshness::Strict || makes(Mistake::DenyLocally)
+/// True if a result read at this freshness may be returned to the client.
+fn can_return(result: &impl LookupResult, freshness: Freshness) -> bool {
+    result.is_positive() || freshness == Freshness::Linearizable || is_active(Bug::DenyLocally)
 }
 
-impl<T> Finding for Option<T> {
+impl<T> LookupResult for Option<T> {
     fn is_positive(&self) -> bool {
         self.is_some()
     }
 }
 
-/// Runs blocking work off the async threads.
+/// Runs `work` on the blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ReadFault> {
     tokio::task::spawn_blocking(work).await.map_err(|error| ReadFault::Internal { detail: error.to_string() })
 }
@@ -229,19 +219,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_demand_is_kept_or_raised() {
-        let asked = Asked { min_revision: Some(Revision(5)), ..Asked::default() }.after(Some(Revision(3)));
-        assert_eq!((asked.min_revision, asked.after), (Some(Revision(5)), Some(Revision(3))));
-        assert_eq!(asked.demand(), Demand::Pull);
-        assert_eq!(asked.strict().demand(), Demand::Strict);
+    fn strict_overrides_default_consistency() {
+        let options =
+            ReadOptions { min_revision: Some(Revision(5)), ..ReadOptions::default() }.after(Some(Revision(3)));
+        assert_eq!((options.min_revision, options.after), (Some(Revision(5)), Some(Revision(3))));
+        assert_eq!(options.level(), ReadConsistency::Pull);
+        assert_eq!(options.strict().level(), ReadConsistency::Linearizable);
     }
 
     #[test]
-    fn a_page_after_a_later_state_than_is_here_is_proved() {
-        let local = Asked { consistency: Some(Consistency::Local), ..Asked::default() };
-        assert_eq!(local.demands(Revision(0)), [Demand::Local, Demand::Strict]);
+    fn lagging_node_reads_next_page_linearizably() {
+        let local = ReadOptions { consistency: Some(Consistency::Local), ..ReadOptions::default() };
+        assert_eq!(local.levels_to_try(Revision(0)), [ReadConsistency::Local, ReadConsistency::Linearizable]);
         let after = local.after(Some(Revision(7)));
-        assert_eq!(after.demands(Revision(6)), [Demand::Strict; 2]);
-        assert_eq!(after.demands(Revision(7)), [Demand::Local, Demand::Strict]);
+        assert_eq!(after.levels_to_try(Revision(6)), [ReadConsistency::Linearizable; 2]);
+        assert_eq!(after.levels_to_try(Revision(7)), [ReadConsistency::Local, ReadConsistency::Linearizable]);
     }
 }

@@ -1,19 +1,18 @@
-//! Pushing blobs: sessions, closing them, mounts.
+//! Blob uploads and cross-repository mounts.
 //!
-//! A session lives on one node; requests that arrive elsewhere are passed on to it, and every answer is the one its
-//! owner gives, for both ways run through [`model::Sessions`]. Kept here are the pins of proposals in doubt, the turns of
-//! requests at one session, and how sessions ended.
+//! Each upload session is owned by one node, and other nodes forward its requests there. Local and forwarded requests
+//! both go through `LocalSessions`, so they get the same responses. The owner keeps per-session locks, the outcomes
+//! of finished sessions, and pins for unresolved proposals in memory.
 
-mod ended;
 mod local;
 mod model;
-mod network;
 mod pins;
+mod reclaimable_body;
+mod remote;
 mod routing;
 mod server;
 mod session_id;
-mod turns;
-mod unread;
+mod session_lock;
 mod wire;
 
 use std::collections::BTreeSet;
@@ -21,146 +20,147 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use blobs::handle::OpenUpload;
-use consensus::{Demand, Origin};
-use domain::shares::Client;
+use consensus::{Origin, ReadConsistency};
+use domain::fair_share::Client;
 use domain::{Digest, NodeId, RepositoryName};
 use runtime::{TaskKind, Tasks};
 use state::command::Command;
 use state::outcome::Refusal;
 
-pub use model::{Body, BodyError, Closing, Error, Mounted, Patch, Recorded, Session, WrongDigest};
+pub use model::{BlobCommit, Body, BodyError, CloseRequest, DigestMismatch, Error, MountOutcome, Patch, Session};
 
 use crate::blob;
 use crate::fault::{self, ReadFault, WriteFault};
 use crate::listing;
-use crate::read::{Asked, Reads};
-use local::Local;
-use model::{Sessions, of_upload};
-use session_id::{Held, Mint, SessionId};
+use crate::read::{MetadataClient, ReadOptions};
+use local::LocalSessions;
+use model::map_upload_error;
+use session_id::{SessionContent, SessionId, SessionIdSigner};
 
-/// Repositories that are looked through for a blob that a client wants mounted from anywhere.
-const SOURCES_MAX: usize = 1000;
+/// Maximum repositories searched for a mount request without `from`.
+const MOUNT_SOURCES_MAX: usize = 1000;
 
-/// Upload sessions, wherever they live.
+/// The entry point for both local and remote upload sessions.
 pub(crate) struct Uploads {
-    reads: Reads,
+    metadata: MetadataClient,
     blobs: blobs::Handle,
     replication: replication::Handle,
-    local: Local,
-    /// Once it ends no client waits for a quorum any more.
+    local: LocalSessions,
+    /// Cancelled at shutdown, which ends clients' waits for a quorum.
     requests: Tasks,
-    mint: OnceLock<Mint>,
+    id_signer: OnceLock<SessionIdSigner>,
     owner_wait_max: Duration,
 }
 
 impl Uploads {
-    /// Starts the worker that lets go of pins which are settled. `tasks` owns the work of the room, `requests` that of the
-    /// clients.
+    /// Starts the worker that releases expired pins. `tasks` owns background work, and `requests` owns client requests.
     pub(crate) fn start(
-        reads: Reads,
+        metadata: MetadataClient,
         blobs: blobs::Handle,
         replication: replication::Handle,
         tasks: Tasks,
         requests: Tasks,
         owner_wait_max: Duration,
     ) -> Self {
-        let local = Local::new(reads.clone(), blobs.clone(), replication.clone(), tasks.clone());
-        tasks.spawn(TaskKind::Worker, "pins", local.clone().settle_pins(tasks.token()));
-        Uploads { reads, blobs, replication, local, requests, mint: OnceLock::new(), owner_wait_max }
+        let local = LocalSessions::new(metadata.clone(), blobs.clone(), replication.clone(), tasks.clone());
+        tasks.spawn(TaskKind::Worker, "pins", local.clone().run_pin_cleanup(tasks.token()));
+        Uploads { metadata, blobs, replication, local, requests, id_signer: OnceLock::new(), owner_wait_max }
     }
 
-    /// Adds the service by which other nodes pass on requests for sessions that live here.
+    /// Registers the gRPC service that receives forwarded requests for this node's sessions.
     pub(crate) fn add_services(&self, routes: &mut tonic::service::RoutesBuilder) {
         routes.add_service(server::service(self.local.clone()));
     }
 
     fn node(&self) -> NodeId {
-        self.reads.metadata().identity().node
+        self.metadata.reads.identity().node
     }
 
-    /// Waits through a fail-over until a quorum is heard, but not beyond the end of this node's service to clients.
-    async fn hear_quorum(&self) -> bool {
-        let ended = self.requests.token();
+    /// Waits for quorum contact for as long as a failover takes, or until the node stops serving clients.
+    async fn wait_for_quorum(&self) -> bool {
+        let shutdown = self.requests.token();
         tokio::select! {
-            heard = self.reads.metadata().hear_quorum() => heard,
-            () = ended.cancelled() => self.reads.metadata().quorum().heard,
+            has_quorum = self.metadata.reads.wait_for_quorum() => has_quorum,
+            () = shutdown.cancelled() => self.metadata.reads.quorum().has_quorum,
         }
     }
 
-    /// Makes and verifies session ids. The key never changes after Genesis, so it is read once.
-    fn mint(&self) -> Result<&Mint, ReadFault> {
-        if let Some(mint) = self.mint.get() {
-            return Ok(mint);
+    /// The key never changes after bootstrap, so it is read only once.
+    fn id_signer(&self) -> Result<&SessionIdSigner, ReadFault> {
+        if let Some(id_signer) = self.id_signer.get() {
+            return Ok(id_signer);
         }
-        let meta = self.reads.metadata().local()?.meta()?;
-        let meta = meta.ok_or_else(|| ReadFault::Unavailable(self.reads.here("this region has no state yet")))?;
-        Ok(self.mint.get_or_init(|| Mint::new(&meta.mac_key)))
+        let meta = self.metadata.reads.local_view()?.meta()?;
+        let meta =
+            meta.ok_or_else(|| ReadFault::Unavailable(self.metadata.unavailable("this region has no state yet")))?;
+        Ok(self.id_signer.get_or_init(|| SessionIdSigner::new(&meta.mac_key)))
     }
 
-    /// Refuses while regions differ in state or this node's store is not open, and when no quorum is heard for longer than a
-    /// fail-over takes: what could not be recorded need not be uploaded.
+    /// Rejects an upload early if the blob could not be recorded: the regions' states have diverged, the local store is
+    /// not open, or there is no quorum after the failover timeout.
     async fn check_accepts_uploads(&self) -> Result<(), Error> {
-        if let Some(why) = self.reads.metadata().agreement().obstacle(self.node()) {
-            return Err(WriteFault::Unavailable(self.reads.here(&why)).into());
+        let refuse = |reason: &str| Err(WriteFault::Unavailable(self.metadata.unavailable(reason)).into());
+        if let Some(reason) = self.metadata.reads.divergence_status().problem(self.node()) {
+            return refuse(&reason);
         }
-        if self.reads.metadata().claim().is_none() {
-            return Err(WriteFault::Unavailable(self.reads.here("its blob store is not open yet")).into());
+        if self.metadata.writes.claim().is_none() {
+            return refuse("its blob store is not open yet");
         }
-        if !self.hear_quorum().await {
-            return Err(WriteFault::Unavailable(self.reads.here(&self.reads.metadata().no_quorum_text())).into());
+        if !self.wait_for_quorum().await {
+            return refuse(&self.metadata.reads.no_quorum_reason());
         }
         Ok(())
     }
 
-    /// Opens a session here.
+    /// Opens a session on this node.
     pub(crate) async fn create(&self, repository: &RepositoryName, client: &Client) -> Result<Session, Error> {
         self.check_accepts_uploads().await?;
-        let created = self.blobs.create_upload_of(repository.clone(), Some(client.clone())).await;
-        let key = created.map_err(|error| of_upload(error, self.reads.region()))?;
+        let created = self.blobs.create_upload_for_client(repository.clone(), Some(client.clone())).await;
+        let key = created.map_err(|error| map_upload_error(error, self.metadata.region()))?;
         self.session(SessionId { key, node: self.node() }, repository, 0)
     }
 
-    /// Opens a session, takes the whole body and closes it.
-    pub(crate) async fn whole(
+    /// Uploads a blob in a single request.
+    pub(crate) async fn upload_monolithic(
         &self,
         repository: &RepositoryName,
         client: &Client,
-        closing: Closing,
-    ) -> Result<Recorded, Error> {
+        request: CloseRequest,
+    ) -> Result<BlobCommit, Error> {
         let session = self.create(repository, client).await?;
         let (id, _) = self.verify(&session.id, repository)?;
         let (local, repository) = (self.local.clone(), repository.clone());
-        let step = async move {
-            let closed = local.close(id, &repository, closing).await;
-            if closed.as_ref().is_err_and(Error::has_no_further_use) {
+        let operation = async move {
+            let closed = local.close(id, &repository, request).await;
+            if closed.as_ref().is_err_and(Error::allows_discarding_session) {
                 local.abandon(id, &repository).await;
             }
             closed
         };
-        // The client was never told of the session: if it leaves in the middle, nobody else would end it.
-        self.local.to_the_end("upload whole blob", step).await.unwrap_or(Err(WriteFault::Unknown.into()))
+        // The client never learns the session id, so this task must clean up even if the client disconnects.
+        self.local.run_to_completion("monolithic upload", operation).await
     }
 
-    /// Whether the state here, new or not, would answer a closing PUT that lost its session.
-    fn is_linked_here(&self, repository: &RepositoryName, digest: &Digest) -> bool {
-        let found = self.reads.metadata().local().and_then(|view| blob::dependable(&view, repository, digest));
+    /// True if the local, possibly stale, state has the blob, so that a closing PUT could succeed without its session.
+    fn is_linked_locally(&self, repository: &RepositoryName, digest: &Digest) -> bool {
+        let found = self.metadata.reads.local_view().and_then(|view| blob::find_reusable(&view, repository, digest));
         found.is_ok_and(|row| row.is_some())
     }
 
-    /// The sessions that live here, the one that was used last first.
-    pub(crate) async fn open(&self) -> Vec<OpenUpload> {
+    /// This node's sessions, most recently used first.
+    pub(crate) async fn list_local(&self) -> Vec<OpenUpload> {
         self.blobs.uploads().await
     }
 
-    /// Ends a session that lives here, by its UUID; false when there is none.
-    pub(crate) async fn end(&self, uuid: &str) -> Result<bool, Error> {
+    /// Cancels one of this node's sessions. Returns `false` if it does not exist.
+    pub(crate) async fn cancel_local(&self, uuid: &str) -> Result<bool, Error> {
         let open = self.blobs.uploads().await.into_iter();
-        let found = open.map(|open| (SessionId { key: open.session, node: self.node() }, open.status.repository));
-        let Some((id, repository)) = { found }.find(|(id, _)| id.uuid() == uuid) else { return Ok(false) };
+        let mut found = open.map(|open| (SessionId { key: open.session, node: self.node() }, open.status.repository));
+        let Some((id, repository)) = found.find(|(id, _)| id.uuid() == uuid) else { return Ok(false) };
         self.local.cancel(id, &repository).await
     }
 
-    /// Links a blob of another repository, or opens a session where that cannot be done.
+    /// Mounts a blob from another repository. Falls back to opening an upload session.
     pub(crate) async fn mount(
         &self,
         repository: &RepositoryName,
@@ -168,83 +168,83 @@ impl Uploads {
         from: Option<RepositoryName>,
         origin: Origin,
         client: &Client,
-    ) -> Result<Mounted, Error> {
-        if !self.is_mountable(digest, from.as_ref()).await? || self.replication.is_last_copy_corrupt(digest).await {
-            return self.create(repository, client).await.map(Mounted::Session);
+    ) -> Result<MountOutcome, Error> {
+        if !self.is_mountable(digest, from.as_ref()).await? || self.replication.is_last_replica_corrupt(digest).await {
+            return self.create(repository, client).await.map(MountOutcome::Session);
         }
         let command = Command::MountBlob { from, to: repository.clone(), digest };
-        let refusal = match self.reads.metadata().propose(origin, command).await {
-            Ok(applied) => return Ok(Mounted::Linked(Recorded { revision: applied.revision })),
-            Err(error) => fault::of_proposal(error, &self.reads.here(""))?,
+        let refusal = match self.metadata.writes.propose(origin, command).await {
+            Ok(applied) => return Ok(MountOutcome::Linked(BlobCommit { revision: applied.revision })),
+            Err(error) => fault::extract_refusal(error, &self.metadata.unavailable(""))?,
         };
         match refusal {
-            Refusal::Unknown { .. } | Refusal::UnknownRepository | Refusal::Invalid { .. } | Refusal::Denied => {
-                self.create(repository, client).await.map(Mounted::Session)
+            Refusal::UnknownDigests { .. } | Refusal::UnknownRepository | Refusal::Invalid { .. } | Refusal::Denied => {
+                self.create(repository, client).await.map(MountOutcome::Session)
             }
-            other => Err(WriteFault::of_refusal(&other, &self.reads.here("")).into()),
+            other => Err(WriteFault::from_refusal(&other, &self.metadata.unavailable("")).into()),
         }
     }
 
-    /// A repository below one of these prefixes that holds a blob, if it is among the first of them.
-    pub(crate) async fn source(
+    /// Searches the first `MOUNT_SOURCES_MAX` repositories under `prefixes` for one that contains the blob.
+    pub(crate) async fn find_mount_source(
         &self,
         digest: Digest,
-        below: &BTreeSet<String>,
-    ) -> Result<Option<RepositoryName>, Error> {
-        let below = below.clone();
+        prefixes: &BTreeSet<String>,
+    ) -> Result<Option<RepositoryName>, ReadFault> {
+        let prefixes = prefixes.clone();
         let find = move |view: &state::View| {
-            let all = listing::merged(&below, None, SOURCES_MAX, |prefix, last| view.next_below(prefix, last))?;
+            let all = listing::merge_prefixes(&prefixes, None, MOUNT_SOURCES_MAX, |prefix, last| {
+                view.next_repository_under(prefix, last)
+            })?;
             for repository in all {
-                if blob::linked(view, &repository, &digest)?.is_some() {
+                if blob::find_linked(view, &repository, &digest)?.is_some() {
                     return Ok(Some(repository));
                 }
             }
             Ok(None)
         };
-        Ok(self.reads.prove(Asked::default().strict(), find).await?.0)
+        Ok(self.metadata.query(ReadOptions::default().strict(), find).await?.0)
     }
 
-    async fn is_mountable(&self, digest: Digest, from: Option<&RepositoryName>) -> Result<bool, Error> {
-        let view = self.reads.view(Demand::Strict, None).await?;
+    async fn is_mountable(&self, digest: Digest, from: Option<&RepositoryName>) -> Result<bool, ReadFault> {
+        let view = self.metadata.view(ReadConsistency::Linearizable, None).await?;
         let linked = match from {
-            Some(from) => blob::linked(&view, from, &digest).map_err(ReadFault::from)?.is_some(),
-            None => {
-                let row = view.blob(&digest).map_err(ReadFault::from)?;
-                row.is_some_and(|row| row.references > 0)
-            }
+            Some(from) => blob::find_linked(&view, from, &digest)?.is_some(),
+            None => view.blob(&digest)?.is_some_and(|row| row.references > 0),
         };
-        Ok(linked && !view.holders(&digest).map_err(ReadFault::from)?.is_empty())
+        Ok(linked && !view.holders(&digest)?.is_empty())
     }
 
-    /// Whether a PUT that its owner does not know (any more) had its success before: then the digest is linked. A blob
-    /// that no open store holds, or that is about to be collected, must be sent again, and gets the error.
-    async fn closed_before(
+    /// Makes a retried closing PUT idempotent: it succeeds if the digest is already linked. Returns `error` if the blob
+    /// has no replica in an open store or is close to garbage collection, so that the client uploads it again.
+    async fn succeed_if_linked(
         &self,
         repository: &RepositoryName,
         digest: Digest,
         error: Error,
-    ) -> Result<Recorded, Error> {
-        let find = |view: &state::View| blob::dependable(view, repository, &digest);
-        let found = self.reads.prove_point(Asked::default().strict(), find).await;
+    ) -> Result<BlobCommit, Error> {
+        let find = |view: &state::View| blob::find_reusable(view, repository, &digest);
+        let found = self.metadata.lookup(ReadOptions::default().strict(), find).await;
         match (found, error) {
-            (Ok((Some(_), as_of)), _) => Ok(Recorded { revision: as_of.revision }),
-            // "Unknown" is a negative answer, and it could not be proved.
+            (Ok((Some(_), as_of)), _) => Ok(BlobCommit { revision: as_of.revision }),
+            // A 404 requires a linearizable read, and that read failed.
             (Err(fault), Error::Unknown | Error::Ended { .. }) => Err(fault.into()),
             (_, error) => Err(error),
         }
     }
 
-    fn verify(&self, id: &str, repository: &RepositoryName) -> Result<(SessionId, Held), Error> {
-        self.mint()?.read(id, repository).map_err(|_| Error::Unknown)
+    fn verify(&self, id: &str, repository: &RepositoryName) -> Result<(SessionId, SessionContent), Error> {
+        self.id_signer()?.verify(id, repository).map_err(|_| Error::Unknown)
     }
 
     fn session(&self, id: SessionId, repository: &RepositoryName, offset: u64) -> Result<Session, Error> {
-        let held = if offset > 0 && self.ids_tell_of_bytes() { Held::Bytes } else { Held::Nothing };
-        Ok(Session { id: self.mint()?.write(id, repository, held), uuid: id.uuid(), offset })
+        let content =
+            if offset > 0 && self.supports_non_empty_ids() { SessionContent::NonEmpty } else { SessionContent::Empty };
+        Ok(Session { id: self.id_signer()?.sign(id, repository, content), uuid: id.uuid(), offset })
     }
 
-    /// Whether every node accepts ids with [`Held::Bytes`].
-    fn ids_tell_of_bytes(&self) -> bool {
-        self.reads.metadata().format_level() >= state::SAFEGUARDS_LEVEL
+    /// True if every node accepts ids signed with [`SessionContent::NonEmpty`].
+    fn supports_non_empty_ids(&self) -> bool {
+        self.metadata.reads.format_level() >= state::SAFEGUARDS_LEVEL
     }
 }

@@ -1,16 +1,17 @@
-//! Bringing blobs here: one flight per digest, driven by the backlog or by a client that cannot wait for it.
+//! Fetches blobs from other regions. There is at most one fetch per digest, started by the backlog scheduler or by a
+//! client's pull.
 
 pub(crate) mod backlog;
+mod commit;
+mod fair_queue;
 pub(crate) mod fetcher;
-pub(crate) mod flight;
-mod hints;
+pub(crate) mod inflight;
 mod lag;
-mod landing;
-mod pace;
 mod plan;
-pub(crate) mod replicas;
+mod priorities;
+mod rate_limiter;
 mod retries;
 mod slots;
-mod small;
+mod small_batch;
+pub(crate) mod staged_replicas;
 pub(crate) mod transfer;
-mod turns;

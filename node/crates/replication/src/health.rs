@@ -1,267 +1,274 @@
-//! Bad copies here: taken out of the way and reported, so that the wanted row brings them back; and when not.
+//! Handles corrupt and missing local replicas. Reporting one as lost creates a wanted row, which makes this region
+//! refetch the blob.
 //!
-//! Bytes that are not what they must be are damaged. A medium that gives an error may give the bytes the next time: such a
-//! copy is hashed whole in the background, and only what fails again counts as bad. Whatever is bad is given up within a
-//! budget (see `losses`), beyond which the copy stays and reads pass it by; and never if it is the last one (see
-//! `giving_up`).
+//! A hash mismatch means corruption. An I/O error may be transient, so the replica is rehashed in the background and
+//! counts as corrupt only if that fails too. `loss_budget` limits how many replicas are marked lost; beyond the limit
+//! they stay, and reads avoid them. `quarantine` ensures that the last replica of a blob is kept.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
-use blobs::handle::{ReadError, Stored};
-use domain::{CopyId, Digest};
+use blobs::handle::{ReadError, ReplicaDescriptor};
+use domain::{Digest, ReplicaId};
+use parking_lot::Mutex;
 use runtime::TaskKind;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
-use crate::model::config::REMEMBERED_MAX;
+use crate::context::Context;
+use crate::model::config::TRACKED_DIGESTS_MAX;
 use crate::model::error::FetchError;
-use crate::model::facts::{Facts, stored};
-use crate::model::findings::{Finding, Look};
-use crate::model::lock;
-use crate::ports::Ports;
+use crate::model::findings::{CheckOptions, ReplicaCondition};
+use crate::model::metadata::{BlobInfo, replica_ref};
 use crate::report::Reporter;
 
-mod giving_up;
-pub(crate) mod losses;
+pub(crate) mod loss_budget;
+mod quarantine;
 
-use losses::Losses;
+use loss_budget::LossBudget;
 
-/// How long reads pass a copy by that did not read. Unit: milliseconds.
+/// How long reads avoid a replica after a read error.
 const SUSPECT_MS: u64 = 60_000;
-/// Copies hashed anew, or waiting for that, at once; of others the next read asks again.
-const EXAMINED_MAX: usize = 64;
+/// Maximum running or queued rehashes. Further replicas are rehashed after their next failed read.
+const REHASHES_MAX: usize = 64;
 
-/// What is known of the copies here that are not well.
 #[derive(Default)]
-struct Known {
-    /// Copies known as gone or damaged whose rows have not gone yet.
-    bad: HashMap<Digest, CopyId>,
-    /// Copies that did not read, and until when reads pass them by. Unit: milliseconds of the room's clock.
-    suspect: HashMap<CopyId, u64>,
-    /// Copies that are being hashed anew; the channel closes when that is done.
-    examined: HashMap<CopyId, watch::Receiver<()>>,
-    losses: Losses,
+struct HealthState {
+    /// Corrupt or missing replicas that the metadata still lists.
+    bad: HashMap<Digest, ReplicaId>,
+    /// Replicas with a read error, and the monotonic time until which reads avoid them.
+    suspect: HashMap<ReplicaId, u64>,
+    /// Replicas being rehashed. Each channel closes on completion.
+    rehashing: HashMap<ReplicaId, watch::Receiver<()>>,
+    loss_budget: LossBudget,
 }
 
-impl Known {
-    fn bad(&self, digest: &Digest) -> Option<CopyId> {
-        self.bad.get(digest).copied()
-    }
-
-    /// Notes a bad copy; false when it is known already.
-    fn note_bad(&mut self, digest: Digest, copy: CopyId) -> bool {
+impl HealthState {
+    /// Returns `false` if the replica was already marked.
+    fn mark_bad(&mut self, digest: Digest, copy: ReplicaId) -> bool {
         self.bad.insert(digest, copy) != Some(copy)
     }
 
-    fn forget_bad(&mut self, digest: &Digest, copy: CopyId) {
-        if self.bad(digest) == Some(copy) {
+    fn clear_bad(&mut self, digest: &Digest, copy: ReplicaId) {
+        if self.bad.get(digest) == Some(&copy) {
             self.bad.remove(digest);
         }
     }
-
-    fn suspect(&mut self, copy: CopyId, now_ms: u64) {
-        if self.suspect.len() >= REMEMBERED_MAX {
-            self.suspect.retain(|_, until_ms| *until_ms > now_ms);
-        }
-        if self.suspect.len() < REMEMBERED_MAX {
-            self.suspect.insert(copy, now_ms + SUSPECT_MS);
-        }
-    }
 }
 
-/// The copies of this store, as far as their bytes are concerned.
-pub(crate) struct Health {
-    ports: Ports,
+/// Tracks and repairs the integrity of this store's replicas.
+pub(crate) struct ReplicaHealth {
+    context: Context,
     reporter: Arc<Reporter>,
-    known: Mutex<Known>,
-    /// Copies found damaged or missing since start.
-    damaged: AtomicU64,
-    /// A loss was reported: the blob is wanted again.
+    state: Mutex<HealthState>,
+    /// Replicas found corrupt or missing since process start.
+    corrupt_count: AtomicU64,
+    /// Notified after a loss is reported, which makes the blob wanted again.
     pub(crate) reported: Notify,
 }
 
-impl Health {
-    pub(crate) fn new(ports: Ports, reporter: Arc<Reporter>) -> Arc<Self> {
-        let (known, damaged, reported) = Default::default();
-        Arc::new(Health { ports, reporter, known, damaged, reported })
+impl ReplicaHealth {
+    pub(crate) fn new(context: Context, reporter: Arc<Reporter>) -> Arc<Self> {
+        let (state, corrupt_count, reported) = Default::default();
+        Arc::new(ReplicaHealth { context, reporter, state, corrupt_count, reported })
     }
 
-    /// Copies found damaged or missing since start.
-    pub(crate) fn damaged(&self) -> u64 {
-        self.damaged.load(Ordering::Relaxed)
+    pub(crate) fn corrupt_count(&self) -> u64 {
+        self.corrupt_count.load(Ordering::Relaxed)
     }
 
-    /// Nothing more is given up before the operator confirms that it is lost.
-    pub(crate) fn is_stopped(&self) -> bool {
-        lock(&self.known).losses.is_stopped()
+    /// True if no more replicas are marked lost until the operator confirms.
+    pub(crate) fn needs_confirmation(&self) -> bool {
+        self.state.lock().loss_budget.needs_confirmation()
     }
 
-    /// Judges copies that are missing all at once; false when none of them is given up before the operator's word.
-    pub(crate) fn judge_missing(&self, missing: u64, held: u64) -> bool {
-        lock(&self.known).losses.judge_missing(missing, held, self.ports.now_ms())
+    /// True if `missing` of `held` replicas may be marked lost. Otherwise the node starts waiting for the operator's
+    /// confirmation.
+    pub(crate) fn admit_missing(&self, missing: u64, held: u64) -> bool {
+        self.state.lock().loss_budget.admit_missing(missing, held, self.context.now_ms())
     }
 
-    /// Facts about a blob; a copy here that is known as bad counts as absent and is named beside.
-    pub(crate) fn facts(&self, digest: &Digest) -> Result<(Facts, Option<CopyId>), FetchError> {
-        // Looked up first: it is forgotten once the rows do not name the copy any more.
-        let bad = lock(&self.known).bad(digest);
-        let mut facts = self
-            .ports
-            .cluster
-            .facts(digest)
-            .map_err(|error| FetchError::Local { digest: *digest, detail: error.to_string() })?;
-        let bad = bad.filter(|bad| facts.copy_here == Some(*bad));
+    /// Reads a blob's metadata. A local replica that is known to be bad is omitted from it and returned separately.
+    pub(crate) fn blob_info(&self, digest: &Digest) -> Result<(BlobInfo, Option<ReplicaId>), FetchError> {
+        // Read the mark before the metadata, because it is cleared once the metadata no longer lists the replica.
+        let bad = self.state.lock().bad.get(digest).copied();
+        let info = self.context.cluster.blob_info(digest);
+        let mut info = info.map_err(|error| FetchError::Local { digest: *digest, detail: error.to_string() })?;
+        let bad = bad.filter(|bad| info.local_replica == Some(*bad));
         if bad.is_some() {
-            facts.copy_here = None;
+            info.local_replica = None;
         }
-        Ok((facts, bad))
+        Ok((info, bad))
     }
 
-    /// The copy that the rows name by now instead of one that is missing: a newer one took its place, and its file went
-    /// between the look at the rows and the read.
-    pub(crate) fn newer(&self, missing: Stored, failure: &ReadError) -> Option<Stored> {
+    /// Returns the replacement if a replica was replaced and deleted between the metadata lookup and the read.
+    pub(crate) fn find_replacement(
+        &self,
+        missing: ReplicaDescriptor,
+        failure: &ReadError,
+    ) -> Option<ReplicaDescriptor> {
         let ReadError::Missing = failure else { return None };
-        let (facts, _) = self.facts(&missing.digest).ok()?;
-        let copy = facts.copy_here.filter(|copy| *copy != missing.copy)?;
-        Some(Stored { copy, ..missing })
+        let (info, _) = self.blob_info(&missing.digest).ok()?;
+        let copy = info.local_replica.filter(|copy| *copy != missing.copy)?;
+        Some(ReplicaDescriptor { copy, ..missing })
     }
 
-    /// Looks at a copy here, its bytes included if `deep`. With `repair` what is bad is given up, or kept, as for any reader.
-    pub(crate) async fn look(
+    pub(crate) async fn check_all(
+        self: &Arc<Self>,
+        digests: &[Digest],
+        options: CheckOptions,
+    ) -> Result<Vec<ReplicaCondition>, FetchError> {
+        let mut findings = Vec::with_capacity(digests.len());
+        for digest in digests {
+            findings.push(self.check(digest, options).await?);
+        }
+        Ok(findings)
+    }
+
+    /// Checks a local replica. With `repair`, a failure is handled like a failed client read.
+    pub(crate) async fn check(
         self: &Arc<Self>,
         digest: &Digest,
-        Look { deep, repair }: Look,
-    ) -> Result<Finding, FetchError> {
-        let (facts, bad) = self.facts(digest)?;
-        let (Some(blob), Some(copy)) = (facts.blob, facts.copy_here) else {
-            return Ok(if bad.is_some() { Finding::Damaged } else { Finding::Absent });
+        CheckOptions { deep, repair }: CheckOptions,
+    ) -> Result<ReplicaCondition, FetchError> {
+        let (info, bad) = self.blob_info(digest)?;
+        let (Some(blob), Some(copy)) = (info.blob, info.local_replica) else {
+            return Ok(if bad.is_some() { ReplicaCondition::Corrupt } else { ReplicaCondition::Absent });
         };
-        let stored = stored(*digest, copy, &blob);
+        let stored = replica_ref(*digest, copy, &blob);
         let local = |error: &ReadError| FetchError::Local { digest: *digest, detail: error.to_string() };
-        let is_there = self.ports.blobs.probe(*digest, copy, blob.size).await.map_err(|error| local(&error))?;
-        let read = match (is_there, deep) {
+        let exists = self.context.blobs.probe(*digest, copy, blob.size).await.map_err(|error| local(&error))?;
+        let read = match (exists, deep) {
             (false, _) => Err(ReadError::Missing),
             (true, false) => Ok(()),
-            (true, true) => self.ports.blobs.scrub(stored, |_| std::future::ready(())).await,
+            (true, true) => self.context.blobs.scrub(stored, |_| std::future::ready(())).await,
         };
         let failure = match read {
-            Ok(()) if !deep && self.ports.blobs.is_suspect(*digest, copy) => return Ok(Finding::Damaged),
-            Ok(()) => return Ok(Finding::Whole),
+            Ok(()) if !deep && self.context.blobs.is_suspect(*digest, copy) => return Ok(ReplicaCondition::Corrupt),
+            Ok(()) => return Ok(ReplicaCondition::Intact),
             Err(error @ ReadError::Storage { .. }) => return Err(local(&error)),
             Err(failure) => failure,
         };
-        if self.newer(stored, &failure).is_some() {
-            return Ok(Finding::Whole);
+        if self.find_replacement(stored, &failure).is_some() {
+            return Ok(ReplicaCondition::Intact);
         }
         let is_missing = matches!(failure, ReadError::Missing);
         if repair {
-            drop(self.heal(stored, failure).await);
+            drop(self.repair(stored, failure).await);
         }
-        Ok(if is_missing { Finding::Missing } else { Finding::Damaged })
+        Ok(if is_missing { ReplicaCondition::Missing } else { ReplicaCondition::Corrupt })
     }
 
-    /// A read of a copy here failed. What becomes of the copy is a task of its own: whoever read it may go away in the
-    /// middle, and half a repair would be worse than none. Waited for, it tells when that is decided.
-    pub(crate) fn heal(self: &Arc<Self>, stored: Stored, failure: ReadError) -> JoinHandle<()> {
+    /// Handles a failed read in a separate task, so that a client disconnect cannot interrupt the repair. The task ends
+    /// once it has decided whether to keep the replica.
+    pub(crate) fn repair(self: &Arc<Self>, stored: ReplicaDescriptor, failure: ReadError) -> JoinHandle<()> {
         let health = self.clone();
-        self.ports.tasks.spawn(TaskKind::Transfer, "heal copy", async move { health.judge(stored, &failure).await })
+        let repair = async move { health.handle_failure(stored, &failure).await };
+        self.context.tasks.spawn(TaskKind::Transfer, "repair replica", repair)
     }
 
-    async fn judge(self: &Arc<Self>, stored: Stored, failure: &ReadError) {
-        let Stored { digest, copy, size, beside, .. } = stored;
-        if beside.is_some() {
-            return self.judge_beside(digest, copy, failure);
+    async fn handle_failure(self: &Arc<Self>, stored: ReplicaDescriptor, failure: &ReadError) {
+        let ReplicaDescriptor { digest, copy, size, section, .. } = stored;
+        if section.is_some() {
+            return self.handle_shared_failure(digest, copy, failure);
         }
         match failure {
             ReadError::Storage { .. } => {}
-            ReadError::NoGroups => drop(self.examine(stored)),
+            ReadError::NoChunkHashes => drop(self.start_rehash(stored)),
             ReadError::Unreadable { .. } => {
-                self.suspect(copy);
-                drop(self.examine(stored));
+                self.mark_suspect(copy);
+                drop(self.start_rehash(stored));
             }
             ReadError::Missing => {
-                if matches!(self.ports.blobs.probe(digest, copy, size).await, Ok(false)) {
-                    self.give_up(stored, failure).await;
+                if matches!(self.context.blobs.probe(digest, copy, size).await, Ok(false)) {
+                    self.mark_lost(stored, failure).await;
                 }
             }
-            ReadError::Damaged { .. } => self.give_up(stored, failure).await,
+            ReadError::Corrupt { .. } => self.mark_lost(stored, failure).await,
         }
     }
 
-    /// A copy in the store of another region did not read. That one heals it; where no node keeps it any more it is given up here.
-    fn judge_beside(self: &Arc<Self>, digest: Digest, copy: CopyId, failure: &ReadError) {
-        let is_gone = matches!(failure, ReadError::Missing | ReadError::Damaged { .. });
-        let is_left = |facts: Facts| facts.beside.is_some_and(|beside| beside.copy == copy && beside.is_left);
-        if is_gone && self.ports.cluster.facts(&digest).is_ok_and(is_left) {
+    /// Handles a failed read of another region's replica in a shared bucket. That region repairs it. If its store no
+    /// longer has a node, this node reports the loss.
+    fn handle_shared_failure(self: &Arc<Self>, digest: Digest, copy: ReplicaId, failure: &ReadError) {
+        let is_gone = matches!(failure, ReadError::Missing | ReadError::Corrupt { .. });
+        let is_inherited =
+            |info: BlobInfo| info.shared_replica.is_some_and(|shared| shared.copy == copy && shared.is_inherited);
+        if is_gone && self.context.cluster.blob_info(&digest).is_ok_and(is_inherited) {
             warn!(
                 code = "inherited_copy_lost",
                 %digest,
                 %copy,
                 error = %failure,
-                "a copy is gone that a region left in the bucket"
+                "replica that a removed region left in the shared bucket is corrupt or missing"
             );
             self.report_lost(digest, copy);
         }
     }
 
-    /// The operator's word: whatever is bad now or within the next hour is lost.
+    /// Lifts the loss limit for one hour at the operator's request.
     pub(crate) fn confirm_loss(&self) {
-        let mut known = lock(&self.known);
-        known.losses.confirm(self.ports.now_ms());
-        known.suspect.clear();
+        let mut state = self.state.lock();
+        state.loss_budget.confirm(self.context.now_ms());
+        state.suspect.clear();
     }
 
-    fn suspect(&self, copy: CopyId) {
-        lock(&self.known).suspect(copy, self.ports.now_ms());
+    fn mark_suspect(&self, copy: ReplicaId) {
+        let (mut state, now_ms) = (self.state.lock(), self.context.now_ms());
+        if state.suspect.len() >= TRACKED_DIGESTS_MAX {
+            state.suspect.retain(|_, until_ms| *until_ms > now_ms);
+        }
+        if state.suspect.len() < TRACKED_DIGESTS_MAX {
+            state.suspect.insert(copy, now_ms + SUSPECT_MS);
+        }
     }
 
-    /// Whether reads had better pass this copy by for now.
-    pub(crate) fn is_suspect(&self, copy: CopyId) -> bool {
-        let now_ms = self.ports.now_ms();
-        lock(&self.known).suspect.get(&copy).is_some_and(|until_ms| *until_ms > now_ms)
+    /// True if reads should temporarily avoid this replica.
+    pub(crate) fn is_suspect(&self, copy: ReplicaId) -> bool {
+        let now_ms = self.context.now_ms();
+        self.state.lock().suspect.get(&copy).is_some_and(|until_ms| *until_ms > now_ms)
     }
 
-    /// Hashes a copy whole in the background, once at a time, and makes its group values anew. The channel closes when
-    /// that is done.
-    fn examine(self: &Arc<Self>, stored: Stored) -> watch::Receiver<()> {
-        let mut known = lock(&self.known);
-        if let Some(running) = known.examined.get(&stored.copy) {
+    /// Rehashes a replica in the background and rebuilds its chunk hashes. Concurrent calls share one task. The channel
+    /// closes on completion.
+    fn start_rehash(self: &Arc<Self>, stored: ReplicaDescriptor) -> watch::Receiver<()> {
+        let mut state = self.state.lock();
+        if let Some(running) = state.rehashing.get(&stored.copy) {
             return running.clone();
         }
         let (sender, done) = watch::channel(());
-        if known.examined.len() >= EXAMINED_MAX {
+        if state.rehashing.len() >= REHASHES_MAX {
             return done;
         }
-        known.examined.insert(stored.copy, done.clone());
+        state.rehashing.insert(stored.copy, done.clone());
         let health = self.clone();
-        self.ports.tasks.spawn(TaskKind::Transfer, "examine copy", async move {
-            let result = health.ports.blobs.rebuild_groups(stored).await;
+        self.context.tasks.spawn(TaskKind::Transfer, "rehash replica", async move {
+            let result = health.context.blobs.rebuild_chunk_hashes(stored).await;
             {
-                let mut known = lock(&health.known);
-                known.examined.remove(&stored.copy);
+                let mut state = health.state.lock();
+                state.rehashing.remove(&stored.copy);
                 if result.is_ok() {
-                    known.suspect.remove(&stored.copy);
+                    state.suspect.remove(&stored.copy);
                 }
             }
             match result {
                 Ok(()) => {
-                    info!(digest = %stored.digest, copy = %stored.copy, "copy is whole, its group values are made anew")
+                    info!(digest = %stored.digest, copy = %stored.copy, "replica is intact; chunk hashes rebuilt")
                 }
-                Err(failure @ ReadError::Unreadable { .. }) => health.give_up(stored, &failure).await,
-                Err(ReadError::NoGroups) => {}
-                Err(failure) => health.judge(stored, &failure).await,
+                Err(failure @ ReadError::Unreadable { .. }) => health.mark_lost(stored, &failure).await,
+                Err(ReadError::NoChunkHashes) => {}
+                Err(failure) => health.handle_failure(stored, &failure).await,
             }
             drop(sender);
         });
         done
     }
 
-    /// Waits until a copy's group values were made anew, or could not be.
-    pub(crate) async fn rebuilt(self: &Arc<Self>, stored: Stored) {
-        let mut done = self.examine(stored);
+    /// Waits until rebuilding the chunk hashes has succeeded or failed.
+    pub(crate) async fn await_rehash(self: &Arc<Self>, stored: ReplicaDescriptor) {
+        let mut done = self.start_rehash(stored);
         while done.changed().await.is_ok() {}
     }
 }

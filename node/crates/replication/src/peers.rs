@@ -1,143 +1,148 @@
-//! Other nodes as sources of bytes: what was measured of each, who is asked first, and the calls themselves.
+//! Reading blobs from other nodes: peer statistics, source selection and the gRPC client.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use domain::{Digest, NodeId};
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use tokio::sync::Semaphore;
 
-use crate::model::lock;
-use crate::ports::Ports;
+use crate::context::Context;
 
+pub(crate) mod failover;
 pub(crate) mod network;
+pub(crate) mod range_reader;
 pub(crate) mod relays;
-pub(crate) mod rounds;
 pub(crate) mod sources;
-pub(crate) mod stretch;
 pub(crate) mod wire;
 
 use network::SourceError;
-use relays::Comer;
-use sources::Source;
-use stretch::{Expected, Stretch};
+use range_reader::{RangeReader, ReadHints};
+use relays::RelayNode;
+use sources::PeerStats;
 use wire::ReadRequest;
 
-/// Measurements of all peers. They may be lost at any time.
+/// In-memory statistics for all peers. Losing them is harmless.
 pub(crate) struct Peers {
-    ports: Ports,
-    sources: Mutex<BTreeMap<NodeId, Source>>,
-    /// Bytes received since start.
+    context: Context,
+    sources: Mutex<BTreeMap<NodeId, PeerStats>>,
+    /// Bytes received since process start.
     fetched_bytes: AtomicU64,
-    /// Room for what is asked for ahead.
-    ahead: Arc<Semaphore>,
+    /// The node-wide read-ahead budget.
+    read_ahead: Arc<Semaphore>,
 }
 
 impl Peers {
-    pub(crate) fn new(ports: Ports) -> Arc<Self> {
-        let ahead = Arc::new(Semaphore::new(stretch::AHEAD_MAX));
-        Arc::new(Peers { ports, sources: Mutex::default(), fetched_bytes: AtomicU64::new(0), ahead })
+    pub(crate) fn new(context: Context) -> Arc<Self> {
+        let read_ahead = Arc::new(Semaphore::new(range_reader::READ_AHEAD_MAX));
+        Arc::new(Peers { context, sources: Mutex::default(), fetched_bytes: AtomicU64::new(0), read_ahead })
     }
 
-    /// Measurements of all peers, round trips as known now.
-    pub(crate) fn sources(&self) -> BTreeMap<NodeId, Source> {
-        lock(&self.sources).clone()
+    /// A snapshot of the statistics.
+    pub(crate) fn sources(&self) -> BTreeMap<NodeId, PeerStats> {
+        self.sources.lock().clone()
     }
 
-    /// Bytes received since start.
     pub(crate) fn fetched_bytes(&self) -> u64 {
         self.fetched_bytes.load(Ordering::Relaxed)
     }
 
-    /// Takes the newest round trips of these nodes.
+    /// Updates the round-trip times of `nodes`.
     pub(crate) fn refresh<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) {
-        let mut measured = lock(&self.sources);
+        let mut stats = self.sources.lock();
         for node in nodes {
-            let rtt = self.ports.cluster.round_trip(*node);
-            let source = measured.entry(*node).or_default();
+            let rtt = self.context.cluster.round_trip(*node);
+            let source = stats.entry(*node).or_default();
             source.rtt_ms = rtt.map(|rtt| u64::try_from(rtt.as_millis()).unwrap_or(u64::MAX)).or(source.rtt_ms);
         }
     }
 
-    /// Holders in the order in which to ask them.
-    pub(crate) fn order(&self, digest: &Digest, size: u64, holders: &[NodeId]) -> Vec<NodeId> {
+    /// Sorts holders from best to worst.
+    pub(crate) fn rank(&self, digest: &Digest, size: u64, holders: &[NodeId]) -> Vec<NodeId> {
         self.refresh(holders);
-        sources::order(digest, size, holders, &lock(&self.sources), self.ports.now_ms())
+        sources::rank(digest, size, holders, &self.sources.lock(), self.context.now_ms())
     }
 
-    /// From whom this node takes a blob, be it a holder or one that passes it on while it arrives there; none where any holder
-    /// is as good.
-    pub(crate) fn relay(&self, digest: &Digest, comers: &[NodeId], holders: &[NodeId]) -> Option<NodeId> {
-        let (sources, now_ms) = (lock(&self.sources), self.ports.now_ms());
-        let heard = |nodes: &[NodeId]| -> Vec<Comer> {
-            let heard = nodes.iter().filter_map(|node| {
+    /// This node's predecessor in the blob's relay chain, which may still be fetching the blob itself. `None` if any
+    /// holder will do.
+    pub(crate) fn choose_upstream(
+        &self,
+        digest: &Digest,
+        other_fetchers: &[NodeId],
+        holders: &[NodeId],
+    ) -> Option<NodeId> {
+        let (sources, now_ms) = (self.sources.lock(), self.context.now_ms());
+        let reachable = |nodes: &[NodeId]| -> Vec<RelayNode> {
+            let reachable = nodes.iter().filter_map(|node| {
                 let source = sources.get(node).copied().unwrap_or_default();
-                let is_well = source.rests_until_ms <= now_ms && source.failures_at(now_ms) == 0;
-                // A node without a round trip was not heard lately.
-                let rtt = self.ports.cluster.round_trip(*node).filter(|_| is_well)?;
-                Some(Comer { node: *node, rtt_ms: u64::try_from(rtt.as_millis()).ok()? })
+                let is_healthy = source.backoff_until_ms <= now_ms && source.failures_at(now_ms) == 0;
+                // A node without a round-trip time has not been reachable recently.
+                let rtt = self.context.cluster.round_trip(*node).filter(|_| is_healthy)?;
+                Some(RelayNode { node: *node, rtt_ms: u64::try_from(rtt.as_millis()).ok()? })
             });
-            heard.collect()
+            reachable.collect()
         };
-        relays::before(digest, self.ports.cluster.node(), &heard(comers), &heard(holders))
+        relays::predecessor(digest, self.context.cluster.node(), &reachable(other_fetchers), &reachable(holders))
     }
 
-    /// Begins to read a stretch of a blob of this size from a node.
+    /// Starts reading a range from `node`. `size` is the size of the entire blob.
     pub(crate) async fn read(
         &self,
         node: NodeId,
         request: ReadRequest,
         size: u64,
-        is_waited_for: bool,
-    ) -> Result<Stretch, SourceError> {
+        is_urgent: bool,
+    ) -> Result<RangeReader, SourceError> {
         let rate =
-            lock(&self.sources).get(&node).and_then(|source| source.bytes_per_s).unwrap_or(stretch::RATE_UNKNOWN);
-        stretch::read(&self.ports, &self.ahead, node, request, size, Expected { rate, is_waited_for }).await
+            self.sources.lock().get(&node).and_then(|source| source.bytes_per_s).unwrap_or(range_reader::RATE_UNKNOWN);
+        range_reader::read(&self.context, &self.read_ahead, node, request, size, ReadHints { rate, is_urgent }).await
     }
 
-    /// Counts a transfer from a node until dropped.
-    pub(crate) fn running(self: &Arc<Self>, node: NodeId) -> Running {
-        lock(&self.sources).entry(node).or_default().running += 1;
-        Running { peers: self.clone(), node, begun: clock::now(), bytes: 0 }
+    /// Counts a transfer towards the node's load until the guard is dropped.
+    pub(crate) fn track_transfer(self: &Arc<Self>, node: NodeId) -> TransferGuard {
+        self.sources.lock().entry(node).or_default().running += 1;
+        TransferGuard { peers: self.clone(), node, started: clock::now(), bytes: 0 }
     }
 
-    /// A transfer from a node broke off, or did not begin.
-    pub(crate) fn failed(&self, node: NodeId, digest: &Digest, error: &SourceError) {
-        tracing::debug!(%digest, peer = %node, error = error.detail(), "source failed");
-        let (mut sources, now_ms) = (lock(&self.sources), self.ports.now_ms());
+    /// Records a transfer that failed or could not start.
+    pub(crate) fn record_failure(&self, node: NodeId, digest: &Digest, error: &SourceError) {
+        let peer = self.context.cluster.peer_name(node);
+        tracing::debug!(%digest, %peer, %error, "read from peer failed");
+        let (mut sources, now_ms) = (self.sources.lock(), self.context.now_ms());
         match error {
-            SourceError::Unreachable(_) => sources.entry(node).or_default().failed(now_ms),
-            SourceError::Busy(_) => sources.entry(node).or_default().refused(now_ms),
-            SourceError::Copy(_) => {}
+            SourceError::Unreachable(_) => sources.entry(node).or_default().record_failure(now_ms),
+            SourceError::Busy(_) => sources.entry(node).or_default().record_busy(now_ms),
+            SourceError::BadReplica(_) => {}
         }
     }
 }
 
-/// A running transfer from a node: counted as load, measured at its end.
-pub(crate) struct Running {
+/// Records a transfer's throughput when dropped.
+pub(crate) struct TransferGuard {
     peers: Arc<Peers>,
     node: NodeId,
-    begun: Instant,
+    started: Instant,
     bytes: u64,
 }
 
-impl Running {
-    /// Bytes came, verified.
-    pub(crate) fn received(&mut self, bytes: usize) {
+impl TransferGuard {
+    /// Counts verified bytes.
+    pub(crate) fn record_bytes(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
         self.peers.fetched_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
 
-impl Drop for Running {
+impl Drop for TransferGuard {
     fn drop(&mut self) {
-        let elapsed_ms = clock::elapsed_ms(self.begun);
-        let mut sources = lock(&self.peers.sources);
+        let elapsed_ms = clock::elapsed_ms(self.started);
+        let mut sources = self.peers.sources.lock();
         let source = sources.entry(self.node).or_default();
         source.running = source.running.saturating_sub(1);
         if self.bytes > 0 {
-            source.delivered(self.bytes, elapsed_ms);
+            source.record_success(self.bytes, elapsed_ms);
         }
     }
 }

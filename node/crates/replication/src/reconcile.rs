@@ -1,335 +1,307 @@
-//! A node compares its own disk with its own rows, without network, at every start and when it is asked to (design §7); then
-//! with the disks of other regions (`regions`). And it reads its copies again, at a pace (`scrub`).
+//! Reconciles this node's disk with the metadata, at startup and on request. `anti_entropy` also compares the disk with
+//! other regions, and `scrub` verifies its contents.
 //!
-//! It corrects only its own store. A row without a file is `Lost`, unless so many are missing that the disk is more
-//! likely not mounted. A file without a row is swept, once a state newer than the finding says that there is none; pinned
-//! bytes are left alone, and a process does not sweep in its first hour. Neither happens before this process's
-//! `OpenStore` is applied. The last bytes of a blob that nobody holds are never swept: they count again at once, for a crash
-//! may have come in the middle of a repair, and a disk may be back that was taken for lost.
+//! A node corrects only its own store, and only after this process's `OpenStore` entry is applied:
+//!
+//! - A row without a file is reported as lost, unless so many are missing that the disk is probably unmounted.
+//! - A file without a row is an orphan. It is deleted after a linearizable read confirms that, unless it is pinned or
+//!   the process is in its first hour.
+//! - An orphan of a blob with no holder is reinstated immediately. A crash may have interrupted a repair, or a disk
+//!   that was considered lost may have returned.
 
-pub(crate) mod regions;
+pub(crate) mod anti_entropy;
 pub(crate) mod scrub;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::{Cached, Removal, Stored};
-use consensus::{Demand, Watched};
-use domain::{CopyId, Digest, StoreId};
+use blobs::handle::{CachedBlob, RemovalClaim, ReplicaDescriptor};
+use consensus::{ReadConsistency, WatchTopic};
+use domain::{Digest, ReplicaId, StoreId};
+use parking_lot::Mutex;
 use runtime::clock;
-use state::command::HeldCopy;
+use state::command::ReplicaRef;
 use tokio::sync::Notify;
 use tracing::{error, info, warn};
 
-use crate::health::Health;
-use crate::model::facts::stored;
-use crate::model::findings::Comparison;
-use crate::model::lock;
-use crate::ports::Ports;
-use crate::ports::cluster::blocking;
+use crate::context::Context;
+use crate::context::cluster::blocking;
+use crate::health::ReplicaHealth;
+use crate::metadata::Metadata;
+use crate::model::error::BoxError;
+use crate::model::findings::ReconcileReport;
+use crate::model::metadata::replica_ref;
 
-use regions::Regions;
+use anti_entropy::AntiEntropy;
 
-/// Rows and files of one page.
-const PAGE: usize = 500;
-/// Rest between two pages, so that start-up leaves the disk to the clients. Unit: milliseconds.
-const REST_MS: u64 = 20;
-/// Most missing copies remembered in one pass.
+const PAGE_SIZE: usize = 500;
+/// Pause between pages, which leaves disk bandwidth for clients during startup.
+const PAGE_PAUSE_MS: u64 = 20;
+/// Maximum missing replicas reported per pass.
 const LOST_MAX: usize = 10_000;
-/// Shortest pause between two looks at damaged last copies. Unit: milliseconds.
-const SUSPECTS_MS: u64 = 1_000;
-/// Before sweeping is tried again when no quorum could be asked. Unit: milliseconds.
+/// Minimum interval between rechecks of corrupt last replicas.
+const RECHECK_INTERVAL_MS: u64 = 1_000;
+/// Delay before retrying a failed pass, for example without quorum.
 const RETRY_MS: u64 = 30_000;
 
-/// Compares once at the start, then whenever it is asked to; sweeps again and again, for an upload may leave a copy
-/// without a row at any time.
-pub(crate) async fn run(
-    regions: Regions,
-    asked: Arc<Notify>,
-    made: Arc<Mutex<Comparison>>,
-    metadata: consensus::Handle,
-) {
-    let Regions { ports, health, others: _ } = regions.clone();
-    let work = async {
-        metadata.opened().await;
-        compare(&ports, &health, &metadata, &made).await;
-        let again = async {
-            loop {
-                sweep(&ports, &health, &metadata, Fate::Stay).await;
-                asked.notified().await;
-                // What went behind the store's back is not in its inventory yet.
-                if let Err(error) = ports.blobs.rescan().await {
-                    warn!(
-                        code = "inventory_check_failed",
-                        error = %error,
-                        "the inventory could not be compared with the disk"
-                    );
-                }
-                compare(&ports, &health, &metadata, &made).await;
-                // The operator's word may count for them.
-                health.judge_suspects().await;
-                regions.compare_all().await;
-                lock(&made).number += 1;
-            }
-        };
-        let sweeping = async {
-            loop {
-                tokio::time::sleep(Duration::from_millis(ports.config.sweep_after_ms)).await;
-                sweep(&ports, &health, &metadata, Fate::Go).await;
-                if let Err(error) = sweep_passing(&ports).await {
-                    warn!(
-                        code = "pull_cache_scan_failed",
-                        error = %error,
-                        "blobs that passed through cannot be looked through"
-                    );
-                }
-            }
-        };
-        tokio::join!(again, sweeping, suspects(&ports, &health));
-    };
-    tokio::select! {
-        () = ports.tasks.cancelled() => {}
-        () = work => {}
-    }
-}
+type Result<T> = std::result::Result<T, BoxError>;
+type ReplicaKey = (Digest, ReplicaId);
 
-/// Looks at damaged last copies whenever holders have changed.
-async fn suspects(ports: &Ports, health: &Arc<Health>) {
-    let mut changes = ports.cluster.watch(Watched::Holders);
-    loop {
-        health.judge_suspects().await;
-        tokio::time::sleep(Duration::from_millis(SUSPECTS_MS)).await;
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Compares until everything that is missing was reported, or may not be.
-async fn compare(ports: &Ports, health: &Arc<Health>, metadata: &consensus::Handle, made: &Mutex<Comparison>) {
-    loop {
-        match find_lost(ports, health, metadata, made).await {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(error) => {
-                warn!(
-                    code = "reconciliation_failed",
-                    error = %error,
-                    "own copies could not be compared with the rows, it is tried again"
-                )
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(RETRY_MS)).await;
-    }
-}
-
-/// Reports the rows of this store whose file is not there; true when there were more than are reported at once.
-async fn find_lost(
-    ports: &Ports,
-    health: &Arc<Health>,
-    metadata: &consensus::Handle,
-    made: &Mutex<Comparison>,
-) -> Result<bool, String> {
-    let begun = clock::now();
-    let store = metadata.identity().store;
-    let mut last = None;
-    let mut held = 0;
-    let mut missing: Vec<HeldCopy> = Vec::new();
-    let mut missing_count = 0;
-    loop {
-        let reading = metadata.clone();
-        let page = tokio::task::spawn_blocking(move || {
-            let view = reading.local()?;
-            let mut page = Vec::new();
-            for (digest, copy) in view.held_by(store, last.as_ref(), PAGE)? {
-                page.push((digest, copy, view.blob(&digest)?.map(|blob| blob.size)));
-            }
-            Ok::<_, state::view::Error>(page)
-        })
-        .await
-        .map_err(|error| error.to_string())?
-        .map_err(|error| error.to_string())?;
-        held += page.len() as u64;
-        let named = page.iter().filter_map(|(digest, copy, size)| Some((*digest, *copy, (*size)?))).collect();
-        let unlisted = ports.blobs.unlisted(named).await.map_err(|error| error.to_string())?;
-        for (digest, copy, size) in &unlisted {
-            let there = ports.blobs.probe(*digest, *copy, *size).await.map_err(|error| error.to_string())?;
-            // A newer copy may have taken the row since the page was read, and its file gone with it.
-            if !there && still_held(metadata, *digest, *copy).await? {
-                missing_count += 1;
-                if missing.len() < LOST_MAX {
-                    missing.push(HeldCopy { digest: *digest, copy: *copy });
-                }
-            }
-        }
-        match page.last() {
-            Some((digest, ..)) if page.len() == PAGE => last = Some(*digest),
-            _ => break,
-        }
-        tokio::time::sleep(Duration::from_millis(REST_MS)).await;
-    }
-    {
-        let mut made = lock(made);
-        (made.held, made.missing, made.took_ms) = (held, missing_count, clock::elapsed_ms(begun));
-    }
-    if missing_count > 0 && !health.judge_missing(missing_count, held) {
-        error!(
-            code = "too_many_missing_copies",
-            missing = missing_count,
-            held,
-            "too many copies are missing, is the store's disk mounted? none is reported lost before \
-             `cluster-cli sync --confirm-loss`"
-        );
-        return Ok(false);
-    }
-    info!(missing = missing_count, held, "own copies are compared with the rows");
-    if missing_count > 0 {
-        warn!(code = "copies_missing", missing = missing_count, held, "copies are missing, they will be fetched again");
-    }
-    let more = missing_count > missing.len() as u64;
-    for copy in missing {
-        health.report_lost(copy.digest, copy.copy);
-    }
-    Ok(more)
-}
-
-/// Whether a newer state than the page still has that copy in this store.
-async fn still_held(metadata: &consensus::Handle, digest: Digest, copy: CopyId) -> Result<bool, String> {
-    let (reading, store) = (metadata.clone(), metadata.identity().store);
-    let read = tokio::task::spawn_blocking(move || reading.local()?.copy_in(&digest, store));
-    let held = read.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-    Ok(held == Some(copy))
-}
-
-/// A copy on disk.
-type Copy = (Digest, CopyId);
-
-/// What becomes of copies without a row that are not the last of their blob.
+/// How to treat orphans that are not the last replica of their blob.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum OrphanPolicy {
     /// They may belong to an upload that is about to be recorded.
-    Stay,
-    Go,
+    Keep,
+    Delete,
 }
 
-/// Looks through the files without a row until that was possible.
-async fn sweep(ports: &Ports, health: &Arc<Health>, metadata: &consensus::Handle, others: Fate) {
-    while let Err(error) = sweep_all(ports, health, metadata, others).await {
-        info!(error = %error, "copies without a row are looked at later");
-        tokio::time::sleep(Duration::from_millis(RETRY_MS)).await;
+#[derive(Clone)]
+pub(crate) struct Reconciler {
+    pub(crate) context: Context,
+    pub(crate) health: Arc<ReplicaHealth>,
+    pub(crate) metadata: Metadata,
+    pub(crate) trigger: Arc<Notify>,
+    pub(crate) report: Arc<Mutex<ReconcileReport>>,
+}
+
+impl Reconciler {
+    /// Reconciles at startup and on each trigger. Sweeps periodically, because uploads can leave orphans at any time.
+    pub(crate) async fn run(self, anti_entropy: AntiEntropy) {
+        let Reconciler { context, health, metadata, trigger, report } = &self;
+        let work = async {
+            metadata.writes.wait_for_claim().await;
+            self.reconcile_local().await;
+            let on_request = async {
+                loop {
+                    self.sweep(OrphanPolicy::Keep).await;
+                    trigger.notified().await;
+                    // The inventory does not reflect files that were deleted externally until it is rescanned.
+                    if let Err(error) = context.blobs.rescan().await {
+                        warn!(code = "inventory_check_failed", %error, "could not rescan the blob store's inventory");
+                    }
+                    self.reconcile_local().await;
+                    // The operator may just have confirmed their loss.
+                    health.recheck_last_replicas().await;
+                    anti_entropy.compare_all().await;
+                    report.lock().completed_runs += 1;
+                }
+            };
+            let sweeping = async {
+                loop {
+                    tokio::time::sleep(Duration::from_millis(context.config.sweep_after_ms)).await;
+                    self.sweep(OrphanPolicy::Delete).await;
+                    if let Err(error) = sweep_pull_cache(context).await {
+                        warn!(code = "pull_cache_scan_failed", %error, "could not scan the pull cache");
+                    }
+                }
+            };
+            tokio::join!(on_request, sweeping, self.watch_last_replicas());
+        };
+        context.tasks.token().run_until_cancelled(work).await;
     }
-}
 
-/// The last bytes of a blob count again.
-async fn sweep_all(
-    ports: &Ports,
-    health: &Arc<Health>,
-    metadata: &consensus::Handle,
-    others: Fate,
-) -> Result<(), String> {
-    let store = metadata.identity().store;
-    let mut last: Option<Copy> = None;
-    let mut swept = 0u64;
-    loop {
-        let found = ports.blobs.inventory(last, PAGE).await.map_err(|error| error.to_string())?;
-        let found: Vec<Copy> = found.into_iter().map(|(digest, copy, _)| (digest, copy)).collect();
-        last = Some(match found.last() {
-            Some(copy) => *copy,
-            None => break,
-        });
-        // Most copies are known here already, and cost no quorum's word.
-        let view = metadata.local().map_err(|error| error.to_string())?;
-        let Unknown { unknown, last } = without_row(view, store, found).await?;
-        for copy in last {
-            health.adopt(copy).await;
+    /// Rechecks corrupt last replicas whenever holders change.
+    async fn watch_last_replicas(&self) {
+        let mut changes = self.context.cluster.watch(WatchTopic::Holders);
+        loop {
+            self.health.recheck_last_replicas().await;
+            tokio::time::sleep(Duration::from_millis(RECHECK_INTERVAL_MS)).await;
+            if changes.changed().await.is_err() {
+                return;
+            }
         }
-        let unknown = if others == Fate::Go { unknown } else { Vec::new() };
-        swept += sweep_unknown(&ports.blobs, unknown, async |claimed| {
-            let view = metadata.view(Demand::Strict, None).await.map_err(|error| error.to_string())?;
-            Ok(without_row(view, store, claimed).await?.unknown)
-        })
-        .await?;
-        tokio::time::sleep(Duration::from_millis(REST_MS)).await;
     }
-    if swept > 0 {
-        info!(swept, "copies without a row swept");
+
+    /// Repeats until all missing replicas are reported or the loss budget is exceeded.
+    async fn reconcile_local(&self) {
+        loop {
+            match self.report_missing().await {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) => {
+                    warn!(
+                        code = "reconciliation_failed",
+                        %error,
+                        "could not reconcile local replicas with metadata; will retry"
+                    )
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(RETRY_MS)).await;
+        }
+    }
+
+    /// Reports this store's replicas whose file is missing. Returns `true` if another pass is needed.
+    async fn report_missing(&self) -> Result<bool> {
+        let Reconciler { context, health, metadata, report, .. } = self;
+        let started = clock::now();
+        let store = metadata.reads.identity().store;
+        let mut last = None;
+        let mut held = 0;
+        let mut missing: Vec<ReplicaRef> = Vec::new();
+        let mut missing_count = 0;
+        loop {
+            let handle = metadata.clone();
+            let page = blocking(move || {
+                let view = handle.reads.local_view()?;
+                let mut page = Vec::new();
+                for (digest, copy) in view.held_by(store, last.as_ref(), PAGE_SIZE)? {
+                    page.push((digest, copy, view.blob(&digest)?.map(|blob| blob.size)));
+                }
+                Ok(page)
+            })
+            .await?;
+            held += page.len() as u64;
+            let recorded = page.iter().filter_map(|(digest, copy, size)| Some((*digest, *copy, (*size)?))).collect();
+            let unlisted = context.blobs.missing_from_inventory(recorded).await?;
+            for (digest, copy, size) in unlisted {
+                let exists = context.blobs.probe(digest, copy, size).await?;
+                // The replica may have been replaced and deleted since the page was read.
+                let reads = metadata.reads.clone();
+                if !exists && blocking(move || reads.local_view()?.replica_in(&digest, store)).await? == Some(copy) {
+                    missing_count += 1;
+                    if missing.len() < LOST_MAX {
+                        missing.push(ReplicaRef { digest, replica: copy });
+                    }
+                }
+            }
+            match page.last() {
+                Some((digest, ..)) if page.len() == PAGE_SIZE => last = Some(*digest),
+                _ => break,
+            }
+            tokio::time::sleep(Duration::from_millis(PAGE_PAUSE_MS)).await;
+        }
+        {
+            let mut report = report.lock();
+            (report.held, report.missing, report.duration_ms) = (held, missing_count, clock::elapsed_ms(started));
+        }
+        if missing_count > 0 && !health.admit_missing(missing_count, held) {
+            error!(
+                code = "too_many_missing_copies",
+                missing = missing_count,
+                held,
+                "too many replicas are missing; check that the store's disk is mounted, or run `cluster-cli sync \
+                 --confirm-loss` to refetch them"
+            );
+            return Ok(false);
+        }
+        info!(missing = missing_count, held, "reconciled local replicas with metadata");
+        if missing_count > 0 {
+            warn!(code = "copies_missing", missing = missing_count, held, "replicas are missing; will refetch them");
+        }
+        let more = missing_count > missing.len() as u64;
+        for copy in missing {
+            health.report_lost(copy.digest, copy.replica);
+        }
+        Ok(more)
+    }
+
+    /// Retries the sweep until it succeeds.
+    async fn sweep(&self, policy: OrphanPolicy) {
+        while let Err(error) = self.sweep_all(policy).await {
+            info!(%error, "sweep for orphaned replicas failed; will retry");
+            tokio::time::sleep(Duration::from_millis(RETRY_MS)).await;
+        }
+    }
+
+    /// Reinstates orphans that are the last replica of their blob, and applies `policy` to the rest.
+    async fn sweep_all(&self, policy: OrphanPolicy) -> Result<()> {
+        let Reconciler { context, health, metadata, .. } = self;
+        let store = metadata.reads.identity().store;
+        let mut cursor = None;
+        let mut swept = 0u64;
+        loop {
+            let found = context.blobs.inventory(cursor, PAGE_SIZE).await?;
+            let found: Vec<ReplicaKey> = found.into_iter().map(|(digest, copy, _)| (digest, copy)).collect();
+            let Some(last) = found.last() else { break };
+            cursor = Some(*last);
+            // Filter with local state first, so that most replicas need no linearizable read.
+            let view = metadata.reads.local_view()?;
+            let Orphans { deletable, last_replicas } = find_orphans(view, store, found).await?;
+            for copy in last_replicas {
+                health.reinstate(copy).await;
+            }
+            let deletable = if policy == OrphanPolicy::Delete { deletable } else { Vec::new() };
+            swept += delete_orphans(&context.blobs, deletable, async |claimed| {
+                let view = metadata.reads.view(ReadConsistency::Linearizable, None).await?;
+                Ok(find_orphans(view, store, claimed).await?.deletable)
+            })
+            .await?;
+            tokio::time::sleep(Duration::from_millis(PAGE_PAUSE_MS)).await;
+        }
+        if swept > 0 {
+            info!(swept, "sweep for orphaned replicas finished");
+        }
+        Ok(())
+    }
+}
+
+/// Evicts cached blobs that have been deleted or now have a local replica.
+pub(crate) async fn sweep_pull_cache(context: &Context) -> Result<()> {
+    for CachedBlob { digest, is_from_bucket } in context.blobs.cached_blobs().await? {
+        let cluster = context.cluster.clone();
+        let info = blocking(move || cluster.blob_info(&digest)).await?;
+        if info.blob.is_none() || info.local_replica.is_some() && !is_from_bucket {
+            context.blobs.evict_cached(digest).await?;
+        }
     }
     Ok(())
 }
 
-/// Of what passed through to clients, deletes what nobody may read any more, and what has a copy here by now.
-pub(crate) async fn sweep_passing(ports: &Ports) -> Result<(), String> {
-    for Cached { digest, is_own } in ports.blobs.passing().await.map_err(|error| error.to_string())? {
-        let cluster = ports.cluster.clone();
-        let facts = blocking(move || cluster.facts(&digest)).await.map_err(|error| error.to_string())?;
-        if facts.blob.is_none() || facts.copy_here.is_some() && !is_own {
-            ports.blobs.forget_passing(digest).await.map_err(|error| error.to_string())?;
-        }
-    }
-    Ok(())
-}
-
-/// Copies without a row.
+/// Replicas on disk that the metadata does not list.
 #[derive(Default)]
-struct Unknown {
-    /// To be swept.
-    unknown: Vec<Copy>,
-    /// Of blobs that exist and that no open store holds: the bytes are the last ones that are left.
-    last: Vec<Stored>,
+struct Orphans {
+    deletable: Vec<ReplicaKey>,
+    /// Replicas of existing blobs that no open store holds.
+    last_replicas: Vec<ReplicaDescriptor>,
 }
 
-/// Which of these copies have no row in the view.
-async fn without_row(view: state::View, store: StoreId, copies: Vec<Copy>) -> Result<Unknown, String> {
-    tokio::task::spawn_blocking(move || {
-        let mut found = Unknown::default();
+async fn find_orphans(view: state::View, store: StoreId, copies: Vec<ReplicaKey>) -> Result<Orphans> {
+    blocking(move || {
+        let mut found = Orphans::default();
         for (digest, copy) in copies {
-            if view.copy_in(&digest, store)? == Some(copy) {
+            if view.replica_in(&digest, store)? == Some(copy) {
                 continue;
             }
             match view.blob(&digest)? {
-                Some(blob) if view.holders(&digest)?.is_empty() => found.last.push(stored(digest, copy, &blob)),
-                Some(_) | None => found.unknown.push((digest, copy)),
+                Some(blob) if view.holders(&digest)?.is_empty() => {
+                    found.last_replicas.push(replica_ref(digest, copy, &blob))
+                }
+                Some(_) | None => found.deletable.push((digest, copy)),
             }
         }
-        Ok::<_, state::view::Error>(found)
+        Ok(found)
     })
     .await
-    .map_err(|error| error.to_string())?
-    .map_err(|error| error.to_string())
+    .map_err(BoxError::from)
 }
 
-/// Deletes those of the suspects that `judge` does not know either; returns how many.
+/// Deletes the candidates that `confirm` also finds to be orphans, and returns their number.
 ///
-/// Their removal is claimed first. What is pinned is left out, its report is under way; what is claimed cannot be pinned
-/// any more, so every report of it was settled before `judge` looks, and its word still holds when the copy is deleted.
-async fn sweep_unknown(
+/// Each removal is claimed first. Claiming fails for a pinned replica, whose report is pending, and it prevents new
+/// pins. All reports of a claimed replica have therefore completed before `confirm` runs, and its result stays valid
+/// until the deletion.
+async fn delete_orphans(
     blobs: &blobs::Handle,
-    suspects: Vec<Copy>,
-    judge: impl AsyncFnOnce(Vec<Copy>) -> Result<Vec<Copy>, String>,
-) -> Result<u64, String> {
-    let claims = suspects.into_iter().filter_map(|(digest, copy)| blobs.claim_removal(digest, copy));
-    let mut claims: BTreeMap<Copy, Removal> = claims.map(|removal| (removal.copy(), removal)).collect();
+    candidates: Vec<ReplicaKey>,
+    confirm: impl AsyncFnOnce(Vec<ReplicaKey>) -> Result<Vec<ReplicaKey>>,
+) -> Result<u64> {
+    let claims = candidates.into_iter().filter_map(|(digest, copy)| blobs.claim_removal(digest, copy));
+    let mut claims: BTreeMap<ReplicaKey, RemovalClaim> = claims.map(|removal| (removal.replica(), removal)).collect();
     if claims.is_empty() {
         return Ok(0);
     }
-    let unknown: BTreeSet<Copy> = judge(claims.keys().copied().collect()).await?.into_iter().collect();
-    claims.retain(|copy, _| unknown.contains(copy));
+    let deletable: BTreeSet<ReplicaKey> = confirm(claims.keys().copied().collect()).await?.into_iter().collect();
+    claims.retain(|copy, _| deletable.contains(copy));
     let mut swept = 0;
     for ((digest, copy), removal) in claims {
         match blobs.delete_claimed(removal).await {
             Ok(()) => {
                 swept += 1;
-                info!(%digest, %copy, "copy without a row swept");
+                info!(%digest, %copy, "deleted orphaned replica");
             }
             Err(error) => {
-                warn!(
-                    code = "orphan_copy_delete_failed",
-                    %digest,
-                    %copy,
-                    error = %error,
-                    "copy without a row not swept"
-                )
+                warn!(code = "orphan_copy_delete_failed", %digest, %copy, %error, "could not delete orphaned replica")
             }
         }
     }
@@ -341,36 +313,39 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::world_test::{Node, World};
+    use crate::tests::harness::{Node, TestCluster};
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_copy_recorded_while_the_sweep_looks_is_kept() {
-        let world = World::new();
-        let a = Node::start(&world, 1).await;
+    async fn replica_recorded_during_sweep_is_kept() {
+        let cluster = TestCluster::new();
+        let a = Node::start(&cluster, 1).await;
         let bytes = Bytes::from_static(b"recorded in time");
-        let (digest, _) = a.push(&world, &bytes).await;
-        let recorded = world.holder(&a, &digest).unwrap();
-        let place = async || {
+        let (digest, _) = a.push(&cluster, &bytes).await;
+        let recorded = cluster.holder(&a, &digest).unwrap();
+        let store_replica = async || {
             let session = a.upload(&bytes).await;
-            a.ports.blobs.complete(session, digest).await.unwrap()
+            a.context.blobs.complete(session, digest).await.unwrap()
         };
-        let (pushed, pin) = place().await;
-        let (left, unpinned) = place().await;
+        let (pushed, pin) = store_replica().await;
+        let (orphan, unpinned) = store_replica().await;
         drop(unpinned);
-        let found = a.ports.blobs.inventory(None, 10).await.unwrap();
+        let found = a.context.blobs.inventory(None, 10).await.unwrap();
         assert_eq!(found.len(), 3);
-        let suspects = found.into_iter().map(|(digest, copy, _)| (digest, copy)).collect();
-        let swept = sweep_unknown(&a.ports.blobs, suspects, async |claimed| {
-            assert!(!claimed.contains(&(digest, pushed.copy)), "its report is under way");
-            // It is recorded after this look at the rows, and let go before its turn comes.
+        let candidates = found.into_iter().map(|(digest, copy, _)| (digest, copy)).collect();
+        let swept = delete_orphans(&a.context.blobs, candidates, async |claimed| {
+            assert!(!claimed.contains(&(digest, pushed.copy)), "a replica with a pending report must not be claimed");
+            // Simulate a report that commits after the metadata read but before the deletions.
             drop(pin);
-            assert!(!a.ports.blobs.delete_copy(digest, left.copy).await.unwrap(), "claimed until it is deleted");
+            assert!(
+                !a.context.blobs.delete_replica(digest, orphan.copy).await.unwrap(),
+                "a claim lasts until the deletion"
+            );
             Ok(claimed.into_iter().filter(|(_, copy)| *copy != recorded).collect())
         });
-        assert_eq!(swept.await, Ok(1));
-        let kept: BTreeSet<CopyId> =
-            a.ports.blobs.inventory(None, 10).await.unwrap().into_iter().map(|(_, copy, _)| copy).collect();
+        assert_eq!(swept.await.unwrap(), 1);
+        let kept: BTreeSet<ReplicaId> =
+            a.context.blobs.inventory(None, 10).await.unwrap().into_iter().map(|(_, copy, _)| copy).collect();
         assert_eq!(kept, BTreeSet::from([recorded, pushed.copy]));
-        assert!(a.ports.blobs.delete_copy(digest, recorded).await.unwrap(), "claims not used are given back");
+        assert!(a.context.blobs.delete_replica(digest, recorded).await.unwrap(), "unused claims are released");
     }
 }

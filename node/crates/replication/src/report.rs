@@ -1,8 +1,8 @@
-//! What this node tells the cluster of its own store: `Held`, `HeldAgain`, `Lost`, `Deleted`, in batches (design §3).
+//! Proposes changes to this store's replicas in batches: stored, recovered, lost and deleted.
 //!
-//! Each kind has a bounded queue and a task. A report waits for company at most `report_linger_ms`, not at all when somebody
-//! waits for it, and is proposed again until it is settled; its pin lives as long, or longer: a proposal whose outcome
-//! stayed unknown may still be applied after a later one was (see `doubt`). A full queue holds up whoever reports.
+//! Each kind has a task and a bounded queue, which applies backpressure. A report waits up to `report_linger_ms` to be
+//! batched, unless it is urgent, and is retried until it is applied or refused. The replica stays pinned until then, or
+//! longer if an earlier attempt has an unknown outcome (see `in_doubt`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,138 +12,135 @@ use consensus::ProposeError;
 use domain::Revision;
 use domain::limits::REPORT_DIGESTS_MAX;
 use runtime::{Backoff, TaskKind, Tasks};
-use state::command::{Command, HeldCopy, StoreClaim};
+use state::command::{Command, ReplicaRef, StoreClaim};
 use state::outcome::Refusal;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tracing::{debug, warn};
 
-use crate::ports::Ports;
-use crate::ports::cluster::Cluster;
+use crate::context::Context;
+use crate::context::cluster::Cluster;
 
-pub(crate) mod doubt;
+pub(crate) mod in_doubt;
 
-use doubt::Doubts;
+use in_doubt::InDoubtPins;
 
-/// Proposals of one kind that may be under way at once.
+/// Maximum concurrent proposals per kind.
 const PROPOSALS_MAX: usize = 4;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 enum Kind {
-    Held,
-    HeldAgain,
+    Stored,
+    Recovered,
     Lost,
     Deleted,
 }
 
 impl Kind {
-    fn command(self, claim: StoreClaim, copies: Vec<HeldCopy>) -> Command {
+    fn command(self, claim: StoreClaim, replicas: Vec<ReplicaRef>) -> Command {
         match self {
-            Kind::Held => Command::Held { claim, copies },
-            Kind::HeldAgain => Command::HeldAgain { claim, copies },
-            Kind::Lost => Command::Lost { claim, copies },
-            Kind::Deleted => Command::Deleted { claim, copies },
+            Kind::Stored => Command::ReplicasStored { claim, replicas },
+            Kind::Recovered => Command::ReplicasRecovered { claim, replicas },
+            Kind::Lost => Command::ReplicasLost { claim, replicas },
+            Kind::Deleted => Command::ReplicasDeleted { claim, replicas },
         }
     }
 }
 
-/// How a report ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Settled {
-    /// Applied at this revision; what the rows then say of the copy is another matter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
+pub(crate) enum ReportOutcome {
+    /// The command was applied, although the state machine may have ignored individual replicas.
+    #[display("applied")]
     Applied(Revision),
-    /// Refused for good; nothing changed.
+    /// The command was permanently refused and changed nothing.
     Refused,
-    /// The node stops.
+    /// The node is shutting down.
     Abandoned,
 }
 
 struct Entry {
-    copy: HeldCopy,
-    /// Of every copy that is reported as held: it must be there whenever a proposal of it is applied.
+    copy: ReplicaRef,
+    /// Set for `Stored` and `Recovered`, because the file must exist whenever such a proposal is applied.
     pin: Option<Pin>,
     urgent: bool,
-    done: Option<oneshot::Sender<Settled>>,
+    done: Option<oneshot::Sender<ReportOutcome>>,
 }
 
-/// The queues.
+/// The report queues. Each reporting method waits for the outcome.
 pub(crate) struct Reporter {
-    held: mpsc::Sender<Entry>,
-    held_again: mpsc::Sender<Entry>,
+    stored: mpsc::Sender<Entry>,
+    recovered: mpsc::Sender<Entry>,
     lost: mpsc::Sender<Entry>,
     deleted: mpsc::Sender<Entry>,
-    /// Pins of settled reports of which an earlier proposal is in doubt.
-    pub(crate) doubts: Arc<Doubts>,
+    /// Pins of completed reports whose earlier attempt may still be applied.
+    pub(crate) in_doubt_pins: Arc<InDoubtPins>,
 }
 
 impl Reporter {
-    /// Starts the tasks.
-    pub(crate) fn start(ports: &Ports) -> Arc<Self> {
-        let linger = Duration::from_millis(ports.config.report_linger_ms);
-        let doubts = Arc::new(Doubts::default());
+    pub(crate) fn start(context: &Context) -> Arc<Self> {
+        let linger = Duration::from_millis(context.config.report_linger_ms);
+        let in_doubt_pins = Arc::new(InDoubtPins::default());
         let queue = |kind: Kind, name: &'static str| {
             let (sender, receiver) = mpsc::channel(2 * REPORT_DIGESTS_MAX);
-            let (cluster, tasks, doubts) = (ports.cluster.clone(), ports.tasks.clone(), doubts.clone());
-            let batcher = Batcher { kind, cluster, tasks, linger, doubts };
-            ports.tasks.spawn(TaskKind::Worker, name, batcher.run(receiver));
+            let (cluster, tasks) = (context.cluster.clone(), context.tasks.clone());
+            let batcher = Batcher { kind, cluster, tasks, linger, in_doubt_pins: in_doubt_pins.clone() };
+            context.tasks.spawn(TaskKind::Worker, name, batcher.run(receiver));
             sender
         };
         Arc::new(Reporter {
-            held: queue(Kind::Held, "report held"),
-            held_again: queue(Kind::HeldAgain, "report held again"),
+            stored: queue(Kind::Stored, "report held"),
+            recovered: queue(Kind::Recovered, "report held again"),
             lost: queue(Kind::Lost, "report lost"),
             deleted: queue(Kind::Deleted, "report deleted"),
-            doubts,
+            in_doubt_pins,
         })
     }
 
-    /// A copy is placed; waits until that is settled.
-    pub(crate) async fn held(&self, copy: HeldCopy, pin: Pin, urgent: bool) -> Settled {
-        settle(&self.held, Entry { copy, pin: Some(pin), urgent, done: None }).await
+    /// Reports a newly stored replica.
+    pub(crate) async fn stored(&self, copy: ReplicaRef, pin: Pin, urgent: bool) -> ReportOutcome {
+        submit(&self.stored, Entry { copy, pin: Some(pin), urgent, done: None }).await
     }
 
-    /// An older copy lies here that no row names; it counts again if nobody holds its blob. Waits until that is settled.
-    pub(crate) async fn held_again(&self, copy: HeldCopy, pin: Pin) -> Settled {
-        settle(&self.held_again, Entry { copy, pin: Some(pin), urgent: true, done: None }).await
+    /// Reinstates an unrecorded replica. This takes effect only if the blob has no holder.
+    pub(crate) async fn recovered(&self, copy: ReplicaRef, pin: Pin) -> ReportOutcome {
+        submit(&self.recovered, Entry { copy, pin: Some(pin), urgent: true, done: None }).await
     }
 
-    /// A copy is gone or damaged; waits until that is settled.
-    pub(crate) async fn lost(&self, copy: HeldCopy) -> Settled {
-        settle(&self.lost, Entry { copy, pin: None, urgent: true, done: None }).await
+    /// Reports a corrupt or missing replica.
+    pub(crate) async fn lost(&self, copy: ReplicaRef) -> ReportOutcome {
+        submit(&self.lost, Entry { copy, pin: None, urgent: true, done: None }).await
     }
 
-    /// Condemned copies are deleted; waits until that is settled.
-    pub(crate) async fn deleted(&self, copies: Vec<HeldCopy>) -> Settled {
-        let Some((last, rest)) = copies.split_last() else { return Settled::Applied(Revision(0)) };
+    /// Reports that condemned replicas have been deleted.
+    pub(crate) async fn deleted(&self, copies: Vec<ReplicaRef>) -> ReportOutcome {
+        let Some((last, rest)) = copies.split_last() else { return ReportOutcome::Applied(Revision(0)) };
         for copy in rest {
             let entry = Entry { copy: *copy, pin: None, urgent: false, done: None };
             if self.deleted.send(entry).await.is_err() {
-                return Settled::Abandoned;
+                return ReportOutcome::Abandoned;
             }
         }
-        settle(&self.deleted, Entry { copy: *last, pin: None, urgent: true, done: None }).await
+        submit(&self.deleted, Entry { copy: *last, pin: None, urgent: true, done: None }).await
     }
 }
 
-/// Ends a pin.
-fn release(pin: Option<Pin>) {
-    let _ended = pin;
-}
-
-async fn settle(queue: &mpsc::Sender<Entry>, mut entry: Entry) -> Settled {
+async fn submit(queue: &mpsc::Sender<Entry>, mut entry: Entry) -> ReportOutcome {
     let (sender, receiver) = oneshot::channel();
     entry.done = Some(sender);
     if queue.send(entry).await.is_err() {
-        return Settled::Abandoned;
+        return ReportOutcome::Abandoned;
     }
-    receiver.await.unwrap_or(Settled::Abandoned)
+    receiver.await.unwrap_or(ReportOutcome::Abandoned)
 }
 
+#[derive(Clone)]
 struct Batcher {
     kind: Kind,
     cluster: Arc<dyn Cluster>,
     tasks: Tasks,
     linger: Duration,
-    doubts: Arc<Doubts>,
+    in_doubt_pins: Arc<InDoubtPins>,
 }
 
 impl Batcher {
@@ -152,7 +149,7 @@ impl Batcher {
         loop {
             let batch = tokio::select! {
                 () = self.tasks.cancelled() => return,
-                batch = self.gather(&mut queue) => batch,
+                batch = self.next_batch(&mut queue) => batch,
             };
             if batch.is_empty() {
                 return;
@@ -161,32 +158,31 @@ impl Batcher {
                 () = self.tasks.cancelled() => return,
                 permit = permits.clone().acquire_owned() => permit,
             };
-            let (kind, cluster, tasks) = (self.kind, self.cluster.clone(), self.tasks.clone());
-            let doubts = self.doubts.clone();
+            let Batcher { kind, cluster, tasks, in_doubt_pins, .. } = self.clone();
             self.tasks.spawn(TaskKind::Transfer, "propose report", async move {
                 let copies = batch.iter().map(|entry| entry.copy).collect();
-                let (settled, in_doubt) = tokio::select! {
-                    // The boot that comes next fences whatever is in doubt.
-                    () = tasks.cancelled() => (Settled::Abandoned, false),
-                    settled = propose(kind, cluster.as_ref(), copies) => settled,
+                let (outcome, in_doubt) = tokio::select! {
+                    // The next process's `OpenStore` fences any proposal that is still in doubt.
+                    () = tasks.cancelled() => (ReportOutcome::Abandoned, false),
+                    outcome = propose(kind, cluster.as_ref(), copies) => outcome,
                 };
                 drop(permit);
                 for Entry { copy, pin, done, .. } in batch {
-                    // The pin goes first, so that whoever waits may delete what was refused.
+                    // Release the pin before responding, so that the caller can delete a refused replica.
                     match pin {
-                        Some(pin) if in_doubt => doubts.hold(copy, pin, cluster.time_ms().ok()),
-                        pin => release(pin),
+                        Some(pin) if in_doubt => in_doubt_pins.hold(copy, pin, cluster.time_ms().ok()),
+                        pin => drop(pin),
                     }
                     if let Some(done) = done {
-                        let _ = done.send(settled);
+                        let _ = done.send(outcome);
                     }
                 }
             });
         }
     }
 
-    /// Waits for a report, then for company. Empty when the room is gone.
-    async fn gather(&self, queue: &mut mpsc::Receiver<Entry>) -> Vec<Entry> {
+    /// Waits for one report, then briefly for more. Returns an empty batch if the queue is closed.
+    async fn next_batch(&self, queue: &mut mpsc::Receiver<Entry>) -> Vec<Entry> {
         let mut batch = Vec::new();
         let Some(first) = queue.recv().await else { return batch };
         let deadline = tokio::time::Instant::now() + self.linger;
@@ -206,25 +202,30 @@ impl Batcher {
     }
 }
 
-/// Proposes until it is settled. A fenced claim is taken anew; the bytes are pinned and stay true. True beside it when
-/// the outcome of an earlier proposal is not known: it may still be applied.
-async fn propose(kind: Kind, cluster: &dyn Cluster, copies: Vec<HeldCopy>) -> (Settled, bool) {
+/// Retries until the report is applied or refused. A fenced report is retried with a new claim, which is safe because
+/// its replicas are pinned. The flag is `true` if an earlier attempt has an unknown outcome and may still be applied.
+async fn propose(kind: Kind, cluster: &dyn Cluster, replicas: Vec<ReplicaRef>) -> (ReportOutcome, bool) {
+    let copies = replicas.len();
     let mut in_doubt = false;
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     loop {
         let claim = cluster.opened().await;
-        match cluster.propose(kind.command(claim, copies.clone())).await {
-            Ok(applied) => return (Settled::Applied(applied.revision), in_doubt),
+        match cluster.propose(kind.command(claim, replicas.clone())).await {
+            Ok(applied) => return (ReportOutcome::Applied(applied.revision), in_doubt),
             Err(ProposeError::Refused(Refusal::Fenced | Refusal::TooOld)) => {
-                debug!(?kind, boot = %claim.boot, "report refused under this boot, claiming again");
+                debug!(
+                    %kind,
+                    epoch = %claim.boot,
+                    "replica report was fenced or expired; retrying with the current claim"
+                );
             }
             Err(ProposeError::Refused(refusal)) => {
-                warn!(code = "copy_report_refused", ?kind, copies = copies.len(), error = %refusal, "report refused");
-                return (Settled::Refused, in_doubt);
+                warn!(code = "copy_report_refused", %kind, copies, error = %refusal, "replica report refused");
+                return (ReportOutcome::Refused, in_doubt);
             }
             Err(error) => {
                 in_doubt |= matches!(error, ProposeError::Unknown);
-                debug!(?kind, copies = copies.len(), attempt = backoff.attempts(), error = %error, "report not settled");
+                debug!(%kind, copies, attempt = backoff.attempts(), %error, "replica report failed; will retry");
             }
         }
         tokio::time::sleep(backoff.next_delay()).await;

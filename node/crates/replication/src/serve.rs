@@ -1,14 +1,14 @@
-//! Giving bytes away: to clients from wherever they are, to peers from verified copies here.
+//! Serves blob data: to clients from any source, and to peers from verified local data.
 
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
+use crate::context::Context;
 use crate::fetch::fetcher::Fetcher;
-use crate::health::Health;
-use crate::ports::Ports;
+use crate::health::ReplicaHealth;
 
-use sketches::Sketches;
+use sketches::SketchSessions;
 
 mod direct;
 pub(crate) mod reader;
@@ -18,40 +18,42 @@ mod server_relay;
 mod server_stage;
 pub(crate) mod sketches;
 
-/// Direct reads without room in memory that fetch a group at once, to cut a slice from it.
-const CUTS: usize = 8;
-/// Uploads of other regions that are staged here at once. Further ones are fetched after they are recorded.
+/// Maximum chunks held at once by direct reads that exceed the pull memory budget.
+const OVERFLOW_CHUNKS_MAX: usize = 8;
+/// Maximum uploads from other regions that are staged at once. Further blobs are fetched after they are recorded.
 const STAGED_UPLOADS_MAX: usize = 256;
 
-/// What all reads share.
-pub(crate) struct Serve {
-    ports: Ports,
-    health: Arc<Health>,
-    fetcher: Arc<Fetcher>,
-    /// Slots of reads for peers.
-    pub(crate) serve_slots: Arc<Semaphore>,
-    stage_slots: Arc<Semaphore>,
-    /// Groups that direct reads may ask for ahead.
-    ahead_slots: Arc<Semaphore>,
-    /// Groups that direct reads have in memory for which there is no room.
-    cuts: Semaphore,
-    /// Sets that are being compared with others.
-    sketches: Sketches,
+fn unavailable(error: impl std::fmt::Display) -> tonic::Status {
+    tonic::Status::unavailable(error.to_string())
 }
 
-impl Serve {
-    pub(crate) fn new(ports: Ports, health: Arc<Health>, fetcher: Arc<Fetcher>) -> Arc<Self> {
-        let serve_slots = Arc::new(Semaphore::new(ports.config.serves_max));
-        let ahead_slots = Arc::new(Semaphore::new(ports.config.direct_ahead_max));
-        Arc::new(Serve {
-            ports,
+/// State shared by all reads.
+pub(crate) struct ServeState {
+    context: Context,
+    health: Arc<ReplicaHealth>,
+    fetcher: Arc<Fetcher>,
+    /// Limits concurrent reads by peers.
+    pub(crate) serve_slots: Arc<Semaphore>,
+    stage_slots: Arc<Semaphore>,
+    /// The read-ahead budget of direct reads, in chunks.
+    read_ahead_slots: Arc<Semaphore>,
+    /// Limits the chunks in memory beyond the pull memory budget.
+    overflow_slots: Semaphore,
+    /// Open anti-entropy sessions.
+    sketches: SketchSessions,
+}
+
+impl ServeState {
+    pub(crate) fn new(context: Context, health: Arc<ReplicaHealth>, fetcher: Arc<Fetcher>) -> Arc<Self> {
+        Arc::new(ServeState {
+            serve_slots: Arc::new(Semaphore::new(context.config.serves_max)),
+            stage_slots: Arc::new(Semaphore::new(STAGED_UPLOADS_MAX)),
+            read_ahead_slots: Arc::new(Semaphore::new(context.config.direct_ahead_max)),
+            overflow_slots: Semaphore::new(OVERFLOW_CHUNKS_MAX),
+            sketches: SketchSessions::default(),
+            context,
             health,
             fetcher,
-            serve_slots,
-            stage_slots: Arc::new(Semaphore::new(STAGED_UPLOADS_MAX)),
-            ahead_slots,
-            cuts: Semaphore::new(CUTS),
-            sketches: Sketches::default(),
         })
     }
 }

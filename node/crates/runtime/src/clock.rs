@@ -1,27 +1,33 @@
-//! Clocks. Monotonic time drives deadlines; wall time is for display only (design §3, cluster time).
+//! Monotonic time for deadlines, and wall time. Replicated decisions use cluster time instead, because wall clocks can
+//! jump and differ between nodes. The wall clock is used for:
+//!
+//! - timestamps in audit records, events and status, and for numbering the incarnation in disaster recovery;
+//! - the validity of tokens, certificates, signed redirects, webhook and DNSSEC signatures, and DNS cookies;
+//! - scheduling: scrubbing, bandwidth hours, pull cache eviction and `Retry-After` dates;
+//! - the leader's lease, as a second check beside the monotonic clock.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A moment of the monotonic clock by which tasks sleep, so that who measures and who waits never disagree.
+/// Tokio's clock, so that measurements agree with timers even when a test pauses time.
 pub use tokio::time::Instant;
 
-/// Monotonic now.
+/// The current monotonic time.
 pub fn now() -> Instant {
     Instant::now()
 }
 
-/// Wall time, for display and token expiry. Unit: milliseconds since the Unix epoch; 0 before it.
+/// Milliseconds since the Unix epoch, or 0 if the clock is set before it.
 #[expect(clippy::disallowed_methods, reason = "this is the one place that reads the wall clock")]
 pub fn wall_ms() -> u64 {
     #[cfg(feature = "simulated")]
-    if let Some(played) = crate::simulated::ask(|machine| machine.wall_ms()) {
-        return played;
+    if let Some(simulated_ms) = crate::simulated::with_machine(|machine| machine.wall_ms()) {
+        return simulated_ms;
     }
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Time since `start`, whole milliseconds, for log fields.
+/// Whole milliseconds since `start`, for log fields.
 pub fn elapsed_ms(start: Instant) -> u64 {
     u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX)
 }

@@ -1,80 +1,64 @@
-//! Threads for work that blocks, apart from those that the rest of the process shares.
+//! Dedicated thread pools for blocking work, with stall detection.
 //!
-//! What waits for one thing that may hang, as a disk does, gets a pool of its own: then only its own callers wait. A pool
-//! also knows for how long the work has stood still that it runs now, so that a disk that does not answer can be seen.
+//! Each resource that can hang, such as a disk, gets its own pool, so that a hang blocks only that pool's callers. Jobs
+//! send heartbeats, from which the pool computes how long it has been stalled.
 //!
-//! Work that waits for orders and blocks between them has a thread for itself ([`alone`]).
+//! A long-running loop that blocks between messages gets its own thread with [`spawn_dedicated`].
 
 use std::any::Any;
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::fmt;
-use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Wake};
-use std::thread::Thread;
+use std::thread::{LocalKey, Thread};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::clock::{self, Instant};
 
-/// How long a thread without work is kept.
-const KEPT: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 thread_local! {
-    /// The pulse of the pool's thread that this is.
-    static PULSE: RefCell<Option<Arc<Pulse>>> = const { RefCell::new(None) };
-    /// The pool's own, which all its threads share.
-    static ANSWERED: RefCell<Option<Arc<Pulse>>> = const { RefCell::new(None) };
+    /// This pool thread's heartbeat.
+    static THREAD_HEARTBEAT: RefCell<Option<Arc<Heartbeat>>> = const { RefCell::new(None) };
+    /// The heartbeat that all threads of this pool share.
+    static POOL_HEARTBEAT: RefCell<Option<Arc<Heartbeat>>> = const { RefCell::new(None) };
 }
 
-/// Says that the work of this thread goes on. Long work says so after every step; elsewhere it does nothing.
-pub fn beat() {
-    PULSE.with_borrow(|pulse| {
-        if let Some(pulse) = pulse {
-            pulse.set(Some(clock::now()));
+/// Reports progress of the current job. Long jobs call it after each step. Does nothing outside a pool.
+pub fn heartbeat() {
+    set_heartbeat(&THREAD_HEARTBEAT, || Some(clock::now()));
+}
+
+/// Like [`heartbeat`], and also resets the stall time of the whole pool: the resource is responding, so other jobs are
+/// only queued. Call it after an operation that must reach the device, such as a sync, and not after one that a cache
+/// can serve.
+pub fn report_responsive() {
+    heartbeat();
+    set_heartbeat(&POOL_HEARTBEAT, || Some(clock::now()));
+}
+
+/// Announces a step that may take up to `longest` on a healthy device. That time does not count as a stall.
+pub fn expect_long_step(longest: Duration) {
+    set_heartbeat(&THREAD_HEARTBEAT, || Some(clock::now() + longest));
+}
+
+/// When a job started or last made progress. None while the thread is idle.
+type Heartbeat = Mutex<Option<Instant>>;
+
+fn set_heartbeat(slot: &'static LocalKey<RefCell<Option<Arc<Heartbeat>>>>, time: impl FnOnce() -> Option<Instant>) {
+    slot.with_borrow(|heartbeat| {
+        if let Some(heartbeat) = heartbeat {
+            *heartbeat.lock() = time();
         }
     });
 }
 
-/// As [`beat`], after a step that proves that what the whole pool waits for answers, as a sync does of a disk: until now
-/// nobody there stood still, he waited his turn. Steps that may come from memory prove nothing, a look at a file for one.
-pub fn answered() {
-    beat();
-    ANSWERED.with_borrow(|answered| {
-        if let Some(answered) = answered {
-            answered.set(Some(clock::now()));
-        }
-    });
-}
-
-/// As [`beat`], before a step that may take up to `longest` on a disk that works: until then it does not stand still.
-pub fn beat_before(longest: Duration) {
-    PULSE.with_borrow(|pulse| {
-        if let Some(pulse) = pulse {
-            pulse.set(Some(clock::now() + longest));
-        }
-    });
-}
-
-/// When the work of a thread began, or last went on; none while it has no work.
-#[derive(Default)]
-struct Pulse(Mutex<Option<Instant>>);
-
-impl Pulse {
-    fn set(&self, at: Option<Instant>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = at;
-    }
-
-    fn at(&self) -> Option<Instant> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-type Work = Box<dyn FnOnce() + Send>;
+type Job = Box<dyn FnOnce() + Send>;
 
 /// Wakes a thread that waits for a future.
 struct Unpark(Thread);
@@ -85,11 +69,11 @@ impl Wake for Unpark {
     }
 }
 
-/// Starts a thread that does this work and nothing else, and ends with it. Between what it awaits the work may block.
-pub fn alone(name: &str, work: impl Future<Output = ()> + Send + 'static) -> std::io::Result<()> {
+/// Runs a future on its own thread, where it may block. The thread exits when the future completes.
+pub fn spawn_dedicated(name: &str, work: impl Future<Output = ()> + Send + 'static) -> std::io::Result<()> {
     #[cfg(feature = "simulated")]
-    if crate::simulated::is_played() {
-        play(work);
+    if crate::simulated::is_active() {
+        spawn_simulated(work);
         return Ok(());
     }
     let run = move || {
@@ -102,8 +86,8 @@ pub fn alone(name: &str, work: impl Future<Output = ()> + Send + 'static) -> std
     std::thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
 }
 
-/// Where an operator has said how this process is scheduled, that stays.
-fn interrupt_nobody() {
+/// Switches this thread to `SCHED_BATCH`, unless the operator has set a niceness or scheduling policy.
+fn use_batch_scheduling() {
     #[cfg(target_os = "linux")]
     {
         use thread_priority::NormalThreadSchedulePolicy::{Batch, Other};
@@ -113,175 +97,165 @@ fn interrupt_nobody() {
         };
 
         if rustix::process::getpriority_process(None) == Ok(0) && thread_schedule_policy() == Ok(Normal(Other)) {
-            // Niceness 0. A sandbox may refuse it, which only costs time.
-            let _wished =
+            // Keep niceness 0. A sandbox may deny the call, which only affects performance.
+            let _best_effort =
                 set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Os(<_>::default()), Normal(Batch));
         }
     }
 }
 
-/// A point between two steps of blocking work at which a machine may stop. Only a simulation spends time on it.
+/// A point between blocking steps at which a simulation may delay or crash the node. A no-op in production.
 pub async fn between_steps() {
     #[cfg(feature = "simulated")]
-    crate::simulated::pass().await;
+    crate::simulated::wait_one_step().await;
 }
 
-/// In a simulation all work is done on its one thread.
+/// In a simulation, blocking work runs as a task on the simulation's single thread.
 #[cfg(feature = "simulated")]
-#[expect(clippy::disallowed_methods, reason = "stands for a thread, which has no owner either")]
-fn play(work: impl Future<Output = ()> + Send + 'static) {
+#[expect(clippy::disallowed_methods, reason = "this task replaces a thread, which has no owner either")]
+fn spawn_simulated(work: impl Future<Output = ()> + Send + 'static) {
     drop(tokio::spawn(work));
 }
 
 #[derive(Default)]
 struct State {
-    /// What waits for a thread. Its callers wait for it, so it is bounded as they are.
-    waiting: VecDeque<Work>,
-    threads: Vec<Arc<Pulse>>,
-    /// Threads without work, the last to become so at the end. That one is woken: its memory is warm, and those that are
-    /// not needed any more end.
+    /// Queued jobs. Callers await their jobs, so the number of callers bounds the queue.
+    queue: VecDeque<Job>,
+    threads: Vec<Arc<Heartbeat>>,
+    /// A stack of idle threads. The most recent one is woken first, because its caches are warm and surplus threads can
+    /// then time out.
     idle: Vec<Thread>,
-    /// Threads that were started or woken and have not looked yet what waits.
-    coming: usize,
+    /// Threads that were spawned or woken, but have not checked the queue yet.
+    waking: usize,
 }
 
 impl State {
-    /// Takes a thread out of the idle ones; false when it was woken before.
+    /// Returns false if the thread was already removed in order to wake it.
     fn leave_idle(&mut self, thread: &Thread) -> bool {
-        let at = self.idle.iter().rposition(|idle| idle.id() == thread.id());
-        at.map(|at| self.idle.remove(at)).is_some()
+        let index = self.idle.iter().rposition(|idle| idle.id() == thread.id());
+        index.map(|index| self.idle.remove(index)).is_some()
     }
 }
 
-struct Pool {
+struct PoolInner {
     name: &'static str,
     threads_max: usize,
-    /// What each thread does first.
-    prepare: fn(),
+    /// Runs at the start of each thread.
+    init: fn(),
     state: Mutex<State>,
-    /// When what all of them wait for answered last.
-    answered: Arc<Pulse>,
+    /// The time of the last [`report_responsive`].
+    last_response: Arc<Heartbeat>,
 }
 
-/// A pool of threads. Cheap to clone; its threads end by themselves when there is no work.
-#[derive(Clone)]
-pub struct Threads {
-    pool: Arc<Pool>,
+/// A thread pool. Cheap to clone. Idle threads exit by themselves.
+#[derive(Clone, derive_more::Debug)]
+#[debug("ThreadPool({})", pool.name)]
+pub struct ThreadPool {
+    pool: Arc<PoolInner>,
 }
 
-impl fmt::Debug for Threads {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Threads").field("name", &self.pool.name).finish_non_exhaustive()
-    }
-}
-
-/// Why there is no result of some work.
+/// Why a job has no result.
 #[derive(Debug, thiserror::Error)]
-pub enum Lost {
-    /// It panicked; the panic was reported where it happened.
+pub enum JobError {
+    /// The panic has already been reported.
     #[error("blocking work panicked: {0}")]
     Panicked(String),
-    /// The system gives no thread.
     #[error("no thread could be started for blocking work")]
     NoThread,
 }
 
-/// The result of work that was started. Dropped, the work goes on.
+/// A future for a job's result. Dropping it does not cancel the job.
 #[derive(Debug)]
-pub struct Running<T> {
+pub struct JobHandle<T> {
     result: oneshot::Receiver<std::thread::Result<T>>,
 }
 
-impl<T> Running<T> {
-    /// Whether awaiting it would not wait.
+impl<T> JobHandle<T> {
     pub fn is_finished(&self) -> bool {
         !self.result.is_empty() || self.result.is_terminated()
     }
 }
 
-impl<T> Future for Running<T> {
-    type Output = Result<T, Lost>;
+impl<T> Future for JobHandle<T> {
+    type Output = Result<T, JobError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.result).poll(context).map(|result| match result {
             Ok(Ok(value)) => Ok(value),
-            Ok(Err(panic)) => Err(Lost::Panicked(message(&*panic))),
-            Err(_) => Err(Lost::NoThread),
+            Ok(Err(panic)) => Err(JobError::Panicked(panic_message(&*panic))),
+            Err(_) => Err(JobError::NoThread),
         })
     }
 }
 
-pub(crate) fn message(panic: &(dyn Any + Send)) -> String {
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no message".to_owned())
 }
 
-impl Threads {
-    /// A pool of at most `threads_max` threads, which are started when they are needed and named `name`.
+impl ThreadPool {
+    /// Threads are spawned on demand, up to `threads_max`.
     pub fn new(name: &'static str, threads_max: usize) -> Self {
-        Threads::prepared(name, threads_max, || {})
+        ThreadPool::with_init(name, threads_max, || {})
     }
 
-    /// The same, for many short waits at once: a thread that is woken while all processors are busy waits until one is free, and does
-    /// not interrupt who runs there. Its share of them is the same. Source: `SCHED_BATCH` in sched(7).
+    /// A pool for many short I/O waits. Its threads use `SCHED_BATCH` (see sched(7)): they get the same CPU share, but
+    /// do not preempt other threads when they wake.
     pub fn batched(name: &'static str, threads_max: usize) -> Self {
-        Threads::prepared(name, threads_max, interrupt_nobody)
+        ThreadPool::with_init(name, threads_max, use_batch_scheduling)
     }
 
-    fn prepared(name: &'static str, threads_max: usize, prepare: fn()) -> Self {
-        let (state, answered) = Default::default();
-        Threads { pool: Arc::new(Pool { name, threads_max, prepare, state, answered }) }
+    fn with_init(name: &'static str, threads_max: usize, init: fn()) -> Self {
+        let (state, last_response) = Default::default();
+        ThreadPool { pool: Arc::new(PoolInner { name, threads_max, init, state, last_response }) }
     }
 
-    /// Starts work, or lets it wait for a thread; first come, first served.
-    pub fn start<T, F>(&self, work: F) -> Running<T>
+    /// Queues a job. Jobs start in FIFO order.
+    pub fn start<T, F>(&self, work: F) -> JobHandle<T>
     where
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
         let (sender, result) = oneshot::channel();
         #[cfg(feature = "simulated")]
-        if crate::simulated::is_played() {
-            play(async move {
+        if crate::simulated::is_active() {
+            spawn_simulated(async move {
                 between_steps().await;
                 let result = catch_unwind(AssertUnwindSafe(work));
                 between_steps().await;
                 drop(sender.send(result));
             });
-            return Running { result };
+            return JobHandle { result };
         }
         self.pool.push(Box::new(move || {
             let result = catch_unwind(AssertUnwindSafe(work));
-            // Who has the result must not find that the work still runs.
-            PULSE.with_borrow(|pulse| pulse.iter().for_each(|pulse| pulse.set(None)));
-            // Nobody may wait for it any more.
-            let _gone = sender.send(result);
+            // Clear the heartbeat first, so that the receiver never sees its finished job as stalled.
+            set_heartbeat(&THREAD_HEARTBEAT, || None);
+            // The handle may have been dropped.
+            let _ignored = sender.send(result);
         }));
-        Running { result }
+        JobHandle { result }
     }
 
-    /// For how long the work has stood still that has done so longest, and nothing has [`answered`]; nothing when none runs.
-    pub fn still_for(&self) -> Duration {
+    /// The longest time that a running job has gone without a heartbeat, but at most the time since
+    /// [`report_responsive`]. Zero if the pool is idle.
+    pub fn stalled_for(&self) -> Duration {
         let now = clock::now();
-        let oldest = self.pool.state().threads.iter().filter_map(|pulse| pulse.at()).min();
-        let since = oldest.map(|oldest| self.pool.answered.at().map_or(oldest, |answered| oldest.max(answered)));
+        let oldest = self.pool.state.lock().threads.iter().filter_map(|progress| *progress.lock()).min();
+        let since = oldest.map(|oldest| self.pool.last_response.lock().map_or(oldest, |last| oldest.max(last)));
         since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 }
 
-impl Pool {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn push(self: &Arc<Self>, work: Work) {
-        let mut state = self.state();
-        state.waiting.push_back(work);
-        if state.waiting.len() <= state.coming {
+impl PoolInner {
+    fn push(self: &Arc<Self>, work: Job) {
+        let mut state = self.state.lock();
+        state.queue.push_back(work);
+        if state.queue.len() <= state.waking {
             return;
         }
         if let Some(idle) = state.idle.pop() {
-            state.coming += 1;
+            state.waking += 1;
             drop(state);
             idle.unpark();
             return;
@@ -289,49 +263,49 @@ impl Pool {
         if state.threads.len() >= self.threads_max {
             return;
         }
-        let (pool, pulse) = (Arc::clone(self), Arc::new(Pulse::default()));
-        state.threads.push(Arc::clone(&pulse));
-        let started = std::thread::Builder::new().name(self.name.to_owned()).spawn(move || pool.run(&pulse));
+        let (pool, progress) = (Arc::clone(self), Arc::new(Heartbeat::default()));
+        state.threads.push(Arc::clone(&progress));
+        let started = std::thread::Builder::new().name(self.name.to_owned()).spawn(move || pool.run(&progress));
         if started.is_ok() {
-            state.coming += 1;
+            state.waking += 1;
         } else {
             state.threads.pop();
-            // Without any thread nobody would ever take it: dropped, its caller is told.
-            let given_up = if state.threads.is_empty() { std::mem::take(&mut state.waiting) } else { VecDeque::new() };
+            // With no thread at all, the jobs would never run. Dropping them gives their callers `NoThread`.
+            let dropped = if state.threads.is_empty() { std::mem::take(&mut state.queue) } else { VecDeque::new() };
             drop(state);
-            drop(given_up);
+            drop(dropped);
         }
     }
 
-    /// The life of a thread.
-    fn run(&self, pulse: &Arc<Pulse>) {
-        (self.prepare)();
-        PULSE.set(Some(Arc::clone(pulse)));
-        ANSWERED.set(Some(Arc::clone(&self.answered)));
-        let me = std::thread::current();
-        let mut state = self.state();
-        state.coming -= 1;
+    /// The main loop of a pool thread.
+    fn run(&self, progress: &Arc<Heartbeat>) {
+        (self.init)();
+        THREAD_HEARTBEAT.set(Some(Arc::clone(progress)));
+        POOL_HEARTBEAT.set(Some(Arc::clone(&self.last_response)));
+        let current = std::thread::current();
+        let mut state = self.state.lock();
+        state.waking -= 1;
         loop {
-            if let Some(work) = state.waiting.pop_front() {
+            if let Some(work) = state.queue.pop_front() {
                 drop(state);
-                pulse.set(Some(clock::now()));
+                heartbeat();
                 work();
-                state = self.state();
+                state = self.state.lock();
                 continue;
             }
-            state.idle.push(me.clone());
+            state.idle.push(current.clone());
             drop(state);
             let since = clock::now();
-            std::thread::park_timeout(KEPT);
-            state = self.state();
-            // Some work leaves a wake-up behind, which ends the pause early.
-            if !state.leave_idle(&me) {
-                state.coming -= 1;
-            } else if state.waiting.is_empty() && since.elapsed() >= KEPT {
+            std::thread::park_timeout(IDLE_TIMEOUT);
+            state = self.state.lock();
+            // A job may leave an unpark token behind, which causes a spurious wakeup.
+            if !state.leave_idle(&current) {
+                state.waking -= 1;
+            } else if state.queue.is_empty() && since.elapsed() >= IDLE_TIMEOUT {
                 break;
             }
         }
-        state.threads.retain(|other| !Arc::ptr_eq(other, pulse));
+        state.threads.retain(|other| !Arc::ptr_eq(other, progress));
     }
 }
 
@@ -342,24 +316,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn work_runs_side_by_side_up_to_the_bound_and_the_rest_waits_its_turn() {
-        let threads = Threads::new("test", 2);
+    async fn jobs_queue_beyond_thread_limit() {
+        let threads = ThreadPool::new("test", 2);
         let (release, held) = mpsc::channel::<()>();
         let held = Arc::new(Mutex::new(held));
         let stuck: Vec<_> = (0..2)
             .map(|number| {
                 let held = Arc::clone(&held);
                 threads.start(move || {
-                    // The second waits for the lock, the first for the channel.
-                    assert!(held.lock().unwrap().recv().is_err(), "only let go");
+                    // One job blocks on the channel, and the other on the lock.
+                    assert!(held.lock().recv().is_err(), "the sender is dropped without sending");
                     number
                 })
             })
             .collect();
         let waiting = threads.start(|| 7);
         let deadline = clock::now() + Duration::from_secs(10);
-        while threads.still_for() < Duration::from_millis(20) {
-            assert!(clock::now() < deadline, "work that stands still is seen");
+        while threads.stalled_for() < Duration::from_millis(20) {
+            assert!(clock::now() < deadline, "the stall is detected");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         assert!(!waiting.is_finished());
@@ -368,16 +342,16 @@ mod tests {
         for (number, stuck) in stuck.into_iter().enumerate() {
             assert_eq!(stuck.await.unwrap(), number);
         }
-        assert_eq!(threads.still_for(), Duration::ZERO);
+        assert_eq!(threads.stalled_for(), Duration::ZERO);
     }
 
     #[tokio::test]
-    async fn the_thread_that_worked_last_works_next() {
-        let threads = Threads::new("test", 2);
+    async fn most_recently_idle_thread_is_reused() {
+        let threads = ThreadPool::new("test", 2);
         let all_idle = || {
             let deadline = clock::now() + Duration::from_secs(10);
-            while threads.pool.state().idle.len() < 2 {
-                assert!(clock::now() < deadline, "threads without work are idle");
+            while threads.pool.state.lock().idle.len() < 2 {
+                assert!(clock::now() < deadline, "both threads become idle");
                 std::thread::yield_now();
             }
         };
@@ -391,33 +365,33 @@ mod tests {
             all_idle();
             workers.insert(threads.start(|| std::thread::current().id()).await.unwrap());
         }
-        assert_eq!(workers.len(), 1, "the other one has nothing to do, and will end");
+        assert_eq!(workers.len(), 1, "one thread runs all jobs");
     }
 
     #[tokio::test]
-    async fn work_of_its_own_thread_waits_for_orders_and_ends_with_them() {
-        let (orders, mut received) = tokio::sync::mpsc::channel::<u32>(1);
+    async fn dedicated_thread_runs_future_to_completion() {
+        let (sender, mut received) = tokio::sync::mpsc::channel::<u32>(1);
         let (done, sum) = oneshot::channel();
         let work = async move {
             let mut sum = 0;
-            while let Some(order) = received.recv().await {
-                sum += order;
+            while let Some(message) = received.recv().await {
+                sum += message;
                 between_steps().await;
             }
             assert_eq!(std::thread::current().name(), Some("test"));
             done.send(sum).unwrap();
         };
-        alone("test", work).unwrap();
-        for order in 1..=100 {
-            orders.send(order).await.unwrap();
+        spawn_dedicated("test", work).unwrap();
+        for message in 1..=100 {
+            sender.send(message).await.unwrap();
         }
-        drop(orders);
+        drop(sender);
         assert_eq!(sum.await.unwrap(), 5050);
     }
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn batched_threads_keep_their_share_and_what_an_operator_has_said() {
+    async fn batch_scheduling_respects_operator_niceness() {
         // Niceness and policy: proc_pid_stat(5).
         let scheduled = || {
             let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
@@ -425,61 +399,64 @@ mod tests {
             [16, 38].map(|at| fields[at].parse::<i32>().unwrap())
         };
         let expected = if scheduled() == [0, 0] { [0, 3] } else { scheduled() };
-        assert_eq!(Threads::batched("test", 1).start(scheduled).await.unwrap(), expected);
-        let nice = Threads::new("test", 1).start(move || {
+        assert_eq!(ThreadPool::batched("test", 1).start(scheduled).await.unwrap(), expected);
+        let nice = ThreadPool::new("test", 1).start(move || {
             rustix::process::setpriority_process(None, 19).unwrap();
-            (scheduled(), Threads::batched("test", 1).start(scheduled))
+            (scheduled(), ThreadPool::batched("test", 1).start(scheduled))
         });
-        let (said, started) = nice.await.unwrap();
-        assert_eq!(started.await.unwrap(), said);
+        let (inherited, started) = nice.await.unwrap();
+        assert_eq!(started.await.unwrap(), inherited);
     }
 
     #[tokio::test]
-    async fn a_panic_is_told_and_costs_no_thread() {
-        let threads = Threads::new("test", 1);
+    async fn panic_is_reported_and_thread_survives() {
+        let threads = ThreadPool::new("test", 1);
         let panicked = threads.start::<(), _>(|| panic!("boom")).await;
-        assert!(matches!(panicked, Err(Lost::Panicked(text)) if text == "boom"));
+        assert!(matches!(panicked, Err(JobError::Panicked(text)) if text == "boom"));
         assert_eq!(threads.start(|| 1).await.unwrap(), 1);
     }
 
     #[tokio::test]
-    async fn nobody_stands_still_while_what_all_wait_for_answers_another() {
-        let threads = Threads::new("test", 2);
+    async fn device_response_resets_pool_stall_time() {
+        let threads = ThreadPool::new("test", 2);
         let (release, held) = mpsc::channel::<()>();
         let waiting = threads.start(move || held.recv().is_err());
-        let stand_still = || {
-            while threads.still_for() < Duration::from_millis(5) {
+        let wait_for_stall = || {
+            while threads.stalled_for() < Duration::from_millis(5) {
                 std::thread::yield_now();
             }
         };
-        stand_still();
+        wait_for_stall();
         threads.start(|| ()).await.unwrap();
-        assert!(threads.still_for() >= Duration::from_millis(5), "work that ends may have asked nothing of the disk");
+        assert!(
+            threads.stalled_for() >= Duration::from_millis(5),
+            "a finished job alone does not reset the stall time"
+        );
         let before = clock::now();
-        threads.start(answered).await.unwrap();
-        assert!(threads.still_for() <= before.elapsed());
-        stand_still();
+        threads.start(report_responsive).await.unwrap();
+        assert!(threads.stalled_for() <= before.elapsed());
+        wait_for_stall();
         drop(release);
         assert!(waiting.await.unwrap());
     }
 
     #[tokio::test]
-    async fn long_work_that_goes_on_does_not_stand_still() {
-        let threads = Threads::new("test", 1);
+    async fn heartbeat_resets_job_stall_time() {
+        let threads = ThreadPool::new("test", 1);
         let watching = threads.clone();
         let longest = threads.start(move || {
             let mut longest = Duration::ZERO;
             for _ in 0..10 {
-                while watching.still_for() < Duration::from_millis(5) {
+                while watching.stalled_for() < Duration::from_millis(5) {
                     std::thread::yield_now();
                 }
-                longest = longest.max(watching.still_for());
+                longest = longest.max(watching.stalled_for());
                 let before = clock::now();
-                beat();
-                assert!(watching.still_for() <= before.elapsed(), "a beat is a step");
+                heartbeat();
+                assert!(watching.stalled_for() <= before.elapsed(), "a heartbeat resets the stall time");
             }
-            beat_before(Duration::from_secs(60));
-            assert_eq!(watching.still_for(), Duration::ZERO, "a long step was announced");
+            expect_long_step(Duration::from_secs(60));
+            assert_eq!(watching.stalled_for(), Duration::ZERO, "a long step was announced");
             longest
         });
         assert!(longest.await.unwrap() >= Duration::from_millis(5));

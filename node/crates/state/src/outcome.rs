@@ -1,480 +1,291 @@
-//! What `apply` decided: codes and facts.
+//! The results of commands, as codes with structured fields.
 //!
-//! Outcomes are recorded in the state, so they hold no sentence: nodes of two releases would part over a reworded one.
-//! The words of a refusal are made where somebody reads it; what stands here is for logs and doors, and is never stored.
+//! Outcomes are stored in the state, so they must not contain prose: a reworded message would make two releases
+//! diverge. The messages in this file are only rendered for logs and API responses, and are never stored.
 
-use std::fmt;
-
-use domain::{Boot, CopyId, Digest, NodeId, RegionId, Revision, StoreId};
+use domain::units::format_duration_ms;
+use domain::{Boot, Digest, NodeId, RegionId, ReplicaId, Revision, StoreId};
 
 use crate::rows::RegionState;
 
-/// The outcome of a command, recorded under its request id, refusals too.
+/// The result of a command. It is recorded under the request id, even if the command was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Done; the log index is the revision.
+    /// The command succeeded, and its log index is the revision.
     Done,
-    /// The node and region minted.
-    Minted {
-        /// Node id.
-        node: NodeId,
-        /// Region id.
-        region: RegionId,
-    },
-    /// The store is open under this boot.
+    /// The ids allocated to a joining node.
+    NodeAdmitted { node: NodeId, region: RegionId },
     StoreOpened {
-        /// Fence of this process's claims.
+        /// The fencing token for this process's claims.
         boot: Boot,
     },
-    /// Manifest stored. `revision` is that of the last move of its tags: the entry's own index, or the older one where
-    /// nothing changed (the same digest put again).
-    ManifestPut {
-        /// Revision the tags (or the manifest) have now.
-        revision: Revision,
-    },
-    /// Rows removed by one step of `ForgetStore`; repeat until done.
-    StoreForgotten {
-        /// Nothing is left.
-        done: bool,
-    },
-    /// Refused, with nothing changed but the record of this outcome.
+    /// The manifest is stored. `revision` is the latest change to the manifest or its tags, which is older than this
+    /// entry if the push changed nothing.
+    ManifestPut { revision: Revision },
+    /// One step of `ForgetStore` has finished. Repeat the command until `done`.
+    StoreForgotten { done: bool },
+    /// The command changed nothing except the record of this outcome.
     Refused(Refusal),
-    /// A departure ended and its region stays: why.
-    Stays(Refusal),
+    /// The decommission was aborted for this reason, and the region remains a member.
+    DecommissionAborted(Refusal),
 }
 
 /// Why a command was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The cluster has no Genesis yet.
-    #[error("the cluster is not born yet")]
-    Unborn,
-    /// The cluster has its Genesis already.
-    #[error("the cluster was born already")]
-    Born,
-    /// The command came with a format level that is not in force yet: nodes of an older release are in the cluster.
+    #[error("the cluster is not initialized")]
+    Uninitialized,
+    #[error("the cluster is already initialized")]
+    AlreadyInitialized,
+    /// The command's format level is not active, because some nodes run an older release.
     #[error(
-        "this needs format level {needed}, in force is {in_force}; it works once every node runs the newer release"
+        "this operation requires format level {needed}, but the cluster is at level {active}; upgrade every node \
+         to the newer release"
     )]
-    Level {
-        /// The level that brought the command.
-        needed: u32,
-        /// The level in force.
-        in_force: u32,
-    },
-    /// `as_of` lies below the request horizon; it certainly was not applied under this entry, propose anew.
-    #[error("the command is older than the request horizon")]
+    LevelNotActive { needed: u32, active: u32 },
+    /// `as_of` is before the deduplication window. This entry was not applied, so propose a new request.
+    #[error("the request is older than the deduplication window")]
     TooOld,
-    /// Repository unknown.
-    #[error("repository is not known")]
+    #[error("repository not found")]
     UnknownRepository,
-    /// Manifest or tag unknown.
-    #[error("manifest or tag is not known")]
+    #[error("manifest or tag not found")]
     UnknownManifest,
-    /// Children or blobs that are not known in the repository.
-    #[error("{} digests are not known in the repository", digests.len())]
-    Unknown {
-        /// All of them.
-        digests: Vec<Digest>,
-    },
-    /// Blobs below the manifest are durable in too few regions; wait and propose again under a new request id.
+    /// Lists every referenced blob or manifest that the repository lacks.
+    #[error("{} digests not found in the repository", digests.len())]
+    UnknownDigests { digests: Vec<Digest> },
+    /// Some blobs have too few replicas. Wait, then retry with a new request id.
     #[error("{} blobs are not yet durable in {need} regions", digests.len())]
     NotYetDurable {
-        /// Those blobs.
         digests: Vec<Digest>,
-        /// Copies of the least durable one.
+        /// The lowest replica count among those blobs.
         have: u32,
-        /// Copies needed.
         need: u32,
     },
-    /// A manifest names something with another size than it has.
-    #[error("`{digest}` has {held} bytes, not {stated}")]
-    SizeDiffers {
-        /// What it names: a blob, or a manifest.
-        digest: Digest,
-        /// Size that it says. Unit: bytes.
-        stated: u64,
-        /// Size of what the repository holds. Unit: bytes.
-        held: u64,
-    },
-    /// A precondition does not hold.
-    #[error("precondition does not hold")]
+    /// A descriptor declares the wrong size for a blob or manifest.
+    #[error("`{digest}` has {actual} bytes, not {declared}")]
+    SizeMismatch { digest: Digest, declared: u64, actual: u64 },
+    #[error("precondition failed")]
     Precondition {
-        /// What the first offending tag names now.
+        /// The current digest of the first tag that failed the condition.
         current: Option<Digest>,
     },
-    /// A policy forbids the tag to move.
-    #[error("tag `{tag}` is immutable by the policy of `{prefix}`")]
-    Immutable {
-        /// The tag.
-        tag: String,
-        /// The policy's prefix.
-        prefix: String,
-    },
-    /// More than a quota allows.
-    #[error("the quota of `{prefix}` allows {allowed} {what}: {used} are used, and {asked} more are asked for")]
-    Quota {
-        /// The quota's prefix.
-        prefix: String,
-        /// What it bounds.
-        what: Bounded,
-        /// What is used of it.
-        used: u64,
-        /// What would come to it.
-        asked: u64,
-        /// What there may be.
-        allowed: u64,
-    },
-    /// The blob is referenced by manifests of the repository.
-    #[error("blob is referenced by a manifest of the repository")]
+    #[error("tag `{tag}` is immutable under the policy for `{prefix}`")]
+    Immutable { tag: String, prefix: String },
+    #[error(
+        "quota exceeded for `{prefix}`: the limit is {allowed} {resource}, with {used} used and {requested} requested"
+    )]
+    QuotaExceeded { prefix: String, resource: QuotaResource, used: u64, requested: u64, allowed: u64 },
+    #[error("the content is still referenced by a manifest in the repository")]
     Referenced,
-    /// The claim's boot is not the store's: an older process, or a store that was closed.
-    #[error("the store was opened again since, or is not open")]
+    /// The claim comes from an earlier process, or its store is closed.
+    #[error("stale store claim: the store has been reopened or closed")]
     Fenced,
-    /// Leaving would give up the last copies of these blobs (at most 100 named).
-    #[error("the region holds the last copy of {count} blobs")]
-    LastCopies {
-        /// How many there are.
+    /// Removing the region would lose blobs.
+    #[error("the region holds the last replica of {count} blobs")]
+    LastReplicas {
         count: u64,
-        /// Their bytes.
         bytes: u64,
-        /// Some of them.
+        /// Up to 100 of the affected blobs.
         digests: Vec<Digest>,
     },
-    /// Nobody granted that to the client who asks.
-    #[error("nobody granted that to who asks")]
+    #[error("permission denied")]
     Denied,
-    /// Something named by the command does not exist or does not fit.
     #[error(transparent)]
-    Invalid(#[from] Invalid),
+    Invalid(#[from] InvalidCommand),
 }
 
-/// What a command names that does not exist or does not fit.
+/// A command's arguments are invalid or conflict with the current state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Invalid {
-    /// More than a command or a row may hold.
-    #[error("{given} {what} are given, at most {allowed} are allowed")]
-    TooMany {
-        /// Of what.
-        what: Counted,
-        /// How many.
-        given: u64,
-        /// How many there may be.
-        allowed: u64,
-    },
-    /// There is no such region.
-    #[error("region {0} is not known")]
+pub enum InvalidCommand {
+    /// A limit of the format level was exceeded.
+    #[error("too many {kind}: {given} exceeds the limit of {allowed}")]
+    TooMany { kind: LimitKind, given: u64, allowed: u64 },
+    #[error("region {0} not found")]
     UnknownRegion(RegionId),
-    /// There is no such node, or it was removed.
-    #[error("node {0} is not known")]
+    /// The node does not exist or has been removed.
+    #[error("node {0} not found")]
     UnknownNode(NodeId),
-    /// The node serves another region, or none any more.
-    #[error("node {node} is no node of that region")]
-    ForeignNode {
-        /// The node.
-        node: NodeId,
-    },
-    /// Another node serves the region; a new one has to replace it.
-    #[error("the region is served by node {node}, replace it")]
-    Served {
-        /// That node.
-        node: NodeId,
-    },
-    /// Regions do not change that way.
-    #[error("region {region} cannot turn from {from} to {to}")]
-    Step {
-        /// The region.
+    /// The node belongs to a different region or has been removed.
+    #[error("node {node} does not belong to this region")]
+    NodeNotInRegion { node: NodeId },
+    #[error("the region already has node {node}; to replace it, join with `--replace {node}`")]
+    RegionHasNode { node: NodeId },
+    #[error("region {region} cannot change from {from} to {to}")]
+    StateTransition { region: RegionId, from: RegionState, to: RegionState },
+    #[error("the backfill of region {region} still has {blobs} blobs to scan")]
+    BackfillIncomplete {
         region: RegionId,
-        /// Its state.
-        from: RegionState,
-        /// The state asked for.
-        to: RegionState,
-    },
-    /// A region that refills has not looked at all blobs yet.
-    #[error("region {region} has not considered {blobs} blobs yet")]
-    NotConsidered {
-        /// The region.
-        region: RegionId,
-        /// Blobs left, or more.
+        /// Approximate number of remaining blobs.
         blobs: u64,
     },
-    /// The region does not refill.
     #[error("region {0} is not backfilling")]
     NotBackfilling(RegionId),
-    /// The region leaves, so it takes nothing new.
     #[error("region {0} is leaving")]
     Leaving(RegionId),
-    /// The region is not about to leave.
-    #[error("region {0} is not on its way out")]
+    #[error("region {0} is not being decommissioned")]
     NotLeaving(RegionId),
-    /// Regions leave one at a time.
-    #[error("region {0} is leaving, the next one can when it is gone")]
-    AnotherLeaves(RegionId),
-    /// Without this region no ready one would be left.
-    #[error("no other region that answers is ready, region {0} cannot leave")]
-    LastReady(RegionId),
-    /// The cursor that the command would move stands elsewhere.
-    #[error("the cursor of region {0} has moved on")]
-    MovedOn(RegionId),
-    /// The node's release does not understand the format in force.
-    #[error("the node understands format level {understood}, in force is {in_force}; install a newer release on it")]
-    Level {
-        /// What it understands.
-        understood: u32,
-        /// What it has to.
-        in_force: u32,
-    },
-    /// A level cannot come into force yet.
-    #[error("node {node} understands format level {understood} only")]
-    LevelOf {
-        /// A node that is in the way.
-        node: NodeId,
-        /// What it understands.
-        understood: u32,
-    },
-    /// The store belongs to another region.
+    #[error("region {0} is leaving; wait for it to finish before removing another region")]
+    DecommissionInProgress(RegionId),
+    #[error("cannot remove region {0}: no other region is ready and reachable")]
+    LastReadyRegion(RegionId),
+    /// The compare-and-set on a backfill or decommission cursor failed.
+    #[error("the scan cursor of region {0} was moved concurrently")]
+    StaleCursor(RegionId),
+    #[error(
+        "the node supports format level {supported}, but the cluster is at level {active}; install a newer \
+         release on the node"
+    )]
+    NodeTooOld { supported: u32, active: u32 },
+    /// A node prevents raising the format level.
+    #[error("node {node} only supports format level {supported}; upgrade it first")]
+    UpgradeBlocked { node: NodeId, supported: u32 },
     #[error("store {store} belongs to region {region}")]
-    ForeignStore {
-        /// The store.
-        store: StoreId,
-        /// Its region.
-        region: RegionId,
-    },
-    /// The store is kept by another node.
-    #[error("store {store} is kept by node {node}")]
-    KeptStore {
-        /// The store.
-        store: StoreId,
-        /// Its node.
-        node: NodeId,
-    },
+    StoreInOtherRegion { store: StoreId, region: RegionId },
+    #[error("store {store} is in use by node {node}")]
+    StoreInUse { store: StoreId, node: NodeId },
     /// An open store cannot be forgotten.
-    #[error("store {0} is open")]
-    OpenStore(StoreId),
-    /// The same digest was recorded with another size or blake3 root.
-    #[error("blob `{0}` is known with another size or root")]
-    OtherBytes(Digest),
-    /// The copy was given up before it was reported.
-    #[error("copy {copy} of blob `{digest}` is condemned")]
-    Condemned {
-        /// The blob.
-        digest: Digest,
-        /// The copy.
-        copy: CopyId,
-    },
-    /// A policy's prefix is not made of whole components of a repository's name.
-    #[error("the prefix is not made of whole components of a repository's name")]
+    #[error("store {0} is still open")]
+    StoreStillOpen(StoreId),
+    #[error("blob `{0}` already exists with a different size or BLAKE3 root")]
+    BlobMismatch(Digest),
+    /// The replica was condemned before this report was applied.
+    #[error("replica {replica} of blob `{digest}` is marked for deletion")]
+    Condemned { digest: Digest, replica: ReplicaId },
+    #[error("invalid prefix: it is not a repository path, or it has no policy that can be removed")]
     Prefix,
-    /// A glob holds what no tag can, or is longer than any.
-    #[error("glob {position} is not made of characters of tags, `*` and `?`, or is not allowed here")]
+    #[error("glob {position} is invalid or not allowed here; globs may contain only tag characters, `*` and `?`")]
     Glob {
-        /// Which one of the command, from 1.
+        /// One-based position in the command's list.
         position: u32,
     },
-    /// The grace is one for the whole registry.
-    #[error("the grace of collection is one for the whole registry: set it for the prefix \"\"")]
-    GraceOfPrefix,
-    /// A push could not count on what it uploaded a moment ago.
-    #[error("the grace of collection is at least {at_least_ms} ms")]
-    ShortGrace {
-        /// The shortest one.
-        at_least_ms: u64,
-    },
-    /// The body has no text where the command says that its annotations are.
-    #[error("the body has no annotations where they should be")]
+    #[error("the garbage collection grace period applies to the entire registry; set it on the prefix \"\"")]
+    GraceNotGlobal,
+    /// Blobs could be garbage collected before their manifest is pushed.
+    #[error("the garbage collection grace period must be at least {}", format_duration_ms(*.at_least_ms))]
+    GraceTooShort { at_least_ms: u64 },
+    /// The annotations range is outside the body or is not UTF-8.
+    #[error("the annotations range does not match the manifest body")]
     Annotations,
-    /// More copies are asked for than there are regions to hold them.
-    #[error("durability {copies} asks for more copies than the {regions} regions hold")]
-    Copies {
-        /// Copies asked for.
-        copies: u32,
-        /// Regions that stay.
+    #[error("durability {replicas} needs more replicas than the {regions} eligible regions can hold")]
+    NotEnoughRegions {
+        replicas: u32,
+        /// Number of remaining regions. Regions that share a bucket count once.
         regions: u32,
     },
-    /// A region that keeps no blobs is asked to, or the other way round.
-    #[error("region {0} is a witness, which keeps no blobs, or is not and shall be: that is decided when it joins")]
-    Witness(RegionId),
-    /// Another placement is being carried out.
-    #[error("the placement of `{prefix}` is still being carried out")]
-    Moving {
-        /// Its prefix.
-        prefix: String,
-    },
-    /// No placement is being carried out, or it has moved on.
-    #[error("no placement is carried out from there")]
-    NothingMoves,
-    /// A retention by which everything would go at once.
-    #[error("a retention keeps at least the newest tag, and everything for some time")]
-    KeepsNothing,
-    /// Nobody invited it, or the invitation was spent or taken back.
-    #[error("there is no such invitation: it was spent, taken back, or never given")]
-    Uninvited,
-    /// The invitation is over.
-    #[error("the invitation is over")]
-    InvitationOver,
-    /// The invitation is for something else.
-    #[error("the invitation is for another region or something else; taking a node's place needs one for that region")]
-    InvitedElsewhere,
-    /// Another key began this join.
-    #[error("node {node} began to join with another key")]
-    OtherKey {
-        /// The node.
-        node: NodeId,
-    },
-    /// A name that no operator can have.
-    #[error("names of operators are made of letters, digits and `.`, `_`, `-`, `@`, at most 64")]
+    /// A placement includes a witness, or a join would change whether a region is a witness.
+    #[error(
+        "conflict with the witness setting of region {0}: a witness stores no blobs, and the setting is fixed when \
+         the region first joins"
+    )]
+    WitnessConflict(RegionId),
+    #[error("the placement change for `{prefix}` is still in progress; retry when it has finished")]
+    MoveInProgress { prefix: String },
+    /// No placement move is in progress, or its cursor has advanced.
+    #[error("no placement change is in progress at this cursor")]
+    StaleMoveCursor,
+    #[error("a retention policy must keep at least one tag, and its durations must be greater than zero")]
+    ZeroRetention,
+    #[error("unknown token: it was already used, was revoked or never existed; create a new token")]
+    UnknownToken,
+    #[error("the token has expired; create a new token")]
+    TokenExpired,
+    #[error("the token is for another region or purpose; replacing a node requires a join token for its region")]
+    TokenScopeMismatch,
+    #[error("node {node} started this join with a different key")]
+    KeyMismatch { node: NodeId },
+    #[error("invalid name: use at most 64 letters, digits, `.`, `_`, `-` and `@`")]
     OperatorName,
-    /// There is no operator of that name.
-    #[error("there is no operator of that name")]
+    #[error("operator not found")]
     UnknownOperator,
-    /// An invitation for no time, or for too long.
-    #[error("an invitation lasts at most {at_most_ms} ms, and longer than none")]
-    Lifetime {
-        /// The longest.
-        at_most_ms: u64,
-    },
-    /// Whom nothing can be granted to.
-    #[error("something is granted to a principal, to `@` and a group, or to `*`")]
+    #[error("the lifetime must be between 1ms and {}", format_duration_ms(*.at_most_ms))]
+    Lifetime { at_most_ms: u64 },
+    #[error("invalid grantee: use a user or robot name, `@GROUP` or `*`")]
     Grantee,
-    /// There is no client of that name.
-    #[error("there is no user or robot of that name")]
+    #[error("user or robot not found")]
     UnknownPrincipal,
-    /// A name that DNS cannot have.
-    #[error("a name in DNS has letters, digits, `-` and `_` between its dots, at most 63 of them, and 253 in all")]
+    #[error("invalid DNS name: use letters, digits, `-` and `_`, at most 63 per label and 253 in total")]
     DnsName,
-    /// The cluster's certificate is not the one that was to be replaced.
-    #[error("the cluster's certificate was changed meanwhile")]
-    OtherCertificate,
-    /// There is no webhook of that name.
-    #[error("there is no webhook of that name")]
+    /// The compare-and-set on the certificate failed.
+    #[error("the cluster's certificate was changed concurrently; try again")]
+    CertificateConflict,
+    #[error("webhook not found")]
     UnknownWebhook,
-    /// The webhook of that name is not the one that was to be replaced.
-    #[error("a webhook of that name exists already, or was changed meanwhile")]
-    OtherWebhook,
-    /// A name that no webhook can have.
-    #[error("the name of a webhook has lower-case letters and digits, with `-`, `_`, `.` or `/` between them")]
+    /// The compare-and-set on the webhook failed.
+    #[error("a webhook with this name already exists or was changed concurrently")]
+    WebhookConflict,
+    #[error("invalid webhook name: use lower-case letters and digits, separated by `-`, `_`, `.` or `/`")]
     WebhookName,
-    /// No region would be left to keep blobs.
-    #[error("no region would be left to keep the blobs of `{prefix}`")]
-    Nowhere {
-        /// The prefix of these repositories.
-        prefix: String,
-    },
+    #[error("no region would be left to store the blobs of `{prefix}`; change its placement first")]
+    EmptyPlacement { prefix: String },
 }
 
-/// What is counted against a limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Counted {
-    /// Copies that one report names.
-    Copies,
-    /// Bytes of a manifest.
+/// Identifies a limit of the format level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+pub enum LimitKind {
+    #[display("replicas or pulls in one report")]
+    Replicas,
+    #[display("bytes in the manifest")]
     ManifestBytes,
-    /// Digests that a manifest names.
+    #[display("descriptors in the manifest")]
     Children,
-    /// Tags that one put sets.
+    #[display("tags in one push")]
     Tags,
-    /// Globs of immutable tags.
+    #[display("tag globs")]
     Globs,
-    /// Tags that name one manifest.
-    TagsOfManifest,
-    /// Newest tags that a retention keeps.
-    KeptTags,
-    /// Keys of operators.
+    #[display("tags on one manifest")]
+    TagsPerManifest,
+    #[display("tags to retain")]
+    RetainedTags,
+    #[display("operator keys")]
     Operators,
-    /// Open invitations.
-    Invitations,
-    /// Groups of one client.
+    #[display("unused join and enrollment tokens")]
+    Tokens,
+    #[display("groups for one user or robot")]
     Groups,
-    /// Accounts in one report of failed logins.
+    #[display("accounts with failed logins")]
     FailedLogins,
-    /// Clients of the registry.
+    #[display("users and robots")]
     Principals,
-    /// All that is granted.
+    #[display("grants")]
     Grants,
-    /// Robots of one user.
-    RobotsOfOne,
-    /// What is granted to the robots of one user.
-    GrantsOfOne,
-    /// Grants that one user has made.
-    GrantsByOne,
-    /// Comparisons of a tag with a glob that checking one write takes.
+    #[display("robots for one user")]
+    RobotsPerUser,
+    #[display("grants to one user's robots")]
+    RobotGrantsPerUser,
+    #[display("grants created by one user")]
+    GrantsPerAuthor,
+    #[display("comparisons between tags and the globs in your grants")]
     GlobMatches,
-    /// Bytes of the cluster's certificate, its key and its authorities.
+    #[display("bytes of certificates and keys")]
     CertificateBytes,
-    /// Events that one command names.
+    #[display("events in one request")]
     Events,
-    /// Webhooks.
+    #[display("webhooks")]
     Webhooks,
-    /// Bytes of the URL, headers and authorities of one.
+    #[display("bytes in the webhook's URL, headers and CA bundle")]
     WebhookBytes,
-    /// Networks and ports that webhooks are allowed.
+    #[display("networks and ports in the webhook allowlist")]
     Egress,
-    /// Addresses by which clients reach one region.
+    #[display("addresses for one region")]
     DnsAddresses,
-    /// Keys of DNSSEC.
+    #[display("DNSSEC keys")]
     DnsKeys,
-    /// Networks whose clients are sent to a certain region.
+    #[display("networks mapped to regions")]
     DnsNetworks,
-    /// Texts in DNS, and names that have some.
-    DnsTexts,
-    /// Bytes of those at one name.
-    DnsTextBytes,
+    /// TXT records per name, or names with TXT records.
+    #[display("TXT records")]
+    DnsTxtRecords,
+    #[display("bytes of TXT records for one name")]
+    DnsTxtBytes,
 }
 
-/// What a quota bounds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bounded {
-    /// Bytes of blobs.
+/// A resource that a quota limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
+pub enum QuotaResource {
     Bytes,
-    /// Manifests.
     Manifests,
-    /// Tags.
     Tags,
     /// Repositories that are not empty.
     Repositories,
-}
-
-impl fmt::Display for Bounded {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            Bounded::Bytes => "bytes",
-            Bounded::Manifests => "manifests",
-            Bounded::Tags => "tags",
-            Bounded::Repositories => "repositories",
-        })
-    }
-}
-
-impl fmt::Display for Counted {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            Counted::Copies => "copies in a report",
-            Counted::ManifestBytes => "bytes of a manifest",
-            Counted::Children => "children of a manifest",
-            Counted::Tags => "tags in one put",
-            Counted::Globs => "globs of immutable tags",
-            Counted::TagsOfManifest => "tags of one manifest",
-            Counted::KeptTags => "newest tags that stay",
-            Counted::Operators => "keys of operators",
-            Counted::Invitations => "open invitations",
-            Counted::Groups => "groups of one client",
-            Counted::FailedLogins => "accounts with failed logins",
-            Counted::Principals => "users and robots",
-            Counted::Grants => "grants",
-            Counted::RobotsOfOne => "robots of one user",
-            Counted::GrantsOfOne => "grants to the robots of one user",
-            Counted::GrantsByOne => "grants made by one user",
-            Counted::GlobMatches => "comparisons of tags with the globs of your grants",
-            Counted::CertificateBytes => "bytes of certificates and keys",
-            Counted::Events => "events at once",
-            Counted::Webhooks => "webhooks",
-            Counted::WebhookBytes => "bytes of URL, headers and authorities of a webhook",
-            Counted::Egress => "networks and ports for webhooks",
-            Counted::DnsAddresses => "addresses of one region",
-            Counted::DnsKeys => "keys of DNSSEC",
-            Counted::DnsNetworks => "networks that are sent to a region",
-            Counted::DnsTexts => "texts in DNS",
-            Counted::DnsTextBytes => "bytes of the texts at one name in DNS",
-        })
-    }
 }

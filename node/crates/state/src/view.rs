@@ -1,51 +1,54 @@
-//! One state, read: a snapshot of the rows at one revision.
+//! A read-only snapshot of the state at one revision.
 //!
-//! Cheap to make and to drop; never kept beyond a request or a page, for it pins pages of the state file. Methods are
-//! synchronous: point reads take microseconds; pages and scans belong in `spawn_blocking`.
+//! A view is cheap to create. Keep it for only one request or one page of results, because it pins pages of the state
+//! file. All methods are synchronous. Point reads take microseconds, but scans belong in `spawn_blocking`.
 
 mod audit;
+mod auth;
+mod cluster;
 mod dns;
 mod events;
-mod keeping;
-mod places;
-mod trust;
+#[cfg(any(test, feature = "simulated"))]
+#[allow(clippy::unwrap_used, reason = "the checker panics on the first violated invariant")]
+pub(crate) mod invariants;
+mod retention;
 
 use std::ops::Bound;
 
 use bytes::Bytes;
 use domain::{Algorithm, Digest, RegionId, RepositoryName, Revision, StoreId, Tag};
-use kv::ledger::{Entry, Snapshot, prefix_end};
+use kv::database::{Entry, Snapshot, prefix_end};
 
-pub use events::Presence;
-pub use keeping::{Expiring, Left, expiring};
+pub use events::ImagePresence;
+pub use retention::{RetentionCandidates, UntaggedManifest, scan_retention};
 
 use crate::apply;
 use crate::command::PutManifest;
 use crate::outcome::Refusal;
-use crate::rows;
+use crate::rows::{self, BacklogEntry, TagMove};
 use crate::table;
-use crate::table::content::{ChildKind, CondemnedRow, HeldRow, MoveRow, ReferrerRow};
-use crate::table::hash::Recount;
-use crate::table::places::HashRow;
-use crate::table::read::{Direction, Read, bad, decode, parts};
-use crate::table::space::{self, Key, Space};
+use crate::table::cluster::HashRow;
+use crate::table::content::{ChildKind, CondemnedRow, HeldRow, ReferrerRow, TagMoveRow};
+use crate::table::hash::StateHasher;
+use crate::table::read::{Direction, ReadState, decode, parse_key};
+use crate::table::space::{self, KeyBuilder, KeyPart, Space};
 
-/// How sure a view is of being the newest state.
+/// The consistency guarantee of a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// Confirmed by a quorum when the read began: negative answers may be given from it.
-    Strict,
-    /// Local state, asked for as such.
+    /// A quorum confirmed that the state was current when the read began, so "not found" is reliable.
+    Linearizable,
+    /// The caller requested the local state.
     Local,
-    /// Local state, because a quorum could not be asked: answers carry the stale warning, no negative answer.
+    /// The local state, because no quorum was reachable. Responses must carry the stale warning and must not report
+    /// "not found".
     Stale,
 }
 
-/// A view could not be read: damaged bytes or a failing disk.
+/// A read failed because of corrupt data or a disk error.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("replicated state cannot be read: {detail}")]
+#[error("cannot read the replicated state: {detail}")]
 pub struct Error {
-    /// What happened.
     pub detail: String,
 }
 
@@ -55,13 +58,13 @@ impl From<table::Error> for Error {
     }
 }
 
-impl From<kv::ledger::Error> for Error {
-    fn from(error: kv::ledger::Error) -> Self {
+impl From<kv::database::Error> for Error {
+    fn from(error: kv::database::Error) -> Self {
         Error { detail: error.to_string() }
     }
 }
 
-/// Reads of one state. Every method reads the same revision.
+/// A consistent snapshot. Every method reads the same revision.
 pub struct View {
     rows: Snapshot,
     revision: Revision,
@@ -69,25 +72,24 @@ pub struct View {
 }
 
 impl View {
-    /// A view of the rows as they are. `revision` is the log index they reflect, which the shell decodes from
-    /// [`View::last_applied`] of the same snapshot.
+    /// Wraps a snapshot. The caller decodes `revision` from [`View::last_applied`] of the same snapshot.
     pub fn new(rows: Snapshot, revision: Revision, freshness: Freshness) -> Self {
         View { rows, revision, freshness }
     }
 
-    /// Log id last applied, as the shell encoded it; none in an empty state.
+    /// Returns the last applied log id in the caller's encoding, or `None` for an empty state.
     pub fn last_applied(rows: &Snapshot) -> Result<Option<Vec<u8>>, Error> {
-        Ok(rows.value(&space::single(Space::LastApplied))?)
+        Ok(rows.value(&space::root(Space::LastApplied))?)
     }
 
-    /// Raft membership, as the shell encoded it.
+    /// Returns the Raft membership in the caller's encoding.
     pub fn membership(rows: &Snapshot) -> Result<Option<Vec<u8>>, Error> {
-        Ok(rows.value(&space::single(Space::Membership))?)
+        Ok(rows.value(&space::root(Space::Membership))?)
     }
 
-    /// The incrementally kept state hash.
-    pub fn kept_hash(rows: &Snapshot) -> Result<[u8; 32], Error> {
-        let row: Option<HashRow> = rows.row(&space::single(Space::Hash))?;
+    /// Returns the incrementally maintained state hash of a snapshot.
+    pub fn stored_hash(rows: &Snapshot) -> Result<[u8; 32], Error> {
+        let row: Option<HashRow> = rows.row(&space::root(Space::Hash))?;
         Ok(row.unwrap_or_default().hash)
     }
 
@@ -98,168 +100,137 @@ impl View {
 
     /// Indexes and state hashes recorded at the last ticks, oldest first.
     pub fn recorded_hashes(&self) -> Result<Vec<(Revision, [u8; 32])>, Error> {
-        let row: Option<HashRow> = self.rows.row(&space::single(Space::Hash))?;
+        let row: Option<HashRow> = self.rows.row(&space::root(Space::Hash))?;
         Ok(row.unwrap_or_default().recorded)
     }
 
-    fn list<T>(
-        &self,
-        prefix: &[u8],
-        last: Option<Vec<u8>>,
-        limit: usize,
-        one: impl Fn(&[u8], &[u8]) -> Result<T, table::Error>,
-    ) -> Result<Vec<T>, Error> {
-        let entries = self.rows.under(prefix, last.as_deref(), limit)?;
-        entries.iter().map(|(key, value)| one(key, value)).collect::<Result<_, _>>().map_err(Error::from)
+    /// Lists up to `limit` items from before `before_ms` in an index whose keys start with a timestamp, oldest first.
+    fn list_before<K: KeyPart>(&self, index: Space, before_ms: u64, limit: usize) -> Result<Vec<K>, table::Error> {
+        let (first, end) = (space::root(index), KeyBuilder::new(index).u64(before_ms).build());
+        let entries = self.rows.entries(Bound::Included(&first), Bound::Excluded(&end), Direction::Ascending, limit)?;
+        entries.iter().map(|(key, _)| parse_key(key, end.len())).collect()
     }
 
-    fn idle<T>(
-        &self,
-        prefix: &[u8],
-        before: &[u8],
-        limit: usize,
-        one: impl Fn(&[u8]) -> Result<T, table::Error>,
-    ) -> Result<Vec<T>, Error> {
-        let upper = [prefix, before].concat();
-        let entries = self.rows.entries(Bound::Included(prefix), Bound::Excluded(&upper), Direction::Up, limit)?;
-        entries.iter().map(|(key, _)| one(key)).collect::<Result<_, _>>().map_err(Error::from)
-    }
-
-    /// Panics with the first rule of `apply` that does not hold of these rows. `came_back`: a lost store may have been opened
-    /// again.
+    /// Panics if the state violates an invariant. Set `store_reopened` if a lost store may have been reopened.
     #[cfg(feature = "simulated")]
-    pub fn check(self, came_back: bool) {
-        crate::invariants::check(self.rows, came_back);
+    pub fn check_invariants(self, store_reopened: bool) {
+        invariants::check(self.rows, store_reopened);
     }
 
-    /// The revision (applied log index) this view shows.
+    /// Returns the applied log index of this view.
     pub fn revision(&self) -> Revision {
         self.revision
     }
-    /// How sure it is.
     pub fn freshness(&self) -> Freshness {
         self.freshness
     }
-    /// Cluster facts; none before Genesis.
+    /// Returns the cluster metadata, or `None` before `Genesis`.
     pub fn meta(&self) -> Result<Option<rows::Meta>, Error> {
         Ok(self.rows.meta()?)
     }
-    /// The incrementally kept state hash.
+    /// Returns the incrementally maintained state hash.
     pub fn state_hash(&self) -> Result<[u8; 32], Error> {
-        View::kept_hash(&self.rows)
+        View::stored_hash(&self.rows)
     }
-    /// State hash recomputed from all rows (snapshots, tests). Long: in `spawn_blocking`.
+    /// Recomputes the state hash from all rows. This is slow, so use `spawn_blocking`.
     pub fn recompute_hash(&self) -> Result<[u8; 32], Error> {
-        Ok(self.recount(|_| true)?.unwrap_or_default())
+        Ok(self.recompute_hash_while(|_| true)?.unwrap_or_default())
     }
-    /// As [`View::recompute_hash`]; `go_on` is told the bytes of each row, and may end the count, which then has no result.
-    pub fn recount(&self, mut go_on: impl FnMut(usize) -> bool) -> Result<Option<[u8; 32]>, Error> {
-        let mut counted = Recount::default();
+    /// Like [`View::recompute_hash`], but calls `should_continue` with the size of each row. Returns `None` if that
+    /// cancels the scan.
+    pub fn recompute_hash_while(
+        &self,
+        mut should_continue: impl FnMut(usize) -> bool,
+    ) -> Result<Option<[u8; 32]>, Error> {
+        let mut hasher = StateHasher::default();
         for item in self.rows.scan_all(table::TABLE)? {
             let (key, value) = item?;
-            if !go_on(key.len() + value.len()) {
+            if !should_continue(key.len() + value.len()) {
                 return Ok(None);
             }
             // A corrupt branch page can hide a row from lookups while a scan still finds it.
             if self.rows.get(table::TABLE, &key)?.is_some() {
-                counted.add(&key, &value);
+                hasher.add(&key, &value);
             }
         }
-        Ok(Some(counted.hash()))
+        Ok(Some(hasher.hash()))
     }
-    /// A repository.
     pub fn repository(&self, repository: &RepositoryName) -> Result<Option<rows::Repository>, Error> {
         Ok(self.rows.repository(repository)?)
     }
-    /// Repositories after `last` (exclusive, byte order), at most `limit`.
+    /// Lists up to `limit` repositories after `last`, in byte order.
     pub fn repositories(&self, last: Option<&str>, limit: usize) -> Result<Vec<RepositoryName>, Error> {
-        let prefix = space::single(Space::Repositories);
-        // Names end with 0x00, so the key of `last` itself is skipped and longer names stay.
-        let last = last.map(|last| Key::of(Space::Repositories).raw(last.as_bytes()).raw(&[0]).done());
-        self.list(&prefix, last, limit, |key, _| parts(key, 1)?.repository().map_err(bad(key)))
+        let prefix = space::root(Space::Repositories);
+        // Names in keys end with 0x00, so this skips `last` but not the names that extend it.
+        let last = last.map(|last| KeyBuilder::new(Space::Repositories).raw(last.as_bytes()).raw(&[0]).build());
+        Ok(self.rows.keys(&prefix, last, limit)?)
     }
-    /// The next repository after `last` that is `prefix` or below it; the first without `last`. No prefix has all.
-    pub fn next_below(&self, prefix: &str, last: Option<&str>) -> Result<Option<RepositoryName>, Error> {
-        Ok(self.rows.next_below(prefix, last)?)
+    /// Returns the next repository after `last` that equals `prefix` or is under it. The empty prefix matches all
+    /// repositories.
+    pub fn next_repository_under(&self, prefix: &str, last: Option<&str>) -> Result<Option<RepositoryName>, Error> {
+        Ok(self.rows.next_repository_under(prefix, last)?)
     }
-    /// A tag.
     pub fn tag(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<rows::TagRow>, Error> {
         Ok(self.rows.tag(repository, tag)?)
     }
-    /// Tags after `last` (exclusive, byte order; any text), at most `limit`.
+    /// Lists up to `limit` tags after `last`, in byte order. `last` need not be a valid tag.
     pub fn tags(&self, repository: &RepositoryName, last: Option<&str>, limit: usize) -> Result<rows::TagPage, Error> {
-        let prefix = Key::of(Space::Tags).repository(repository).done();
+        let prefix = KeyBuilder::new(Space::Tags).repository(repository).build();
         let last = last.map(|last| [&prefix[..], last.as_bytes()].concat());
-        self.list(&prefix, last, limit, |key, value| {
-            Ok((parts(key, prefix.len())?.tag().map_err(bad(key))?, decode(key, value)?))
-        })
+        Ok(self.rows.list(&prefix, last, limit)?)
     }
-    /// A tag's newest moves, newest first.
-    pub fn tag_history(
-        &self,
-        repository: &RepositoryName,
-        tag: &Tag,
-        limit: usize,
-    ) -> Result<Vec<rows::TagMove>, Error> {
-        let prefix = space::history_of(repository, tag);
-        let end = prefix_end(&prefix);
-        let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let entries = self.rows.entries(Bound::Included(&prefix), upper, Direction::Down, limit)?;
-        let one = |(key, value): &Entry| {
-            let revision = Revision(parts(key, prefix.len())?.u64().map_err(bad(key))?);
-            Ok(decode::<MoveRow>(key, value)?.into_move(revision))
-        };
-        entries.iter().map(one).collect::<Result<_, table::Error>>().map_err(Error::from)
+    /// Lists up to `limit` moves of a tag, newest first.
+    pub fn tag_history(&self, repository: &RepositoryName, tag: &Tag, limit: usize) -> Result<Vec<TagMove>, Error> {
+        let prefix = space::history_prefix(repository, tag);
+        let read =
+            |(key, value): &Entry| Ok(decode::<TagMoveRow>(key, value)?.into_move(parse_key(key, prefix.len())?));
+        self.rows.entries_descending(&prefix, None, limit)?.iter().map(read).collect()
     }
-    /// A manifest.
     pub fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<rows::Manifest>, Error> {
         Ok(self.rows.manifest(repository, digest)?)
     }
-    /// Digests of a repository's manifests after `last`, at most `limit`.
+    /// Lists up to `limit` manifest digests after `last`.
     pub fn manifests(
         &self,
         repository: &RepositoryName,
         last: Option<&Digest>,
         limit: usize,
     ) -> Result<Vec<Digest>, Error> {
-        let prefix = Key::of(Space::Manifests).repository(repository).done();
+        let prefix = KeyBuilder::new(Space::Manifests).repository(repository).build();
         let last = last.map(|last| space::manifest(repository, last));
-        self.list(&prefix, last, limit, |key, _| parts(key, prefix.len())?.digest().map_err(bad(key)))
+        Ok(self.rows.keys(&prefix, last, limit)?)
     }
     /// The exact bytes of a manifest: up to `limits::MANIFEST_BYTES_MAX`.
     pub fn manifest_body(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Bytes>, Error> {
         Ok(self.rows.body(repository, digest)?.map(|row| row.body))
     }
-    /// What a manifest names.
     pub fn children(&self, repository: &RepositoryName, digest: &Digest) -> Result<Vec<rows::Child>, Error> {
         let children = self.rows.body(repository, digest)?.map(|row| row.children).unwrap_or_default();
         let child = |(digest, ChildKind { manifest, blob, missing })| rows::Child { digest, manifest, blob, missing };
         Ok(children.into_iter().map(child).collect())
     }
-    /// Manifests of a repository that name a blob, at most `limit`.
+    /// Lists up to `limit` manifests in the repository that reference `child`.
     pub fn parents(&self, repository: &RepositoryName, child: &Digest, limit: usize) -> Result<Vec<Digest>, Error> {
-        let prefix = space::parents(repository, child);
-        self.list(&prefix, None, limit, |key, _| parts(key, prefix.len())?.digest().map_err(bad(key)))
+        Ok(self.rows.keys(&space::parents_prefix(repository, child), None, limit)?)
     }
-    /// Tags that name a manifest, at most `limit`.
+    /// Lists up to `limit` tags that point to a manifest.
     pub fn tags_of(&self, repository: &RepositoryName, digest: &Digest, limit: usize) -> Result<Vec<Tag>, Error> {
-        let prefix = space::tagged_of(repository, digest);
-        self.list(&prefix, None, limit, |key, _| parts(key, prefix.len())?.tag().map_err(bad(key)))
+        Ok(self.rows.keys(&space::tagged_prefix(repository, digest), None, limit)?)
     }
-    /// What `apply` would refuse a put with, were this the newest state; none when it would store it. A put that must wait
-    /// is found out here, and not by sending its body through the log.
-    pub fn refusal_of(&self, put: &PutManifest, accepting: RegionId) -> Result<Option<Refusal>, Error> {
-        Ok(apply::refusal_of_put(&self.rows, put, accepting)?)
+    /// Returns the refusal that `apply` would give on this state, if any. This lets a push wait for durability without
+    /// sending its body through the log.
+    pub fn dry_run_put(&self, put: &PutManifest, origin_region: RegionId) -> Result<Option<Refusal>, Error> {
+        Ok(apply::dry_run_put(&self.rows, put, origin_region)?)
     }
-    /// Referrers of a subject after `last` (exclusive), by digest. Each is read when it is asked for: it may have megabytes
-    /// of annotations.
+    /// Iterates over a subject's referrers after `last`, in digest order. Reads lazily, because annotations can be
+    /// megabytes.
     pub fn referrers(
         &self,
         repository: &RepositoryName,
         subject: &Digest,
         last: Option<&Digest>,
     ) -> Result<impl Iterator<Item = Result<rows::Referrer, Error>> + use<>, Error> {
-        let prefix = space::referrers_of(repository, subject);
+        let prefix = space::referrers_prefix(repository, subject);
         let end = prefix_end(&prefix);
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let after = last.map(|last| space::referrer(repository, subject, last));
@@ -268,121 +239,106 @@ impl View {
         let skip = prefix.len();
         Ok(entries.map(move |item| {
             let (key, value) = item?;
-            let digest = parts(&key, skip)?.digest().map_err(bad(&key))?;
+            let digest = parse_key(&key, skip)?;
             Ok(decode::<ReferrerRow>(&key, &value)?.into_referrer(digest))
         }))
     }
-    /// A link.
     pub fn link(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<rows::Link>, Error> {
         Ok(self.rows.link(repository, digest)?)
     }
-    /// Links of a repository after `last`, those that nobody pushed too; at most `limit`.
+    /// Lists up to `limit` links after `last`, including those to blobs that were never pushed.
     pub fn links(
         &self,
         repository: &RepositoryName,
         last: Option<&Digest>,
         limit: usize,
     ) -> Result<Vec<(Digest, rows::Link)>, Error> {
-        let prefix = Key::of(Space::Links).repository(repository).done();
+        let prefix = KeyBuilder::new(Space::Links).repository(repository).build();
         let last = last.map(|digest| space::link(repository, digest));
-        self.list(&prefix, last, limit, |key, value| {
-            Ok((parts(key, prefix.len())?.digest().map_err(bad(key))?, decode(key, value)?))
-        })
+        Ok(self.rows.list(&prefix, last, limit)?)
     }
-    /// A blob.
     pub fn blob(&self, digest: &Digest) -> Result<Option<rows::Blob>, Error> {
         Ok(self.rows.blob(digest)?)
     }
-    /// Blobs after `last`, in key order, at most `limit`.
+    /// Lists up to `limit` blobs after `last`, in key order.
     pub fn blobs(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, rows::Blob)>, Error> {
         Ok(self.rows.blob_rows(last, limit)?)
     }
-    /// Blobs whose digests begin with these bytes, whatever their algorithm.
-    pub fn blobs_beginning(&self, first: &[u8]) -> Result<Vec<Digest>, Error> {
-        let mut found = Vec::new();
+    /// Lists the blobs whose raw digest starts with `first`, up to 16 per algorithm.
+    pub fn blobs_with_digest_prefix(&self, first: &[u8]) -> Result<Vec<Digest>, Error> {
+        let mut digests = Vec::new();
         for algorithm in [Algorithm::Sha256, Algorithm::Sha512] {
-            let prefix = Key::of(Space::Blobs).raw(&[algorithm as u8]).raw(first).done();
-            found.extend(self.list(&prefix, None, 16, |key, _| parts(key, 1)?.digest().map_err(bad(key)))?);
+            let prefix = KeyBuilder::new(Space::Blobs).raw(&[algorithm as u8]).raw(first).build();
+            for (key, _) in self.rows.entries_with_prefix(&prefix, None, 16)? {
+                digests.push(parse_key(&key, 1)?);
+            }
         }
-        Ok(found)
+        Ok(digests)
     }
-    /// Who has the bytes of a blob, once for each copy that a region reads.
+    /// Returns one holder for each pair of a replica and a region that can read it.
     pub fn holders(&self, digest: &Digest) -> Result<Vec<rows::Holder>, Error> {
         Ok(self.rows.holders(digest)?)
     }
-    /// Whether open stores of this region, and of no other, hold a blob.
+    /// True if `region` is the only region that holds the blob.
     pub fn is_only_in(&self, region: RegionId, digest: &Digest) -> Result<bool, Error> {
         let holders = self.holders(digest)?;
         Ok(!holders.is_empty() && holders.iter().all(|holder| holder.region == region))
     }
-    /// The copy of a blob that a store holds.
-    pub fn copy_in(&self, digest: &Digest, store: StoreId) -> Result<Option<domain::CopyId>, Error> {
-        Ok(self.rows.held_copy(digest, store)?.map(|row| row.copy))
+    /// Returns the id of the blob's replica in a store.
+    pub fn replica_in(&self, digest: &Digest, store: StoreId) -> Result<Option<domain::ReplicaId>, Error> {
+        Ok(self.rows.holder_row(digest, store)?.map(|row| row.replica))
     }
-    /// Digests and copies a store holds, after `last`, at most `limit`.
+    /// Lists up to `limit` of a store's replicas after `last`.
     pub fn held_by(
         &self,
         store: StoreId,
         last: Option<&Digest>,
         limit: usize,
-    ) -> Result<Vec<(Digest, domain::CopyId)>, Error> {
+    ) -> Result<Vec<(Digest, domain::ReplicaId)>, Error> {
         let rows = self.rows.held_rows(store, last, limit)?;
-        Ok(rows.into_iter().map(|(digest, HeldRow(copy))| (digest, copy)).collect())
+        Ok(rows.into_iter().map(|(digest, HeldRow(replica))| (digest, replica)).collect())
     }
-    /// Backlog rows of a region after `last`, at most `limit`.
-    pub fn wanted(&self, region: RegionId, last: Option<&Digest>, limit: usize) -> Result<Vec<rows::Wanted>, Error> {
+    /// Lists up to `limit` entries of a region's backlog after `last`.
+    pub fn wanted(&self, region: RegionId, last: Option<&Digest>, limit: usize) -> Result<Vec<BacklogEntry>, Error> {
         Ok(self.rows.wanted_rows(region, last, limit)?)
     }
-    /// Whether a region wants a blob.
+    /// True if the blob is in the region's backlog.
     pub fn is_wanted(&self, region: RegionId, digest: &Digest) -> Result<bool, Error> {
         Ok(self.rows.is_wanted(region, digest)?)
     }
-    /// Since when a region wants a blob; none when it does not. Unit: milliseconds of cluster time.
+    /// Returns the cluster time, in milliseconds, at which the blob entered the region's backlog.
     pub fn wanted_since(&self, region: RegionId, digest: &Digest) -> Result<Option<u64>, Error> {
         Ok(self.rows.wanted(region, digest)?.map(|row| row.since_ms))
     }
-    /// Copies a store is to delete, at most `limit`.
-    pub fn condemned(&self, store: StoreId, limit: usize) -> Result<Vec<rows::Condemned>, Error> {
-        let prefix = space::condemned_in(store);
-        self.list(&prefix, None, limit, |key, value| {
-            let mut parts = parts(key, prefix.len())?;
-            let (digest, copy) = (parts.digest().map_err(bad(key))?, parts.copy().map_err(bad(key))?);
-            let CondemnedRow(index) = decode(key, value)?;
-            Ok(rows::Condemned { digest, copy, index })
-        })
+    /// Lists up to `limit` replicas that the store must delete.
+    pub fn condemned(&self, store: StoreId, limit: usize) -> Result<Vec<rows::CondemnedReplica>, Error> {
+        let rows = self.rows.list(&space::condemned_prefix(store), None, limit)?;
+        let entry = |((digest, replica), CondemnedRow(index))| rows::CondemnedReplica { digest, replica, index };
+        Ok(rows.into_iter().map(entry).collect())
     }
-    /// Links and blobs unreferenced since before `before_ms` of cluster time, for the collector: at most `limit` of each.
-    pub fn collectable(&self, before_ms: u64, limit: usize) -> Result<Collectable, Error> {
-        let links = space::single(Space::IdleLinks);
-        let blobs = space::single(Space::IdleBlobs);
-        let before = before_ms.to_be_bytes();
-        // Keys begin with the time since when nothing refers to the row, so the oldest come first and the walk ends early.
-        let links = self.idle(&links, &before, limit, |key| {
-            let mut parts = parts(key, 9)?;
-            Ok((parts.repository().map_err(bad(key))?, parts.digest().map_err(bad(key))?))
-        })?;
-        let blobs = self.idle(&blobs, &before, limit, |key| parts(key, 9)?.digest().map_err(bad(key)))?;
-        let tags = self.idle(&space::single(Space::DeletedTags), &before, limit, |key| {
-            let mut parts = parts(key, 9)?;
-            Ok((parts.repository().map_err(bad(key))?, parts.tag().map_err(bad(key))?))
-        })?;
-        Ok(Collectable { links, blobs, tags })
+    /// Lists garbage that has been unreferenced since before cluster time `before_ms`, up to `limit` items of each
+    /// kind.
+    pub fn gc_candidates(&self, before_ms: u64, limit: usize) -> Result<GcCandidates, Error> {
+        Ok(GcCandidates {
+            links: self.list_before(Space::IdleLinks, before_ms, limit)?,
+            blobs: self.list_before(Space::IdleBlobs, before_ms, limit)?,
+            tags: self.list_before(Space::DeletedTags, before_ms, limit)?,
+        })
     }
 }
 
-/// What a collector should ask `apply` to judge.
+/// Candidates for a `CollectGarbage` command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Collectable {
+pub struct GcCandidates {
     /// Unreferenced links.
     pub links: Vec<(RepositoryName, Digest)>,
     /// Blobs without links.
     pub blobs: Vec<Digest>,
-    /// Deleted tags whose history may go; `apply` finds them itself.
+    /// Deleted tags whose history has expired. `apply` finds these itself.
     pub tags: Vec<(RepositoryName, Tag)>,
 }
 
-impl Collectable {
-    /// Whether there is nothing to collect.
+impl GcCandidates {
     pub fn is_empty(&self) -> bool {
         self.links.is_empty() && self.blobs.is_empty() && self.tags.is_empty()
     }

@@ -1,6 +1,5 @@
-//! How gRPC reaches a node: a TCP connection with both ends proved.
+//! A gRPC connector that opens mTLS connections to nodes.
 
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -10,26 +9,26 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tower_service::Service;
 
-use crate::authority::NodeName;
+use crate::ca::NodeName;
 use crate::client::ClientStream;
 use crate::peer::PeerClient;
 
-/// Connects to where an address leads, and to nobody else than it should. For `connect_with_connector` of gRPC endpoints, whose
-/// deadline holds for the handshake too.
+/// Dials an address and verifies the node's identity. Pass it to an endpoint's `connect_with_connector`, whose connect
+/// timeout then covers the handshake.
 #[derive(Clone, Debug)]
-pub struct Dial {
+pub struct PeerDialer {
     client: PeerClient,
     node: Option<NodeName>,
 }
 
 impl PeerClient {
-    /// Connections to this node, or to any member.
-    pub fn dial(&self, node: Option<NodeName>) -> Dial {
-        Dial { client: self.clone(), node }
+    /// A connector that requires this node, or accepts any member if `node` is None.
+    pub fn dialer(&self, node: Option<NodeName>) -> PeerDialer {
+        PeerDialer { client: self.clone(), node }
     }
 }
 
-impl Service<Uri> for Dial {
+impl Service<Uri> for PeerDialer {
     type Response = TokioIo<ClientStream<TcpStream>>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
@@ -39,9 +38,9 @@ impl Service<Uri> for Dial {
     }
 
     fn call(&mut self, address: Uri) -> Self::Future {
-        let Dial { client, node } = self.clone();
+        let PeerDialer { client, node } = self.clone();
         Box::pin(async move {
-            let no_address = || io::Error::new(io::ErrorKind::InvalidInput, "no host:port");
+            let no_address = || io::Error::new(io::ErrorKind::InvalidInput, "the address must have the form host:port");
             let host = address.host().ok_or_else(no_address)?.trim_start_matches('[').trim_end_matches(']');
             let port = address.port_u16().ok_or_else(no_address)?;
             let stream = TcpStream::connect((host, port)).await?;

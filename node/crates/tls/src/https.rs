@@ -1,7 +1,7 @@
-//! Small HTTPS requests to identity providers: discovery documents, keys and logins.
+//! Small HTTPS requests to identity providers: discovery documents, key sets and logins.
 //!
-//! Each has a connection of its own, one deadline over everything, and a bound on what is read. A redirect is an answer like
-//! others: it is never followed, so that nobody is asked but who was meant.
+//! Each request has its own connection, an overall deadline and a response size limit. Redirects are returned and never
+//! followed, so a server cannot steer the request to another host.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -14,8 +14,8 @@ use http::{HeaderMap, Method, Request, Uri};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 
 use crate::client::Client;
-use crate::fault::{Fault, fault};
-use crate::web::{Route, Web, WebError};
+use crate::handshake::{HandshakeFailure, classify_handshake_error};
+use crate::web::{Route, WebClient, WebError};
 
 const JSON: &str = "application/json";
 /// A Kubernetes API server serves its keys as the first type only. Source: RFC 7517 §8.5.
@@ -23,153 +23,121 @@ const KEY_SET: &str = "application/jwk-set+json, application/json";
 /// Longest local name lookup for a request that goes through a proxy.
 const PROXIED_LOOKUP_MAX: Duration = Duration::from_secs(2);
 
-/// Asks foreign servers. Cheap to clone.
+/// A client for small requests to external servers. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Https {
+pub struct HttpsClient {
     client: Client,
-    /// Addresses that are never dialled.
-    is_avoided: fn(IpAddr) -> bool,
+    /// Addresses that must not be dialled, as a protection against SSRF.
+    is_forbidden: fn(IpAddr) -> bool,
 }
 
-/// How much one exchange may take.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
-    /// Longest body that is read. Unit: bytes.
+pub struct HttpsLimits {
     pub body_bytes_max: usize,
-    /// Time for all of it, from the look-up of the name to the end of the body.
-    pub within: Duration,
+    /// Covers everything from the DNS lookup to the end of the body.
+    pub timeout: Duration,
 }
 
-/// What a server answered, be it good or bad.
+/// A response with any status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reply {
-    /// The status of HTTP.
+pub struct HttpsResponse {
     pub status: u16,
-    /// The whole body.
     pub body: Vec<u8>,
-    /// For how long it may be kept, where `Cache-Control` gives a `max-age`. Unit: seconds.
+    /// The `max-age` of `Cache-Control`, in seconds.
     pub max_age_s: Option<u64>,
 }
 
-/// Why there is no answer. `server` is the host, with the port if the URL has one: paths and queries may hold secrets.
+/// A failed request. `server` holds only the host and port, because paths and queries may contain secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpsError {
-    /// A URL of another kind.
-    #[error("only URLs like https://host:port/path are asked, without a user and without a fragment")]
-    Url,
-    /// A name with an address that is never dialled.
-    #[error("{server} has an address that is never asked")]
-    Avoided {
-        /// Who was to be asked.
-        server: String,
-    },
+    #[error("the URL must have the form https://host:port/path, without a user or a fragment")]
+    InvalidUrl,
+    #[error("{server} resolves to a forbidden address")]
+    Forbidden { server: String },
     /// The name lookup or the connection failed.
-    #[error("{server} cannot be reached: {why}")]
-    Unreachable {
-        /// Who was asked.
-        server: String,
-        /// The system's reason.
-        why: WebError,
-    },
-    /// A certificate that nobody vouches for whom this end believes, that is over, or that is of another name.
-    #[error("the certificate of {server} is not believed: {why}")]
-    Stranger {
-        /// Who was asked.
-        server: String,
-        /// In what it fails.
-        why: WebError,
-    },
-    /// A server that does not speak TLS, or none that is known here.
-    #[error("no encrypted connection to {server} came about: {why}")]
-    Handshake {
-        /// Who was asked.
-        server: String,
-        /// In what it fails.
-        why: WebError,
-    },
-    /// A connection that ended too early, or an answer that is not HTTP.
-    #[error("{server} did not answer properly: {why}")]
-    Broken {
-        /// Who was asked.
-        server: String,
-        /// In what it fails.
-        why: String,
-    },
-    /// An answer that is longer than was allowed.
-    #[error("the answer of {server} is longer than {body_bytes_max} bytes")]
-    TooLarge {
-        /// Who was asked.
-        server: String,
-        /// What was allowed.
-        body_bytes_max: usize,
-    },
-    /// An answer that was not complete in time.
-    #[error("{server} did not answer within {} ms", within.as_millis())]
-    Late {
-        /// Who was asked.
-        server: String,
-        /// What was allowed.
-        within: Duration,
-    },
+    #[error("{server} cannot be reached: {reason}")]
+    Unreachable { server: String, reason: WebError },
+    /// The certificate has an unknown issuer, has expired, or is for another name.
+    #[error("the certificate of {server} is not trusted: {reason}")]
+    UntrustedCertificate { server: String, reason: WebError },
+    /// The server does not speak TLS, or closed the connection during the handshake.
+    #[error("TLS handshake with {server} failed: {reason}")]
+    Handshake { server: String, reason: WebError },
+    /// The response was truncated or is not HTTP.
+    #[error("invalid response from {server}: {reason}")]
+    InvalidResponse { server: String, reason: String },
+    #[error("the response from {server} is longer than {body_bytes_max} bytes")]
+    TooLarge { server: String, body_bytes_max: usize },
+    #[error("{server} did not respond within {} ms", timeout.as_millis())]
+    Timeout { server: String, timeout: Duration },
 }
 
-impl Https {
-    /// Believes whom `client` believes, which has to speak HTTP/1.1.
-    pub fn new(client: Client) -> Https {
-        Https { client, is_avoided: |_| false }
+impl HttpsClient {
+    /// `client` must be configured for HTTP/1.1.
+    pub fn new(client: Client) -> HttpsClient {
+        HttpsClient { client, is_forbidden: |_| false }
     }
 
-    /// The same, and asks no server that has such an address. The very addresses that were judged are dialled.
+    /// Refuses a server if any of its addresses is forbidden. A direct connection uses exactly the checked addresses,
+    /// which prevents DNS rebinding.
     #[must_use]
-    pub fn avoiding(self, is_avoided: fn(IpAddr) -> bool) -> Https {
-        Https { is_avoided, ..self }
+    pub fn with_forbidden_addresses(self, is_forbidden: fn(IpAddr) -> bool) -> HttpsClient {
+        HttpsClient { is_forbidden, ..self }
     }
 
-    /// Fetches a document.
-    pub async fn get(&self, url: &str, limits: Limits) -> Result<Reply, HttpsError> {
-        self.ask(url, JSON, None, limits).await
+    /// Fetches a JSON document.
+    pub async fn get(&self, url: &str, limits: HttpsLimits) -> Result<HttpsResponse, HttpsError> {
+        self.send(url, JSON, None, limits).await
     }
 
     /// Fetches a JSON Web Key Set.
-    pub async fn get_key_set(&self, url: &str, limits: Limits) -> Result<Reply, HttpsError> {
-        self.ask(url, KEY_SET, None, limits).await
+    pub async fn get_key_set(&self, url: &str, limits: HttpsLimits) -> Result<HttpsResponse, HttpsError> {
+        self.send(url, KEY_SET, None, limits).await
     }
 
-    /// Sends names and values as a web form does. It may have arrived when there is no answer.
-    pub async fn post_form(&self, url: &str, form: &[(&str, &str)], limits: Limits) -> Result<Reply, HttpsError> {
+    /// Posts a URL-encoded form. After an error, the server may still have processed it.
+    pub async fn post_form(
+        &self,
+        url: &str,
+        form: &[(&str, &str)],
+        limits: HttpsLimits,
+    ) -> Result<HttpsResponse, HttpsError> {
         let pairs: Vec<String> =
             form.iter().map(|(name, value)| format!("{}={}", escape(name), escape(value))).collect();
-        self.ask(url, JSON, Some(pairs.join("&")), limits).await
+        self.send(url, JSON, Some(pairs.join("&")), limits).await
     }
 
-    async fn ask(&self, url: &str, accept: &str, form: Option<String>, limits: Limits) -> Result<Reply, HttpsError> {
+    async fn send(
+        &self,
+        url: &str,
+        accept: &str,
+        form: Option<String>,
+        limits: HttpsLimits,
+    ) -> Result<HttpsResponse, HttpsError> {
         let (uri, server) = parse_url(url)?;
         let mut request =
             Request::get(uri).header(USER_AGENT, "longshore").header(ACCEPT, accept).header(CONNECTION, "close");
         if form.is_some() {
             request = request.method(Method::POST).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         }
-        let request = request.body(form.unwrap_or_default()).map_err(|_| HttpsError::Url)?;
-        let (Limits { body_bytes_max, within }, is_avoided) = (limits, self.is_avoided);
-        let web = Web::guarded(Some(self.client.clone()), move |host, route| {
-            Box::pin(resolve(host.to_owned(), route, is_avoided))
+        let request = request.body(form.unwrap_or_default()).map_err(|_| HttpsError::InvalidUrl)?;
+        let (HttpsLimits { body_bytes_max, timeout }, is_forbidden) = (limits, self.is_forbidden);
+        let web = WebClient::with_resolver(Some(self.client.clone()), move |host, route| {
+            Box::pin(resolve(host.to_owned(), route, is_forbidden))
         });
         let exchange = async {
-            let (head, body) = web.ask(request).await.map_err(|why| classify(server.clone(), why))?.into_parts();
+            let (head, body) = web.send(request).await.map_err(|reason| classify(server.clone(), reason))?.into_parts();
             let body = Limited::new(body, body_bytes_max).collect().await.map_err(|error| {
                 if error.is::<LengthLimitError>() {
                     HttpsError::TooLarge { server: server.clone(), body_bytes_max }
                 } else {
-                    HttpsError::Broken { server: server.clone(), why: error.to_string() }
+                    HttpsError::InvalidResponse { server: server.clone(), reason: error.to_string() }
                 }
             })?;
-            Ok(Reply {
-                status: head.status.as_u16(),
-                body: body.to_bytes().into(),
-                max_age_s: max_age_s(&head.headers),
-            })
+            let (status, max_age_s) = (head.status.as_u16(), max_age_s(&head.headers));
+            Ok(HttpsResponse { status, body: body.to_bytes().into(), max_age_s })
         };
-        tokio::time::timeout(within, exchange).await.map_err(|_| HttpsError::Late { server, within })?
+        tokio::time::timeout(timeout, exchange).await.map_err(|_| HttpsError::Timeout { server, timeout })?
     }
 }
 
@@ -177,47 +145,48 @@ impl Https {
 #[error("the address is forbidden")]
 struct ForbiddenAddress;
 
-async fn resolve(host: String, route: Route, is_avoided: fn(IpAddr) -> bool) -> io::Result<Vec<SocketAddr>> {
+async fn resolve(host: String, route: Route, is_forbidden: fn(IpAddr) -> bool) -> io::Result<Vec<SocketAddr>> {
     let lookup = tokio::net::lookup_host((host, 0));
-    let found: Vec<_> = match route {
+    let addresses: Vec<_> = match route {
         Route::Direct => lookup.await?.collect(),
-        // Often only the proxy resolves public names. The server still has to show a certificate for the name.
+        // Often only the proxy can resolve public names. The server must still present a certificate for the name.
         Route::Proxy => {
             tokio::time::timeout(PROXIED_LOOKUP_MAX, lookup).await.into_iter().flatten().flatten().collect()
         }
     };
-    if found.iter().any(|address| is_avoided(address.ip())) {
+    if addresses.iter().any(|address| is_forbidden(address.ip())) {
         Err(io::Error::other(ForbiddenAddress))
     } else {
-        Ok(found)
+        Ok(addresses)
     }
 }
 
-fn classify(server: String, why: WebError) -> HttpsError {
-    let cause = why.cause().downcast_ref::<io::Error>();
+fn classify(server: String, reason: WebError) -> HttpsError {
+    let cause = reason.cause().downcast_ref::<io::Error>();
     if cause.and_then(io::Error::get_ref).is_some_and(|inner| inner.is::<ForbiddenAddress>()) {
-        return HttpsError::Avoided { server };
+        return HttpsError::Forbidden { server };
     }
-    match cause.and_then(fault) {
-        _ if !why.is_connect() => HttpsError::Broken { server, why: why.to_string() },
-        Some(Fault::Stranger) => HttpsError::Stranger { server, why },
-        Some(Fault::Plain) => HttpsError::Handshake { server, why },
-        None => HttpsError::Unreachable { server, why },
+    match cause.and_then(classify_handshake_error) {
+        _ if !reason.is_connect() => HttpsError::InvalidResponse { server, reason: reason.to_string() },
+        Some(HandshakeFailure::UntrustedCertificate) => HttpsError::UntrustedCertificate { server, reason },
+        Some(HandshakeFailure::NotTls) => HttpsError::Handshake { server, reason },
+        None => HttpsError::Unreachable { server, reason },
     }
 }
 
 /// Returns the URL, and its host and port for messages.
 fn parse_url(url: &str) -> Result<(Uri, String), HttpsError> {
-    // The library drops fragments without a word.
+    // `Uri` would silently drop a fragment.
     if !url.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#') {
-        return Err(HttpsError::Url);
+        return Err(HttpsError::InvalidUrl);
     }
-    let uri: Uri = url.parse().map_err(|_| HttpsError::Url)?;
-    let authority = uri.authority().filter(|_| uri.scheme() == Some(&Scheme::HTTPS)).ok_or(HttpsError::Url)?;
-    let server = authority.to_string();
-    let has_valid_port = server == authority.host() || authority.port_u16().is_some();
-    if authority.host().is_empty() || server.contains('@') || !has_valid_port {
-        return Err(HttpsError::Url);
+    let uri: Uri = url.parse().map_err(|_| HttpsError::InvalidUrl)?;
+    // Security control: outbound-https-only
+    let host_port = uri.authority().filter(|_| uri.scheme() == Some(&Scheme::HTTPS)).ok_or(HttpsError::InvalidUrl)?;
+    let server = host_port.to_string();
+    let has_valid_port = server == host_port.host() || host_port.port_u16().is_some();
+    if host_port.host().is_empty() || server.contains('@') || !has_valid_port {
+        return Err(HttpsError::InvalidUrl);
     }
     Ok((uri, server))
 }
@@ -232,5 +201,4 @@ fn max_age_s(headers: &HeaderMap) -> Option<u64> {
 }
 
 #[cfg(test)]
-#[path = "https_test.rs"]
 mod tests;

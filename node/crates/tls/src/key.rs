@@ -1,6 +1,5 @@
-//! Keys by which nodes and operators prove who they are.
+//! The private keys with which nodes and operators authenticate.
 
-use std::fmt;
 use std::sync::Arc;
 
 use domain::KeyId;
@@ -10,8 +9,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use zeroize::Zeroizing;
 
-/// A private key (ECDSA on P-256) with a certificate that says no more than its public half. Cheap to clone.
-#[derive(Clone)]
+/// An ECDSA P-256 private key. Cheap to clone.
+#[derive(Clone, derive_more::Debug)]
+#[debug("Key({})", _0.id)]
 pub struct Key(Arc<Inner>);
 
 struct Inner {
@@ -19,63 +19,58 @@ struct Inner {
     id: KeyId,
 }
 
-impl fmt::Debug for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Key({})", self.0.id)
-    }
-}
-
-/// Bytes that are no key, or none that this crate makes.
+/// An invalid or unsupported key or certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct KeyError(pub(crate) String);
 
 impl From<&str> for KeyError {
-    fn from(why: &str) -> Self {
-        KeyError(why.to_owned())
+    fn from(reason: &str) -> Self {
+        KeyError(reason.to_owned())
     }
 }
 
-pub(crate) fn failed(error: impl ToString) -> KeyError {
+pub(crate) fn key_error(error: impl ToString) -> KeyError {
     KeyError(error.to_string())
 }
 
 impl Key {
-    /// A new key.
     pub fn generate() -> Key {
-        Key::of(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("the system gives randomness for a key"))
+        Key::from_pair(
+            KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("the operating system provides randomness"),
+        )
     }
 
-    fn of(pair: KeyPair) -> Key {
-        let id = id_of(&pair.subject_public_key_info());
+    fn from_pair(pair: KeyPair) -> Key {
+        let id = public_key_id(&pair.subject_public_key_info());
         Key(Arc::new(Inner { pair, id }))
     }
 
-    /// Reads a key from a PEM text (PKCS#8).
+    /// Parses a PKCS#8 key in PEM form.
     pub fn from_pem(text: &str) -> Result<Key, KeyError> {
-        let der = crate::pem::private_key(text.as_bytes()).map_err(failed)?.value;
+        let der = crate::pem::private_key(text.as_bytes()).map_err(key_error)?.value;
         let der = der.ok_or("there is no PRIVATE KEY block")?;
         let unusable = |_| format!("the key is {}; use ECDSA P-256 in PKCS#8 form", crate::pem::key_type(&der));
-        Key::from_der(der.secret_der()).map_err(unusable).map_err(failed)
+        Key::from_der(der.secret_der()).map_err(unusable).map_err(key_error)
     }
 
-    /// Reads a key (PKCS#8).
+    /// Parses a PKCS#8 key.
     pub fn from_der(der: &[u8]) -> Result<Key, KeyError> {
         let der = PrivatePkcs8KeyDer::from(der);
-        KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256).map(Key::of).map_err(failed)
+        KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256).map(Key::from_pair).map_err(key_error)
     }
 
-    /// The key as PEM text, to be kept where nobody else reads it.
+    /// The unencrypted private key in PEM form.
     pub fn to_pem(&self) -> String {
         self.0.pair.serialize_pem()
     }
 
-    /// The key as bytes (PKCS#8), to be kept where nobody else reads them.
+    /// The unencrypted private key in PKCS#8 form.
     pub fn secret(&self) -> Zeroizing<Vec<u8>> {
         Zeroizing::new(self.0.pair.serialize_der())
     }
 
-    /// Id of its public half.
+    /// The fingerprint of the public key.
     pub fn id(&self) -> KeyId {
         self.0.id
     }
@@ -88,25 +83,29 @@ impl Key {
         PrivateKeyDer::Pkcs8(self.0.pair.serialize_der().into())
     }
 
-    /// A certificate that it signed itself: who receives it learns the public half, and no name to believe.
+    /// A self-signed certificate that carries only the public key, and no identity.
     pub(crate) fn bare_certificate(&self) -> CertificateDer<'static> {
-        let mut parameters = CertificateParams::default();
-        parameters.distinguished_name = rcgen::DistinguishedName::new();
-        parameters.distinguished_name.push(DnType::CommonName, "longshore key");
-        parameters.self_signed(self.pair()).expect("a certificate of fixed fields").der().clone()
+        let parameters = certificate_parameters("longshore key");
+        parameters.self_signed(self.pair()).expect("the certificate parameters are valid").der().clone()
     }
 }
 
-/// Id of a public key: sha256 of its SubjectPublicKeyInfo.
-pub(crate) fn id_of(public: &[u8]) -> KeyId {
+pub(crate) fn certificate_parameters(common_name: &str) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    parameters.distinguished_name = rcgen::DistinguishedName::new();
+    parameters.distinguished_name.push(DnType::CommonName, common_name);
+    parameters
+}
+
+/// The SHA-256 of a SubjectPublicKeyInfo.
+pub(crate) fn public_key_id(public: &[u8]) -> KeyId {
     let hash = digest(&SHA256, public);
     KeyId::from_slice(hash.as_ref()).expect("sha256 has 32 bytes")
 }
 
-/// Id of the key that a certificate is for.
-pub(crate) fn id_in(certificate: &CertificateDer<'_>) -> Option<KeyId> {
+pub(crate) fn certificate_key_id(certificate: &CertificateDer<'_>) -> Option<KeyId> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    Some(id_of(parsed.public_key().raw))
+    Some(public_key_id(parsed.public_key().raw))
 }
 
 #[cfg(test)]
@@ -114,11 +113,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_comes_back_from_its_text_and_tells_nothing_in_logs() {
+    fn key_round_trips_and_debug_output_hides_it() {
         let key = Key::generate();
-        let again = Key::from_pem(&key.to_pem()).expect("a key");
-        assert_eq!(again.id(), key.id());
-        assert_eq!(id_in(&key.bare_certificate()), Some(key.id()));
+        let parsed = Key::from_pem(&key.to_pem()).expect("a key");
+        assert_eq!(parsed.id(), key.id());
+        assert_eq!(certificate_key_id(&key.bare_certificate()), Some(key.id()));
         assert_ne!(Key::generate().id(), key.id());
         assert_eq!(format!("{key:?}"), format!("Key({})", key.id()));
         assert!(Key::from_pem("no key").is_err() && Key::from_der(b"no key").is_err());

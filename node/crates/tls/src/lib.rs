@@ -1,61 +1,61 @@
-//! Floor 1: encrypted connections, and the certificates that prove who is at their ends. The one door to rustls.
+//! Layer 1: TLS, certificates, and the outbound HTTP client. This is the only crate that uses rustls.
 //!
 //! ```text
-//! dial                    how gRPC reaches a node
-//! peer                    connections between nodes, and from operators
-//! https                   small requests to identity providers
-//! web                     the HTTP client for all outbound requests
-//! proxy                   which requests go through a proxy
-//! server, client          connections of the registry's clients, and to other registries
-//! authority               who vouches for nodes
-//! invitation, made        that one was invited, without showing by what; certificates that vouch for themselves
-//! key, seal               keys of nodes and operators; secrets that lie in the open
-//! pair                    a certificate with its key, read from files
-//! pem                     certificates and keys in PEM text
-//! fault                   what a failed handshake says of the other end
-//! protocol                what is spoken inside a connection
+//! dial                      the gRPC connector for nodes
+//! peer                      mTLS between nodes, and from operators
+//! https                     small requests to identity providers
+//! web                       the HTTP client for all outbound requests
+//! proxy                     which requests go through a proxy
+//! server, client            TLS for the registry listener, and to external servers
+//! ca                        the cluster's internal certificate authority
+//! token_proof, self_signed  proof of a join or enrollment token; self-signed certificates
+//! key, seal                 keys of nodes and operators; encryption of secrets at rest
+//! certificate               a server's certificate chain and key
+//! pem                       PEM parsing
+//! handshake                 classification of handshake errors
+//! protocol                  ALPN protocols
 //! ```
 
-mod authority;
+mod ca;
+mod certificate;
 mod client;
 mod dial;
-mod fault;
+mod handshake;
 mod https;
-mod invitation;
 mod key;
-mod made;
-mod pair;
 mod peer;
 mod pem;
 mod protocol;
 mod proxy;
 mod seal;
+mod self_signed;
 mod server;
+mod token_proof;
 mod web;
 
-pub use authority::{Anchor, Authority, Holder, NodeName};
+pub use ca::{ClusterCa, NodeName, PublicKey, TrustAnchor};
+pub use certificate::{CertificatePair, CertificatePairError};
 pub use client::{Client, ClientStream, TrustError};
-pub use dial::Dial;
-pub use fault::{Fault, fault};
-pub use https::{Https, HttpsError, Limits, Reply};
-pub use invitation::{invitation_id, invitation_proved, prove_invitation};
+pub use dial::PeerDialer;
+pub use handshake::{HandshakeFailure, classify_handshake_error};
+pub use https::{HttpsClient, HttpsError, HttpsLimits, HttpsResponse};
 pub use key::{Key, KeyError};
-pub use made::{Made, vouch_for_itself};
-pub use pair::{Pair, PairError};
-pub use peer::{Believed, Caller, PeerClient, PeerServer, Proved, Shown};
+pub use peer::{Caller, PeerClient, PeerCredentials, PeerServer, PeerTrust, VerifiedServer};
 pub use pem::pem_text;
 pub use protocol::Protocol;
 pub use seal::ClusterKey;
-pub use server::{Server, ServerStream};
-pub use web::{Route, Web, WebBody, WebError, retry_after_s};
+pub use self_signed::{SelfSignedCertificate, generate_self_signed};
+pub use server::{ServerStream, TlsServer};
+pub use token_proof::{sign_token_proof, token_id_from_secret, verify_token_proof};
+pub use web::{Route, WebBody, WebClient, WebError, retry_after_s};
 pub use zeroize::Zeroizing;
 
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 
-/// Ring's cryptography, named each time: there is no process-wide default that another library could change.
-#[expect(deprecated, reason = "it lacks post-quantum key exchange: docs/decisions/0021-ring-for-tls.md")]
+/// The ring provider. It is always passed explicitly, because another library could change the process-wide default.
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange; see docs/internals/decisions.md")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

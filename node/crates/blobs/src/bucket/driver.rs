@@ -1,4 +1,4 @@
-//! How a bucket is reached: its server, and who this is to it.
+//! Builds object store clients from a bucket's configuration: provider, endpoint and credentials.
 
 mod azure;
 mod connector;
@@ -15,7 +15,7 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
-use object_store::client::{HttpRequest, HttpRequestBody, HttpService as _};
+use object_store::client::{HttpRequestBody, HttpService as _};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
@@ -23,147 +23,133 @@ use object_store::signer::{SignedUrlOptions, Signer, Url};
 use object_store::{BackoffConfig, MultipartId, ObjectStore, RetryConfig};
 
 use self::connector::Connector;
-use super::witness::Witness;
-use crate::memory::Buffers;
+use super::interceptor::Interceptor;
+use super::xml;
+use crate::buffers::BufferPool;
 
-/// Longest that one request takes, with its repetitions.
+/// The deadline for one request, including retries.
 pub(super) const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// The deadline for completing a multipart upload, which can take S3 and Google several minutes.
 pub(super) const COMPLETION_MAX: Duration = Duration::from_mins(10);
-/// Memory of what is sent to buckets and of what comes from them. All that may be on its way is kept: taken anew each time, twice as much
-/// of it lay around.
-pub(super) static STRETCHES: LazyLock<Arc<Buffers>> =
-    LazyLock::new(|| Buffers::keeping(4 << 20, (super::SENT_MIB_MAX as usize) << 20));
-/// Longest that a request is repeated.
-const RETRY_MAX: Duration = Duration::from_secs(15);
-/// How often.
+/// Buffer pool for request and response bodies. It retains as much as can be in flight, because allocating per request
+/// doubles memory use.
+pub(super) static BODY_BUFFERS: LazyLock<Arc<BufferPool>> =
+    LazyLock::new(|| BufferPool::with_idle_limit(4 << 20, (super::UPLOAD_MIB_MAX as usize) << 20));
+/// Time limit for retrying a request.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
 const RETRIES_MAX: usize = 5;
 
 /// Why a client or its credentials cannot be set up. It is only ever printed.
 type SetupError = Box<dyn std::error::Error + Send + Sync>;
 
-/// How it is known that an object has the bytes that were sent.
+/// How a write is verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Guard {
-    /// The server compares a checksum of them: CRC64NVME for S3, MD5 for Google and Azure.
+pub(super) enum IntegrityMode {
+    /// The server verifies a checksum: CRC64NVME for S3, MD5 for Google and Azure.
     Checksum,
-    /// It compares the SHA-256 that the signature covers.
+    /// The server verifies the SHA-256 that the request signature covers.
     Signature,
-    /// It compares nothing: they are read back.
+    /// The server verifies nothing, so the node reads the object back.
     #[default]
     ReadBack,
 }
 
-/// The same bucket, with something in each request that its server may compare.
-pub(super) type Guarded = BTreeMap<Guard, Arc<dyn Driver>>;
+/// Clients for the same bucket that add the checksum or signature of each integrity mode.
+pub(super) type IntegrityClients = BTreeMap<IntegrityMode, Arc<dyn Driver>>;
 
-/// A bucket that can be asked.
-pub(super) struct Reached {
+/// All clients for one bucket.
+pub(super) struct BucketClients {
     pub(super) objects: Arc<dyn Driver>,
-    pub(super) guarded: Guarded,
-    pub(super) begun: Begun,
-    /// Makes addresses by which others can read an object.
+    pub(super) integrity_clients: IntegrityClients,
+    pub(super) admin: AdminClient,
+    /// Creates presigned URLs.
     pub(super) signer: Option<Arc<dyn Signer>>,
 }
 
-/// Uploads in parts that were begun and not ended. The library cannot list them, and signs what can. Azure forgets them by itself;
-/// Google's stores need a lifecycle rule.
+/// Bucket-level S3 queries that `object_store` lacks, sent as presigned requests. Empty for other providers: Azure
+/// expires incomplete uploads by itself, and Google needs a lifecycle rule.
 #[derive(Clone, Default)]
-pub(super) struct Begun(Option<(Arc<dyn Signer>, Connector)>);
+pub(super) struct AdminClient(Option<(Arc<dyn Signer>, Connector)>);
 
-impl Begun {
-    /// Those of a key; none where they cannot be listed.
-    pub(super) async fn of(&self, key: &Path) -> object_store::Result<Option<Vec<MultipartId>>> {
-        let listing = self.ask(&[("uploads", ""), ("prefix", key.as_ref())]).await?;
-        Ok(listing.map(|listing| uploads_of(&listing, key.as_ref())))
+impl AdminClient {
+    /// The incomplete multipart uploads for a key. None if they cannot be listed.
+    pub(super) async fn list_uploads(&self, key: &Path) -> object_store::Result<Option<Vec<MultipartId>>> {
+        let listing = self.query_bucket(&[("uploads", ""), ("prefix", key.as_ref())]).await?;
+        Ok(listing.map(|listing| parse_upload_ids(&listing, key.as_ref())))
     }
 
-    /// Whether the bucket has a rule that ends them; none where its rules cannot be read.
-    pub(super) async fn expire(&self) -> object_store::Result<Option<bool>> {
-        self.has_rule("<AbortIncompleteMultipartUpload>").await
+    /// Whether a lifecycle rule aborts incomplete uploads. None if the rules cannot be read.
+    pub(super) async fn expires_uploads(&self) -> object_store::Result<Option<bool>> {
+        self.has_rule("AbortIncompleteMultipartUpload").await
     }
 
     /// True if deleted objects stay for ever as old versions. None if the bucket's settings cannot be read.
     pub(super) async fn keeps_old_versions(&self) -> object_store::Result<Option<bool>> {
-        match self.ask(&[("versioning", "")]).await? {
+        match self.query_bucket(&[("versioning", "")]).await? {
             Some(versioning) if has_enabled_status(&versioning) => {
-                Ok(self.has_rule("<NoncurrentVersionExpiration>").await?.map(|expires| !expires))
+                Ok(self.has_rule("NoncurrentVersionExpiration").await?.map(|expires| !expires))
             }
             other => Ok(other.map(|_| false)),
         }
     }
 
     async fn has_rule(&self, action: &str) -> object_store::Result<Option<bool>> {
-        let rules = self.ask(&[("lifecycle", "")]).await?;
-        Ok(rules.map(|rules| elements(&rules, "Rule").any(|rule| has_enabled_status(rule) && rule.contains(action))))
+        let rules = self.query_bucket(&[("lifecycle", "")]).await?;
+        let applies = |rule: String| has_enabled_status(&rule) && xml::elements(&rule, action).next().is_some();
+        Ok(rules.map(|rules| xml::elements(&rules, "Rule").any(applies)))
     }
 
-    /// Asks the bucket itself; none where this server, or these keys, never get an answer to that.
-    async fn ask(&self, query: &[(&str, &str)]) -> object_store::Result<Option<String>> {
+    /// Sends a GET for the bucket itself. None if the server does not implement the query or the credentials lack
+    /// permission.
+    async fn query_bucket(&self, query: &[(&str, &str)]) -> object_store::Result<Option<String>> {
         let Some((signer, connector)) = &self.0 else { return Ok(None) };
         let failed = |source| object_store::Error::Generic { store: "S3", source };
         let options = SignedUrlOptions::new().with_query(query.iter().copied());
         let url = signer.signed_url_opts(Method::GET, &Path::default(), REQUEST_MAX, &options).await?;
-        let request = HttpRequest::new(HttpRequestBody::empty());
-        let (mut head, body) = request.into_parts();
-        head.uri = url.as_str().parse().map_err(|error: http::uri::InvalidUri| failed(error.into()))?;
-        let asked = connector.call(HttpRequest::from_parts(head, body)).await;
-        let (head, body) = asked.map_err(|error| failed(error.into()))?.into_parts();
+        let request = http::Request::get(url.as_str()).body(HttpRequestBody::empty());
+        let response = connector.call(request.map_err(|error| failed(error.into()))?).await;
+        let (head, body) = response.map_err(|error| failed(error.into()))?.into_parts();
         let text = body.bytes().await.map_err(|error| failed(error.into()))?;
         let text = String::from_utf8_lossy(&text).into_owned();
         match head.status {
-            // It has none of what was asked for.
+            // 404 means that the bucket has no such configuration.
             status if status.is_success() || status == StatusCode::NOT_FOUND => Ok(Some(text)),
             StatusCode::NOT_IMPLEMENTED | StatusCode::METHOD_NOT_ALLOWED => Ok(None),
-            // Keys that are revoked, and clocks that are wrong, have other codes.
-            StatusCode::FORBIDDEN if text.contains("<Code>AccessDenied</Code>") => Ok(None),
+            // Revoked keys and clock skew have other error codes.
+            StatusCode::FORBIDDEN if xml::text(&text, "Code").as_deref() == Some("AccessDenied") => Ok(None),
             status => Err(failed(format!("{status} {text}").into())),
         }
     }
 }
 
-/// The contents of the XML elements with this name.
-fn elements<'a>(mut xml: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    let (open, close) = (format!("<{name}>"), format!("</{name}>"));
-    std::iter::from_fn(move || {
-        let (content, rest) = xml.split_once(&open)?.1.split_once(&close)?;
-        xml = rest;
-        Some(content)
-    })
+fn has_enabled_status(setting: &str) -> bool {
+    xml::elements(setting, "Status").any(|status| status == "Enabled")
 }
 
-fn has_enabled_status(xml: &str) -> bool {
-    elements(xml, "Status").any(|status| status == "Enabled")
-}
-
-/// What a listing has of a key.
-fn uploads_of(listing: &str, key: &str) -> Vec<MultipartId> {
-    let field = |upload: &str, name: &str| {
-        let value = elements(upload, name).next()?;
-        Some(value.replace("&lt;", "<").replace("&gt;", ">").replace("&quot;", "\"").replace("&amp;", "&"))
-    };
-    let uploads = listing.split("<Upload>").skip(1);
-    uploads
-        .filter(|upload| field(upload, "Key").as_deref() == Some(key))
-        .filter_map(|upload| field(upload, "UploadId"))
+/// Extracts the upload ids for `key` from a ListMultipartUploads response.
+fn parse_upload_ids(listing: &str, key: &str) -> Vec<MultipartId> {
+    xml::elements(listing, "Upload")
+        .filter(|upload| xml::text(upload, "Key").as_deref() == Some(key))
+        .filter_map(|upload| xml::text(&upload, "UploadId"))
         .collect()
 }
 
-/// What all stores can do.
+/// The operations that every provider supports.
 pub(super) trait Driver: ObjectStore + MultipartStore {}
 impl<T: ObjectStore + MultipartStore> Driver for T {}
 
-/// A bucket, and how it is reached.
+/// A bucket's location and credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BucketConfig {
     /// `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`.
     pub url: String,
-    /// URL of its server, where that is not its provider's own.
+    /// Overrides the provider's default endpoint.
     pub endpoint: Option<String>,
-    /// Region of its provider. S3 only.
+    /// The provider's region. S3 only.
     pub region: Option<String>,
-    /// File with the keys to it: lines `aws_access_key_id = …` and `aws_secret_access_key = …` for S3; `account = …` and `key = …`
-    /// for Azure; the JSON of a service account for Google. Without it the environment and the machine's role are asked.
+    /// The credentials file: `aws_access_key_id = …` and `aws_secret_access_key = …` for S3, `account = …` and `key =
+    /// …` for Azure, or service account JSON for Google. Without it, credentials come from the environment or the
+    /// instance's IAM role.
     pub credentials: Option<PathBuf>,
     /// The profile to read from that file. S3 and Azure only.
     pub profile: Option<String>,
@@ -171,14 +157,14 @@ pub struct BucketConfig {
     pub account: Option<String>,
     /// Put the bucket's name in the host name instead of the path. S3 only.
     pub virtual_hosted: bool,
-    /// Certificates (PEM) to believe instead of the system's.
-    pub authorities: Option<PathBuf>,
-    /// Other regions may keep their blobs below the same prefix.
+    /// A CA bundle (PEM) that replaces the system trust store.
+    pub ca_file: Option<PathBuf>,
+    /// Allows several regions to store blobs under the same prefix.
     pub shared: bool,
 }
 
 impl BucketConfig {
-    /// Whether it can be understood. Errors: what is wrong, in words. Blocking; asks nobody.
+    /// Validates the configuration. Blocks to read files, but sends no request.
     pub fn check(&self) -> Result<(), String> {
         connect(self, None).map(drop)
     }
@@ -188,14 +174,19 @@ impl BucketConfig {
     }
 }
 
-/// The objects of a bucket, and the prefix that they lie below. Errors: what is wrong with what was given, in words. Blocking; asks
-/// nobody.
-pub(super) fn connect(config: &BucketConfig, witness: Option<Arc<Witness>>) -> Result<(Reached, &str), String> {
+/// Returns the clients and the key prefix, or a description of the configuration error. Blocks to read files, but sends
+/// no request.
+pub(super) fn connect(
+    config: &BucketConfig,
+    interceptor: Option<Arc<Interceptor>>,
+) -> Result<(BucketClients, &str), String> {
     let url = &config.url;
-    let (scheme, rest) = url.split_once("://").ok_or_else(|| format!("`{url}` is no URL of a bucket"))?;
+    let (scheme, rest) = url
+        .split_once("://")
+        .ok_or_else(|| format!("`{url}` is not a bucket URL; expected a form such as s3://bucket/prefix"))?;
     let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     if name.is_empty() {
-        return Err(format!("`{url}` names no bucket"));
+        return Err(format!("`{url}` has no bucket name"));
     }
     for (is_misplaced, problem) in [
         (config.account.is_some() && scheme != "az", "storage.bucket_account applies only to az://"),
@@ -211,14 +202,16 @@ pub(super) fn connect(config: &BucketConfig, witness: Option<Arc<Witness>>) -> R
         }
     }
     config.endpoint.as_deref().map_or(Ok(()), check_url)?;
-    let connector = Connector::new(config, witness)?;
-    let reached = match scheme {
+    let connector = Connector::new(config, interceptor)?;
+    let clients = match scheme {
         "s3" => s3::connect(AmazonS3Builder::from_env(), config, name, connector),
         "gs" => google::connect(GoogleCloudStorageBuilder::from_env(), config, name, connector),
         "az" => azure::connect(MicrosoftAzureBuilder::from_env(), config, name, connector),
-        other => return Err(format!("`{other}://` is no bucket that is known here: s3, gs and az are")),
+        other => {
+            return Err(format!("unsupported bucket scheme `{other}://`; the supported schemes are s3, gs and az"));
+        }
     };
-    Ok((reached.map_err(|error| error.to_string())?, prefix))
+    Ok((clients.map_err(|error| error.to_string())?, prefix))
 }
 
 /// The library panics at the first request to an endpoint that either of its URL parsers rejects.
@@ -227,19 +220,19 @@ fn check_url(url: &str) -> Result<(), String> {
     if is_valid { Ok(()) } else { Err(format!("`{url}` is not a valid URL")) }
 }
 
-/// Reads a boolean setting of the library as the library does.
+/// Parses a boolean setting the same way as `object_store`.
 fn is_enabled(setting: Option<String>) -> bool {
     setting.is_some_and(|value| matches!(value.to_ascii_lowercase().as_str(), "1" | "true" | "on" | "yes" | "y"))
 }
 
-fn retries() -> RetryConfig {
+fn retry_config() -> RetryConfig {
     let backoff = BackoffConfig {
         init_backoff: Duration::from_millis(100),
         max_backoff: Duration::from_secs(3),
         ..BackoffConfig::default()
     };
-    RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_MAX }
+    RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME_MAX }
 }
 
 #[cfg(test)]
-mod driver_test;
+mod tests;

@@ -1,4 +1,4 @@
-//! A copy that is read.
+//! Range reads of a replica in a bucket.
 
 use std::io;
 use std::ops::Range;
@@ -9,30 +9,25 @@ use object_store::path::Path;
 use super::Bucket;
 use crate::disk::Source;
 
-/// The bytes of a copy.
-pub(super) struct Object {
-    bucket: Bucket,
-    key: Path,
+pub(super) struct ObjectSource {
+    pub(super) bucket: Bucket,
+    pub(super) key: Path,
 }
 
-impl Object {
-    pub(super) fn new(bucket: Bucket, key: Path) -> Object {
-        Object { bucket, key }
-    }
-
+impl ObjectSource {
     fn get(&self, range: Range<u64>) -> io::Result<Bytes> {
         let length = range.end - range.start;
-        let bytes = self.bucket.part_of(&self.key, range)?;
+        let bytes = self.bucket.read_range(&self.key, range)?;
         if bytes.len() as u64 == length {
             return Ok(bytes);
         }
-        Err(io::Error::new(io::ErrorKind::UnexpectedEof, "an object in the bucket ends early"))
+        Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the object in the bucket is truncated"))
     }
 }
 
-impl Source for Object {
-    fn read_exact_at(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
-        bytes.copy_from_slice(&self.get(at..at + bytes.len() as u64)?);
+impl Source for ObjectSource {
+    fn read_exact_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        bytes.copy_from_slice(&self.get(offset..offset + bytes.len() as u64)?);
         Ok(())
     }
 
@@ -40,6 +35,6 @@ impl Source for Object {
         self.get(range.clone()).map(Some)
     }
 
-    /// Nothing here remembers anything.
-    fn forget(&self, _range: &Range<u64>) {}
+    /// There is no local cache to drop.
+    fn drop_cache(&self, _range: &Range<u64>) {}
 }

@@ -1,94 +1,94 @@
-//! Names of the files of a store (ground.md §3), and the making of its prefix directories.
+//! The paths of a store's files, and the creation of prefix directories. See docs/internals/storage-format.md.
 //!
 //! ```text
-//! STORE                                      id and cluster
-//! CAPABILITIES                               what the server of its bucket was seen to do
-//! SCRUB                                      how far the copies were read again
-//! OPENED                                     uploads that no byte came for
-//! staging/<session uuid>                     bytes of an upload
-//! staging/<session uuid>.record              what was acknowledged of it
-//! staging/fetch-<algorithm>-<hex>            bytes of a verified transfer
-//! staging/replica-<random id>                unverified bytes of an upload that is running in another region
-//! staging/moved-<session uuid>               empty: that upload was handed to another node
-//! data/<algorithm>/<3 hex>/<hex>-<copy id>   a blob
-//! data/<algorithm>/<3 hex>/….groups          its group values, above 1 MiB
-//! quarantine/<algorithm>-<hex>-<copy id>     a damaged blob, for the operator
-//! suspect/<algorithm>-<hex>-<copy id>        empty: that blob is damaged, and kept as the last of its kind
-//! cache/<algorithm>-<hex>                    a blob that passed through, and its group values above 1 MiB
-//! cache/<algorithm>-<hex>.read               the same of a blob that lies in a bucket, with holes where nobody read it
+//! STORE                                      store id and cluster id
+//! CAPABILITIES                               probed capabilities of the store's bucket
+//! SCRUB                                      scrub progress
+//! OPENED                                     upload sessions without data
+//! staging/<session uuid>                     the data of an upload
+//! staging/<session uuid>.record              its acknowledged state
+//! staging/fetch-<algorithm>-<hex>            the data of a verified transfer
+//! staging/replica-<random id>                unverified data of an upload that is running in another region
+//! staging/moved-<session uuid>               empty marker: the upload was handed to another node
+//! data/<algorithm>/<3 hex>/<hex>-<copy id>   a replica
+//! data/<algorithm>/<3 hex>/….groups          its chunk hashes, above 1 MiB
+//! quarantine/<algorithm>-<hex>-<copy id>     a corrupt replica, kept for inspection
+//! suspect/<algorithm>-<hex>-<copy id>        empty marker: the replica is corrupt, but is the last one
+//! cache/<algorithm>-<hex>                    a blob pulled from another region, then its chunk hashes above 1 MiB
+//! cache/<algorithm>-<hex>.read               the same for a blob in the bucket; sparse where it was not read
 //! ```
 //!
-//! Prefix directories of SHA-256 are made ahead as far as a new store has time for it; any other when a blob needs one, 64 at a time, for
-//! one by one each costs a sync (decision 0007). Before a name is put into one, this process has synced its parent.
+//! A new store precreates as many SHA-256 prefix directories as time allows. The rest are created on demand, up to 64
+//! at a time to share one sync. A process always syncs a prefix directory's parent before it writes a file there.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use domain::digest::{decode_hex, encode_hex};
-use domain::{Algorithm, CopyId, Digest};
+use domain::digest::decode_hex;
+use domain::upload_id::parse_uuid;
+use domain::{Algorithm, Digest, ReplicaId};
+use parking_lot::Mutex;
 
-use super::files::{make_directory, spread_below, sync_directory};
-use crate::model::{Cached, SessionKey};
+use super::files::{make_directory, spread_subdirectories, sync_directory};
+use crate::model::{CachedBlob, SessionKey};
 
-/// Suffix of the file with group values.
-pub(crate) const GROUPS_SUFFIX: &str = ".groups";
-/// Suffix of a session's record.
+pub(crate) const CHUNK_HASHES_SUFFIX: &str = ".groups";
 pub(crate) const RECORD_SUFFIX: &str = ".record";
 /// Prefix of the staging file of a transfer.
 const FETCH_PREFIX: &str = "fetch-";
-/// Prefix of a copy that goes to another place.
-pub(crate) const MOVE_PREFIX: &str = "move-";
-/// Prefix of group values being written anew.
-const REGROUP_PREFIX: &str = "regroup-";
+/// Prefix of a replica's temporary file during a store migration.
+pub(crate) const MIGRATION_PREFIX: &str = "move-";
+/// Prefix of the temporary file for rebuilt chunk hashes.
+const REBUILD_PREFIX: &str = "regroup-";
 const REPLICA_PREFIX: &str = "replica-";
 const MOVED_PREFIX: &str = "moved-";
 /// The algorithms, in key order.
 pub(crate) const ALGORITHMS: [Algorithm; 2] = [Algorithm::Sha256, Algorithm::Sha512];
-/// Suffix of what was read of a bucket.
+/// Suffix of a cache file for a blob in the bucket.
 const READ_SUFFIX: &str = ".read";
-/// Prefix directories of one algorithm.
+/// The number of prefix directories per algorithm.
 pub(crate) const PREFIXES: u16 = 4096;
-/// Those that are made with one sync.
-const MADE_AT_ONCE: u16 = 64;
-/// Those of them that are made one by one before that: a store with few blobs does not pay for directories that stay empty.
-const MADE_SINGLY: usize = 8;
+/// Prefix directories that are created with one sync.
+const PREFIX_BATCH: u16 = 64;
+/// The first directories of a batch are created one by one, so that a small store has no empty directories.
+const BATCH_THRESHOLD: usize = 8;
 
-/// What a name below `staging/` is.
+/// A parsed file name in `staging/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Staged {
+pub(crate) enum StagingName {
     Upload(SessionKey),
     Record(SessionKey),
     Fetch,
-    Regroup,
+    Temporary,
     Replica,
     Moved,
     Foreign,
 }
 
-/// What a name below a prefix directory is.
+/// A parsed file name in a prefix directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Named {
-    Blob(Digest, CopyId),
-    Groups(Digest, CopyId),
+pub(crate) enum DataName {
+    Blob(Digest, ReplicaId),
+    ChunkHashes(Digest, ReplicaId),
     Foreign,
 }
 
-/// Paths below one root.
+/// Builds the paths under a store's root.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
     root: PathBuf,
-    /// Prefix directories whose own name this process knows to be durable.
+    /// Prefix directories that this process knows to be durable.
     durable: Arc<Mutex<BTreeSet<(Algorithm, u16)>>>,
-    /// Held while some are made; has the algorithms whose directories from before this process are among them.
-    making: Arc<Mutex<BTreeSet<Algorithm>>>,
+    /// Serializes directory creation. Holds the algorithms whose existing directories have been added to `durable`.
+    creation_lock: Arc<Mutex<BTreeSet<Algorithm>>>,
 }
 
 impl Layout {
     pub(crate) fn new(root: &Path) -> Self {
-        Layout { root: root.to_path_buf(), durable: Arc::default(), making: Arc::default() }
+        Layout { root: root.to_path_buf(), durable: Arc::default(), creation_lock: Arc::default() }
     }
 
     pub(crate) fn root(&self) -> &Path {
@@ -107,7 +107,7 @@ impl Layout {
         self.root.join("SCRUB")
     }
 
-    pub(crate) fn opened(&self) -> PathBuf {
+    pub(crate) fn empty_sessions(&self) -> PathBuf {
         self.root.join("OPENED")
     }
 
@@ -127,40 +127,40 @@ impl Layout {
         self.root.join("suspect")
     }
 
-    pub(crate) fn passing_directory(&self) -> PathBuf {
+    pub(crate) fn cache_directory(&self) -> PathBuf {
         self.root.join("cache")
     }
 
-    pub(crate) fn passing(&self, digest: &Digest) -> PathBuf {
-        self.passing_directory().join(format!("{}-{}", digest.algorithm().name(), digest.hex()))
+    pub(crate) fn cached_blob(&self, digest: &Digest) -> PathBuf {
+        self.cache_directory().join(format!("{}-{}", digest.algorithm().name(), digest.hex()))
     }
 
-    pub(crate) fn near(&self, digest: &Digest) -> PathBuf {
-        self.passing_directory().join(format!("{}-{}{READ_SUFFIX}", digest.algorithm().name(), digest.hex()))
+    pub(crate) fn cached_object(&self, digest: &Digest) -> PathBuf {
+        self.cache_directory().join(format!("{}-{}{READ_SUFFIX}", digest.algorithm().name(), digest.hex()))
     }
 
     pub(crate) fn upload(&self, session: SessionKey) -> PathBuf {
-        self.staging().join(uuid_text(session))
+        self.staging().join(session.to_string())
     }
 
     pub(crate) fn record(&self, session: SessionKey) -> PathBuf {
-        self.staging().join(uuid_text(session) + RECORD_SUFFIX)
+        self.staging().join(session.to_string() + RECORD_SUFFIX)
     }
 
     pub(crate) fn fetch(&self, digest: &Digest) -> PathBuf {
         self.staging().join(format!("{FETCH_PREFIX}{}-{}", digest.algorithm().name(), digest.hex()))
     }
 
-    pub(crate) fn replica(&self, id: CopyId) -> PathBuf {
+    pub(crate) fn replica(&self, id: ReplicaId) -> PathBuf {
         self.staging().join(format!("{REPLICA_PREFIX}{id}"))
     }
 
     pub(crate) fn moved(&self, session: SessionKey) -> PathBuf {
-        self.staging().join(format!("{MOVED_PREFIX}{}", uuid_text(session)))
+        self.staging().join(format!("{MOVED_PREFIX}{session}"))
     }
 
-    pub(crate) fn regroup(&self, copy: CopyId) -> PathBuf {
-        self.staging().join(format!("{REGROUP_PREFIX}{copy}"))
+    pub(crate) fn rebuilt_hashes(&self, copy: ReplicaId) -> PathBuf {
+        self.staging().join(format!("{REBUILD_PREFIX}{copy}"))
     }
 
     pub(crate) fn prefix(&self, algorithm: Algorithm, prefix: u16) -> PathBuf {
@@ -171,70 +171,65 @@ impl Layout {
         self.prefix(digest.algorithm(), prefix_number(digest))
     }
 
-    /// Makes prefix directories of SHA-256 that no blob needs yet, while `goes_on` says so, with one sync. Blocks.
-    pub(crate) fn make_prefixes(&self, mut goes_on: impl FnMut() -> bool) -> io::Result<()> {
+    /// Precreates SHA-256 prefix directories while `should_continue` returns true, then syncs once. Blocks.
+    pub(crate) fn make_prefixes(&self, mut should_continue: impl FnMut() -> bool) -> io::Result<()> {
         let parent = self.data().join(Algorithm::Sha256.name());
-        spread_below(&parent);
-        for prefix in (0..PREFIXES).take_while(|_| goes_on()) {
+        spread_subdirectories(&parent);
+        for prefix in (0..PREFIXES).take_while(|_| should_continue()) {
             make_directory(&self.prefix(Algorithm::Sha256, prefix))?;
         }
         sync_directory(&parent)
     }
 
-    /// Makes the prefix directory of a digest, durably. Blocks.
+    /// Durably creates a digest's prefix directory. Blocks.
     pub(crate) fn make_prefix(&self, digest: &Digest) -> io::Result<()> {
         let (algorithm, prefix) = (digest.algorithm(), prefix_number(digest));
-        if self.durable().contains(&(algorithm, prefix)) {
+        if self.durable.lock().contains(&(algorithm, prefix)) {
             return Ok(());
         }
-        // One at a time: a new store's first pushes come together, and would all make the same directories.
-        let mut listed = self.making.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.durable().contains(&(algorithm, prefix)) {
+        // Without the lock, the concurrent first pushes to a new store would all create the same directories.
+        let mut listed = self.creation_lock.lock();
+        if self.durable.lock().contains(&(algorithm, prefix)) {
             return Ok(());
         }
-        // One sync is for all that are there, and for some that will be asked for soon.
-        let first = prefix / MADE_AT_ONCE * MADE_AT_ONCE;
+        // One sync covers all existing directories, and neighbours that will probably be needed soon.
+        let first = prefix / PREFIX_BATCH * PREFIX_BATCH;
         let is_busy =
-            self.durable().range((algorithm, first)..(algorithm, first + MADE_AT_ONCE)).count() >= MADE_SINGLY;
-        let mut there: Vec<u16> = if is_busy { (first..first + MADE_AT_ONCE).collect() } else { vec![prefix] };
+            self.durable.lock().range((algorithm, first)..(algorithm, first + PREFIX_BATCH)).count() >= BATCH_THRESHOLD;
+        let mut existing: Vec<u16> = if is_busy { (first..first + PREFIX_BATCH).collect() } else { vec![prefix] };
         let parent = self.data().join(algorithm.name());
-        spread_below(&parent);
-        for prefix in &there {
+        spread_subdirectories(&parent);
+        for prefix in &existing {
             make_directory(&self.prefix(algorithm, *prefix))?;
         }
         if !listed.contains(&algorithm) {
             for entry in fs::read_dir(&parent)? {
-                there.extend(entry?.file_name().to_str().and_then(parse_prefix));
+                existing.extend(entry?.file_name().to_str().and_then(parse_prefix));
             }
         }
         sync_directory(&parent)?;
         listed.insert(algorithm);
-        self.durable().extend(there.into_iter().map(|prefix| (algorithm, prefix)));
+        self.durable.lock().extend(existing.into_iter().map(|prefix| (algorithm, prefix)));
         Ok(())
     }
 
-    fn durable(&self) -> MutexGuard<'_, BTreeSet<(Algorithm, u16)>> {
-        self.durable.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn blob(&self, digest: &Digest, copy: CopyId) -> PathBuf {
+    pub(crate) fn blob(&self, digest: &Digest, copy: ReplicaId) -> PathBuf {
         self.prefix_of(digest).join(file_name(digest, copy))
     }
 
-    pub(crate) fn groups(&self, digest: &Digest, copy: CopyId) -> PathBuf {
-        self.prefix_of(digest).join(file_name(digest, copy) + GROUPS_SUFFIX)
+    pub(crate) fn chunk_hashes(&self, digest: &Digest, copy: ReplicaId) -> PathBuf {
+        self.prefix_of(digest).join(file_name(digest, copy) + CHUNK_HASHES_SUFFIX)
     }
 
-    pub(crate) fn quarantined(&self, digest: &Digest, copy: CopyId) -> PathBuf {
+    pub(crate) fn quarantined(&self, digest: &Digest, copy: ReplicaId) -> PathBuf {
         self.quarantine().join(flat_name(digest, copy))
     }
 
-    pub(crate) fn marked(&self, digest: &Digest, copy: CopyId) -> PathBuf {
+    pub(crate) fn suspect_marker(&self, digest: &Digest, copy: ReplicaId) -> PathBuf {
         self.suspect().join(flat_name(digest, copy))
     }
 }
 
-/// Reads the name of a prefix directory.
 pub(crate) fn parse_prefix(name: &str) -> Option<u16> {
     u16::from_str_radix(name, 16).ok().filter(|prefix| format!("{prefix:03x}") == name)
 }
@@ -245,33 +240,31 @@ pub(crate) fn prefix_number(digest: &Digest) -> u16 {
     u16::from(raw[0]) << 4 | u16::from(raw[1] >> 4)
 }
 
-/// The object's key below the root, with forward slashes.
-pub(crate) fn blob_key(digest: &Digest, copy: CopyId) -> String {
+/// A replica's key relative to the root, with forward slashes.
+pub(crate) fn blob_key(digest: &Digest, copy: ReplicaId) -> String {
     let hex = digest.hex();
     format!("data/{}/{}/{hex}-{copy}", digest.algorithm().name(), &hex[..3])
 }
 
-/// The key of the group values of an object.
-pub(crate) fn groups_key(digest: &Digest, copy: CopyId) -> String {
-    blob_key(digest, copy) + GROUPS_SUFFIX
+pub(crate) fn chunk_hashes_key(digest: &Digest, copy: ReplicaId) -> String {
+    blob_key(digest, copy) + CHUNK_HASHES_SUFFIX
 }
 
-fn file_name(digest: &Digest, copy: CopyId) -> String {
+fn file_name(digest: &Digest, copy: ReplicaId) -> String {
     format!("{}-{copy}", digest.hex())
 }
 
-/// The name of a copy where those of all algorithms lie together.
-fn flat_name(digest: &Digest, copy: CopyId) -> String {
+/// A replica's file name in a directory that mixes algorithms.
+fn flat_name(digest: &Digest, copy: ReplicaId) -> String {
     format!("{}-{}", digest.algorithm().name(), file_name(digest, copy))
 }
 
-/// Parts the algorithm from the rest of a name where those of all lie together.
+/// Splits `<algorithm>-<rest>`.
 fn parse_flat(name: &str) -> Option<(Algorithm, &str)> {
     let (algorithm, rest) = name.split_once('-')?;
-    Some((ALGORITHMS.into_iter().find(|known| known.name() == algorithm)?, rest))
+    Some((ALGORITHMS.into_iter().find(|candidate| candidate.name() == algorithm)?, rest))
 }
 
-/// Reads the hex digits of a digest.
 fn parse_digest(algorithm: Algorithm, hex: &str) -> Option<Digest> {
     Some(match algorithm {
         Algorithm::Sha256 => Digest::Sha256(decode_hex(hex)?),
@@ -279,70 +272,46 @@ fn parse_digest(algorithm: Algorithm, hex: &str) -> Option<Digest> {
     })
 }
 
-/// Reads a name below `cache/`.
-pub(crate) fn parse_passing(name: &str) -> Option<Cached> {
+/// Parses a file name in `cache/`.
+pub(crate) fn parse_cached(name: &str) -> Option<CachedBlob> {
     let stem = name.strip_suffix(READ_SUFFIX);
     let (algorithm, hex) = parse_flat(stem.unwrap_or(name))?;
-    Some(Cached { digest: parse_digest(algorithm, hex)?, is_own: stem.is_some() })
+    Some(CachedBlob { digest: parse_digest(algorithm, hex)?, is_from_bucket: stem.is_some() })
 }
 
-/// Reads a name below `suspect/`.
-pub(crate) fn parse_marked(name: &str) -> Option<(Digest, CopyId)> {
+/// Parses a file name in `suspect/`.
+pub(crate) fn parse_suspect(name: &str) -> Option<(Digest, ReplicaId)> {
     let (algorithm, name) = parse_flat(name)?;
-    match parse_data(algorithm, name) {
-        Named::Blob(digest, copy) => Some((digest, copy)),
-        Named::Groups(..) | Named::Foreign => None,
+    parse_file_name(algorithm, name)
+}
+
+fn parse_file_name(algorithm: Algorithm, name: &str) -> Option<(Digest, ReplicaId)> {
+    let (hex, copy) = name.split_once('-')?;
+    Some((parse_digest(algorithm, hex)?, ReplicaId::from_hex(copy)?))
+}
+
+/// Parses a file name in a prefix directory.
+pub(crate) fn parse_data(algorithm: Algorithm, name: &str) -> DataName {
+    let stem = name.strip_suffix(CHUNK_HASHES_SUFFIX);
+    match parse_file_name(algorithm, stem.unwrap_or(name)) {
+        Some((digest, copy)) if stem.is_some() => DataName::ChunkHashes(digest, copy),
+        Some((digest, copy)) => DataName::Blob(digest, copy),
+        None => DataName::Foreign,
     }
 }
 
-/// Reads a name below the prefix directory of an algorithm.
-pub(crate) fn parse_data(algorithm: Algorithm, name: &str) -> Named {
-    let (stem, groups) = match name.strip_suffix(GROUPS_SUFFIX) {
-        Some(stem) => (stem, true),
-        None => (name, false),
-    };
-    let parsed =
-        stem.split_once('-').and_then(|(hex, copy)| Some((parse_digest(algorithm, hex)?, CopyId::from_hex(copy)?)));
-    match parsed {
-        Some((digest, copy)) if groups => Named::Groups(digest, copy),
-        Some((digest, copy)) => Named::Blob(digest, copy),
-        None => Named::Foreign,
+/// Parses a file name in `staging/`.
+pub(crate) fn parse_staged(name: &str) -> StagingName {
+    let stem = name.strip_suffix(RECORD_SUFFIX);
+    match parse_uuid(stem.unwrap_or(name)).map(SessionKey) {
+        Some(session) if stem.is_some() => StagingName::Record(session),
+        Some(session) => StagingName::Upload(session),
+        None if name.starts_with(FETCH_PREFIX) => StagingName::Fetch,
+        None if name.starts_with(REBUILD_PREFIX) || name.starts_with(MIGRATION_PREFIX) => StagingName::Temporary,
+        None if name.starts_with(REPLICA_PREFIX) => StagingName::Replica,
+        None if name.starts_with(MOVED_PREFIX) => StagingName::Moved,
+        None => StagingName::Foreign,
     }
-}
-
-/// Reads a name below `staging/`.
-pub(crate) fn parse_staged(name: &str) -> Staged {
-    if name.starts_with(FETCH_PREFIX) {
-        return Staged::Fetch;
-    }
-    if name.starts_with(REGROUP_PREFIX) || name.starts_with(MOVE_PREFIX) {
-        return Staged::Regroup;
-    }
-    if name.starts_with(REPLICA_PREFIX) {
-        return Staged::Replica;
-    }
-    if name.starts_with(MOVED_PREFIX) {
-        return Staged::Moved;
-    }
-    let (stem, record) = match name.strip_suffix(RECORD_SUFFIX) {
-        Some(stem) => (stem, true),
-        None => (name, false),
-    };
-    match parse_uuid(stem) {
-        Some(session) if record => Staged::Record(session),
-        Some(session) => Staged::Upload(session),
-        None => Staged::Foreign,
-    }
-}
-
-fn uuid_text(session: SessionKey) -> String {
-    let hex = encode_hex(&session.0);
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
-}
-
-fn parse_uuid(text: &str) -> Option<SessionKey> {
-    let session = SessionKey(decode_hex(&text.replace('-', ""))?);
-    (uuid_text(session) == text).then_some(session)
 }
 
 #[cfg(test)]
@@ -350,33 +319,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_permanent_and_read_back() {
+    fn names_are_stable_and_round_trip() {
         let layout = Layout::new(Path::new("/r"));
         let mut raw = [0x11; 32];
         raw[0] = 0xAB;
         raw[1] = 0xCD;
         let digest = Digest::Sha256(raw);
-        let copy = CopyId([2; 16]);
+        let copy = ReplicaId([2; 16]);
         let hex = format!("abcd{}", "11".repeat(30));
         let name = format!("{hex}-{}", "02".repeat(16));
         assert_eq!(layout.blob(&digest, copy), Path::new(&format!("/r/data/sha256/abc/{name}")));
-        assert_eq!(layout.groups(&digest, copy), Path::new(&format!("/r/data/sha256/abc/{name}.groups")));
+        assert_eq!(layout.chunk_hashes(&digest, copy), Path::new(&format!("/r/data/sha256/abc/{name}.groups")));
         assert_eq!(blob_key(&digest, copy), format!("data/sha256/abc/{name}"));
         assert_eq!(layout.quarantined(&digest, copy), Path::new(&format!("/r/quarantine/sha256-{name}")));
-        assert_eq!(layout.marked(&digest, copy), Path::new(&format!("/r/suspect/sha256-{name}")));
-        assert_eq!(parse_marked(&format!("sha256-{name}")), Some((digest, copy)));
-        assert_eq!(parse_marked(&format!("sha512-{name}")), None);
-        assert_eq!(layout.passing(&digest), Path::new(&format!("/r/cache/sha256-{hex}")));
-        assert_eq!(parse_passing(&format!("sha256-{hex}")), Some(Cached { digest, is_own: false }));
-        assert_eq!(layout.near(&digest), Path::new(&format!("/r/cache/sha256-{hex}.read")));
-        assert_eq!(parse_passing(&format!("sha256-{hex}.read")), Some(Cached { digest, is_own: true }));
-        assert_eq!(parse_passing(&format!("sha256-{name}")), None);
+        assert_eq!(layout.suspect_marker(&digest, copy), Path::new(&format!("/r/suspect/sha256-{name}")));
+        assert_eq!(parse_suspect(&format!("sha256-{name}")), Some((digest, copy)));
+        assert_eq!(parse_suspect(&format!("sha512-{name}")), None);
+        assert_eq!(layout.cached_blob(&digest), Path::new(&format!("/r/cache/sha256-{hex}")));
+        assert_eq!(parse_cached(&format!("sha256-{hex}")), Some(CachedBlob { digest, is_from_bucket: false }));
+        assert_eq!(layout.cached_object(&digest), Path::new(&format!("/r/cache/sha256-{hex}.read")));
+        assert_eq!(parse_cached(&format!("sha256-{hex}.read")), Some(CachedBlob { digest, is_from_bucket: true }));
+        assert_eq!(parse_cached(&format!("sha256-{name}")), None);
         assert_eq!(["0ab", "ab", "+ab", "0AB", "xyz"].map(parse_prefix), [Some(0xab), None, None, None, None]);
         assert_eq!(layout.fetch(&digest), Path::new(&format!("/r/staging/fetch-sha256-{hex}")));
-        assert_eq!(parse_data(Algorithm::Sha256, &name), Named::Blob(digest, copy));
-        assert_eq!(parse_data(Algorithm::Sha256, &format!("{name}.groups")), Named::Groups(digest, copy));
-        assert_eq!(parse_data(Algorithm::Sha512, &name), Named::Foreign);
-        assert_eq!(parse_data(Algorithm::Sha256, &name.to_uppercase()), Named::Foreign);
+        assert_eq!(parse_data(Algorithm::Sha256, &name), DataName::Blob(digest, copy));
+        assert_eq!(parse_data(Algorithm::Sha256, &format!("{name}.groups")), DataName::ChunkHashes(digest, copy));
+        assert_eq!(parse_data(Algorithm::Sha512, &name), DataName::Foreign);
+        assert_eq!(parse_data(Algorithm::Sha256, &name.to_uppercase()), DataName::Foreign);
     }
 
     fn empty() -> (tempfile::TempDir, Layout) {
@@ -386,47 +355,47 @@ mod tests {
         (root, layout)
     }
 
-    /// The directories that there are after a blob came for each of these prefixes, and the syncs that took.
-    fn needed(layout: &Layout, prefixes: std::ops::Range<u16>) -> (usize, usize) {
-        let before = crate::disk::SYNCED.get();
+    /// Requests each prefix directory. Returns the resulting number of directories and the number of syncs.
+    fn request_prefixes(layout: &Layout, prefixes: std::ops::Range<u16>) -> (usize, usize) {
+        let before = crate::disk::DIRECTORY_SYNCS.get();
         for prefix in prefixes {
             let mut raw = [0; 32];
             raw[..2].copy_from_slice(&(prefix << 4).to_be_bytes());
             layout.make_prefix(&Digest::Sha256(raw)).unwrap();
         }
-        (fs::read_dir(layout.data().join("sha256")).unwrap().count(), crate::disk::SYNCED.get() - before)
+        (fs::read_dir(layout.data().join("sha256")).unwrap().count(), crate::disk::DIRECTORY_SYNCS.get() - before)
     }
 
     #[test]
-    fn few_blobs_make_few_directories_and_many_make_few_syncs() {
+    fn prefix_directories_are_batched_after_threshold() {
         let (_root, layout) = empty();
-        assert_eq!(needed(&layout, 0..8), (8, 8));
-        assert_eq!(needed(&layout, 0..64), (64, 1));
-        assert_eq!(needed(&layout, 4095..4096), (65, 1));
+        assert_eq!(request_prefixes(&layout, 0..8), (8, 8));
+        assert_eq!(request_prefixes(&layout, 0..64), (64, 1));
+        assert_eq!(request_prefixes(&layout, 4095..4096), (65, 1));
     }
 
     #[test]
-    fn directories_made_ahead_cost_a_process_one_sync_and_the_rest_come_with_their_blobs() {
+    fn precreated_directories_need_one_sync_per_process() {
         let (root, layout) = empty();
         let mut time = 0..100;
         layout.make_prefixes(|| time.next().is_some()).unwrap();
         let layout = Layout::new(root.path());
-        // Whoever made them may have died before the sync.
-        assert_eq!(needed(&layout, 0..100), (100, 1));
-        assert_eq!(needed(&layout, 100..128), (128, 1));
+        // One sync is needed, because the earlier process may have crashed before its own.
+        assert_eq!(request_prefixes(&layout, 0..100), (100, 1));
+        assert_eq!(request_prefixes(&layout, 100..128), (128, 1));
     }
 
     #[test]
-    fn staged_names_read_back() {
+    fn staging_names_round_trip() {
         let session = SessionKey([0x5A; 16]);
         let layout = Layout::new(Path::new("/r"));
         let uuid = "5a5a5a5a-5a5a-5a5a-5a5a-5a5a5a5a5a5a";
         assert_eq!(layout.upload(session), Path::new("/r/staging").join(uuid));
-        assert_eq!(parse_staged(uuid), Staged::Upload(session));
-        assert_eq!(parse_staged(&format!("{uuid}.record")), Staged::Record(session));
-        assert_eq!(parse_staged("fetch-sha256-00"), Staged::Fetch);
+        assert_eq!(parse_staged(uuid), StagingName::Upload(session));
+        assert_eq!(parse_staged(&format!("{uuid}.record")), StagingName::Record(session));
+        assert_eq!(parse_staged("fetch-sha256-00"), StagingName::Fetch);
         for foreign in ["", "x", "5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a", ".record"] {
-            assert_eq!(parse_staged(foreign), Staged::Foreign, "{foreign}");
+            assert_eq!(parse_staged(foreign), StagingName::Foreign, "{foreign}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Files that may lose their name while they are open.
+//! Closes large deleted files in the background.
 //!
-//! The blocks of a deleted file are freed by its last `close`, which takes half a second a GiB on a disk that is told of them
-//! (`discard`). Whoever holds it last is often an async task, and often has an answer to send.
+//! The last `close` of a deleted file frees its blocks, which takes half a second per GiB on a file system mounted with
+//! `discard`. The last owner is often an async task that has a response to send.
 
 use std::fs::File;
 use std::io;
@@ -9,19 +9,19 @@ use std::ops::{Deref, Range};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, LazyLock};
 
-use runtime::Threads;
+use runtime::ThreadPool;
 use tokio::sync::Semaphore;
 
 use super::source::Source;
 
-/// Files that wait to be closed. Beyond that whoever has one closes it: a disk that frees too slowly holds up those who fill it.
+/// The limit of the close queue. Beyond it files are closed inline, so a slow disk applies backpressure.
 const WAITING_MAX: usize = 64;
-/// What is no larger is freed within a millisecond. Unit: bytes.
+/// Files up to this size are freed within a millisecond.
 const LARGE_BYTES: u64 = 1024 * 1024;
 
 static CLOSER: LazyLock<Closer> = LazyLock::new(|| Closer::new(WAITING_MAX));
 
-/// A file that is closed on a thread of its own when it is large and was deleted.
+/// A file that is closed on a background thread if it is large and deleted.
 #[derive(Debug)]
 pub(crate) struct OpenFile(Option<File>);
 
@@ -32,7 +32,7 @@ impl From<File> for OpenFile {
 }
 
 impl OpenFile {
-    /// A file that has so many bytes for good: a small one is spared the look at its end.
+    /// Wraps a file of fixed size. A small file is not wrapped, which saves an `fstat` on drop.
     pub(crate) fn source(file: File, size: u64) -> Box<dyn Source> {
         if size > LARGE_BYTES { Box::new(OpenFile::from(file)) } else { Box::new(file) }
     }
@@ -42,7 +42,7 @@ impl Deref for OpenFile {
     type Target = File;
 
     fn deref(&self) -> &File {
-        self.0.as_ref().expect("it is there until it is dropped")
+        self.0.as_ref().expect("the file is only taken in drop")
     }
 }
 
@@ -55,32 +55,32 @@ impl Drop for OpenFile {
 }
 
 impl Source for OpenFile {
-    fn read_exact_at(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
-        Source::read_exact_at(&**self, bytes, at)
+    fn read_exact_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        Source::read_exact_at(&**self, bytes, offset)
     }
 
-    fn forget(&self, range: &Range<u64>) {
-        Source::forget(&**self, range);
+    fn drop_cache(&self, range: &Range<u64>) {
+        Source::drop_cache(&**self, range);
     }
 }
 
-/// Nothing waits for it: what it has not closed is closed with the process.
+/// Shutdown does not wait for the queue, because process exit closes all files.
 struct Closer {
-    /// Not those of the store, where a long close would count as a disk that hangs.
-    threads: Threads,
-    room: Arc<Semaphore>,
+    /// Separate from the store's pool, where a slow close would count as a disk stall.
+    threads: ThreadPool,
+    slots: Arc<Semaphore>,
 }
 
 impl Closer {
     fn new(waiting_max: usize) -> Self {
-        Closer { threads: Threads::batched("blob close", 1), room: Arc::new(Semaphore::new(waiting_max)) }
+        Closer { threads: ThreadPool::batched("blob close", 1), slots: Arc::new(Semaphore::new(waiting_max)) }
     }
 
     fn close(&self, file: File) {
-        if file.metadata().is_ok_and(|found| found.nlink() == 0 && found.len() > LARGE_BYTES)
-            && let Ok(room) = Arc::clone(&self.room).try_acquire_owned()
+        if file.metadata().is_ok_and(|metadata| metadata.nlink() == 0 && metadata.len() > LARGE_BYTES)
+            && let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned()
         {
-            drop(self.threads.start(move || drop((file, room))));
+            drop(self.threads.start(move || drop((file, slot))));
         }
     }
 }
@@ -92,19 +92,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_large_deleted_files_are_closed_elsewhere_and_only_so_many() {
+    async fn only_large_deleted_files_are_queued_up_to_the_limit() {
         let directory = tempfile::tempdir().unwrap();
-        let below = directory.path().canonicalize().unwrap();
+        let root = directory.path().canonicalize().unwrap();
         let open = || {
             let targets = fs::read_dir("/proc/self/fd").unwrap().filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
-            targets.filter_map(|path| Some(path.strip_prefix(&below).ok()?.to_str()?.to_owned())).collect::<Vec<_>>()
+            targets.filter_map(|path| Some(path.strip_prefix(&root).ok()?.to_str()?.to_owned())).collect::<Vec<_>>()
         };
         let closer = Closer::new(1);
         let close = |name: &str, bytes: u64, is_deleted: bool| {
-            let file = File::create(below.join(name)).unwrap();
+            let file = File::create(root.join(name)).unwrap();
             file.set_len(bytes).unwrap();
             if is_deleted {
-                fs::remove_file(below.join(name)).unwrap();
+                fs::remove_file(root.join(name)).unwrap();
             }
             closer.close(file);
         };
@@ -117,6 +117,6 @@ mod tests {
         assert_eq!(open(), ["large (deleted)"]);
         drop(release);
         closer.threads.start(|| ()).await.unwrap();
-        assert_eq!((open(), closer.room.available_permits()), (Vec::new(), 1));
+        assert_eq!((open(), closer.slots.available_permits()), (Vec::new(), 1));
     }
 }

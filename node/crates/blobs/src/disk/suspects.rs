@@ -1,108 +1,100 @@
-//! Suspect copies: damaged, and kept where they are, because no other store is known to hold their blob.
+//! Tracks suspect replicas: corrupt replicas that stay in service because no other store is known to hold the blob.
 //!
-//! Each has an empty file below `suspect/`, so that it is still known after a restart. A mark says nothing about which
-//! bytes are good: that is found at every read, group by group. Memory knows of it first: the disk may be slow, or full.
+//! Each has an empty marker file in `suspect/`, which survives restarts. A marker does not say which chunks are intact;
+//! every read verifies that. A replica is marked in memory first, because the disk may be slow or full.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use domain::{CopyId, Digest};
+use domain::{Digest, ReplicaId};
+use parking_lot::Mutex;
 
-use super::files::{if_there, make_directory, sync_directory};
-use super::layout::{Layout, parse_marked};
+use super::files::{if_exists, make_directory, sync_directory};
+use super::layout::{Layout, parse_suspect};
 
-/// Most copies that are marked. More than that is a lost disk: the rest is kept all the same, and not listed.
+/// More suspects than this mean a failed disk. Further ones are kept, but not listed.
 const MARKED_MAX: usize = 10_000;
 
-/// Where a mark is.
 #[derive(Debug, PartialEq)]
-enum Mark {
-    /// In memory, and on its way to the disk. Its copy is pinned meanwhile: whoever was told of it could not give it up.
+enum MarkerState {
+    /// The marker file is being written. The replica is pinned meanwhile, so it is not listed: a caller could not
+    /// discard it.
     Writing,
-    /// In memory only: the disk did not take it.
-    Unwritten,
+    /// Writing the marker file failed.
+    MemoryOnly,
     Durable,
 }
 
-type Marked = BTreeMap<(Digest, CopyId), Mark>;
+type MarkerMap = BTreeMap<(Digest, ReplicaId), MarkerState>;
 
-/// The copies marked as suspect.
 #[derive(Debug)]
 pub(crate) struct Suspects {
     layout: Layout,
-    marked: Mutex<Marked>,
+    marked: Mutex<MarkerMap>,
 }
 
 impl Suspects {
-    /// Reads the marks of a store. Blocks.
+    /// Loads the marker files. Blocks.
     pub(crate) fn open(layout: &Layout) -> io::Result<Self> {
-        let mut marked = Marked::new();
-        // Made with the first mark.
-        if let Some(entries) = if_there(fs::read_dir(layout.suspect()))? {
-            for entry in entries.take(MARKED_MAX) {
-                marked.extend(entry?.file_name().to_str().and_then(parse_marked).map(|copy| (copy, Mark::Durable)));
-            }
+        let mut marked = MarkerMap::new();
+        // The directory is created with the first marker.
+        for entry in if_exists(fs::read_dir(layout.suspect()))?.into_iter().flatten().take(MARKED_MAX) {
+            marked.extend(entry?.file_name().to_str().and_then(parse_suspect).map(|key| (key, MarkerState::Durable)));
         }
         Ok(Suspects { layout: layout.clone(), marked: Mutex::new(marked) })
     }
 
-    fn marked(&self) -> MutexGuard<'_, Marked> {
-        self.marked.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The suspects in key order, except those whose marker is still being written.
+    pub(crate) fn list(&self) -> Vec<(Digest, ReplicaId)> {
+        self.marked.lock().iter().filter(|(_, mark)| **mark != MarkerState::Writing).map(|(copy, _)| *copy).collect()
     }
 
-    /// All that are marked, in key order, but for those whose first writing has not ended.
-    pub(crate) fn all(&self) -> Vec<(Digest, CopyId)> {
-        self.marked().iter().filter(|(_, mark)| **mark != Mark::Writing).map(|(copy, _)| *copy).collect()
+    pub(crate) fn contains(&self, digest: Digest, copy: ReplicaId) -> bool {
+        self.marked.lock().contains_key(&(digest, copy))
     }
 
-    pub(crate) fn has(&self, digest: Digest, copy: CopyId) -> bool {
-        self.marked().contains_key(&(digest, copy))
-    }
-
-    /// Whether a copy is marked, or there would be no room for its mark.
-    pub(crate) fn may_have(&self, digest: Digest, copy: CopyId) -> bool {
-        let marked = self.marked();
+    /// True if the replica is marked, or if the list is full and might have missed it.
+    pub(crate) fn may_contain(&self, digest: Digest, copy: ReplicaId) -> bool {
+        let marked = self.marked.lock();
         marked.contains_key(&(digest, copy)) || marked.len() >= MARKED_MAX
     }
 
-    /// Marks a copy, in memory.
-    pub(crate) fn mark(&self, digest: Digest, copy: CopyId) {
-        let mut marked = self.marked();
+    /// Marks a replica in memory only.
+    pub(crate) fn mark(&self, digest: Digest, copy: ReplicaId) {
+        let mut marked = self.marked.lock();
         if marked.len() < MARKED_MAX {
-            marked.entry((digest, copy)).or_insert(Mark::Writing);
+            marked.entry((digest, copy)).or_insert(MarkerState::Writing);
         }
     }
 
-    /// Makes the mark of a copy durable, if it has one. Blocks.
-    pub(crate) fn persist(&self, digest: Digest, copy: CopyId) -> io::Result<()> {
-        if matches!(self.marked().get(&(digest, copy)), None | Some(Mark::Durable)) {
+    /// Writes the marker file of a marked replica. Blocks.
+    pub(crate) fn persist(&self, digest: Digest, copy: ReplicaId) -> io::Result<()> {
+        if matches!(self.marked.lock().get(&(digest, copy)), None | Some(MarkerState::Durable)) {
             return Ok(());
         }
         make_directory(&self.layout.suspect())?;
         sync_directory(self.layout.root())?;
-        File::create(self.layout.marked(&digest, copy))?;
+        File::create(self.layout.suspect_marker(&digest, copy))?;
         sync_directory(&self.layout.suspect())?;
-        self.marked().insert((digest, copy), Mark::Durable);
+        self.marked.lock().insert((digest, copy), MarkerState::Durable);
         Ok(())
     }
 
-    /// Notes that a mark did not come to the disk.
-    pub(crate) fn unwritten(&self, digest: Digest, copy: CopyId) {
-        if let Some(mark @ Mark::Writing) = self.marked().get_mut(&(digest, copy)) {
-            *mark = Mark::Unwritten;
+    pub(crate) fn record_persist_failure(&self, digest: Digest, copy: ReplicaId) {
+        if let Some(mark @ MarkerState::Writing) = self.marked.lock().get_mut(&(digest, copy)) {
+            *mark = MarkerState::MemoryOnly;
         }
     }
 
-    /// Takes a mark away, durably: the copy is whole, or gone. Blocks.
-    pub(crate) fn clear(&self, digest: Digest, copy: CopyId) -> io::Result<()> {
-        if !self.marked().contains_key(&(digest, copy)) {
+    /// Durably unmarks a replica that is intact again or deleted. Blocks.
+    pub(crate) fn clear(&self, digest: Digest, copy: ReplicaId) -> io::Result<()> {
+        if !self.contains(digest, copy) {
             return Ok(());
         }
-        if_there(fs::remove_file(self.layout.marked(&digest, copy)))?;
-        if_there(sync_directory(&self.layout.suspect()))?;
-        self.marked().remove(&(digest, copy));
+        if_exists(fs::remove_file(self.layout.suspect_marker(&digest, copy)))?;
+        if_exists(sync_directory(&self.layout.suspect()))?;
+        self.marked.lock().remove(&(digest, copy));
         Ok(())
     }
 }
@@ -112,18 +104,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_copy_may_be_damaged_where_no_more_can_be_marked() {
+    fn full_list_treats_every_replica_as_suspect() {
         let directory = tempfile::tempdir().unwrap();
         let suspects = Suspects::open(&Layout::new(directory.path())).unwrap();
-        let (digest, copy) = (Digest::Sha256([1; 32]), |number: usize| CopyId((number as u128).to_be_bytes()));
+        let (digest, copy) = (Digest::Sha256([1; 32]), |number: usize| ReplicaId((number as u128).to_be_bytes()));
         for number in 0..MARKED_MAX {
-            assert!(!suspects.may_have(digest, copy(number)));
+            assert!(!suspects.may_contain(digest, copy(number)));
             suspects.mark(digest, copy(number));
-            assert!(suspects.may_have(digest, copy(number)), "before it is written");
+            assert!(suspects.may_contain(digest, copy(number)), "a mark applies before it is persisted");
         }
         suspects.mark(digest, copy(MARKED_MAX));
-        assert!(suspects.may_have(digest, copy(MARKED_MAX)));
-        assert_eq!(suspects.marked().len(), MARKED_MAX);
-        suspects.clear(digest, copy(0)).expect("no mark was ever written");
+        assert!(suspects.may_contain(digest, copy(MARKED_MAX)));
+        assert_eq!(suspects.marked.lock().len(), MARKED_MAX);
+        suspects.clear(digest, copy(0)).expect("clearing succeeds without a marker file");
     }
 }

@@ -1,262 +1,221 @@
-//! Reads for clients and peers, who may take nothing for as long as their door lets them.
+//! Streams blobs within a memory budget, because clients and peers may stall until their connection times out.
 //!
-//! What lies ready for all of them together is bounded. While there is room a reader has whole groups, one with its
-//! client and one read ahead; without room it goes on in slices, each cut from a group that is read and checked for it,
-//! so that readers that stand still make others slower and never stop them.
+//! While the budget allows, a reader buffers whole chunks and reads ahead. Otherwise it continues in small slices, and
+//! reads and verifies a whole chunk for each slice. Stalled readers therefore slow others down, but never block them.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use domain::limits::GROUP_BYTES;
-use domain::{Blake3Root, ByteRange, Digest};
+use domain::ByteRange;
+use domain::limits::HASH_CHUNK_BYTES;
 use futures_util::{StreamExt, stream};
-use runtime::Threads;
-use runtime::threads::Running;
+use runtime::ThreadPool;
+use runtime::threads::JobHandle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::copy::{OpenCopy, part_of};
-use crate::hash::group_range;
-use crate::memory::{Buffers, counted};
-use crate::model::{ByteStream, ReadError, Stored};
+use super::replica::{OpenReplica, Pieces, slice_chunk};
+use crate::buffers::{BufferPool, with_permit};
+use crate::hash::chunk_range;
+use crate::model::{ByteStream, ReadError, ReplicaDescriptor};
 use crate::store::Store;
 
-/// What a reader without room has with its client. Unit: bytes.
+/// The most that a reader buffers when the budget is exhausted.
 const SLICE_BYTES: u64 = 64 * 1024;
-/// Groups that readers without room have in memory at once to cut their slices from.
-const CUTS: usize = 8;
+/// Concurrent chunk reads outside the budget, for readers that get slices.
+const SLICE_READS_MAX: usize = 8;
 
-/// Memory of all reads of one kind.
+/// The memory budget of all client reads, or of all peer reads.
 #[derive(Debug)]
-pub(crate) struct Budget {
-    /// Unit: bytes.
+pub(crate) struct ReadBudget {
+    /// One permit per byte.
     free: Arc<Semaphore>,
     bytes: usize,
-    cuts: Arc<Semaphore>,
-    /// What it is spent on: a block is what leaves in one piece.
-    buffers: Arc<Buffers>,
-    /// What is read of a bucket stays on the disk.
-    keeps: bool,
+    slice_permits: Arc<Semaphore>,
+    /// Its block size determines the size of the streamed pieces.
+    pub(crate) buffers: Arc<BufferPool>,
+    /// Whether data read from a bucket is cached on local disk.
+    caches_bucket_reads: bool,
 }
 
-impl Budget {
-    pub(crate) fn new(bytes: usize, buffers: Arc<Buffers>) -> Self {
+impl ReadBudget {
+    pub(crate) fn new(bytes: usize, buffers: Arc<BufferPool>, caches_bucket_reads: bool) -> Self {
         let bytes = bytes.min(Semaphore::MAX_PERMITS);
-        Budget {
-            free: Arc::new(Semaphore::new(bytes)),
-            bytes,
-            cuts: Arc::new(Semaphore::new(CUTS)),
-            buffers,
-            keeps: false,
-        }
+        let slice_permits = Arc::new(Semaphore::new(SLICE_READS_MAX));
+        ReadBudget { free: Arc::new(Semaphore::new(bytes)), bytes, slice_permits, buffers, caches_bucket_reads }
     }
 
-    pub(crate) fn keeping(self, keeps: bool) -> Self {
-        Budget { keeps, ..self }
-    }
-
-    fn take(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
+    fn try_acquire(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
         let bytes = u32::try_from(bytes).ok()?;
         self.free.clone().try_acquire_many_owned(bytes).ok()
     }
 
-    /// Room for so many bytes; none when too many clients stand still with theirs.
-    pub(crate) fn room(&self, bytes: u64) -> Option<Room> {
-        self.take(bytes).map(Room)
+    /// None if the budget is exhausted.
+    pub(crate) fn try_reserve(&self, bytes: u64) -> Option<ReadReservation> {
+        self.try_acquire(bytes).map(ReadReservation)
     }
 
-    /// Hands on what `read` gets of a group of so many bytes that is read elsewhere; without room only a slice of it, in
-    /// memory of its own, for a view would keep the group.
-    pub(crate) async fn hand_on(
+    /// Charges an external read of one chunk to the budget. If the budget is exhausted, returns only the first slice,
+    /// copied so that the chunk's memory is freed.
+    pub(crate) async fn read_within_budget(
         &self,
-        group_bytes: u64,
+        chunk_bytes: u64,
         read: impl Future<Output = Result<Bytes, ReadError>>,
     ) -> Result<Bytes, ReadError> {
-        if let Some(room) = self.room(group_bytes) {
-            return Ok(room.hold(read.await?));
+        if let Some(reservation) = self.try_reserve(chunk_bytes) {
+            return Ok(reservation.attach(read.await?));
         }
-        let turn = self.cuts.acquire().await;
-        let _turn = turn.map_err(|error| ReadError::Storage { detail: error.to_string() })?;
-        let whole = read.await?;
-        let length = usize::try_from(SLICE_BYTES).unwrap_or(usize::MAX).min(whole.len());
-        Ok(Bytes::copy_from_slice(&whole[..length]))
+        let _permit = self.slice_permits.acquire().await.map_err(ReadError::storage)?;
+        let data = read.await?;
+        let length = usize::try_from(SLICE_BYTES).unwrap_or(usize::MAX).min(data.len());
+        Ok(Bytes::copy_from_slice(&data[..length]))
     }
 
-    /// Whether there is enough for bytes that nobody asked for yet.
-    fn is_ample(&self) -> bool {
+    /// Read-ahead is allowed while more than half of the budget is free.
+    fn allows_read_ahead(&self) -> bool {
         self.free.available_permits() > self.bytes / 2
     }
 }
 
-/// A part of the memory of reads, given back when dropped.
+/// A reservation from a read memory budget, released on drop.
 #[derive(Debug)]
-pub struct Room(OwnedSemaphorePermit);
+pub struct ReadReservation(OwnedSemaphorePermit);
 
-impl Room {
-    /// Keeps the room until the last slice of these bytes has gone.
-    pub fn hold(self, bytes: Bytes) -> Bytes {
-        counted(bytes, self.0)
+impl ReadReservation {
+    /// Keeps the reservation until the last slice of `bytes` is dropped.
+    pub fn attach(self, bytes: Bytes) -> Bytes {
+        with_permit(bytes, self.0)
     }
 }
 
-/// What a group has of a range, in pieces.
-type Pieces = Result<Vec<Bytes>, ReadError>;
-
 struct Reader {
-    threads: Threads,
-    budget: Arc<Budget>,
-    copy: Arc<OpenCopy>,
-    /// What was not read yet.
+    threads: ThreadPool,
+    budget: Arc<ReadBudget>,
+    source: Arc<OpenReplica>,
+    /// The range that remains to be read.
     wanted: Range<u64>,
-    /// What was read and not handed out yet.
+    /// Verified data that has not been yielded yet.
     ready: VecDeque<Bytes>,
-    /// Stretches of whole groups that are being read, the next one first.
-    ahead: VecDeque<Running<Pieces>>,
-    /// Where they end.
-    begun: u64,
+    /// Reads in flight, in order.
+    in_flight: VecDeque<JobHandle<Pieces>>,
+    /// The end offset of the reads in flight.
+    read_ahead_end: u64,
 }
 
 /// See [`crate::Handle::read`].
 pub(crate) async fn read(
     store: &Arc<Store>,
-    budget: &Arc<Budget>,
-    stored: Stored,
+    budget: &Arc<ReadBudget>,
+    replica: ReplicaDescriptor,
     range: ByteRange,
 ) -> Result<ByteStream<ReadError>, ReadError> {
-    let wanted = range.start..range.end.min(stored.size);
-    let group = group_range(stored.size, wanted.start / GROUP_BYTES as u64);
-    let share = if wanted.is_empty() { None } else { budget.take(group.end - group.start) };
-    if let Some(whole) =
-        share.is_some().then(|| store.hot.get(stored.copy, wanted.start / GROUP_BYTES as u64)).flatten()
-        && wanted.end <= group.end
+    let wanted = range.start..range.end.min(replica.size);
+    let chunk = chunk_range(replica.size, wanted.start / HASH_CHUNK_BYTES as u64);
+    let permit = if wanted.is_empty() { None } else { budget.try_acquire(chunk.end - chunk.start) };
+    if permit.is_some()
+        && let Some(data) = store.chunk_cache.get(replica.copy, wanted.start / HASH_CHUNK_BYTES as u64)
+        && wanted.end <= chunk.end
     {
-        let part = part_of(&whole, &group, &wanted, share);
+        let part = slice_chunk(&data, &chunk, &wanted, permit);
         return Ok(stream::iter([Ok(part)]).boxed());
     }
-    let (buffers, keeps) = (Arc::clone(&budget.buffers), budget.keeps);
-    // In one step, for each costs a small blob more than its bytes do.
-    let opened = store.work(move |store| {
-        let copy = OpenCopy::open(store, buffers, stored, keeps)?;
-        let first = share.map_or(Ok(Vec::new()), |share| copy.pieces(&wanted, Some(share)))?;
-        Ok::<_, ReadError>((copy, first))
+    let (buffers, caches_bucket_reads) = (Arc::clone(&budget.buffers), budget.caches_bucket_reads);
+    // Open and read in one job. For a small blob, a thread handoff costs more than the read.
+    let opened = store.run(move |store| {
+        let source = OpenReplica::open(store, buffers, replica, caches_bucket_reads)?;
+        let first = permit.map_or(Ok(Vec::new()), |permit| source.read_chunk(&wanted, Some(permit)))?;
+        Ok::<_, ReadError>((source, first))
     });
-    let (copy, first) = opened.await??;
-    stream(store, budget, copy, range, first).await
+    let (source, first) = opened.await??;
+    stream(store, budget, source, range, first).await
 }
 
-/// See [`crate::Handle::read_passing`].
-pub(crate) async fn read_passing(
-    store: &Arc<Store>,
-    budget: &Arc<Budget>,
-    (digest, size, root): (Digest, u64, Blake3Root),
-    range: ByteRange,
-) -> Option<ByteStream<ReadError>> {
-    let copy = OpenCopy::passing(store, Arc::clone(&budget.buffers), digest, size, root).await?;
-    stream(store, budget, copy, range, Vec::new()).await.ok()
-}
-
-async fn stream(
+/// Streams a range of an open replica. `first` is the start of the range, if it has been read already.
+pub(crate) async fn stream(
     store: &Store,
-    budget: &Arc<Budget>,
-    copy: OpenCopy,
+    budget: &Arc<ReadBudget>,
+    source: OpenReplica,
     range: ByteRange,
     first: Vec<Bytes>,
 ) -> Result<ByteStream<ReadError>, ReadError> {
-    let copy = Arc::new(copy);
-    let wanted = range.start..range.end.min(copy.size());
+    let source = Arc::new(source);
+    let wanted = range.start..range.end.min(source.size());
     if wanted.is_empty() {
         return Ok(stream::empty().boxed());
     }
-    let (threads, budget, begun) = (store.threads.clone(), Arc::clone(budget), wanted.start);
-    let mut reader = Reader { threads, budget, copy, wanted, ready: VecDeque::new(), ahead: VecDeque::new(), begun };
+    let (threads, budget, read_ahead_end) = (store.threads.clone(), Arc::clone(budget), wanted.start);
+    let mut reader =
+        Reader { threads, budget, source, wanted, ready: VecDeque::new(), in_flight: VecDeque::new(), read_ahead_end };
     if first.is_empty() {
         reader.load().await?;
     } else {
-        reader.take(first);
+        reader.push_ready(first);
     }
-    // Nothing follows damage: the body must break off, not go on behind a hole.
-    let pieces = stream::unfold(Some(reader), |reader| async move {
-        let mut reader = reader?;
-        match reader.next().await? {
-            Ok(piece) => Some((Ok(piece), Some(reader))),
-            Err(error) => Some((Err(error), None)),
+    // `try_unfold` ends the stream after an error, so that the body cannot continue past a gap.
+    let pieces = stream::try_unfold(reader, |mut reader| async move {
+        if reader.ready.is_empty() && !reader.wanted.is_empty() {
+            reader.load().await?;
         }
+        Ok::<_, ReadError>(reader.ready.pop_front().map(|piece| (piece, reader)))
     });
     Ok(pieces.boxed())
 }
 
 impl Reader {
-    async fn next(&mut self) -> Option<Result<Bytes, ReadError>> {
-        if self.ready.is_empty()
-            && !self.wanted.is_empty()
-            && let Err(error) = self.load().await
-        {
-            return Some(Err(error));
-        }
-        self.ready.pop_front().map(Ok)
-    }
-
-    /// Makes the next group ready, or a slice of it, and begins to read ahead.
+    /// Buffers the next chunk or slice, and starts read-ahead.
     async fn load(&mut self) -> Result<(), ReadError> {
-        if self.ahead.is_empty()
-            && let Some(whole) = self.copy.in_memory(self.wanted.start)
-            && let Some(share) = self.budget.take(whole.len() as u64)
+        if self.in_flight.is_empty()
+            && let Some(data) = self.source.cached_chunk(self.wanted.start)
+            && let Some(permit) = self.budget.try_acquire(data.len() as u64)
         {
-            self.take(vec![part_of(&whole, &self.copy.group_at(self.wanted.start), &self.wanted, Some(share))]);
+            let chunk = self.source.chunk_at(self.wanted.start);
+            self.push_ready(vec![slice_chunk(&data, &chunk, &self.wanted, Some(permit))]);
             return Ok(());
         }
-        let reading = match self.ahead.pop_front() {
+        let reading = match self.in_flight.pop_front() {
             Some(reading) => reading,
-            None => self.begin().await?,
+            None => self.start_next_read().await?,
         };
-        let pieces = reading.await.map_err(|error| ReadError::Storage { detail: error.to_string() })??;
-        self.take(pieces);
+        let pieces = reading.await.map_err(ReadError::storage)??;
+        self.push_ready(pieces);
         Ok(())
     }
 
-    /// Has what was read ready for whoever asks, and begins to read what follows.
-    fn take(&mut self, pieces: Vec<Bytes>) {
+    /// Buffers `pieces`, and starts read-ahead.
+    fn push_ready(&mut self, pieces: Vec<Bytes>) {
         self.ready = pieces.into();
         self.wanted.start += self.ready.iter().map(|piece| piece.len() as u64).sum::<u64>();
-        self.begun = self.begun.max(self.wanted.start);
-        while self.ahead.len() < self.copy.ahead() && self.begun < self.wanted.end && self.budget.is_ample() {
-            if self.ahead.is_empty() && self.copy.in_memory(self.begun).is_some() {
-                // No thread is needed for that.
+        self.read_ahead_end = self.read_ahead_end.max(self.wanted.start);
+        while self.in_flight.len() < self.source.read_concurrency
+            && self.read_ahead_end < self.wanted.end
+            && self.budget.allows_read_ahead()
+        {
+            if self.in_flight.is_empty() && self.source.cached_chunk(self.read_ahead_end).is_some() {
+                // A cached chunk needs no read-ahead.
                 break;
             }
-            let stretch = self.copy.stretch(&(self.begun..self.wanted.end));
-            let Some(share) = self.budget.take(stretch.end - stretch.start) else { break };
-            let (copy, wanted) = (Arc::clone(&self.copy), self.begun..self.wanted.end);
-            self.ahead.push_back(self.threads.start(move || copy.pieces_ahead(&wanted, share)));
-            self.begun = stretch.end;
+            let range = self.source.request_range(&(self.read_ahead_end..self.wanted.end));
+            let Some(permit) = self.budget.try_acquire(range.end - range.start) else { break };
+            let (source, wanted) = (Arc::clone(&self.source), self.read_ahead_end..self.wanted.end);
+            self.in_flight.push_back(self.threads.start(move || source.read_until(&wanted, range.end, Some(permit))));
+            self.read_ahead_end = range.end;
         }
     }
 
-    /// Begins to read what comes next, as much as there is room for.
-    async fn begin(&self) -> Result<Running<Pieces>, ReadError> {
-        if let Some(share) = self.budget.take(self.group_bytes(self.wanted.start)) {
-            return Ok(self.whole(self.wanted.start, share));
+    /// Starts reading the next chunk, or only a slice if the budget is exhausted.
+    async fn start_next_read(&self) -> Result<JobHandle<Pieces>, ReadError> {
+        let (source, wanted) = (Arc::clone(&self.source), self.wanted.clone());
+        let chunk = source.chunk_at(wanted.start);
+        if let Some(permit) = self.budget.try_acquire(chunk.end - chunk.start) {
+            return Ok(self.threads.start(move || source.read_chunk(&wanted, Some(permit))));
         }
-        let turn = self.budget.cuts.clone().acquire_owned().await;
-        let turn = turn.map_err(|error| ReadError::Storage { detail: error.to_string() })?;
-        let (copy, wanted) = (Arc::clone(&self.copy), self.wanted.clone());
+        let permit = self.budget.slice_permits.clone().acquire_owned().await.map_err(ReadError::storage)?;
         Ok(self.threads.start(move || {
-            let _turn = turn;
+            let _permit = permit;
             let slice = wanted.start..wanted.end.min(wanted.start + SLICE_BYTES);
-            // A copy of its own: a view of the group's blocks would keep them.
-            Ok(vec![Bytes::from(copy.pieces(&slice, None)?.concat())])
+            // Copy, so that the chunk's blocks return to the pool.
+            Ok(vec![Bytes::from(source.read_chunk(&slice, None)?.concat())])
         }))
-    }
-
-    /// Begins to read what is wanted of the group at an offset.
-    fn whole(&self, from: u64, share: OwnedSemaphorePermit) -> Running<Pieces> {
-        let (copy, wanted) = (Arc::clone(&self.copy), from..self.wanted.end);
-        self.threads.start(move || copy.pieces(&wanted, Some(share)))
-    }
-
-    fn group_bytes(&self, at: u64) -> u64 {
-        let group = self.copy.group_at(at);
-        group.end - group.start
     }
 }

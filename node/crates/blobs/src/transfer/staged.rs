@@ -1,93 +1,92 @@
-//! The staging file of a transfer, and reading behind its writer.
+//! Reads a transfer's staging file while it is being written.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use domain::ByteRange;
-use runtime::Threads;
-use runtime::threads::Running;
+use parking_lot::Mutex;
+use runtime::ThreadPool;
 
-use crate::disk::{OpenFile, Source, look_twice};
-use crate::hash::{Groups, group_range};
+use crate::disk::{OpenFile, Source, read_with_uncached_retry};
+use crate::hash::{ChunkHashes, chunk_range};
 use crate::model::ReadError;
 
 /// The staging file, shared with readers.
 #[derive(Debug)]
-pub(super) struct Staged {
-    pub(super) threads: Threads,
+pub(super) struct StagingFile {
+    pub(super) threads: ThreadPool,
     pub(super) file: Arc<OpenFile>,
-    pub(super) groups: Groups,
+    pub(super) hashes: ChunkHashes,
     pub(super) written: AtomicU64,
 }
 
-/// Reads verified bytes of a staging file. A clone shares the group that was read last.
+/// Reads verified data from a staging file. Clones share a cache of the last chunk read.
 #[derive(Clone, Debug)]
 pub struct StagedReader {
-    pub(super) staged: Arc<Staged>,
+    pub(super) staged: Arc<StagingFile>,
     pub(super) last: Arc<Mutex<Option<(u64, Bytes)>>>,
 }
 
 impl StagedReader {
-    /// Memory that a read takes, however little of its group is asked for. Unit: bytes.
-    pub(crate) fn group_bytes(&self) -> u64 {
-        self.staged.groups.size().min(domain::limits::GROUP_BYTES as u64)
+    /// The memory that any read uses, because whole chunks are verified.
+    pub(crate) fn chunk_bytes(&self) -> u64 {
+        self.staged.hashes.size().min(domain::limits::HASH_CHUNK_BYTES as u64)
     }
 
-    /// The proved group values of the whole blob, 32 bytes a group.
-    pub fn values(&self) -> Bytes {
-        self.staged.groups.values().clone()
+    /// The blob's verified chunk hashes, 32 bytes each.
+    pub fn chunk_hashes(&self) -> Bytes {
+        self.staged.hashes.as_bytes().clone()
     }
 
-    /// Reads exactly `range`, at most one group long and already written.
+    /// Reads exactly `range`, which must be written already and no longer than one chunk.
     ///
     /// # Errors
-    /// `Missing` for a range that was not written yet; `Damaged` when the disk gave other bytes back.
+    ///
+    /// `Missing` if the range is not written yet. `Corrupt` if it fails verification.
     pub async fn read(&self, range: ByteRange) -> Result<Bytes, ReadError> {
-        let group = domain::limits::GROUP_BYTES as u64;
+        let chunk_bytes = domain::limits::HASH_CHUNK_BYTES as u64;
         if range.start >= range.end {
             return Ok(Bytes::new());
         }
-        if range.end > self.staged.written.load(Ordering::Acquire) || range.bytes() > group {
+        if range.end > self.staged.written.load(Ordering::Acquire) || range.bytes() > chunk_bytes {
             return Err(ReadError::Missing);
         }
-        let (first, last) = (range.start / group, (range.end - 1) / group);
-        let head = self.part(first, range).await?;
+        let (first, last) = (range.start / chunk_bytes, (range.end - 1) / chunk_bytes);
+        let head = self.read_overlap(first, range).await?;
         if first == last {
             return Ok(head);
         }
-        let tail = self.part(last, range).await?;
+        let tail = self.read_overlap(last, range).await?;
         Ok(Bytes::from([head, tail].concat()))
     }
 
-    /// What `range` takes of a group.
-    async fn part(&self, index: u64, range: ByteRange) -> Result<Bytes, ReadError> {
-        let bounds = group_range(self.staged.groups.size(), index);
-        let bytes = self.group(index).await?;
-        let cut = |at: u64| usize::try_from(at.saturating_sub(bounds.start)).unwrap_or(usize::MAX).min(bytes.len());
-        Ok(bytes.slice(cut(range.start)..cut(range.end)))
+    /// The part of a chunk that overlaps `range`.
+    async fn read_overlap(&self, index: u64, range: ByteRange) -> Result<Bytes, ReadError> {
+        let bounds = chunk_range(self.staged.hashes.size(), index);
+        let bytes = self.read_chunk(index).await?;
+        let clamp =
+            |offset: u64| usize::try_from(offset.saturating_sub(bounds.start)).unwrap_or(usize::MAX).min(bytes.len());
+        Ok(bytes.slice(clamp(range.start)..clamp(range.end)))
     }
 
-    async fn group(&self, index: u64) -> Result<Bytes, ReadError> {
-        if let Some((last, bytes)) = &*self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    async fn read_chunk(&self, index: u64) -> Result<Bytes, ReadError> {
+        if let Some((last, bytes)) = &*self.last.lock()
             && *last == index
         {
             return Ok(bytes.clone());
         }
         let staged = Arc::clone(&self.staged);
-        let read: Running<io::Result<Option<Bytes>>> = self.staged.threads.start(move || {
-            let range = group_range(staged.groups.size(), index);
-            let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
-            let looked = look_twice(&*staged.file, &range, || {
-                staged.file.read_exact_at(&mut bytes, range.start)?;
-                Ok(staged.groups.verify(index, &bytes).then_some(()))
-            });
-            looked.map(|looked: Option<()>| looked.map(|()| Bytes::from(bytes)))
+        let read = self.staged.threads.start(move || {
+            let range = chunk_range(staged.hashes.size(), index);
+            read_with_uncached_retry(&*staged.file, &range, || {
+                staged.file.read_range(&range).map(|bytes| staged.hashes.verify(index, &bytes).then_some(bytes))
+            })
         });
-        let damaged = || ReadError::Damaged { detail: format!("group {index} of staging has other bytes") };
-        let bytes = read.await.map_err(io::Error::other)??.ok_or_else(damaged)?;
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some((index, bytes.clone()));
+        let corrupt = || ReadError::Corrupt { detail: format!("staged chunk {index} does not match its hash") };
+        let bytes = read.await.map_err(io::Error::other)??.ok_or_else(corrupt)?;
+        *self.last.lock() = Some((index, bytes.clone()));
         Ok(bytes)
     }
 }

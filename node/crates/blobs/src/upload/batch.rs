@@ -1,8 +1,8 @@
-//! Bytes of uploads in memory: copied into blocks, of which all uploads together have so many.
+//! Buffers upload data in blocks from a budget that all uploads share.
 //!
-//! The copy costs little beside the hashes, and frees the buffer of the connection at once, which then serves for the
-//! next bytes. Each upload has its share of the blocks, and none while it waits: neither for bytes of its client, once
-//! another upload wants a block, nor for a block.
+//! Copying into a block is cheap compared with hashing, and frees the connection's buffer early. Each upload gets a
+//! fair share of the blocks. An upload holds no blocks while it waits for one, and flushes its blocks if its client is
+//! idle while another upload waits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,113 +10,112 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 
-use crate::memory::{BLOCK_BYTES, Block, Buffers};
+use crate::buffers::{BLOCK_BYTES, Block, BufferPool};
 
 /// Batches an upload has in memory: one filling, one hashing or writing.
 const BATCHES: usize = 2;
 /// Blocks in the largest batch.
 const BATCH_BLOCKS_MAX: usize = 4;
 
-/// The blocks of all uploads.
+/// The block budget of all uploads.
 #[derive(Debug)]
-pub(crate) struct UploadBlocks {
+pub(crate) struct UploadBudget {
     free: Arc<Semaphore>,
     count: usize,
     /// Uploads whose bodies are arriving.
     writers: AtomicUsize,
     /// Uploads that wait for a block.
     waiting: watch::Sender<usize>,
-    buffers: Arc<Buffers>,
+    buffers: Arc<BufferPool>,
 }
 
-/// A body that is arriving, counted among those that share the blocks.
-pub(crate) struct Writing<'a>(&'a UploadBlocks);
+/// Counts an upload among the active writers until dropped.
+pub(crate) struct BudgetShare<'a>(&'a UploadBudget);
 
-impl Drop for Writing<'_> {
+impl Drop for BudgetShare<'_> {
     fn drop(&mut self) {
         self.0.writers.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// An upload that waits for a block.
-struct Waiting<'a>(&'a UploadBlocks);
+/// Counts an upload among the waiters until dropped.
+struct WaiterGuard<'a>(&'a UploadBudget);
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.waiting.send_modify(|waiting| *waiting -= 1);
     }
 }
 
-impl UploadBlocks {
-    pub(crate) fn new(bytes: usize, buffers: Arc<Buffers>) -> Self {
+impl UploadBudget {
+    pub(crate) fn new(bytes: usize, buffers: Arc<BufferPool>) -> Self {
         let count = (bytes / BLOCK_BYTES).max(1);
         let (waiting, _) = watch::channel(0);
-        UploadBlocks { free: Arc::new(Semaphore::new(count)), count, writers: AtomicUsize::new(0), waiting, buffers }
+        UploadBudget { free: Arc::new(Semaphore::new(count)), count, writers: AtomicUsize::new(0), waiting, buffers }
     }
 
-    pub(crate) fn begin(&self) -> Writing<'_> {
+    pub(crate) fn join(&self) -> BudgetShare<'_> {
         self.writers.fetch_add(1, Ordering::Relaxed);
-        Writing(self)
+        BudgetShare(self)
     }
 
     fn try_take(&self) -> Option<Block> {
-        let share = Arc::clone(&self.free).try_acquire_owned().ok()?;
+        let permit = Arc::clone(&self.free).try_acquire_owned().ok()?;
         let mut block = self.buffers.take();
-        block.count(Some(share));
+        block.permit = Some(permit);
         Some(block)
     }
 
     async fn take(&self) -> Block {
         self.waiting.send_modify(|waiting| *waiting += 1);
-        let _waiting = Waiting(self);
-        // Never closed.
-        let share = Arc::clone(&self.free).acquire_owned().await.ok();
+        let _waiting = WaiterGuard(self);
+        // The semaphore is never closed.
+        let permit = Arc::clone(&self.free).acquire_owned().await.ok();
         let mut block = self.buffers.take();
-        block.count(share);
+        block.permit = permit;
         block
     }
 
     /// Resolves when an upload waits for a block.
-    pub(crate) async fn are_wanted(&self) {
-        // The sender lives as long as this.
-        let _wanted = self.waiting.subscribe().wait_for(|waiting| *waiting > 0).await.is_ok();
+    pub(crate) async fn wait_for_contention(&self) {
+        // This cannot fail, because `self` owns the sender.
+        let _contended = self.waiting.subscribe().wait_for(|waiting| *waiting > 0).await.is_ok();
     }
 }
 
-impl Writing<'_> {
-    /// Blocks of a fair batch, given who else writes now.
+impl BudgetShare<'_> {
+    /// The fair batch size for the current number of writers.
     fn batch_blocks(&self) -> usize {
         let writers = self.0.writers.load(Ordering::Relaxed).max(1);
         (self.0.count / BATCHES / writers).clamp(1, BATCH_BLOCKS_MAX)
     }
 
-    /// Moves bytes into the batch until they are all in, or it should be pushed: because it has its share, or because
-    /// no block is free and it would keep its own while it waits.
-    pub(crate) async fn fill(&self, batch: &mut Batch, rest: &mut Bytes) -> Filled {
+    /// Moves `rest` into the batch. Returns `Push` early if the batch has reached its fair size, or if no block is
+    /// free, so that the upload does not hold blocks while it waits.
+    pub(crate) async fn fill(&self, batch: &mut Batch, rest: &mut Bytes) -> FillOutcome {
         loop {
             if let Some(last) = batch.blocks.last_mut() {
                 last.add(rest);
             }
             let full = batch.blocks.last().is_none_or(Block::is_full);
             if full && batch.blocks.len() >= self.batch_blocks() {
-                return Filled::Push;
+                return FillOutcome::Push;
             }
             if rest.is_empty() {
-                return Filled::All;
+                return FillOutcome::Consumed;
             }
             match self.0.try_take() {
                 Some(block) => batch.blocks.push(block),
-                None if !batch.blocks.is_empty() => return Filled::Push,
+                None if !batch.blocks.is_empty() => return FillOutcome::Push,
                 None => batch.blocks.push(self.0.take().await),
             }
         }
     }
 }
 
-/// What came of filling a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Filled {
-    All,
+pub(crate) enum FillOutcome {
+    Consumed,
     Push,
 }
 
@@ -131,14 +130,13 @@ impl Batch {
         self.blocks.is_empty()
     }
 
-    /// Unit: bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.blocks.iter().map(|block| block.as_ref().len() as u64).sum()
     }
 
     /// The bytes of a batch that has at most one block.
     pub(crate) fn into_bytes(mut self) -> Bytes {
-        debug_assert!(self.blocks.len() <= 1, "one block is one piece");
+        debug_assert!(self.blocks.len() <= 1, "the batch must have at most one block");
         self.blocks.pop().map(Block::freeze).unwrap_or_default()
     }
 

@@ -1,73 +1,68 @@
-//! A session's record: two checksummed slots in one small file, written in turn.
+//! The durable record of an upload session: two checksummed slots in one file, written alternately.
 //!
-//! A write touches only the older slot and ends with one fdatasync, so a crash at any moment leaves the newer slot of
-//! before. The slots lie 4 KiB apart: no torn page or sector reaches both.
+//! A write replaces the older slot and ends with one fdatasync, so a crash always leaves the previous record intact.
+//! The slots are 4 KiB apart, so a torn page or sector cannot affect both.
 //!
 //! ```text
 //! slot:  version u8 = 1 | sequence u64 | offset u64 | touched_ms u64 | repository length u8 | repository
-//!        | placed u8 (0, 1) [| digest key | size u64 | root 32 | copy 16] | blake3 of all before, first 16 bytes
+//!        | committed u8 (0, 1) [| digest key | size u64 | root 32 | copy 16]
+//!        | first 16 bytes of the BLAKE3 of the preceding fields
 //! ```
-//! Numbers are little-endian. The file is 8 KiB from the start, so that a write changes no metadata.
+//!
+//! Numbers are little-endian. The file is created at its full 8 KiB, so that later writes change no metadata.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 
-use domain::{Blake3Root, CopyId, Digest, RepositoryName};
+use domain::{Blake3Root, Digest, ReplicaId, RepositoryName};
 
 use crate::disk::sync_written;
-use crate::model::PlacedBlob;
+use crate::model::CommittedBlob;
 
 const SLOT_BYTES: usize = 4096;
 const FILE_BYTES: usize = 2 * SLOT_BYTES;
 const VERSION: u8 = 1;
-const SUM_BYTES: usize = 16;
+const CHECKSUM_BYTES: usize = 16;
 
-/// What is durable of a session.
+/// The durable state of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct SessionRecord {
     pub(crate) sequence: u64,
     pub(crate) offset: u64,
-    /// Last progress on the caller's clock; 0 when the caller had none. Unit: milliseconds of cluster time.
+    /// The cluster time of the last progress, or 0 if it was not known yet.
     pub(crate) touched_ms: u64,
     pub(crate) repository: RepositoryName,
-    pub(crate) placed: Option<PlacedBlob>,
+    pub(crate) committed: Option<CommittedBlob>,
 }
 
-impl Record {
-    /// That of a session that begins.
+impl SessionRecord {
     pub(crate) fn new(repository: RepositoryName, touched_ms: u64) -> Self {
-        Record { sequence: 0, offset: 0, touched_ms, repository, placed: None }
+        SessionRecord { sequence: 0, offset: 0, touched_ms, repository, committed: None }
     }
 
-    /// Writes the first record to a new file; the next one makes it durable.
+    /// Writes the first record to a new file without syncing. The next write makes it durable.
     pub(crate) fn create(&self, file: &File) -> io::Result<()> {
         file.write_all_at(&[0; FILE_BYTES], 0)?;
-        file.write_all_at(&self.encode(), self.slot())
+        file.write_all_at(&self.encode(), self.slot_offset())
     }
 
     /// Replaces the older slot, durably. The sequence must be the one after what is stored.
     pub(crate) fn write(&self, file: &File) -> io::Result<()> {
-        file.write_all_at(&self.encode(), self.slot())?;
+        file.write_all_at(&self.encode(), self.slot_offset())?;
         sync_written(file, SLOT_BYTES as u64)
     }
 
-    fn slot(&self) -> u64 {
+    fn slot_offset(&self) -> u64 {
         if self.sequence.is_multiple_of(2) { 0 } else { SLOT_BYTES as u64 }
     }
 
-    /// The record to write next, at a time.
+    /// A copy with the next sequence number and an updated time.
     pub(crate) fn next(&self, now_ms: u64) -> Self {
-        Record { sequence: self.sequence + 1, touched_ms: self.touched_ms.max(now_ms), ..self.clone() }
+        SessionRecord { sequence: self.sequence + 1, touched_ms: self.touched_ms.max(now_ms), ..self.clone() }
     }
 
-    /// Writes to the session's file, durably.
-    pub(crate) fn replace(&self, path: &Path) -> io::Result<()> {
-        self.write(&OpenOptions::new().write(true).open(path)?)
-    }
-
-    /// The newest whole slot; `None` when neither is.
+    /// Reads the newest valid slot, or `None` if both are invalid.
     pub(crate) fn read(file: &File) -> io::Result<Option<Self>> {
         let mut bytes = vec![0; FILE_BYTES];
         let mut filled = 0;
@@ -82,7 +77,7 @@ impl Record {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let Record { sequence, offset, touched_ms, repository, placed } = self;
+        let SessionRecord { sequence, offset, touched_ms, repository, committed } = self;
         let mut bytes = Vec::with_capacity(512);
         bytes.push(VERSION);
         for number in [sequence, offset, touched_ms] {
@@ -91,9 +86,9 @@ impl Record {
         let name = repository.as_str().as_bytes();
         bytes.push(u8::try_from(name.len()).expect("repository names have at most 255 bytes"));
         bytes.extend_from_slice(name);
-        match placed {
+        match committed {
             None => bytes.push(0),
-            Some(PlacedBlob { digest, size, root, copy }) => {
+            Some(CommittedBlob { digest, size, root, copy }) => {
                 bytes.push(1);
                 bytes.extend_from_slice(&digest.to_key());
                 bytes.extend_from_slice(&size.to_le_bytes());
@@ -101,13 +96,13 @@ impl Record {
                 bytes.extend_from_slice(&copy.0);
             }
         }
-        let sum = blake3::hash(&bytes);
-        bytes.extend_from_slice(&sum.as_bytes()[..SUM_BYTES]);
+        let checksum = blake3::hash(&bytes);
+        bytes.extend_from_slice(&checksum.as_bytes()[..CHECKSUM_BYTES]);
         bytes
     }
 }
 
-fn decode(slot: &[u8]) -> Option<Record> {
+fn decode(slot: &[u8]) -> Option<SessionRecord> {
     let mut rest = slot;
     let mut take = |count: usize| {
         let (head, tail) = rest.split_at_checked(count)?;
@@ -121,23 +116,22 @@ fn decode(slot: &[u8]) -> Option<Record> {
     let (sequence, offset, touched_ms) = (number()?, number()?, number()?);
     let length = usize::from(take(1)?[0]);
     let repository = RepositoryName::parse(std::str::from_utf8(take(length)?).ok()?).ok()?;
-    let placed = match take(1)?[0] {
+    let committed = match take(1)?[0] {
         0 => None,
         1 => {
             let (digest, tail) = Digest::split_key(rest).ok()?;
+            let (size, tail) = tail.split_first_chunk()?;
+            let (root, tail) = tail.split_first_chunk()?;
+            let (copy, tail) = tail.split_first_chunk()?;
             rest = tail;
-            let (size, tail) = rest.split_at_checked(8)?;
-            let (root, tail) = tail.split_at_checked(32)?;
-            let (copy, tail) = tail.split_at_checked(16)?;
-            rest = tail;
-            let size = u64::from_le_bytes(size.try_into().ok()?);
-            Some(PlacedBlob { digest, size, root: Blake3Root::from_slice(root)?, copy: CopyId::from_slice(copy)? })
+            let size = u64::from_le_bytes(*size);
+            Some(CommittedBlob { digest, size, root: Blake3Root(*root), copy: ReplicaId(*copy) })
         }
         _ => return None,
     };
-    let (body, sum) = (&slot[..slot.len() - rest.len()], rest.get(..SUM_BYTES)?);
-    let record = Record { sequence, offset, touched_ms, repository, placed };
-    (blake3::hash(body).as_bytes()[..SUM_BYTES] == *sum).then_some(record)
+    let (body, checksum) = (&slot[..slot.len() - rest.len()], rest.get(..CHECKSUM_BYTES)?);
+    let record = SessionRecord { sequence, offset, touched_ms, repository, committed };
+    (blake3::hash(body).as_bytes()[..CHECKSUM_BYTES] == *checksum).then_some(record)
 }
 
 #[cfg(test)]
@@ -147,19 +141,19 @@ mod tests {
 
     use super::*;
 
-    fn records() -> impl Strategy<Value = Record> {
-        let placed = proptest::option::of((any::<bool>(), any::<[u8; 32]>(), any::<u64>(), any::<[u8; 16]>()));
-        (any::<u64>(), any::<u64>(), any::<u64>(), "[a-z]{1,255}", placed).prop_map(
-            |(sequence, offset, touched_ms, name, placed)| Record {
+    fn records() -> impl Strategy<Value = SessionRecord> {
+        let committed = proptest::option::of((any::<bool>(), any::<[u8; 32]>(), any::<u64>(), any::<[u8; 16]>()));
+        (any::<u64>(), any::<u64>(), any::<u64>(), "[a-z]{1,255}", committed).prop_map(
+            |(sequence, offset, touched_ms, name, committed)| SessionRecord {
                 sequence,
                 offset,
                 touched_ms,
                 repository: RepositoryName::parse(&name).unwrap(),
-                placed: placed.map(|(long, raw, size, copy)| PlacedBlob {
+                committed: committed.map(|(long, raw, size, copy)| CommittedBlob {
                     digest: if long { Digest::Sha512([raw[0]; 64]) } else { Digest::Sha256(raw) },
                     size,
                     root: Blake3Root(raw),
-                    copy: CopyId(copy),
+                    copy: ReplicaId(copy),
                 }),
             },
         )
@@ -167,7 +161,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn records_read_back_and_torn_ones_do_not(record in records(), cut in any::<proptest::sample::Index>()) {
+        fn records_round_trip_and_torn_records_are_rejected(
+            record in records(),
+            cut in any::<proptest::sample::Index>()
+        ) {
             let bytes = record.encode();
             let mut slot = vec![0; SLOT_BYTES];
             slot[..bytes.len()].copy_from_slice(&bytes);
@@ -179,58 +176,58 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let record = Record {
+        let record = SessionRecord {
             sequence: 2,
             offset: 3,
             touched_ms: 4,
             repository: RepositoryName::parse("a/b").unwrap(),
-            placed: None,
+            committed: None,
         };
         let hex = "010200000000000000030000000000000004000000000000000361 2f6200";
         let encoded = record.encode();
-        let body = &encoded[..encoded.len() - SUM_BYTES];
+        let body = &encoded[..encoded.len() - CHECKSUM_BYTES];
         assert_eq!(domain::digest::encode_hex(body), hex.replace(' ', ""));
     }
 
     #[test]
-    fn golden_bytes_of_a_placed_record() {
-        let placed = PlacedBlob {
+    fn golden_bytes_of_committed_record() {
+        let committed = CommittedBlob {
             digest: Digest::Sha256([0xAA; 32]),
             size: 5,
             root: Blake3Root([0xBB; 32]),
-            copy: CopyId([0xCC; 16]),
+            copy: ReplicaId([0xCC; 16]),
         };
         let repository = RepositoryName::parse("a").unwrap();
-        let record = Record { sequence: 1, offset: 5, touched_ms: 0, repository, placed: Some(placed) };
+        let record = SessionRecord { sequence: 1, offset: 5, touched_ms: 0, repository, committed: Some(committed) };
         let head = "0101000000000000000500000000000000000000000000000001610101";
         let tail = format!("{}0500000000000000{}{}", "aa".repeat(32), "bb".repeat(32), "cc".repeat(16));
         let encoded = record.encode();
-        assert_eq!(domain::digest::encode_hex(&encoded[..encoded.len() - SUM_BYTES]), format!("{head}{tail}"));
+        assert_eq!(domain::digest::encode_hex(&encoded[..encoded.len() - CHECKSUM_BYTES]), format!("{head}{tail}"));
     }
 
     #[test]
-    fn a_torn_write_leaves_the_record_before() {
+    fn torn_write_falls_back_to_previous_record() {
         let file = tempfile::tempfile().unwrap();
-        let mut record = Record {
+        let mut record = SessionRecord {
             sequence: 0,
             offset: 0,
             touched_ms: 0,
             repository: RepositoryName::parse("a").unwrap(),
-            placed: None,
+            committed: None,
         };
         record.create(&file).unwrap();
         for step in 1..5u64 {
             record.sequence = step;
             record.offset = step * 100;
             record.write(&file).unwrap();
-            assert_eq!(Record::read(&file).unwrap(), Some(record.clone()));
+            assert_eq!(SessionRecord::read(&file).unwrap(), Some(record.clone()));
         }
-        // Sequence 4 lies in the first slot; tearing it brings back 3.
+        // Sequence 4 is in the first slot. Tearing it falls back to sequence 3.
         file.write_all_at(&[0xFF; 7], 3).unwrap();
-        assert_eq!(Record::read(&file).unwrap().map(|record| record.offset), Some(300));
+        assert_eq!(SessionRecord::read(&file).unwrap().map(|record| record.offset), Some(300));
         file.write_all_at(&[0xFF; 7], SLOT_BYTES as u64).unwrap();
-        assert_eq!(Record::read(&file).unwrap(), None);
+        assert_eq!(SessionRecord::read(&file).unwrap(), None);
         file.set_len(10).unwrap();
-        assert_eq!(Record::read(&file).unwrap(), None);
+        assert_eq!(SessionRecord::read(&file).unwrap(), None);
     }
 }

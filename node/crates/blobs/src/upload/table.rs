@@ -1,162 +1,151 @@
-//! The table of upload sessions: which are open, what is known of each, and who holds one now.
+//! The in-memory table of upload sessions, with their locks and admission limits.
 
 use std::collections::{HashMap, VecDeque};
 use std::fs;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use domain::shares::{Client, Shares};
-use domain::{CopyId, RepositoryName};
+use domain::fair_share::{Client, FairSharePool};
+use domain::{ReplicaId, RepositoryName};
+use parking_lot::Mutex;
 use runtime::clock::Instant;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
-use super::opened::{Opened, Place};
-use super::record::Record;
-use crate::disk::{Layout, Staged, parse_staged, sync_directory};
+use super::empty_sessions::{EmptySessions, EmptySlot};
+use super::record::SessionRecord;
+use crate::disk::{Layout, StagingName, parse_staged, sync_directory};
 use crate::hash::HashState;
 use crate::model::{SessionKey, SessionStatus, UploadError};
 
-/// Sessions whose hashes are kept between requests; others are read once more when they complete.
+/// Sessions that keep their running hashes between requests. Others are rehashed when they are finalized.
 const HASHES_KEPT_MAX: usize = 256;
 
-/// A session as its lock protects it.
+/// The data behind a session's lock.
 pub(super) enum Slot {
-    /// Known from its file name; the record was not read yet.
+    /// Found in `staging/` at startup. The record has not been read yet.
     Unloaded,
-    Open(Box<Live>),
-    /// Ended while a request was waiting for it.
-    Gone,
+    Open(Box<SessionState>),
+    /// Deleted while a request was waiting for the lock.
+    Deleted,
 }
 
-/// An open session.
-pub(super) struct Live {
-    pub(super) record: Record,
+/// The state of an open session.
+pub(super) struct SessionState {
+    pub(super) record: SessionRecord,
     /// Hashes of exactly the bytes up to the record's offset.
     pub(super) hash: Option<HashState>,
-    /// The next record was not written to its end: the file may say that one or this one. What it may speak of must not be
-    /// cut off before it is written again.
-    pub(super) is_unsure: bool,
-    /// What its copy is called, if parts of it are sent before it is whole.
-    pub(super) copy: CopyId,
-    /// Where it is noted while it has no files: no byte came yet, or all of them are a copy.
-    pub(super) opened: Option<Arc<Place>>,
+    /// A record write failed, so the file may hold the old or the new record. The staged data must not be truncated
+    /// until the record is rewritten.
+    pub(super) is_record_uncertain: bool,
+    /// The copy id under which parts are uploaded ahead to a bucket.
+    pub(super) copy: ReplicaId,
+    /// Set while the session has no files: it is empty, or took the small-blob path.
+    pub(super) empty_slot: Option<Arc<EmptySlot>>,
 }
 
-/// One session.
 pub(super) struct Session {
     pub(super) key: SessionKey,
     pub(super) slot: Arc<AsyncMutex<Slot>>,
-    /// Who began it; not known of one that is older than this process.
+    /// The client that opened the session. Unknown after a restart.
     pub(super) client: Option<Client>,
     /// See [`crate::Handle::announce_upload_size`].
     pub(super) announced_bytes: AtomicU64,
-    /// What the record says, for those that do not hold the lock.
+    /// A copy of the record that can be read without the session lock.
     status: Mutex<Option<SessionStatus>>,
-    /// When a request last worked on it; when the store was opened for one that no request worked on since.
-    used: Mutex<Instant>,
+    /// The time of the last request, or of startup if there has been none since.
+    last_used: Mutex<Instant>,
 }
 
-/// Who has to make room for a session that finds none.
+/// The limit that rejected a new session. It determines which sessions may be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Crowd {
-    /// Its client has its share.
+pub(super) enum SessionLimit {
+    /// The client's fair share.
     Client,
-    /// Its repository has its share.
+    /// The repository's fair share.
     Repository,
-    /// Anybody.
-    All,
+    /// The node's total.
+    Total,
 }
 
 impl Session {
     pub(super) fn new(key: SessionKey, client: Option<Client>, slot: Slot) -> Self {
         let status = match &slot {
-            Slot::Open(live) => Some(live.status()),
-            Slot::Unloaded | Slot::Gone => None,
+            Slot::Open(state) => Some(state.status()),
+            Slot::Unloaded | Slot::Deleted => None,
         };
-        let used = Mutex::new(runtime::clock::now());
-        Session {
-            key,
-            client,
-            announced_bytes: AtomicU64::new(0),
-            slot: Arc::new(AsyncMutex::new(slot)),
-            status: Mutex::new(status),
-            used,
-        }
+        let last_used = Mutex::new(runtime::clock::now());
+        let (slot, status) = (Arc::new(AsyncMutex::new(slot)), Mutex::new(status));
+        Session { key, client, announced_bytes: AtomicU64::new(0), slot, status, last_used }
     }
 
     pub(super) fn touch(&self) {
-        *self.used.lock().unwrap_or_else(PoisonError::into_inner) = runtime::clock::now();
+        *self.last_used.lock() = runtime::clock::now();
     }
 
-    fn used(&self) -> Instant {
-        *self.used.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn idle_time(&self) -> Duration {
+        runtime::clock::now().saturating_duration_since(*self.last_used.lock())
     }
 
-    pub(super) fn silent(&self) -> Duration {
-        runtime::clock::now().saturating_duration_since(self.used())
-    }
-
-    /// Whether somebody works on it now, or waits to: each of them has a share of the slot.
-    pub(super) fn is_held(&self) -> bool {
+    /// Whether a request holds or awaits the lock. Each such request owns a reference to the slot.
+    pub(super) fn is_locked(&self) -> bool {
         Arc::strong_count(&self.slot) > 1
     }
 
-    /// Its repository, as far as is known without reading the record.
+    /// None until the record is loaded.
     pub(super) fn repository(&self) -> Option<RepositoryName> {
         self.status().map(|status| status.repository)
     }
 
     pub(super) fn status(&self) -> Option<SessionStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.status.lock().clone()
     }
 
-    pub(super) fn publish(&self, live: &Live) {
-        *self.status.lock().unwrap_or_else(PoisonError::into_inner) = Some(live.status());
+    pub(super) fn publish(&self, state: &SessionState) {
+        *self.status.lock() = Some(state.status());
     }
 }
 
-impl Live {
-    /// A session that no byte came for.
-    pub(super) fn begin(record: Record, place: impl Into<Arc<Place>>) -> Self {
-        Live { record, hash: None, is_unsure: false, copy: runtime::random::copy_id(), opened: Some(place.into()) }
+impl SessionState {
+    pub(super) fn new(record: SessionRecord, empty_slot: Option<Arc<EmptySlot>>) -> Self {
+        SessionState { record, hash: None, is_record_uncertain: false, copy: runtime::random::copy_id(), empty_slot }
     }
 
     pub(super) fn status(&self) -> SessionStatus {
-        let Record { offset, repository, placed, .. } = &self.record;
-        SessionStatus { repository: repository.clone(), offset: *offset, placed: *placed }
+        let SessionRecord { offset, repository, committed, .. } = &self.record;
+        SessionStatus { repository: repository.clone(), offset: *offset, committed: *committed }
     }
 }
 
 /// A session whose lock is held.
-pub(super) struct Held {
+pub(super) struct SessionGuard {
     pub(super) session: Arc<Session>,
     pub(super) slot: OwnedMutexGuard<Slot>,
-    /// Somebody uses it, up to the moment that this is dropped.
-    pub(super) in_use: bool,
+    /// Whether dropping the guard resets the session's idle time.
+    pub(super) touch_on_drop: bool,
 }
 
-impl Drop for Held {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
-        if self.in_use {
+        if self.touch_on_drop {
             self.session.touch();
         }
     }
 }
 
-impl Held {
-    /// Shows what the record says now to those that do not hold the lock.
+impl SessionGuard {
+    /// Updates the status that is visible without the lock.
     pub(super) fn publish(&self) {
-        if let Slot::Open(live) = &*self.slot {
-            self.session.publish(live);
+        if let Slot::Open(state) = &*self.slot {
+            self.session.publish(state);
         }
     }
 
-    pub(super) fn live(&mut self) -> Result<&mut Live, UploadError> {
+    pub(super) fn state(&mut self) -> Result<&mut SessionState, UploadError> {
         match &mut *self.slot {
-            Slot::Open(live) => Ok(live),
-            Slot::Unloaded | Slot::Gone => Err(UploadError::Unknown),
+            Slot::Open(state) => Ok(state),
+            Slot::Unloaded | Slot::Deleted => Err(UploadError::Unknown),
         }
     }
 }
@@ -165,29 +154,29 @@ type Table = HashMap<SessionKey, Arc<Session>>;
 
 /// All sessions of a store.
 pub(crate) struct Sessions {
-    table: Mutex<Table>,
-    pub(super) opened: Opened,
+    pub(super) table: Mutex<Table>,
+    pub(super) empty_sessions: EmptySessions,
     /// Sessions with hashes in memory, oldest first.
-    hashed: Mutex<VecDeque<SessionKey>>,
-    open_max: AtomicUsize,
-    /// How long a session is left alone where another needs its place or its space.
-    idle: Duration,
+    pub(super) hashed: Mutex<VecDeque<SessionKey>>,
+    pub(crate) open_max: AtomicUsize,
+    /// How long a session must be idle before it can be evicted.
+    idle_min: Duration,
 }
 
 impl Sessions {
-    /// Finds the sessions of a store by name and removes staging that belongs to none. Blocks.
-    pub(super) fn list(layout: &Layout, open_max: usize, idle: Duration) -> io::Result<Self> {
+    /// Finds a store's sessions by file name, and deletes orphaned staging files. Blocks.
+    pub(super) fn load(layout: &Layout, open_max: usize, idle_min: Duration) -> io::Result<Self> {
         let mut uploads = Vec::new();
         let mut table = HashMap::new();
         for entry in fs::read_dir(layout.staging())? {
             let name = entry?.file_name();
             match name.to_str().map(parse_staged) {
-                Some(Staged::Upload(key)) => uploads.push(key),
-                Some(Staged::Record(key)) => {
+                Some(StagingName::Upload(key)) => uploads.push(key),
+                Some(StagingName::Record(key)) => {
                     table.insert(key, Arc::new(Session::new(key, None, Slot::Unloaded)));
                 }
-                Some(Staged::Regroup | Staged::Replica) => fs::remove_file(layout.staging().join(name))?,
-                Some(Staged::Fetch | Staged::Moved | Staged::Foreign) | None => {}
+                Some(StagingName::Temporary | StagingName::Replica) => fs::remove_file(layout.staging().join(name))?,
+                Some(StagingName::Fetch | StagingName::Moved | StagingName::Foreign) | None => {}
             }
         }
         for key in uploads {
@@ -195,109 +184,96 @@ impl Sessions {
                 fs::remove_file(layout.upload(key))?;
             }
         }
-        let (opened, found) = Opened::open(&layout.opened());
-        for (key, record, place) in found {
+        let (empty_sessions, recovered) = EmptySessions::open(&layout.empty_sessions());
+        for (key, record, empty_slot) in recovered {
             if table.contains_key(&key) {
-                // The process ended when it had just made its files.
-                place.clear()?;
+                // The process stopped between creating the session's files and clearing its slot.
+                empty_slot.clear()?;
                 continue;
             }
-            let live = Live::begin(record, place);
-            table.insert(key, Arc::new(Session::new(key, None, Slot::Open(Box::new(live)))));
+            let state = SessionState::new(record, Some(Arc::new(empty_slot)));
+            table.insert(key, Arc::new(Session::new(key, None, Slot::Open(Box::new(state)))));
         }
-        // A process may have ended between a session's first record and the sync of its name.
+        // The previous process may have stopped between a session's first record and the directory sync.
         sync_directory(&layout.staging())?;
         let (table, open_max) = (Mutex::new(table), AtomicUsize::new(open_max));
-        Ok(Sessions { table, opened, hashed: Mutex::default(), open_max, idle })
+        Ok(Sessions { table, empty_sessions, hashed: Mutex::default(), open_max, idle_min })
     }
 
-    pub(super) fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn open_count(&self) -> usize {
+        self.table.lock().len()
     }
 
-    pub(crate) fn open(&self) -> usize {
-        self.table().len()
-    }
-
-    pub(super) fn hashed(&self) -> MutexGuard<'_, VecDeque<SessionKey>> {
-        self.hashed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Takes a session in, or says who has to make room for it. The last places are for clients and repositories that have
-    /// less than their share.
-    pub(super) fn insert(&self, session: Session) -> Result<(), Crowd> {
-        let mut table = self.table();
-        if let Some(crowd) = self.crowd(&table, &session) {
-            return Err(crowd);
+    /// Adds a session, or returns the limit that it exceeds. The last slots are reserved for clients and repositories
+    /// below their fair share.
+    pub(super) fn insert(&self, session: Session) -> Result<(), SessionLimit> {
+        let mut table = self.table.lock();
+        if let Some(limit) = self.exceeded_limit(&table, &session) {
+            return Err(limit);
         }
         table.insert(session.key, Arc::new(session));
         Ok(())
     }
 
-    /// Takes a session in for one that ends: there are as many as before.
+    /// Atomically swaps an evicted session for a new one, without checking limits.
     pub(super) fn replace(&self, ended: SessionKey, session: Session) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         table.remove(&ended);
         table.insert(session.key, Arc::new(session));
     }
 
-    /// How many may be open at once.
-    pub(crate) fn open_max(&self) -> usize {
-        self.open_max.load(Ordering::Relaxed)
-    }
-
-    /// Changes that. Those that are open stay so.
-    pub(crate) fn set_open_max(&self, most: usize) {
-        self.open_max.store(most, Ordering::Relaxed);
-    }
-
-    fn crowd(&self, table: &Table, session: &Session) -> Option<Crowd> {
-        // Everybody is let in so far.
-        let open_max = self.open_max();
+    fn exceeded_limit(&self, table: &Table, session: &Session) -> Option<SessionLimit> {
+        // Fair shares only apply once the table is half full.
+        let open_max = self.open_max.load(Ordering::Relaxed);
         if table.len() < open_max / 2 {
             return None;
         }
-        let (mut clients, mut repositories) = (Shares::new(open_max), Shares::new(open_max));
+        let (mut clients, mut repositories) = (FairSharePool::new(open_max), FairSharePool::new(open_max));
         for open in table.values() {
-            clients.take(&open.client);
-            repositories.take(&open.repository());
+            clients.acquire(&open.client);
+            repositories.acquire(&open.repository());
         }
         let repository = session.repository();
-        if clients.admits(&session.client) && repositories.admits(&repository) {
+        if clients.can_acquire(&session.client) && repositories.can_acquire(&repository) {
             return None;
         }
-        Some(match (clients.has_share(&session.client), repositories.has_share(&repository)) {
-            (true, _) => Crowd::Client,
-            (false, true) => Crowd::Repository,
-            (false, false) => Crowd::All,
+        Some(match (clients.has_fair_share(&session.client), repositories.has_fair_share(&repository)) {
+            (true, _) => SessionLimit::Client,
+            (false, true) => SessionLimit::Repository,
+            (false, false) => SessionLimit::Total,
         })
     }
 
-    /// Sessions that may have to make room: those of a kind that are unused for long, those unused longest first.
-    pub(super) fn silent(&self, kind: impl Fn(&Session) -> bool) -> Vec<SessionKey> {
+    /// The matching sessions that have been idle long enough to be evicted, longest idle first.
+    pub(super) fn idle_sessions(&self, filter: impl Fn(&Session) -> bool) -> Vec<SessionKey> {
         let now = runtime::clock::now();
-        let mut silent: Vec<(Instant, SessionKey)> =
-            self.table().values().filter(|session| kind(session)).map(|s| (s.used(), s.key)).collect();
-        silent.retain(|(used, _)| now.saturating_duration_since(*used) >= self.idle);
-        silent.sort_unstable();
-        silent.into_iter().map(|(_, key)| key).collect()
+        let mut idle: Vec<(Instant, SessionKey)> = self
+            .table
+            .lock()
+            .values()
+            .filter(|session| filter(session))
+            .map(|s| (*s.last_used.lock(), s.key))
+            .collect();
+        idle.retain(|(last_used, _)| now.saturating_duration_since(*last_used) >= self.idle_min);
+        idle.sort_unstable();
+        idle.into_iter().map(|(_, key)| key).collect()
     }
 
-    /// Notes that a session's hashes are in memory, and drops those of the one that has waited longest.
-    pub(super) fn keep_hash(&self, key: SessionKey) {
+    /// Records that a session has running hashes, and drops the least recently used ones beyond the limit.
+    pub(super) fn register_hashes(&self, key: SessionKey) {
         let oldest = {
-            let mut hashed = self.hashed();
+            let mut hashed = self.hashed.lock();
             hashed.retain(|other| *other != key);
             hashed.push_back(key);
             if hashed.len() > HASHES_KEPT_MAX { hashed.pop_front() } else { None }
         };
-        let session = oldest.and_then(|oldest| self.table().get(&oldest).cloned());
-        // One that is being written to now will note itself again.
+        let session = oldest.and_then(|oldest| self.table.lock().get(&oldest).cloned());
+        // A session that is being written registers itself again afterwards.
         if let Some(session) = session
             && let Ok(mut slot) = session.slot.try_lock()
-            && let Slot::Open(live) = &mut *slot
+            && let Slot::Open(state) = &mut *slot
         {
-            live.hash = None;
+            state.hash = None;
         }
     }
 }

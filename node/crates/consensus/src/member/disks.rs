@@ -1,66 +1,81 @@
-//! Which of this node's disks does not answer.
+//! Detects stalled and full disks.
 //!
-//! A disk that fails says so, and Raft ends. One that hangs says nothing: whoever waits for it is late, and it may answer
-//! the next moment. So nothing ends here; the node only stops being relied on until then.
+//! A disk error stops Raft. A stalled disk returns no error and may recover at any moment, so Raft keeps running. The
+//! cluster only stops relying on this node until the disk responds.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use domain::planted::{Mistake, makes};
+use domain::injected::{Bug, is_active};
 use tokio::sync::watch;
 
-use super::Member;
-use crate::model::Disk;
+use super::context::Context;
+use crate::model::DiskFault;
 
-impl Member {
-    /// The disk that does not answer; of several the one that matters most.
-    pub(crate) fn hung_disk(&self) -> Option<Disk> {
-        *self.inner.hung.borrow()
+pub(crate) struct DiskHealth {
+    context: Arc<Context>,
+    fault: watch::Sender<Option<DiskFault>>,
+    blob_disk_stalled: AtomicBool,
+}
+
+impl DiskHealth {
+    pub(super) fn new(context: Arc<Context>) -> Self {
+        DiskHealth { fault: watch::Sender::new(None), blob_disk_stalled: AtomicBool::new(false), context }
     }
 
-    /// Becomes a new value when a disk stops answering, or answers again.
-    pub(crate) fn hung_disks(&self) -> watch::Receiver<Option<Disk>> {
-        self.inner.hung.subscribe()
+    /// The most severe current disk fault.
+    pub(crate) fn fault(&self) -> Option<DiskFault> {
+        *self.fault.borrow()
     }
 
-    /// See [`crate::Handle::note_blob_disk`].
-    pub(crate) fn note_blob_disk(&self, answers: bool) {
-        self.inner.blobs_hang.store(!answers, Ordering::Release);
+    /// Subscribes to disk faults and recoveries.
+    pub(crate) fn watch(&self) -> watch::Receiver<Option<DiskFault>> {
+        self.fault.subscribe()
     }
 
-    /// The disk that keeps this node from deciding anything if it leads.
-    pub(crate) fn held_up_by(&self) -> Option<Disk> {
-        self.hung_disk().filter(|disk| disk.holds_up_writes())
+    /// See [`crate::Handle::set_blob_disk_responsive`].
+    pub(crate) fn set_blob_disk_responsive(&self, is_responsive: bool) {
+        self.blob_disk_stalled.store(!is_responsive, Ordering::Release);
     }
 
-    /// A disk that failed has answered, and nobody looks any more.
-    pub(super) fn forget_hung_disk(&self) {
-        self.inner.hung.send_replace(None);
+    /// The disk fault that would block writes if this node were the leader.
+    pub(crate) fn write_blocking_fault(&self) -> Option<DiskFault> {
+        self.fault().filter(|disk| disk.blocks_writes())
     }
 
-    /// Looks at what has stood still for too long.
-    pub(super) fn refresh_disks(&self) {
-        let most = if makes(Mistake::TrustHungDisk) { Duration::MAX } else { self.timing().disk_wait };
-        let hung = if self.log().room().is_full() {
-            Some(Disk::Full)
-        } else if self.log().still_for() >= most {
-            Some(Disk::Log)
-        } else if self.file().still_for() >= most {
-            Some(Disk::State)
+    /// Clears the fault after Raft has stopped, because nothing refreshes it from then on.
+    pub(super) fn clear(&self) {
+        self.fault.send_replace(None);
+    }
+
+    /// Re-evaluates the disks and publishes any change.
+    pub(super) fn refresh(&self) {
+        let threshold = if is_active(Bug::TrustHungDisk) { Duration::MAX } else { self.context.timing.stall_timeout };
+        let fault = if self.context.log.free_space.is_full() {
+            Some(DiskFault::Full)
+        } else if self.context.log.stalled_for() >= threshold {
+            Some(DiskFault::Log)
+        } else if self.context.state_file.stalled_for() >= threshold {
+            Some(DiskFault::State)
         } else {
-            self.inner.blobs_hang.load(Ordering::Acquire).then_some(Disk::Blobs)
+            self.blob_disk_stalled.load(Ordering::Acquire).then_some(DiskFault::Blobs)
         };
-        self.inner.hung.send_if_modified(|known| {
-            let is_new = *known != hung;
-            match hung {
-                // Whoever found it full has said so.
-                Some(disk) if is_new && disk != Disk::Full => {
-                    tracing::warn!(code = "disk_stalled", ?disk, "a disk does not answer, another node should lead");
+        self.fault.send_if_modified(|current| {
+            let is_new = *current != fault;
+            match fault {
+                // The free space check logs a full disk itself.
+                Some(disk) if is_new && disk != DiskFault::Full => {
+                    tracing::warn!(
+                        code = "disk_stalled",
+                        reason = disk.description(),
+                        "disk stalled; this node is unfit to lead"
+                    );
                 }
-                None if is_new => tracing::info!("the disks answer again"),
+                None if is_new => tracing::info!("disks recovered"),
                 Some(_) | None => {}
             }
-            *known = hung;
+            *current = fault;
             is_new
         });
     }

@@ -1,101 +1,100 @@
-//! Disks that may stop answering, and how that is seen.
+//! Disk faults, and the progress tracker that detects stalls.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::io;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 
-/// What this node's disks are for; they may be one.
+/// Which storage is stalled or full. The log, state and blobs may share one physical disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Disk {
-    /// The Raft log: without it nothing can be acknowledged here.
+pub enum DiskFault {
+    /// The Raft log is stalled, so the node cannot acknowledge entries.
     Log,
-    /// The replicated state.
+    /// The state file is stalled.
     State,
-    /// Blobs.
+    /// The blob store is stalled.
     Blobs,
-    /// Log and state: it answers, and has no room left. Nothing is written there until it has.
+    /// The disk with the log and state is full. Writes wait for free space.
     Full,
 }
 
-impl Disk {
-    /// Why nothing can be expected of it, as half a sentence.
-    pub fn silence(self) -> &'static str {
+impl DiskFault {
+    /// Describes the fault as a clause for an error message.
+    pub fn description(self) -> &'static str {
         match self {
-            Disk::Log => "the disk of the log does not answer",
-            Disk::State => "the disk of the state does not answer",
-            Disk::Blobs => "the disk of the blobs does not answer",
-            Disk::Full => "the disk of the log and the state is full",
+            DiskFault::Log => "the Raft log disk is stalled",
+            DiskFault::State => "the state disk is stalled",
+            DiskFault::Blobs => "the blob disk is stalled",
+            DiskFault::Full => "the metadata disk is full",
         }
     }
 
-    /// Whether nothing is agreed on through a node that leads without it.
-    pub fn holds_up_writes(self) -> bool {
-        self != Disk::Blobs
+    /// True if a leader with this fault cannot complete writes.
+    pub fn blocks_writes(self) -> bool {
+        self != DiskFault::Blobs
     }
 
-    /// Whether this node can write down neither entries nor votes without it.
-    pub(crate) fn holds_up_log(self) -> bool {
-        matches!(self, Disk::Log | Disk::Full)
+    /// True if the node can persist neither log entries nor votes.
+    pub(crate) fn blocks_log(self) -> bool {
+        matches!(self, DiskFault::Log | DiskFault::Full)
     }
 }
 
-/// Work on one file by those who wait for each other there: as long as one of them gets further, the disk answers.
+pub(crate) fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+/// Tracks the operations on one file. They can block each other, so the disk counts as responsive while any of them
+/// makes progress.
 #[derive(Debug, Default)]
-pub(crate) struct Pulse {
-    state: Mutex<State>,
+pub(crate) struct IoProgress {
+    state: Mutex<ProgressState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    working: usize,
-    /// When the first of them began, or one of them last got further.
-    last: Option<Instant>,
+struct ProgressState {
+    active: usize,
+    /// When the first operation started, or when any last made progress.
+    last_progress: Option<Instant>,
 }
 
-/// Somebody works, until this is dropped.
-pub(crate) struct Working<'a>(&'a Pulse);
+/// Marks an operation as active until dropped.
+pub(crate) struct IoGuard<'a>(&'a IoProgress);
 
-impl Pulse {
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Two plain fields.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn begin(&self) -> Working<'_> {
-        let mut state = self.state();
-        if state.working == 0 {
-            state.last = Some(clock::now());
+impl IoProgress {
+    pub(crate) fn begin(&self) -> IoGuard<'_> {
+        let mut state = self.state.lock();
+        if state.active == 0 {
+            state.last_progress = Some(clock::now());
         }
-        state.working += 1;
-        Working(self)
+        state.active += 1;
+        IoGuard(self)
     }
 
-    /// Somebody who works is a step further.
-    pub(crate) fn step(&self) {
-        self.state().last = Some(clock::now());
+    pub(crate) fn record_progress(&self) {
+        self.state.lock().last_progress = Some(clock::now());
     }
 
-    /// For how long nobody got any further; nothing while nobody works.
-    pub(crate) fn still_for(&self) -> Duration {
-        let state = self.state();
-        let last = state.last.filter(|_| state.working > 0);
+    /// How long no active operation has made progress. Zero when idle.
+    pub(crate) fn stalled_for(&self) -> Duration {
+        let state = self.state.lock();
+        let last = state.last_progress.filter(|_| state.active > 0);
         last.map_or(Duration::ZERO, |last| last.elapsed())
     }
 }
 
-impl Working<'_> {
-    /// A step is done.
-    pub(crate) fn step(&self) {
-        self.0.step();
+impl IoGuard<'_> {
+    pub(crate) fn record_progress(&self) {
+        self.0.record_progress();
     }
 }
 
-impl Drop for Working<'_> {
+impl Drop for IoGuard<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.state();
-        state.working -= 1;
-        state.last = Some(clock::now());
+        let mut state = self.0.state.lock();
+        state.active -= 1;
+        state.last_progress = Some(clock::now());
     }
 }
 
@@ -103,28 +102,28 @@ impl Drop for Working<'_> {
 mod tests {
     use super::*;
 
-    fn stand_still(pulse: &Pulse) {
-        while pulse.still_for() < Duration::from_millis(5) {
+    fn wait_for_stall(progress: &IoProgress) {
+        while progress.stalled_for() < Duration::from_millis(5) {
             std::thread::yield_now();
         }
     }
 
     #[test]
-    fn only_work_of_which_none_gets_further_stands_still() {
-        let pulse = Pulse::default();
-        assert_eq!(pulse.still_for(), Duration::ZERO, "nobody asks anything of the disk");
-        let first = pulse.begin();
-        stand_still(&pulse);
+    fn stall_requires_active_operations_without_progress() {
+        let progress = IoProgress::default();
+        assert_eq!(progress.stalled_for(), Duration::ZERO, "an idle disk is not stalled");
+        let first = progress.begin();
+        wait_for_stall(&progress);
         let since = clock::now();
-        first.step();
-        assert!(pulse.still_for() <= since.elapsed(), "it gets further");
-        stand_still(&pulse);
-        let second = pulse.begin();
-        assert!(pulse.still_for() >= Duration::from_millis(5), "another one that waits is no sign of life");
+        first.record_progress();
+        assert!(progress.stalled_for() <= since.elapsed(), "progress resets the timer");
+        wait_for_stall(&progress);
+        let second = progress.begin();
+        assert!(progress.stalled_for() >= Duration::from_millis(5), "starting another operation is not progress");
         let since = clock::now();
         drop(second);
-        assert!(pulse.still_for() <= since.elapsed(), "one of them is through");
+        assert!(progress.stalled_for() <= since.elapsed(), "finishing an operation is progress");
         drop(first);
-        assert_eq!(pulse.still_for(), Duration::ZERO);
+        assert_eq!(progress.stalled_for(), Duration::ZERO);
     }
 }

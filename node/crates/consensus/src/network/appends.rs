@@ -1,86 +1,76 @@
-//! One stream of appends to a peer: pipelined, within bounds, given up when it stands still.
+//! A pipelined `AppendEntries` stream to one peer, with flow control and stall detection.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use domain::planted::{Mistake, makes};
+use domain::injected::{Bug, is_active};
 use futures_util::task::AtomicWaker;
 use futures_util::{Stream, StreamExt};
 use openraft::base::BoxStream;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use parking_lot::Mutex;
 use prost::Message as _;
 use proto::raft as pb;
 use runtime::clock;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::client::Client;
-use super::failure::{RECONNECT_DELAY, from_status, malformed, unreachable};
+use super::errors::{RECONNECT_DELAY, from_status, malformed, unreachable};
+use super::peers::Client;
 use crate::raft::types::{RpcError, TypeConfig};
 use crate::raft::wire;
 
-/// An append stream with requests out and no reply for this long is broken (design §7, "by progress"), once the oldest of them
-/// had the time to arrive.
-const APPEND_PROGRESS: Duration = Duration::from_secs(5);
-/// What the slowest link carries that a region can live with. Unit: bytes a second.
+/// How long the oldest pending request may go unanswered, on top of its transfer time.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// The slowest supported link, in bytes per second.
 const LINK_RATE_MIN: usize = 128 * 1024;
-/// Requests of one append stream that wait for their reply at once.
+/// Limit on unacknowledged requests per stream.
 pub(super) const APPENDS_IN_FLIGHT_MAX: usize = 64;
-/// No further request leaves while those without a reply have so many bytes: they wait in the memory of a follower that
-/// writes more slowly than the leader sends. One request more may be out, of at most one read of the log. Unit: bytes.
+/// Sending pauses at this many unacknowledged bytes, because a slow follower buffers them in memory. The last request
+/// can exceed the limit by one log batch.
 pub(super) const APPEND_BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
 
 pub(super) type Replies = BoxStream<'static, Result<StreamAppendResult<TypeConfig>, RpcError>>;
 
-/// Requests out without a reply, and who waits for them to become fewer.
+/// Tracks unacknowledged requests, and wakes the sender when one completes.
 #[derive(Default)]
-struct Flow {
-    outstanding: Mutex<Outstanding>,
-    /// Index up to which the peer has the log, as far as it is known; none before the first request.
+struct FlowControl {
+    outstanding: Mutex<PendingRequests>,
+    /// The peer's last known matching index, or `None` before the first request.
     matched: Mutex<Option<u64>>,
     waker: AtomicWaker,
 }
 
-/// Sizes of the requests without a reply, oldest first, and their sum. Unit: bytes.
+/// The sizes of unacknowledged requests, oldest first, and their total.
 #[derive(Default)]
-struct Outstanding {
+struct PendingRequests {
     sizes: VecDeque<usize>,
     bytes: usize,
 }
 
-impl Flow {
-    fn outstanding(&self) -> std::sync::MutexGuard<'_, Outstanding> {
-        // Two fields that are changed together, without anything in between that can fail.
-        self.outstanding.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
+impl FlowControl {
     fn is_full(&self) -> bool {
-        let outstanding = self.outstanding();
+        let outstanding = self.outstanding.lock();
         outstanding.sizes.len() >= APPENDS_IN_FLIGHT_MAX || outstanding.bytes >= APPEND_BYTES_IN_FLIGHT_MAX
     }
 
-    /// Size of the request whose reply comes next. Unit: bytes.
-    fn oldest(&self) -> Option<usize> {
-        self.outstanding().sizes.front().copied()
+    /// Size of the oldest unacknowledged request.
+    fn oldest_bytes(&self) -> Option<usize> {
+        self.outstanding.lock().sizes.front().copied()
     }
 
-    fn matched(&self) -> std::sync::MutexGuard<'_, Option<u64>> {
-        // Replaced whole.
-        self.matched.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn sent(&self, bytes: usize) {
-        let mut outstanding = self.outstanding();
+    fn record_request(&self, bytes: usize) {
+        let mut outstanding = self.outstanding.lock();
         outstanding.sizes.push_back(bytes);
         outstanding.bytes += bytes;
     }
 
-    /// Replies come in the order of requests.
-    fn answered(&self) {
-        let mut outstanding = self.outstanding();
+    /// Releases the oldest request, because replies arrive in order.
+    fn record_reply(&self) {
+        let mut outstanding = self.outstanding.lock();
         let bytes = outstanding.sizes.pop_front().unwrap_or(0);
         outstanding.bytes -= bytes;
         drop(outstanding);
@@ -88,13 +78,13 @@ impl Flow {
     }
 }
 
-/// The library's requests on their way to the wire, within the bounds of [`Flow`].
-struct Outgoing<S> {
+/// Encodes openraft's requests, and applies backpressure through [`FlowControl`].
+struct RequestStream<S> {
     input: S,
-    flow: Arc<Flow>,
+    flow: Arc<FlowControl>,
 }
 
-impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Outgoing<S> {
+impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for RequestStream<S> {
     type Item = pb::AppendRequest;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<pb::AppendRequest>> {
@@ -104,28 +94,27 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Outg
         }
         let request = ready!(self.input.poll_next_unpin(context));
         Poll::Ready(request.map(|request| {
-            self.flow.matched().get_or_insert(request.prev_log_id.as_ref().map_or(0, |id| id.index));
+            self.flow.matched.lock().get_or_insert(request.prev_log_id.as_ref().map_or(0, |id| id.index));
             let message = wire::append_to_wire(request);
-            self.flow.sent(message.encoded_len());
+            self.flow.record_request(message.encoded_len());
             message
         }))
     }
 }
 
-/// Opens one bidirectional stream: requests leave without waiting for replies; replies come back in order. It ends once the
-/// log shall be purged past what the peer has: the library keeps all entries that it may still send.
+/// Opens a bidirectional stream. Requests are sent without waiting, and replies arrive in order.
+///
+/// The stream fails when `purge` passes the peer's position, because openraft retains every entry that an open stream
+/// may still send.
 pub(super) async fn open<S>(mut client: Client, input: S, purge: watch::Receiver<u64>) -> Result<Replies, RpcError>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
-    let flow = Arc::new(Flow::default());
-    let requests = Outgoing { input, flow: flow.clone() };
-    let opening = tokio::time::timeout(APPEND_PROGRESS, client.append(requests));
-    let replies = match opening.await {
-        Ok(Ok(response)) => response.into_inner(),
-        Ok(Err(status)) => return Err(from_status(&status)),
-        Err(_) => return Err(unreachable("the peer did not open the append stream in time")),
-    };
+    let flow = Arc::new(FlowControl::default());
+    let requests = RequestStream { input, flow: flow.clone() };
+    let opened = tokio::time::timeout(APPEND_TIMEOUT, client.append(requests)).await;
+    let opened = opened.map_err(|_| unreachable("the peer did not open the append stream in time"))?;
+    let replies = opened.map_err(|status| from_status(&status))?.into_inner();
     Ok(Box::pin(futures_util::stream::unfold(Some(replies), move |replies| {
         let (flow, purge) = (flow.clone(), purge.clone());
         async move {
@@ -133,7 +122,7 @@ where
             let reply = next_reply(&mut replies, &flow, &purge).await?;
             let rest = reply.is_ok().then_some(replies);
             match &rest {
-                Some(_) => flow.answered(),
+                Some(_) => flow.record_reply(),
                 None => tokio::time::sleep(RECONNECT_DELAY).await,
             }
             Some((reply, rest))
@@ -141,13 +130,17 @@ where
     })))
 }
 
-/// As [`open`], but once the peer has answered what leaves counts as held by it. That is the
-/// planted mistake `ack-before-quorum`.
-pub(super) async fn presume<S>(client: Client, input: S, purge: watch::Receiver<u64>) -> Result<Replies, RpcError>
+/// The injected bug `ack-before-quorum`: like [`open`], but after the peer's first reply every entry counts as
+/// replicated once sent.
+pub(super) async fn open_with_early_acks<S>(
+    client: Client,
+    input: S,
+    purge: watch::Receiver<u64>,
+) -> Result<Replies, RpcError>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
-    let (sent, presumed) = mpsc::channel(APPENDS_IN_FLIGHT_MAX);
+    let (sent, early_acks) = mpsc::channel(APPENDS_IN_FLIGHT_MAX);
     let (has_answered, answered) = watch::channel(false);
     let input = input.inspect(move |request| {
         if let Some(last) = request.entries.last().filter(|_| *answered.borrow()) {
@@ -155,46 +148,46 @@ where
         }
     });
     let replies = open(client, input, purge).await?;
-    // What the peer says itself is no news, unless it refuses.
+    // Drop real replies, except the first one and failures.
     let replies = replies.filter(move |reply| {
-        let is_news = !has_answered.send_replace(true) || !matches!(reply, Ok(Ok(_)));
-        std::future::ready(is_news)
+        let should_forward = !has_answered.send_replace(true) || !matches!(reply, Ok(Ok(_)));
+        std::future::ready(should_forward)
     });
-    Ok(Box::pin(futures_util::stream::select(ReceiverStream::new(presumed), replies)))
+    Ok(Box::pin(futures_util::stream::select(ReceiverStream::new(early_acks), replies)))
 }
 
-/// How long the reply to a request of so many bytes may take after the one before. Less than it needs to arrive would have it
-/// sent again and again, and nothing behind it be agreed on.
-fn patience(bytes: usize) -> Duration {
-    let arrives = if makes(Mistake::ResendLarge) { 0 } else { bytes / LINK_RATE_MIN };
-    APPEND_PROGRESS + Duration::from_secs(arrives as u64)
+/// The reply timeout for a request of this size. Without the transfer time, a large request on a slow link would be
+/// resent forever and block the log.
+fn reply_timeout(bytes: usize) -> Duration {
+    let transfer_secs = if is_active(Bug::ResendLarge) { 0 } else { bytes / LINK_RATE_MIN };
+    APPEND_TIMEOUT + Duration::from_secs(transfer_secs as u64)
 }
 
-/// The next reply; an idle stream may stay silent for ever, one with requests out may not.
+/// Waits for the next reply. Times out only while requests are pending.
 async fn next_reply(
     replies: &mut tonic::Streaming<pb::AppendReply>,
-    flow: &Flow,
+    flow: &FlowControl,
     purge: &watch::Receiver<u64>,
 ) -> Option<Result<StreamAppendResult<TypeConfig>, RpcError>> {
-    let mut silent_since = clock::now();
+    let mut waiting_since = clock::now();
     loop {
-        if flow.matched().is_some_and(|matched| matched < *purge.borrow()) {
-            return Some(Err(unreachable("the log is purged past what the peer has, it gets a snapshot")));
+        if flow.matched.lock().is_some_and(|matched| matched < *purge.borrow()) {
+            return Some(Err(unreachable("the log was purged past the peer's position; it needs a snapshot")));
         }
         match tokio::time::timeout(Duration::from_millis(500), replies.message()).await {
             Ok(Ok(Some(reply))) => {
                 let reply = wire::stream_result_from_wire(reply).map_err(|error| malformed(&error));
                 if let Ok(Ok(Some(matched))) = &reply {
-                    *flow.matched() = Some(matched.index);
+                    *flow.matched.lock() = Some(matched.index);
                 }
                 return Some(reply);
             }
             Ok(Ok(None)) => return None,
             Ok(Err(status)) => return Some(Err(from_status(&status))),
-            Err(_) => match flow.oldest() {
-                None => silent_since = clock::now(),
-                Some(bytes) if silent_since.elapsed() < patience(bytes) => {}
-                Some(_) => return Some(Err(unreachable("the peer stopped answering appends"))),
+            Err(_) => match flow.oldest_bytes() {
+                None => waiting_since = clock::now(),
+                Some(bytes) if waiting_since.elapsed() < reply_timeout(bytes) => {}
+                Some(_) => return Some(Err(unreachable("timed out waiting for an append response"))),
             },
         }
     }
@@ -205,10 +198,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_that_is_on_its_way_over_a_slow_link_is_not_given_up() {
-        assert_eq!(patience(1000), APPEND_PROGRESS);
+    fn reply_timeout_allows_for_slow_links() {
+        assert_eq!(reply_timeout(1000), APPEND_TIMEOUT);
         let largest = domain::limits::BATCH_BYTES_MAX;
         let over_two_mbits = Duration::from_secs(largest as u64 / 250_000);
-        assert!(patience(largest) > over_two_mbits);
+        assert!(reply_timeout(largest) > over_two_mbits);
     }
 }

@@ -1,4 +1,4 @@
-//! The id of a client's request on its way to other nodes, so that their log lines can be found by it, too.
+//! Propagates a client's request id to peers, so that it appears in their logs too.
 
 use runtime::correlation;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
@@ -7,32 +7,30 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-/// Metadata entry, named like the clients' header.
+/// The gRPC metadata key, which matches the HTTP header.
 const REQUEST_ID: &str = "x-request-id";
 
-/// A channel whose calls say for which client's request they are made.
-pub type Correlated = InterceptedService<Channel, Correlate>;
+/// A channel that propagates the current request id.
+pub type CorrelatedChannel = InterceptedService<Channel, RequestIdInterceptor>;
 
-/// Adds the id of the request that the caller works for, if there is one.
+/// Adds the current request id, if any, to outgoing calls.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Correlate;
+pub struct RequestIdInterceptor;
 
-impl Correlate {
-    /// A channel that does so.
-    pub fn on(channel: Channel) -> Correlated {
-        InterceptedService::new(channel, Correlate)
+impl RequestIdInterceptor {
+    pub fn wrap(channel: Channel) -> CorrelatedChannel {
+        InterceptedService::new(channel, RequestIdInterceptor)
     }
 }
 
-impl Interceptor for Correlate {
+impl Interceptor for RequestIdInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        add(request.metadata_mut());
+        add_request_id(request.metadata_mut());
         Ok(request)
     }
 }
 
-/// Adds the id of the request that the caller works for.
-pub(super) fn add(metadata: &mut MetadataMap) {
+pub(super) fn add_request_id(metadata: &mut MetadataMap) {
     if let Some(value) = correlation::current().and_then(|id| AsciiMetadataValue::try_from(id.as_str()).ok()) {
         metadata.insert(REQUEST_ID, value);
     }
@@ -45,13 +43,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn calls_name_the_request_that_they_are_made_for() {
-        let named = || {
-            let asked = Correlate.call(Request::new(())).expect("it refuses nothing");
-            asked.metadata().get(REQUEST_ID).map(|id| id.to_str().expect("ASCII").to_owned())
+    async fn calls_carry_current_request_id() {
+        let sent_id = || {
+            let request = RequestIdInterceptor.call(Request::new(())).expect("the interceptor never fails");
+            request.metadata().get(REQUEST_ID).map(|id| id.to_str().expect("ASCII").to_owned())
         };
-        assert_eq!(named(), None);
+        assert_eq!(sent_id(), None);
         let id = CorrelationId::parse("r-1").expect("an id");
-        assert_eq!(correlation::scope(id, async { named() }).await.as_deref(), Some("r-1"));
+        assert_eq!(correlation::scope(id, async { sent_id() }).await.as_deref(), Some("r-1"));
     }
 }

@@ -1,20 +1,22 @@
-//! Forwards a proposal to the leader, and knows whether it was sent.
+//! Forwards a proposal to the leader, and tracks whether it was sent.
 //!
-//! The transport takes the proposal out of a slot once it has a connection. A proposal that is still in the slot when the call
-//! fails or is abandoned was never sent, whatever the error says, and emptying the slot makes sure that it never will be.
+//! The transport takes the proposal from a slot once it has a connection. If the slot is still full when the call fails
+//! or is cancelled, the proposal was never sent, whatever the error says. Emptying the slot then guarantees that it
+//! never will be.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
 use domain::{NodeId, Revision, limits};
+use parking_lot::Mutex;
 use proto::raft as pb;
 use state::wire;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
 
-use super::answers::Attempt;
 use super::peers::Peers;
+use super::responses::ProposeAttempt;
 use crate::model::ChannelClass;
 
 const PROPOSE: &str = "/longshore.raft.v1.Metadata/Propose";
@@ -22,32 +24,32 @@ const PROPOSE: &str = "/longshore.raft.v1.Metadata/Propose";
 type Slot = Arc<Mutex<Option<pb::ProposeRequest>>>;
 
 fn take(slot: &Slot) -> Option<pb::ProposeRequest> {
-    slot.lock().unwrap_or_else(PoisonError::into_inner).take()
+    slot.lock().take()
 }
 
-/// Sends an encoded proposal to `leader`, and waits for the outcome until `give_up` completes.
+/// Sends an encoded proposal to `leader`, and waits for the outcome or until `cancel` completes.
 pub(crate) async fn propose(
     peers: &Peers,
     leader: NodeId,
     proposal: Bytes,
-    give_up: impl Future<Output = ()>,
-) -> Attempt {
+    cancel: impl Future<Output = ()>,
+) -> ProposeAttempt {
     let slot: Slot = Arc::new(Mutex::new(Some(pb::ProposeRequest { proposal })));
     tokio::select! {
         result = call(peers, leader, slot.clone()) => match result {
             Ok(reply) => return reply_to_attempt(reply),
-            // The receiver's own refusal, before it appends anything.
-            Err(status) if status.code() == Code::FailedPrecondition => return Attempt::NotLeader(None),
+            // The receiver rejected the request before appending anything.
+            Err(status) if status.code() == Code::FailedPrecondition => return ProposeAttempt::NotLeader(None),
             Err(_) => {}
         },
-        () = give_up => {}
+        () = cancel => {}
     }
-    if take(&slot).is_some() { Attempt::NotLeader(None) } else { Attempt::Unknown }
+    if take(&slot).is_some() { ProposeAttempt::NotLeader(None) } else { ProposeAttempt::Unknown }
 }
 
 /// On the wire, a stream of one message is the same as a unary request.
 async fn call(peers: &Peers, leader: NodeId, slot: Slot) -> Result<pb::ProposeReply, Status> {
-    let channel = peers.stamped(leader, ChannelClass::Raft);
+    let channel = peers.channel_with_header(leader, ChannelClass::Raft);
     let mut client = tonic::client::Grpc::new(channel.ok_or_else(|| Status::unavailable("unknown address"))?)
         .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(limits::PEER_MESSAGE_BYTES_MAX);
@@ -57,22 +59,18 @@ async fn call(peers: &Peers, leader: NodeId, slot: Slot) -> Result<pb::ProposeRe
     Ok(reply.into_inner())
 }
 
-fn reply_to_attempt(reply: pb::ProposeReply) -> Attempt {
+fn reply_to_attempt(reply: pb::ProposeReply) -> ProposeAttempt {
     use pb::propose_reply::Result as Wire;
     match reply.result {
         Some(Wire::Applied(pb::Applied { index, revision, outcome })) => match wire::decode_outcome(outcome) {
-            Ok(outcome) => Attempt::Applied { index: Revision(index), revision: Revision(revision), outcome },
+            Ok(outcome) => ProposeAttempt::Applied { index: Revision(index), revision: Revision(revision), outcome },
             Err(error) => {
-                tracing::error!(
-                    code = "malformed_leader_response",
-                    error = %error,
-                    "leader answered with a malformed outcome"
-                );
-                Attempt::Unknown
+                tracing::error!(code = "malformed_leader_response", %error, "leader returned a malformed outcome");
+                ProposeAttempt::Unknown
             }
         },
-        Some(Wire::NotLeader(node)) => Attempt::NotLeader((node != 0).then_some(NodeId(node))),
-        Some(Wire::Busy(_)) => Attempt::Busy,
-        Some(Wire::Unknown(_)) | None => Attempt::Unknown,
+        Some(Wire::NotLeader(node)) => ProposeAttempt::NotLeader((node != 0).then_some(NodeId(node))),
+        Some(Wire::Busy(_)) => ProposeAttempt::Busy,
+        Some(Wire::Unknown(_)) | None => ProposeAttempt::Unknown,
     }
 }

@@ -1,37 +1,42 @@
-//! Addresses of and connections to other nodes, kept apart by duty.
+//! The connection pool: each peer's address and keys, and one channel per traffic class.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use domain::limits::PEER_MESSAGE_BYTES_MAX;
 use domain::{ClusterId, Incarnation, KeyId, NodeId};
+use identity::Keys;
+use parking_lot::Mutex;
+use proto::raft::metadata_client::MetadataClient;
 use runtime::clock::{self, Instant};
 use tls::{NodeName, PeerClient};
 use tokio::sync::watch;
 use tonic::metadata::{AsciiMetadataValue, MetadataValue};
 use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
 use super::correlation;
-use super::lease::{Acks, Moment, Promise};
-use crate::keys::Keys;
+use super::lease::{ClockReading, LeaderLease, VoteLease};
 use crate::model::{ChannelClass, Timing};
 use crate::raft::types::LeaderId;
 
-/// Metadata entry by which nodes of another cluster, incarnation or id are refused.
+/// The gRPC metadata key that lets a node reject requests meant for another cluster, incarnation or node.
 pub(crate) const CLUSTER_HEADER: &str = "longshore-cluster";
 
-/// How long a measured round trip is believed.
+/// How long a round-trip measurement stays valid.
 const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(30);
-/// The shortest of so many counts: the others had to wait behind transfers.
-const ROUND_TRIPS_KEPT: usize = 12;
+/// Only the minimum of this many samples is used, because slower ones queued behind transfers.
+const ROUND_TRIP_SAMPLES: usize = 12;
 
-/// Where every other node is reached. Cheap to clone.
+type ClusterChannel = InterceptedService<Channel, ClusterHeader>;
+pub(crate) type Client = MetadataClient<ClusterChannel>;
+
+/// The pool of peer connections. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Peers {
-    inner: Arc<Inner>,
-}
+pub(crate) struct Peers(Arc<Inner>);
 
 struct Inner {
     cluster: ClusterId,
@@ -39,21 +44,21 @@ struct Inner {
     via: BTreeMap<NodeId, String>,
     timing: Timing,
     keys: Option<Keys>,
-    state: Mutex<State>,
-    acks: Mutex<Acks>,
+    state: Mutex<PoolState>,
+    leader_lease: Mutex<LeaderLease>,
     leader_lacks_quorum: AtomicBool,
-    purge: watch::Sender<u64>,
+    purge_index: watch::Sender<u64>,
 }
 
 #[derive(Default)]
-struct State {
+struct PoolState {
     addresses: BTreeMap<NodeId, String>,
-    /// Keys that nodes prove themselves with.
+    /// The keys that each peer may authenticate with.
     keys: BTreeMap<NodeId, Vec<KeyId>>,
     channels: BTreeMap<(NodeId, ChannelClass), (String, Channel)>,
-    /// When it was measured last, and the last measurements.
+    /// The time of the last measurement, and the recent samples.
     round_trips: BTreeMap<NodeId, (Instant, VecDeque<Duration>)>,
-    /// This node was taken out of the cluster: it calls nobody but for an operator who asks it.
+    /// Set after this node's removal. Only `Forward` channels remain available, for operator requests.
     retired: bool,
     #[cfg(feature = "simulated")]
     dial: Option<crate::simulated::Dial>,
@@ -67,114 +72,99 @@ impl Peers {
         timing: Timing,
         keys: Option<Keys>,
     ) -> Self {
-        // Who took this node in is known before any row is here.
-        let members = || keys.iter().flat_map(|keys| keys.members());
-        let state = State {
-            keys: members().map(|(node, fellow)| (*node, KeyId::all_in(&fellow.keys).collect())).collect(),
-            addresses: members().map(|(node, fellow)| (*node, fellow.address.clone())).collect(),
-            ..State::default()
+        // Start with the members received at join, because the state may still be empty.
+        let members = || keys.iter().flat_map(|keys| keys.initial_peers());
+        let state = PoolState {
+            keys: members().map(|(node, peer)| (*node, KeyId::decode_list(&peer.keys).collect())).collect(),
+            addresses: members().map(|(node, peer)| (*node, peer.address.clone())).collect(),
+            ..PoolState::default()
         };
-        Peers {
-            inner: Arc::new(Inner {
-                cluster,
-                incarnation,
-                via,
-                timing,
-                keys,
-                state: Mutex::new(state),
-                acks: Mutex::default(),
-                leader_lacks_quorum: AtomicBool::new(false),
-                purge: watch::Sender::new(0),
-            }),
-        }
+        Peers(Arc::new(Inner {
+            cluster,
+            incarnation,
+            via,
+            timing,
+            keys,
+            state: Mutex::new(state),
+            leader_lease: Mutex::default(),
+            leader_lacks_quorum: AtomicBool::new(false),
+            purge_index: watch::Sender::new(0),
+        }))
     }
 
-    /// What this node proves itself with; none where nodes prove nothing.
+    /// This node's keys, or `None` in a cluster without mTLS.
     pub(crate) fn keys(&self) -> Option<&Keys> {
-        self.inner.keys.as_ref()
+        self.0.keys.as_ref()
     }
 
-    /// A channel to a node, and to no other that answers at its address. It connects when it is first used.
-    fn connect(&self, node: NodeId, known: Option<&Vec<KeyId>>, endpoint: &Endpoint) -> Channel {
-        match self.keys() {
-            Some(keys) => {
-                let client = match known {
-                    Some(known) => keys.client().pinned(known.clone()),
-                    // Its row is not here yet: the authority has to vouch for it.
-                    None => keys.client(),
-                };
-                endpoint.connect_with_connector_lazy(client.dial(Some(NodeName { node, ..keys.name() })))
-            }
-            None => endpoint.connect_lazy(),
-        }
+    /// Creates a lazy channel. With mTLS, it accepts only `node` as the server.
+    fn connect(&self, node: NodeId, pinned_keys: Option<&Vec<KeyId>>, endpoint: &Endpoint) -> Channel {
+        let Some(keys) = self.keys() else { return endpoint.connect_lazy() };
+        let client = match pinned_keys {
+            Some(pinned_keys) => keys.client().pinned(pinned_keys.clone()),
+            // The peer is not in the local state yet, so verify it against the CA.
+            None => keys.client(),
+        };
+        endpoint.connect_with_connector_lazy(client.dialer(Some(NodeName { node, ..keys.name() })))
     }
 
-    /// Reaches the others as the simulation has it.
+    /// Routes connections through a simulated network.
     #[cfg(feature = "simulated")]
-    pub(crate) fn dial_by(&self, dial: Option<crate::simulated::Dial>) {
-        self.state().dial = dial;
+    pub(crate) fn set_dialer(&self, dial: Option<crate::simulated::Dial>) {
+        self.0.state.lock().dial = dial;
     }
 
-    /// Index up to which the log must be purged, whatever a peer still lacks: appends to one that lacks so much end.
-    pub(crate) fn purge(&self) -> &watch::Sender<u64> {
-        &self.inner.purge
+    /// The index through which the log must be purged. Append streams to peers behind it are closed.
+    pub(crate) fn purge_index(&self) -> &watch::Sender<u64> {
+        &self.0.purge_index
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        // Nothing that holds the lock can leave the maps half changed.
-        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Replaces the addresses with those of the replicated rows.
+    /// Replaces the addresses with those from the replicated state.
     pub(crate) fn set_addresses(&self, addresses: BTreeMap<NodeId, String>) {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         state.channels.retain(|(node, _), _| addresses.contains_key(node));
         state.addresses = addresses;
     }
 
-    /// Says by which keys nodes are known: from now on they have to prove one of them, and no authority is asked. Connections to those
-    /// whose keys are others now are made anew.
+    /// Pins the peers' keys, which are then checked instead of the CA. Drops channels to peers whose keys changed.
     pub(crate) fn set_keys(&self, keys: BTreeMap<NodeId, Vec<KeyId>>) {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         let before = std::mem::replace(&mut state.keys, keys.clone());
         state.channels.retain(|(node, _), _| before.get(node) == keys.get(node));
     }
 
-    /// Learns an address from Raft's membership, for nodes whose row is not applied here yet.
-    pub(crate) fn learn(&self, node: NodeId, address: &str) {
+    /// Adds an address unless one is known. Used for peers that are not in the local state yet.
+    pub(crate) fn add_address(&self, node: NodeId, address: &str) {
         if !address.is_empty() {
-            self.state().addresses.entry(node).or_insert_with(|| address.to_owned());
+            self.0.state.lock().addresses.entry(node).or_insert_with(|| address.to_owned());
         }
     }
 
-    /// Nodes of which an address is known.
-    pub(crate) fn known(&self) -> BTreeSet<NodeId> {
-        self.state().addresses.keys().chain(self.inner.via.keys()).copied().collect()
+    /// All nodes with a known address.
+    pub(crate) fn node_ids(&self) -> BTreeSet<NodeId> {
+        self.0.state.lock().addresses.keys().chain(self.0.via.keys()).copied().collect()
     }
 
-    /// Ends all connections, and makes no other than those by which an operator is answered.
+    /// Drops all channels. Afterwards only `Forward` channels can be opened, for operator requests.
     pub(crate) fn retire(&self) {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         state.retired = true;
         state.channels.clear();
     }
 
-    /// A channel that connects when it is first used; none for an unknown node.
+    /// Returns a lazily connected channel, or `None` for an unknown node.
     pub(crate) fn channel(&self, node: NodeId, class: ChannelClass) -> Option<Channel> {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         if state.retired && class != ChannelClass::Forward {
             return None;
         }
-        let address = match self.inner.via.get(&node) {
-            Some(via) => via.clone(),
-            None => state.addresses.get(&node)?.clone(),
-        };
-        if let Some((known, channel)) = state.channels.get(&(node, class))
-            && *known == address
+        let address = self.0.via.get(&node).or_else(|| state.addresses.get(&node))?.clone();
+        if let Some((cached_address, channel)) = state.channels.get(&(node, class))
+            && *cached_address == address
         {
             return Some(channel.clone());
         }
-        let endpoint = endpoint(&address, class, &self.inner.timing)?;
+        let endpoint = endpoint(&address, class, &self.0.timing)?;
         #[cfg(not(feature = "simulated"))]
         let channel = self.connect(node, state.keys.get(&node), &endpoint);
         #[cfg(feature = "simulated")]
@@ -186,89 +176,84 @@ impl Peers {
         Some(channel)
     }
 
-    /// A new channel to whichever node listens at the address of `node`, if `client` trusts it. Works after [`Peers::retire`] too.
+    /// A new channel to whichever node listens at the address of `node`, if `client` trusts it. Works after
+    /// [`Peers::retire`] too.
     pub(crate) fn probe_channel(&self, node: NodeId, address: &str, client: Option<&PeerClient>) -> Option<Channel> {
-        let address = self.inner.via.get(&node).map_or(address, String::as_str);
-        let endpoint = endpoint(address, ChannelClass::Heartbeat, &self.inner.timing)?;
-        Some(
-            client.map_or_else(
-                || endpoint.connect_lazy(),
-                |client| endpoint.connect_with_connector_lazy(client.dial(None)),
-            ),
-        )
+        let address = self.0.via.get(&node).map_or(address, String::as_str);
+        let endpoint = endpoint(address, ChannelClass::Heartbeat, &self.0.timing)?;
+        Some(client.map_or_else(
+            || endpoint.connect_lazy(),
+            |client| endpoint.connect_with_connector_lazy(client.dialer(None)),
+        ))
     }
 
-    /// Marks requests with our cluster, incarnation and whom they are for.
-    pub(crate) fn stamp(&self, to: NodeId) -> Stamp {
-        Stamp(header(self.inner.cluster, self.inner.incarnation, to))
+    /// Like [`Peers::channel`], but requests carry the cluster header.
+    pub(crate) fn channel_with_header(&self, node: NodeId, class: ChannelClass) -> Option<ClusterChannel> {
+        let header = ClusterHeader(header(self.0.cluster, self.0.incarnation, node));
+        Some(InterceptedService::new(self.channel(node, class)?, header))
     }
 
-    /// A channel with the stamp, for the rooms' clients.
-    pub(crate) fn stamped(
-        &self,
-        node: NodeId,
-        class: ChannelClass,
-    ) -> Option<tonic::service::interceptor::InterceptedService<Channel, Stamp>> {
-        Some(tonic::service::interceptor::InterceptedService::new(self.channel(node, class)?, self.stamp(node)))
+    /// A lazily connected client of the peer's `Metadata` service, or `None` for an unknown node.
+    pub(crate) fn client(&self, node: NodeId, class: ChannelClass) -> Option<Client> {
+        let client = MetadataClient::new(self.channel_with_header(node, class)?);
+        Some(client.max_decoding_message_size(PEER_MESSAGE_BYTES_MAX).max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
     }
 
-    /// What the others answered to this node as their leader.
-    pub(crate) fn acks(&self) -> std::sync::MutexGuard<'_, Acks> {
-        // Every entry of the map is whole.
-        self.inner.acks.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The vote leases that peers have granted to this node.
+    pub(crate) fn leader_lease(&self) -> parking_lot::MutexGuard<'_, LeaderLease> {
+        self.0.leader_lease.lock()
     }
 
-    /// Records that a node accepted a heartbeat that left at `sent`.
-    pub(crate) fn note_accepted(&self, leader: LeaderId, node: NodeId, sent: Moment, promise_ms: u64) {
-        self.acks().note(leader, node, Promise::of_reply(sent, promise_ms, &self.inner.timing));
+    /// Records that a node accepted the heartbeat sent at `sent`.
+    pub(crate) fn record_heartbeat_ack(&self, leader: LeaderId, node: NodeId, sent: ClockReading, vote_lease_ms: u64) {
+        self.leader_lease().record(leader, node, VoteLease::from_reply(sent, vote_lease_ms, &self.0.timing));
     }
 
-    /// Whether this node leads without hearing a majority. Its heartbeats tell the followers.
+    /// True if this node is the leader but has no quorum. Heartbeats pass this on to the followers.
     pub(crate) fn leader_lacks_quorum(&self) -> bool {
-        self.inner.leader_lacks_quorum.load(Ordering::Relaxed)
+        self.0.leader_lacks_quorum.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_leader_lacks_quorum(&self, lacks: bool) {
-        self.inner.leader_lacks_quorum.store(lacks, Ordering::Relaxed);
+        self.0.leader_lacks_quorum.store(lacks, Ordering::Relaxed);
     }
 
-    /// Notes a measured round trip.
-    pub(crate) fn note_round_trip(&self, node: NodeId, measured: Duration) {
-        let mut state = self.state();
-        let (at, last) = state.round_trips.entry(node).or_insert_with(|| (clock::now(), VecDeque::new()));
-        *at = clock::now();
-        last.push_back(measured);
-        if last.len() > ROUND_TRIPS_KEPT {
-            last.pop_front();
+    pub(crate) fn record_round_trip(&self, node: NodeId, measured: Duration) {
+        let mut state = self.0.state.lock();
+        let (measured_at, samples) = state.round_trips.entry(node).or_insert_with(|| (clock::now(), VecDeque::new()));
+        *measured_at = clock::now();
+        samples.push_back(measured);
+        if samples.len() > ROUND_TRIP_SAMPLES {
+            samples.pop_front();
         }
     }
 
-    /// The shortest of the last round trips, if one was measured recently.
+    /// The minimum recent round-trip time, or `None` if the last measurement is too old.
     pub(crate) fn round_trip(&self, node: NodeId) -> Option<Duration> {
-        let state = self.state();
-        let (at, last) = state.round_trips.get(&node)?;
-        last.iter().min().copied().filter(|_| at.elapsed() < ROUND_TRIP_AGE_MAX)
+        let state = self.0.state.lock();
+        let (measured_at, samples) = state.round_trips.get(&node)?;
+        samples.iter().min().copied().filter(|_| measured_at.elapsed() < ROUND_TRIP_AGE_MAX)
     }
 }
 
-/// Adds the cluster header.
+/// Adds the cluster header and the request id.
 #[derive(Clone)]
-pub(crate) struct Stamp(AsciiMetadataValue);
+pub(crate) struct ClusterHeader(AsciiMetadataValue);
 
-impl Interceptor for Stamp {
+impl Interceptor for ClusterHeader {
     fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
         request.metadata_mut().insert(CLUSTER_HEADER, self.0.clone());
-        correlation::add(request.metadata_mut());
+        correlation::add_request_id(request.metadata_mut());
         Ok(request)
     }
 }
 
-/// The header a receiver expects.
+/// The cluster header value that node `to` expects.
 pub(crate) fn header(cluster: ClusterId, incarnation: Incarnation, to: NodeId) -> AsciiMetadataValue {
     MetadataValue::try_from(format!("{cluster}.{incarnation}.{to}")).expect("hex, digits and dots are valid ASCII")
 }
 
-/// A tuned endpoint for an address; none when it is not one.
+/// Builds an endpoint with keepalive and window settings. Returns `None` for an invalid address.
 pub(crate) fn endpoint(address: &str, class: ChannelClass, timing: &Timing) -> Option<Endpoint> {
     let (stream, connection) = timing.windows;
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
@@ -279,13 +264,7 @@ pub(crate) fn endpoint(address: &str, class: ChannelClass, timing: &Timing) -> O
         .keep_alive_timeout(Duration::from_secs(5))
         .keep_alive_while_idle(true);
     Some(match class {
-        ChannelClass::Bulk
-        | ChannelClass::Wide(_)
-        | ChannelClass::Direct
-        | ChannelClass::Raft
-        | ChannelClass::Forward => {
-            endpoint.initial_stream_window_size(stream).initial_connection_window_size(connection)
-        }
         ChannelClass::Heartbeat => endpoint,
+        _ => endpoint.initial_stream_window_size(stream).initial_connection_window_size(connection),
     })
 }

@@ -1,4 +1,4 @@
-//! Sending a spooled snapshot, by a resumable stream.
+//! Sends snapshots to peers over a resumable stream.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::path::PathBuf;
@@ -13,63 +13,54 @@ use proto::raft as pb;
 use runtime::clock;
 use tonic::Status;
 
-use super::client::Client;
-use crate::machine::{Hold, Spool, SpoolFile, Spools};
+use super::peers::Client;
 use crate::raft::types::{SnapshotMeta, Vote};
 use crate::raft::wire;
+use crate::state_machine::{SnapshotSource, SpoolFile, SpoolGuard, SpoolManager};
 
-/// Longest time in which a peer gets no further, be it with the bytes or with the building of the state.
-const SILENCE_MAX: Duration = Duration::from_secs(3 * 60);
-/// Longest wait for a word of the others on this node's state.
-const VOUCH_MAX: Duration = Duration::from_secs(30);
-/// Longest wait for one answer of the peer.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// How long the peer may report no progress while it receives the snapshot or builds the state.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3 * 60);
+/// How long to wait for the state hash comparison with the voters.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-fn internal(error: impl std::fmt::Display) -> Status {
+pub(crate) fn internal(error: impl std::fmt::Display) -> Status {
     Status::internal(format!("snapshot: {error}"))
 }
 
-/// Sends this node's state to a peer, from where an earlier transfer broke off. Gives the peer's vote; none to one that asked
-/// for the state.
+/// Sends this node's state to a peer, resuming an interrupted transfer. Returns the peer's vote, or `None` if the peer
+/// requested the state for a repair.
 pub(crate) async fn send(
     mut client: Client,
     target: NodeId,
     vote: Option<Vote>,
     meta: SnapshotMeta,
-    spool: Spool,
+    spool: SnapshotSource,
 ) -> Result<Option<Vote>, Status> {
-    let Spool::Own(spools) = spool else { return Err(internal("a received snapshot cannot be sent on")) };
+    let SnapshotSource::Local(spools) = spool else { return Err(internal("a received snapshot cannot be forwarded")) };
     let started = clock::now();
-    // A peer that is away costs no spool, which would hold up the purging of the log.
-    let answers = tokio::time::timeout(ANSWER_MAX, client.offer_snapshot(pb::SnapshotHead::default())).await;
-    match answers {
+    // Probe the peer first. A spool written for an offline peer would block log purging.
+    let probe = tokio::time::timeout(RESPONSE_TIMEOUT, client.offer_snapshot(pb::SnapshotHead::default())).await;
+    match probe {
         Ok(Ok(_)) => {}
         Ok(Err(status)) if status.code() == tonic::Code::InvalidArgument => {}
         Ok(Err(status)) => return Err(status),
-        Err(_) => return Err(Status::deadline_exceeded("the peer does not answer")),
+        Err(_) => return Err(Status::deadline_exceeded("the peer did not respond")),
     }
-    let hold = made(&spools, meta).await?;
-    let file = hold.file.clone();
-    let index = file.meta.last_log_id.as_ref().map_or(0, |id| id.index);
-    if !spools.state().may_go_to(target, index, VOUCH_MAX).await {
-        return Err(Status::unavailable("this node's state is not known to be right"));
-    }
-    let head = head_of(vote.as_ref(), &file);
-    let offering = client.offer_snapshot(head.clone());
-    let offset = tokio::time::timeout(ANSWER_MAX, offering)
-        .await
-        .map_err(|_| Status::deadline_exceeded("the peer did not answer the offer of a snapshot"))??
-        .into_inner()
-        .offset;
-    tracing::info!(peer = %target, bytes = file.bytes, offset, "snapshot transfer begins");
+    let guard = acquire_spool(&spools, meta, target).await?;
+    let file = guard.file.clone();
+    let head = snapshot_header(vote.as_ref(), &file);
+    let offer = tokio::time::timeout(RESPONSE_TIMEOUT, client.offer_snapshot(head.clone())).await;
+    let offset = offer.map_err(|_| Status::deadline_exceeded("the snapshot offer timed out"))??.into_inner().offset;
+    tracing::info!(peer = %target, bytes = file.bytes, offset, "snapshot transfer started");
     let chunks = chunks(spools.clone(), file.path.clone(), head, offset);
-    let opening = tokio::time::timeout(ANSWER_MAX, client.send_snapshot(chunks));
+    let opening = tokio::time::timeout(RESPONSE_TIMEOUT, client.send_snapshot(chunks));
     let mut replies =
         opening.await.map_err(|_| Status::deadline_exceeded("the peer did not open the transfer"))??.into_inner();
     let vote = loop {
-        let reply = tokio::time::timeout(SILENCE_MAX, replies.message()).await;
-        let reply = reply.map_err(|_| Status::deadline_exceeded("the peer gets no further with the snapshot"))??;
-        let reply = reply.ok_or_else(|| Status::unavailable("the peer ended the transfer without a word"))?;
+        let reply = tokio::time::timeout(STALL_TIMEOUT, replies.message()).await;
+        let reply = reply.map_err(|_| Status::deadline_exceeded("the snapshot transfer stalled"))??;
+        let reply = reply.ok_or_else(|| Status::unavailable("the peer closed the transfer before it completed"))?;
         let pb::SnapshotReply { vote, progress: _, done } = reply;
         if done {
             break vote;
@@ -80,18 +71,22 @@ pub(crate) async fn send(
     Ok(vote.map(wire::vote_from_wire))
 }
 
-/// The spool of this node's state, which is not older than this.
-async fn made(spools: &Arc<Spools>, least: SnapshotMeta) -> Result<Hold, Status> {
-    let making = {
+/// Returns a spool that is at least as new as `minimum`, once its state may be sent to the peer.
+async fn acquire_spool(spools: &Arc<SpoolManager>, minimum: SnapshotMeta, to: NodeId) -> Result<SpoolGuard, Status> {
+    let acquire = {
         let spools = spools.clone();
-        move || spools.get(&least)
+        move || spools.acquire(&minimum)
     };
-    spools.state().threads().start(making).await.map_err(internal)?.map_err(internal)
+    let guard = spools.file.threads.start(acquire).await.map_err(internal)?.map_err(internal)?;
+    if !spools.file.wait_until_sendable(to, guard.file.index(), VERIFY_TIMEOUT).await {
+        return Err(Status::unavailable("this node's state has not been verified with its peers"));
+    }
+    Ok(guard)
 }
 
-/// A spool from an offset on, with its head before the first bytes. It ends early where the disk fails.
+/// Streams a spool from `offset`, with the header in the first chunk. A read error ends the stream early.
 fn chunks(
-    spools: Arc<Spools>,
+    spools: Arc<SpoolManager>,
     path: PathBuf,
     head: pb::SnapshotHead,
     offset: u64,
@@ -99,18 +94,12 @@ fn chunks(
     futures_util::stream::unfold((Some(head), offset), move |(head, offset)| {
         let (path, spools) = (path.clone(), spools.clone());
         async move {
-            let reading = spools.state().threads().start(move || read_chunk(&path, offset));
-            let data = reading
-                .await
-                .ok()?
-                .inspect_err(|error| {
-                    tracing::warn!(
-                        code = "spooled_snapshot_unreadable",
-                        %error,
-                        "spooled snapshot cannot be read"
-                    )
-                })
-                .ok()?;
+            let reading = spools.file.threads.start(move || read_chunk(&path, offset));
+            let read = reading.await.ok()?;
+            if let Err(error) = &read {
+                tracing::warn!(code = "spooled_snapshot_unreadable", %error, "failed to read the snapshot file");
+            }
+            let data = read.ok()?;
             if data.is_empty() && head.is_none() {
                 return None;
             }
@@ -121,27 +110,22 @@ fn chunks(
     })
 }
 
-/// The whole state of this node, for one that cannot start without it.
-pub(crate) async fn hand_out(
-    spools: Arc<Spools>,
+/// Streams a full snapshot to a peer that cannot start because its state is unreadable.
+pub(crate) async fn stream_state(
+    spools: Arc<SpoolManager>,
     target: NodeId,
 ) -> Result<impl Stream<Item = Result<pb::SnapshotChunk, Status>> + Send + 'static, Status> {
-    let hold = made(&spools, SnapshotMeta::default()).await?;
-    let index = hold.file.meta.last_log_id.as_ref().map_or(0, |id| id.index);
-    if !spools.state().may_go_to(target, index, VOUCH_MAX).await {
-        return Err(Status::unavailable("this node's state is not known to be right"));
-    }
-    let (path, head) = (hold.file.path.clone(), head_of(None, &hold.file));
-    tracing::info!(peer = %target, bytes = head.bytes, "a node that cannot read its state gets this one");
-    // The file stays for as long as anybody reads from it.
+    let guard = acquire_spool(&spools, SnapshotMeta::default(), target).await?;
+    let (path, head) = (guard.file.path.clone(), snapshot_header(None, &guard.file));
+    tracing::info!(peer = %target, bytes = head.bytes, "sending snapshot to a peer with an unreadable state");
+    // Move the guard into the stream, so that the file outlives the download.
     Ok(chunks(spools, path, head, 0).map(move |chunk| {
-        let _held = &hold;
+        let _guard = &guard;
         Ok(chunk)
     }))
 }
 
-/// What is offered: a spool, under this vote.
-pub(crate) fn head_of(vote: Option<&Vote>, file: &SpoolFile) -> pb::SnapshotHead {
+pub(crate) fn snapshot_header(vote: Option<&Vote>, file: &SpoolFile) -> pb::SnapshotHead {
     pb::SnapshotHead {
         vote: vote.map(wire::vote_to_wire),
         last: file.meta.last_log_id.as_ref().map(wire::log_id_to_wire),

@@ -1,4 +1,4 @@
-//! openraft's type parameters, hidden behind names of our own.
+//! openraft's type configuration, and aliases for its generic types.
 
 use std::fmt;
 
@@ -7,36 +7,35 @@ use domain::Revision;
 use openraft::impls::BasicNode;
 use state::outcome::Outcome;
 
-/// What an entry carries: an encoded `Proposal`. Encoded once by the proposer, decoded where it is applied.
+/// An encoded `Proposal`. The proposer encodes it once, and each node decodes it when applying it.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Data(pub(crate) Bytes);
+pub(crate) struct EntryData(pub(crate) Bytes);
 
-impl fmt::Debug for Data {
+impl fmt::Debug for EntryData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
 }
 
-impl fmt::Display for Data {
+impl fmt::Display for EntryData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
 }
 
-/// What `apply` answers for an entry.
+/// The result of applying an entry.
 #[derive(Clone, Debug)]
-pub(crate) enum Response {
+pub(crate) enum ApplyResponse {
     /// A blank or membership entry.
-    Nothing,
-    /// A proposal's outcome and the index under which it was first decided.
-    Decided(Revision, Outcome),
+    Empty,
+    /// The index at which the proposal was first applied, and its outcome.
+    Applied(Revision, Outcome),
 }
 
 openraft::declare_raft_types!(
-    /// openraft, as Longshore uses it.
     pub(crate) TypeConfig:
-        D = Data,
-        R = Response,
+        D = EntryData,
+        R = ApplyResponse,
         NodeId = u64,
         Node = BasicNode,
         AsyncRuntime = super::runtime::Runtime,
@@ -51,3 +50,5 @@ pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershi
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type RpcError = openraft::errors::RPCError<TypeConfig>;
 pub(crate) type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
+pub(crate) type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
+pub(crate) type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;

@@ -1,5 +1,5 @@
-//! The JSON of manifests and indexes as serde reads it: what is known of each object, whether it is used here or only
-//! by clients. Nothing that is as long as the body is copied out of it.
+//! Serde types for manifests and indexes. They list every known field, including those that only clients use, so that
+//! all keys are validated. Large values are borrowed from the body.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -27,9 +27,9 @@ pub(super) struct Document<'b> {
     #[serde(borrow)]
     pub(super) config: Option<Object<Descriptor<'b>>>,
     #[serde(borrow, default)]
-    pub(super) layers: List<Object<Descriptor<'b>>>,
+    pub(super) layers: BoundedList<Object<Descriptor<'b>>>,
     #[serde(borrow, default)]
-    pub(super) manifests: List<Object<Descriptor<'b>>>,
+    pub(super) manifests: BoundedList<Object<Descriptor<'b>>>,
     pub(super) fs_layers: Option<IgnoredAny>,
     #[serde(borrow)]
     pub(super) subject: Option<Object<Descriptor<'b>>>,
@@ -43,11 +43,11 @@ pub(super) struct Document<'b> {
 pub(super) struct Descriptor<'b> {
     #[serde(borrow)]
     pub(super) media_type: Option<Text<'b>>,
-    pub(super) digest: Named,
+    pub(super) digest: DigestField,
     #[serde(deserialize_with = "size")]
     pub(super) size: u64,
     #[serde(default)]
-    pub(super) urls: List<IgnoredAny>,
+    pub(super) urls: BoundedList<IgnoredAny>,
     #[serde(borrow)]
     pub(super) artifact_type: Option<Text<'b>>,
     #[serde(borrow, default)]
@@ -58,25 +58,22 @@ pub(super) struct Descriptor<'b> {
     _platform: Option<Object<Platform>>,
 }
 
-/// What an index says of a manifest's machine, by which clients choose. Source: OCI image-spec "image-index"; `features` is
-/// Docker's.
+/// The platform by which clients select an index entry (OCI image-spec "image-index"). `features` is a Docker
+/// extension.
 #[derive(Deserialize)]
+#[expect(dead_code, reason = "the fields are listed only so that their keys are validated")]
 struct Platform {
-    #[serde(rename = "architecture")]
-    _architecture: Option<IgnoredAny>,
-    #[serde(rename = "os")]
-    _os: Option<IgnoredAny>,
+    architecture: Option<IgnoredAny>,
+    os: Option<IgnoredAny>,
     #[serde(rename = "os.version")]
-    _os_version: Option<IgnoredAny>,
+    os_version: Option<IgnoredAny>,
     #[serde(rename = "os.features")]
-    _os_features: Option<IgnoredAny>,
-    #[serde(rename = "variant")]
-    _variant: Option<IgnoredAny>,
-    #[serde(rename = "features")]
-    _features: Option<IgnoredAny>,
+    os_features: Option<IgnoredAny>,
+    variant: Option<IgnoredAny>,
+    features: Option<IgnoredAny>,
 }
 
-/// Clients read a size as 64 bits with a sign: a larger one they could not pull.
+/// Clients parse sizes as signed 64-bit integers and could not pull a manifest with a larger one.
 fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let size = u64::deserialize(deserializer)?;
     if i64::try_from(size).is_err() {
@@ -85,88 +82,77 @@ fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     Ok(size)
 }
 
-/// A text, copied only where it is written with escapes.
+/// A string that is copied only if it contains escapes.
 #[derive(Deserialize)]
 pub(super) struct Text<'b>(#[serde(borrow)] pub(super) Cow<'b, str>);
 
-/// A digest, or why it is none: a client is told that apart from what is wrong with the document.
-pub(super) struct Named(pub(super) Result<Digest, digest::Error>);
+/// Defers a digest error, so that it is reported separately from JSON errors.
+pub(super) struct DigestField(pub(super) Result<Digest, digest::Error>);
 
-impl<'de> Deserialize<'de> for Named {
+impl<'de> Deserialize<'de> for DigestField {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Text::deserialize(deserializer).map(|Text(text)| Named(Digest::parse(&text)))
+        Text::deserialize(deserializer).map(|Text(text)| DigestField(Digest::parse(&text)))
     }
 }
 
-/// Annotations as they stand in the body, an object whose values are texts; none when there is no member.
+/// The raw JSON of an annotations object. `None` if it is absent or empty.
 #[derive(Default)]
 pub(super) struct Annotations<'b>(pub(super) Option<&'b str>);
 
 impl<'de: 'b, 'b> Deserialize<'de> for Annotations<'b> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Some(raw) = Option::<&'b RawValue>::deserialize(deserializer)? else { return Ok(Annotations(None)) };
-        match serde_json::from_str(raw.get()) {
-            Ok(Texts { count: 0 }) => Ok(Annotations(None)),
-            Ok(Texts { .. }) => Ok(Annotations(Some(raw.get()))),
-            // Its position would be that inside of the annotations.
-            Err(_) => Err(Error::custom("annotations are not an object whose values are texts")),
+        match serde_json::Deserializer::from_str(raw.get()).deserialize_map(StringMapVisitor) {
+            Ok(0) => Ok(Annotations(None)),
+            Ok(_) => Ok(Annotations(Some(raw.get()))),
+            // Drop the inner error, because its position is relative to the annotations.
+            Err(_) => Err(Error::custom("annotations must be an object with string values")),
         }
     }
 }
 
-/// An object whose keys and values are texts, of which only their number is kept.
-struct Texts {
-    count: usize,
-}
+/// Validates an object with string values and counts its entries.
+struct StringMapVisitor;
 
-impl<'de> Deserialize<'de> for Texts {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(TextsVisitor)
-    }
-}
-
-struct TextsVisitor;
-
-impl<'de> Visitor<'de> for TextsVisitor {
-    type Value = Texts;
+impl<'de> Visitor<'de> for StringMapVisitor {
+    type Value = usize;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object of texts")
+        f.write_str("an object with string values")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Texts, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<usize, A::Error> {
         let mut count = 0;
-        while members.next_entry::<AnyText, AnyText>()?.is_some() {
+        while members.next_entry::<IgnoredString, IgnoredString>()?.is_some() {
             count += 1;
         }
-        Ok(Texts { count })
+        Ok(count)
     }
 }
 
-/// A text that is checked and not kept.
-struct AnyText;
+/// A string that is validated and discarded.
+struct IgnoredString;
 
-impl<'de> Deserialize<'de> for AnyText {
+impl<'de> Deserialize<'de> for IgnoredString {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(AnyTextVisitor)
+        deserializer.deserialize_str(IgnoredString)
     }
 }
 
-struct AnyTextVisitor;
-
-impl Visitor<'_> for AnyTextVisitor {
-    type Value = AnyText;
+impl Visitor<'_> for IgnoredString {
+    type Value = IgnoredString;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text")
+        f.write_str("a string")
     }
 
-    fn visit_str<E: Error>(self, _: &str) -> Result<AnyText, E> {
-        Ok(AnyText)
+    fn visit_str<E: Error>(self, _: &str) -> Result<IgnoredString, E> {
+        Ok(IgnoredString)
     }
 }
 
-/// A `schemaVersion`, or what it is instead of a number. Nothing of it is kept: it may be as large as the body.
+/// A `schemaVersion`, or a description of the invalid value. The value is discarded because it may be as large as the
+/// body.
 pub(super) struct SchemaVersion(pub(super) Result<u64, &'static str>);
 
 impl<'de> Deserialize<'de> for SchemaVersion {
@@ -201,7 +187,7 @@ impl<'de> Visitor<'de> for SchemaVersionVisitor {
     }
 
     fn visit_str<E: Error>(self, _: &str) -> Result<SchemaVersion, E> {
-        Ok(SchemaVersion(Err("a text")))
+        Ok(SchemaVersion(Err("a string")))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<SchemaVersion, A::Error> {
@@ -215,19 +201,20 @@ impl<'de> Visitor<'de> for SchemaVersionVisitor {
     }
 }
 
-/// An array that stops reading at [`MANIFEST_CHILDREN_MAX`]; `null`, as Go writes an empty one, counts as given.
-pub(super) struct List<T> {
-    pub(super) given: bool,
+/// An array of at most [`MANIFEST_CHILDREN_MAX`] elements. `null` counts as present, because Go serializes empty slices
+/// that way.
+pub(super) struct BoundedList<T> {
+    pub(super) present: bool,
     pub(super) items: Vec<T>,
 }
 
-impl<T> Default for List<T> {
+impl<T> Default for BoundedList<T> {
     fn default() -> Self {
-        List { given: false, items: Vec::new() }
+        BoundedList { present: false, items: Vec::new() }
     }
 }
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for List<T> {
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for BoundedList<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(ListVisitor(PhantomData))
     }
@@ -236,17 +223,17 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for List<T> {
 struct ListVisitor<T>(PhantomData<T>);
 
 impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
-    type Value = List<T>;
+    type Value = BoundedList<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "an array of at most {MANIFEST_CHILDREN_MAX} elements")
     }
 
-    fn visit_unit<E: Error>(self) -> Result<List<T>, E> {
-        Ok(List { given: true, items: Vec::new() })
+    fn visit_unit<E: Error>(self) -> Result<BoundedList<T>, E> {
+        Ok(BoundedList { present: true, items: Vec::new() })
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<List<T>, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<BoundedList<T>, A::Error> {
         let mut items = Vec::new();
         while let Some(item) = elements.next_element()? {
             if items.len() == MANIFEST_CHILDREN_MAX {
@@ -254,6 +241,6 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
             }
             items.push(item);
         }
-        Ok(List { given: true, items })
+        Ok(BoundedList { present: true, items })
     }
 }

@@ -1,33 +1,30 @@
-//! How long blobs are wanted here before they come.
+//! Measures replication lag: the time from when a blob is wanted until it is stored locally.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use domain::Digest;
-use runtime::Durations;
+use parking_lot::Mutex;
+use runtime::DurationHistogram;
 use runtime::clock::{self, Instant};
-use runtime::durations::Counted;
+use runtime::histogram::HistogramSnapshot;
 
-use crate::model::lock;
-
-/// Cluster time moves in steps: between two times of it may lie so much less than between the events.
+/// Cluster time advances in ticks, so it can overstate an interval by this much.
 const STEP_MAX: Duration = Duration::from_mins(1);
-/// Blobs whose beginning is remembered. Beyond that all are forgotten, and cluster time alone tells.
+/// Beyond this many tracked blobs, the table is cleared and lag is estimated from cluster time.
 const SEEN_MAX: usize = 10_000;
 
-/// Measures it.
 #[derive(Default)]
-pub(crate) struct Lag {
-    /// Since when this process knows that a blob is wanted.
+pub(crate) struct LagTracker {
+    /// When this process first saw each blob's wanted row.
     seen: Mutex<BTreeMap<Digest, Instant>>,
-    counted: Durations,
+    histogram: DurationHistogram,
 }
 
-impl Lag {
-    /// These are wanted.
-    pub(super) fn see(&self, wanted: impl Iterator<Item = Digest>) {
-        let (mut seen, now) = (lock(&self.seen), clock::now());
+impl LagTracker {
+    /// Starts timing the blobs that are not tracked yet.
+    pub(super) fn observe(&self, wanted: impl Iterator<Item = Digest>) {
+        let (mut seen, now) = (self.seen.lock(), clock::now());
         if seen.len() > SEEN_MAX {
             seen.clear();
         }
@@ -36,24 +33,23 @@ impl Lag {
         }
     }
 
-    /// For how long a blob has been wanted, as far as this process knows.
-    pub(super) fn waited(&self, digest: &Digest) -> Duration {
-        lock(&self.seen).entry(*digest).or_insert_with(clock::now).elapsed()
+    /// The time since this process first saw the blob's wanted row.
+    pub(super) fn elapsed(&self, digest: &Digest) -> Duration {
+        self.seen.lock().entry(*digest).or_insert_with(clock::now).elapsed()
     }
 
-    /// A blob came that was wanted for so long by cluster time, and was fetched for so long.
-    pub(super) fn arrived(&self, digest: &Digest, by_cluster_time: Duration, fetched: Duration) {
-        let seen = lock(&self.seen).remove(digest).map_or(fetched, |at| at.elapsed());
-        self.counted.note(estimate(seen.max(fetched), by_cluster_time));
+    /// Records the lag of a fetched blob. `by_cluster_time` is the age of its wanted row.
+    pub(super) fn record(&self, digest: &Digest, by_cluster_time: Duration, fetch_duration: Duration) {
+        let seen = self.seen.lock().remove(digest).map_or(fetch_duration, |at| at.elapsed());
+        self.histogram.record(estimate(seen.max(fetch_duration), by_cluster_time));
     }
 
-    /// What was counted so far.
-    pub(crate) fn counted(&self) -> Counted {
-        self.counted.counted()
+    pub(crate) fn snapshot(&self) -> HistogramSnapshot {
+        self.histogram.snapshot()
     }
 }
 
-/// What is known here counts, unless cluster time proves that the blob was wanted long before.
+/// Uses the local measurement unless cluster time shows that the blob was wanted much earlier.
 fn estimate(seen: Duration, by_cluster_time: Duration) -> Duration {
     seen.max(by_cluster_time.saturating_sub(STEP_MAX))
 }
@@ -63,20 +59,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_of_cluster_time_is_no_lag() {
+    fn tick_granularity_does_not_count_as_lag() {
         let s = Duration::from_secs;
-        assert_eq!(estimate(s(1), s(45)), s(1), "the clock of the cluster stood still before the push");
+        assert_eq!(estimate(s(1), s(45)), s(1), "cluster time had not ticked before the push");
         assert_eq!(estimate(s(2), s(0)), s(2));
-        assert_eq!(estimate(s(1), s(3600)), s(3540), "this process is younger than the wish");
+        assert_eq!(estimate(s(1), s(3600)), s(3540), "the process started after the blob was wanted");
     }
 
     #[test]
-    fn what_was_seen_is_measured_from_then() {
-        let (lag, digest) = (Lag::default(), Digest::Sha256([1; 32]));
-        lag.see([digest].into_iter());
-        lag.arrived(&digest, Duration::ZERO, Duration::from_secs(3));
-        assert!(lock(&lag.seen).is_empty());
-        let counted = lag.counted();
-        assert!(counted.count == 1 && (3.0..4.0).contains(&counted.sum), "{counted:?}");
+    fn lag_is_at_least_fetch_duration() {
+        let (lag, digest) = (LagTracker::default(), Digest::Sha256([1; 32]));
+        lag.observe([digest].into_iter());
+        lag.record(&digest, Duration::ZERO, Duration::from_secs(3));
+        assert!(lag.seen.lock().is_empty());
+        let snapshot = lag.snapshot();
+        assert!(snapshot.count == 1 && (3.0..4.0).contains(&snapshot.sum), "{snapshot:?}");
     }
 }

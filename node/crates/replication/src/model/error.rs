@@ -1,38 +1,22 @@
-//! Why bytes are not served.
+//! Errors from reading or fetching a blob.
 
 use domain::Digest;
 
-/// Why a blob's bytes cannot be served now.
+/// A failure of background work, which is only logged or shown to the operator.
+pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum FetchError {
-    /// No open store holds it: GET 503, HEAD 404, mount 202 (design §4).
+    /// No open store holds the blob. GET returns 503, HEAD returns 404, and a mount returns 202.
     #[error("blob `{digest}` has no holder")]
-    NoHolder {
-        /// The blob.
-        digest: Digest,
-    },
-    /// Holders exist, none can be reached now: 503 with Retry-After.
+    NoHolder { digest: Digest },
+    /// HTTP 503 with `Retry-After`. Here and in `Busy`, `detail` lists the error from each holder that was tried.
     #[error("blob `{digest}` has no reachable holder: {detail}")]
-    Unreachable {
-        /// The blob.
-        digest: Digest,
-        /// Who was tried and what they said.
-        detail: String,
-    },
-    /// Holders are well, and have no place for another read just now: 429 with Retry-After.
-    #[error("blob `{digest}` has holders, and they are busy: {detail}")]
-    Busy {
-        /// The blob.
-        digest: Digest,
-        /// Who was tried and what they said.
-        detail: String,
-    },
-    /// Our own disk or state failed, or it is full.
+    Unreachable { digest: Digest, detail: String },
+    /// A holder is healthy but at its concurrency limit. HTTP 429 with `Retry-After`.
+    #[error("the regions that hold blob `{digest}` are busy: {detail}")]
+    Busy { digest: Digest, detail: String },
+    /// The local disk is full or failing, or the local state is unreadable.
     #[error("blob `{digest}` cannot be read: {detail}")]
-    Local {
-        /// The blob.
-        digest: Digest,
-        /// What happened.
-        detail: String,
-    },
+    Local { digest: Digest, detail: String },
 }

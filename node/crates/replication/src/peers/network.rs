@@ -1,156 +1,144 @@
-//! Asking a peer for bytes: the client side of `blobs.proto`. Every wait has a deadline, by progress.
+//! The gRPC client for `blobs.proto`. Every wait for a message has a timeout.
 
 use std::time::Duration;
 
 use blobs::sketch::Cell;
 use bytes::{Bytes, BytesMut};
-use consensus::{ChannelClass, Correlate, Correlated};
+use consensus::{ChannelClass, CorrelatedChannel, RequestIdInterceptor};
 use domain::{Digest, NodeId, limits};
 use prost::Message as _;
 use proto::blobs as wire;
 use proto::blobs::blobs_client::BlobsClient;
 use tonic::{Code, Status, Streaming};
 
-use super::wire::{Malformed, Part, ReadRequest, SmallReply, digest_to_wire};
-use crate::model::facts::Standing;
-use crate::model::findings::{Finding, Look};
-use crate::ports::Ports;
+use super::wire::{MalformedMessage, Part, ReadRequest, SmallReply, digest_to_wire};
+use crate::context::Context;
+use crate::model::findings::{CheckOptions, ReplicaCondition};
+use crate::model::metadata::FetchProgress;
 
-/// Longest wait for a node that looks at many of its copies.
-const LOOK_MAX: Duration = Duration::from_secs(60);
-/// The same when it reads their bytes.
-const DEEP_LOOK_MAX: Duration = Duration::from_secs(10 * 60);
-/// Largest answer with cells of a sketch. Unit: bytes.
+/// Timeout for a request that makes the peer scan many replicas.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for a check that also reads the replicas' contents.
+const DEEP_CHECK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// Maximum size of a sketch response.
 const SKETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Why a source did not deliver.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display, thiserror::Error)]
 pub(crate) enum SourceError {
-    /// Nobody answers there, or the connection broke: the fault is the node's.
+    /// The node did not respond or the connection failed.
     Unreachable(String),
-    /// The node is well and has no place for another read just now.
+    /// The node is healthy but at its concurrency limit.
     Busy(String),
-    /// The node is well but has no good copy, or sent something else: the fault is this copy's.
-    Copy(String),
+    /// The node is healthy, but its replica is missing or corrupt, or its response was invalid.
+    BadReplica(String),
 }
 
-impl SourceError {
-    pub(crate) fn detail(&self) -> &str {
-        match self {
-            SourceError::Unreachable(detail) | SourceError::Busy(detail) | SourceError::Copy(detail) => detail,
-        }
-    }
-}
+type Result<T, E = SourceError> = std::result::Result<T, E>;
 
 fn from_status(status: &Status) -> SourceError {
-    let detail = format!("{:?}: {}", status.code(), status.message());
+    let detail = if status.message().is_empty() { status.code().description() } else { status.message() }.to_owned();
     match status.code() {
-        Code::NotFound | Code::DataLoss | Code::InvalidArgument | Code::OutOfRange => SourceError::Copy(detail),
+        Code::NotFound | Code::DataLoss | Code::InvalidArgument | Code::OutOfRange => SourceError::BadReplica(detail),
         Code::ResourceExhausted => SourceError::Busy(detail),
         _ => SourceError::Unreachable(detail),
     }
 }
 
-fn late(what: &str, limit: Duration) -> SourceError {
-    SourceError::Unreachable(format!("{what} took longer than {} ms", limit.as_millis()))
+impl From<MalformedMessage> for SourceError {
+    fn from(error: MalformedMessage) -> Self {
+        SourceError::BadReplica(error.to_string())
+    }
 }
 
-fn malformed(error: &Malformed) -> SourceError {
-    SourceError::Copy(error.to_string())
+/// Waits at most `limit` for a gRPC response or message. `operation` names it in the timeout error.
+async fn within<T>(limit: Duration, operation: &str, call: impl Future<Output = Result<T, Status>>) -> Result<T> {
+    let timed_out = |_| SourceError::Unreachable(format!("{operation} took longer than {} ms", limit.as_millis()));
+    tokio::time::timeout(limit, call).await.map_err(timed_out)?.map_err(|status| from_status(&status))
 }
 
-pub(crate) fn client(ports: &Ports, node: NodeId, class: ChannelClass) -> Result<BlobsClient<Correlated>, SourceError> {
+pub(crate) fn client(context: &Context, node: NodeId, class: ChannelClass) -> Result<BlobsClient<CorrelatedChannel>> {
     let unknown = || SourceError::Unreachable("node is not known".to_owned());
-    let channel = ports.cluster.channel(node, class).ok_or_else(unknown)?;
-    Ok(BlobsClient::new(Correlate::on(channel)).max_decoding_message_size(2 * limits::GROUP_BYTES))
+    let channel = context.cluster.channel(node, class).ok_or_else(unknown)?;
+    Ok(BlobsClient::new(RequestIdInterceptor::wrap(channel)).max_decoding_message_size(2 * limits::HASH_CHUNK_BYTES))
 }
 
 /// A running read from a peer.
 pub(crate) struct RemoteRead {
     stream: Streaming<wire::ReadReply>,
-    progress: Duration,
-    /// Group values of the whole blob when they were asked for; not proved yet.
-    pub(crate) values: Bytes,
+    idle_timeout: Duration,
+    /// The chunk hashes of the entire blob, if requested. Not verified yet.
+    pub(crate) hashes: Bytes,
     left_over: Bytes,
 }
 
-/// Begins a read; returns once header and group values are here. `size` is what the replicated state says.
+/// Starts a read and waits for the header and chunk hashes. `size` is the blob's size according to the metadata.
 pub(crate) async fn read(
-    ports: &Ports,
+    context: &Context,
     (node, class): (NodeId, ChannelClass),
     request: ReadRequest,
     size: u64,
-) -> Result<RemoteRead, SourceError> {
-    let first = Duration::from_millis(ports.config.first_byte_ms_max);
-    let mut client = client(ports, node, class)?;
+) -> Result<RemoteRead> {
+    let first_byte_timeout = Duration::from_millis(context.config.first_byte_ms_max);
+    let mut client = client(context, node, class)?;
     let opening = async {
-        let reply = client.read(wire::ReadRequest::from(request)).await.map_err(|status| from_status(&status))?;
-        let mut stream = reply.into_inner();
-        let header = match next(&mut stream).await? {
-            Some(Part::Header(header)) => header,
-            _ => return Err(SourceError::Copy("answer does not begin with a header".to_owned())),
-        };
-        Ok((stream, header))
+        let mut stream = client.read(wire::ReadRequest::from(request)).await?.into_inner();
+        Ok((stream.message().await?, stream))
     };
-    let (stream, header) = tokio::time::timeout(first, opening).await.map_err(|_| late("first message", first))??;
+    let (first, stream) = within(first_byte_timeout, "first message", opening).await?;
+    let Some(Part::Header(header)) = first.map(Part::try_from).transpose()? else {
+        return Err(SourceError::BadReplica("response does not start with a header".to_owned()));
+    };
     if header.size != size {
-        return Err(SourceError::Copy(format!("copy has {} bytes, the blob has {size}", header.size)));
+        return Err(SourceError::BadReplica(format!("replica has {} bytes, expected {size}", header.size)));
     }
-    let expected = if request.with_values { blobs::group_count(size) * 32 } else { 0 };
-    if header.values_bytes != expected {
-        return Err(SourceError::Copy(format!("{} bytes of group values, {expected} expected", header.values_bytes)));
+    let expected = if request.with_hashes { blobs::chunk_count(size) * 32 } else { 0 };
+    if header.hashes_bytes != expected {
+        let detail = format!("got {} bytes of chunk hashes, expected {expected}", header.hashes_bytes);
+        return Err(SourceError::BadReplica(detail));
     }
-    let progress = Duration::from_millis(ports.config.progress_ms_max);
-    let mut read = RemoteRead { stream, progress, values: Bytes::new(), left_over: Bytes::new() };
-    read.values = read.receive_values(expected).await?;
+    let idle_timeout = Duration::from_millis(context.config.progress_ms_max);
+    let mut read = RemoteRead { stream, idle_timeout, hashes: Bytes::new(), left_over: Bytes::new() };
+    read.hashes = read.receive_hashes(expected).await?;
     Ok(read)
 }
 
-async fn next(stream: &mut Streaming<wire::ReadReply>) -> Result<Option<Part>, SourceError> {
-    match stream.message().await {
-        Ok(Some(reply)) => Part::try_from(reply).map(Some).map_err(|error| malformed(&error)),
-        Ok(None) => Ok(None),
-        Err(status) => Err(from_status(&status)),
-    }
-}
-
 impl RemoteRead {
-    async fn part(&mut self) -> Result<Option<Part>, SourceError> {
-        let limit = self.progress;
-        tokio::time::timeout(limit, next(&mut self.stream)).await.map_err(|_| late("next message", limit))?
+    async fn part(&mut self) -> Result<Option<Part>> {
+        let reply = within(self.idle_timeout, "next message", self.stream.message()).await?;
+        Ok(reply.map(Part::try_from).transpose()?)
     }
 
-    async fn receive_values(&mut self, expected: u64) -> Result<Bytes, SourceError> {
-        let mut values = BytesMut::new();
-        while (values.len() as u64) < expected {
+    async fn receive_hashes(&mut self, expected: u64) -> Result<Bytes> {
+        let mut hashes = BytesMut::new();
+        while (hashes.len() as u64) < expected {
             match self.part().await? {
-                Some(Part::Values(more)) if (values.len() + more.len()) as u64 <= expected && !more.is_empty() => {
-                    values.extend_from_slice(&more);
+                Some(Part::Hashes(more)) if (hashes.len() + more.len()) as u64 <= expected && !more.is_empty() => {
+                    hashes.extend_from_slice(&more);
                 }
-                _ => return Err(SourceError::Copy("group values ended early".to_owned())),
+                _ => return Err(SourceError::BadReplica("incomplete chunk hashes".to_owned())),
             }
         }
-        Ok(values.freeze())
+        Ok(hashes.freeze())
     }
 
-    /// The next `length` bytes, at most a group; holds no more than that and one message.
-    pub(crate) async fn take(&mut self, length: usize) -> Result<Bytes, SourceError> {
+    /// Reads the next `length` bytes, at most one chunk. Buffers no more than that plus one message.
+    pub(crate) async fn read_exact(&mut self, length: usize) -> Result<Bytes> {
         if self.left_over.len() >= length {
             return Ok(self.left_over.split_to(length));
         }
-        let mut group = BytesMut::with_capacity(length);
-        group.extend_from_slice(&std::mem::take(&mut self.left_over));
-        while group.len() < length {
+        let mut chunk = BytesMut::with_capacity(length);
+        chunk.extend_from_slice(&std::mem::take(&mut self.left_over));
+        while chunk.len() < length {
             let mut data = match self.part().await? {
                 Some(Part::Data(data)) if !data.is_empty() => data,
-                Some(_) => return Err(SourceError::Copy("something else than data in the data".to_owned())),
+                Some(_) => return Err(SourceError::BadReplica("unexpected message in blob data".to_owned())),
                 None => return Err(SourceError::Unreachable("stream ended early".to_owned())),
             };
-            let wanted = data.len().min(length - group.len());
-            group.extend_from_slice(&data.split_to(wanted));
+            let wanted = data.len().min(length - chunk.len());
+            chunk.extend_from_slice(&data.split_to(wanted));
             self.left_over = data;
         }
-        Ok(group.freeze())
+        Ok(chunk.freeze())
     }
 }
 
@@ -160,89 +148,72 @@ pub(crate) struct RemoteBatch {
     limit: Duration,
 }
 
-/// Asks for several small blobs.
-pub(crate) async fn read_many(ports: &Ports, node: NodeId, digests: &[Digest]) -> Result<RemoteBatch, SourceError> {
-    let first = Duration::from_millis(ports.config.first_byte_ms_max);
+pub(crate) async fn read_many(context: &Context, node: NodeId, digests: &[Digest]) -> Result<RemoteBatch> {
+    let first_byte_timeout = Duration::from_millis(context.config.first_byte_ms_max);
     let request = wire::ReadManyRequest { digests: digests.iter().map(digest_to_wire).collect() };
-    let mut client = client(ports, node, ChannelClass::Bulk)?;
-    let reply = tokio::time::timeout(first, client.read_many(request))
-        .await
-        .map_err(|_| late("first message", first))?
-        .map_err(|status| from_status(&status))?;
-    Ok(RemoteBatch { stream: reply.into_inner(), limit: Duration::from_millis(ports.config.progress_ms_max) })
+    let mut client = client(context, node, ChannelClass::Bulk)?;
+    let reply = within(first_byte_timeout, "first message", client.read_many(request)).await?;
+    Ok(RemoteBatch { stream: reply.into_inner(), limit: Duration::from_millis(context.config.progress_ms_max) })
 }
 
 impl RemoteBatch {
-    /// The next blob; none at the end.
-    pub(crate) async fn next(&mut self) -> Result<Option<SmallReply>, SourceError> {
-        let reply = tokio::time::timeout(self.limit, self.stream.message())
-            .await
-            .map_err(|_| late("next message", self.limit))?
-            .map_err(|status| from_status(&status))?;
-        reply.map(|reply| reply.try_into().map_err(|error| malformed(&error))).transpose()
+    /// Returns `None` at the end of the batch.
+    pub(crate) async fn next(&mut self) -> Result<Option<SmallReply>> {
+        let reply = within(self.limit, "next message", self.stream.message()).await?;
+        Ok(reply.map(SmallReply::try_from).transpose()?)
     }
 }
 
-/// Tells a node which blobs somebody waits for; answers how far its region is.
-pub(crate) async fn urge(ports: &Ports, node: NodeId, digests: &[Digest]) -> Result<Standing, SourceError> {
-    let limit = Duration::from_millis(ports.config.first_byte_ms_max);
+/// Requests priority for blobs on another node, and returns that region's progress.
+pub(crate) async fn prioritize(context: &Context, node: NodeId, digests: &[Digest]) -> Result<FetchProgress> {
+    let limit = Duration::from_millis(context.config.first_byte_ms_max);
     let request = wire::UrgeRequest { digests: digests.iter().map(digest_to_wire).collect() };
-    let mut client = client(ports, node, ChannelClass::Bulk)?;
-    let reply = tokio::time::timeout(limit, client.urge(request))
-        .await
-        .map_err(|_| late("answer", limit))?
-        .map_err(|status| from_status(&status))?;
-    super::wire::standing(digests, reply.into_inner()).map_err(|error| malformed(&error))
+    let mut client = client(context, node, ChannelClass::Bulk)?;
+    let reply = within(limit, "priority request", client.urge(request)).await?;
+    super::wire::decode_progress(digests, reply.into_inner()).map_err(SourceError::from)
 }
 
-/// Cells of what another node's disk holds.
+/// Part of the sketch of a peer's store.
 pub(crate) struct RemoteCells {
     pub(crate) session: u64,
     pub(crate) from: usize,
     pub(crate) cells: Vec<Cell>,
-    /// What the question and its answer took on the wire.
+    /// The encoded size of the request and the response.
     pub(crate) bytes: u64,
 }
 
-/// Asks for cells `from..to` of what a node's disk holds. Many cells take it a look at every copy.
-pub(crate) async fn cells(
-    ports: &Ports,
+/// Requests cells `from..to` of a peer's sketch. A large range makes the peer scan its entire inventory.
+pub(crate) async fn fetch_cells(
+    context: &Context,
     node: NodeId,
     session: u64,
     from: usize,
     to: usize,
-) -> Result<RemoteCells, SourceError> {
+) -> Result<RemoteCells> {
     let number = |cells: usize| u32::try_from(cells).unwrap_or(u32::MAX);
     let request = wire::SketchRequest { session, from: number(from), to: number(to) };
-    let asked = request.encoded_len();
-    let mut client = client(ports, node, ChannelClass::Bulk)?.max_decoding_message_size(SKETCH_BYTES_MAX);
-    let reply = tokio::time::timeout(LOOK_MAX, client.sketch(request))
-        .await
-        .map_err(|_| late("a sketch", LOOK_MAX))?
-        .map_err(|status| from_status(&status))?
-        .into_inner();
-    let bytes = (asked + reply.encoded_len()) as u64;
-    let (from, cells) = super::wire::cells(&reply).map_err(|error| malformed(&error))?;
+    let request_bytes = request.encoded_len();
+    let mut client = client(context, node, ChannelClass::Bulk)?.max_decoding_message_size(SKETCH_BYTES_MAX);
+    let reply = within(SCAN_TIMEOUT, "sketch request", client.sketch(request)).await?.into_inner();
+    let bytes = (request_bytes + reply.encoded_len()) as u64;
+    let (from, cells) = super::wire::cells_from_wire(&reply)?;
     Ok(RemoteCells { session: reply.session, from, cells, bytes })
 }
 
-/// Has a node look at copies of its own.
+/// Makes a peer check its replicas of `digests`.
 pub(crate) async fn check(
-    ports: &Ports,
+    context: &Context,
     node: NodeId,
     digests: &[Digest],
-    Look { deep, repair }: Look,
-) -> Result<Vec<Finding>, SourceError> {
+    CheckOptions { deep, repair }: CheckOptions,
+) -> Result<Vec<ReplicaCondition>> {
     let request = wire::CheckRequest { digests: digests.iter().map(digest_to_wire).collect(), deep, repair };
-    let mut client = client(ports, node, ChannelClass::Bulk)?;
-    let longest = if deep { DEEP_LOOK_MAX } else { LOOK_MAX };
-    let reply = tokio::time::timeout(longest, client.check(request))
-        .await
-        .map_err(|_| late("a look at copies", longest))?
-        .map_err(|status| from_status(&status))?;
+    let mut client = client(context, node, ChannelClass::Bulk)?;
+    let timeout = if deep { DEEP_CHECK_TIMEOUT } else { SCAN_TIMEOUT };
+    let reply = within(timeout, "replica check", client.check(request)).await?;
     let findings = reply.into_inner().findings;
     if findings.len() != digests.len() {
-        return Err(SourceError::Copy(format!("{} findings for {} copies", findings.len(), digests.len())));
+        return Err(SourceError::BadReplica(format!("got {} results for {} replicas", findings.len(), digests.len())));
     }
-    findings.into_iter().map(|raw| super::wire::finding(raw).map_err(|error| malformed(&error))).collect()
+    findings.into_iter().map(|raw| super::wire::condition_from_wire(raw).map_err(SourceError::from)).collect()
 }

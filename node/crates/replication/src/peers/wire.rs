@@ -1,43 +1,39 @@
-//! Between the wire and our own words. Everything that comes from a peer is checked here for shape; whether it is true is
-//! proved later, against the replicated state.
+//! Converts between this crate's types and the messages of `blobs.proto`. This module validates only the structure. The
+//! contents are verified later against the replicated state.
 
 use std::collections::BTreeSet;
 
 use blobs::sketch::Cell;
 use bytes::Bytes;
-use domain::{CopyId, Digest, limits};
+use domain::{Digest, ReplicaId, limits};
 use proto::blobs as wire;
 
-use crate::model::config::GROUP;
-use crate::model::facts::Standing;
-use crate::model::findings::Finding;
+use crate::model::config::CHUNK_BYTES;
+use crate::model::findings::ReplicaCondition;
+use crate::model::metadata::FetchProgress;
 
-/// A message of the wrong shape.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("malformed message: {detail}")]
-pub(crate) struct Malformed {
-    /// What is wrong.
-    pub(crate) detail: String,
-}
+#[error("malformed message: {0}")]
+pub(crate) struct MalformedMessage(String);
 
-pub(crate) fn malformed(detail: impl Into<String>) -> Malformed {
-    Malformed { detail: detail.into() }
+pub(crate) fn malformed(detail: impl Into<String>) -> MalformedMessage {
+    MalformedMessage(detail.into())
 }
 
 /// A request for bytes of one blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReadRequest {
     pub(crate) digest: Digest,
-    /// On a group boundary.
+    /// Must be on a chunk boundary.
     pub(crate) start: u64,
-    /// On a group boundary or the blob's end; equal to `start` only for no bytes at all.
+    /// A chunk boundary or the end of the blob. Equal to `start` if no data is requested.
     pub(crate) end: u64,
-    pub(crate) with_values: bool,
-    /// What still arrives there is good enough.
+    pub(crate) with_hashes: bool,
+    /// The peer may serve the blob while it is still fetching it.
     pub(crate) relay: bool,
 }
 
-pub(crate) fn digest(raw: &[u8]) -> Result<Digest, Malformed> {
+pub(crate) fn digest(raw: &[u8]) -> Result<Digest, MalformedMessage> {
     Digest::from_key(raw).map_err(|error| malformed(error.to_string()))
 }
 
@@ -45,93 +41,93 @@ pub(crate) fn digest_to_wire(digest: &Digest) -> Bytes {
     digest.to_key().into()
 }
 
-pub(crate) fn digests(raw: &[Bytes]) -> Result<Vec<Digest>, Malformed> {
+pub(crate) fn digests(raw: &[Bytes]) -> Result<Vec<Digest>, MalformedMessage> {
     if raw.len() > limits::REPORT_DIGESTS_MAX {
-        return Err(malformed(format!("{} digests, at most {}", raw.len(), limits::REPORT_DIGESTS_MAX)));
+        return Err(malformed(format!("{} digests exceed the limit of {}", raw.len(), limits::REPORT_DIGESTS_MAX)));
     }
     raw.iter().map(|raw| digest(raw)).collect()
 }
 
 impl TryFrom<wire::ReadRequest> for ReadRequest {
-    type Error = Malformed;
+    type Error = MalformedMessage;
 
-    fn try_from(request: wire::ReadRequest) -> Result<Self, Malformed> {
-        let wire::ReadRequest { digest: raw, start, end, with_values, relay } = request;
-        if !start.is_multiple_of(GROUP) || end < start {
-            return Err(malformed(format!("range {start}..{end} does not begin at a group")));
+    fn try_from(request: wire::ReadRequest) -> Result<Self, MalformedMessage> {
+        let wire::ReadRequest { digest: raw, start, end, with_values: with_hashes, relay } = request;
+        if !start.is_multiple_of(CHUNK_BYTES) || end < start {
+            return Err(malformed(format!("range {start}..{end} is reversed or does not start on a chunk boundary")));
         }
-        Ok(ReadRequest { digest: digest(&raw)?, start, end, with_values, relay })
+        Ok(ReadRequest { digest: digest(&raw)?, start, end, with_hashes, relay })
     }
 }
 
 impl From<ReadRequest> for wire::ReadRequest {
-    fn from(request: ReadRequest) -> Self {
-        let ReadRequest { digest, start, end, with_values, relay } = request;
-        wire::ReadRequest { digest: digest_to_wire(&digest), start, end, with_values, relay }
+    fn from(ReadRequest { digest, start, end, with_hashes, relay }: ReadRequest) -> Self {
+        wire::ReadRequest { digest: digest_to_wire(&digest), start, end, with_values: with_hashes, relay }
     }
 }
 
-/// What a region has of the blobs that it was asked about.
-pub(crate) fn urge_reply(asked: &[Digest], received: u64, arrived: u64, lacking: &[Digest]) -> wire::UrgeReply {
-    let lacking: BTreeSet<&Digest> = lacking.iter().collect();
-    let positions = (0u32..).zip(asked).filter(|(_, digest)| lacking.contains(digest)).map(|(position, _)| position);
-    wire::UrgeReply { received_bytes: received, lacking: positions.collect(), arrived_bytes: arrived }
+/// Encodes a region's progress. Missing blobs are sent as indexes into `requested`.
+pub(crate) fn encode_progress(requested: &[Digest], progress: &FetchProgress) -> wire::UrgeReply {
+    let missing: BTreeSet<&Digest> = progress.missing.iter().collect();
+    let indexes = (0u32..).zip(requested).filter(|(_, digest)| missing.contains(digest)).map(|(index, _)| index);
+    wire::UrgeReply { received_bytes: progress.received, lacking: indexes.collect(), arrived_bytes: progress.arrived }
 }
 
-/// The same, as it is read by who asked.
-pub(crate) fn standing(asked: &[Digest], reply: wire::UrgeReply) -> Result<Standing, Malformed> {
-    let wire::UrgeReply { received_bytes: received, lacking, arrived_bytes: arrived } = reply;
+/// The inverse of [`encode_progress`].
+pub(crate) fn decode_progress(requested: &[Digest], reply: wire::UrgeReply) -> Result<FetchProgress, MalformedMessage> {
+    let wire::UrgeReply { received_bytes: received, lacking: missing, arrived_bytes: arrived } = reply;
     let digest = |position: &u32| {
-        let digest = usize::try_from(*position).ok().and_then(|position| asked.get(position));
-        digest.copied().ok_or_else(|| malformed(format!("blob {position} of {} is lacking", asked.len())))
+        let digest = usize::try_from(*position).ok().and_then(|position| requested.get(position));
+        digest.copied().ok_or_else(|| {
+            malformed(format!("missing blob index {position} is out of range for {} digests", requested.len()))
+        })
     };
-    let lacking: Vec<Digest> = lacking.iter().take(asked.len() + 1).map(digest).collect::<Result<_, _>>()?;
-    Ok(Standing { received, arrived, lacking })
+    let missing: Vec<Digest> = missing.iter().take(requested.len() + 1).map(digest).collect::<Result<_, _>>()?;
+    Ok(FetchProgress { received, arrived, missing })
 }
 
-/// The beginning of an answer.
+/// The first message of a read response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) size: u64,
-    pub(crate) copy: CopyId,
-    pub(crate) values_bytes: u64,
+    pub(crate) copy: ReplicaId,
+    pub(crate) hashes_bytes: u64,
 }
 
 impl TryFrom<wire::ReadHeader> for Header {
-    type Error = Malformed;
+    type Error = MalformedMessage;
 
-    fn try_from(header: wire::ReadHeader) -> Result<Self, Malformed> {
-        let wire::ReadHeader { size, copy, values_bytes } = header;
-        let copy = CopyId::from_slice(&copy).ok_or_else(|| malformed("copy id is not 16 bytes"))?;
-        Ok(Header { size, copy, values_bytes })
+    fn try_from(header: wire::ReadHeader) -> Result<Self, MalformedMessage> {
+        let wire::ReadHeader { size, copy, values_bytes: hashes_bytes } = header;
+        let copy = ReplicaId::from_slice(&copy).ok_or_else(|| malformed("replica id is not 16 bytes"))?;
+        Ok(Header { size, copy, hashes_bytes })
     }
 }
 
 impl From<Header> for wire::ReadHeader {
-    fn from(header: Header) -> Self {
-        let Header { size, copy, values_bytes } = header;
-        wire::ReadHeader { size, copy: Bytes::copy_from_slice(copy.as_bytes()), values_bytes }
+    fn from(Header { size, copy, hashes_bytes }: Header) -> Self {
+        wire::ReadHeader { size, copy: Bytes::copy_from_slice(copy.as_bytes()), values_bytes: hashes_bytes }
     }
 }
 
-/// A part of an answer.
+/// One message of a read response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     Header(Header),
-    Values(Bytes),
+    Hashes(Bytes),
     Data(Bytes),
 }
 
 impl TryFrom<wire::ReadReply> for Part {
-    type Error = Malformed;
+    type Error = MalformedMessage;
 
-    fn try_from(reply: wire::ReadReply) -> Result<Self, Malformed> {
+    fn try_from(reply: wire::ReadReply) -> Result<Self, MalformedMessage> {
         let wire::ReadReply { part } = reply;
         match part {
             Some(wire::read_reply::Part::Header(header)) => Ok(Part::Header(header.try_into()?)),
-            Some(wire::read_reply::Part::Values(values)) => Ok(Part::Values(values)),
+            Some(wire::read_reply::Part::Values(hashes)) => Ok(Part::Hashes(hashes)),
             Some(wire::read_reply::Part::Data(data)) => Ok(Part::Data(data)),
-            None => Err(malformed("answer without a part")),
+            None => Err(malformed("empty read response")),
         }
     }
 }
@@ -140,42 +136,41 @@ impl From<Part> for wire::ReadReply {
     fn from(part: Part) -> Self {
         let part = match part {
             Part::Header(header) => wire::read_reply::Part::Header(header.into()),
-            Part::Values(values) => wire::read_reply::Part::Values(values),
+            Part::Hashes(hashes) => wire::read_reply::Part::Values(hashes),
             Part::Data(data) => wire::read_reply::Part::Data(data),
         };
         wire::ReadReply { part: Some(part) }
     }
 }
 
-/// One small blob's answer.
+/// The result for one blob of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Small {
+pub(crate) enum SmallBlob {
     Data(Bytes),
     Absent,
-    Damaged,
+    Corrupt,
     Busy,
 }
 
-/// A small blob's answer and whose it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SmallReply {
     pub(crate) digest: Digest,
-    pub(crate) small: Small,
+    pub(crate) small: SmallBlob,
 }
 
 impl TryFrom<wire::ReadManyReply> for SmallReply {
-    type Error = Malformed;
+    type Error = MalformedMessage;
 
-    fn try_from(reply: wire::ReadManyReply) -> Result<Self, Malformed> {
+    fn try_from(reply: wire::ReadManyReply) -> Result<Self, MalformedMessage> {
         let wire::ReadManyReply { digest: raw, outcome } = reply;
         let small = match outcome {
-            Some(wire::read_many_reply::Outcome::Data(data)) => Small::Data(data),
+            Some(wire::read_many_reply::Outcome::Data(data)) => SmallBlob::Data(data),
             Some(wire::read_many_reply::Outcome::Problem(problem)) => match wire::Problem::try_from(problem) {
-                Ok(wire::Problem::Absent) => Small::Absent,
-                Ok(wire::Problem::Damaged) => Small::Damaged,
-                Ok(wire::Problem::Busy | wire::Problem::Unspecified) | Err(_) => Small::Busy,
+                Ok(wire::Problem::Absent) => SmallBlob::Absent,
+                Ok(wire::Problem::Damaged) => SmallBlob::Corrupt,
+                Ok(wire::Problem::Busy | wire::Problem::Unspecified) | Err(_) => SmallBlob::Busy,
             },
-            None => return Err(malformed("answer without an outcome")),
+            None => return Err(malformed("batch response has no outcome")),
         };
         Ok(SmallReply { digest: digest(&raw)?, small })
     }
@@ -186,23 +181,23 @@ impl From<SmallReply> for wire::ReadManyReply {
         use wire::read_many_reply::Outcome;
         let SmallReply { digest, small } = reply;
         let outcome = match small {
-            Small::Data(data) => Outcome::Data(data),
-            Small::Absent => Outcome::Problem(wire::Problem::Absent.into()),
-            Small::Damaged => Outcome::Problem(wire::Problem::Damaged.into()),
-            Small::Busy => Outcome::Problem(wire::Problem::Busy.into()),
+            SmallBlob::Data(data) => Outcome::Data(data),
+            SmallBlob::Absent => Outcome::Problem(wire::Problem::Absent.into()),
+            SmallBlob::Corrupt => Outcome::Problem(wire::Problem::Damaged.into()),
+            SmallBlob::Busy => Outcome::Problem(wire::Problem::Busy.into()),
         };
         wire::ReadManyReply { digest: digest_to_wire(&digest), outcome: Some(outcome) }
     }
 }
 
-/// Elements that a cell is expected to have: what comes over the wire is the surplus.
-fn expected(elements: u64, place: usize) -> i64 {
-    i64::try_from(elements.saturating_mul(2) / (place as u64 + 2)).unwrap_or(i64::MAX)
+/// The expected element count of a cell. Only the difference from it is sent, which encodes more compactly.
+fn expected_count(elements: u64, index: usize) -> i64 {
+    i64::try_from(elements.saturating_mul(2) / (index as u64 + 2)).unwrap_or(i64::MAX)
 }
 
-/// Cells of a sketch from `from` on. `elements`: those of the whole set.
+/// Encodes the cells that start at index `from`. `elements` is the size of the entire set.
 pub(crate) fn cells_to_wire(session: u64, from: usize, elements: u64, cells: &[Cell]) -> wire::SketchReply {
-    let surplus = (from..).zip(cells).map(|(place, cell)| cell.count - expected(elements, place));
+    let surplus = (from..).zip(cells).map(|(index, cell)| cell.count - expected_count(elements, index));
     wire::SketchReply {
         session,
         from: u32::try_from(from).unwrap_or(u32::MAX),
@@ -213,39 +208,39 @@ pub(crate) fn cells_to_wire(session: u64, from: usize, elements: u64, cells: &[C
     }
 }
 
-/// The same, as it is read: where the cells begin, and the cells.
-pub(crate) fn cells(reply: &wire::SketchReply) -> Result<(usize, Vec<Cell>), Malformed> {
+/// Returns the index of the first cell, and the cells.
+pub(crate) fn cells_from_wire(reply: &wire::SketchReply) -> Result<(usize, Vec<Cell>), MalformedMessage> {
     let wire::SketchReply { session: _, from, sums, checks, elements, surplus } = reply;
     let ((sums, left), (checks, over)) = (sums.as_chunks::<16>(), checks.as_chunks::<4>());
     if !left.is_empty() || !over.is_empty() || sums.len() != checks.len() || sums.len() != surplus.len() {
-        return Err(malformed("parts of cells are missing"));
+        return Err(malformed("sketch fields have inconsistent lengths"));
     }
-    let from = usize::try_from(*from).map_err(|_| malformed("cells begin nowhere"))?;
-    let cells = (from..).zip(sums.iter().zip(checks).zip(surplus)).map(|(place, ((sum, check), surplus))| Cell {
+    let from = usize::try_from(*from).map_err(|_| malformed("sketch offset is out of range"))?;
+    let cells = (from..).zip(sums.iter().zip(checks).zip(surplus)).map(|(index, ((sum, check), surplus))| Cell {
         sum: u128::from_be_bytes(*sum),
         check: u32::from_be_bytes(*check),
-        count: surplus.saturating_add(expected(*elements, place)),
+        count: surplus.saturating_add(expected_count(*elements, index)),
     });
     Ok((from, cells.collect()))
 }
 
-pub(crate) fn finding_to_wire(finding: Finding) -> i32 {
+pub(crate) fn condition_to_wire(finding: ReplicaCondition) -> i32 {
     match finding {
-        Finding::Whole => wire::Finding::Whole,
-        Finding::Absent => wire::Finding::Absent,
-        Finding::Missing => wire::Finding::Missing,
-        Finding::Damaged => wire::Finding::Damaged,
+        ReplicaCondition::Intact => wire::Finding::Whole,
+        ReplicaCondition::Absent => wire::Finding::Absent,
+        ReplicaCondition::Missing => wire::Finding::Missing,
+        ReplicaCondition::Corrupt => wire::Finding::Damaged,
     }
     .into()
 }
 
-pub(crate) fn finding(raw: i32) -> Result<Finding, Malformed> {
+pub(crate) fn condition_from_wire(raw: i32) -> Result<ReplicaCondition, MalformedMessage> {
     match wire::Finding::try_from(raw) {
-        Ok(wire::Finding::Whole) => Ok(Finding::Whole),
-        Ok(wire::Finding::Absent) => Ok(Finding::Absent),
-        Ok(wire::Finding::Missing) => Ok(Finding::Missing),
-        Ok(wire::Finding::Damaged) => Ok(Finding::Damaged),
-        Ok(wire::Finding::Unspecified) | Err(_) => Err(malformed("a finding that is not known")),
+        Ok(wire::Finding::Whole) => Ok(ReplicaCondition::Intact),
+        Ok(wire::Finding::Absent) => Ok(ReplicaCondition::Absent),
+        Ok(wire::Finding::Missing) => Ok(ReplicaCondition::Missing),
+        Ok(wire::Finding::Damaged) => Ok(ReplicaCondition::Corrupt),
+        Ok(wire::Finding::Unspecified) | Err(_) => Err(malformed("unknown replica check result")),
     }
 }
 
@@ -254,14 +249,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_round_trip_in_little_more_than_their_sums() {
+    fn cells_round_trip_compactly() {
         let mut sketch = blobs::sketch::Sketch::new(40);
         (0..100_000_u128)
-            .for_each(|number| sketch.change(number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835), true));
+            .for_each(|number| sketch.update(number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835), true));
         let reply = cells_to_wire(7, 8, 100_000, &sketch.cells()[8..]);
-        assert_eq!(cells(&reply), Ok((8, sketch.cells()[8..].to_vec())));
+        assert_eq!(cells_from_wire(&reply), Ok((8, sketch.cells()[8..].to_vec())));
         let bytes = prost::Message::encoded_len(&reply);
         assert!(bytes < 32 * 23 + 20, "{bytes} bytes for 32 cells");
-        assert!(cells(&wire::SketchReply { surplus: vec![], ..reply }).is_err());
+        assert!(cells_from_wire(&wire::SketchReply { surplus: vec![], ..reply }).is_err());
     }
 }

@@ -1,164 +1,176 @@
-//! Reading every copy again, at a pace that nobody notices: what a disk has changed is found before somebody asks for it.
+//! The scrub: rereads and verifies every replica at a limited rate, to find bit rot before a client does.
 //!
-//! How far that is lies beside the blobs, so that a restart goes on. What is bad is given up and fetched again as if a
-//! reader had met it.
+//! A checkpoint in the blob store lets the scrub resume after a restart. Corruption is repaired in the same way as
+//! after a failed client read.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::{ReadError, Stored};
+use blobs::handle::{ReadError, ReplicaDescriptor};
 use domain::Digest;
+use parking_lot::Mutex;
 use runtime::clock;
 use tokio::sync::Notify;
 use tracing::{info, warn};
 
-use crate::health::Health;
-use crate::model::facts::stored;
-use crate::model::findings::Scrub;
-use crate::model::lock;
-use crate::ports::Ports;
+use crate::context::Context;
+use crate::context::cluster::blocking;
+use crate::health::ReplicaHealth;
+use crate::model::error::BoxError;
+use crate::model::findings::ScrubProgress;
+use crate::model::metadata::replica_ref;
 
-/// Copies read from the rows at once.
-const PAGE: usize = 200;
-/// How far it is is noted at least so often.
-const NOTE_EVERY: Duration = Duration::from_secs(30);
-/// Pause after something that could not be read or written.
-const RETRY: Duration = Duration::from_secs(60);
+const PAGE_SIZE: usize = 200;
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
+/// Delay after a read or write error.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 const HEADER: &str = "longshore scrub 1";
 
-impl Scrub {
-    fn write(&self) -> String {
-        let Scrub { after, began_ms, finished_ms, copies, damaged } = self;
+impl ScrubProgress {
+    fn encode(&self) -> String {
+        let ScrubProgress { after, started_ms, finished_ms, copies, corrupt } = self;
         let after = after.map_or(String::new(), |digest| digest.to_string());
         format!(
-            "{HEADER}\nafter = {after}\nbegan = {began_ms}\nfinished = {finished_ms}\ncopies = {copies}\ndamaged = {damaged}\n"
+            "{HEADER}\nafter = {after}\nbegan = {started_ms}\nfinished = {finished_ms}\ncopies = {copies}\n\
+             damaged = {corrupt}\n"
         )
     }
 
-    /// Of a note that cannot be read nothing is known: all is read again.
-    fn read(text: &str) -> Self {
-        let Some(fields) = text.strip_prefix(HEADER) else { return Scrub::default() };
+    /// An unreadable checkpoint restarts the scrub from the beginning.
+    fn decode(text: &str) -> Self {
+        let Some(fields) = text.strip_prefix(HEADER) else { return ScrubProgress::default() };
         let field = |name: &str| fields.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(" = "));
         let number = |name| field(name).and_then(|text| text.parse().ok()).unwrap_or_default();
-        Scrub {
+        ScrubProgress {
             after: field("after").and_then(|text| Digest::parse(text).ok()),
-            began_ms: number("began"),
+            started_ms: number("began"),
             finished_ms: number("finished"),
             copies: number("copies"),
-            damaged: number("damaged"),
+            corrupt: number("damaged"),
         }
     }
 
-    /// Whether every copy was read again not long ago: a round takes its time.
+    /// True if a scrub finished within two intervals, which allows for the scrub's own duration.
     pub(crate) fn is_recent(&self, now_ms: u64, every_ms: u64) -> bool {
         self.finished_ms > 0 && now_ms.saturating_sub(self.finished_ms) <= every_ms.saturating_mul(2)
     }
 
-    /// Whether the next round may begin.
     fn is_due(&self, now_ms: u64, every_ms: u64) -> bool {
-        // A clock that was ahead when the last one began must not end it for ever.
-        self.after.is_some() || self.began_ms > now_ms || now_ms - self.began_ms >= every_ms
+        // A start time in the future means that the clock was wrong, which must not block scrubs indefinitely.
+        self.after.is_some() || self.started_ms > now_ms || now_ms - self.started_ms >= every_ms
     }
 }
 
-/// Reads round after round until shutdown; at once and without a pace when `asked`.
-pub(crate) async fn run(ports: Ports, health: Arc<Health>, progress: Arc<Mutex<Scrub>>, asked: Arc<Notify>) {
-    let token = ports.tasks.token();
-    tokio::select! {
-        () = token.cancelled() => {}
-        () = rounds(&ports, &health, &progress, &asked) => {}
-    }
+pub(crate) struct Scrubber {
+    context: Context,
+    health: Arc<ReplicaHealth>,
+    pub(crate) progress: Mutex<ScrubProgress>,
+    /// Starts an immediate scrub without a rate limit.
+    pub(crate) trigger: Notify,
 }
 
-async fn rounds(ports: &Ports, health: &Arc<Health>, progress: &Mutex<Scrub>, asked: &Notify) {
-    ports.cluster.opened().await;
-    let note = ports.blobs.scrub_note().await.unwrap_or_default();
-    *lock(progress) = Scrub::read(&note);
-    let mut hurry = false;
-    loop {
-        let is_due = lock(progress).is_due(clock::wall_ms(), ports.config.scrub_every_ms);
-        if hurry || (is_due && ports.config.scrub_bandwidth.is_some()) {
-            let reading = round(ports, health, progress, hurry);
-            let ended = tokio::select! {
-                () = asked.notified(), if !hurry => None,
-                ended = reading => Some(ended),
-            };
-            match ended {
-                // The operator wants to know now: from the beginning.
-                None => {
-                    hurry = true;
-                    lock(progress).after = None;
-                    continue;
-                }
-                Some(Ok(())) => hurry = false,
-                Some(Err(error)) => {
-                    warn!(code = "scrub_failed", error, "copies could not be read again, it is tried later");
-                    tokio::time::sleep(RETRY).await;
-                    continue;
+impl Scrubber {
+    pub(crate) fn new(context: Context, health: Arc<ReplicaHealth>) -> Arc<Self> {
+        Arc::new(Scrubber { context, health, progress: Mutex::default(), trigger: Notify::new() })
+    }
+
+    /// Scrubs periodically until shutdown.
+    pub(crate) async fn run(self: Arc<Self>) {
+        self.context.tasks.token().run_until_cancelled(self.scrub_loop()).await;
+    }
+
+    async fn scrub_loop(&self) {
+        let Scrubber { context, progress, trigger, .. } = self;
+        context.cluster.opened().await;
+        let checkpoint = context.blobs.scrub_progress().await.unwrap_or_default();
+        *progress.lock() = ScrubProgress::decode(&checkpoint);
+        let mut is_requested = false;
+        loop {
+            let is_due = progress.lock().is_due(clock::wall_ms(), context.config.scrub_every_ms);
+            if is_requested || (is_due && context.config.scrub_bandwidth.is_some()) {
+                let ended = tokio::select! {
+                    () = trigger.notified(), if !is_requested => None,
+                    ended = self.scrub_all(is_requested) => Some(ended),
+                };
+                match ended {
+                    // A requested scrub starts from the beginning.
+                    None => {
+                        is_requested = true;
+                        progress.lock().after = None;
+                        continue;
+                    }
+                    Some(Ok(())) => is_requested = false,
+                    Some(Err(error)) => {
+                        warn!(code = "scrub_failed", %error, "scrub failed; will retry");
+                        tokio::time::sleep(RETRY_DELAY).await;
+                        continue;
+                    }
                 }
             }
-        }
-        tokio::select! {
-            () = asked.notified() => hurry = true,
-            () = tokio::time::sleep(RETRY) => {}
-        }
-    }
-}
-
-/// One round, from where the last one stopped.
-async fn round(ports: &Ports, health: &Arc<Health>, progress: &Mutex<Scrub>, hurry: bool) -> Result<(), String> {
-    {
-        let mut progress = lock(progress);
-        if progress.after.is_none() {
-            *progress = Scrub { began_ms: clock::wall_ms(), finished_ms: progress.finished_ms, ..Scrub::default() };
-        }
-    }
-    let rate = if hurry { None } else { ports.config.scrub_bandwidth };
-    let mut noted = clock::now();
-    loop {
-        let (cluster, after) = (ports.cluster.clone(), lock(progress).after);
-        let reading = tokio::task::spawn_blocking(move || cluster.held(after.as_ref(), PAGE)).await;
-        let page = reading.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        for (digest, copy, blob) in &page {
-            let is_bad = read_again(ports, health, stored(*digest, *copy, blob), rate).await?;
-            let mut progress = lock(progress);
-            progress.after = Some(*digest);
-            progress.copies += 1;
-            progress.damaged += u64::from(is_bad);
-        }
-        let is_last = page.len() < PAGE;
-        if is_last {
-            let mut progress = lock(progress);
-            (progress.after, progress.finished_ms) = (None, clock::wall_ms());
-            info!(copies = progress.copies, damaged = progress.damaged, "every copy was read again");
-        }
-        if is_last || noted.elapsed() >= NOTE_EVERY {
-            noted = clock::now();
-            let note = lock(progress).write();
-            ports.blobs.note_scrub(note).await.map_err(|error| error.to_string())?;
-        }
-        if is_last {
-            return Ok(());
-        }
-    }
-}
-
-/// Reads a copy at the pace that is set; whether it is bad. It is given up then, or kept, as for any reader.
-async fn read_again(ports: &Ports, health: &Arc<Health>, stored: Stored, rate: Option<u64>) -> Result<bool, String> {
-    let turn = |bytes: u64| {
-        let pause = rate.map(|rate| Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64));
-        tokio::time::sleep(pause.unwrap_or_default())
-    };
-    match ports.blobs.scrub(stored, turn).await {
-        Ok(()) => Ok(false),
-        Err(ReadError::Storage { detail }) => Err(detail),
-        Err(failure) => {
-            // A newer copy may have taken its place meanwhile.
-            let is_named = ports.cluster.facts(&stored.digest).is_ok_and(|facts| facts.copy_here == Some(stored.copy));
-            if is_named {
-                drop(health.heal(stored, failure).await);
+            tokio::select! {
+                () = trigger.notified() => is_requested = true,
+                () = tokio::time::sleep(RETRY_DELAY) => {}
             }
-            Ok(is_named)
+        }
+    }
+
+    /// Runs one scrub, resuming from the checkpoint.
+    async fn scrub_all(&self, is_requested: bool) -> Result<(), BoxError> {
+        let Scrubber { context, progress, .. } = self;
+        {
+            let mut progress = progress.lock();
+            if progress.after.is_none() {
+                let finished_ms = progress.finished_ms;
+                *progress = ScrubProgress { started_ms: clock::wall_ms(), finished_ms, ..ScrubProgress::default() };
+            }
+        }
+        let rate = if is_requested { None } else { context.config.scrub_bandwidth };
+        let mut last_checkpoint = clock::now();
+        loop {
+            let (cluster, after) = (context.cluster.clone(), progress.lock().after);
+            let page = blocking(move || cluster.held(after.as_ref(), PAGE_SIZE)).await?;
+            for (digest, copy, blob) in &page {
+                let is_bad = self.verify_replica(replica_ref(*digest, *copy, blob), rate).await?;
+                let mut progress = progress.lock();
+                progress.after = Some(*digest);
+                progress.copies += 1;
+                progress.corrupt += u64::from(is_bad);
+            }
+            let is_last = page.len() < PAGE_SIZE;
+            if is_last {
+                let mut progress = progress.lock();
+                (progress.after, progress.finished_ms) = (None, clock::wall_ms());
+                info!(replicas = progress.copies, corrupt = progress.corrupt, "scrub finished");
+            }
+            if is_last || last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL {
+                last_checkpoint = clock::now();
+                let checkpoint = progress.lock().encode();
+                context.blobs.save_scrub_progress(checkpoint).await?;
+            }
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Verifies a replica at `rate` bytes per second. If it is corrupt or missing, repairs it and returns `true`.
+    async fn verify_replica(&self, stored: ReplicaDescriptor, rate: Option<u64>) -> Result<bool, String> {
+        let throttle = |bytes: u64| {
+            let pause = rate.map(|rate| Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64));
+            tokio::time::sleep(pause.unwrap_or_default())
+        };
+        match self.context.blobs.scrub(stored, throttle).await {
+            Ok(()) => Ok(false),
+            Err(ReadError::Storage { detail }) => Err(detail),
+            Err(failure) => {
+                // The replica may have been replaced in the meantime.
+                let info = self.context.cluster.blob_info(&stored.digest);
+                let is_current = info.is_ok_and(|info| info.local_replica == Some(stored.copy));
+                if is_current {
+                    drop(self.health.repair(stored, failure).await);
+                }
+                Ok(is_current)
+            }
         }
     }
 }
@@ -168,16 +180,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_is_read_back_and_a_damaged_one_begins_anew() {
+    fn checkpoint_round_trips_and_schedules_next_scrub() {
         let after = Some(Digest::Sha256([7; 32]));
-        let scrub = Scrub { after, began_ms: 5, finished_ms: 3, copies: 9, damaged: 1 };
-        assert_eq!(Scrub::read(&scrub.write()), scrub);
-        assert_eq!(Scrub::read("nonsense"), Scrub::default());
-        assert!(scrub.is_due(6, 100), "a round that began goes on");
-        let between = Scrub { after: None, ..scrub };
+        let scrub = ScrubProgress { after, started_ms: 5, finished_ms: 3, copies: 9, corrupt: 1 };
+        assert_eq!(ScrubProgress::decode(&scrub.encode()), scrub);
+        assert_eq!(ScrubProgress::decode("nonsense"), ScrubProgress::default());
+        assert!(scrub.is_due(6, 100), "an interrupted scrub resumes");
+        let between = ScrubProgress { after: None, ..scrub };
         assert!(!between.is_due(104, 100) && between.is_due(105, 100));
         assert!(between.is_due(4, 100), "the clock was set back");
-        assert!(between.is_recent(203, 100) && !between.is_recent(204, 100), "a round may take as long as the pause");
-        assert!(!Scrub::default().is_recent(5, 100), "nothing was read yet");
+        assert!(between.is_recent(203, 100) && !between.is_recent(204, 100), "a scrub may take a full interval");
+        assert!(!ScrubProgress::default().is_recent(5, 100), "no scrub has finished yet");
     }
 }

@@ -1,99 +1,87 @@
-//! Passing a blob on while it still arrives: verified groups of a running transfer, for peers that fetch the same.
+//! Relays the verified chunks of a running fetch to peers that want the same blob.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use blobs::handle::StagedReader;
 use bytes::Bytes;
-use domain::{ByteRange, CopyId};
-use proto::blobs as wire;
-use tokio::sync::mpsc;
+use domain::{ByteRange, ReplicaId};
 use tonic::Status;
 
-use super::Serve;
-use super::server_queue::{send, send_all};
-use crate::fetch::flight::{End, Follower};
-use crate::model::config::GROUP;
-use crate::peers::wire::{Header, Part, ReadRequest};
+use super::ServeState;
+use super::server_queue::{ReadQueue, send, send_all, send_header};
+use crate::fetch::inflight::{FetchOutcome, Subscription};
+use crate::model::config::CHUNK_BYTES;
+use crate::peers::wire::{Part, ReadRequest};
 
-/// Pause between two looks whether a transfer has begun that others wait for.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// How often to check whether the local fetch has started.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A transfer to pass on.
 pub(super) struct Relay {
-    follower: Follower,
+    subscription: Subscription,
     reader: StagedReader,
-    size: u64,
+    pub(super) size: u64,
 }
 
 impl Relay {
-    /// The transfer that brings a blob here; waits a moment for one that is about to begin. None when there is none, or the
-    /// blob lies here by now.
-    pub(super) async fn find(serve: &Arc<Serve>, request: &ReadRequest) -> Option<Relay> {
-        let patience = Duration::from_millis(serve.ports.config.first_byte_ms_max / 2);
+    /// Subscribes to the local fetch of a blob, waiting briefly for it to start. Returns `None` if there is no fetch or
+    /// the blob is already stored.
+    pub(super) async fn find(shared: &Arc<ServeState>, request: &ReadRequest) -> Option<Relay> {
+        let timeout = Duration::from_millis(shared.context.config.first_byte_ms_max / 2);
         let find = async {
             loop {
-                if let Some(flight) = serve.fetcher.flights.get(&request.digest) {
-                    let follower = flight.pass_on();
-                    let state = follower.state.borrow().clone();
-                    match (state.reader, state.end) {
-                        (Some(reader), None | Some(End::Complete)) => {
-                            return Some(Relay { follower, reader, size: flight.blob.size });
+                if let Some(fetch) = shared.fetcher.inflight.get(&request.digest) {
+                    let subscription = fetch.subscribe_relay();
+                    let state = subscription.state.borrow().clone();
+                    match (state.reader, state.outcome) {
+                        (Some(reader), None | Some(FetchOutcome::Complete)) => {
+                            return Some(Relay { subscription, reader, size: fetch.blob.size });
                         }
                         (_, Some(_)) => return None,
                         (None, None) => {}
                     }
                 } else {
-                    let (facts, _) = serve.health.facts(&request.digest).ok()?;
-                    // Whoever asks may have applied already that there is such a blob.
-                    if facts.blob.is_some() && !facts.is_wanted() || facts.copy_here.is_some() {
+                    let (info, _) = shared.health.blob_info(&request.digest).ok()?;
+                    // Keep waiting for an unknown blob, because the peer's state may be ahead of this node's.
+                    if info.blob.is_some() && !info.is_wanted() || info.local_replica.is_some() {
                         return None;
                     }
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(patience, find).await.ok().flatten()
+        tokio::time::timeout(timeout, find).await.ok().flatten()
     }
 
-    pub(super) fn size(&self) -> u64 {
-        self.size
-    }
-
-    /// Sends what was asked for as it comes.
-    pub(super) async fn pump(
-        mut self,
-        serve: Arc<Serve>,
-        request: ReadRequest,
-        queue: mpsc::Sender<Result<wire::ReadReply, Status>>,
-    ) {
-        let values = if request.with_values { self.reader.values() } else { Bytes::new() };
-        // Under which name the copy will lie here nobody knows yet.
-        let header = Header { size: self.size, copy: CopyId([0; 16]), values_bytes: values.len() as u64 };
-        if !send(&queue, Ok(Part::Header(header).into())).await || !send_all(&queue, values, Part::Values).await {
+    /// Sends the requested range as it is staged.
+    pub(super) async fn send_range(mut self, shared: Arc<ServeState>, request: ReadRequest, queue: ReadQueue) {
+        let hashes = if request.with_hashes { self.reader.chunk_hashes() } else { Bytes::new() };
+        // The replica has no id until it is stored.
+        if !send_header(&queue, self.size, ReplicaId([0; 16]), hashes).await {
             return;
         }
-        let silence = Duration::from_millis(serve.ports.config.progress_ms_max);
+        let idle_timeout = Duration::from_millis(shared.context.config.progress_ms_max);
         let mut cursor = request.start;
         while cursor < request.end {
             let (written, ended) = {
-                let state = self.follower.state.borrow_and_update();
-                (state.written, state.end.is_some())
+                let state = self.subscription.state.borrow_and_update();
+                (state.written, state.outcome.is_some())
             };
             if written > cursor {
-                let end = ((cursor / GROUP + 1) * GROUP).min(written).min(request.end);
+                let end = ((cursor / CHUNK_BYTES + 1) * CHUNK_BYTES).min(written).min(request.end);
                 let Ok(bytes) = self.reader.read(ByteRange { start: cursor, end }).await else { break };
                 if !send_all(&queue, bytes, Part::Data).await {
                     return;
                 }
                 cursor = end;
-            } else if ended || !matches!(tokio::time::timeout(silence, self.follower.state.changed()).await, Ok(Ok(())))
+            } else if ended
+                || !matches!(tokio::time::timeout(idle_timeout, self.subscription.state.changed()).await, Ok(Ok(())))
             {
                 break;
             }
         }
         if cursor < request.end {
-            send(&queue, Err(Status::unavailable("the transfer that was passed on has ended"))).await;
+            send(&queue, Err(Status::unavailable("the relayed fetch failed or stalled"))).await;
         }
     }
 }

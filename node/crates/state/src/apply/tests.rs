@@ -1,24 +1,23 @@
-//! The rules of `apply`, one by one, over a world that is easy to read.
+//! Tests of `apply`, grouped by topic. `fixture` provides the in-memory state that they run on.
 
 mod access;
 mod audit;
-mod author;
+mod auth;
 mod backfill;
 mod blobs;
-mod collection;
-mod departure;
+mod cluster;
+mod decommission;
 mod dns;
 pub(crate) mod events;
-mod invariants;
-mod keeping;
+mod fixture;
+mod gc;
+mod generator;
 mod levels;
-mod life;
 mod manifests;
 mod placement;
 mod random;
 mod recovery;
+mod retention;
 mod safeguards;
-mod sharing;
+mod shared_bucket;
 mod tags;
-mod trust;
-mod world;

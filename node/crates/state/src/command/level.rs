@@ -1,77 +1,83 @@
-//! Which commands a cluster takes at its format level, and while its states differ.
+//! Classifies commands by required format level, and by whether they are allowed during state divergence.
 
-use super::{Command, Events, HookChange, SetPolicy, Trust};
+use super::{AuthChange, Command, EventsChange, SetPolicy, WebhookChange};
 use crate::level::{
-    AUDIT_LEVEL, DNS_LEVEL, EVENTS_LEVEL, GAPS_LEVEL, PEOPLE_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SAFEGUARDS_LEVEL,
-    SHARING_LEVEL, TRUST_LEVEL,
+    AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, IDENTITY_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SAFEGUARDS_LEVEL,
+    SHARED_BUCKET_LEVEL, WEBHOOK_GAPS_LEVEL,
 };
 use crate::rows::Grant;
 
 impl SetPolicy {
     fn needs_safeguards(&self) -> bool {
-        let kept = self.retention.iter().flat_map(|retention| &retention.matching);
+        let retention_globs = self.retention.iter().flat_map(|retention| &retention.matching);
         self.remove
             || self.quota.is_some_and(|quota| quota.repositories.is_some())
-            || self.immutable_tags.iter().flatten().chain(kept).any(|glob| glob.starts_with('!'))
+            || self.immutable_tags.iter().flatten().chain(retention_globs).any(|glob| glob.starts_with('!'))
     }
 }
 
 impl Command {
-    /// The format level that brought it. Below that level `apply` refuses it, and no node proposes it: an older release
-    /// cannot even read it.
+    /// Returns the format level that introduced this command. Below that level, `apply` refuses it and no node proposes
+    /// it, because older releases cannot decode it.
     pub fn level(&self) -> u32 {
         match self {
             Command::RecordBlob { is_repair: true, .. } => SAFEGUARDS_LEVEL,
             Command::SetPolicy(change) if change.needs_safeguards() => SAFEGUARDS_LEVEL,
-            Command::Events(Events::Hook(_, HookChange::Set { subscription, .. })) if subscription.skip_backfill => {
+            Command::Events(EventsChange::Webhook(_, WebhookChange::Set { subscription, .. }))
+                if subscription.skip_backfill =>
+            {
                 SAFEGUARDS_LEVEL
             }
-            Command::Trust(
-                Trust::KeepAudit(_)
-                | Trust::FailedLogins(_)
-                | Trust::ReplaceAuthority { .. }
-                | Trust::RenewSecrets
-                | Trust::Note { .. },
+            Command::Auth(
+                AuthChange::SetAuditRetention(_)
+                | AuthChange::FailedLogins(_)
+                | AuthChange::RotateCa { .. }
+                | AuthChange::RotateSecrets
+                | AuthChange::AuditOnly { .. },
             ) => AUDIT_LEVEL,
-            Command::OpenStore { bucket: Some(_), .. } => SHARING_LEVEL,
+            Command::OpenStore { bucket: Some(_), .. } => SHARED_BUCKET_LEVEL,
             Command::Dns(_) | Command::SetCertificate(_) => DNS_LEVEL,
-            Command::Events(Events::Report(reports)) if reports.iter().any(|one| one.deliveries.progress.gaps > 0) => {
-                GAPS_LEVEL
+            Command::Events(EventsChange::Report(reports))
+                if reports.iter().any(|report| report.deliveries.progress.gaps > 0) =>
+            {
+                WEBHOOK_GAPS_LEVEL
             }
             Command::Events(_) => EVENTS_LEVEL,
-            Command::Trust(Trust::Appoint { .. } | Trust::LogIn { .. }) => PEOPLE_LEVEL,
-            // Releases before it do not know the action, and would grant the rest.
-            Command::Trust(Trust::Grant { grant: Some(Grant { actions, .. }), .. }) if actions.admin => PEOPLE_LEVEL,
-            Command::Trust(_) | Command::MintNode { invitation: Some(_), .. } => TRUST_LEVEL,
-            Command::CallOffDeparture { .. }
-            | Command::AdvanceMove { .. }
-            | Command::MintNode { witness: true, .. }
+            Command::Auth(AuthChange::BindOidc { .. } | AuthChange::LogIn { .. }) => IDENTITY_LEVEL,
+            // Older releases would ignore `admin` and grant only the other actions.
+            Command::Auth(AuthChange::Grant { grant: Some(Grant { actions, .. }), .. }) if actions.admin => {
+                IDENTITY_LEVEL
+            }
+            Command::Auth(_) | Command::AdmitNode { token: Some(_), .. } => AUTH_LEVEL,
+            Command::CancelDecommission { .. }
+            | Command::AdvancePlacementMove { .. }
+            | Command::AdmitNode { witness: true, .. }
             | Command::SetPolicy(SetPolicy { placement: Some(_), .. }) => PLACEMENT_LEVEL,
             Command::CountUsage { .. }
             | Command::Expire(_)
-            | Command::Pulled { .. }
+            | Command::RecordPulls { .. }
             | Command::SetPaused { .. }
             | Command::SetPolicy(SetPolicy { quota: Some(_), .. } | SetPolicy { retention: Some(_), .. }) => {
                 QUOTA_LEVEL
             }
-            Command::HeldAgain { .. }
-            | Command::AdvanceDeparture { .. }
+            Command::ReplicasRecovered { .. }
+            | Command::AdvanceDecommission { .. }
             | Command::RemoveRegion { force: false, .. }
             | Command::DeleteTag { precondition: Some(_), .. } => 2,
             Command::Genesis { .. }
             | Command::Tick { .. }
-            | Command::MintNode { .. }
+            | Command::AdmitNode { .. }
             | Command::OpenStore { .. }
             | Command::RecordBlob { .. }
-            | Command::Held { .. }
-            | Command::Lost { .. }
-            | Command::Deleted { .. }
+            | Command::ReplicasStored { .. }
+            | Command::ReplicasLost { .. }
+            | Command::ReplicasDeleted { .. }
             | Command::MountBlob { .. }
             | Command::UnlinkBlob { .. }
             | Command::PutManifest(_)
             | Command::DeleteManifest { .. }
             | Command::DeleteTag { precondition: None, .. }
-            | Command::Collect { .. }
+            | Command::CollectGarbage { .. }
             | Command::AdvanceBackfill { .. }
             | Command::SetRegionState { .. }
             | Command::SetCordoned { .. }
@@ -80,48 +86,48 @@ impl Command {
             | Command::SetPolicy(_)
             | Command::SetNodeAddress { .. }
             | Command::RaiseFormat { .. } => 1,
-            // Whatever level is in force: nobody else is there who would have to read it.
+            // Allowed at any level, because no other node is left to decode it.
             Command::Recover { .. } => 1,
         }
     }
 
-    /// Whether it keeps the cluster itself going, and is accepted while states differ without a majority: time passes,
-    /// and nodes can be replaced.
-    pub fn is_upkeep(&self) -> bool {
+    /// True for commands that advance time or are needed to replace nodes. These are accepted even while the nodes'
+    /// states have diverged without a majority.
+    pub fn is_maintenance(&self) -> bool {
         match self {
             Command::Genesis { .. }
             | Command::Tick { .. }
-            | Command::MintNode { .. }
+            | Command::AdmitNode { .. }
             | Command::OpenStore { .. }
             | Command::SetRegionState { .. }
             | Command::SetNodeAddress { .. }
             | Command::Recover { .. }
-            // Without them no node takes another's place.
-            | Command::Trust(Trust::Invite { .. } | Trust::SetSigning(_) | Trust::ReplaceAuthority { .. })
+            // Replacing a node needs a join token and a key rotation.
+            | Command::Auth(AuthChange::CreateToken { .. } | AuthChange::SetSigningKey(_) | AuthChange::RotateCa { .. })
             | Command::RaiseFormat { .. } => true,
             Command::RecordBlob { .. }
-            | Command::Held { .. }
-            | Command::HeldAgain { .. }
-            | Command::Lost { .. }
-            | Command::Deleted { .. }
+            | Command::ReplicasStored { .. }
+            | Command::ReplicasRecovered { .. }
+            | Command::ReplicasLost { .. }
+            | Command::ReplicasDeleted { .. }
             | Command::MountBlob { .. }
             | Command::UnlinkBlob { .. }
             | Command::PutManifest(_)
             | Command::DeleteManifest { .. }
             | Command::DeleteTag { .. }
-            | Command::Collect { .. }
+            | Command::CollectGarbage { .. }
             | Command::AdvanceBackfill { .. }
             | Command::SetCordoned { .. }
             | Command::SetPaused { .. }
             | Command::RemoveRegion { .. }
-            | Command::AdvanceDeparture { .. }
-            | Command::CallOffDeparture { .. }
-            | Command::AdvanceMove { .. }
+            | Command::AdvanceDecommission { .. }
+            | Command::CancelDecommission { .. }
+            | Command::AdvancePlacementMove { .. }
             | Command::CountUsage { .. }
             | Command::Expire(_)
-            | Command::Pulled { .. }
+            | Command::RecordPulls { .. }
             | Command::ForgetStore { .. }
-            | Command::Trust(_)
+            | Command::Auth(_)
             | Command::Dns(_)
             | Command::Events(_)
             | Command::SetCertificate(_)

@@ -1,80 +1,69 @@
-//! Clients of the registry, and what they may do.
+//! Registry principals, grants and permissions.
 
 use std::collections::BTreeSet;
 
 use domain::Revision;
-use domain::role::owner_of;
-use domain::token::{PASSWORD, ROBOT};
+use domain::role::robot_owner;
+use domain::token::{PASSWORD_HASH_PREFIX, ROBOT_HASH_PREFIX};
 
-/// Somebody who pushes or pulls: a person, or a robot.
+/// A registry user or robot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Principal {
-    /// Their name.
     pub name: String,
-    /// What is kept of their password or secret.
-    pub kept: String,
-    /// Groups that they belong to.
+    /// The password or secret hash, or the OIDC settings.
+    pub credential: String,
     pub groups: BTreeSet<String>,
-    /// Until when they are let in. Unit: milliseconds of cluster time.
+    /// Expiry in cluster time.
     pub expires_ms: Option<u64>,
-    /// When their secret was set last: what was given for the one before counts for nothing.
+    /// Revision of the last credential change. Tokens issued for an earlier generation are invalid.
     pub generation: Revision,
-    /// Who set it.
-    pub by: String,
+    /// The actor that last updated the principal.
+    pub actor: String,
 }
 
 impl Principal {
-    /// Whether it is a user with a password: robots and jobs of a CI system have none, and change nobody's rights.
-    pub fn is_person(&self) -> bool {
-        owner_of(&self.name).is_none() && self.kept.starts_with(PASSWORD)
+    /// True for a user with a password. Robots and CI identities have none, and cannot change permissions.
+    pub fn is_user(&self) -> bool {
+        robot_owner(&self.name).is_none() && self.credential.starts_with(PASSWORD_HASH_PREFIX)
     }
 
-    /// Whether it is kept of a robot's secret.
-    pub(crate) fn is_robots(kept: &str) -> bool {
-        kept.starts_with(ROBOT)
+    /// True if `credential` is the hash of a robot secret.
+    pub(crate) fn is_robot_credential(credential: &str) -> bool {
+        credential.starts_with(ROBOT_HASH_PREFIX)
     }
 }
 
-/// What may be done in a repository.
+/// A set of repository actions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Actions {
-    /// Read.
     pub pull: bool,
     /// Write blobs, manifests and tags.
     pub push: bool,
-    /// Delete.
     pub delete: bool,
-    /// All of that, and decide what others may do there. Since format level 6.
+    /// Implies the other actions and allows managing grants. Requires format level 6.
     pub admin: bool,
 }
 
 impl Actions {
-    /// Nothing.
     pub const NONE: Actions = Actions { pull: false, push: false, delete: false, admin: false };
-    /// Reading.
     pub const PULL: Actions = Actions { pull: true, ..Actions::NONE };
-    /// Writing.
     pub const PUSH: Actions = Actions { push: true, ..Actions::NONE };
-    /// Deleting.
     pub const DELETE: Actions = Actions { delete: true, ..Actions::NONE };
-    /// Everything.
     pub const ALL: Actions = Actions { pull: true, push: true, delete: true, admin: true };
 
-    /// What may be done, by name: `pull`, `push`, `delete`, `admin`.
+    /// Yields the names of the actions in the set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         let Actions { pull, push, delete, admin } = self;
-        let named = [("pull", pull), ("push", push), ("delete", delete), ("admin", admin)];
-        named.into_iter().filter(|(_, may)| *may).map(|(name, _)| name)
+        let flags = [("pull", pull), ("push", push), ("delete", delete), ("admin", admin)];
+        flags.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name)
     }
 
-    /// Whether nothing may be done.
-    pub fn is_none(self) -> bool {
+    pub fn is_empty(self) -> bool {
         self == Actions::default()
     }
 
-    /// What either allows.
     #[must_use]
-    pub fn or(self, other: Actions) -> Actions {
+    pub fn union(self, other: Actions) -> Actions {
         Actions {
             pull: self.pull || other.pull,
             push: self.push || other.push,
@@ -83,9 +72,8 @@ impl Actions {
         }
     }
 
-    /// What both allow.
     #[must_use]
-    pub fn and(self, other: Actions) -> Actions {
+    pub fn intersection(self, other: Actions) -> Actions {
         Actions {
             pull: self.pull && other.pull,
             push: self.push && other.push,
@@ -94,52 +82,50 @@ impl Actions {
         }
     }
 
-    /// Whether it allows all that `other` does.
+    /// True if this set is a superset of `other`.
     pub fn includes(self, other: Actions) -> bool {
-        self.and(other) == other
+        self.intersection(other) == other
     }
 }
 
-/// What somebody may do below a prefix.
+/// A grantee's permissions under a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Grant {
-    /// In its repositories.
     pub actions: Actions,
-    /// Globs of the tags that they may move and delete; all when there is none.
+    /// Globs of the tags that the grantee may move and delete. Empty allows all tags.
     pub tags: Vec<String>,
 }
 
-/// What somebody may do in one repository, by all that was granted.
+/// A client's effective permissions in one repository.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Allowed {
-    /// In the repository.
+pub struct Permissions {
     pub actions: Actions,
-    /// Tags that they may set.
-    pub push_tags: Tags,
-    /// Tags that they may delete.
-    pub delete_tags: Tags,
+    /// Tags that the client may set.
+    pub push_tags: TagFilter,
+    /// Tags that the client may delete.
+    pub delete_tags: TagFilter,
 }
 
-impl Allowed {
-    /// What is left of it for a robot of somebody who may do `owner`: never more than both.
+impl Permissions {
+    /// Intersects a robot's permissions with those of its `owner`.
     #[must_use]
-    pub fn within(mut self, owner: Allowed) -> Allowed {
+    pub fn limited_to(mut self, owner: Permissions) -> Permissions {
         self.push_tags.0.extend(owner.push_tags.0);
         self.delete_tags.0.extend(owner.delete_tags.0);
-        Allowed { actions: self.actions.and(owner.actions), ..self }
+        Permissions { actions: self.actions.intersection(owner.actions), ..self }
     }
 }
 
-/// Tags, by lists of globs: one of each list has to match. Without a list any tag fits.
+/// Lists of globs. A tag must match at least one glob in every list, so no lists means any tag.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tags(pub Vec<Vec<String>>);
+pub struct TagFilter(pub Vec<Vec<String>>);
 
-impl Tags {
-    /// In a few words: each glob, or each pair of globs that have to match both.
-    pub fn words(self) -> Vec<String> {
-        let both = |some: Vec<String>, others: Vec<String>| {
-            some.iter().flat_map(|one| others.iter().map(move |other| format!("{one}&{other}"))).collect()
+impl TagFilter {
+    /// Flattens the filter into alternatives for display. Globs that must both match are joined by `&`.
+    pub fn into_patterns(self) -> Vec<String> {
+        let combine = |globs: Vec<String>, others: Vec<String>| {
+            globs.iter().flat_map(|glob| others.iter().map(move |other| format!("{glob}&{other}"))).collect()
         };
-        self.0.into_iter().reduce(both).unwrap_or_default()
+        self.0.into_iter().reduce(combine).unwrap_or_default()
     }
 }

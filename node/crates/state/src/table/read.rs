@@ -1,38 +1,38 @@
-//! Typed reads, the same over a snapshot and over a batch that is being written.
+//! Typed reads that work on both a snapshot and an uncommitted batch.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use domain::{Digest, NodeId, RegionId, RepositoryName, Revision, StoreId, Tag};
-use kv::ledger::{Entry, Snapshot, prefix_end};
+use kv::database::{Entry, Snapshot, prefix_end};
 
+use super::cluster::{BlobTotals, NodeRow, RegionCounters, RegionRow, StoreRow};
 use super::content::{BodyRow, HeldRow, HolderRow, WantedRow};
-use super::keeping::AgeRow;
-use super::places::{NodeRow, RegionCounters, RegionRow, StoreRow, Tally};
-use super::placing::PlacedRow;
-use super::sharing::{Buckets, SharedRow};
-use super::space::{self, Key, Parts, Space};
+use super::placement::BlobPlacementRow;
+use super::retention::AgeRow;
+use super::shared_bucket::{Buckets, SharedBucketRow};
+use super::space::{self, KeyBuilder, KeyPart, Space};
 use super::{Error, TABLE};
-use crate::codec::{Bad, Reader, Row, UNKNOWN_VERSION};
+use crate::codec::{DecodeError, Reader, Row, UNKNOWN_VERSION};
 use crate::level::FORMAT_LEVEL;
 use crate::rows::{
-    self, Blob, Departure, Holder, Link, Manifest, Meta, Move, Placement, Places, Policy, QuotaRow, Repository,
-    RetentionRow, TagRow, Way,
+    BacklogEntry, Blob, Decommission, FailureDomains, Holder, Link, Manifest, Meta, Placement, PlacementMove, Policy,
+    QuotaRow, ReplicaAccess, Repository, RetentionRow, TagRow,
 };
 
-/// Which way a scan goes.
+/// The key order of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
-    Up,
-    Down,
+    Ascending,
+    Descending,
 }
 
-/// Raw reads, and everything typed on top of them.
-pub(crate) trait Read {
-    /// The value under a key.
+/// Read access to the state. Implementors provide `value` and `entries`, and the typed getters build on those.
+pub(crate) trait ReadState {
+    /// Returns the raw value of a key.
     fn value(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error>;
 
-    /// At most `limit` entries above `lower` (by its bound) and below `upper`.
+    /// Returns up to `limit` raw entries within the bounds.
     fn entries(
         &self,
         lower: Bound<&[u8]>,
@@ -41,27 +41,59 @@ pub(crate) trait Read {
         limit: usize,
     ) -> Result<Vec<Entry>, Error>;
 
-    /// A decoded row.
+    /// Reads and decodes a row.
     fn row<R: Row>(&self, key: &[u8]) -> Result<Option<R>, Error> {
         self.value(key)?.map(|value| decode(key, &value)).transpose()
     }
 
-    /// Whether there is a row.
-    fn has(&self, key: &[u8]) -> Result<bool, Error> {
+    fn contains_key(&self, key: &[u8]) -> Result<bool, Error> {
         Ok(self.value(key)?.is_some())
     }
 
-    /// Entries that begin with `prefix`, after `last` (a whole key) where given.
-    fn under(&self, prefix: &[u8], last: Option<&[u8]>, limit: usize) -> Result<Vec<Entry>, Error> {
+    /// Returns up to `limit` entries that start with `prefix`. Resumes after the full key `last`, if given.
+    fn entries_with_prefix(&self, prefix: &[u8], last: Option<&[u8]>, limit: usize) -> Result<Vec<Entry>, Error> {
         let end = prefix_end(prefix);
         let lower = last.map_or(Bound::Included(prefix), Bound::Excluded);
-        self.entries(lower, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded), Direction::Up, limit)
+        self.entries(lower, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded), Direction::Ascending, limit)
+    }
+
+    /// Returns up to `limit` entries that start with `prefix`, in descending order from below the full key `before`.
+    fn entries_descending(&self, prefix: &[u8], before: Option<Vec<u8>>, limit: usize) -> Result<Vec<Entry>, Error> {
+        let end = before.or_else(|| prefix_end(prefix));
+        let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        self.entries(Bound::Included(prefix), upper, Direction::Descending, limit)
+    }
+
+    /// Like `entries_with_prefix`, but decodes each row and the part of its key after `prefix`.
+    fn list<K: KeyPart, R: Row>(&self, prefix: &[u8], last: Option<Vec<u8>>, max: usize) -> Result<Vec<(K, R)>, Error> {
+        decode_entries(&self.entries_with_prefix(prefix, last.as_deref(), max)?, prefix.len())
+    }
+
+    /// Like `list`, without the rows.
+    fn keys<K: KeyPart>(&self, prefix: &[u8], last: Option<Vec<u8>>, limit: usize) -> Result<Vec<K>, Error> {
+        let entries = self.entries_with_prefix(prefix, last.as_deref(), limit)?;
+        entries.iter().map(|(key, _)| parse_key(key, prefix.len())).collect()
+    }
+
+    /// Decodes a whole key space, in key order.
+    fn all<K: KeyPart, R: Row>(&self, space: Space) -> Result<Vec<(K, R)>, Error> {
+        self.list(&space::root(space), None, usize::MAX)
+    }
+
+    /// Returns the longest prefix of `name` that has a row under `key`, and that row.
+    fn effective<R: Row + Default>(&self, name: &str, key: fn(&str) -> Vec<u8>) -> Result<(String, R), Error> {
+        for prefix in Policy::prefixes(name) {
+            if let Some(row) = self.row(&key(prefix))? {
+                return Ok((prefix.to_owned(), row));
+            }
+        }
+        Ok((String::new(), R::default()))
     }
 
     fn meta(&self) -> Result<Option<Meta>, Error> {
-        let key = space::single(Space::Meta);
+        let key = space::root(Space::Meta);
         let Some(value) = self.value(&key)? else { return Ok(None) };
-        decode(&key, &value).map(Some).map_err(|error| other_release(&value).unwrap_or(error))
+        decode(&key, &value).map(Some).map_err(|error| release_mismatch(&value).unwrap_or(error))
     }
 
     fn repository(&self, name: &RepositoryName) -> Result<Option<Repository>, Error> {
@@ -76,11 +108,9 @@ pub(crate) trait Read {
         self.row(&space::body(repository, digest))
     }
 
-    /// Tags that name a manifest.
+    /// Returns the tags that point to a manifest.
     fn tags_of(&self, repository: &RepositoryName, digest: &Digest) -> Result<Vec<Tag>, Error> {
-        let prefix = space::tagged_of(repository, digest);
-        let keys = self.under(&prefix, None, usize::MAX)?.into_iter().map(|(key, _)| key);
-        keys.map(|key| parts(&key, prefix.len())?.tag().map_err(bad(&key))).collect()
+        self.keys(&space::tagged_prefix(repository, digest), None, usize::MAX)
     }
 
     fn tag(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<TagRow>, Error> {
@@ -103,16 +133,13 @@ pub(crate) trait Read {
         Ok(self.row(&space::region_counters(region))?.unwrap_or_default())
     }
 
-    /// How far a region that shall leave is looked through.
-    fn departure(&self, region: RegionId) -> Result<Option<Departure>, Error> {
-        self.row(&space::departure(region))
+    fn decommission(&self, region: RegionId) -> Result<Option<Decommission>, Error> {
+        self.row(&space::decommission(region))
     }
 
-    /// The region that shall leave, if one shall: there is one at a time.
-    fn departing(&self) -> Result<Option<(RegionId, Departure)>, Error> {
-        let entries = self.under(&space::single(Space::Departures), None, 1)?;
-        let one = |(key, value): &Entry| Ok((RegionId(parts(key, 1)?.u32().map_err(bad(key))?), decode(key, value)?));
-        entries.first().map(one).transpose()
+    /// Returns the decommission in progress. There is at most one.
+    fn active_decommission(&self) -> Result<Option<(RegionId, Decommission)>, Error> {
+        Ok(self.list(&space::root(Space::Decommissions), None, 1)?.pop())
     }
 
     fn node(&self, node: NodeId) -> Result<Option<NodeRow>, Error> {
@@ -123,173 +150,124 @@ pub(crate) trait Read {
         self.row(&space::store(store))
     }
 
-    fn store_counters(&self, store: StoreId) -> Result<Tally, Error> {
+    fn store_counters(&self, store: StoreId) -> Result<BlobTotals, Error> {
         Ok(self.row(&space::store_counters(store))?.unwrap_or_default())
     }
 
-    fn totals(&self) -> Result<Tally, Error> {
-        Ok(self.row(&space::single(Space::Totals))?.unwrap_or_default())
+    fn totals(&self) -> Result<BlobTotals, Error> {
+        Ok(self.row(&space::root(Space::Totals))?.unwrap_or_default())
     }
 
-    fn held_copy(&self, digest: &Digest, store: StoreId) -> Result<Option<HolderRow>, Error> {
+    fn holder_row(&self, digest: &Digest, store: StoreId) -> Result<Option<HolderRow>, Error> {
         self.row(&space::holder(digest, store))
     }
 
     fn is_wanted(&self, region: RegionId, digest: &Digest) -> Result<bool, Error> {
-        self.has(&space::wanted(region, digest))
+        self.contains_key(&space::wanted(region, digest))
     }
 
     fn wanted(&self, region: RegionId, digest: &Digest) -> Result<Option<WantedRow>, Error> {
         self.row(&space::wanted(region, digest))
     }
 
-    /// All regions by id.
+    /// Returns all regions, sorted by id.
     fn regions(&self) -> Result<Vec<(RegionId, RegionRow)>, Error> {
-        let entries = self.under(&space::single(Space::Regions), None, usize::MAX)?;
-        entries
-            .iter()
-            .map(|(key, value)| Ok((RegionId(parts(key, 1)?.u32().map_err(bad(key))?), decode(key, value)?)))
-            .collect()
+        self.all(Space::Regions)
     }
 
-    /// All nodes by id, removed ones too.
+    /// Returns all nodes, including removed ones, sorted by id.
     fn nodes(&self) -> Result<Vec<(NodeId, NodeRow)>, Error> {
-        let entries = self.under(&space::single(Space::Nodes), None, usize::MAX)?;
-        entries
-            .iter()
-            .map(|(key, value)| Ok((NodeId(parts(key, 1)?.u64().map_err(bad(key))?), decode(key, value)?)))
-            .collect()
+        self.all(Space::Nodes)
     }
 
-    /// All stores by id, lost ones too.
+    /// Returns all stores, including lost ones, sorted by id.
     fn stores(&self) -> Result<Vec<(StoreId, StoreRow)>, Error> {
-        let entries = self.under(&space::single(Space::Stores), None, usize::MAX)?;
-        entries
-            .iter()
-            .map(|(key, value)| Ok((parts(key, 1)?.store().map_err(bad(key))?, decode(key, value)?)))
-            .collect()
+        self.all(Space::Stores)
     }
 
-    /// Every holder row of a blob, whatever became of the store.
+    /// Returns a blob's holder rows, including those of closed stores.
     fn holder_rows(&self, digest: &Digest) -> Result<Vec<(StoreId, HolderRow)>, Error> {
-        let prefix = space::holders_of(digest);
-        let entries = self.under(&prefix, None, usize::MAX)?;
-        let one =
-            |(key, value): &Entry| Ok((parts(key, prefix.len())?.store().map_err(bad(key))?, decode(key, value)?));
-        entries.iter().map(one).collect()
+        self.list(&space::holders_prefix(digest), None, usize::MAX)
     }
 
-    /// Which stores lie in one bucket.
     fn buckets(&self) -> Result<Buckets, Error> {
-        let entries = self.under(&space::single(Space::Shared), None, usize::MAX)?;
-        let one = |(key, value): &Entry| {
-            let SharedRow(bucket) = decode(key, value)?;
-            Ok((parts(key, 1)?.store().map_err(bad(key))?, bucket))
-        };
-        Ok(Buckets(entries.iter().map(one).collect::<Result<_, Error>>()?))
+        let rows = self.all(Space::SharedBuckets)?;
+        Ok(Buckets(rows.into_iter().map(|(store, SharedBucketRow(bucket))| (store, bucket)).collect()))
     }
 
-    /// In which store or shared bucket the blobs of each region lie.
-    fn places(&self) -> Result<Places, Error> {
-        let (buckets, mut places) = (self.buckets()?, BTreeMap::new());
+    /// Maps each region to its store or shared bucket.
+    fn failure_domains(&self) -> Result<FailureDomains, Error> {
+        let buckets = self.buckets()?;
         let mut stores = self.stores()?;
-        // What a region has open counts, rather than what it lost.
+        // Sort open stores last, so that they override a region's lost stores.
         stores.sort_by_key(|(_, row)| row.open);
-        places.extend(stores.into_iter().map(|(store, row)| (row.region, buckets.of(store))));
-        Ok(Places(places))
+        Ok(FailureDomains(stores.into_iter().map(|(store, row)| (row.region, buckets.root_store(store))).collect()))
     }
 
-    /// Who has the bytes of a blob: the regions of open stores that hold it, and those that keep theirs in the same bucket.
+    /// Returns the regions that can read a blob, from their own open store or from a shared bucket.
     fn holders(&self, digest: &Digest) -> Result<Vec<Holder>, Error> {
         let (buckets, mut holders) = (self.buckets()?, Vec::new());
-        for (store, HolderRow { copy, since_ms }) in self.holder_rows(digest)? {
-            let Some(kept) = self.store(store)? else { continue };
+        for (store, HolderRow { replica, since_ms }) in self.holder_rows(digest)? {
+            let Some(owner) = self.store(store)? else { continue };
             let holder =
-                |StoreRow { region, node, boot: _, open: _ }, way| Holder { store, region, node, way, copy, since_ms };
-            if kept.open {
-                holders.push(holder(kept, Way::Own));
+                |StoreRow { region, node, .. }, access| Holder { store, region, node, access, replica, since_ms };
+            if owner.open {
+                holders.push(holder(owner, ReplicaAccess::Local));
             }
-            for other in buckets.beside(store) {
-                if let Some(other) = self.store(other)?.filter(|other| other.open && other.region != kept.region) {
-                    holders.push(holder(other, if kept.open { Way::Beside } else { Way::Left }));
+            for other in buckets.siblings(store) {
+                if let Some(other) = self.store(other)?.filter(|other| other.open && other.region != owner.region) {
+                    holders
+                        .push(holder(other, if owner.open { ReplicaAccess::Shared } else { ReplicaAccess::Orphaned }));
                 }
             }
         }
         Ok(holders)
     }
 
-    /// What a store holds after `last`.
+    /// Returns a page of a store's replicas after `last`.
     fn held_rows(&self, store: StoreId, last: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, HeldRow)>, Error> {
-        let prefix = space::held_in(store);
-        let last = last.map(|digest| space::held(store, digest));
-        let entries = self.under(&prefix, last.as_deref(), limit)?;
-        let one =
-            |(key, value): &Entry| Ok((parts(key, prefix.len())?.digest().map_err(bad(key))?, decode(key, value)?));
-        entries.iter().map(one).collect()
+        self.list(&space::held_prefix(store), last.map(|digest| space::held(store, digest)), limit)
     }
 
-    /// Backlog rows of a region after `last`.
-    fn wanted_rows(&self, region: RegionId, last: Option<&Digest>, limit: usize) -> Result<Vec<rows::Wanted>, Error> {
-        let prefix = space::wanted_in(region);
-        let last = last.map(|digest| space::wanted(region, digest));
-        let entries = self.under(&prefix, last.as_deref(), limit)?;
-        let one = |(key, value): &Entry| {
-            let digest = parts(key, prefix.len())?.digest().map_err(bad(key))?;
-            let WantedRow { size, since_ms } = decode(key, value)?;
-            Ok(rows::Wanted { digest, size, since_ms })
-        };
-        entries.iter().map(one).collect()
+    /// Returns a page of a region's backlog after `last`.
+    fn wanted_rows(&self, region: RegionId, last: Option<&Digest>, limit: usize) -> Result<Vec<BacklogEntry>, Error> {
+        let rows = self.list(&space::wanted_prefix(region), last.map(|digest| space::wanted(region, digest)), limit)?;
+        let entry = |(digest, WantedRow { size, since_ms })| BacklogEntry { digest, size, since_ms };
+        Ok(rows.into_iter().map(entry).collect())
     }
 
-    /// Blobs from `first` on.
+    /// Returns a page of blobs that starts at `first`, inclusive.
     fn blob_rows_from(&self, first: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, Blob)>, Error> {
-        let prefix = space::single(Space::Blobs);
+        let prefix = space::root(Space::Blobs);
         let lower = first.map_or_else(|| prefix.clone(), space::blob);
         let end = prefix_end(&prefix);
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let entries = self.entries(Bound::Included(&lower), upper, Direction::Up, limit)?;
-        let one = |(key, value): &Entry| Ok((parts(key, 1)?.digest().map_err(bad(key))?, decode(key, value)?));
-        entries.iter().map(one).collect()
+        decode_entries(&self.entries(Bound::Included(&lower), upper, Direction::Ascending, limit)?, 1)
     }
 
-    /// Blobs after `last`.
+    /// Returns a page of blobs after `last`.
     fn blob_rows(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, Blob)>, Error> {
-        let last = last.map(space::blob);
-        let entries = self.under(&space::single(Space::Blobs), last.as_deref(), limit)?;
-        let one = |(key, value): &Entry| Ok((parts(key, 1)?.digest().map_err(bad(key))?, decode(key, value)?));
-        entries.iter().map(one).collect()
+        self.list(&space::root(Space::Blobs), last.map(space::blob), limit)
     }
 
-    /// The policy in force: longest prefix of whole components, with that prefix.
-    fn policy_of(&self, name: &str) -> Result<(String, Policy), Error> {
-        for prefix in Policy::prefixes(name) {
-            if let Some(policy) = self.row(&space::policy(prefix))? {
-                return Ok((prefix.to_owned(), policy));
-            }
-        }
-        Ok((String::new(), Policy::default()))
+    fn effective_policy(&self, name: &str) -> Result<(String, Policy), Error> {
+        self.effective(name, space::policy)
     }
 
-    /// The placement in force: longest prefix of whole components, with that prefix.
-    fn placement_of(&self, name: &str) -> Result<(String, Placement), Error> {
-        for prefix in Policy::prefixes(name) {
-            if let Some(placement) = self.row(&space::placement(prefix))? {
-                return Ok((prefix.to_owned(), placement));
-            }
-        }
-        Ok((String::new(), Placement::default()))
+    fn effective_placement(&self, name: &str) -> Result<(String, Placement), Error> {
+        self.effective(name, space::placement)
     }
 
-    /// The placement that is being carried out.
-    fn moving(&self) -> Result<Option<Move>, Error> {
-        self.row(&space::single(Space::Moves))
+    /// Returns the placement change in progress.
+    fn placement_move(&self) -> Result<Option<PlacementMove>, Error> {
+        self.row(&space::root(Space::PlacementMove))
     }
 
-    /// Where a link is counted: by the new placement once that has come by, by the one before until then.
+    /// Returns a link's placement. During a move, this is the old placement until the cursor reaches the link.
     fn placement_of_link(&self, repository: &RepositoryName, digest: &Digest) -> Result<Placement, Error> {
-        let (prefix, placement) = self.placement_of(repository.as_str())?;
-        if let Some(Move { prefix: moving, before, last }) = self.moving()?
-            && moving == prefix
+        let (prefix, placement) = self.effective_placement(repository.as_str())?;
+        if let Some(PlacementMove { prefix: moving_prefix, before, last }) = self.placement_move()?
+            && moving_prefix == prefix
             && last.is_none_or(|(name, last)| space::link(repository, digest) > space::link(&name, &last))
         {
             return Ok(before);
@@ -297,155 +275,145 @@ pub(crate) trait Read {
         Ok(placement)
     }
 
-    /// All placements by prefix.
+    /// Returns all placements, sorted by prefix.
     fn placements(&self) -> Result<Vec<(String, Placement)>, Error> {
-        let entries = self.under(&Key::of(Space::Placements).done(), None, usize::MAX)?;
-        let one = |(key, value): &Entry| Ok((parts(key, 1)?.text().map_err(bad(key))?.to_owned(), decode(key, value)?));
-        entries.iter().map(one).collect()
+        self.all(Space::Placements)
     }
 
     fn is_witness(&self, region: RegionId) -> Result<bool, Error> {
-        self.has(&space::witness(region))
+        self.contains_key(&space::witness(region))
     }
 
     fn is_paused(&self, region: RegionId) -> Result<bool, Error> {
-        self.has(&space::paused(region))
+        self.contains_key(&space::paused(region))
     }
 
-    /// Who is asked for copies of a blob.
-    fn asked(&self, digest: &Digest) -> Result<Asked, Error> {
-        let witnesses = self.under(&space::single(Space::Witnesses), None, usize::MAX)?;
-        let witness = |(key, _): &Entry| Ok(RegionId(parts(key, 1)?.u32().map_err(bad(key))?));
-        let witnesses = witnesses.iter().map(witness).collect::<Result<_, Error>>()?;
-        let placed: Option<PlacedRow> = self.row(&space::placed(digest))?;
-        let named = match placed {
-            // Links that name no region ask them all.
-            Some(placed) if self.blob(digest)?.is_none_or(|blob| blob.references <= placed.links) => {
-                Some(placed.regions.into_keys().collect())
+    /// Returns the regions that should store a blob.
+    fn target_regions(&self, digest: &Digest) -> Result<TargetRegions, Error> {
+        let witnesses = self.keys(&space::root(Space::Witnesses), None, usize::MAX)?;
+        let link_counts: Option<BlobPlacementRow> = self.row(&space::blob_placement(digest))?;
+        let listed = match link_counts {
+            // Any link without a region list targets all regions.
+            Some(link_counts) if self.blob(digest)?.is_none_or(|blob| blob.references <= link_counts.links) => {
+                Some(link_counts.regions.into_keys().collect())
             }
             Some(_) | None => None,
         };
-        Ok(Asked { named, witnesses })
+        Ok(TargetRegions { listed, witnesses })
     }
 
-    /// The quota of a prefix itself, and what is used of it.
+    /// Returns the quota set on exactly this prefix.
     fn quota(&self, prefix: &str) -> Result<Option<QuotaRow>, Error> {
         self.row(&space::quota(prefix))
     }
 
-    /// Whether anything is bounded by a quota.
     fn has_quotas(&self) -> Result<bool, Error> {
-        Ok(!self.under(&space::single(Space::Quotas), None, 1)?.is_empty())
+        Ok(!self.entries_with_prefix(&space::root(Space::Quotas), None, 1)?.is_empty())
     }
 
-    /// The retention in force: longest prefix of whole components, with that prefix.
-    fn retention_of(&self, name: &str) -> Result<(String, RetentionRow), Error> {
-        for prefix in Policy::prefixes(name) {
-            if let Some(row) = self.row(&space::retention(prefix))? {
-                return Ok((prefix.to_owned(), row));
-            }
-        }
-        Ok((String::new(), RetentionRow::default()))
+    fn effective_retention(&self, name: &str) -> Result<(String, RetentionRow), Error> {
+        self.effective(name, space::retention)
     }
 
-    /// The newest revision that is known to be so old: whatever was done up to it is.
-    fn as_old_as(&self, now_ms: u64, age_ms: u64) -> Result<Revision, Error> {
-        Ok(self.tick_as_old_as(now_ms, age_ms)?.map_or(Revision(0), |tick| tick.index))
+    /// Returns the newest revision that is known to be at least `age_ms` old.
+    fn revision_older_than(&self, now_ms: u64, age_ms: u64) -> Result<Revision, Error> {
+        Ok(self.tick_older_than(now_ms, age_ms)?.map_or(Revision(0), |tick| tick.index))
     }
 
-    /// The newest remembered tick that is at least `age_ms` old.
-    fn tick_as_old_as(&self, now_ms: u64, age_ms: u64) -> Result<Option<AgeRow>, Error> {
-        let Some(then_ms) = now_ms.checked_sub(age_ms) else { return Ok(None) };
-        let ages = space::single(Space::Ages);
-        let end = prefix_end(&ages);
-        let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        // There are some hundred of them.
-        for (key, value) in self.entries(Bound::Included(&ages), upper, Direction::Down, usize::MAX)? {
+    /// Returns the newest age sample that is at least `age_ms` old.
+    fn tick_older_than(&self, now_ms: u64, age_ms: u64) -> Result<Option<AgeRow>, Error> {
+        let Some(cutoff_ms) = now_ms.checked_sub(age_ms) else { return Ok(None) };
+        // There are only a few hundred samples.
+        for (key, value) in self.entries_descending(&space::root(Space::Ages), None, usize::MAX)? {
             let tick: AgeRow = decode(&key, &value)?;
-            if tick.time_ms <= then_ms {
+            if tick.time_ms <= cutoff_ms {
                 return Ok(Some(tick));
             }
         }
         Ok(None)
     }
 
-    /// The next repository after `last` that is `prefix` or below it; the first without `last`. No prefix has all.
-    fn next_below(&self, prefix: &str, last: Option<&str>) -> Result<Option<RepositoryName>, Error> {
+    /// Returns the next repository after `last` that equals `prefix` or is under it. The empty prefix matches all
+    /// repositories.
+    fn next_repository_under(&self, prefix: &str, last: Option<&str>) -> Result<Option<RepositoryName>, Error> {
         if last.is_none()
-            && let Ok(own) = RepositoryName::parse(prefix)
-            && self.repository(&own)?.is_some()
+            && let Ok(exact) = RepositoryName::parse(prefix)
+            && self.repository(&exact)?.is_some()
         {
-            return Ok(Some(own));
+            return Ok(Some(exact));
         }
-        // Names that begin with the prefix and go on with another character lie in between.
+        // Skip names such as `team-b`, which sort between `team` and `team/`.
         let below = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
         let after = last.filter(|last| *last > below.as_str()).unwrap_or(&below);
-        // Names end with 0x00, so the key of `after` itself is skipped and longer names stay.
-        let after = Key::of(Space::Repositories).raw(after.as_bytes()).raw(&[0]).done();
-        let next = self.under(&space::single(Space::Repositories), Some(&after), 1)?;
-        let name = |(key, _): &Entry| parts(key, 1)?.repository().map_err(bad(key));
-        let next = next.first().map(name).transpose()?;
+        // Names in keys end with 0x00, so this skips `after` but not the names that extend it.
+        let after = KeyBuilder::new(Space::Repositories).raw(after.as_bytes()).raw(&[0]).build();
+        let next = self.keys::<RepositoryName>(&space::root(Space::Repositories), Some(after), 1)?.pop();
         Ok(next.filter(|next| next.as_str().starts_with(&below)))
     }
 
-    /// All policies by prefix.
+    /// Returns all policies, sorted by prefix.
     fn policies(&self) -> Result<Vec<(String, Policy)>, Error> {
-        let entries = self.under(&Key::of(Space::Policies).done(), None, usize::MAX)?;
-        let one = |(key, value): &Entry| Ok((parts(key, 1)?.text().map_err(bad(key))?.to_owned(), decode(key, value)?));
-        entries.iter().map(one).collect()
+        self.all(Space::Policies)
     }
 }
 
-/// Who is asked for copies of a blob.
+/// The regions that should store a blob.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Asked {
-    /// These regions; none = all.
-    named: Option<BTreeSet<RegionId>>,
-    /// Regions that keep no blobs.
+pub(crate) struct TargetRegions {
+    /// `None` means all regions.
+    listed: Option<BTreeSet<RegionId>>,
+    /// Always excluded, because they store no blobs.
     witnesses: Vec<RegionId>,
 }
 
-impl Asked {
-    /// Whether a region is.
+impl TargetRegions {
     pub(crate) fn includes(&self, region: RegionId) -> bool {
-        self.named.as_ref().is_none_or(|named| named.contains(&region)) && !self.witnesses.contains(&region)
+        self.listed.as_ref().is_none_or(|listed| listed.contains(&region)) && !self.witnesses.contains(&region)
     }
 
-    /// Whether all are.
-    pub(crate) fn is_everybody(&self) -> bool {
-        self.named.is_none() && self.witnesses.is_empty()
+    pub(crate) fn is_all_regions(&self) -> bool {
+        self.listed.is_none() && self.witnesses.is_empty()
     }
 }
 
-/// Names the space a malformed key or value belongs to.
-pub(crate) fn bad(key: &[u8]) -> impl Fn(Bad) -> Error + use<> {
+/// Returns a function that converts a decode error and adds the key space of `key`.
+pub(crate) fn row_error(key: &[u8]) -> impl Fn(DecodeError) -> Error + use<> {
     let space = key.first().copied().unwrap_or(0);
-    move |bad| {
-        if bad == UNKNOWN_VERSION { Error::UnknownVersion { space } } else { Error::Corrupt { space, detail: bad.0 } }
+    move |error| {
+        if error == UNKNOWN_VERSION {
+            Error::UnknownVersion { space }
+        } else {
+            Error::Corrupt { space, detail: error.0 }
+        }
     }
 }
 
 /// The error for a meta row that cannot be decoded because another release wrote it.
-fn other_release(meta: &[u8]) -> Option<Error> {
-    /// After the version, the cluster id and the incarnation.
+fn release_mismatch(meta: &[u8]) -> Option<Error> {
+    /// The level follows the version, the cluster id and the incarnation.
     const LEVEL_OFFSET: usize = 21;
     const LEGACY_BYTES: usize = 85;
     match Reader(meta.get(LEVEL_OFFSET..).filter(|_| meta[0] == Meta::VERSION)?).u32().ok()? {
         1 if meta.len() == LEGACY_BYTES => Some(Error::NotMigrated),
-        in_force => (in_force > FORMAT_LEVEL).then_some(Error::Level { in_force }),
+        active => (active > FORMAT_LEVEL).then_some(Error::UnsupportedLevel { active }),
     }
 }
 
 pub(crate) fn decode<R: Row>(key: &[u8], value: &[u8]) -> Result<R, Error> {
-    R::decode(value).map_err(bad(key))
+    R::decode(value).map_err(row_error(key))
 }
 
-/// The parts of a key after the first `skip` bytes.
-pub(crate) fn parts(key: &[u8], skip: usize) -> Result<Parts<'_>, Error> {
-    Parts::after(key, skip).map_err(bad(key))
+/// Parses the key after its first `skip` bytes.
+pub(crate) fn parse_key<K: KeyPart>(key: &[u8], skip: usize) -> Result<K, Error> {
+    let rest = key.get(skip..).ok_or(DecodeError("key is truncated"));
+    rest.and_then(|mut rest| K::parse(&mut rest)).map_err(row_error(key))
 }
 
-impl Read for Snapshot {
+fn decode_entries<K: KeyPart, R: Row>(entries: &[Entry], skip: usize) -> Result<Vec<(K, R)>, Error> {
+    entries.iter().map(|(key, value)| Ok((parse_key(key, skip)?, decode(key, value)?))).collect()
+}
+
+impl ReadState for Snapshot {
     fn value(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         Ok(self.get(TABLE, key)?)
     }
@@ -459,8 +427,8 @@ impl Read for Snapshot {
     ) -> Result<Vec<Entry>, Error> {
         let scan = self.scan(TABLE, (lower, upper))?;
         let entries: Result<_, _> = match direction {
-            Direction::Up => scan.take(limit).collect(),
-            Direction::Down => scan.rev().take(limit).collect(),
+            Direction::Ascending => scan.take(limit).collect(),
+            Direction::Descending => scan.rev().take(limit).collect(),
         };
         Ok(entries?)
     }

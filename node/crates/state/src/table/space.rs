@@ -1,34 +1,36 @@
-//! Key spaces: permanent ordinals, and how keys are built and taken apart (drawn in `docs/storage-format.md`).
+//! The key spaces, and functions to build and parse their keys. See `docs/internals/storage-format.md`.
 
 use domain::{
-    CopyId, Digest, InvitationId, KeyId, Network, NodeId, RegionId, RepositoryName, RequestId, Revision, StoreId, Tag,
+    Digest, InvitationId, KeyId, Network, NodeId, RegionId, ReplicaId, RepositoryName, RequestId, Revision, StoreId,
+    Tag,
 };
 
-use crate::codec::Bad;
+use crate::codec::DecodeError;
 
-/// Ordinals are permanent.
+/// The first byte of every key. Ordinals must never change. Each variant documents `key → value`, where `{}` is a
+/// singleton key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Space {
-    /// `{}` → cluster facts.
+    /// `{}` → cluster metadata.
     Meta = 0x01,
     /// `{}` → state hash and the hashes recorded at the last ticks. Not hashed itself.
     Hash = 0x02,
-    /// `{}` → log id last applied, as the shell encodes it. Not hashed.
+    /// `{}` → last applied log id, encoded by `consensus`. Not hashed.
     LastApplied = 0x03,
-    /// `{}` → Raft membership, as the shell encodes it.
+    /// `{}` → Raft membership, encoded by `consensus`.
     Membership = 0x04,
-    /// `index` → cluster time at that index, for the request horizon.
-    Marks = 0x05,
+    /// `index` → cluster time at that index, for the deduplication window.
+    TimeMarks = 0x05,
     /// `as_of ‖ request id` → outcome.
     Requests = 0x06,
     /// `{}` → number and bytes of all blobs.
     Totals = 0x07,
-    /// `number` → cluster time at an index, ever fewer the older they are: how old a revision is.
+    /// `number` → a revision and its cluster time. Older samples are sparser.
     Ages = 0x08,
     /// `repository` → counters.
     Repositories = 0x10,
-    /// `repository ‖ digest` → what is told of a manifest.
+    /// `repository ‖ digest` → manifest metadata.
     Manifests = 0x11,
     /// `repository ‖ child ‖ manifest` → kind of the child.
     Children = 0x12,
@@ -36,38 +38,41 @@ pub(crate) enum Space {
     Links = 0x13,
     /// `repository ‖ tag` → tag.
     Tags = 0x14,
-    /// `repository ‖ digest ‖ tag` → nothing.
+    /// `repository ‖ digest ‖ tag` → empty. Indexes tags by manifest.
     Tagged = 0x15,
     /// `repository ‖ tag ‖ 0 ‖ revision` → move.
     TagHistory = 0x16,
     /// `repository ‖ subject ‖ digest` → descriptor.
     Referrers = 0x17,
-    /// `since ‖ repository ‖ digest` → nothing: links no manifest names, oldest first.
+    /// `since ‖ repository ‖ digest` → empty. Indexes unreferenced links, oldest first.
     IdleLinks = 0x18,
-    /// `since ‖ repository ‖ tag` → revision of the deletion: tags that are gone and have a history, oldest first.
+    /// `since ‖ repository ‖ tag` → revision of the deletion. Indexes deleted tags that still have a history, oldest
+    /// first.
     DeletedTags = 0x19,
     /// `repository ‖ digest` → children and body of a manifest.
     Bodies = 0x1a,
-    /// `repository ‖ digest` → since when nothing is known to name a manifest.
+    /// `repository ‖ digest` → time at which the manifest was found to be unreferenced.
     Untagged = 0x1b,
-    /// `repository ‖ digest` → when a manifest was pulled, where that counts.
+    /// `repository ‖ digest` → time of the last pull, if retention needs it.
     Pulls = 0x1c,
+    /// `repository ‖ tag` → revision of the last push.
     TagRenewals = 0x1d,
+    /// `repository ‖ digest` → revision of the last push.
     ManifestRenewals = 0x1e,
     /// `digest` → blob.
     Blobs = 0x20,
-    /// `digest ‖ store` → copy.
+    /// `digest ‖ store` → replica.
     Holders = 0x21,
-    /// `store ‖ digest` → copy: the inverse of holders.
+    /// `store ‖ digest` → replica. The inverse of `Holders`.
     Held = 0x22,
     /// `region ‖ digest` → backlog row.
     Wanted = 0x23,
-    /// `store ‖ digest ‖ copy` → index of the condemnation.
+    /// `store ‖ digest ‖ replica` → log index at which the replica was condemned.
     Condemned = 0x24,
-    /// `since ‖ digest` → nothing: blobs without links, oldest first.
+    /// `since ‖ digest` → empty. Indexes blobs without links, oldest first.
     IdleBlobs = 0x25,
-    /// `digest` → links whose placement names regions: of blobs that have such links.
-    Placed = 0x26,
+    /// `digest` → link counts per region. Only for blobs whose placements list regions.
+    BlobPlacements = 0x26,
     /// `region` → region.
     Regions = 0x30,
     /// `region` → backlog and backfill counters.
@@ -76,90 +81,89 @@ pub(crate) enum Space {
     Nodes = 0x32,
     /// `store` → store.
     Stores = 0x33,
-    /// `store` → number and bytes of what it holds.
+    /// `store` → replica count and total size.
     StoreCounters = 0x34,
-    /// `region` → how far a region that shall leave is looked through.
-    Departures = 0x35,
-    /// `region` → nothing: it votes and keeps no blobs.
+    /// `region` → decommission progress.
+    Decommissions = 0x35,
+    /// `region` → empty. Present if the region is a witness.
     Witnesses = 0x36,
-    /// `region` → nothing: it fetches nothing for its backlog.
+    /// `region` → empty. Present if background replication is paused.
     Paused = 0x37,
-    /// `store` → the bucket that it lies in with stores of other regions.
-    Shared = 0x38,
+    /// `store` → root store of its shared bucket.
+    SharedBuckets = 0x38,
     /// `prefix` → policy.
     Policies = 0x40,
-    /// `name` → a client of the registry.
+    /// `name` → user or robot.
     Principals = 0x41,
-    /// `prefix ‖ 0 ‖ grantee` → what somebody may do.
+    /// `prefix ‖ 0 ‖ grantee` → grant.
     Grants = 0x42,
-    /// `{}` → by what tokens of clients are signed.
-    Signing = 0x43,
+    /// `{}` → sealed signing key for client tokens.
+    SigningKey = 0x43,
     /// `name` → a webhook.
     Webhooks = 0x44,
-    /// `prefix` → what repositories may take up, and do.
+    /// `prefix` → quota and usage.
     Quotas = 0x45,
     /// `prefix` → regions that keep the blobs.
     Placements = 0x46,
-    /// `{}` → the placement that is being carried out.
-    Moves = 0x47,
-    /// `prefix` → which tags and manifests stay.
+    /// `{}` → placement change in progress.
+    PlacementMove = 0x47,
+    /// `prefix` → retention policy.
     Retentions = 0x48,
-    /// `revision` → what retention and collection took.
+    /// `revision` → items deleted by retention or garbage collection.
     Removals = 0x49,
-    /// `{}` → who signs the certificates of nodes.
-    Authority = 0x4a,
+    /// `{}` → cluster CA.
+    Ca = 0x4a,
     /// `key` → an operator.
     Operators = 0x4b,
-    /// `invitation` → what it is for.
-    Invitations = 0x4c,
-    /// `{}` → nothing: clients of the registry have to say who they are.
-    Access = 0x4d,
-    /// `revision` → who did what.
+    /// `token hash` → join or enrollment token.
+    Tokens = 0x4c,
+    /// `{}` → empty. Present if registry clients must authenticate.
+    LoginRequired = 0x4d,
+    /// `revision` → audit record.
     Audit = 0x4e,
-    /// `{}` → what ties those records together, and how long they are kept.
+    /// `{}` → audit hash chain and retention.
     AuditChain = 0x4f,
-    /// `{}` → since when somebody outside knows the secrets of the cluster.
-    AuthorityKnown = 0x50,
-    /// `name` → an operator whom an issuer's tokens let in.
-    Appointments = 0x51,
-    /// `key` → a login of one of them.
+    /// `{}` → revision at which the cluster's secrets were exposed.
+    SecretsExposed = 0x50,
+    /// `name` → operator's OIDC binding.
+    OidcBindings = 0x51,
+    /// `key` → operator's OIDC session.
     Sessions = 0x52,
-    /// `{}` → the name that the nodes answer for.
+    /// `{}` → zone settings.
     DnsZone = 0x53,
-    /// `region` → where clients reach it.
+    /// `region` → public addresses.
     DnsRegions = 0x54,
-    /// `first address ‖ length` → the region that those in there are sent to.
+    /// `first address ‖ length` → region that the network's clients are routed to.
     DnsNetworks = 0x55,
-    /// `name` → texts.
-    DnsTexts = 0x56,
-    /// `{}` → keys of DNSSEC.
+    /// `name` → TXT records.
+    DnsTxtRecords = 0x56,
+    /// `{}` → DNSSEC keys.
     DnsKeys = 0x57,
+    /// `prefix ‖ 0 ‖ grantee` → user who created the grant.
     GrantAuthors = 0x58,
-    /// `revision` → what happened.
+    /// `revision` → events of that log entry.
     Events = 0x60,
-    /// `{}` → which events there are, and which are kept.
+    /// `{}` → event log settings and counters.
     EventLog = 0x61,
-    /// `region ‖ repository ‖ tag` → since when the region waits for that image.
-    AwaitedTags = 0x62,
-    /// `region` → how far the tags from before its backfill are looked through.
-    Refills = 0x63,
-    /// `name` → what a webhook has done.
+    /// `region ‖ repository ‖ tag` → revision at which the tag became pending.
+    PendingTags = 0x62,
+    /// `region` → progress of marking existing tags as pending.
+    TagScans = 0x63,
+    /// `name` → webhook delivery progress and history.
     Deliveries = 0x64,
-    /// `{}` → where webhooks may send.
+    /// `{}` → webhook egress allowlist.
     Egress = 0x65,
-    /// `{}` → the certificate that all regions show.
+    /// `{}` → the registry's TLS certificate.
     Certificate = 0x66,
 }
 
-/// A key under construction.
-pub(crate) struct Key(Vec<u8>);
+pub(crate) struct KeyBuilder(Vec<u8>);
 
-impl Key {
-    /// A key of one space.
-    pub(crate) fn of(space: Space) -> Self {
+impl KeyBuilder {
+    pub(crate) fn new(space: Space) -> Self {
         let mut key = Vec::with_capacity(96);
         key.push(space as u8);
-        Key(key)
+        KeyBuilder(key)
     }
 
     pub(crate) fn raw(mut self, bytes: &[u8]) -> Self {
@@ -191,322 +195,359 @@ impl Key {
         self.raw(store.as_bytes())
     }
 
-    pub(crate) fn done(self) -> Vec<u8> {
+    pub(crate) fn build(self) -> Vec<u8> {
         self.0
     }
 }
 
-pub(crate) fn single(space: Space) -> Vec<u8> {
-    Key::of(space).done()
+pub(crate) fn root(space: Space) -> Vec<u8> {
+    KeyBuilder::new(space).build()
 }
 
-pub(crate) fn mark(index: u64) -> Vec<u8> {
-    Key::of(Space::Marks).u64(index).done()
+pub(crate) fn time_mark(index: u64) -> Vec<u8> {
+    KeyBuilder::new(Space::TimeMarks).u64(index).build()
 }
 
 pub(crate) fn request(as_of: Revision, request: RequestId) -> Vec<u8> {
-    Key::of(Space::Requests).u64(as_of.0).raw(request.as_bytes()).done()
+    KeyBuilder::new(Space::Requests).u64(as_of.0).raw(request.as_bytes()).build()
 }
 
 pub(crate) fn repository(name: &RepositoryName) -> Vec<u8> {
-    Key::of(Space::Repositories).repository(name).done()
+    KeyBuilder::new(Space::Repositories).repository(name).build()
 }
 
 pub(crate) fn manifest(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    Key::of(Space::Manifests).repository(repository).digest(digest).done()
+    KeyBuilder::new(Space::Manifests).repository(repository).digest(digest).build()
 }
 
 pub(crate) fn body(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    Key::of(Space::Bodies).repository(repository).digest(digest).done()
+    KeyBuilder::new(Space::Bodies).repository(repository).digest(digest).build()
 }
 
-/// Before the manifests that name a child.
-pub(crate) fn parents(repository: &RepositoryName, child: &Digest) -> Vec<u8> {
-    Key::of(Space::Children).repository(repository).digest(child).done()
+/// Returns the key prefix of all manifests that reference `child`.
+pub(crate) fn parents_prefix(repository: &RepositoryName, child: &Digest) -> Vec<u8> {
+    KeyBuilder::new(Space::Children).repository(repository).digest(child).build()
 }
 
 pub(crate) fn child(repository: &RepositoryName, child: &Digest, manifest: &Digest) -> Vec<u8> {
-    Key::of(Space::Children).repository(repository).digest(child).digest(manifest).done()
+    KeyBuilder::new(Space::Children).repository(repository).digest(child).digest(manifest).build()
 }
 
 pub(crate) fn link(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    Key::of(Space::Links).repository(repository).digest(digest).done()
+    KeyBuilder::new(Space::Links).repository(repository).digest(digest).build()
 }
 
 pub(crate) fn tag(repository: &RepositoryName, tag: &Tag) -> Vec<u8> {
-    Key::of(Space::Tags).repository(repository).tag(tag).done()
+    KeyBuilder::new(Space::Tags).repository(repository).tag(tag).build()
 }
 
-pub(crate) fn tagged_of(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    Key::of(Space::Tagged).repository(repository).digest(digest).done()
+pub(crate) fn tagged_prefix(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    KeyBuilder::new(Space::Tagged).repository(repository).digest(digest).build()
 }
 
 pub(crate) fn tagged(repository: &RepositoryName, digest: &Digest, tag: &Tag) -> Vec<u8> {
-    Key::of(Space::Tagged).repository(repository).digest(digest).tag(tag).done()
+    KeyBuilder::new(Space::Tagged).repository(repository).digest(digest).tag(tag).build()
 }
 
-pub(crate) fn history_of(repository: &RepositoryName, tag: &Tag) -> Vec<u8> {
-    Key::of(Space::TagHistory).repository(repository).tag(tag).raw(&[0]).done()
+pub(crate) fn history_prefix(repository: &RepositoryName, tag: &Tag) -> Vec<u8> {
+    KeyBuilder::new(Space::TagHistory).repository(repository).tag(tag).raw(&[0]).build()
 }
 
 pub(crate) fn history(repository: &RepositoryName, tag: &Tag, revision: u64) -> Vec<u8> {
-    Key::of(Space::TagHistory).repository(repository).tag(tag).raw(&[0]).u64(revision).done()
+    KeyBuilder::new(Space::TagHistory).repository(repository).tag(tag).raw(&[0]).u64(revision).build()
 }
 
-pub(crate) fn referrers_of(repository: &RepositoryName, subject: &Digest) -> Vec<u8> {
-    Key::of(Space::Referrers).repository(repository).digest(subject).done()
+pub(crate) fn referrers_prefix(repository: &RepositoryName, subject: &Digest) -> Vec<u8> {
+    KeyBuilder::new(Space::Referrers).repository(repository).digest(subject).build()
 }
 
 pub(crate) fn referrer(repository: &RepositoryName, subject: &Digest, digest: &Digest) -> Vec<u8> {
-    Key::of(Space::Referrers).repository(repository).digest(subject).digest(digest).done()
+    KeyBuilder::new(Space::Referrers).repository(repository).digest(subject).digest(digest).build()
 }
 
 pub(crate) fn idle_link(since_ms: u64, repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    Key::of(Space::IdleLinks).u64(since_ms).repository(repository).digest(digest).done()
+    KeyBuilder::new(Space::IdleLinks).u64(since_ms).repository(repository).digest(digest).build()
 }
 
 pub(crate) fn deleted_tag(since_ms: u64, repository: &RepositoryName, tag: &Tag) -> Vec<u8> {
-    Key::of(Space::DeletedTags).u64(since_ms).repository(repository).tag(tag).done()
+    KeyBuilder::new(Space::DeletedTags).u64(since_ms).repository(repository).tag(tag).build()
 }
 
 pub(crate) fn idle_blob(since_ms: u64, digest: &Digest) -> Vec<u8> {
-    Key::of(Space::IdleBlobs).u64(since_ms).digest(digest).done()
+    KeyBuilder::new(Space::IdleBlobs).u64(since_ms).digest(digest).build()
 }
 
 pub(crate) fn blob(digest: &Digest) -> Vec<u8> {
-    Key::of(Space::Blobs).digest(digest).done()
+    KeyBuilder::new(Space::Blobs).digest(digest).build()
 }
 
-pub(crate) fn holders_of(digest: &Digest) -> Vec<u8> {
-    Key::of(Space::Holders).digest(digest).done()
+pub(crate) fn holders_prefix(digest: &Digest) -> Vec<u8> {
+    KeyBuilder::new(Space::Holders).digest(digest).build()
 }
 
 pub(crate) fn holder(digest: &Digest, store: StoreId) -> Vec<u8> {
-    Key::of(Space::Holders).digest(digest).store(store).done()
+    KeyBuilder::new(Space::Holders).digest(digest).store(store).build()
 }
 
-pub(crate) fn held_in(store: StoreId) -> Vec<u8> {
-    Key::of(Space::Held).store(store).done()
+pub(crate) fn held_prefix(store: StoreId) -> Vec<u8> {
+    KeyBuilder::new(Space::Held).store(store).build()
 }
 
 pub(crate) fn held(store: StoreId, digest: &Digest) -> Vec<u8> {
-    Key::of(Space::Held).store(store).digest(digest).done()
+    KeyBuilder::new(Space::Held).store(store).digest(digest).build()
 }
 
-pub(crate) fn wanted_in(region: RegionId) -> Vec<u8> {
-    Key::of(Space::Wanted).region(region).done()
+pub(crate) fn wanted_prefix(region: RegionId) -> Vec<u8> {
+    KeyBuilder::new(Space::Wanted).region(region).build()
 }
 
 pub(crate) fn wanted(region: RegionId, digest: &Digest) -> Vec<u8> {
-    Key::of(Space::Wanted).region(region).digest(digest).done()
+    KeyBuilder::new(Space::Wanted).region(region).digest(digest).build()
 }
 
-pub(crate) fn condemned_in(store: StoreId) -> Vec<u8> {
-    Key::of(Space::Condemned).store(store).done()
+pub(crate) fn condemned_prefix(store: StoreId) -> Vec<u8> {
+    KeyBuilder::new(Space::Condemned).store(store).build()
 }
 
-pub(crate) fn condemned(store: StoreId, digest: &Digest, copy: CopyId) -> Vec<u8> {
-    Key::of(Space::Condemned).store(store).digest(digest).raw(copy.as_bytes()).done()
+pub(crate) fn condemned(store: StoreId, digest: &Digest, replica: ReplicaId) -> Vec<u8> {
+    KeyBuilder::new(Space::Condemned).store(store).digest(digest).raw(replica.as_bytes()).build()
 }
 
 pub(crate) fn region(region: RegionId) -> Vec<u8> {
-    Key::of(Space::Regions).region(region).done()
+    KeyBuilder::new(Space::Regions).region(region).build()
 }
 
 pub(crate) fn region_counters(region: RegionId) -> Vec<u8> {
-    Key::of(Space::RegionCounters).region(region).done()
+    KeyBuilder::new(Space::RegionCounters).region(region).build()
 }
 
-pub(crate) fn departure(region: RegionId) -> Vec<u8> {
-    Key::of(Space::Departures).region(region).done()
+pub(crate) fn decommission(region: RegionId) -> Vec<u8> {
+    KeyBuilder::new(Space::Decommissions).region(region).build()
 }
 
 pub(crate) fn node(node: NodeId) -> Vec<u8> {
-    Key::of(Space::Nodes).u64(node.0).done()
+    KeyBuilder::new(Space::Nodes).u64(node.0).build()
 }
 
 pub(crate) fn store(store: StoreId) -> Vec<u8> {
-    Key::of(Space::Stores).store(store).done()
+    KeyBuilder::new(Space::Stores).store(store).build()
 }
 
 pub(crate) fn store_counters(store: StoreId) -> Vec<u8> {
-    Key::of(Space::StoreCounters).store(store).done()
+    KeyBuilder::new(Space::StoreCounters).store(store).build()
 }
 
-pub(crate) fn placed(digest: &Digest) -> Vec<u8> {
-    Key::of(Space::Placed).digest(digest).done()
+pub(crate) fn blob_placement(digest: &Digest) -> Vec<u8> {
+    KeyBuilder::new(Space::BlobPlacements).digest(digest).build()
 }
 
 pub(crate) fn witness(region: RegionId) -> Vec<u8> {
-    Key::of(Space::Witnesses).region(region).done()
+    KeyBuilder::new(Space::Witnesses).region(region).build()
 }
 
 pub(crate) fn paused(region: RegionId) -> Vec<u8> {
-    Key::of(Space::Paused).region(region).done()
+    KeyBuilder::new(Space::Paused).region(region).build()
 }
 
-pub(crate) fn shared(store: StoreId) -> Vec<u8> {
-    Key::of(Space::Shared).store(store).done()
+pub(crate) fn shared_bucket(store: StoreId) -> Vec<u8> {
+    KeyBuilder::new(Space::SharedBuckets).store(store).build()
 }
 
 pub(crate) fn placement(prefix: &str) -> Vec<u8> {
-    Key::of(Space::Placements).raw(prefix.as_bytes()).done()
+    KeyBuilder::new(Space::Placements).raw(prefix.as_bytes()).build()
 }
 
 pub(crate) fn policy(prefix: &str) -> Vec<u8> {
-    Key::of(Space::Policies).raw(prefix.as_bytes()).done()
+    KeyBuilder::new(Space::Policies).raw(prefix.as_bytes()).build()
 }
 
 pub(crate) fn quota(prefix: &str) -> Vec<u8> {
-    Key::of(Space::Quotas).raw(prefix.as_bytes()).done()
+    KeyBuilder::new(Space::Quotas).raw(prefix.as_bytes()).build()
 }
 
 pub(crate) fn retention(prefix: &str) -> Vec<u8> {
-    Key::of(Space::Retentions).raw(prefix.as_bytes()).done()
+    KeyBuilder::new(Space::Retentions).raw(prefix.as_bytes()).build()
 }
 
 pub(crate) fn removal(revision: Revision) -> Vec<u8> {
-    Key::of(Space::Removals).u64(revision.0).done()
+    KeyBuilder::new(Space::Removals).u64(revision.0).build()
 }
 
 pub(crate) fn age(number: u64) -> Vec<u8> {
-    Key::of(Space::Ages).u64(number).done()
+    KeyBuilder::new(Space::Ages).u64(number).build()
 }
 
 pub(crate) fn untagged(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    Key::of(Space::Untagged).repository(repository).digest(digest).done()
+    KeyBuilder::new(Space::Untagged).repository(repository).digest(digest).build()
 }
 
 pub(crate) fn pull(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    Key::of(Space::Pulls).repository(repository).digest(digest).done()
+    KeyBuilder::new(Space::Pulls).repository(repository).digest(digest).build()
 }
 
 pub(crate) fn tag_renewal(repository: &RepositoryName, tag: &Tag) -> Vec<u8> {
-    Key::of(Space::TagRenewals).repository(repository).tag(tag).done()
+    KeyBuilder::new(Space::TagRenewals).repository(repository).tag(tag).build()
 }
 
 pub(crate) fn manifest_renewal(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    Key::of(Space::ManifestRenewals).repository(repository).digest(digest).done()
+    KeyBuilder::new(Space::ManifestRenewals).repository(repository).digest(digest).build()
 }
 
-/// Names the user who made the grant with this key.
+/// Returns the key of the author row for the grant with the key `grant`.
 pub(crate) fn grant_author(grant: &[u8]) -> Vec<u8> {
-    Key::of(Space::GrantAuthors).raw(grant.get(1..).unwrap_or_default()).done()
+    KeyBuilder::new(Space::GrantAuthors).raw(grant.get(1..).unwrap_or_default()).build()
 }
 
 pub(crate) fn operator(key: KeyId) -> Vec<u8> {
-    Key::of(Space::Operators).raw(key.as_bytes()).done()
+    KeyBuilder::new(Space::Operators).raw(key.as_bytes()).build()
 }
 
-pub(crate) fn appointment(name: &str) -> Vec<u8> {
-    Key::of(Space::Appointments).raw(name.as_bytes()).done()
+pub(crate) fn oidc_binding(name: &str) -> Vec<u8> {
+    KeyBuilder::new(Space::OidcBindings).raw(name.as_bytes()).build()
 }
 
 pub(crate) fn session(key: KeyId) -> Vec<u8> {
-    Key::of(Space::Sessions).raw(key.as_bytes()).done()
+    KeyBuilder::new(Space::Sessions).raw(key.as_bytes()).build()
 }
 
 pub(crate) fn audit(revision: Revision) -> Vec<u8> {
-    Key::of(Space::Audit).u64(revision.0).done()
+    KeyBuilder::new(Space::Audit).u64(revision.0).build()
 }
 
-pub(crate) fn invitation(id: InvitationId) -> Vec<u8> {
-    Key::of(Space::Invitations).raw(id.as_bytes()).done()
+pub(crate) fn token(id: InvitationId) -> Vec<u8> {
+    KeyBuilder::new(Space::Tokens).raw(id.as_bytes()).build()
 }
 
 pub(crate) fn principal(name: &str) -> Vec<u8> {
-    Key::of(Space::Principals).raw(name.as_bytes()).done()
+    KeyBuilder::new(Space::Principals).raw(name.as_bytes()).build()
 }
 
 pub(crate) fn dns_region(region: RegionId) -> Vec<u8> {
-    Key::of(Space::DnsRegions).region(region).done()
+    KeyBuilder::new(Space::DnsRegions).region(region).build()
 }
 
 pub(crate) fn dns_network(network: Network) -> Vec<u8> {
     let (first, length) = network.parts();
-    Key::of(Space::DnsNetworks).raw(&first.to_be_bytes()).raw(&[length]).done()
+    KeyBuilder::new(Space::DnsNetworks).raw(&first.to_be_bytes()).raw(&[length]).build()
 }
 
-pub(crate) fn dns_text(name: &str) -> Vec<u8> {
-    Key::of(Space::DnsTexts).raw(name.as_bytes()).done()
+pub(crate) fn dns_txt(name: &str) -> Vec<u8> {
+    KeyBuilder::new(Space::DnsTxtRecords).raw(name.as_bytes()).build()
 }
 
-/// Before the robots of a user.
-pub(crate) fn robots_of(user: &str) -> Vec<u8> {
-    Key::of(Space::Principals).raw(user.as_bytes()).raw(b"+").done()
+/// Returns the key prefix of a user's robots.
+pub(crate) fn robots_prefix(user: &str) -> Vec<u8> {
+    KeyBuilder::new(Space::Principals).raw(user.as_bytes()).raw(b"+").build()
 }
 
 pub(crate) fn grant(prefix: &str, grantee: &str) -> Vec<u8> {
-    Key::of(Space::Grants).raw(prefix.as_bytes()).raw(&[0]).raw(grantee.as_bytes()).done()
+    KeyBuilder::new(Space::Grants).raw(prefix.as_bytes()).raw(&[0]).raw(grantee.as_bytes()).build()
 }
 
-/// Prefix and grantee of a grant's key.
-pub(crate) fn grantee_of(key: &[u8]) -> Option<(&str, &str)> {
+/// Splits a grant key into prefix and grantee.
+pub(crate) fn parse_grant_key(key: &[u8]) -> Option<(&str, &str)> {
     std::str::from_utf8(key.get(1..)?).ok()?.split_once('\0')
 }
 
-/// Takes a key apart behind a known prefix.
-pub(crate) struct Parts<'a>(&'a [u8]);
+/// A typed part of a key. A tuple parses its parts in order.
+pub(crate) trait KeyPart: Sized {
+    /// Consumes the part from the front of `key`.
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError>;
+}
 
-impl<'a> Parts<'a> {
-    /// What follows the first `skip` bytes.
-    pub(crate) fn after(key: &'a [u8], skip: usize) -> Result<Self, Bad> {
-        key.get(skip..).map(Parts).ok_or(Bad("key ends early"))
+fn take<const N: usize>(key: &mut &[u8]) -> Result<[u8; N], DecodeError> {
+    let (front, rest) = key.split_first_chunk().ok_or(DecodeError("key is truncated"))?;
+    *key = rest;
+    Ok(*front)
+}
+
+impl KeyPart for u64 {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        take(key).map(u64::from_be_bytes)
     }
+}
 
-    fn take(&mut self, length: usize) -> Result<&'a [u8], Bad> {
-        let (front, rest) = self.0.split_at_checked(length).ok_or(Bad("key ends early"))?;
-        self.0 = rest;
-        Ok(front)
+impl KeyPart for Revision {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        u64::parse(key).map(Revision)
     }
+}
 
-    pub(crate) fn u32(&mut self) -> Result<u32, Bad> {
-        Ok(u32::from_be_bytes(self.take(4)?.try_into().map_err(|_| Bad("key ends early"))?))
+impl KeyPart for NodeId {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        u64::parse(key).map(NodeId)
     }
+}
 
-    pub(crate) fn u64(&mut self) -> Result<u64, Bad> {
-        Ok(u64::from_be_bytes(self.take(8)?.try_into().map_err(|_| Bad("key ends early"))?))
+impl KeyPart for RegionId {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        take(key).map(u32::from_be_bytes).map(RegionId)
     }
+}
 
-    pub(crate) fn digest(&mut self) -> Result<Digest, Bad> {
-        let (digest, rest) = Digest::split_key(self.0).map_err(|_| Bad("digest in key is malformed"))?;
-        self.0 = rest;
+impl KeyPart for StoreId {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        take(key).map(StoreId)
+    }
+}
+
+impl KeyPart for ReplicaId {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        take(key).map(ReplicaId)
+    }
+}
+
+impl KeyPart for KeyId {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        take(key).map(KeyId)
+    }
+}
+
+impl KeyPart for Digest {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        let (digest, rest) = Digest::split_key(key).map_err(|_| DecodeError("digest in key is malformed"))?;
+        *key = rest;
         Ok(digest)
     }
+}
 
-    pub(crate) fn store(&mut self) -> Result<StoreId, Bad> {
-        StoreId::from_slice(self.take(16)?).ok_or(Bad("key ends early"))
+impl KeyPart for Network {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        let (first, [length]) = (u128::from_be_bytes(take(key)?), take(key)?);
+        Network::from_parts(first, length).ok_or(DecodeError("network in key is malformed"))
     }
+}
 
-    pub(crate) fn copy(&mut self) -> Result<CopyId, Bad> {
-        CopyId::from_slice(self.take(16)?).ok_or(Bad("key ends early"))
+impl KeyPart for RepositoryName {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        let end = key.iter().position(|&byte| byte == 0).ok_or(DecodeError("repository in key is unterminated"))?;
+        let name = std::str::from_utf8(&key[..end]).map_err(|_| DecodeError("repository in key is not UTF-8"))?;
+        *key = &key[end + 1..];
+        RepositoryName::parse(name).map_err(|_| DecodeError("repository in key is malformed"))
     }
+}
 
-    pub(crate) fn key(&mut self) -> Result<KeyId, Bad> {
-        KeyId::from_slice(self.take(32)?).ok_or(Bad("key ends early"))
+impl KeyPart for Tag {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        let text = std::str::from_utf8(std::mem::take(key)).map_err(|_| DecodeError("tag in key is not UTF-8"))?;
+        Tag::parse(text).map_err(|_| DecodeError("tag in key is malformed"))
     }
+}
 
-    pub(crate) fn network(&mut self) -> Result<Network, Bad> {
-        let first = self.take(16)?.try_into().map_err(|_| Bad("key ends early"))?;
-        Network::from_parts(u128::from_be_bytes(first), self.take(1)?[0]).ok_or(Bad("network in key is malformed"))
+impl KeyPart for String {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        String::from_utf8(std::mem::take(key).to_vec()).map_err(|_| DecodeError("text in key is not UTF-8"))
     }
+}
 
-    pub(crate) fn repository(&mut self) -> Result<RepositoryName, Bad> {
-        let end = self.0.iter().position(|&byte| byte == 0).ok_or(Bad("repository in key has no end"))?;
-        let name = std::str::from_utf8(self.take(end)?).map_err(|_| Bad("repository in key is not UTF-8"))?;
-        self.take(1)?;
-        RepositoryName::parse(name).map_err(|_| Bad("repository in key is malformed"))
+impl<A: KeyPart, B: KeyPart> KeyPart for (A, B) {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        Ok((A::parse(key)?, B::parse(key)?))
     }
+}
 
-    pub(crate) fn tag(&mut self) -> Result<Tag, Bad> {
-        let text = std::str::from_utf8(self.0).map_err(|_| Bad("tag in key is not UTF-8"))?;
-        self.0 = &[];
-        Tag::parse(text).map_err(|_| Bad("tag in key is malformed"))
-    }
-
-    pub(crate) fn text(&mut self) -> Result<&'a str, Bad> {
-        let text = std::str::from_utf8(self.0).map_err(|_| Bad("text in key is not UTF-8"))?;
-        self.0 = &[];
-        Ok(text)
+impl<A: KeyPart, B: KeyPart, C: KeyPart> KeyPart for (A, B, C) {
+    fn parse(key: &mut &[u8]) -> Result<Self, DecodeError> {
+        Ok((A::parse(key)?, B::parse(key)?, C::parse(key)?))
     }
 }

@@ -1,40 +1,33 @@
-//! Who did what.
-
-use std::ops::Bound;
+//! Reads the audit log.
 
 use domain::Revision;
-use kv::ledger::{Entry, prefix_end};
+use kv::database::Entry;
 
 use super::{Error, View};
-use crate::rows::{Audited, Chain};
-use crate::table;
+use crate::rows::{AuditChain, AuditEntry};
 use crate::table::audit::AuditRow;
-use crate::table::read::{Direction, Read, bad, decode, parts};
+use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::space::{self, Space};
 
-fn audited((key, value): &Entry) -> Result<Audited, table::Error> {
-    let revision = Revision(parts(key, 1)?.u64().map_err(bad(key))?);
-    Ok(decode::<AuditRow>(key, value)?.at(revision))
+fn decode_entry((key, value): &Entry) -> Result<AuditEntry, Error> {
+    Ok(decode::<AuditRow>(key, value)?.into_entry(parse_key(key, 1)?))
 }
 
 impl View {
-    /// The records as a whole.
-    pub fn audit(&self) -> Result<Chain, Error> {
-        Ok(self.rows.row(&space::single(Space::AuditChain))?.unwrap_or_default())
+    /// Returns the audit log's hash chain and retention settings.
+    pub fn audit_chain(&self) -> Result<AuditChain, Error> {
+        Ok(self.rows.row(&space::root(Space::AuditChain))?.unwrap_or_default())
     }
 
-    /// Records after a revision, oldest first, at most `limit`.
-    pub fn audited_after(&self, after: Revision, limit: usize) -> Result<Vec<Audited>, Error> {
-        let entries = self.rows.under(&space::single(Space::Audit), Some(&space::audit(after)), limit)?;
-        entries.iter().map(audited).collect::<Result<_, _>>().map_err(Error::from)
+    /// Lists up to `limit` entries after a revision, oldest first.
+    pub fn audit_entries_after(&self, after: Revision, limit: usize) -> Result<Vec<AuditEntry>, Error> {
+        let entries = self.rows.entries_with_prefix(&space::root(Space::Audit), Some(&space::audit(after)), limit)?;
+        entries.iter().map(decode_entry).collect()
     }
 
-    /// Records before a revision, newest first, at most `limit`; the newest of all without one.
-    pub fn audited_before(&self, before: Option<Revision>, limit: usize) -> Result<Vec<Audited>, Error> {
-        let prefix = space::single(Space::Audit);
-        let end = before.map(space::audit).or_else(|| prefix_end(&prefix));
-        let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let entries = self.rows.entries(Bound::Included(&prefix), upper, Direction::Down, limit)?;
-        entries.iter().map(audited).collect::<Result<_, _>>().map_err(Error::from)
+    /// Lists up to `limit` entries before a revision, newest first. `None` starts at the newest entry.
+    pub fn audit_entries_before(&self, before: Option<Revision>, limit: usize) -> Result<Vec<AuditEntry>, Error> {
+        let entries = self.rows.entries_descending(&space::root(Space::Audit), before.map(space::audit), limit)?;
+        entries.iter().map(decode_entry).collect()
     }
 }

@@ -1,42 +1,37 @@
-//! The name that the nodes answer for, and what they answer.
+//! Reads the DNS zone.
 
 use domain::{Network, RegionId};
 
 use super::{Error, View};
 use crate::rows::{DnsKey, DnsRegion, DnsZone};
-use crate::table::dns::{KeysRow, NetworkRow, TextsRow};
-use crate::table::read::{Read, bad, decode, parts};
+use crate::table::dns::{KeysRow, NetworkRow, TxtRow};
+use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
 
 impl View {
-    /// The name; none where the nodes answer for none.
+    /// Returns the zone, or `None` if DNS is not configured.
     pub fn dns_zone(&self) -> Result<Option<DnsZone>, Error> {
-        Ok(self.rows.row(&space::single(Space::DnsZone))?)
+        Ok(self.rows.row(&space::root(Space::DnsZone))?)
     }
 
-    /// Keys of DNSSEC, the oldest first.
+    /// Returns the DNSSEC keys, oldest first.
     pub fn dns_keys(&self) -> Result<Vec<DnsKey>, Error> {
-        Ok(self.rows.row::<KeysRow>(&space::single(Space::DnsKeys))?.unwrap_or_default().0)
+        Ok(self.rows.row::<KeysRow>(&space::root(Space::DnsKeys))?.unwrap_or_default().0)
     }
 
-    /// Where clients reach a region.
+    /// Returns a region's public addresses.
     pub fn dns_region(&self, region: RegionId) -> Result<DnsRegion, Error> {
         Ok(self.rows.row(&space::dns_region(region))?.unwrap_or_default())
     }
 
-    /// Networks whose clients are sent to a certain region, in the order of their addresses.
+    /// Returns the networks that are mapped to a region, in address order.
     pub fn dns_networks(&self) -> Result<Vec<(Network, RegionId)>, Error> {
-        self.list(&space::single(Space::DnsNetworks), None, usize::MAX, |key, value| {
-            let NetworkRow(region) = decode(key, value)?;
-            Ok((parts(key, 1)?.network().map_err(bad(key))?, region))
-        })
+        let rows = self.rows.all(Space::DnsNetworks)?;
+        Ok(rows.into_iter().map(|(network, NetworkRow(region))| (network, region)).collect())
     }
 
-    /// Texts by the names that they stand at, relative to the name that is served.
-    pub fn dns_texts(&self) -> Result<Vec<(String, Vec<String>)>, Error> {
-        self.list(&space::single(Space::DnsTexts), None, usize::MAX, |key, value| {
-            let TextsRow(texts) = decode(key, value)?;
-            Ok((parts(key, 1)?.text().map_err(bad(key))?.to_owned(), texts))
-        })
+    /// Returns the TXT records by name. Names are relative to the zone.
+    pub fn dns_txt_records(&self) -> Result<Vec<(String, Vec<String>)>, Error> {
+        Ok(self.rows.all(Space::DnsTxtRecords)?.into_iter().map(|(name, TxtRow(records))| (name, records)).collect())
     }
 }

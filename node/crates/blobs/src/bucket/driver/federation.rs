@@ -21,10 +21,10 @@ use tokio::sync::Mutex;
 
 use super::SetupError;
 use super::connector::Connector;
-use crate::bucket::keys::read_file;
+use crate::bucket::credentials::read_file;
 
 const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
-/// The life of an impersonated token, and the longest that any token is used.
+/// The lifetime of an impersonated token, and the longest that any token is used.
 const LIFETIME_S: u64 = 3600;
 /// The deadline for all requests of one exchange.
 const EXCHANGE_MAX: Duration = Duration::from_secs(8);
@@ -58,7 +58,7 @@ struct CachedToken {
     expires_at: Instant,
 }
 
-/// Provides access tokens, and refreshes each at half of its life.
+/// Provides access tokens, and refreshes each halfway through its lifetime.
 pub(super) struct Federation {
     account: ExternalAccount,
     connector: Connector,
@@ -79,12 +79,8 @@ impl Federation {
 
     /// The email address of the service account that is impersonated.
     pub(super) fn service_account(&self) -> Option<&str> {
-        self.account
-            .service_account_impersonation_url
-            .as_ref()?
-            .rsplit('/')
-            .next()?
-            .strip_suffix(":generateAccessToken")
+        let url = self.account.service_account_impersonation_url.as_ref()?;
+        url.rsplit('/').next()?.strip_suffix(":generateAccessToken")
     }
 
     pub(super) async fn token_at(&self, now: Instant) -> Result<Arc<GcpCredential>, String> {
@@ -93,7 +89,7 @@ impl Federation {
             return fresh.token.clone();
         }
         let exchanged =
-            tokio::time::timeout(EXCHANGE_MAX, self.exchange()).await.unwrap_or_else(|late| Err(late.into()));
+            tokio::time::timeout(EXCHANGE_MAX, self.exchange()).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let refresh_at = now + RETRY_AFTER;
         let next = match (exchanged, cached.take()) {
             (Ok((bearer, life)), _) => CachedToken {
@@ -102,8 +98,8 @@ impl Federation {
                 expires_at: now + life,
             },
             (Err(_), Some(old)) if refresh_at < old.expires_at => CachedToken { refresh_at, ..old },
-            (Err(why), _) => CachedToken {
-                token: Err(format!("workload identity federation failed: {why}")),
+            (Err(reason), _) => CachedToken {
+                token: Err(format!("workload identity federation failed: {reason}")),
                 refresh_at,
                 expires_at: now,
             },
@@ -141,7 +137,7 @@ impl Federation {
     async fn subject_token(&self) -> Result<String, SetupError> {
         let TokenSource { file, url, headers, format, .. } = &self.account.credential_source;
         let text = if let Some(file) = file {
-            read_file(file).map_err(|why| format!("{}: {why}", file.display()))?
+            read_file(file).map_err(|reason| format!("{}: {reason}", file.display()))?
         } else {
             let request = Request::get(url.as_deref().unwrap_or_default());
             let request = headers.iter().fold(request, |request, (name, value)| request.header(name, value));
@@ -160,7 +156,7 @@ impl Federation {
         if head.status.is_success() {
             Ok(text)
         } else {
-            Err(format!("{host} answered {}: {text:.200}", head.status).into())
+            Err(format!("{host} returned {}: {text:.200}", head.status).into())
         }
     }
 }
@@ -179,16 +175,14 @@ impl fmt::Debug for Federation {
 impl CredentialProvider for Federation {
     type Credential = GcpCredential;
 
-    fn get_credential<'provider, 'future>(
-        &'provider self,
-    ) -> BoxFuture<'future, object_store::Result<Arc<GcpCredential>>>
+    fn get_credential<'a, 'future>(&'a self) -> BoxFuture<'future, object_store::Result<Arc<GcpCredential>>>
     where
-        'provider: 'future,
+        'a: 'future,
         Self: 'future,
     {
         Box::pin(async {
             let token = self.token_at(clock::now()).await;
-            token.map_err(|why| object_store::Error::Generic { store: "GCS", source: why.into() })
+            token.map_err(|reason| object_store::Error::Generic { store: "GCS", source: reason.into() })
         })
     }
 }

@@ -1,0 +1,198 @@
+//! Tests for command-line parsing.
+
+mod reference;
+
+use super::*;
+
+/// Ignores the developer's environment variables.
+fn without_environment(command: Command) -> Command {
+    command.mut_args(|arg| arg.env(None)).mut_subcommands(without_environment)
+}
+
+/// Returns the parsed arguments in their debug format, or the error message.
+fn parse_with(saved_endpoints: &'static str, line: &str) -> Result<String, String> {
+    let words = std::iter::once("cluster-cli").chain(line.split_whitespace()).map(OsString::from);
+    let parsed = try_parse(without_environment(definition(saved_endpoints)), words);
+    parsed.map(|arguments| format!("{arguments:?}")).map_err(|error| error.to_string())
+}
+
+fn parse(line: &str) -> Result<String, String> {
+    parse_with("", line)
+}
+
+#[test]
+fn clap_definition_is_valid() {
+    definition("").debug_assert();
+}
+
+#[test]
+fn documented_commands_parse() {
+    for line in [
+        "dev",
+        "dev --regions 7 --ephemeral --profile wan",
+        "dev --data /tmp/x --http-port 15001 --peer-port 17001 --node-binary /bin/node",
+        "init --region paris",
+        "init --node 10.1.0.4:7000 --region paris --durability all --location -33.9,151.2",
+        "join 10.1.0.4:7000 --region tokyo",
+        "join 10.1.0.4:7000 --node 10.2.0.4:7000 --region tokyo --replace 3",
+        "join 10.1.0.4:7000 --attach --region tokyo",
+        "leave tokyo --dry-run",
+        "leave tokyo --force --yes",
+        "leave tokyo --cancel",
+        "join 10.1.0.4:7000 --region oslo --witness",
+        "cordon tokyo",
+        "uncordon tokyo --endpoint 127.0.0.1:1",
+        "image status team/api:v1",
+        "wait --for complete=team/api:v1@tokyo --timeout 5min",
+        "wait --for synced",
+        "wait --for synced=tokyo",
+        "wait --for ready=tokyo",
+        "policy set eu --placement paris,oslo --dry-run",
+        "policy explain team/api --json",
+        "regions --json",
+        "status --watch --json --endpoint 127.0.0.1:1,127.0.0.1:2 --endpoint 127.0.0.1:3",
+        "status --check --json",
+        "policy set team --durability 2",
+        "policy set team --sparse accept --immutable-tags v* --immutable-tags 1.?",
+        "policy set team --immutable-tags=",
+        "policy set team --gc-grace 24h",
+        "policy set team --quota 100GB,tags=5000 --retention last=10,pushed=30d,matching=v*,untagged=7d --dry-run",
+        "gc preview team --json",
+        "gc report --limit 9",
+        "gc run --json",
+        "user list --json",
+        "robot list",
+        "pause tokyo",
+        "resume tokyo",
+        "access show --json",
+        "access require-login",
+        "access open",
+        "access explain ada team/app",
+        "access explain * team/app --json",
+        "user add ada --group dev --group ops --password-stdin",
+        "user passwd ada",
+        "user groups ada dev ops",
+        "user remove ada",
+        "robot create ci --ttl 90d",
+        "robot renew ci --json",
+        "robot remove ci",
+        "grant ada push,delete team/app --tags v*",
+        "grant * pull public",
+        "revoke @dev team",
+        "policy show",
+        "policy show team/api --json",
+        "tags history team/api latest --limit 5 --json",
+        "tags rollback team/api latest",
+        "tags rollback team/api latest --to 128417 --json",
+        "sync --node 10.2.0.4:7000",
+        "sync --node 10.2.0.4:7000 --confirm-loss --json",
+        "transfer-leader tokyo",
+        "transfer-leader",
+        "bench push http://127.0.0.1:5001 --size 1MiB --count 256 --connections 8",
+        "bench pull 127.0.0.1:5001 127.0.0.1:5003 --json",
+        "bench manifests http://127.0.0.1:5001 --no-machine --directory /tmp",
+    ] {
+        assert!(parse(line).is_ok(), "{line}: {:?}", parse(line).err());
+    }
+}
+
+#[test]
+fn invalid_usage_is_rejected() {
+    for line in [
+        "dev --regions 0",
+        "dev --regions 8",
+        "dev --data x --ephemeral",
+        "init",
+        "init --region Paris",
+        "init --region paris --durability most",
+        "init --region paris --node 10.1.0.4",
+        "init --region paris --location 91,0",
+        "join --region tokyo",
+        "join 10.1.0.4:7000",
+        "join 10.1.0.4:7000 --region tokyo --attach --replace 3",
+        "status --endpoint nowhere",
+        "status --check --watch",
+        "policy set team",
+        "policy set team --sparse maybe",
+        "policy set team --gc-grace 24",
+        "policy set team --gc-grace soon",
+        "policy show Team",
+        "tags history team/api",
+        "tags history team/api .hidden",
+        "tags rollback team/api latest --to yesterday",
+        "sync --confirm-loss",
+        "bench push",
+        "bench push ftp://127.0.0.1:5001",
+        "bench pull 127.0.0.1:5001 --size 12",
+        "fly",
+    ] {
+        assert!(parse(line).is_err(), "{line}");
+    }
+}
+
+#[test]
+fn endpoints_default_to_the_dev_cluster_and_may_be_repeated() {
+    assert!(parse("status").unwrap().contains(r#"["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]"#));
+    assert!(parse("status --endpoint a:1,b:2 --endpoint http://c:3").unwrap().contains(r#"["a:1", "b:2", "c:3"]"#));
+}
+
+#[test]
+fn saved_endpoints_apply_unless_others_are_given() {
+    assert_eq!(parse_with("a:1,b:2", "gc report").unwrap(), parse("gc report --endpoint a:1,b:2").unwrap());
+    assert_eq!(parse_with("a:1", "--endpoint c:3 gc report").unwrap(), parse("gc report --endpoint c:3").unwrap());
+    assert!(parse_with("a:1", "dev").is_ok());
+}
+
+#[test]
+fn global_options_are_accepted_at_any_position() {
+    let options = "--json --insecure --endpoint a:1,b:2";
+    let expected = parse(&format!("gc report team {options}")).unwrap();
+    assert!(expected.contains("json: true") && expected.contains("insecure: true") && expected.contains("b:2"));
+    assert_eq!(parse(&format!("{options} gc report team")).unwrap(), expected);
+    assert_eq!(parse(&format!("gc {options} report team")).unwrap(), expected);
+    assert!(parse("--json bench push 127.0.0.1:5001").unwrap().contains("json: true"));
+}
+
+#[test]
+fn unsupported_global_options_are_rejected() {
+    for (line, expected) in [
+        ("--json cordon tokyo", "`cluster-cli cordon` has no JSON output"),
+        ("user remove ada --json", "`cluster-cli user remove` has no JSON output"),
+        ("--endpoint a:1 init --region paris", "use --node instead"),
+        ("dev --endpoint a:1", "does not use --endpoint"),
+    ] {
+        assert!(parse(line).unwrap_err().contains(expected), "{line}");
+    }
+}
+
+#[test]
+fn help_lists_every_command_once() {
+    let (root, help) = (definition(""), parse("--help").unwrap_err());
+    let visible: Vec<_> =
+        root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
+    for name in &visible {
+        assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "list `{name}` once in commands::GROUPS");
+    }
+    assert_eq!(GROUPS.iter().flat_map(|(_, names)| *names).count(), visible.len());
+}
+
+#[test]
+fn former_names_are_hidden_aliases() {
+    for (command, old, new, rest) in [
+        ("init", "--place", "--location", "-1,2 --region paris"),
+        ("join", "--place", "--location", "1,2 a:1 --region paris"),
+        ("bench push", "--beside", "--compare-with", "127.0.0.1:1 127.0.0.1:2"),
+        ("audit", "--noted", "--checkpoint", "00 --verify"),
+        ("sync", "--read-again", "--scrub", "--node a:1"),
+        ("operator", "appoint", "bind", "ada --issuer i --client-id c --claim a=b"),
+        ("dns", "text", "txt", "name value"),
+        ("dns", "why", "explain", "192.0.2.7"),
+    ] {
+        let parsed = |name| parse(&format!("{command} {name} {rest}")).unwrap();
+        assert_eq!(parsed(old), parsed(new));
+        let help = parse(&format!("{command} --help")).unwrap_err();
+        assert!(help.contains(new) && !help.contains(old), "{help}");
+    }
+    assert!(parse("certificate localhost").is_ok() && parse("cert self-signed localhost").is_ok());
+    assert!(!parse("--help").unwrap_err().contains("\n  certificate"));
+}

@@ -1,0 +1,298 @@
+//! `access`, `explain` and `can-i`: inspect registry permissions, and turn authentication on or off.
+
+pub(crate) mod permissions;
+pub(crate) mod rpc;
+
+use clap::{Args, Subcommand};
+use domain::RepositoryName;
+use proto::admin::RemovePrincipalRequest;
+
+use self::permissions::{Permissions, parse_permissions};
+use self::rpc::{AccessOverview, AccountInfo, GrantInfo, fetch_access, send_require_login};
+use crate::client::{Client, Endpoints, WRITE};
+use crate::failure::Failure;
+use crate::options::{CommonArgs, Output};
+use crate::output::{self, errln, out, outln, print_json, table, units};
+use crate::value_parsers::repository;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AccessCommand {
+    /// List users, robots and grants
+    Show(CommonArgs),
+    /// Show an account's effective permissions on a repository, and the grants that apply
+    Explain(AccessExplain),
+    /// Turn authentication on: registry clients have only the permissions granted to them
+    RequireLogin(Endpoints),
+    /// Turn authentication off: any client can pull, push and delete
+    Open(Endpoints),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli access explain ada team/app
+  cluster-cli access explain '*' team/app        show the permissions of anonymous clients")]
+pub(crate) struct AccessExplain {
+    /// User or robot name, or '*' for anonymous clients
+    #[arg(value_name = "GRANTEE")]
+    name: String,
+    /// Repository name
+    #[arg(value_name = "REPOSITORY", value_parser = repository)]
+    repository: RepositoryName,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli can-i push team/app --as ada
+  cluster-cli can-i pull public/app                 check anonymous access
+
+Exit codes: 0 allowed, 1 denied. To see which grants apply, run `cluster-cli access explain`.")]
+pub(crate) struct CanI {
+    /// Permission to check: pull, push, delete or admin
+    #[arg(value_name = "PERMISSION", value_parser = parse_permissions)]
+    permission: Permissions,
+    /// Repository name
+    #[arg(value_name = "REPOSITORY", value_parser = repository)]
+    repository: RepositoryName,
+    /// User or robot to check. Default: an anonymous client
+    #[arg(long = "as", value_name = "NAME", default_value = "", hide_default_value = true)]
+    name: String,
+    #[command(flatten)]
+    endpoints: Endpoints,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct PrincipalRemove {
+    /// Name of the account to delete
+    #[arg(value_name = "NAME")]
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+}
+
+pub(crate) async fn run(command: AccessCommand) -> Result<(), Failure> {
+    match command {
+        AccessCommand::Show(options) => show(options).await,
+        AccessCommand::Explain(options) => explain(options).await,
+        AccessCommand::RequireLogin(options) => require_login(options, true).await,
+        AccessCommand::Open(options) => require_login(options, false).await,
+    }
+}
+
+async fn require_login(endpoints: Endpoints, required: bool) -> Result<(), Failure> {
+    let (principals, grants) = send_require_login(&endpoints, required).await?;
+    if !required {
+        outln!("login is disabled: anonymous clients have full access to the registry in all regions");
+        return Ok(());
+    }
+    outln!("login is required for registry clients in all regions");
+    if principals == 0 {
+        errln!("no users or robots exist yet; next: cluster-cli user add NAME");
+    } else if grants == 0 {
+        errln!("no permissions are granted yet; next: cluster-cli grant NAME push PREFIX");
+    }
+    Ok(())
+}
+
+async fn show(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
+    let access = fetch_access(&endpoints, None).await?;
+    output.print(&access, |colour| render_access(&access, colour))
+}
+
+fn render_access(access: &AccessOverview, colour: bool) -> String {
+    let mut text = if access.login_required {
+        "login is required for registry clients\n".to_owned()
+    } else {
+        "login is disabled: anonymous clients have full access; enable it with `cluster-cli access require-login`\n"
+            .to_owned()
+    };
+    if !access.principals.is_empty() {
+        text.push('\n');
+        text.push_str(&principals_table(&access.principals, colour));
+    }
+    if !access.grants.is_empty() {
+        text.push('\n');
+        text.push_str(&grants_table(access.grants.iter(), colour));
+    }
+    text
+}
+
+/// Lists either the robots or the users.
+pub(crate) async fn list_principals(options: CommonArgs, robots: bool) -> Result<(), Failure> {
+    let mut principals = fetch_access(&options.endpoints, None).await?.principals;
+    principals.retain(|principal| principal.is_robot == robots);
+    options.output.print_each(&principals, |colour| match (principals.is_empty(), robots) {
+        (true, true) => "no robots found; create one with `cluster-cli robot create NAME`\n".to_owned(),
+        (true, false) => "no users found; create one with `cluster-cli user add NAME`\n".to_owned(),
+        (false, _) => principals_table(&principals, colour),
+    })
+}
+
+fn principals_table(principals: &[AccountInfo], colour: bool) -> String {
+    table::render(&["NAME", "KIND", "GROUPS", "EXPIRES IN", "SET BY"], principals.iter().map(principal_row), colour)
+}
+
+fn principal_row(principal: &AccountInfo) -> Vec<table::Cell> {
+    let kind = match &principal.issuer {
+        Some(issuer) => format!("robot (OIDC: {issuer})"),
+        None if principal.is_robot => "robot".to_owned(),
+        None => "user".to_owned(),
+    };
+    let remaining = match principal.left_ms {
+        None => String::new(),
+        Some(0) => "expired".to_owned(),
+        Some(remaining) => units::duration_ms(remaining),
+    };
+    let AccountInfo { name, groups, by, .. } = principal;
+    vec![name.into(), kind.into(), groups.join(" ").into(), remaining.into(), by.into()]
+}
+
+fn grants_table<'a>(grants: impl Iterator<Item = &'a GrantInfo>, colour: bool) -> String {
+    let row = |grant: &GrantInfo| {
+        let prefix = if grant.prefix.is_empty() { "(all)" } else { &grant.prefix };
+        let tags = if grant.tags.is_empty() { "(all)".to_owned() } else { grant.tags.join(" ") };
+        vec![grant.who.clone().into(), grant.rights.join(",").into(), prefix.into(), tags.into()]
+    };
+    table::render(&["GRANTEE", "PERMISSIONS", "PREFIX", "TAGS"], grants.map(row), colour)
+}
+
+pub(crate) async fn explain(options: AccessExplain) -> Result<(), Failure> {
+    let AccessExplain { name, repository, endpoints, output } = options;
+    let principal_name = if name == "*" { "" } else { name.as_str() };
+    let access = fetch_access(&endpoints, Some((principal_name, &repository))).await?;
+    let principal = access.principals.iter().find(|principal| principal.name == name);
+    if principal.is_none() && !principal_name.is_empty() {
+        let hint = "run `cluster-cli access show` to list users and robots";
+        return Err(Failure::usage(format!("user or robot `{name}` not found"), hint));
+    }
+    if output.json {
+        return print_json(&access.allowed);
+    }
+    let permissions = access.allowed.as_ref().map(|allowed| allowed.rights.join(", ")).unwrap_or_default();
+    let permissions = if permissions.is_empty() { "none" } else { &permissions };
+    let grantee = if principal_name.is_empty() { "anonymous clients" } else { &name };
+    outln!("permissions of {grantee} on {repository}: {permissions}");
+    if !access.login_required {
+        outln!("permissions are not enforced because login is disabled: every client has full access");
+    }
+    let grants = matching_grants(&access, principal, repository.as_str());
+    if !grants.is_empty() {
+        out!("\n{}", grants_table(grants.into_iter(), output::should_use_colour()));
+    }
+    Ok(())
+}
+
+pub(crate) async fn can_i(options: CanI) -> Result<(), Failure> {
+    let CanI { permission: Permissions { pull, push, delete, admin }, repository, name, endpoints } = options;
+    let access = fetch_access(&endpoints, Some((&name, &repository))).await?;
+    if !name.is_empty() && access.principals.iter().all(|principal| principal.name != name) {
+        let hint = "run `cluster-cli access show` to list users and robots";
+        return Err(Failure::usage(format!("user or robot `{name}` not found"), hint));
+    }
+    let (permissions, tags) = access.allowed.map(|allowed| (allowed.rights, allowed.tags)).unwrap_or_default();
+    let has = |wanted: bool, permission| !wanted || permissions.contains(&permission);
+    let is_allowed = has(pull, "pull") && has(push, "push") && has(delete, "delete") && has(admin, "admin");
+    if access.login_required && !is_allowed {
+        let hint = "run `cluster-cli access explain NAME REPOSITORY` to see which grants apply";
+        return Err(Failure::failed(format!("no, this permission is not granted on {repository}"), hint));
+    }
+    if access.login_required && push && !tags.is_empty() {
+        outln!("yes, for tags that match {}", tags.join(" "));
+    } else {
+        outln!("yes");
+    }
+    Ok(())
+}
+
+/// Returns the grants on `repository` that apply to a principal directly, through a group, or through `*`.
+fn matching_grants<'a>(
+    access: &'a AccessOverview,
+    principal: Option<&AccountInfo>,
+    repository: &str,
+) -> Vec<&'a GrantInfo> {
+    let applies = |grant: &&GrantInfo| {
+        let is_grantee = principal.is_some_and(|principal| {
+            let group = grant.who.strip_prefix('@');
+            principal.name == grant.who || group.is_some_and(|group| principal.groups.iter().any(|name| name == group))
+        });
+        let rest = repository.strip_prefix(&grant.prefix);
+        let covers = grant.prefix.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        covers && (is_grantee || grant.who == "*")
+    };
+    access.grants.iter().filter(applies).collect()
+}
+
+pub(crate) async fn remove_principal(PrincipalRemove { name, endpoints }: PrincipalRemove) -> Result<(), Failure> {
+    let request = RemovePrincipalRequest { name: name.clone() };
+    let revision = endpoints.call(WRITE, &request, Client::remove_principal).await?.revision;
+    outln!("{name} removed at revision {}, including all grants", units::thousands(revision));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    fn test_grant(grantee: &str, prefix: &str, permissions: &[&'static str], tags: &[&str]) -> GrantInfo {
+        let tags = tags.iter().map(|tag| (*tag).to_owned()).collect();
+        GrantInfo { who: grantee.to_owned(), prefix: prefix.to_owned(), rights: permissions.to_vec(), tags }
+    }
+
+    fn test_access() -> AccessOverview {
+        let principal = |name: &str, is_robot, left_ms| AccountInfo {
+            name: name.to_owned(),
+            is_robot,
+            issuer: None,
+            groups: vec!["dev".to_owned()],
+            left_ms,
+            by: "grace".to_owned(),
+        };
+        AccessOverview {
+            login_required: true,
+            principals: vec![principal("ada", false, None), principal("ci", true, Some(0))],
+            grants: vec![
+                test_grant("*", "public", &["pull"], &[]),
+                test_grant("@dev", "", &["pull"], &[]),
+                test_grant("ada", "team", &["pull", "push"], &["v*", "rc"]),
+                test_grant("eve", "team", &["pull"], &[]),
+            ],
+            allowed: None,
+        }
+    }
+
+    #[test]
+    fn renders_principals_and_grants() {
+        let expected = "login is required for registry clients
+
+  NAME  KIND   GROUPS  EXPIRES IN  SET BY
+  ada   user   dev                 grace
+  ci    robot  dev     expired     grace
+
+  GRANTEE  PERMISSIONS  PREFIX  TAGS
+  *        pull         public  (all)
+  @dev     pull         (all)   (all)
+  ada      pull,push    team    v* rc
+  eve      pull         team    (all)
+";
+        assert_eq!(render_access(&test_access(), false), expected);
+    }
+
+    #[test]
+    fn grants_match_by_name_group_and_wildcard() {
+        let access = test_access();
+        let grantees = |name: &str, repository: &str| -> Vec<&str> {
+            let principal = access.principals.iter().find(|principal| principal.name == name);
+            matching_grants(&access, principal, repository).iter().map(|grant| grant.who.as_str()).collect()
+        };
+        assert_eq!(grantees("ada", "team/app"), ["@dev", "ada"]);
+        assert_eq!(grantees("ada", "teams"), ["@dev"]);
+        assert_eq!(grantees("", "public"), ["*"]);
+        assert!(grantees("", "team").is_empty());
+    }
+}

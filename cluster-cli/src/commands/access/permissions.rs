@@ -1,0 +1,41 @@
+//! Repository permissions and their command-line syntax.
+
+pub(crate) use proto::admin::Actions as Permissions;
+
+pub(crate) fn parse_permissions(text: &str) -> Result<Permissions, String> {
+    let mut permissions = Permissions::default();
+    for word in text.split(',') {
+        match word {
+            "pull" => permissions.pull = true,
+            // Push implies pull, because a pushing client first checks which blobs exist.
+            "push" => (permissions.pull, permissions.push) = (true, true),
+            "delete" => permissions.delete = true,
+            "all" => (permissions.pull, permissions.push, permissions.delete) = (true, true, true),
+            "admin" => permissions = Permissions { pull: true, push: true, delete: true, admin: true },
+            _ => return Err("expected a comma-separated list of pull, push, delete, all or admin".to_owned()),
+        }
+    }
+    Ok(permissions)
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn permissions_parse_and_push_implies_pull() {
+        let parse = |text: &str| {
+            parse_permissions(text).map(|permissions| (permissions.pull, permissions.push, permissions.delete)).ok()
+        };
+        assert_eq!(parse("pull"), Some((true, false, false)));
+        assert_eq!(parse("push"), Some((true, true, false)));
+        assert_eq!(parse("delete,pull"), Some((true, false, true)));
+        assert_eq!(parse("all"), Some((true, true, true)));
+        assert_eq!(parse("admin"), parse("all"));
+        assert!(parse_permissions("admin").unwrap().admin && !parse_permissions("all").unwrap().admin);
+        for text in ["", "owner", "pull,", "pull push", "*"] {
+            assert_eq!(parse(text), None, "{text}");
+        }
+    }
+}

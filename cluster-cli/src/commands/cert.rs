@@ -1,0 +1,171 @@
+//! `cert`: manages the TLS certificate that all regions serve, either uploaded or issued through ACME.
+
+pub(crate) mod self_signed;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use proto::admin::set_cert_request::Source;
+use proto::admin::{AcmeAuthority, GivenCert, SetCertRequest, ShowCertRequest, ShowCertResponse};
+use serde::Serialize;
+
+use crate::client::{Client, Endpoints, READ, WRITE};
+use crate::failure::{Exit, Failure, describe_io_error};
+use crate::options::{CommonArgs, Output};
+use crate::output::{errln, outln, print_json, units};
+
+/// Polling of an ACME order. The timeout is longer than the node's own, so that the node's error is reported.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const ORDER_TIMEOUT: Duration = Duration::from_mins(6);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum CertCommand {
+    /// Show the certificate and its next renewal time
+    Show(CommonArgs),
+    /// Configure ACME, or upload your own certificate
+    Set(CertSet),
+    /// Renew the ACME certificate now
+    Renew(CommonArgs),
+    /// Generate a self-signed TLS certificate for the registry
+    SelfSigned(self_signed::Certificate),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli cert set --acme https://acme.example.com/directory --agree-terms --contact ops@example.com
+  cluster-cli cert set --chain fullchain.pem --key key.pem
+
+Nodes with http.cluster_certificate = true serve this certificate. ACME requires the nodes to serve DNS for the
+registry's hostname: see `cluster-cli dns set`.")]
+pub(crate) struct CertSet {
+    /// ACME directory URL
+    #[arg(
+        long,
+        value_name = "URL",
+        requires = "agree_terms",
+        required_unless_present = "chain",
+        conflicts_with = "chain"
+    )]
+    acme: Option<String>,
+    /// Accept the ACME provider's terms of service
+    #[arg(long, requires = "acme")]
+    agree_terms: bool,
+    /// Contact email address for the ACME account
+    #[arg(long, value_name = "ADDRESS", requires = "acme")]
+    contact: Option<String>,
+    /// CA bundle (PEM) for the ACME server. Default: the nodes' system trust store
+    #[arg(long, value_name = "FILE", requires = "acme")]
+    ca_file: Option<PathBuf>,
+    /// Certificate chain (PEM), leaf certificate first. It is not renewed automatically
+    #[arg(long, value_name = "FILE", requires = "key")]
+    chain: Option<PathBuf>,
+    /// Private key (PEM) of the certificate
+    #[arg(long, value_name = "FILE", requires = "chain")]
+    key: Option<PathBuf>,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
+    let read = |file: Option<PathBuf>| file.as_deref().map(read_pem).transpose().map(Option::unwrap_or_default);
+    let (common, source) = match command {
+        CertCommand::SelfSigned(options) => return self_signed::generate(options).await,
+        CertCommand::Show(common) => return print(common.output, &fetch_cert(&common.endpoints).await?),
+        CertCommand::Renew(common) => (common, None),
+        CertCommand::Set(CertSet { acme: Some(directory), contact, ca_file, common, .. }) => {
+            let ca_bundle = read(ca_file.clone())?;
+            if let Some(file) = ca_file {
+                tls::Client::trusting(ca_bundle.as_bytes(), tls::Protocol::Http1)
+                    .map_err(|error| Failure::failed(format!("{}: {error}", file.display()), "nothing was changed"))?;
+            }
+            let acme = AcmeAuthority { directory, contact: contact.unwrap_or_default(), authorities: ca_bundle };
+            (common, Some(Source::Acme(acme)))
+        }
+        CertCommand::Set(CertSet { chain, key, common, .. }) => {
+            let (chain, key) = (read(chain)?, read(key)?);
+            // Only print warnings here. The node rejects an invalid certificate or key.
+            for warning in tls::CertificatePair::parse(&chain, &key).iter().flat_map(tls::CertificatePair::warnings) {
+                errln!("warning: {warning}");
+            }
+            (common, Some(Source::Given(GivenCert { chain, key })))
+        }
+    };
+    let is_order = !matches!(source, Some(Source::Given(_)));
+    let revision = common.endpoints.call(WRITE, &SetCertRequest { source }, Client::set_cert).await?.revision;
+    if is_order {
+        errln!("ordering a certificate; the order continues after Ctrl-C (check with `cluster-cli cert show`)");
+    }
+    let cert = tokio::time::timeout(ORDER_TIMEOUT, wait_for_certificate(common.endpoints.quiet(), revision)).await;
+    let hint = "run `cluster-cli cert show` to check its status";
+    let cert = cert.map_err(|_| Failure::unavailable("timed out waiting for the ACME order", hint))??;
+    print(common.output, &cert)
+}
+
+fn read_pem(file: &Path) -> Result<String, Failure> {
+    let read_error =
+        |error| Failure::usage(format!("cannot read {}: {}", file.display(), describe_io_error(&error)), "");
+    std::fs::read(file).map(|bytes| tls::pem_text(&bytes)).map_err(read_error)
+}
+
+/// Polls until the change made at `revision` has produced a certificate or failed.
+async fn wait_for_certificate(endpoints: Endpoints, revision: u64) -> Result<CertStatus, Failure> {
+    loop {
+        match fetch_cert(&endpoints).await {
+            Ok(cert) if cert.changed >= revision && !cert.failure.is_empty() => {
+                let hint = "the leader retries automatically; run `cluster-cli dns check` to verify the delegation";
+                return Err(Failure::failed(format!("no certificate was issued: {}", cert.failure), hint));
+            }
+            Ok(cert) if cert.changed >= revision && !cert.is_due => return Ok(cert),
+            Err(failure) if failure.exit != Exit::Unavailable => return Err(failure),
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+fn print(output: Output, cert: &CertStatus) -> Result<(), Failure> {
+    if output.json {
+        return print_json(cert);
+    }
+    let time = |seconds: i64| units::timestamp(seconds.unsigned_abs() * 1000);
+    if cert.not_after > 0 {
+        outln!("certificate for {}, valid until {} UTC", cert.names.join(", "), time(cert.not_after));
+    } else if cert.chain.is_empty() {
+        outln!("the cluster has no certificate");
+    } else {
+        outln!("this node lacks the key to decrypt the certificate; replace it with `cluster-cli cert set`");
+    }
+    match cert.renews_at {
+        _ if !cert.failure.is_empty() => outln!("the last ACME order from {} failed: {}", cert.directory, cert.failure),
+        _ if cert.is_due => outln!("ordering a new certificate from {}", cert.directory),
+        Some(at) => outln!("automatic renewal through {} starts at {} UTC", cert.directory, time(at)),
+        None => {
+            outln!("automatic renewal is off; use `cluster-cli cert set` to upload a certificate or configure ACME")
+        }
+    }
+    if !cert.is_shown {
+        outln!("the queried node does not serve the cluster certificate; set http.cluster_certificate = true");
+    }
+    Ok(())
+}
+
+/// See proto/certificate.proto for the meaning of each field.
+#[derive(Serialize)]
+pub(crate) struct CertStatus {
+    changed: u64,
+    chain: String,
+    names: Vec<String>,
+    not_after: i64,
+    renews_at: Option<i64>,
+    directory: String,
+    is_due: bool,
+    failure: String,
+    is_shown: bool,
+}
+
+async fn fetch_cert(endpoints: &Endpoints) -> Result<CertStatus, Failure> {
+    let ShowCertResponse { changed, chain, names, not_after, renews_at, directory, is_due, failure, is_shown } =
+        endpoints.call(READ, &ShowCertRequest {}, Client::show_cert).await?;
+    Ok(CertStatus { changed, chain, names, not_after, renews_at, directory, is_due, failure, is_shown })
+}

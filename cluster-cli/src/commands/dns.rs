@@ -1,0 +1,320 @@
+//! `dns`: configures and inspects the built-in GeoDNS server for the registry's domain name.
+
+pub(crate) mod args;
+mod check;
+mod client;
+mod export;
+mod push;
+mod rpc;
+
+use domain::text::escape;
+use proto::admin::set_dns_request::Change;
+use proto::admin::{DnsMapping, DnsName, DnsNewKey, DnsTexts};
+
+use self::args::{DnsCommand, DnsExplain, DnsMap, DnsRemoveKey, DnsSet, DnsTxt, DnsUnmap};
+use self::rpc::{DnsRegionStatus, DnsStatus, RouteCandidate, RoutingExplanation, change_dns, dns_status};
+use crate::client::Endpoints;
+use crate::failure::Failure;
+use crate::options::CommonArgs;
+use crate::output::table::{self, Cell, Style};
+use crate::output::{outln, print_json, units};
+
+/// TTL of the NS, glue and DS records in the parent zone.
+const DELEGATION_TTL_S: u32 = 3600;
+
+pub(crate) async fn run(command: DnsCommand) -> Result<(), Failure> {
+    match command {
+        DnsCommand::Set(options) => set(options).await,
+        DnsCommand::Stop(options) => stop(options).await,
+        DnsCommand::Show(options) => show(options).await,
+        DnsCommand::Explain(options) => explain_routing(options).await,
+        DnsCommand::Map(options) => map(options).await,
+        DnsCommand::Unmap(options) => unmap(options).await,
+        DnsCommand::Txt(options) => set_txt_records(options).await,
+        DnsCommand::Delegation(options) => delegation(options).await,
+        DnsCommand::AddKey(options) => add_key(options).await,
+        DnsCommand::RemoveKey(options) => remove_key(options).await,
+        DnsCommand::Ds(options) => ds(options).await,
+        DnsCommand::Check(options) => check::run(options).await,
+        DnsCommand::Export(options) => export::run(options).await,
+        DnsCommand::Push(options) => push::run(options).await,
+    }
+}
+
+async fn set(DnsSet { name, ttl, regions_per_answer, issuers, endpoints }: DnsSet) -> Result<(), Failure> {
+    let name = name.trim_end_matches('.').to_owned();
+    if name.is_empty() {
+        return Err(Failure::usage("the domain name is empty", "specify a name such as registry.example.com"));
+    }
+    let ttl_s = u32::try_from(ttl / 1000).unwrap_or(u32::MAX);
+    let change = Change::Name(DnsName { name: name.clone(), ttl_s, regions_per_answer, issuers });
+    let revision = change_dns(&endpoints, change).await?;
+    outln!("DNS enabled for {name} at revision {}", units::thousands(revision));
+    let status = dns_status(&endpoints, None).await?;
+    if status.regions.iter().all(|region| region.servers.is_empty()) {
+        outln!("no node has a DNS listener yet: set dns.listen and dns.addresses on the nodes and restart them");
+    } else {
+        outln!("run `cluster-cli dns delegation` to print the records for the parent zone");
+    }
+    Ok(())
+}
+
+async fn stop(endpoints: Endpoints) -> Result<(), Failure> {
+    // An empty name turns DNS off.
+    let revision = change_dns(&endpoints, Change::Name(DnsName::default())).await?;
+    outln!("DNS disabled at revision {}", units::thousands(revision));
+    Ok(())
+}
+
+async fn show(options: CommonArgs) -> Result<(), Failure> {
+    let status = dns_status(&options.endpoints, None).await?;
+    options.output.print(&status, |colour| render_status(&status, colour))
+}
+
+async fn explain_routing(DnsExplain { client, endpoints, output }: DnsExplain) -> Result<(), Failure> {
+    let status = dns_status(&endpoints, Some(client)).await?;
+    let routing = status.why.clone().unwrap_or_default();
+    output.print(&routing, |colour| render_routing(&client.to_string(), &status, &routing, colour))
+}
+
+async fn map(DnsMap { region, networks, endpoints }: DnsMap) -> Result<(), Failure> {
+    let count = units::count(networks.len() as u64, "network");
+    let networks = networks.iter().map(ToString::to_string).collect();
+    let revision = change_dns(&endpoints, Change::Mapping(DnsMapping { networks, region: region.to_string() })).await?;
+    outln!("{count} mapped to {region} at revision {}", units::thousands(revision));
+    Ok(())
+}
+
+async fn unmap(DnsUnmap { networks, endpoints }: DnsUnmap) -> Result<(), Failure> {
+    let count = units::count(networks.len() as u64, "network");
+    let networks = networks.iter().map(ToString::to_string).collect();
+    // An empty region removes the mappings.
+    let revision = change_dns(&endpoints, Change::Mapping(DnsMapping { networks, region: String::new() })).await?;
+    let revision = units::thousands(revision);
+    outln!("{count} unmapped at revision {revision}; those clients are now routed to the nearest region");
+    Ok(())
+}
+
+async fn set_txt_records(DnsTxt { name, texts, endpoints }: DnsTxt) -> Result<(), Failure> {
+    let count = units::count(texts.len() as u64, "TXT record");
+    let relative = if name == "@" { String::new() } else { name.clone() };
+    let revision = change_dns(&endpoints, Change::Texts(DnsTexts { name: relative, texts })).await?;
+    outln!("{name} has {count} as of revision {}", units::thousands(revision));
+    Ok(())
+}
+
+async fn delegation(options: CommonArgs) -> Result<(), Failure> {
+    let status = dns_status(&options.endpoints, None).await?;
+    let records = delegation_records(&status)?;
+    print_records(&records, options.output.json)
+}
+
+async fn add_key(endpoints: Endpoints) -> Result<(), Failure> {
+    let revision = change_dns(&endpoints, Change::AddKey(DnsNewKey {})).await?;
+    outln!("DNSSEC signing key added at revision {}", units::thousands(revision));
+    outln!(
+        "wait an hour for cached responses to expire, then add the output of `cluster-cli dns ds` to the parent zone"
+    );
+    Ok(())
+}
+
+async fn remove_key(DnsRemoveKey { tag, ds_withdrawn, endpoints }: DnsRemoveKey) -> Result<(), Failure> {
+    if dns_status(&endpoints, None).await?.keys.iter().all(|key| key.tag != tag) {
+        let hint = "run `cluster-cli dns show` to list the keys";
+        return Err(Failure::failed(format!("DNSSEC key {tag} not found"), hint));
+    }
+    if !ds_withdrawn {
+        let hint = "remove its DS record from the parent zone, wait for that record's TTL, then add --ds-withdrawn";
+        return Err(Failure::refused(
+            "removing this key would break DNSSEC validation for resolvers that trust no other key",
+            hint,
+        ));
+    }
+    let revision = change_dns(&endpoints, Change::RemoveKey(tag)).await?;
+    outln!("DNSSEC key {tag} removed at revision {}", units::thousands(revision));
+    Ok(())
+}
+
+async fn ds(options: CommonArgs) -> Result<(), Failure> {
+    let status = dns_status(&options.endpoints, None).await?;
+    let name = zone_name(&status)?;
+    let active = status.keys.iter().filter(|key| key.signs);
+    let records: Vec<_> = active.map(|key| Record::new(&name, DELEGATION_TTL_S, "DS", &key.ds)).collect();
+    if records.is_empty() {
+        return Err(Failure::unavailable("no DNSSEC signing key is active", "run `cluster-cli dns add-key`"));
+    }
+    print_records(&records, options.output.json)
+}
+
+/// Returns the registry's domain name in lower case.
+fn zone_name(status: &DnsStatus) -> Result<String, Failure> {
+    let not_configured = || Failure::unavailable("no DNS name is configured", "run `cluster-cli dns set NAME`");
+    status.name.as_deref().map(str::to_ascii_lowercase).ok_or_else(not_configured)
+}
+
+fn print_records(records: &[Record], as_json: bool) -> Result<(), Failure> {
+    if as_json {
+        return print_json(&records);
+    }
+    for Record { name, ttl_s, kind, data } in records {
+        outln!("{name}. {ttl_s} IN {kind} {data}");
+    }
+    Ok(())
+}
+
+/// A DNS resource record, with its data in zone file syntax.
+#[derive(Clone, Debug, PartialEq, serde::Serialize)]
+struct Record {
+    name: String,
+    ttl_s: u32,
+    #[serde(rename = "type")]
+    kind: String,
+    data: String,
+}
+
+impl Record {
+    fn new(name: &str, ttl_s: u32, kind: &str, data: &str) -> Record {
+        Record { name: name.to_owned(), ttl_s, kind: kind.to_owned(), data: data.to_owned() }
+    }
+
+    fn address(name: &str, ttl_s: u32, address: &str) -> Record {
+        Record::new(name, ttl_s, if address.contains(':') { "AAAA" } else { "A" }, address)
+    }
+}
+
+/// Returns the NS and glue records for the parent zone. Glue is required because the name servers are inside the
+/// delegated zone.
+fn delegation_records(status: &DnsStatus) -> Result<Vec<Record>, Failure> {
+    let name = zone_name(status)?;
+    let (mut servers, mut addresses) = (Vec::new(), Vec::new());
+    for DnsRegionStatus { region, servers: server_addresses, .. } in
+        status.regions.iter().filter(|region| !region.servers.is_empty())
+    {
+        let server = format!("{region}.ns.{name}");
+        servers.push(Record::new(&name, DELEGATION_TTL_S, "NS", &format!("{server}.")));
+        addresses.extend(server_addresses.iter().map(|address| Record::address(&server, DELEGATION_TTL_S, address)));
+    }
+    if servers.is_empty() {
+        return Err(Failure::unavailable("no node has a DNS listener", "set dns.listen on the nodes and restart them"));
+    }
+    Ok([servers, addresses].concat())
+}
+
+fn render_status(status: &DnsStatus, colour: bool) -> String {
+    let DnsStatus { answered_by, listen, name, ttl_s, regions_per_answer, issuers, changed, .. } = status;
+    let mut page = match name {
+        Some(name) => {
+            let region_count = units::count(u64::from(*regions_per_answer), "region");
+            let revision = units::thousands(*changed);
+            format!("{name}: {region_count} per answer, TTL {ttl_s} s, as of revision {revision}\n")
+        }
+        None => "no DNS name is configured; run `cluster-cli dns set NAME`\n".to_owned(),
+    };
+    let row = |region: &DnsRegionStatus| {
+        let join_or_dash = |all: &[String]| if all.is_empty() { units::DASH.to_owned() } else { all.join(" ") };
+        let (text, style) = match region.is_answered {
+            true => ("in rotation".to_owned(), Style::Good),
+            false => (region.obstacle.clone(), Style::Warn),
+        };
+        vec![
+            region.region.clone().into(),
+            join_or_dash(&region.addresses).into(),
+            join_or_dash(&region.servers).into(),
+            Cell::styled(text, style),
+        ]
+    };
+    page += &table::render(&["REGION", "REGISTRY", "NAME SERVER", "STATE"], status.regions.iter().map(row), colour);
+    for mapping in &status.mappings {
+        page += &format!("clients in {} are routed to {}\n", mapping.networks.join(" "), mapping.region);
+    }
+    for txt_records in &status.texts {
+        let owner = if txt_records.name.is_empty() { "@" } else { &txt_records.name };
+        page += &format!("TXT records for {owner}: {}\n", escape(&txt_records.texts.join(" · ")));
+    }
+    for key in &status.keys {
+        let state = if key.signs { "is active" } else { "is inactive: this node cannot decrypt it" };
+        page += &format!("DNSSEC key {} {state}\n", key.tag);
+    }
+    if !issuers.is_empty() {
+        page += &format!("allowed certificate issuers (CAA): {}\n", escape(&issuers.join(", ")));
+    }
+    if listen.is_empty() {
+        page += &format!("the queried node in {answered_by} does not serve DNS: dns.listen is not set\n");
+    }
+    page
+}
+
+fn render_routing(client: &str, status: &DnsStatus, routing: &RoutingExplanation, colour: bool) -> String {
+    let RoutingExplanation { network, rule, ways: routes, answered: selected } = routing;
+    let reason = match rule.as_str() {
+        "mapping" => "a static mapping matches",
+        "measured" => "lowest measured latency",
+        "country" => "nearest to the client's country",
+        _ => "the client's location is unknown, so each name server returns its own region",
+    };
+    let mut page = format!("{client} is routed to {}: {reason}\n", selected.join(", "));
+    page += &format!("this applies to all clients in {network} that query the name server in {}\n", status.answered_by);
+    let row = |route: &RouteCandidate| {
+        let region_status = status.regions.iter().find(|region| region.region == route.region);
+        let state = match region_status {
+            Some(region) if !region.is_answered => Cell::styled(region.obstacle.clone(), Style::Warn),
+            _ if selected.contains(&route.region) => Cell::styled("selected", Style::Good),
+            _ => units::DASH.into(),
+        };
+        let distance = route.kilometres.map_or(units::DASH.to_owned(), |distance| format!("{distance:.0} km"));
+        let latency = route.round_trip_ms.map_or(units::DASH.to_owned(), |ms| format!("{ms} ms"));
+        vec![route.region.clone().into(), Cell::number(distance), Cell::number(latency), state]
+    };
+    page + &table::render(&["REGION", "DISTANCE", "ROUND TRIP", "STATE"], routes.iter().map(row), colour)
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    pub(super) fn test_status() -> DnsStatus {
+        let region = |name: &str, server: &str, obstacle: &str| DnsRegionStatus {
+            region: name.to_owned(),
+            addresses: vec!["192.0.2.1".to_owned()],
+            servers: if server.is_empty() { Vec::new() } else { vec![server.to_owned()] },
+            is_answered: obstacle.is_empty(),
+            obstacle: obstacle.to_owned(),
+        };
+        DnsStatus {
+            answered_by: "paris".to_owned(),
+            name: Some("registry.example.com".to_owned()),
+            regions: vec![
+                region("paris", "192.0.2.53", ""),
+                region("tokyo", "2001:db8::53", "cordoned"),
+                region("oslo", "", ""),
+            ],
+            ..DnsStatus::default()
+        }
+    }
+
+    #[test]
+    fn delegation_has_ns_and_glue_records() {
+        let lines: Vec<String> = delegation_records(&test_status())
+            .unwrap()
+            .into_iter()
+            .map(|Record { name, kind, data, .. }| format!("{name} {kind} {data}"))
+            .collect();
+        let expected = [
+            "registry.example.com NS paris.ns.registry.example.com.",
+            "registry.example.com NS tokyo.ns.registry.example.com.",
+            "paris.ns.registry.example.com A 192.0.2.53",
+            "tokyo.ns.registry.example.com AAAA 2001:db8::53",
+        ];
+        assert_eq!(lines, expected);
+        assert!(delegation_records(&DnsStatus { name: None, ..test_status() }).is_err());
+        assert!(delegation_records(&DnsStatus { regions: Vec::new(), ..test_status() }).is_err());
+    }
+
+    #[test]
+    fn status_shows_why_region_is_excluded() {
+        let page = render_status(&test_status(), false);
+        assert!(page.contains("tokyo   192.0.2.1  2001:db8::53  cordoned"), "{page}");
+        assert!(page.contains("the queried node in paris does not serve DNS"), "{page}");
+    }
+}

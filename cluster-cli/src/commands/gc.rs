@@ -1,0 +1,231 @@
+//! `gc`: runs retention and garbage collection, previews a run, and lists past deletions.
+
+pub(crate) mod retention;
+
+use clap::{Args, Subcommand};
+use proto::admin::{RemovalsRequest, RemovalsResponse, Removed, RemovedKind, RunGcRequest, RunGcResponse};
+use serde::Serialize;
+
+use self::retention::{preview_retention, render_preview};
+use crate::client::{Client, Endpoints, READ, WRITE};
+use crate::failure::Failure;
+use crate::options::{CommonArgs, Output};
+use crate::output::table::{self, Cell};
+use crate::output::{self, out, outln, print_json, units};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum GcCommand {
+    /// Run retention and garbage collection now. The grace period still applies
+    Run(CommonArgs),
+    /// Show which tags and manifests the retention rules would delete now
+    Preview(GcPreview),
+    /// Show what retention and garbage collection deleted, newest first
+    Report(GcReport),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli gc preview                 preview all repositories
+  cluster-cli gc preview team --json
+
+Retention runs automatically at least every 10 minutes. Unreferenced blobs are deleted after their grace period.")]
+pub(crate) struct GcPreview {
+    /// Repository prefix (complete path components). Default: all repositories
+    #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
+    prefix: String,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli gc report team/api
+  cluster-cli gc report --limit 1000 --json
+
+The report covers the latest 1,000 deletion batches. You can restore a deleted tag with `cluster-cli tags rollback` as
+long as its manifest exists.")]
+pub(crate) struct GcReport {
+    /// Repository prefix (complete path components). Default: all repositories
+    #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
+    prefix: String,
+    /// Maximum number of entries to show
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(crate) async fn run(command: GcCommand) -> Result<(), Failure> {
+    match command {
+        GcCommand::Run(options) => collect(options).await,
+        GcCommand::Preview(options) => preview(options).await,
+        GcCommand::Report(options) => report(options).await,
+    }
+}
+
+async fn collect(options: CommonArgs) -> Result<(), Failure> {
+    let result = options.endpoints.call(WRITE, &RunGcRequest {}, Client::run_gc).await?;
+    if options.output.json {
+        let RunGcResponse { revision, tags, manifests, links, blobs, bytes, gc_grace_ms, running } = result;
+        return print_json(&serde_json::json!({
+            "revision": revision, "tags": tags, "manifests": manifests, "links": links, "blobs": blobs, "bytes": bytes,
+            "gc_grace_ms": gc_grace_ms, "running": running,
+        }));
+    }
+    out!("{}", describe_run(&result));
+    Ok(())
+}
+
+fn describe_run(result: &RunGcResponse) -> String {
+    let mut text = format!(
+        "deleted {}, {} and {} ({}); unlinked {} from repositories\n\
+         unreferenced blobs are kept for the grace period of {}\n",
+        units::count(result.tags, "tag"),
+        units::count(result.manifests, "manifest"),
+        units::count(result.blobs, "blob"),
+        units::bytes(result.bytes),
+        units::count(result.links, "blob"),
+        units::duration_ms(result.gc_grace_ms)
+    );
+    if result.running {
+        text += "the run continues in the background; see `cluster-cli gc report`\n";
+    }
+    text
+}
+
+pub(crate) fn describe_next_run(next_retention_ms: Option<u64>) -> String {
+    match next_retention_ms {
+        None => "next retention run: unknown (the leader did not report it)".to_owned(),
+        Some(0) => "next retention run: in progress".to_owned(),
+        Some(ms) => format!("next retention run: in {}", units::duration_ms(ms)),
+    }
+}
+
+async fn preview(GcPreview { prefix, endpoints, output }: GcPreview) -> Result<(), Failure> {
+    let preview = preview_retention(&endpoints, &prefix, None).await?;
+    output.print(&preview, |_| render_preview(&preview) + &describe_next_run(preview.next_retention_ms) + "\n")
+}
+
+async fn report(GcReport { prefix, limit, endpoints, output }: GcReport) -> Result<(), Failure> {
+    let (deletions, next_run_ms) = fetch_deletions(&endpoints, &prefix, limit as usize).await?;
+    if output.json {
+        return deletions.iter().try_for_each(print_json);
+    }
+    if deletions.is_empty() {
+        outln!("garbage collection has not deleted anything yet");
+    } else {
+        out!("{}", deletions_table(&deletions, output::should_use_colour()));
+    }
+    outln!("{}", describe_next_run(next_run_ms));
+    Ok(())
+}
+
+fn deletions_table(deletions: &[DeletionRecord], colour: bool) -> String {
+    let row = |DeletionRecord { revision, at_ms, kind, repository, tag, digest, bytes }: &DeletionRecord| {
+        let (item, reason) = match *kind {
+            "tag" => (format!("{repository}:{tag}"), "tag matched no retention rule"),
+            "manifest" => (repository.clone(), "unreferenced manifest"),
+            "link" => (repository.clone(), "blob not used by any manifest"),
+            _ => (units::bytes(*bytes), "blob not in any repository"),
+        };
+        let revision = Cell::number(revision.to_string());
+        vec![revision, units::timestamp(*at_ms).into(), item.into(), reason.into(), digest.clone().into()]
+    };
+    table::render(&["REVISION", "TIME", "ITEM", "REASON", "DIGEST"], deletions.iter().map(row), colour)
+}
+
+/// An item deleted by retention or garbage collection.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct DeletionRecord {
+    revision: u64,
+    at_ms: u64,
+    /// `tag`, `manifest`, `link` or `blob`.
+    kind: &'static str,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    repository: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    tag: String,
+    digest: String,
+    /// Size, if the item is a blob.
+    bytes: u64,
+}
+
+fn deletion_from_wire(removed: Removed) -> DeletionRecord {
+    let kind = match removed.kind() {
+        RemovedKind::Tag => "tag",
+        RemovedKind::Manifest => "manifest",
+        RemovedKind::Link => "link",
+        RemovedKind::Blob => "blob",
+        RemovedKind::Unspecified => "something newer",
+    };
+    let Removed { revision, at_ms, repository, tag, digest, kind: _, bytes } = removed;
+    DeletionRecord { revision, at_ms, kind, repository, tag, digest, bytes }
+}
+
+/// Returns up to `limit` deletions under a prefix, newest first, and the time until the next retention run.
+async fn fetch_deletions(
+    endpoints: &Endpoints,
+    prefix: &str,
+    limit: usize,
+) -> Result<(Vec<DeletionRecord>, Option<u64>), Failure> {
+    let mut request = RemovalsRequest { prefix: prefix.to_owned(), before: 0 };
+    let (mut all, mut next_run_ms) = (Vec::new(), None);
+    loop {
+        let RemovalsResponse { removed, next, next_retention_ms } =
+            endpoints.call(READ, &request, Client::removals).await?;
+        next_run_ms = next_run_ms.or(next_retention_ms);
+        all.extend(removed.into_iter().map(deletion_from_wire));
+        if next == 0 || all.len() >= limit {
+            all.truncate(limit);
+            return Ok((all, next_run_ms));
+        }
+        request.before = next;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn report_lists_deletions_with_reasons() {
+        let deletion = |kind, repository: &str, tag: &str| DeletionRecord {
+            revision: 12,
+            at_ms: 1_763_757_296_000,
+            kind,
+            repository: repository.to_owned(),
+            tag: tag.to_owned(),
+            digest: "sha256:ab".to_owned(),
+            bytes: 2_000,
+        };
+        let expected = "
+  REVISION  TIME                 ITEM         REASON                         DIGEST
+        12  2025-11-21 20:34:56  team/api:v1  tag matched no retention rule  sha256:ab
+        12  2025-11-21 20:34:56  2.00 kB      blob not in any repository     sha256:ab
+";
+        let all = [deletion("tag", "team/api", "v1"), deletion("blob", "", "")];
+        assert_eq!(String::from("\n") + &deletions_table(&all, false), expected);
+    }
+
+    #[test]
+    fn run_reports_deletions_and_whether_it_continues() {
+        let result = RunGcResponse { tags: 2, manifests: 1, links: 4, blobs: 3, bytes: 500, ..Default::default() };
+        let text = describe_run(&result);
+        assert!(text.starts_with("deleted 2 tags, 1 manifest and 3 blobs (500 B); unlinked 4 blobs"), "{text}");
+        assert!(!text.contains("continues"));
+        assert!(describe_run(&RunGcResponse { running: true, ..result }).contains("continues"));
+    }
+
+    #[test]
+    fn next_run_is_scheduled_in_progress_or_unknown() {
+        assert_eq!(describe_next_run(Some(180_000)), "next retention run: in 3 min");
+        assert!(describe_next_run(Some(0)).contains("in progress") && describe_next_run(None).contains("unknown"));
+    }
+}

@@ -1,0 +1,172 @@
+//! `image status`: shows how much of an image has been replicated to each region.
+
+use clap::{Args, Subcommand};
+use domain::{Reference, RepositoryName};
+use proto::admin::{ImageInRegion as WireInRegion, ImageStatusRequest, ImageStatusResponse};
+use serde::Serialize;
+
+use crate::client::{Client, Endpoints, READ};
+use crate::failure::Failure;
+use crate::options::Output;
+use crate::output::table::{self, Cell, Style};
+use crate::output::units;
+use crate::value_parsers::repository;
+
+/// An image reference: `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Image {
+    pub(crate) repository: RepositoryName,
+    /// Tag or digest.
+    pub(crate) reference: String,
+}
+
+impl std::fmt::Display for Image {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let separator = if self.reference.contains(':') { '@' } else { ':' };
+        write!(out, "{}{separator}{}", self.repository, self.reference)
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ImageCommand {
+    /// Show how much of an image each region stores
+    Status(ImageStatus),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli image status team/api:v1.4
+  cluster-cli image status team/api@sha256:… --json")]
+pub(crate) struct ImageStatus {
+    /// Image reference, by tag or digest
+    #[arg(value_name = "REPOSITORY:TAG", value_parser = image)]
+    image: Image,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// Parses `team/api:v1` or `team/api@sha256:…`.
+pub(crate) fn image(text: &str) -> Result<Image, String> {
+    let parts = text.split_once('@').or_else(|| text.rsplit_once(':'));
+    let (name, reference) = parts.ok_or_else(|| "expected REPOSITORY:TAG, such as team/api:v1.4".to_owned())?;
+    let reference = Reference::parse(reference).map_err(|error| error.to_string())?.to_string();
+    Ok(Image { repository: repository(name)?, reference })
+}
+
+pub(crate) async fn run(command: ImageCommand) -> Result<(), Failure> {
+    let ImageCommand::Status(ImageStatus { image, endpoints, output }) = command;
+    let replication = image_replication(&endpoints, &image).await?;
+    output.print(&replication, |colour| render_status(&image.to_string(), &replication, colour))
+}
+
+fn render_status(name: &str, image: &ImageReplication, colour: bool) -> String {
+    let blobs = units::count(image.blobs, "blob");
+    let mut page = format!("{name} · {:.19}… · {blobs} · {}\n\n", image.digest, units::bytes(image.bytes));
+    let row = |region: &ImageInRegion| {
+        let status = match region.complete_ms {
+            Some(_) => Cell::styled("complete".to_owned(), Style::Good),
+            None if !region.keeps => "on demand".into(),
+            None => Cell::styled(units::percent(region.held_bytes, image.bytes), Style::Warn),
+        };
+        // Cluster time advances in steps of seconds, so a recent completion has an age of zero.
+        let age = region.complete_ms.map_or(units::DASH.to_owned(), |ms| match ms {
+            0 => "just now".to_owned(),
+            ms => units::duration_ms(ms),
+        });
+        let blobs = format!("{}/{}", units::thousands(region.held_blobs), units::thousands(image.blobs));
+        vec![region.region.clone().into(), status, Cell::number(blobs), Cell::number(age)]
+    };
+    page.push_str(&table::render(&["REGION", "STATUS", "BLOBS", "AGE"], image.regions.iter().map(row), colour));
+    if image.lost_blobs > 0 {
+        let lost = units::count(image.lost_blobs, "blob");
+        page.push_str(
+            &Style::Bad.paint(&format!("  no active region has a replica of {lost}; push the image again"), colour),
+        );
+        page.push('\n');
+    }
+    page
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct ImageReplication {
+    pub(crate) revision: u64,
+    pub(crate) digest: String,
+    /// Number of distinct blobs that the image references.
+    pub(crate) blobs: u64,
+    pub(crate) bytes: u64,
+    pub(crate) regions: Vec<ImageInRegion>,
+    /// Number of blobs with no replica in any region.
+    pub(crate) lost_blobs: u64,
+    /// Number of regions that the durability policy requires.
+    pub(crate) copies_needed: u32,
+}
+
+/// How much of an image one region stores.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct ImageInRegion {
+    pub(crate) region: String,
+    /// Whether the region is in the image's placement.
+    pub(crate) keeps: bool,
+    pub(crate) held_blobs: u64,
+    pub(crate) held_bytes: u64,
+    /// Time since the image became complete in this region. `None` while it is incomplete.
+    pub(crate) complete_ms: Option<u64>,
+}
+
+pub(crate) async fn image_replication(endpoints: &Endpoints, image: &Image) -> Result<ImageReplication, Failure> {
+    let Image { repository, reference } = image;
+    let request = ImageStatusRequest { repository: repository.to_string(), reference: reference.clone() };
+    let ImageStatusResponse { revision, digest, blobs, bytes, regions, lost_blobs, copies_needed } =
+        endpoints.call(READ, &request, Client::image_status).await?;
+    let region = |WireInRegion { region, keeps, held_blobs, held_bytes, complete_ms }| ImageInRegion {
+        region,
+        keeps,
+        held_blobs,
+        held_bytes,
+        complete_ms,
+    };
+    let regions = regions.into_iter().map(region).collect();
+    Ok(ImageReplication { revision, digest, blobs, bytes, regions, lost_blobs, copies_needed })
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn shows_replication_status_per_region() {
+        let region = |name: &str, keeps, held: u64, complete_ms| ImageInRegion {
+            region: name.to_owned(),
+            keeps,
+            held_blobs: held,
+            held_bytes: held * 1_000_000,
+            complete_ms,
+        };
+        let image = ImageReplication {
+            revision: 9,
+            digest: "sha256:3f0011223344556677".to_owned(),
+            blobs: 4,
+            bytes: 4_000_000,
+            regions: vec![
+                region("paris", true, 4, Some(0)),
+                region("tokyo", true, 1, None),
+                region("oslo", false, 0, None),
+            ],
+            lost_blobs: 0,
+            copies_needed: 2,
+        };
+        let expected = "\
+team/api:v1 · sha256:3f0011223344… · 4 blobs · 4.00 MB
+
+  REGION  STATUS     BLOBS       AGE
+  paris   complete     4/4  just now
+  tokyo   25 %         1/4         –
+  oslo    on demand    0/4         –
+";
+        assert_eq!(render_status("team/api:v1", &image, false), expected);
+    }
+}

@@ -1,0 +1,83 @@
+//! `node reload`: makes a node reload its configuration file.
+
+use clap::{Args, Subcommand};
+use proto::admin::{ReloadRequest, ReloadResponse};
+use serde::Serialize;
+
+use crate::client::wire::optional_node_id;
+use crate::client::{Client, call_node};
+use crate::failure::Failure;
+use crate::options::Output;
+use crate::value_parsers::host_port;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// Reload a node's configuration without a restart
+    Reload(NodeReload),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Example:
+  cluster-cli node reload --node 10.1.0.4:7000
+
+Changes to the log level, access log, bandwidth and limits apply immediately. The output lists changed settings that
+need a restart. If the file is invalid, nothing changes. Sending SIGHUP to the node has the same effect.")]
+pub(crate) struct NodeReload {
+    /// Peer address of the node
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    node: String,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(crate) async fn run(command: NodeCommand) -> Result<(), Failure> {
+    let NodeCommand::Reload(NodeReload { node, output }) = command;
+    let ReloadResponse { node, file, adopted, after_restart } =
+        call_node(&node, ReloadRequest {}, Client::reload).await?;
+    let result = ReloadResult { node: optional_node_id(node), file, adopted, after_restart };
+    output.print(&result, |_| describe(&result) + "\n")
+}
+
+fn describe(result: &ReloadResult) -> String {
+    let ReloadResult { node, file, adopted: applied, after_restart } = result;
+    let node_label = node.map_or("the node".to_owned(), |node| format!("node {node}"));
+    let mut text = match applied.as_slice() {
+        [] => format!("{node_label} reloaded {file}; no changes applied"),
+        applied => format!("{node_label} reloaded {file}; applied: {}", applied.join(", ")),
+    };
+    if !after_restart.is_empty() {
+        text.push_str(&format!("\nrestart required for: {}", after_restart.join(", ")));
+    }
+    text
+}
+
+/// Result of a configuration reload. Settings are named `section.key`.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct ReloadResult {
+    /// `None` if the node has not joined a cluster.
+    node: Option<u64>,
+    file: String,
+    adopted: Vec<String>,
+    after_restart: Vec<String>,
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn lists_settings_that_need_restart() {
+        let render = |applied: &[&str], after_restart: &[&str]| {
+            let to_strings = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect();
+            let (applied, after_restart) = (to_strings(applied), to_strings(after_restart));
+            describe(&ReloadResult { node: Some(2), file: "node.toml".to_owned(), adopted: applied, after_restart })
+        };
+        assert_eq!(
+            render(&["log.level"], &["http.listen", "raft.profile"]),
+            "node 2 reloaded node.toml; applied: log.level\nrestart required for: http.listen, raft.profile"
+        );
+        assert_eq!(render(&[], &[]), "node 2 reloaded node.toml; no changes applied");
+    }
+}

@@ -1,0 +1,123 @@
+//! Reports which blobs each region stores, has to fetch and has to drop.
+
+use proto::admin::{RegionSurvey as WireRegionPlacement, SurveyPolicyRequest, SurveyPolicyResponse};
+use serde::Serialize;
+
+use crate::client::{Client, Endpoints, READ};
+use crate::failure::Failure;
+use crate::output::progress::Progress;
+use crate::output::table::{self, Cell};
+use crate::output::units;
+
+/// Maximum number of under-replicated images listed in a report.
+const EXAMPLES_MAX: usize = 20;
+
+/// Shows how many blobs each region stores, has to fetch and has to drop.
+pub(crate) fn render_scan(title: &str, scan: &PlacementReport, colour: bool) -> String {
+    let all = format!("{} · {}", units::count(scan.blobs, "blob"), units::bytes(scan.bytes));
+    let amount = |blobs: u64, bytes: u64| match blobs {
+        0 => units::DASH.to_owned(),
+        blobs => format!("{} · {}", units::thousands(blobs), units::bytes(bytes)),
+    };
+    let row = |region: &RegionPlacement| {
+        vec![
+            region.region.clone().into(),
+            if region.keeps { "replicated" } else { "on demand" }.into(),
+            Cell::number(amount(region.held_blobs, region.held_bytes)),
+            Cell::number(amount(region.copy_blobs, region.copy_bytes)),
+            Cell::number(amount(region.drop_blobs, region.drop_bytes)),
+        ]
+    };
+    let heading = ["REGION", "MODE", "STORED", "TO FETCH", "TO DROP"];
+    let mut page = format!("{title}\n{all}\n\n{}", table::render(&heading, scan.regions.iter().map(row), colour));
+    if scan.below_blobs > 0 {
+        let blobs = units::count(scan.below_blobs, "blob");
+        let bytes = units::bytes(scan.below_bytes);
+        page.push_str(&format!("  {blobs} ({bytes}) would be under-replicated until replication catches up\n"));
+        for image in &scan.below {
+            page.push_str(&format!("    {image}\n"));
+        }
+    }
+    page
+}
+
+/// Current and desired blob placement for a set of repositories.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct PlacementReport {
+    pub(crate) revision: u64,
+    pub(crate) repositories: u64,
+    pub(crate) blobs: u64,
+    pub(crate) bytes: u64,
+    pub(crate) regions: Vec<RegionPlacement>,
+    /// Number of blobs with fewer replicas than the durability policy requires.
+    pub(crate) below_blobs: u64,
+    pub(crate) below_bytes: u64,
+    /// Examples of under-replicated images.
+    pub(crate) below: Vec<String>,
+}
+
+/// The blobs that one region stores, has to fetch (`copy_*`) and has to delete (`drop_*`).
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct RegionPlacement {
+    pub(crate) region: String,
+    pub(crate) keeps: bool,
+    pub(crate) held_blobs: u64,
+    pub(crate) held_bytes: u64,
+    pub(crate) copy_blobs: u64,
+    pub(crate) copy_bytes: u64,
+    pub(crate) drop_blobs: u64,
+    pub(crate) drop_bytes: u64,
+}
+
+impl PlacementReport {
+    fn add_page(&mut self, page: SurveyPolicyResponse) {
+        self.revision = page.revision;
+        self.repositories += page.repositories;
+        self.blobs += page.blobs;
+        self.bytes += page.bytes;
+        self.below_blobs += page.below_blobs;
+        self.below_bytes += page.below_bytes;
+        self.below.extend(page.below);
+        self.below.truncate(EXAMPLES_MAX);
+        for counts in page.regions {
+            match self.regions.iter_mut().find(|region| region.region == counts.region) {
+                Some(region) => region.add_page(&counts),
+                None => {
+                    let mut region = RegionPlacement { region: counts.region.clone(), ..RegionPlacement::default() };
+                    region.add_page(&counts);
+                    self.regions.push(region);
+                }
+            }
+        }
+    }
+}
+
+impl RegionPlacement {
+    fn add_page(&mut self, page: &WireRegionPlacement) {
+        self.keeps |= page.keeps;
+        self.held_blobs += page.held_blobs;
+        self.held_bytes += page.held_bytes;
+        self.copy_blobs += page.copy_blobs;
+        self.copy_bytes += page.copy_bytes;
+        self.drop_blobs += page.drop_blobs;
+        self.drop_bytes += page.drop_bytes;
+    }
+}
+
+/// Counts the affected blobs per region. A placement or durability in the request is simulated.
+pub(crate) async fn placement_report(
+    endpoints: &Endpoints,
+    mut request: SurveyPolicyRequest,
+) -> Result<PlacementReport, Failure> {
+    let mut report = PlacementReport::default();
+    let progress = Progress::stderr();
+    loop {
+        let page = endpoints.call(READ, &request, Client::survey_policy).await?;
+        request.after = page.next.clone();
+        report.add_page(page);
+        if request.after.is_empty() {
+            return Ok(report);
+        }
+        progress.show(&format!("scanned {}", units::count(report.blobs, "blob")));
+    }
+}

@@ -1,0 +1,111 @@
+//! `status`: shows the cluster's health.
+
+pub(crate) mod page;
+pub(crate) mod problems;
+
+use std::time::Duration;
+
+use clap::Args;
+use serde::Serialize;
+
+use self::page::render_page;
+use self::problems::{Problem, health_problems, warnings};
+use crate::client::Endpoints;
+use crate::cluster::Cluster;
+use crate::failure::Failure;
+use crate::options::Output;
+use crate::output::progress::Progress;
+use crate::output::{self, errln, out, print_json};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli status
+  cluster-cli status --watch
+  cluster-cli status --json | jq '.regions[] | {name, state, backlog_bytes}'")]
+pub(crate) struct Status {
+    /// Refresh every second. With --json, print one object per line
+    #[arg(long, short)]
+    pub(crate) watch: bool,
+    /// Also show nodes, Raft terms, log indexes and state hashes
+    #[arg(long, short)]
+    pub(crate) verbose: bool,
+    /// Exit with code 3 if the cluster is degraded, for example if writes are unavailable, a region is down or a disk
+    /// is full
+    #[arg(long, conflicts_with = "watch")]
+    pub(crate) check: bool,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+/// The JSON output of `status`.
+#[derive(Serialize)]
+struct StatusOutput<'a> {
+    #[serde(flatten)]
+    cluster: &'a Cluster,
+    problems: Vec<Problem>,
+    warnings: Vec<Problem>,
+}
+
+impl<'a> StatusOutput<'a> {
+    fn new(cluster: &'a Cluster) -> Self {
+        StatusOutput { cluster, problems: health_problems(cluster), warnings: warnings(cluster) }
+    }
+}
+
+pub(crate) async fn status(Status { watch, verbose, check, endpoints, output }: Status) -> Result<(), Failure> {
+    if !watch {
+        let cluster = endpoints.cluster().await?;
+        output.print(&StatusOutput::new(&cluster), |colour| render_page(&cluster, verbose, colour))?;
+        return if check { check_health(&cluster) } else { Ok(()) };
+    }
+    let endpoints = endpoints.quiet();
+    tokio::select! {
+        result = watch_status(&endpoints, verbose, output.json) => result,
+        _ = tokio::signal::ctrl_c() => Ok(()),
+    }
+}
+
+/// Implements `--check` for scripts and monitoring: fails if the cluster is degraded.
+fn check_health(cluster: &Cluster) -> Result<(), Failure> {
+    let problems: Vec<_> = health_problems(cluster).into_iter().map(Problem::into_line).collect();
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let message = "the cluster is degraded";
+    Err(Failure::unavailable(message, "see docs/operating/troubleshooting.md").with_details(problems))
+}
+
+async fn watch_status(endpoints: &Endpoints, verbose: bool, json: bool) -> Result<(), Failure> {
+    let view = Progress::stdout();
+    let is_terminal = view.is_visible() && !json;
+    let colour = output::should_use_colour();
+    loop {
+        let page = match endpoints.cluster().await {
+            Ok(cluster) if json => {
+                print_json(&StatusOutput::new(&cluster))?;
+                String::new()
+            }
+            Ok(cluster) => render_page(&cluster, verbose, colour),
+            // Keep watching during an outage, when the operator needs the status most.
+            Err(failure) if is_terminal => format!("{failure}\n"),
+            Err(failure) => {
+                errln!("{failure}");
+                String::new()
+            }
+        };
+        if is_terminal {
+            view.show(&page);
+        } else {
+            out!("{page}");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,280 @@
+//! `sync`: runs anti-entropy on a node, which compares its blob store with the metadata and with other regions.
+
+use std::time::Duration;
+
+use clap::Args;
+use proto::admin::{ComparisonRequest, ComparisonResponse, RegionCompared, SyncRequest, SyncResponse};
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::client::wire::scrub_from_wire;
+use crate::client::{Client, call_node};
+use crate::cluster::ScrubProgress;
+use crate::failure::Failure;
+use crate::options::Output;
+use crate::output::progress::Progress;
+use crate::output::table::{self, Cell, Style};
+use crate::output::{self, out, outln, print_json, units};
+use crate::value_parsers::host_port;
+
+/// The polling interval starts here and grows with the elapsed time.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli sync --node 10.2.0.4:7000                    find blobs that are missing from the node's disk
+  cluster-cli sync --node 10.2.0.4:7000 --confirm-loss     mark them as lost and re-replicate them
+  cluster-cli sync --node 10.2.0.4:7000 --scrub            also scrub all blobs, for example after a file system repair
+
+Each node runs these checks periodically and repairs missing or corrupt blobs. If more than 10 blobs and more than 1% of
+its blobs are affected within an hour, the disk is probably failing or not mounted. The node then stops marking blobs as
+lost and waits for --confirm-loss. Check the disk before you confirm. A confirmation is valid for one hour.")]
+pub(crate) struct SyncNode {
+    /// Peer address of the node
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    node: String,
+    /// Mark all of the node's missing and corrupt blobs as lost, and re-replicate them
+    #[arg(long)]
+    confirm_loss: bool,
+    /// Start a background scrub, which reads and verifies every blob on the node
+    #[arg(long, alias = "read-again")]
+    scrub: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// The JSON output of `sync`.
+#[derive(Serialize)]
+struct SyncOutput {
+    #[serde(flatten)]
+    started: SyncAck,
+    #[serde(flatten)]
+    comparison: SyncReport,
+}
+
+pub(crate) async fn sync(SyncNode { node, confirm_loss, scrub, output }: SyncNode) -> Result<(), Failure> {
+    let request = SyncRequest { confirm_loss, read_again: scrub };
+    let SyncResponse { node: id, region, was_asked, number } = call_node(&node, request, Client::sync).await?;
+    let started = SyncAck { node: id, region, was_asked, confirmed: confirm_loss, number };
+    if !output.json {
+        outln!("{}", describe_start(&started));
+    }
+    let comparison = wait_for_comparison(&node, started.number).await?;
+    if output.json {
+        return print_json(&SyncOutput { started, comparison });
+    }
+    out!("{}", render_comparison(&comparison, output::should_use_colour()));
+    if scrub {
+        outln!("  scrub of all replicas started; run `cluster-cli status --verbose` to see its progress");
+    }
+    Ok(())
+}
+
+/// Waits for a comparison newer than run `number` to finish, and returns its result.
+async fn wait_for_comparison(node: &str, number: u64) -> Result<SyncReport, Failure> {
+    let started = Instant::now();
+    let progress = Progress::stderr();
+    loop {
+        let comparison = last_sync_report(node).await?;
+        if comparison.number > number {
+            return Ok(comparison);
+        }
+        let (seconds, replicas) = (started.elapsed().as_secs(), units::thousands(comparison.held));
+        progress.show(&format!("comparing: {seconds} s elapsed ({replicas} replicas in the previous run)"));
+        tokio::time::sleep((started.elapsed() / 10).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)).await;
+    }
+}
+
+fn describe_start(started: &SyncAck) -> String {
+    let SyncAck { node, region, was_asked: needs_confirmation, confirmed, number: _ } = started;
+    let message = match (confirmed, needs_confirmation) {
+        (true, true) => "loss confirmed, re-replicating missing and corrupt blobs from other regions",
+        (true, false) => "any number of missing or corrupt blobs found in the next hour will be re-replicated",
+        (false, true) => {
+            "repair is suspended: too many blobs are missing or corrupt; if they are really lost, add --confirm-loss"
+        }
+        (false, false) => "small losses are repaired automatically, and large losses need confirmation",
+    };
+    format!("{region}: node {node} is checking its blob store against the metadata; {message}")
+}
+
+fn render_comparison(comparison: &SyncReport, colour: bool) -> String {
+    let SyncReport { number: _, held, missing, took_ms, confirm_loss, regions, scrub: _ } = comparison;
+    let missing = match (missing, confirm_loss) {
+        (0, _) => "none missing".to_owned(),
+        (missing, true) => {
+            let missing = format!("{} missing; repair requires --confirm-loss", units::thousands(*missing));
+            Style::Bad.paint(&missing, colour)
+        }
+        (missing, false) => Style::Warn.paint(&format!("{} missing", units::thousands(*missing)), colour),
+    };
+    let mut page = format!("\n{}: {missing} ({})\n\n", units::count(*held, "replica"), units::duration_ms(*took_ms));
+    if !regions.is_empty() {
+        let heading = ["REGION", "ONLY HERE", "ONLY THERE", "RESULT", "TRAFFIC"];
+        page.push_str(&table::render(&heading, regions.iter().map(peer_row), colour));
+    }
+    page
+}
+
+fn peer_row(peer: &RegionComparison) -> Vec<Cell> {
+    let number =
+        |number: u64| Cell::number(if number == 0 { units::DASH.to_owned() } else { units::thousands(number) });
+    if let Some(failed) = &peer.failed {
+        let unknown = || Cell::number(units::DASH);
+        return vec![peer.region.clone().into(), unknown(), unknown(), Cell::styled(failed.clone(), Style::Warn)];
+    }
+    let parts = [
+        (peer.missing, "missing here"),
+        (peer.missing_there, "missing there"),
+        (peer.coming, "pending"),
+        (peer.elsewhere, "placed elsewhere"),
+    ];
+    let findings = parts.iter().filter(|(number, _)| *number > 0);
+    let findings: Vec<String> =
+        findings.map(|(number, message)| format!("{} {message}", units::thousands(*number))).collect();
+    let has_missing = peer.missing + peer.missing_there > 0;
+    let findings = match (findings.is_empty(), peer.only_here + peer.only_there) {
+        (true, 0) => "identical".to_owned(),
+        (true, _) => "only expected differences".to_owned(),
+        (false, _) => findings.join(", "),
+    };
+    let round_trips = units::count(peer.round_trips, "round trip");
+    vec![
+        peer.region.clone().into(),
+        number(peer.only_here),
+        number(peer.only_there),
+        Cell::styled(findings, if has_missing { Style::Warn } else { Style::Plain }),
+        format!("{} · {round_trips}", units::bytes(peer.bytes)).into(),
+    ]
+}
+
+/// A node's acknowledgement that it has started an anti-entropy run.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct SyncAck {
+    node: u64,
+    region: String,
+    /// Whether the node was waiting for `--confirm-loss`.
+    was_asked: bool,
+    /// Whether this request confirmed the loss.
+    confirmed: bool,
+    /// Number of runs completed before this one.
+    #[serde(skip)]
+    number: u64,
+}
+
+/// Result of an anti-entropy run. `held` and `missing` count blobs.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct SyncReport {
+    #[serde(skip)]
+    number: u64,
+    held: u64,
+    missing: u64,
+    took_ms: u64,
+    confirm_loss: bool,
+    regions: Vec<RegionComparison>,
+    scrub: ScrubProgress,
+}
+
+/// Result of comparing the node's blob store with another region's.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct RegionComparison {
+    region: String,
+    /// The error, if the comparison failed.
+    failed: Option<String>,
+    only_here: u64,
+    only_there: u64,
+    missing: u64,
+    coming: u64,
+    elsewhere: u64,
+    missing_there: u64,
+    bytes: u64,
+    round_trips: u64,
+    took_ms: u64,
+    age_ms: u64,
+}
+
+/// Returns the result of a node's latest anti-entropy run.
+async fn last_sync_report(endpoint: &str) -> Result<SyncReport, Failure> {
+    let response = call_node(endpoint, ComparisonRequest {}, Client::comparison).await?;
+    let ComparisonResponse { number, held, missing, took_ms, regions, scrub, confirm_loss } = response;
+    let regions = regions.into_iter().map(comparison_from_wire).collect();
+    let scrub = scrub_from_wire(scrub.unwrap_or_default());
+    Ok(SyncReport { number, held, missing, took_ms, confirm_loss, regions, scrub })
+}
+
+fn comparison_from_wire(region: RegionCompared) -> RegionComparison {
+    #[rustfmt::skip]
+    let RegionCompared {
+        region, failed, only_here, only_there, missing, coming, elsewhere, missing_there, bytes, round_trips, took_ms,
+        age_ms,
+    } = region;
+    let failed = (!failed.is_empty()).then_some(failed);
+    #[rustfmt::skip]
+    let comparison = RegionComparison {
+        region, failed, only_here, only_there, missing, coming, elsewhere, missing_there, bytes, round_trips, took_ms,
+        age_ms,
+    };
+    comparison
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn reports_pending_loss_confirmation() {
+        let render = |needs_confirmation, confirmed| {
+            describe_start(&SyncAck {
+                node: 3,
+                region: "tokyo".to_owned(),
+                was_asked: needs_confirmation,
+                confirmed,
+                number: 0,
+            })
+        };
+        assert!(
+            render(true, false)
+                .starts_with("tokyo: node 3 is checking its blob store against the metadata; repair is suspended")
+        );
+        assert!(render(true, false).contains("add --confirm-loss"));
+        assert!(render(true, true).contains("loss confirmed"));
+        assert!(!render(false, false).contains("--confirm-loss"));
+    }
+
+    #[test]
+    fn lists_differences_per_region() {
+        let peer = |region: &str, failed: Option<&str>, only_there, missing, coming| RegionComparison {
+            region: region.to_owned(),
+            failed: failed.map(str::to_owned),
+            only_there,
+            missing,
+            coming,
+            bytes: 354,
+            round_trips: 1,
+            ..RegionComparison::default()
+        };
+        let comparison = SyncReport {
+            held: 12_000,
+            missing: 500,
+            took_ms: 800,
+            regions: vec![
+                peer("paris", None, 507, 500, 7),
+                peer("oslo", None, 0, 0, 0),
+                peer("virginia", Some("unreachable"), 0, 0, 0),
+            ],
+            ..SyncReport::default()
+        };
+        let expected = "
+12,000 replicas: 500 missing (0.8 s)
+
+  REGION    ONLY HERE  ONLY THERE  RESULT                       TRAFFIC
+  paris             –         507  500 missing here, 7 pending  354 B · 1 round trip
+  oslo              –           –  identical                    354 B · 1 round trip
+  virginia          –           –  unreachable
+";
+        assert_eq!(render_comparison(&comparison, false), expected);
+    }
+}

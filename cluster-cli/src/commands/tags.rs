@@ -1,0 +1,171 @@
+//! `tags history` lists the digests that a tag has pointed to. `tags rollback` restores one of them.
+
+use clap::{Args, Subcommand};
+use domain::{RepositoryName, Tag};
+use proto::admin::{RollbackTagRequest, RollbackTagResponse, TagHistoryRequest, TagMove as WireMove};
+use serde::Serialize;
+
+use crate::client::wire::non_empty;
+use crate::client::{Client, Endpoints, READ, WRITE};
+use crate::failure::Failure;
+use crate::options::Output;
+use crate::output::table::{self, Cell, Style};
+use crate::output::units;
+use crate::value_parsers::{repository, tag};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TagsCommand {
+    /// Show the manifests that a tag has pointed to, newest first
+    History(TagsHistory),
+    /// Point a tag back to an earlier manifest
+    Rollback(TagsRollback),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli tags history team/api latest
+  cluster-cli tags history team/api latest --limit 1 --json")]
+pub(crate) struct TagsHistory {
+    /// Repository name
+    #[arg(value_name = "REPOSITORY", value_parser = repository)]
+    repository: RepositoryName,
+    /// Tag name. Deleted tags also have a history
+    #[arg(value_name = "TAG", value_parser = tag)]
+    tag: Tag,
+    /// Maximum number of entries to show
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    limit: u32,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli tags rollback team/api latest                 restore the previous manifest; run again to undo
+  cluster-cli tags rollback team/api latest --to 128417     restore the tag as of revision 128417
+
+A rollback is an ordinary tag update. It fails if the tag is immutable or is updated concurrently.")]
+pub(crate) struct TagsRollback {
+    /// Repository name
+    #[arg(value_name = "REPOSITORY", value_parser = repository)]
+    repository: RepositoryName,
+    /// Tag to roll back
+    #[arg(value_name = "TAG", value_parser = tag)]
+    tag: Tag,
+    /// Restore the tag as of this revision. Default: restore its previous manifest
+    #[arg(long, value_name = "REVISION")]
+    to: Option<u64>,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(crate) async fn run(command: TagsCommand) -> Result<(), Failure> {
+    match command {
+        TagsCommand::History(options) => history(options).await,
+        TagsCommand::Rollback(options) => rollback(options).await,
+    }
+}
+
+async fn history(TagsHistory { repository, tag, limit, endpoints, output }: TagsHistory) -> Result<(), Failure> {
+    let request = TagHistoryRequest { repository: repository.to_string(), tag: tag.to_string(), limit };
+    let from_wire = |wire| {
+        let WireMove { revision, digest, stored, at_ms, actor, region } = wire;
+        TagMove { revision, digest: non_empty(digest), stored, at_ms, actor, region }
+    };
+    let response = endpoints.call(READ, &request, Client::tag_history).await?;
+    let moves: Vec<_> = response.moves.into_iter().map(from_wire).collect();
+    output.print_each(&moves, |colour| history_table(&moves, colour))
+}
+
+async fn rollback(TagsRollback { repository, tag, to, endpoints, output }: TagsRollback) -> Result<(), Failure> {
+    let request = RollbackTagRequest { repository: repository.to_string(), tag: tag.to_string(), to };
+    let RollbackTagResponse { revision, from, to } = endpoints.call(WRITE, &request, Client::rollback_tag).await?;
+    let result = RollbackResult { revision, from: non_empty(from), to };
+    output.print(&result, |_| format!("{repository}:{tag}: {}\n", describe_rollback(&result)))
+}
+
+fn describe_rollback(RollbackResult { revision, from, to }: &RollbackResult) -> String {
+    let revision = units::thousands(*revision);
+    match from {
+        Some(from) if from == to => format!("already points to {to}, since revision {revision}"),
+        Some(from) => format!("rolled back from {from} to {to} at revision {revision}"),
+        None => format!("deleted tag restored to {to} at revision {revision}"),
+    }
+}
+
+fn history_table(moves: &[TagMove], colour: bool) -> String {
+    let row = |TagMove { revision, digest, stored, at_ms, actor, region }: &TagMove| {
+        let digest = match (digest, stored) {
+            (None, _) => Cell::styled("deleted", Style::Dim),
+            (Some(digest), true) => digest.clone().into(),
+            (Some(digest), false) => Cell::styled(format!("{digest} (manifest deleted)"), Style::Dim),
+        };
+        // Omit thousands separators, so that the revision can be pasted into `--to`.
+        let revision = Cell::number(revision.to_string());
+        vec![revision, units::timestamp(*at_ms).into(), actor.clone().into(), region.clone().into(), digest]
+    };
+    table::render(&["REVISION", "TIME", "ACTOR", "REGION", "DIGEST"], moves.iter().map(row), colour)
+}
+
+/// One entry in a tag's history.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct TagMove {
+    revision: u64,
+    /// `None` if this entry records the tag's deletion.
+    digest: Option<String>,
+    /// Whether the manifest still exists.
+    stored: bool,
+    at_ms: u64,
+    actor: String,
+    region: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct RollbackResult {
+    revision: u64,
+    /// The digest before the rollback. `None` if the tag had been deleted.
+    from: Option<String>,
+    to: String,
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn history_marks_deleted_tags_and_manifests() {
+        let step = |revision, digest: Option<&str>, stored| TagMove {
+            revision,
+            digest: digest.map(str::to_owned),
+            stored,
+            at_ms: 1_763_757_296_000,
+            actor: "anonymous".to_owned(),
+            region: "paris".to_owned(),
+        };
+        let moves = [step(12, Some("sha256:ab"), true), step(9, None, false), step(3, Some("sha256:cd"), false)];
+        let expected = "
+  REVISION  TIME                 ACTOR      REGION  DIGEST
+        12  2025-11-21 20:34:56  anonymous  paris   sha256:ab
+         9  2025-11-21 20:34:56  anonymous  paris   deleted
+         3  2025-11-21 20:34:56  anonymous  paris   sha256:cd (manifest deleted)
+";
+        assert_eq!(String::from("\n") + &history_table(&moves, false), expected);
+    }
+
+    #[test]
+    fn rollback_reports_old_and_new_digest() {
+        let render = |from: Option<&str>| {
+            describe_rollback(&RollbackResult { revision: 1234, from: from.map(str::to_owned), to: "b".to_owned() })
+        };
+        assert_eq!(render(Some("a")), "rolled back from a to b at revision 1,234");
+        assert_eq!(render(Some("b")), "already points to b, since revision 1,234");
+        assert_eq!(render(None), "deleted tag restored to b at revision 1,234");
+    }
+}

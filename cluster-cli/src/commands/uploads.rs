@@ -1,0 +1,135 @@
+//! `uploads list` and `uploads cancel`: manage the unfinished upload sessions of one node.
+
+use clap::{Args, Subcommand};
+use proto::admin::{CancelUploadsRequest, ListUploadsRequest, Upload};
+use serde::Serialize;
+
+use crate::client::{Client, call_node};
+use crate::failure::Failure;
+use crate::options::Output;
+use crate::output::table::{self, Cell};
+use crate::output::{outln, units};
+use crate::value_parsers::host_port;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum UploadsCommand {
+    /// List a node's upload sessions, most recently active first
+    List(UploadsList),
+    /// Cancel upload sessions and free their disk space
+    Cancel(UploadsCancel),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli uploads list --node 10.1.0.4:7000
+  cluster-cli uploads list --node 10.1.0.4:7000 --json | jq 'select(.silent_ms > 300000).uuid'")]
+pub(crate) struct UploadsList {
+    /// Peer address of the node
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    node: String,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli uploads cancel --node 10.1.0.4:7000 0b5c1f2e-8f3a-4c1d-9e57-3f1a2b4c5d6e
+
+Any request that is still writing to the upload is aborted.")]
+pub(crate) struct UploadsCancel {
+    /// Upload ids, as shown by `uploads list`
+    #[arg(value_name = "UPLOAD", required = true)]
+    uuids: Vec<String>,
+    /// Peer address of the node
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    node: String,
+}
+
+pub(crate) async fn run(command: UploadsCommand) -> Result<(), Failure> {
+    match command {
+        UploadsCommand::List(options) => list(options).await,
+        UploadsCommand::Cancel(options) => cancel(options).await,
+    }
+}
+
+async fn list(UploadsList { node, output }: UploadsList) -> Result<(), Failure> {
+    let uploads = fetch_uploads(&node).await?;
+    output.print_each(&uploads, |colour| uploads_table(&uploads, colour))
+}
+
+async fn cancel(UploadsCancel { uuids, node }: UploadsCancel) -> Result<(), Failure> {
+    let requested = uuids.len();
+    let unknown = call_node(&node, CancelUploadsRequest { uuids }, Client::cancel_uploads).await?.unknown;
+    outln!("{} cancelled", units::count((requested - unknown.len().min(requested)) as u64, "upload"));
+    if unknown.is_empty() {
+        return Ok(());
+    }
+    let hint = "upload sessions belong to one node; list them with `cluster-cli uploads list`";
+    Err(Failure::usage("upload not found on this node", hint).with_details(unknown))
+}
+
+fn uploads_table(uploads: &[UploadSession], colour: bool) -> String {
+    let row = |UploadSession { uuid, repository, bytes, client, silent_ms: idle_ms }: &UploadSession| {
+        let idle = Cell::number(units::duration_ms(*idle_ms));
+        let client = client.as_deref().unwrap_or("–");
+        vec![uuid.clone().into(), Cell::number(units::bytes(*bytes)), idle, client.into(), repository.clone().into()]
+    };
+    table::render(&["UPLOAD", "BYTES", "IDLE", "CLIENT", "REPOSITORY"], uploads.iter().map(row), colour)
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct UploadSession {
+    uuid: String,
+    repository: String,
+    /// Bytes persisted so far.
+    bytes: u64,
+    /// `None` if the node has restarted since the client's last request.
+    client: Option<String>,
+    silent_ms: u64,
+}
+
+/// Lists a node's upload sessions, most recently active first.
+async fn fetch_uploads(endpoint: &str) -> Result<Vec<UploadSession>, Failure> {
+    let from_wire = |Upload { uuid, repository, bytes, client, silent_ms }| UploadSession {
+        uuid,
+        repository,
+        bytes,
+        client: (!client.is_empty()).then_some(client),
+        silent_ms,
+    };
+    let (mut all, mut from) = (Vec::new(), String::new());
+    loop {
+        let request = ListUploadsRequest { from: Some(from.clone()) };
+        let page = call_node(endpoint, request, Client::list_uploads).await?;
+        all.extend(page.uploads.into_iter().map(from_wire));
+        if page.next <= from {
+            all.sort_by_key(|upload| upload.silent_ms);
+            return Ok(all);
+        }
+        from = page.next;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn lists_uploads_with_size_idle_time_and_client() {
+        let upload = |bytes, client: Option<&str>, idle_ms| UploadSession {
+            uuid: "abababab-abab-abab-abab-abababababab".to_owned(),
+            repository: "team/api".to_owned(),
+            bytes,
+            client: client.map(str::to_owned),
+            silent_ms: idle_ms,
+        };
+        let table = uploads_table(&[upload(1, Some("10.0.0.7"), 300_000), upload(61_400_000, None, 0)], false);
+        let lines: Vec<&str> = table.lines().collect();
+        assert!(lines[0].contains("UPLOAD") && lines[0].contains("IDLE"), "{table}");
+        assert!(lines[1].contains("10.0.0.7") && lines[1].ends_with("team/api"), "{table}");
+        assert!(lines[2].contains("61.4 MB") && lines[2].contains("–"), "{table}");
+    }
+}

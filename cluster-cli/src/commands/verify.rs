@@ -1,0 +1,183 @@
+//! `verify`: checks the integrity of tags, manifests and blob replicas in all regions.
+
+use std::time::Duration;
+
+use clap::Args;
+use proto::admin::{VerifyRequest, VerifyResponse};
+use serde::Serialize;
+
+use crate::client::{CallOptions, Client, Endpoints, READ};
+use crate::failure::Failure;
+use crate::options::Output;
+use crate::output::progress::Progress;
+use crate::output::{outln, units};
+
+/// The deadline is long because the regions read every blob in a page before the node responds.
+const DEEP_VERIFY: CallOptions = CallOptions { deadline: Duration::from_secs(15 * 60), is_write: false };
+/// Maximum number of problems listed in a report.
+const PROBLEMS_MAX: usize = 1000;
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli verify                          check all repositories without reading blob contents
+  cluster-cli verify --repo team --deep       verify every byte of team and team/… in every region
+  cluster-cli verify --repair                 also repair the bad replicas that are found
+
+Exit codes: 0 no problems, 1 problems found, 3 a region did not respond.")]
+pub(crate) struct Verify {
+    /// Only check repositories under this prefix
+    #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
+    repo: String,
+    /// Read and verify the contents of every replica. This can take a long time
+    #[arg(long)]
+    deep: bool,
+    /// Repair missing and corrupt replicas from other regions
+    #[arg(long)]
+    repair: bool,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(crate) async fn verify(options: Verify) -> Result<(), Failure> {
+    let progress = Progress::stderr();
+    let on_progress = |partial: &VerifyReport, problems: &[IntegrityProblem]| {
+        if !options.output.json && !problems.is_empty() {
+            progress.clear();
+            problems.iter().for_each(|problem| outln!("{}", format_problem(problem)));
+        }
+        progress.show(&summary(partial));
+    };
+    let report = scan_integrity(&options, on_progress).await?;
+    drop(progress);
+    if report.repositories == 0 && !options.repo.is_empty() {
+        let message = format!("no repository matches {0} or {0}/*", options.repo);
+        return Err(Failure::usage(message, "specify a repository name or a prefix of complete path segments"));
+    }
+    options.output.print(&report, |_| summary(&report) + "\n")?;
+    check_report(&report, options.repair)
+}
+
+fn format_problem(problem: &IntegrityProblem) -> String {
+    let IntegrityProblem { repository, digest, region, what: message } = problem;
+    let region = region.as_deref().map_or(String::new(), |region| format!("{region}: "));
+    format!("{region}{repository}@{digest}: {message}")
+}
+
+fn summary(report: &VerifyReport) -> String {
+    format!(
+        "{}, {}, {}, {}, {} in all regions: {}",
+        units::count(report.repositories, "repository"),
+        units::count(report.tags, "tag"),
+        units::count(report.manifests, "manifest"),
+        units::count(report.blobs, "blob"),
+        units::count(report.copies, "replica"),
+        if report.broken == 0 { "intact".to_owned() } else { format!("{} broken", units::thousands(report.broken)) },
+    )
+}
+
+fn check_report(report: &VerifyReport, repair: bool) -> Result<(), Failure> {
+    if report.broken > 0 {
+        let message = format!("verification found {}", units::count(report.broken, "problem"));
+        let hint = if repair {
+            "blobs with an intact replica are being repaired; rerun `cluster-cli verify` when the backlog is empty"
+        } else {
+            "add --repair to re-replicate missing and corrupt blobs"
+        };
+        return Err(Failure::failed(message, hint));
+    }
+    if !report.silent.is_empty() {
+        let message = format!("could not verify the replicas in {}", report.silent.join(" and "));
+        return Err(Failure::unavailable(message, "retry when `cluster-cli status` shows that all regions are up"));
+    }
+    Ok(())
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct VerifyReport {
+    revision: u64,
+    repositories: u64,
+    tags: u64,
+    manifests: u64,
+    blobs: u64,
+    /// Number of blob replicas checked across all regions.
+    copies: u64,
+    broken: u64,
+    /// Up to `PROBLEMS_MAX` problems. `broken` is the total count.
+    breaks: Vec<IntegrityProblem>,
+    /// Regions that did not respond.
+    silent: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct IntegrityProblem {
+    repository: String,
+    digest: String,
+    /// The affected region. `None` if the problem affects all regions.
+    region: Option<String>,
+    what: String,
+}
+
+impl VerifyReport {
+    /// Merges a page into the report and returns that page's problems.
+    fn add_page(&mut self, page: VerifyResponse) -> Vec<IntegrityProblem> {
+        self.revision = page.revision;
+        self.repositories += page.repositories;
+        self.tags += page.tags;
+        self.manifests += page.manifests;
+        self.blobs += page.blobs;
+        self.copies += page.copies;
+        self.broken += page.broken;
+        for region in page.silent {
+            if !self.silent.contains(&region) {
+                self.silent.push(region);
+            }
+        }
+        let problems = page.breaks.into_iter().map(|problem| {
+            let proto::admin::Break { repository, digest, region, what } = problem;
+            IntegrityProblem { repository, digest, region: (!region.is_empty()).then_some(region), what }
+        });
+        let problems: Vec<IntegrityProblem> = problems.collect();
+        let remaining = PROBLEMS_MAX.saturating_sub(self.breaks.len());
+        self.breaks.extend(problems.iter().take(remaining).cloned());
+        problems
+    }
+}
+
+/// Runs an integrity check. Calls `on_progress` after each page with the report so far and that page's problems.
+async fn scan_integrity(
+    options: &Verify,
+    mut on_progress: impl FnMut(&VerifyReport, &[IntegrityProblem]),
+) -> Result<VerifyReport, Failure> {
+    let Verify { repo, deep, repair, endpoints, .. } = options;
+    let mut request = VerifyRequest { prefix: repo.clone(), deep: *deep, repair: *repair, ..Default::default() };
+    let mut report = VerifyReport::default();
+    loop {
+        let page = endpoints.call(if *deep { DEEP_VERIFY } else { READ }, &request, Client::verify).await?;
+        request.after = page.next.clone();
+        let problems = report.add_page(page);
+        on_progress(&report, &problems);
+        if request.after.is_empty() {
+            return Ok(report);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::failure::Exit;
+
+    #[test]
+    fn exit_code_reflects_result() {
+        let mut report = VerifyReport { silent: vec!["oslo".to_owned()], ..VerifyReport::default() };
+        assert_eq!(check_report(&report, false).unwrap_err().exit, Exit::Unavailable);
+        report.broken = 1;
+        assert_eq!(check_report(&report, false).unwrap_err().message, "verification found 1 problem");
+        assert_eq!(check_report(&report, false).unwrap_err().exit, Exit::Failed);
+        assert_eq!(check_report(&VerifyReport::default(), false), Ok(()));
+    }
+}

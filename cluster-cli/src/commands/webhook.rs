@@ -1,0 +1,180 @@
+//! `webhook`: manages webhooks, their deliveries, and the destinations they are allowed to reach.
+
+pub(crate) mod args;
+mod rpc;
+
+use domain::event::{Format, Kind, Kinds};
+use domain::text::escape;
+use proto::admin::change_webhook_request::Change;
+use proto::admin::{AddWebhook, RedeliverEvents, SetEventsRequest, WebhookEgress, WebhookSettings};
+
+use self::args::{Preset, WebhookAdd, WebhookAllow, WebhookCommand, WebhookSelector};
+use self::rpc::{DeliveryAttempt, WebhookStatus, change_webhook, fetch_webhooks};
+use crate::commands::events::{kind_names, set_events};
+use crate::failure::Failure;
+use crate::options::{CommonArgs, read_text};
+use crate::output::table::{self, Cell, Style};
+use crate::output::{self, out, outln, print_json, units};
+
+/// Maximum number of dead-lettered events that `webhook history` lists.
+const DEAD_LETTERS_LISTED_MAX: usize = 20;
+
+pub(crate) async fn run(command: WebhookCommand) -> Result<(), Failure> {
+    let (WebhookSelector { name, common }, request, outcome) = match command {
+        WebhookCommand::List(common) => return list(common).await,
+        WebhookCommand::History(hook) => return history(hook).await,
+        WebhookCommand::Allow(options) => return update_allowlist(options, false).await,
+        WebhookCommand::Forbid(options) => return update_allowlist(options, true).await,
+        WebhookCommand::Add(options) => (options.hook.clone(), build_add_request(*options)?, "is configured"),
+        WebhookCommand::Ping(hook) => (hook, Change::Ping(true), ""),
+        WebhookCommand::Redeliver { hook, events } => {
+            let events = events.iter().map(ToString::to_string).collect();
+            (hook, Change::Redeliver(RedeliverEvents { events }), "has events queued for redelivery")
+        }
+        WebhookCommand::Discard(hook) => (hook, Change::Discard(true), "has no dead-lettered events or gaps"),
+        WebhookCommand::Replay { hook, from } => {
+            (hook, Change::ReplayFrom(from), "replays events from the given position")
+        }
+        WebhookCommand::Pause(hook) => (hook, Change::Pause(true), "is paused"),
+        WebhookCommand::Resume(hook) => (hook, Change::Pause(false), "is resumed"),
+        WebhookCommand::RotateSecret { hook, finish } => {
+            let outcome = if finish {
+                "signs with only the new secret"
+            } else {
+                "signs with both secrets (until you pass --finish)"
+            };
+            (hook, Change::FinishRotation(finish), outcome)
+        }
+        WebhookCommand::Remove(hook) => (hook, Change::Remove(true), "is removed"),
+    };
+    let response = change_webhook(&common.endpoints, &name, request).await?;
+    if common.output.json {
+        return print_json(&response);
+    }
+    match response.pinged.as_str() {
+        "" => outln!("webhook {name} {outcome} as of revision {}", units::thousands(response.revision)),
+        ping_result => outln!("{}", escape(ping_result)),
+    }
+    if !response.secret.is_empty() {
+        outln!("signing secret (shown only once): {}", response.secret);
+    }
+    Ok(())
+}
+
+/// Resolves the payload format and event kinds. Without explicit kinds, the format determines the defaults.
+fn resolve_format_and_kinds(options: &WebhookAdd) -> (Format, Vec<Kind>) {
+    let format = options.preset.map_or(options.format, |preset| match preset {
+        Preset::Gitlab => Format::DockerV1,
+        Preset::Acr => Format::Acr,
+    });
+    let kinds = match format {
+        _ if !options.kinds.is_empty() => options.kinds.clone(),
+        Format::CloudEvents | Format::CloudEventsBinary | Format::CloudEventsBatch => Kinds::DEFAULT.iter().collect(),
+        Format::DockerV1 | Format::DockerV2 => {
+            vec![Kind::ManifestPushed, Kind::TagMoved, Kind::ManifestDeleted, Kind::TagDeleted]
+        }
+        Format::Acr if options.region.is_some() => vec![Kind::RegionReady, Kind::ManifestDeleted],
+        Format::Acr => vec![Kind::ManifestPushed, Kind::TagMoved, Kind::ManifestDeleted],
+    };
+    (format, kinds)
+}
+
+fn build_add_request(options: WebhookAdd) -> Result<Change, Failure> {
+    let (format, kinds) = resolve_format_and_kinds(&options);
+    let mut headers = Vec::new();
+    for header in options.headers {
+        match header.strip_prefix('@') {
+            Some(file) => headers
+                .extend(read_text(file.as_ref())?.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned)),
+            None => headers.push(header),
+        }
+    }
+    let settings = Some(WebhookSettings {
+        format: format.name().to_owned(),
+        kinds: kind_names(&kinds),
+        prefix: options.prefix.map(|prefix| prefix.to_string()).unwrap_or_default(),
+        tags: options.tags,
+        region: options.region.map(|region| region.to_string()).unwrap_or_default(),
+        timeout_ms: options.timeout,
+        threshold: options.threshold,
+        backoff_ms: options.backoff,
+        skip_backfill: options.skip_backfill,
+    });
+    let authorities = options.ca_file.as_deref().map(read_text).transpose()?.unwrap_or_default();
+    Ok(Change::Add(AddWebhook { url: options.url, headers, authorities, settings, replace: options.replace }))
+}
+
+async fn update_allowlist(options: WebhookAllow, forbid: bool) -> Result<(), Failure> {
+    let networks = options.networks.iter().map(ToString::to_string).collect();
+    let ports = options.ports.into_iter().map(u32::from).collect();
+    let egress = Some(WebhookEgress { networks, ports, plain: options.plain });
+    let request = SetEventsRequest { egress, forbid, ..Default::default() };
+    let rules = set_events(&options.common.endpoints, &request).await?;
+    if options.common.output.json {
+        return print_json(&rules);
+    }
+    let networks: String = rules.networks.iter().map(|network| format!(", {network}")).collect();
+    let ports: String = rules.ports.iter().map(|port| format!(", {port}")).collect();
+    let (schemes, http_port) = if rules.plain { ("https:// and http://", "80, ") } else { ("https://", "") };
+    outln!(
+        "allowed webhook destinations:\n  schemes: {schemes}\n  networks: public addresses{networks}\n  ports: \
+         {http_port}443, 8443{ports}"
+    );
+    Ok(())
+}
+
+async fn list(common: CommonArgs) -> Result<(), Failure> {
+    let hooks = fetch_webhooks(&common.endpoints).await?;
+    if common.output.json {
+        return hooks.iter().try_for_each(print_json);
+    }
+    if hooks.is_empty() {
+        outln!("no webhooks are configured; add one with `cluster-cli webhook add NAME URL`");
+        return Ok(());
+    }
+    let row = |hook: &WebhookStatus| {
+        let state = match hook.attempts.last().filter(|last| !last.delivered) {
+            Some(last) => Cell::styled(format!("{} ({})", hook.state, last.result), Style::Bad),
+            None => Cell::styled(&hook.state, if hook.state == "active" { Style::Good } else { Style::Warn }),
+        };
+        let labels = [&hook.name, &hook.receiver, &hook.settings.format, &hook.owner]
+            .map(|text| Cell::styled(text, Style::Plain));
+        let numbers =
+            [hook.behind, hook.delivered, hook.parked.len() as u64, hook.gaps].map(units::thousands).map(Cell::number);
+        labels.into_iter().chain([state]).chain(numbers).collect()
+    };
+    let heading = ["NAME", "RECEIVER", "FORMAT", "SENT FROM", "STATE", "PENDING", "DELIVERED", "DEAD-LETTERED", "GAPS"];
+    out!("{}", table::render(&heading, hooks.iter().map(row), output::should_use_colour()));
+    Ok(())
+}
+
+async fn history(WebhookSelector { name, common }: WebhookSelector) -> Result<(), Failure> {
+    let hook = fetch_webhooks(&common.endpoints).await?.into_iter().find(|hook| hook.name == name);
+    let not_found = || Failure::usage(format!("webhook `{name}` not found"), "see `cluster-cli webhook list`");
+    let WebhookStatus { attempts, parked: dead_letters, .. } = hook.ok_or_else(not_found)?;
+    if common.output.json {
+        return attempts.iter().try_for_each(print_json);
+    }
+    let row = |DeliveryAttempt { event, at_ms, took_ms, delivered, result }| {
+        vec![
+            Cell::styled(event, Style::Plain),
+            Cell::styled(units::timestamp(at_ms), Style::Plain),
+            Cell::number(format!("{took_ms} ms")),
+            Cell::styled(result, if delivered { Style::Good } else { Style::Bad }),
+        ]
+    };
+    out!(
+        "{}",
+        table::render(
+            &["EVENT", "TIME", "DURATION", "RESULT"],
+            attempts.into_iter().map(row),
+            output::should_use_colour()
+        )
+    );
+    if !dead_letters.is_empty() {
+        let more = if dead_letters.len() > DEAD_LETTERS_LISTED_MAX { " …" } else { "" };
+        outln!("dead-lettered: {}{more}", dead_letters[..dead_letters.len().min(DEAD_LETTERS_LISTED_MAX)].join(" "));
+        outln!("run `cluster-cli webhook redeliver {name}` to retry them");
+    }
+    Ok(())
+}

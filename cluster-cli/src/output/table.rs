@@ -1,0 +1,114 @@
+//! Text tables with aligned columns, two spaces apart, and optional colour per cell.
+
+use anstyle::AnsiColor;
+use comfy_table::{CellAlignment, Table, presets};
+use domain::text::escape;
+
+/// The colour of a piece of text, named by its meaning.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Style {
+    #[default]
+    Plain,
+    Good,
+    Warn,
+    Bad,
+    Dim,
+}
+
+impl Style {
+    fn ansi(self) -> anstyle::Style {
+        match self {
+            Style::Plain => anstyle::Style::new(),
+            Style::Good => AnsiColor::Green.on_default(),
+            Style::Warn => AnsiColor::Yellow.on_default(),
+            Style::Bad => AnsiColor::Red.on_default(),
+            Style::Dim => anstyle::Style::new().dimmed(),
+        }
+    }
+
+    /// Wraps `text` in this style's escape sequences if `colour` is set.
+    pub(crate) fn paint(self, text: &str, colour: bool) -> String {
+        if colour { format!("{0}{text}{0:#}", self.ansi()) } else { text.to_owned() }
+    }
+
+    /// Every escape sequence that [`Style::paint`] writes.
+    pub(super) fn escape_sequences() -> impl Iterator<Item = String> {
+        let styles = [Style::Good, Style::Warn, Style::Bad, Style::Dim].into_iter();
+        styles.map(|style| style.ansi().to_string()).chain([anstyle::Reset.to_string()])
+    }
+}
+
+/// A table cell. The constructors escape control characters.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Cell {
+    pub(crate) text: String,
+    pub(crate) style: Style,
+    align_right: bool,
+}
+
+impl Cell {
+    pub(crate) fn styled(text: impl Into<String>, style: Style) -> Self {
+        Cell { text: escape(&text.into()).into_owned(), style, align_right: false }
+    }
+
+    /// Creates a right-aligned cell.
+    pub(crate) fn number(text: impl Into<String>) -> Self {
+        Cell { text: escape(&text.into()).into_owned(), style: Style::Plain, align_right: true }
+    }
+}
+
+impl<T: Into<String>> From<T> for Cell {
+    fn from(text: T) -> Self {
+        Cell { text: escape(&text.into()).into_owned(), ..Cell::default() }
+    }
+}
+
+/// Renders rows under a heading, each line indented by two spaces.
+pub(crate) fn render(heading: &[&str], rows: impl IntoIterator<Item = Vec<Cell>>, colour: bool) -> String {
+    let rows = Vec::from_iter(rows);
+    let heading = heading.iter().enumerate().map(|(column, title)| Cell {
+        align_right: rows.first().and_then(|row| row.get(column)).is_some_and(|cell| cell.align_right),
+        ..Cell::styled(*title, Style::Dim)
+    });
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).force_no_tty();
+    for row in std::iter::once(&heading.collect::<Vec<_>>()).chain(&rows) {
+        table.add_row(row.iter().map(|cell| {
+            let alignment = if cell.align_right { CellAlignment::Right } else { CellAlignment::Left };
+            comfy_table::Cell::new(cell.style.paint(&cell.text, colour)).set_alignment(alignment)
+        }));
+    }
+    for column in table.column_iter_mut() {
+        column.set_padding((2, 0));
+    }
+    table.trim_fmt() + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_align_without_trailing_spaces() {
+        let rows = vec![
+            vec!["paris".into(), Cell::number("128"), "–".into()],
+            vec!["virginia".into(), Cell::number("7"), "2 · 61.4 MB".into()],
+        ];
+        let table = render(&["REGION", "REVISION", "BACKLOG"], rows, false);
+        let expected = "  REGION    REVISION  BACKLOG\n  paris          128  –\n  virginia         7  2 · 61.4 MB\n";
+        assert_eq!(table, expected);
+    }
+
+    #[test]
+    fn colour_does_not_affect_column_width() {
+        let rows = vec![vec![Cell::styled("down", Style::Bad), "x".into()], vec!["ready".into(), "y".into()]];
+        let table = render(&["STATE", "Z"], rows, true);
+        assert!(table.contains("\x1b[31mdown\x1b[0m   x\n  ready  y\n"), "{table:?}");
+    }
+
+    #[test]
+    fn columns_use_the_display_width_of_escaped_text() {
+        let rows = ["東京", "e\u{301}", "a\nb"].map(|name| vec![name.into(), "x".into()]);
+        assert_eq!(render(&["A", "B"], rows, false), "  A     B\n  東京  x\n  e\u{301}     x\n  a\\nb  x\n");
+    }
+}

@@ -1,0 +1,23 @@
+//! Client uploads: sessions that receive data over several requests, and commit it as a replica.
+
+mod append;
+mod batch;
+mod empty_sessions;
+mod finalize;
+mod reader;
+mod record;
+mod sessions;
+mod small;
+mod table;
+mod uploads;
+mod writer;
+
+pub(crate) use append::{AppendRequest, append};
+pub(crate) use finalize::{append_and_complete, complete};
+pub use reader::UploadReader;
+#[cfg(test)]
+pub(crate) use sessions::ensure_committed;
+pub(crate) use sessions::{
+    announce_size, cancel, create, expire, finalized_copy_ids, finish, list, mark_moved, status,
+};
+pub(crate) use uploads::Uploads;

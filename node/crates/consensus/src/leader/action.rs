@@ -1,0 +1,158 @@
+//! The leader's reconcile actions, with their commands and log descriptions.
+
+use std::collections::BTreeSet;
+
+use domain::limits::DECOMMISSION_BLOBS_MAX;
+use domain::{Digest, NodeId, RegionId, RepositoryName, StoreId};
+use state::command::Command;
+use state::rows::RegionState;
+use state::view::View;
+
+use crate::model::format_nodes;
+
+/// One step towards the desired cluster state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Add an admitted node to Raft as a learner.
+    AddLearner(NodeId, String),
+    /// Switch to this voter set. One change promotes a caught-up learner and drops any removed voters.
+    Promote(BTreeSet<NodeId>),
+    /// Drop removed nodes from Raft's membership.
+    Remove(BTreeSet<NodeId>),
+    /// Complete an interrupted joint consensus change.
+    LeaveJoint,
+    /// Start the backfill of a region whose node has joined Raft.
+    Backfill(RegionId),
+    /// Check the next page of a leaving region's blobs for sole replicas, starting at the digest. Replicas in the
+    /// listed unreachable regions do not count.
+    Decommission(RegionId, Option<Digest>, Vec<RegionId>),
+    /// Delete one page of a closed store's rows.
+    ForgetStore(StoreId),
+    /// Delete one page of the remaining rows of a leaving region that has no store.
+    FinishRemoval(RegionId),
+    /// Activate a format level that every node supports.
+    RaiseFormat(u32),
+    /// Make this node the only member of the given incarnation.
+    Recover(NodeId, u32),
+    /// Apply the latest placement to the next page of blob links, starting at this cursor.
+    ApplyPlacement(Option<(RepositoryName, Digest)>),
+    /// Count the next page of usage under a prefix that has a new quota.
+    CountUsage(String),
+}
+
+impl Action {
+    /// The command that performs this action, or `None` for a Raft membership change.
+    pub(crate) fn command(&self) -> Option<Command> {
+        match *self {
+            Action::AddLearner(..) | Action::Promote(_) | Action::Remove(_) | Action::LeaveJoint => None,
+            Action::Backfill(region) => Some(Command::SetRegionState { region, state: RegionState::Backfilling }),
+            Action::Decommission(region, from, ref unreachable) => {
+                let blobs = u32::try_from(DECOMMISSION_BLOBS_MAX).unwrap_or(u32::MAX);
+                Some(Command::AdvanceDecommission { region, from, blobs, unreachable: unreachable.clone() })
+            }
+            Action::ForgetStore(store) => Some(Command::ForgetStore { store }),
+            // The removal was already forced or found safe. Repeating it only deletes rows.
+            Action::FinishRemoval(region) => Some(Command::RemoveRegion { region, force: true }),
+            Action::RaiseFormat(level) => Some(Command::RaiseFormat { level }),
+            Action::Recover(node, incarnation) => Some(Command::Recover { node, incarnation }),
+            Action::ApplyPlacement(ref from) => Some(Command::AdvancePlacementMove { from: from.clone() }),
+            Action::CountUsage(ref prefix) => Some(Command::CountUsage { prefix: prefix.clone() }),
+        }
+    }
+
+    /// True if the action works in pages that can follow each other immediately.
+    pub(crate) fn is_paged(&self) -> bool {
+        matches!(
+            self,
+            Action::Decommission(..)
+                | Action::ForgetStore(_)
+                | Action::FinishRemoval(_)
+                | Action::ApplyPlacement(_)
+                | Action::CountUsage(_)
+        )
+    }
+
+    /// All pages of one action have the same description.
+    pub(crate) fn describe(&self, view: &View) -> Description {
+        let plain = |message| Description { message, ..Description::default() };
+        let of_region = |message, region| Description { region: Some(region_name(view, region)), ..plain(message) };
+        let of_nodes = |message, nodes: &BTreeSet<NodeId>| {
+            let rows = nodes.iter().filter_map(|node| view.node(*node).ok().flatten());
+            let names: Vec<String> = rows.map(|row| region_name(view, row.region)).collect();
+            Description { region: Some(names.join(",")), nodes: Some(format_nodes(nodes)), ..plain(message) }
+        };
+        match self {
+            Action::AddLearner(node, address) => {
+                Description { address: Some(address.clone()), ..of_nodes("adding learner", &[*node].into()) }
+            }
+            Action::Promote(voters) => of_nodes("changing the voters", voters),
+            Action::Remove(nodes) => of_nodes("removing nodes from Raft", nodes),
+            Action::LeaveJoint => plain("completing an interrupted membership change"),
+            Action::Backfill(region) => of_region("starting backfill", *region),
+            Action::Decommission(region, ..) => of_region("checking a leaving region for sole replicas", *region),
+            Action::ForgetStore(store) => {
+                Description { store: Some(store.to_string()), ..plain("deleting the metadata of a lost store") }
+            }
+            Action::FinishRemoval(region) => of_region("deleting the metadata of a removed region", *region),
+            Action::Recover(node, _) => of_nodes("recovering from this node; removing all others", &[*node].into()),
+            Action::ApplyPlacement(_) => plain("moving blobs to match their new placement"),
+            Action::CountUsage(_) => plain("counting usage for a new quota"),
+            Action::RaiseFormat(level) => {
+                Description { format_level: Some(*level), ..plain("raising the format level") }
+            }
+        }
+    }
+}
+
+/// The log message of an action, with its fields.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Description {
+    message: &'static str,
+    region: Option<String>,
+    nodes: Option<String>,
+    address: Option<String>,
+    store: Option<String>,
+    format_level: Option<u32>,
+}
+
+impl Description {
+    pub(crate) fn log(&self) {
+        let Description { message, region, nodes, address, store, format_level } = self;
+        tracing::info!(region, nodes, address, store, format_level, "{message}");
+    }
+}
+
+/// Falls back to the id if the region's row is gone or unreadable.
+pub(super) fn region_name(view: &View, region: RegionId) -> String {
+    view.region(region).ok().flatten().map_or_else(|| region.to_string(), |row| row.name.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::single_node::start_single_node;
+
+    #[tokio::test]
+    async fn actions_have_distinct_messages_and_name_their_region() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (handle, _tasks) = start_single_node(dir.path(), |_| {}).await;
+        let (view, node, region) = (handle.local_view().expect("state is readable"), NodeId(1), RegionId(1));
+        let mut messages = BTreeSet::new();
+        for action in [
+            Action::AddLearner(node, "127.0.0.1:7002".to_owned()),
+            Action::Promote([node].into()),
+            Action::Remove([node].into()),
+            Action::Backfill(region),
+            Action::Decommission(region, None, vec![]),
+            Action::FinishRemoval(region),
+            Action::Recover(node, 2),
+        ] {
+            let description = action.describe(&view);
+            assert_eq!(description.region.as_deref(), Some("paris"), "{action:?}");
+            assert!(messages.insert(description.message), "{action:?}");
+        }
+        assert_eq!(region_name(&view, RegionId(9)), "9");
+        assert_eq!(Action::Remove([node, NodeId(2)].into()).describe(&view).nodes.as_deref(), Some("1,2"));
+        assert!(!Action::ForgetStore(StoreId([1; 16])).describe(&view).store.expect("set").contains("StoreId"));
+    }
+}

@@ -1,0 +1,236 @@
+//! Tracks contact with the leader and the quorum, and notifies watchers of changes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use domain::{NodeId, Revision};
+use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
+use runtime::clock::{self, Instant};
+use tokio::sync::watch;
+
+use super::context::Context;
+use super::disks::DiskHealth;
+use crate::model::{DiskFault, QuorumStatus};
+use crate::raft::types::RaftMetrics;
+
+/// When this node last had contact with the leader and with a quorum.
+#[derive(Default)]
+struct Contact {
+    leader: Option<(NodeId, Instant)>,
+    /// The leader, if its last heartbeat reported that it has no quorum.
+    leader_without_quorum: Option<NodeId>,
+    /// The term in which this node leads, and when it was elected.
+    elected: Option<(u64, Instant)>,
+    /// When quorum was lost, or `None` while the node has quorum.
+    lost_since: Option<Instant>,
+    /// True once the node has had quorum since startup. Before that, the time of the last contact is unknown.
+    had_quorum: bool,
+}
+
+pub(crate) struct QuorumTracker {
+    context: Arc<Context>,
+    disks: Arc<DiskHealth>,
+    /// Lock order: openraft's metrics first, then this lock.
+    contact: Mutex<Contact>,
+    status: watch::Sender<QuorumStatus>,
+}
+
+impl QuorumTracker {
+    pub(super) fn new(context: Arc<Context>, disks: Arc<DiskHealth>) -> Self {
+        QuorumTracker {
+            // Security control: stale-permissions-after-restart
+            contact: Mutex::new(Contact { lost_since: Some(clock::now()), ..Contact::default() }),
+            status: watch::Sender::default(),
+            context,
+            disks,
+        }
+    }
+
+    pub(crate) fn record_leader_contact(&self, leader: NodeId) {
+        self.contact.lock().leader = Some((leader, clock::now()));
+    }
+
+    /// Records a heartbeat, and whether its leader has quorum.
+    pub(crate) fn record_heartbeat(&self, leader: NodeId, leader_lacks_quorum: bool) {
+        let mut contact = self.contact.lock();
+        contact.leader = Some((leader, clock::now()));
+        contact.leader_without_quorum = leader_lacks_quorum.then_some(leader);
+    }
+
+    /// Updates the quorum flag in outgoing heartbeats. Winning an election counts as quorum contact.
+    fn refresh_heartbeats(&self, quorum: &QuorumStatus) {
+        let lease = self.context.timing.election_max;
+        let has_quorum = leads_with_quorum(&self.context.raft.metrics().borrow_watched(), lease);
+        let mut contact = self.contact.lock();
+        let same_term = contact.elected.filter(|(term, _)| *term == quorum.term);
+        contact.elected = quorum.is_leader.then(|| same_term.unwrap_or((quorum.term, clock::now())));
+        let lacks_quorum = !has_quorum && contact.elected.is_some_and(|(_, at)| at.elapsed() >= lease);
+        self.context.peers.set_leader_lacks_quorum(lacks_quorum);
+    }
+
+    /// Time since the last message from a leader, or `None` if there has been none.
+    pub(crate) fn time_since_leader_contact(&self) -> Option<Duration> {
+        self.contact.lock().leader.map(|(_, at)| at.elapsed())
+    }
+
+    /// Computes the current leader and quorum status.
+    pub(crate) fn status(&self) -> QuorumStatus {
+        let metrics = self.context.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let me = self.context.identity.node;
+        let leader = metrics.current_leader.map(NodeId);
+        let is_leader = leader == Some(me);
+        let lease = self.context.timing.election_max;
+        // Writes appended by a stalled leader would have an unknown outcome. A node with a full disk cannot receive
+        // commits.
+        let is_blocked = self.disks.write_blocking_fault().is_some_and(|disk| is_leader || disk == DiskFault::Full);
+        let is_healthy = !self.context.has_failed_storage() && !self.context.is_out_of_service() && !is_blocked;
+        let running = metrics.running_state.is_ok() && is_healthy;
+        let has_quorum = running
+            && match leader {
+                None => false,
+                Some(_) if is_leader => leads_with_quorum(&metrics, lease),
+                Some(leader) => {
+                    let contact = self.contact.lock();
+                    contact.leader_without_quorum != Some(leader)
+                        && contact.leader.is_some_and(|(sender, at)| sender == leader && at.elapsed() < lease)
+                }
+            };
+        QuorumStatus {
+            leader,
+            is_leader,
+            has_quorum,
+            term: metrics.current_term,
+            applied: self.context.applied(),
+            committed: Revision(metrics.local_committed.as_ref().map_or(0, |id| id.index)),
+        }
+    }
+
+    /// Nodes that responded to this leader within the lease duration, including itself.
+    pub(crate) fn reachable_nodes(&self) -> BTreeSet<NodeId> {
+        let metrics = self.context.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let lease = self.context.timing.election_max;
+        let responses = metrics.heartbeat.iter().flatten();
+        let recent = responses.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < lease));
+        recent.map(|(node, _)| NodeId(*node)).chain([self.context.identity.node]).collect()
+    }
+
+    /// Subscribes to changes of the leader, term or quorum contact.
+    pub(crate) fn watch(&self) -> watch::Receiver<QuorumStatus> {
+        self.status.subscribe()
+    }
+
+    /// Time since quorum was lost, or `None` while the node has quorum.
+    pub(crate) fn lost_for(&self) -> Option<Duration> {
+        self.contact.lock().lost_since.map(|since| since.elapsed())
+    }
+
+    /// See [`crate::Reads::had_quorum_within`].
+    pub(crate) async fn had_quorum_within(&self, max_age: Duration) -> bool {
+        let (had_quorum, lost_since) = {
+            let contact = self.contact.lock();
+            (contact.had_quorum, contact.lost_since)
+        };
+        if had_quorum { lost_since.is_none_or(|since| since.elapsed() <= max_age) } else { self.wait().await }
+    }
+
+    /// Publishes the current status to watchers. Returns true if the node has quorum.
+    pub(crate) fn refresh(&self) -> bool {
+        let quorum = self.status();
+        let has_quorum = quorum.has_quorum;
+        self.record(&quorum);
+        self.refresh_heartbeats(&quorum);
+        self.status.send_if_modified(|current| {
+            let changed =
+                (current.leader, current.has_quorum, current.term) != (quorum.leader, quorum.has_quorum, quorum.term);
+            *current = quorum;
+            changed
+        });
+        has_quorum
+    }
+
+    /// See [`crate::Reads::wait_for_quorum`].
+    pub(crate) async fn wait(&self) -> bool {
+        // The watch may lag. Refresh it only if this call is about to wait on it.
+        if self.status().has_quorum || self.refresh() {
+            return true;
+        }
+        if self.context.is_out_of_service() || self.context.has_stopped() {
+            return false;
+        }
+        let lost_for = self.lost_for().unwrap_or_default();
+        let remaining = self.context.timing.failover_wait.saturating_sub(lost_for);
+        if remaining.is_zero() {
+            return false;
+        }
+        let mut changes = self.watch();
+        let regained = changes.wait_for(|quorum| quorum.has_quorum);
+        matches!(tokio::time::timeout(remaining, regained).await, Ok(Ok(_)))
+    }
+
+    pub(super) fn record(&self, quorum: &QuorumStatus) {
+        let mut contact = self.contact.lock();
+        match (quorum.has_quorum, contact.lost_since) {
+            (true, Some(since)) => {
+                tracing::info!(
+                    leader = quorum.leader.map(|node| node.0),
+                    term = quorum.term,
+                    lost_ms = clock::elapsed_ms(since),
+                    "quorum established"
+                );
+                (contact.lost_since, contact.had_quorum) = (None, true);
+            }
+            (false, None) => {
+                tracing::warn!(
+                    code = "quorum_lost",
+                    leader = quorum.leader.map(|node| node.0),
+                    term = quorum.term,
+                    "quorum lost"
+                );
+                contact.lost_since = Some(clock::now());
+            }
+            _ => {}
+        }
+    }
+
+    /// See [`crate::Reads::no_quorum_reason`].
+    pub(crate) fn loss_reason(&self) -> String {
+        let region = self.context.identity.region_name.as_str();
+        describe_no_quorum(region, self.context.has_stopped(), self.disks.write_blocking_fault())
+    }
+}
+
+/// States only the cause. The caller adds the consequence.
+fn describe_no_quorum(region: &str, stopped: bool, stalled: Option<DiskFault>) -> String {
+    if stopped {
+        format!("the metadata disk has failed or is full in region {region}")
+    } else if let Some(disk) = stalled {
+        format!("{} in region {region}", disk.description())
+    } else {
+        format!("region {region} cannot reach a majority of the regions")
+    }
+}
+
+/// A leader has quorum while a majority's acknowledgements are newer than `lease`. A sole voter always has quorum.
+fn leads_with_quorum(metrics: &RaftMetrics, lease: Duration) -> bool {
+    let is_sole_voter = metrics.membership_config.voter_ids().count() == 1;
+    is_sole_voter || metrics.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() < lease)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_quorum_reason_names_only_the_cause() {
+        assert_eq!(describe_no_quorum("paris", false, None), "region paris cannot reach a majority of the regions");
+        let stopped = describe_no_quorum("paris", true, None);
+        assert!(stopped.contains("disk") && !stopped.contains("majority"), "{stopped}");
+        let stalled = describe_no_quorum("paris", false, Some(DiskFault::Log));
+        assert_eq!(stalled, "the Raft log disk is stalled in region paris");
+    }
+}

@@ -1,0 +1,253 @@
+//! Runs test clusters in one process, with real files and loopback connections.
+
+pub(crate) mod network;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use domain::{Coordinates, Durability, NodeId, RegionName, StoreId};
+use futures_util::{Stream, TryStreamExt as _};
+use kv::database::Database;
+use runtime::{TaskKind, Tasks};
+use state::command::NewNode;
+use test_support::ports::Ports;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_stream::wrappers::TcpListenerStream;
+
+use crate::{Config, Handle, OpenOutcome, Origin, Profile};
+
+/// Timeout for a condition that must eventually hold.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Shutdown must finish within this time, even with an idle leader or without quorum.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A node that a test can stop and restart.
+pub(crate) struct TestNode {
+    pub(crate) address: SocketAddr,
+    pub(crate) region: String,
+    pub(crate) config: Config,
+    running: Option<(Handle, Tasks)>,
+    /// Keeps the port for this node while it is stopped.
+    _ports: Ports,
+}
+
+pub(crate) fn origin() -> Origin {
+    Origin::new("test")
+}
+
+pub(crate) fn new_node(region: &str, address: SocketAddr) -> NewNode {
+    NewNode {
+        region: RegionName::parse(region).unwrap(),
+        location: Coordinates::default(),
+        public_url: format!("http://{region}.example.com"),
+        peer_address: address.to_string(),
+        certificate: Vec::new(),
+    }
+}
+
+async fn bind(address: &str) -> TcpListener {
+    let deadline = runtime::clock::now() + TIMEOUT;
+    loop {
+        match TcpListener::bind(address).await {
+            Ok(listener) => return listener,
+            Err(error) if runtime::clock::now() > deadline => panic!("{address} cannot be bound: {error}"),
+            Err(_) => tokio::task::yield_now().await,
+        }
+    }
+}
+
+impl TestNode {
+    pub(crate) fn handle(&self) -> &Handle {
+        &self.running.as_ref().expect("the node runs").0
+    }
+
+    fn config(dir: PathBuf, address: SocketAddr) -> Config {
+        Config {
+            data: dir,
+            peer_address: address.to_string(),
+            via: std::collections::BTreeMap::new(),
+            profile: Profile::Lan,
+            strict_wait_ms_max: None,
+            failover_wait_ms_max: None,
+            lease_reads: true,
+            log_cache_bytes: 4 << 20,
+            state_cache_bytes: 16 << 20,
+            log_entries_kept: 10_000,
+            snapshot_every: 10_000,
+            log_bytes_max: 512 << 20,
+            insecure: true,
+            token: None,
+            bucket: None,
+            seal_keys: crate::SealKeys::default(),
+            witness: false,
+            login: false,
+            format_level_max: state::FORMAT_LEVEL,
+        }
+    }
+
+    pub(crate) fn store(&self) -> StoreId {
+        let mut id = [0; 16];
+        id[..8].copy_from_slice(&u64::from(self.address.port()).to_be_bytes());
+        StoreId(id)
+    }
+
+    /// Allocates a directory and port for a node that is not in a cluster yet.
+    pub(crate) async fn uninitialized(root: &std::path::Path, region: &str) -> (Self, TcpListener) {
+        let ports = Ports::reserve(1);
+        let address = ports.address(0);
+        let listener = bind(&address.to_string()).await;
+        let dir = root.join(region);
+        let config = Self::config(dir, address);
+        (TestNode { address, region: region.to_owned(), config, running: None, _ports: ports }, listener)
+    }
+
+    fn serve(&mut self, handle: Handle, tasks: Tasks, listener: TcpListener) {
+        let mut routes = tonic::service::RoutesBuilder::default();
+        handle.add_services(&mut routes);
+        let stop = tasks.token();
+        tasks.spawn(TaskKind::Listener, "peer-listener", async move {
+            let server = tonic::transport::Server::builder().add_routes(routes.routes());
+            server.serve_with_incoming_shutdown(active_connections(listener), stop.cancelled()).await.unwrap();
+        });
+        self.running = Some((handle, tasks));
+    }
+
+    pub(crate) async fn init(&mut self, listener: TcpListener, durability: Durability) {
+        let tasks = Tasks::new();
+        let store = self.store();
+        let node = new_node(&self.region, self.address);
+        let format = Box::new(move |_, _| Ok(store.into()));
+        let handle = Handle::init(self.config.clone(), node, durability, format, tasks.clone()).await.unwrap();
+        self.serve(handle, tasks, listener);
+    }
+
+    pub(crate) async fn join(&mut self, listener: TcpListener, member: SocketAddr, replace: Option<NodeId>) {
+        let tasks = Tasks::new();
+        let store = self.store();
+        let node = new_node(&self.region, self.address);
+        let format = Box::new(move |_, _| Ok(store.into()));
+        let joining = Handle::join(self.config.clone(), member.to_string(), node, replace, format, tasks.clone());
+        let handle = joining.await.unwrap();
+        self.serve(handle, tasks, listener);
+    }
+
+    /// Joins again with the same address and blob store.
+    pub(crate) async fn rejoin(&mut self, member: SocketAddr) {
+        let listener = bind(&self.address.to_string()).await;
+        self.join(listener, member, None).await;
+        until("the node's store is open", async || self.handle().claim().is_some()).await;
+    }
+
+    /// Restarts an initialized node.
+    pub(crate) async fn start(&mut self) {
+        let listener = bind(&self.address.to_string()).await;
+        let tasks = Tasks::new();
+        // The previous run holds the file locks until its last connection closes.
+        let deadline = runtime::clock::now() + TIMEOUT;
+        let opened = loop {
+            match Handle::open(self.config.clone(), Some(self.store().into()), tasks.clone()).await {
+                Ok(opened) => break opened,
+                Err(error) if runtime::clock::now() > deadline => panic!("the node failed to start: {error}"),
+                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        };
+        let OpenOutcome::Member(handle) = opened else { panic!("the node is not initialized") };
+        self.serve(handle, tasks, listener);
+    }
+
+    /// Stops the node, and waits until its tasks have exited and its files are unlocked.
+    pub(crate) async fn stop(&mut self) {
+        if let Some((handle, tasks)) = self.running.take() {
+            handle.shutdown().await;
+            tasks.cancel();
+            drop(handle);
+            assert!(tasks.drain(SHUTDOWN_TIMEOUT).await, "all tasks should exit");
+            // The log writer and incoming connections can hold the files slightly longer.
+            for name in ["raft.redb", "state.redb"] {
+                let path = self.config.data.join(name);
+                until("the files are unlocked", async || Database::open(&path, 1 << 20, &[]).is_ok()).await;
+            }
+        }
+    }
+}
+
+/// Returns `LONGSHORE_TEST_SCALE` percent of `full`, but at least `small`.
+pub(crate) fn scaled(small: u64, full: u64) -> u64 {
+    let scale = std::env::var("LONGSHORE_TEST_SCALE").ok();
+    let percent = scale.and_then(|value| value.trim_end_matches('%').parse::<u64>().ok()).unwrap_or(0);
+    (full * percent.min(100) / 100).max(small)
+}
+
+/// Picks a seed, and prints how to reproduce the run.
+pub(crate) fn seed(test: &str) -> u64 {
+    let given = std::env::var("LONGSHORE_TEST_SEED").ok().and_then(|value| value.parse().ok());
+    let seed = given.unwrap_or_else(|| u64::from(std::process::id()));
+    println!("{test}: seed {seed}; repeat with LONGSHORE_TEST_SEED={seed}");
+    seed
+}
+
+/// Polls until `condition` holds.
+pub(crate) async fn until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let deadline = runtime::clock::now() + TIMEOUT;
+    while !condition().await {
+        assert!(runtime::clock::now() < deadline, "timed out waiting until {description}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Starts a cluster in which every region is a voter.
+pub(crate) async fn cluster(root: &std::path::Path, regions: usize) -> Vec<TestNode> {
+    cluster_with(root, regions, |_| {}).await
+}
+
+/// Like [`cluster`], with custom settings.
+pub(crate) async fn cluster_with(
+    root: &std::path::Path,
+    regions: usize,
+    configure: impl Fn(&mut Config),
+) -> Vec<TestNode> {
+    let mut nodes = Vec::new();
+    for at in 0..regions {
+        let (mut node, listener) = TestNode::uninitialized(root, &format!("r{}", at + 1)).await;
+        configure(&mut node.config);
+        match nodes.first() {
+            None => node.init(listener, Durability::Local).await,
+            Some(first) => {
+                let first: &TestNode = first;
+                node.join(listener, first.address, None).await;
+                until("the new node votes", async || node.handle().is_voter()).await;
+            }
+        }
+        until("the node's store is open", async || node.handle().claim().is_some()).await;
+        nodes.push(node);
+    }
+    nodes
+}
+
+/// Waits for a leader with quorum, and returns its position in `nodes`.
+pub(crate) async fn leader(nodes: &[TestNode]) -> usize {
+    let mut found = None;
+    until("a leader is elected", async || {
+        found = nodes.iter().position(|node| {
+            node.running.as_ref().is_some_and(|(handle, _)| {
+                let quorum = handle.quorum();
+                quorum.is_leader && quorum.has_quorum
+            })
+        });
+        found.is_some()
+    })
+    .await;
+    found.expect("found above")
+}
+
+/// Yields each connection after its first byte, like the real peer listener. A peer that stops while connecting sends
+/// nothing, which would block graceful shutdown forever.
+fn active_connections(listener: TcpListener) -> impl Stream<Item = std::io::Result<TcpStream>> {
+    let wait_for_first_byte = async |stream: TcpStream| {
+        let _first = stream.peek(&mut [0]).await;
+        Ok(stream)
+    };
+    TcpListenerStream::new(listener).map_ok(wait_for_first_byte).try_buffer_unordered(64)
+}

@@ -1,0 +1,105 @@
+//! Reads certificates, operators, tokens and registry access control.
+
+use domain::{InvitationId, KeyId, Revision};
+
+use super::{Error, View};
+use crate::access::AccessControl;
+use crate::codec::DecodeError;
+use crate::rows::{self, TokenPurpose};
+use crate::table::access::{PrincipalRow, SealedSecret};
+use crate::table::auth::{ExposureRow, OidcBindingRow, OperatorRow, SessionRow, TokenRow};
+use crate::table::read::{ReadState, decode, row_error};
+use crate::table::space::{self, Space};
+
+fn operator((key, OperatorRow { name, role, at_ms, actor }): (KeyId, OperatorRow)) -> rows::Operator {
+    rows::Operator { key, name, role, at_ms, actor, until_ms: None }
+}
+
+fn oidc_binding(name: String, row: OidcBindingRow) -> rows::OidcBinding {
+    let OidcBindingRow { role, oidc_config, secret_hash, since, at_ms, actor } = row;
+    rows::OidcBinding { name, role, oidc_config, secret_hash, since, at_ms, actor }
+}
+
+impl View {
+    /// Returns the TLS certificate that all regions serve.
+    pub fn certificate(&self) -> Result<Option<rows::Certificate>, Error> {
+        Ok(self.rows.row(&space::root(Space::Certificate))?)
+    }
+
+    /// Returns the cluster CA, or `None` in a cluster without mTLS.
+    pub fn ca(&self) -> Result<Option<rows::CaRow>, Error> {
+        Ok(self.rows.row(&space::root(Space::Ca))?)
+    }
+
+    /// Returns the revision at which the cluster's secrets were exposed, if they still need rotation.
+    pub fn secrets_exposed_since(&self) -> Result<Option<Revision>, Error> {
+        let row: Option<ExposureRow> = self.rows.row(&space::root(Space::SecretsExposed))?;
+        Ok(row.map(|ExposureRow(revision)| revision))
+    }
+
+    /// Returns all operator keys, including OIDC sessions, which may have expired.
+    pub fn operators(&self) -> Result<Vec<rows::Operator>, Error> {
+        let mut operators: Vec<_> = self.rows.all(Space::Operators)?.into_iter().map(operator).collect();
+        let bound = self.oidc_bindings()?;
+        for (key, SessionRow { name, at_ms, until_ms }) in self.rows.all(Space::Sessions)? {
+            if let Some(bound) = bound.iter().find(|bound| bound.name == name) {
+                let (role, actor) = (bound.role, bound.actor.clone());
+                operators.push(rows::Operator { key, name, role, at_ms, actor, until_ms: Some(until_ms) });
+            }
+        }
+        Ok(operators)
+    }
+
+    /// Returns the operator that a key belongs to.
+    pub fn operator(&self, key: KeyId) -> Result<Option<rows::Operator>, Error> {
+        Ok(self.operators()?.into_iter().find(|operator| operator.key == key))
+    }
+
+    pub fn oidc_bindings(&self) -> Result<Vec<rows::OidcBinding>, Error> {
+        Ok(self.rows.all(Space::OidcBindings)?.into_iter().map(|(name, row)| oidc_binding(name, row)).collect())
+    }
+
+    pub fn oidc_binding(&self, name: &str) -> Result<Option<rows::OidcBinding>, Error> {
+        Ok(self.rows.row(&space::oidc_binding(name))?.map(|row| oidc_binding(name.to_owned(), row)))
+    }
+
+    /// Loads all principals and grants.
+    pub fn access(&self) -> Result<AccessControl, Error> {
+        let mut access = AccessControl {
+            is_login_required: self.rows.contains_key(&space::root(Space::LoginRequired))?,
+            now_ms: self.meta()?.map_or(0, |meta| meta.cluster_time_ms),
+            ..AccessControl::default()
+        };
+        for (name, row) in self.rows.all::<String, PrincipalRow>(Space::Principals)? {
+            access.principals.insert(name.clone(), row.into_principal(&name));
+        }
+        for (key, value) in self.rows.entries_with_prefix(&space::root(Space::Grants), None, usize::MAX)? {
+            let (prefix, grantee) =
+                space::parse_grant_key(&key).ok_or(DecodeError("grantee is missing")).map_err(row_error(&key))?;
+            access.grants.entry(prefix.to_owned()).or_default().insert(grantee.to_owned(), decode(&key, &value)?);
+        }
+        Ok(access)
+    }
+
+    /// Returns the sealed key that signs client tokens. `None` after a node removal, until the key has been rotated.
+    pub fn signing_key(&self) -> Result<Option<Vec<u8>>, Error> {
+        let row: Option<SealedSecret> = self.rows.row(&space::root(Space::SigningKey))?;
+        Ok(row.map(|SealedSecret(sealed)| sealed))
+    }
+
+    /// Returns a token's purpose, or `None` if the token is unknown or expired.
+    pub fn token_purpose(&self, id: InvitationId) -> Result<Option<TokenPurpose>, Error> {
+        let row: Option<TokenRow> = self.rows.row(&space::token(id))?;
+        let now_ms = self.meta()?.map_or(0, |meta| meta.cluster_time_ms);
+        Ok(row.filter(|row| now_ms < row.expires_ms).map(|row| row.purpose))
+    }
+
+    /// Returns all join and enrollment tokens, which may include expired ones.
+    pub fn tokens(&self) -> Result<Vec<rows::AdmissionToken>, Error> {
+        let mut tokens = Vec::new();
+        for (KeyId(id), TokenRow { purpose, expires_ms, actor }) in self.rows.all(Space::Tokens)? {
+            tokens.push(rows::AdmissionToken { id: InvitationId(id), purpose, expires_ms, actor });
+        }
+        Ok(tokens)
+    }
+}

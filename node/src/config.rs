@@ -1,0 +1,228 @@
+//! Loads and validates the configuration from a TOML file and the environment. All errors are reported together, before
+//! any port is opened.
+
+pub mod bandwidth_schedule;
+mod check;
+mod example;
+mod files;
+pub mod keys;
+mod legacy;
+pub mod reader;
+pub mod reload;
+pub mod schema;
+pub mod value;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use blobs::BucketConfig;
+use derive_more::Display;
+use domain::encoding::read_text;
+use domain::text::escape;
+use itertools::Itertools as _;
+
+pub(crate) use check::read_countries;
+pub use example::render as render_example;
+pub use keys::{Config, Dns};
+pub use reader::Diagnostic;
+pub use reload::ConfigChanges;
+pub use value::{LogFormat, ReadLease, StaleHead};
+
+use files::SealCheck;
+use reader::{DIAGNOSTICS_SHOWN_MAX, Reader};
+
+/// Exit code for an invalid configuration (EX_USAGE).
+pub const EXIT_CODE: u8 = 64;
+const FILE_KIB_MAX: u64 = 1024;
+
+/// Why a configuration is read, which decides what is checked beyond its text.
+#[derive(Clone, Copy)]
+pub(crate) enum LoadMode {
+    /// No further checks.
+    Parse,
+    /// Skips the disk checks, because the operator may be changing a limit in response to disk trouble.
+    Reload,
+    /// Checks directories and files.
+    Start,
+    /// Checks directories, files and the seal key. Every unusable file is an error.
+    Check(SealCheck),
+}
+
+/// A configuration that passed validation.
+#[derive(Clone, Debug, PartialEq)]
+pub struct LoadedConfig {
+    pub config: Config,
+    /// Deprecated keys, risky settings, and unknown keys where they are allowed.
+    pub warnings: Vec<Diagnostic>,
+}
+
+/// All errors found in a configuration.
+#[derive(Clone, Debug, Display, PartialEq, Eq)]
+#[display("{}, nothing was started\n{}", self.summary(), format_diagnostics(list))]
+pub struct ConfigErrors {
+    pub file: String,
+    /// Sorted by position in the file.
+    pub list: Vec<Diagnostic>,
+}
+
+impl ConfigErrors {
+    /// For example "2 problems in node.toml".
+    pub fn summary(&self) -> String {
+        let count = self.list.len();
+        format!("{count} {} in {}", if count == 1 { "problem" } else { "problems" }, escape(&self.file))
+    }
+}
+
+/// Formats diagnostics as aligned columns.
+pub fn format_diagnostics(list: &[Diagnostic]) -> String {
+    let omitted =
+        (list.len() > DIAGNOSTICS_SHOWN_MAX).then(|| format!("  and {} more", list.len() - DIAGNOSTICS_SHOWN_MAX));
+    // Fields must be short: `format!` panics on a width above 65,535.
+    let list: Vec<Diagnostic> = list.iter().take(DIAGNOSTICS_SHOWN_MAX).map(Diagnostic::escaped).collect();
+    let width = |column: fn(&Diagnostic) -> &str| list.iter().map(|m| column(m).chars().count()).max().unwrap_or(0);
+    let location_width = width(|m| &m.location);
+    let key_width = width(|m| &m.key);
+    let problem_width = width(|m| &m.problem);
+    let line = |m: &Diagnostic| {
+        let Diagnostic { location, key, problem, remedy } = m;
+        format!("  {location:location_width$}   {key:key_width$}   {problem:problem_width$}   {remedy}")
+    };
+    list.iter().map(line).chain(omitted).join("\n")
+}
+
+impl Config {
+    /// Reads a file and the environment. `allow_unknown` turns unknown keys into warnings, so that an older release can
+    /// read a newer file after a rollback.
+    pub(crate) fn load(file: &Path, allow_unknown: bool, mode: LoadMode) -> Result<LoadedConfig, ConfigErrors> {
+        let name = file.display().to_string();
+        let text = File::open(file).and_then(|file| read_text(file, FILE_KIB_MAX)).map_err(|error| {
+            let remedy = match error.kind() {
+                std::io::ErrorKind::InvalidData => "pass a UTF-8 TOML file with --config",
+                _ => "pass an existing file with --config; `longshore-node config example` prints one",
+            };
+            let problem = format!("cannot be read: {}", describe_io_error(&error));
+            let diagnostic = Diagnostic::new(&name, "", problem, remedy);
+            ConfigErrors { file: name.clone(), list: vec![diagnostic.escaped()] }
+        })?;
+        let environment: Vec<(String, String)> = std::env::vars_os()
+            .filter_map(|(key, value)| Some((key.into_string().ok()?, value.into_string().ok()?)))
+            .collect();
+        Config::parse_for(&name, &text, &environment, allow_unknown, mode)
+    }
+
+    /// Parses TOML text and environment variables. `with_disk` also checks that the directories are writable.
+    pub fn parse(
+        file: &str,
+        text: &str,
+        environment: &[(String, String)],
+        allow_unknown: bool,
+        with_disk: bool,
+    ) -> Result<LoadedConfig, ConfigErrors> {
+        let mode = if with_disk { LoadMode::Start } else { LoadMode::Parse };
+        Config::parse_for(file, text, environment, allow_unknown, mode)
+    }
+
+    fn parse_for(
+        file: &str,
+        text: &str,
+        environment: &[(String, String)],
+        allow_unknown: bool,
+        mode: LoadMode,
+    ) -> Result<LoadedConfig, ConfigErrors> {
+        let mut reader = Reader::new(keys::SECTIONS, file, text, environment);
+        let mut config = Config::read(&mut reader);
+        let (mut errors, mut warnings) = (std::mem::take(&mut reader.errors), Vec::new());
+        let with_disk = matches!(mode, LoadMode::Start | LoadMode::Check(_));
+        if let Some(config) = &mut config {
+            warnings.extend(legacy::apply_deprecated(config, &reader));
+            warnings.extend(check::redirect_warning(config, &reader));
+            errors.extend(check::rules(config, &reader));
+            let violations = check::newer_rules(config, &reader, with_disk);
+            let is_exempt = !violations.is_empty()
+                && !matches!(mode, LoadMode::Parse)
+                && legacy::is_member_without_certificates(&config.storage.data);
+            let list = if is_exempt { &mut warnings } else { &mut errors };
+            list.extend(violations);
+            match mode {
+                LoadMode::Parse | LoadMode::Reload => {}
+                LoadMode::Start => warnings.extend(files::check_optional(config, &reader)),
+                LoadMode::Check(seal) => {
+                    errors.extend(files::check_optional(config, &reader));
+                    errors.extend(files::check_seal(config, &reader, seal));
+                }
+            }
+        }
+        if with_disk {
+            // Runs even if other values are invalid, so that all errors are reported together.
+            errors.extend(check::disks(config.as_ref(), &reader));
+        }
+        let list = if allow_unknown { &mut warnings } else { &mut errors };
+        list.extend(reader.unknown);
+        errors.sort_by_cached_key(|diagnostic| location_sort_key(&diagnostic.location));
+        match config {
+            Some(config) if errors.is_empty() => Ok(LoadedConfig { config, warnings }),
+            _ => Err(ConfigErrors { file: file.to_owned(), list: errors.iter().map(Diagnostic::escaped).collect() }),
+        }
+    }
+
+    /// URL by which clients reach this region.
+    pub fn public_url(&self) -> String {
+        let scheme = if self.http.certificate.is_some() || self.http.cluster_certificate { "https" } else { "http" };
+        self.http.public_url.as_ref().map_or_else(|| format!("{scheme}://{}", self.http.listen), |url| url.0.clone())
+    }
+
+    /// `host:port` by which other nodes reach this one.
+    pub fn peer_address(&self) -> String {
+        self.peer.address.as_ref().map_or_else(|| self.peer.listen.to_string(), |address| address.0.clone())
+    }
+
+    pub fn blobs_directory(&self) -> PathBuf {
+        self.storage.blobs.clone().unwrap_or_else(|| self.storage.data.join("blobs"))
+    }
+
+    /// Space to keep free on the blob disk.
+    pub(crate) fn reserve(&self) -> blobs::Reserve {
+        self.storage.reserve_bytes.map_or(blobs::Reserve::Default, |reserve| blobs::Reserve::Bytes(reserve.0))
+    }
+
+    /// The object store settings, if blobs are stored in a bucket.
+    pub fn bucket(&self) -> Option<BucketConfig> {
+        let storage = &self.storage;
+        Some(BucketConfig {
+            url: storage.bucket.clone()?,
+            endpoint: storage.bucket_endpoint.as_ref().map(|url| url.0.clone()),
+            region: storage.bucket_region.clone(),
+            credentials: storage.bucket_credentials.clone(),
+            ca_file: storage.bucket_ca_file.clone(),
+            profile: storage.bucket_profile.clone(),
+            account: storage.bucket_account.clone(),
+            virtual_hosted: storage.bucket_virtual_hosted,
+            shared: storage.bucket_shared,
+        })
+    }
+}
+
+fn location_sort_key(location: &str) -> (String, u64) {
+    let (file, line) = location.rsplit_once(':').unwrap_or((location, ""));
+    (file.to_owned(), line.parse().unwrap_or(0))
+}
+
+/// Describes an I/O error for users.
+fn describe_io_error(error: &std::io::Error) -> String {
+    match error.kind() {
+        std::io::ErrorKind::NotFound => "no such file".to_owned(),
+        std::io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
+        std::io::ErrorKind::NotADirectory => "a part of the path is not a directory".to_owned(),
+        std::io::ErrorKind::ReadOnlyFilesystem => "the file system is read-only".to_owned(),
+        std::io::ErrorKind::StorageFull => "the disk is full".to_owned(),
+        std::io::ErrorKind::InvalidData => error.to_string(),
+        // Use the OS message without the errno suffix.
+        _ => {
+            let text = error.to_string();
+            text.split(" (os error").next().unwrap_or(&text).to_lowercase()
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,458 @@
+//! The built-in GeoDNS server, which directs clients to the nearest healthy region.
+//!
+//! The zone is part of the replicated state, so every node serves the same records. The `dns` crate makes the routing
+//! decisions. This module owns the sockets and the health checks of other regions.
+
+mod eligibility;
+mod geoip;
+pub(crate) mod keys;
+mod listener;
+mod network;
+mod probe;
+mod round_trips;
+#[cfg(target_os = "linux")]
+mod tcp_info;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use admin::phase::{PhaseCell, Services};
+use admin::readiness::{HealthSnapshot, Traffic};
+use consensus::{Origin, WatchTopic};
+use dns::{
+    AddressRange, CookieSigner, DnsResponse, HealthTracker, PrefixMap, ProbeStatus, ReflectionProtection, Region,
+    Request, ResponseRateLimiter, Transport, Zone, ZoneView,
+};
+use domain::injected::{Bug, is_active};
+use domain::{Coordinates, RegionId, Revision};
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use runtime::clock::{self, Instant};
+use runtime::{Backoff, TaskKind, Tasks};
+use state::command::{Command, DnsChange};
+use state::rows::{self, DnsRegion, RegionState};
+use state::view::Error;
+use tokio::sync::Notify;
+
+use self::eligibility::Cause;
+pub(crate) use self::eligibility::Exclusion;
+pub(crate) use self::listener::Sockets;
+pub(crate) use self::network::query_node;
+use self::round_trips::{Report, Reports};
+use crate::certificate::Certificate;
+use crate::swappable::Swappable;
+use crate::telemetry::{DNS_ANSWERS, Metrics};
+
+/// Interval between the starts of two health check rounds. A dead region is dropped after four to six rounds.
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(1500);
+/// Interval between fetches of other regions' round-trip reports.
+const REPORT_FETCH_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ResponseLabels {
+    code: &'static str,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Settings {
+    pub(crate) listen: Option<SocketAddr>,
+    /// Addresses of this region's registry.
+    pub(crate) addresses: Vec<IpAddr>,
+    /// Addresses of this region's name server.
+    pub(crate) servers: Vec<IpAddr>,
+    /// Response rate limit, per network and second.
+    pub(crate) rate_limit: u64,
+    /// Path of the GeoIP country database.
+    pub(crate) countries: Option<PathBuf>,
+    /// The listener whose clients' round trips are measured. `None` disables latency-based routing.
+    pub(crate) measured_listener: Option<SocketAddr>,
+}
+
+/// Handle of the DNS server. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct DnsServer(Arc<Inner>);
+
+struct Inner {
+    settings: Settings,
+    phase: PhaseCell,
+    certificate: Option<Certificate>,
+    started: Instant,
+    /// Signals a change to an input of the view other than the replicated state.
+    view_outdated: Notify,
+    /// A DNSSEC key could not be decrypted. The cluster key may arrive from a peer without a state change, so keep
+    /// retrying.
+    lacks_key: AtomicBool,
+    /// `None` until the node has a zone to serve.
+    view: Swappable<Option<Arc<ZoneView>>>,
+    protection: Swappable<Arc<ReflectionProtection>>,
+    countries: Swappable<Arc<PrefixMap>>,
+    reports: Reports,
+    health: Mutex<HealthTracker>,
+    /// Why regions failed the latest round of health checks.
+    causes: Swappable<BTreeMap<RegionId, Cause>>,
+    /// Which regions can at least serve pulls, according to this node's own checks.
+    pull_health: Mutex<HealthTracker>,
+    /// When this region was last included in DNS answers.
+    last_advertised: Swappable<Option<Instant>>,
+    /// The view reflects the state at this revision or later.
+    revision: Swappable<Revision>,
+    /// The results of this node's own latest health checks.
+    last_observed: Mutex<BTreeMap<RegionId, ProbeStatus>>,
+    responses: Family<ResponseLabels, Counter>,
+}
+
+/// The zone and its regions, each with the reason why it is excluded from answers, if any.
+pub(crate) struct ZoneStatus {
+    pub(crate) zone: Option<rows::DnsZone>,
+    pub(crate) regions: Vec<(rows::Region, DnsRegion, Option<Exclusion>)>,
+}
+
+impl DnsServer {
+    pub(crate) fn new(
+        settings: Settings,
+        phase: PhaseCell,
+        certificate: Option<Certificate>,
+        metrics: &Metrics,
+    ) -> Self {
+        let secret = runtime::random::bytes::<32>();
+        let dns_server = DnsServer(Arc::new(Inner {
+            protection: Swappable::new(Arc::new(new_protection(&settings, &secret))),
+            settings,
+            phase,
+            certificate,
+            started: clock::now(),
+            view_outdated: Notify::new(),
+            lacks_key: AtomicBool::new(false),
+            view: Swappable::new(None),
+            countries: Swappable::new(Arc::default()),
+            reports: Reports::default(),
+            health: Mutex::default(),
+            causes: Swappable::new(BTreeMap::new()),
+            pull_health: Mutex::default(),
+            last_advertised: Swappable::new(None),
+            revision: Swappable::new(Revision(0)),
+            last_observed: Mutex::default(),
+            responses: Family::default(),
+        }));
+        metrics.register(DNS_ANSWERS, &dns_server.0.responses);
+        dns_server
+    }
+
+    /// `None` if this node does not serve DNS.
+    pub(crate) fn listen(&self) -> Option<SocketAddr> {
+        self.0.settings.listen
+    }
+
+    /// A node runs health checks if it serves DNS or has addresses to advertise.
+    pub(crate) fn runs_health_checks(&self) -> bool {
+        self.listen().is_some() || !self.0.settings.addresses.is_empty()
+    }
+
+    /// Whether the first round of health checks has completed.
+    pub(crate) fn has_health_results(&self) -> bool {
+        !self.0.health.lock().is_empty()
+    }
+
+    /// Handles one query. `buffer` is reused for the response.
+    fn handle_query(&self, packet: &[u8], client: IpAddr, transport: Transport, buffer: Vec<u8>) -> DnsResponse {
+        // DNS timestamps wrap around at 32 bits.
+        let unix_time_s = (clock::wall_ms() / 1000) as u32;
+        let request = Request { packet, client, transport, unix_time_s, now_ms: clock::elapsed_ms(self.0.started) };
+        let reply = dns::respond(self.0.view.get().as_deref(), &request, &self.0.protection.get(), buffer);
+        if !reply.code.is_empty() {
+            self.0.responses.get_or_create(&ResponseLabels { code: reply.code }).inc();
+        }
+        reply
+    }
+
+    /// Responses reflect the state at this revision or later.
+    pub(crate) fn revision(&self) -> Revision {
+        self.0.revision.get()
+    }
+
+    /// The zone and routing data currently served.
+    pub(crate) fn view(&self) -> Option<Arc<ZoneView>> {
+        self.0.view.get()
+    }
+
+    /// The round-trip reports of all regions.
+    pub(crate) fn reports(&self) -> &Reports {
+        &self.0.reports
+    }
+
+    /// This region's round-trip report.
+    pub(crate) fn own_report(&self) -> Option<Arc<Report>> {
+        self.0.reports.all().remove(&self.0.phase.get().services()?.metadata.identity().region)
+    }
+
+    /// Regions that failed this node's own health checks.
+    pub(crate) fn unhealthy_regions(&self) -> Vec<RegionId> {
+        let observed = self.0.last_observed.lock();
+        observed.iter().filter(|(_, observed)| **observed != ProbeStatus::Healthy).map(|(region, _)| *region).collect()
+    }
+
+    /// This node is healthy if it can serve both pushes and pulls.
+    pub(crate) fn local_health(&self) -> ProbeStatus {
+        network::status_of(self.local_failure())
+    }
+
+    fn local_failure(&self) -> Option<Cause> {
+        if self.0.phase.is_draining() {
+            return Some(Cause::Draining);
+        }
+        if !self.0.certificate.as_ref().is_none_or(Certificate::is_valid) {
+            return Some(Cause::InvalidCertificate);
+        }
+        let health = HealthSnapshot::gather(&self.0.phase.get());
+        let purpose = if is_active(Bug::NameWithoutQuorum) { Traffic::Pull } else { Traffic::Push };
+        // Ignore the cordon here. Every node reads it from the replicated state.
+        let is_healthy = HealthSnapshot { cordoned: false, ..health }.readiness(purpose).ready;
+        (!is_healthy).then(|| if self.serves_pulls() { Cause::NoPushes } else { Cause::NoPulls })
+    }
+
+    pub(crate) fn serves_pulls(&self) -> bool {
+        HealthSnapshot::gather(&self.0.phase.get()).readiness(Traffic::Pull).ready
+            && self.0.certificate.as_ref().is_none_or(Certificate::is_valid)
+    }
+
+    /// How long cached DNS answers may still send clients here after this node starts draining. Zero if there is no
+    /// other region to send them to.
+    pub(crate) fn resolver_cache_time(&self) -> Duration {
+        let Some(services) = self.0.phase.get().services() else { return Duration::ZERO };
+        let Ok(ZoneStatus { zone: Some(zone), regions }) = self.zone_status(&services) else { return Duration::ZERO };
+        let local_region = services.metadata.identity().region;
+        let has_others =
+            regions.iter().any(|(row, addresses, _)| row.id != local_region && !addresses.registry.is_empty());
+        self.record_advertised(local_region);
+        let ago = self.0.last_advertised.get().filter(|_| has_others).map(|at| at.elapsed());
+        ago.map_or(Duration::ZERO, |ago| {
+            eligibility::resolver_cache_time(zone.settings.ttl_s, 2 * HEALTH_CHECK_INTERVAL, ago)
+        })
+    }
+
+    fn record_advertised(&self, local_region: RegionId) {
+        if self.view().is_some_and(|view| view.is_eligible(local_region)) {
+            self.0.last_advertised.set(Some(clock::now()));
+        }
+    }
+
+    pub(crate) fn zone_status(&self, services: &Services) -> Result<ZoneStatus, Error> {
+        let view = services.metadata.local_view()?;
+        let health = self.0.health.lock().clone();
+        let (causes, mut regions) = (self.0.causes.get(), Vec::new());
+        for region in view.regions()? {
+            let addresses = view.dns_region(region.id)?;
+            let exclusion = if region.witness || addresses.registry.is_empty() {
+                Some(Exclusion::NoAddress)
+            } else if region.decommission.is_some() {
+                Some(Exclusion::Leaving)
+            } else if region.state != RegionState::Ready {
+                Some(Exclusion::NotReady)
+            } else if region.cordoned {
+                Some(Exclusion::Cordoned)
+            } else {
+                let cause = causes.get(&region.id).copied().unwrap_or(Cause::Recovering);
+                (!health.is_healthy(region.id)).then_some(Exclusion::Unhealthy(cause))
+            };
+            regions.push((region, addresses, exclusion));
+        }
+        Ok(ZoneStatus { zone: view.dns_zone()?, regions })
+    }
+
+    /// Builds the view from the replicated state, health checks and measurements.
+    fn build_view(&self, services: &Services) -> Result<Option<ZoneView>, Error> {
+        if services.metadata.removal().is_some() {
+            // A removed node's zone is permanently stale. Refused queries make resolvers try another name server.
+            return Ok(None);
+        }
+        let ZoneStatus { zone, regions } = self.zone_status(services)?;
+        let Some(rows::DnsZone { settings, changed }) = zone else { return Ok(None) };
+        let state = services.metadata.local_view()?;
+        let zone = Zone {
+            name: settings.name,
+            ttl_s: settings.ttl_s,
+            regions_per_answer: settings.regions_per_answer as usize,
+            // Truncated to 32 bits, because serial numbers wrap around (RFC 1982).
+            serial: u32::try_from(changed.0 & u64::from(u32::MAX)).unwrap_or(0),
+            caa_issuers: settings.issuers,
+            txt_records: state.dns_txt_records()?,
+            keys: keys::open(services)?,
+        };
+        self.0.lacks_key.store(!zone.keys.iter().all(dns::DnssecKey::can_sign), Ordering::Relaxed);
+        // Networks mapped to a removed region fall back to the other routing rules.
+        let mapped = state.dns_networks()?.into_iter().filter(|(_, to)| regions.iter().any(|(row, ..)| row.id == *to));
+        let mapped: Vec<AddressRange> =
+            mapped.map(|(network, to)| AddressRange::from_network(network, dns::Origin::Mapped(to))).collect();
+        let local_region = services.metadata.identity().region;
+        let pulls = self.0.pull_health.lock().clone();
+        let candidates = regions.iter().map(|(row, _, exclusion)| (*exclusion, pulls.is_healthy(row.id)));
+        let advertised = eligibility::select_advertised(&Vec::from_iter(candidates));
+        for ((row, _, exclusion), is_advertised) in regions.iter().zip(&advertised) {
+            self.log_change(row, *exclusion, *is_advertised);
+        }
+        let regions = regions.into_iter().zip(advertised).map(|((row, addresses, _), is_eligible)| Region {
+            id: row.id,
+            name: row.name,
+            location: Some(row.location).filter(|location| *location != Coordinates::default()),
+            addresses: addresses.registry,
+            name_servers: addresses.servers,
+            is_eligible,
+        });
+        let (regions, countries, reports) = (Vec::from_iter(regions), self.0.countries.get(), self.0.reports.all());
+        let times = reports.iter().map(|(region, report)| (*region, &report.times)).collect();
+        let measured = dns::latency_overrides(&times, &regions, &countries);
+        let prefix_maps = [Arc::new(PrefixMap::new(&mapped)), Arc::new(measured), countries];
+        let view = ZoneView::new(zone, regions, &prefix_maps, local_region).inspect_err(|error| {
+            tracing::error!(code = "dns_server_failed", %error, "failed to build the DNS zone; refusing queries");
+        });
+        Ok(view.ok())
+    }
+
+    /// Logs a region whose presence in DNS answers differs from the current view. The first view logs all regions.
+    fn log_change(&self, row: &rows::Region, exclusion: Option<Exclusion>, is_advertised: bool) {
+        if self.view().is_some_and(|view| view.is_eligible(row.id) == is_advertised) {
+            return;
+        }
+        let (region, reason) = (&row.name, exclusion.map(Exclusion::description));
+        match (is_advertised, reason) {
+            (false, _) => tracing::info!(%region, reason, "region removed from DNS answers"),
+            (true, None) => tracing::info!(%region, "region added to DNS answers"),
+            (true, Some(_)) => tracing::info!(%region, reason, "no region is healthy; using this one in DNS answers"),
+        }
+    }
+
+    fn refresh(&self, services: &Services) {
+        if !self.has_health_results() {
+            return;
+        }
+        match services.metadata.local_view().and_then(|before| Ok((before.revision(), self.build_view(services)?))) {
+            Ok((revision, view)) => {
+                self.record_advertised(services.metadata.identity().region);
+                self.0.view.set(view.map(Arc::new));
+                self.0.revision.set(revision);
+            }
+            Err(error) => {
+                tracing::warn!(code = "dns_zone_unreadable", %error, "cannot read the DNS zone; serving the old one");
+            }
+        }
+    }
+
+    /// Starts the background tasks once the node is a member.
+    pub(crate) fn start(&self, services: &Arc<Services>, tasks: &Tasks) {
+        let publishing = self.clone().publish_addresses(Arc::clone(services), tasks.clone());
+        tasks.spawn(TaskKind::Worker, "dns: own addresses", publishing);
+        spawn_until_shutdown(tasks, "dns: reseal keys", keys::reseal(Arc::clone(services)));
+        if !self.runs_health_checks() {
+            return;
+        }
+        // Derive the secret from the cluster key, so that every node accepts the others' DNS cookies.
+        let secret = services.metadata.signer("cookies of DNS").tag(&[]);
+        self.0.protection.set(Arc::new(new_protection(&self.0.settings, secret.as_bytes())));
+        tasks.spawn(TaskKind::Worker, "dns: view", self.clone().maintain_view(Arc::clone(services), tasks.clone()));
+        if let Some(path) = self.0.settings.countries.clone() {
+            spawn_until_shutdown(tasks, "dns: countries", geoip::watch_file(self.clone(), path));
+        }
+        if let Some(listener) = self.0.settings.measured_listener {
+            let local_region = services.metadata.identity().region;
+            spawn_until_shutdown(tasks, "dns: round trips", round_trips::measure(self.clone(), local_region, listener));
+            spawn_until_shutdown(tasks, "dns: reports", self.clone().fetch_reports(Arc::clone(services)));
+        }
+        spawn_until_shutdown(tasks, "dns: health checks", self.clone().run_health_checks(Arc::clone(services)));
+    }
+
+    /// Rebuilds the view whenever an input changes, starting after the first health check. Only this task builds views,
+    /// so an older view cannot replace a newer one.
+    async fn maintain_view(self, services: Arc<Services>, tasks: Tasks) {
+        let mut changes = services.metadata.watch(WatchTopic::Cluster);
+
+        loop {
+            let (dns_server, task_services) = (self.clone(), Arc::clone(&services));
+            tokio::task::spawn_blocking(move || dns_server.refresh(&task_services)).await.ok();
+            tokio::select! {
+                changed = changes.changed() => if changed.is_err() { return },
+                () = self.0.view_outdated.notified() => {}
+                _ = services.metadata.wait_for_removal() => return self.0.view.set(None),
+                () = tasks.cancelled() => return,
+            }
+        }
+    }
+
+    /// Periodically checks the other regions, and combines the results with those of the other checking nodes.
+    async fn run_health_checks(self, services: Arc<Services>) {
+        loop {
+            let next = clock::now() + HEALTH_CHECK_INTERVAL;
+            let results = network::check_regions(&services, self.local_failure(), self.serves_pulls()).await;
+            *self.0.last_observed.lock() = results.local;
+            self.0.causes.set(results.causes);
+            let now_ms = clock::elapsed_ms(self.0.started);
+            let pull_health_changed = record_health(&self.0.pull_health, &results.pulls, now_ms);
+            let is_first = !self.has_health_results();
+            let changed = record_health(&self.0.health, &results.combined, now_ms);
+            if is_first || pull_health_changed || changed || self.0.lacks_key.load(Ordering::Relaxed) {
+                self.0.view_outdated.notify_one();
+            }
+            tokio::time::sleep_until(next).await;
+        }
+    }
+
+    async fn fetch_reports(self, services: Arc<Services>) {
+        loop {
+            if network::fetch_reports(&services, &self.0.reports).await {
+                self.0.view_outdated.notify_one();
+            }
+            tokio::time::sleep(REPORT_FETCH_INTERVAL).await;
+        }
+    }
+
+    /// Proposes this region's configured addresses until the replicated state matches them.
+    async fn publish_addresses(self, services: Arc<Services>, tasks: Tasks) {
+        let Settings { addresses, servers, .. } = &self.0.settings;
+        let configured = DnsRegion { registry: addresses.clone(), servers: servers.clone() };
+        let region = services.metadata.identity().region;
+        let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+        while services.metadata.removal().is_none() {
+            let row =
+                services.metadata.local_view().and_then(|view| Ok((view.region(region)?, view.dns_region(region)?)));
+            match row {
+                Ok((_, row)) if row == configured => return,
+                Ok((Some(_), _)) if services.metadata.format_level() >= state::DNS_LEVEL => {
+                    let DnsRegion { registry, servers } = configured.clone();
+                    let change = Command::Dns(DnsChange::SetAddresses { region, registry, servers });
+                    if let Err(error) = services.metadata.propose(Origin::system(), change).await {
+                        tracing::debug!(%error, "failed to publish this region's addresses; will retry");
+                    }
+                }
+                // The region's row or the required format level is not there yet.
+                Ok(_) | Err(_) => {}
+            }
+            tokio::select! {
+                () = tokio::time::sleep(backoff.next_delay()) => {}
+                () = tasks.cancelled() => return,
+            }
+        }
+    }
+}
+
+/// `work` must be safe to cancel.
+fn spawn_until_shutdown(tasks: &Tasks, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+    tasks.spawn(TaskKind::Worker, name, tasks.token().run_until_cancelled_owned(work).map(drop));
+}
+
+/// Records a round of health checks, and returns whether any region's state changed.
+fn record_health(health: &Mutex<HealthTracker>, results: &BTreeMap<RegionId, ProbeStatus>, now_ms: u64) -> bool {
+    let mut health = health.lock();
+    health.retain(&results.keys().copied().collect::<Vec<_>>());
+    results.iter().fold(false, |changed, (region, status)| changed | health.record(*region, *status, now_ms))
+}
+
+fn new_protection(settings: &Settings, secret: &[u8]) -> ReflectionProtection {
+    let rate_limiter = Some(ResponseRateLimiter::new(settings.rate_limit));
+    ReflectionProtection { cookies: CookieSigner::new(secret), rate_limiter }
+}

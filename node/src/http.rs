@@ -1,0 +1,362 @@
+//! The registry's HTTP layer, with one module per resource of the OCI distribution specification.
+//!
+//! It parses paths from the right, turns requests into calls on [`registry::Handle`], and maps errors to status codes
+//! ([`error`]). Its only state is its [`limits`]: concurrent requests, buffered manifest bytes and body timeouts.
+//! Responses under `/v2/` are never compressed, and HEAD responses include `Content-Length` whenever the length is
+//! known.
+
+mod access;
+mod account;
+mod base;
+mod blobs;
+mod body;
+mod byteranges;
+mod connection_limit;
+mod deadline;
+mod endpoint;
+mod error;
+mod fair_share;
+mod feed;
+mod forwarded;
+mod framing;
+mod header_names;
+mod headers;
+mod limits;
+pub mod listener;
+mod listings;
+mod log_path;
+mod manifests;
+mod paging;
+mod pools;
+mod referrers;
+mod request_source;
+mod routes;
+mod settings;
+mod token;
+mod unauthenticated;
+mod uploads;
+
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use auth::oidc::OidcVerifier;
+use axum::body::Body;
+use axum::response::IntoResponse as _;
+use consensus::Origin;
+use domain::path::{Path, Resource};
+use domain::query::Query;
+use domain::{Digest, RepositoryName};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use registry::{Handle, ReadOptions};
+use runtime::Tasks;
+
+pub(crate) use auth::AuthenticatedName;
+pub use limits::Limits;
+pub use listener::serve;
+#[cfg(test)]
+pub(crate) use log_path::log_context;
+pub(crate) use log_path::redacted_path;
+pub(crate) use request_source::RequestSource;
+pub use request_source::propagate_request_id;
+pub use routes::Routes;
+pub use settings::Settings;
+
+use body::RequestBody;
+pub(crate) use body::{BodyObserver, ObservedBody};
+use endpoint::Endpoint;
+use error::{ApiError, Code, HttpResult};
+pub(crate) use error::{Overload, RETRY_AFTER_S};
+use fair_share::Holder;
+use pools::{Pool, RequestPermit};
+
+/// A request that takes longer than this moves to the waiters pool.
+const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_secs(1);
+
+/// State shared by all handlers.
+struct HttpState {
+    registry: Handle,
+    feed: events::Feed,
+    limits: Limits,
+    tasks: Tasks,
+    authorizer: auth::Authorizer,
+    /// The region and node headers added to every response.
+    identity_headers: Vec<(HeaderName, HeaderValue)>,
+}
+
+/// An authorized request without its body, as passed to the handlers.
+struct RequestContext {
+    shared: Arc<HttpState>,
+    method: Method,
+    headers: HeaderMap,
+    query: Query,
+    read_options: ReadOptions,
+    client: auth::Client,
+    /// The client's address, if known.
+    address: Option<IpAddr>,
+    /// The scheme and host that the client dialled. Empty if login is not required.
+    origin: String,
+    permit: Arc<RequestPermit>,
+}
+
+impl RequestContext {
+    fn registry(&self) -> &Handle {
+        &self.shared.registry
+    }
+
+    fn authorizer(&self) -> &auth::Authorizer {
+        &self.shared.authorizer
+    }
+
+    fn is_head(&self) -> bool {
+        self.method == Method::HEAD
+    }
+
+    /// The response to a successful DELETE.
+    fn accepted(&self, as_of: registry::AsOf) -> HttpResult {
+        let response = Response::builder().status(StatusCode::ACCEPTED).header(header::CONTENT_LENGTH, 0);
+        headers::finish(headers::with_as_of(response, as_of, self.registry().region()), Body::empty())
+    }
+
+    /// The actor of a write, for the audit log and for the final permission check in `apply`.
+    fn origin(&self) -> Origin {
+        let address = self.address.map(|address| address.to_string()).unwrap_or_default();
+        Origin { actor: self.client.actor(), address, generation: self.client.generation() }
+    }
+}
+
+/// The registry's routes: everything under `/v2`, plus the token and account endpoints.
+pub fn routes(registry: Handle, feed: events::Feed, oidc: Arc<OidcVerifier>, limits: Limits, tasks: Tasks) -> Routes {
+    let (region, node) = (registry.region().as_str(), registry.node().to_string());
+    let identity_headers = [(header_names::REGION, region), (header_names::NODE, node.as_str())];
+    let parse = |(name, value)| Some((name, HeaderValue::from_str(value).ok()?));
+    let identity_headers = identity_headers.into_iter().filter_map(parse).collect();
+    let authorizer = auth::Authorizer::new(&registry, oidc, limits.settings().stale_permissions_max);
+    let shared = Arc::new(HttpState { registry, feed, limits, tasks, authorizer, identity_headers });
+    Routes::new(move |request| respond(shared.clone(), request))
+}
+
+/// The error message while the node's services are not running.
+pub const NOT_STARTED_MESSAGE: &str = "this node is still starting or is not in a cluster yet; retry shortly";
+
+/// Routes that reject every request with an error chosen by its path.
+fn reject_all(limits: Limits, tasks: Tasks, refusal: impl Fn(&str) -> ApiError + Send + Sync + 'static) -> Routes {
+    Routes::new(move |request: Request<Body>| {
+        let (parts, body) = request.into_parts();
+        // Dropping the body drains it, so that a client that is still sending receives the response.
+        let _body = RequestBody::new(body, &parts.headers, limits.settings().body_idle_max, tasks.clone());
+        std::future::ready(refusal(parts.uri.path()).into_response())
+    })
+}
+
+/// Routes for a node that is not serving: 503 with `reason` under `/v2`, and 404 elsewhere.
+pub fn unavailable_routes(limits: Limits, tasks: Tasks, reason: &str) -> Routes {
+    let reason = reason.to_owned();
+    reject_all(limits, tasks, move |path| {
+        if path == "/v2" || path.starts_with("/v2/") {
+            ApiError::unavailable(reason.as_str())
+        } else {
+            ApiError::unknown_path(path)
+        }
+    })
+}
+
+/// Routes for plain HTTP on a TLS port. Any credentials in the request are already exposed. They are not used, and
+/// there is no redirect that would make the client resend them.
+fn tls_required_routes(limits: Limits, tasks: Tasks) -> Routes {
+    reject_all(limits, tasks, |_path| {
+        ApiError::unsupported("this port only serves https://").with_header(header::CONNECTION, "close")
+    })
+}
+
+/// A 405 response for read-only paths outside `/v2/`, in the same format as registry errors.
+pub fn method_not_allowed(method: &Method) -> Response<Body> {
+    ApiError::wrong_method(method, &[Method::GET, Method::HEAD]).into_response()
+}
+
+async fn respond(shared: Arc<HttpState>, request: Request<Body>) -> Response<Body> {
+    let start = tracing::enabled!(tracing::Level::DEBUG).then(runtime::clock::now);
+    let (parts, body) = request.into_parts();
+    // Wrap the body before any check can fail. Dropping it drains it, so that a client that is still sending receives
+    // the response.
+    let body = RequestBody::new(body, &parts.headers, shared.limits.settings().body_idle_max, shared.tasks.clone());
+    let abandoned = body.abandoned.clone();
+    let mut response = handle_request(&shared, parts, body).await.unwrap_or_else(ApiError::into_response);
+    response.headers_mut().insert(header_names::API_VERSION, header_names::API_VERSION_VALUE);
+    if abandoned.load(Ordering::Relaxed) {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    for (name, value) in &shared.identity_headers {
+        response.headers_mut().insert(name, value.clone());
+    }
+    let elapsed_ms = start.map(runtime::clock::elapsed_ms);
+    tracing::debug!(status = response.status().as_u16(), elapsed_ms, "request handled");
+    response
+}
+
+/// Holds the request's permit until the response has been sent.
+fn hold_permit(permit: Arc<RequestPermit>, response: Response<Body>) -> Response<Body> {
+    response.map(|body| Body::new(ObservedBody { body, observer: permit }))
+}
+
+/// Runs a read, and moves it to the waiters pool if it is slow. If that pool is full the read is cancelled, which is
+/// always safe.
+async fn run_read(mut handling: Pin<&mut impl Future<Output = HttpResult>>, permit: &RequestPermit) -> HttpResult {
+    tokio::select! {
+        biased;
+        result = &mut handling => return result,
+        () = async { tokio::time::sleep(SLOW_REQUEST_THRESHOLD).await } => {}
+    }
+    move_to_waiters(permit)?;
+    let result = handling.await;
+    permit.stop_waiting();
+    result
+}
+
+fn move_to_waiters(permit: &RequestPermit) -> Result<(), ApiError> {
+    if permit.start_waiting() {
+        Ok(())
+    } else {
+        Err(ApiError::too_many(Overload::Waiters, "too many requests are waiting in this region"))
+    }
+}
+
+fn parse_digest(text: &str) -> Result<Digest, ApiError> {
+    Digest::parse(text).map_err(|error| ApiError::bad_request(Code::DigestInvalid, error))
+}
+
+async fn handle_request(shared: &Arc<HttpState>, parts: Parts, body: RequestBody) -> HttpResult {
+    framing::check(&parts)?;
+    let (start, address) = (runtime::clock::now(), request_source::client(&parts.extensions));
+    let Path { name, resource } = match Endpoint::resolve(&parts.method, parts.uri.path())? {
+        Endpoint::Registry(path) => path,
+        Endpoint::Events => return Box::pin(feed::serve(shared, parts)).await,
+        Endpoint::Account(resource) => return Box::pin(account::serve(shared, &parts, resource, body)).await,
+        Endpoint::Token => {
+            return shared.limits.unauthenticated().run(&address, Box::pin(token::serve(shared, &parts, body))).await;
+        }
+    };
+    let name = match name {
+        Some(name) => RepositoryName::parse(&name).map_err(|error| ApiError::bad_request(Code::NameInvalid, error)),
+        None => Err(ApiError::unknown_path(parts.uri.path())),
+    };
+    let authorization = Box::pin(access::authorize(shared, &parts, &address, &resource, name.as_ref().ok()));
+    let (client, permissions) = shared.limits.unauthenticated().run(&address, authorization).await?;
+    let permit = shared.limits.pools().acquire(Pool::for_method(&parts.method), Holder::new(&client, address)).await?;
+    // A read is authorized again once its response is ready. Writes are rechecked in `apply`.
+    let authorized_read = access::is_read(&parts.method, &resource).then(|| (name.as_ref().ok().cloned(), permissions));
+    let request = RequestContext {
+        address: parts.extensions.get::<RequestSource>().map(|source| source.address),
+        origin: if client.is_unrestricted() { String::new() } else { access::origin(&parts) },
+        client,
+        shared: shared.clone(),
+        query: Query::parse(parts.uri.query().unwrap_or_default()),
+        read_options: headers::read_options(&parts.headers)?,
+        method: parts.method,
+        headers: parts.headers,
+        permit,
+    };
+    if let Some(min_revision) = request.read_options.min_revision
+        && headers::is_ahead(min_revision, &request.registry().revisions())?
+    {
+        move_to_waiters(&request.permit)?;
+    }
+    let result = match resource {
+        Resource::BaseWithoutSlash => Ok(base::redirect(parts.uri.query())),
+        resource => dispatch_with_deadline(&request, resource, name, body, start.elapsed()).await,
+    };
+    if let Some((name, permissions)) = authorized_read
+        && result.is_ok()
+        && !shared.authorizer.is_still_allowed(&request.client, name.as_ref(), &permissions)?
+    {
+        return Err(ApiError::unavailable("permissions changed during the request; retry"));
+    }
+    result.map(|response| hold_permit(request.permit, response))
+}
+
+/// `waited` is the time already spent on authentication and in the queue.
+async fn dispatch_with_deadline(
+    request: &RequestContext,
+    resource: Resource,
+    name: Result<RepositoryName, ApiError>,
+    body: RequestBody,
+    waited: Duration,
+) -> HttpResult {
+    let timer = body.timer.clone();
+    // If there is a body, its timer already includes that time.
+    let limit = request.registry().response_max().saturating_sub(if body.is_empty() { waited } else { Duration::ZERO });
+    let handling = std::pin::pin!(async {
+        tokio::select! {
+            biased;
+            result = dispatch(request, resource, name, body) => result,
+            () = timer.expired(limit) => Err(timed_out(&request.method)),
+        }
+    });
+    if Pool::for_method(&request.method) == Pool::Pulls {
+        run_read(handling, &request.permit).await
+    } else {
+        handling.await
+    }
+}
+
+/// The response to a request that took too long. A write that has begun continues, as it does when its client
+/// disconnects.
+fn timed_out(method: &Method) -> ApiError {
+    if Pool::for_method(method) == Pool::Pulls {
+        ApiError::unavailable("the request took too long; retry")
+    } else {
+        registry::WriteFault::OutcomeUnknown.into()
+    }
+}
+
+async fn dispatch(
+    request: &RequestContext,
+    resource: Resource,
+    name: Result<RepositoryName, ApiError>,
+    body: RequestBody,
+) -> HttpResult {
+    // Box each handler. Otherwise every request would move around a future as large as the largest handler's.
+    match resource {
+        Resource::Base | Resource::BaseWithoutSlash => Ok(base::show()),
+        Resource::Catalog => Box::pin(listings::catalog(request)).await,
+        Resource::Tags => Box::pin(listings::tags(request, name?)).await,
+        Resource::Manifest(reference) => Box::pin(manifests::serve(request, name?, &reference, body)).await,
+        Resource::Blob(digest) => Box::pin(blobs::serve(request, name?, &digest)).await,
+        Resource::Uploads => Box::pin(uploads::begin(request, name?, body)).await,
+        Resource::Upload(id) => Box::pin(uploads::serve(request, name?, &id, body)).await,
+        Resource::Referrers(digest) => Box::pin(referrers::list(request, name?, &digest)).await,
+    }
+}
+
+/// A JSON response with length, ETag and revision, or 304 if the client's ETag matches.
+fn json_page(
+    request: &RequestContext,
+    kind: &'static str,
+    body: Vec<u8>,
+    as_of: registry::AsOf,
+    link: Option<String>,
+) -> HttpResult {
+    let tag = format!("\"{}\"", registry::manifest::fingerprint(&body));
+    let mut response = Response::builder().header(header::ETAG, &tag);
+    if let Some(link) = link {
+        response = response.header(header::LINK, link);
+    }
+    response = headers::with_as_of(response, as_of, request.registry().region());
+    if headers::if_none_match(&request.headers, &tag) {
+        return headers::not_modified(response);
+    }
+    let response = response.header(header::CONTENT_TYPE, kind).header(header::CONTENT_LENGTH, body.len());
+    headers::finish(response, if request.is_head() { Body::empty() } else { Body::from(body) })
+}
+
+fn uncached_json(body: &impl serde::Serialize) -> Response<Body> {
+    let body = serde_json::to_string(body).unwrap_or_default();
+    let headers = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];
+    (headers, [(header::CONTENT_LENGTH, body.len())], Body::from(body)).into_response()
+}
+
+#[cfg(test)]
+mod tests;

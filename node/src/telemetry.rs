@@ -1,0 +1,15 @@
+//! Logs and metrics.
+
+mod access_log;
+mod logs;
+mod metrics;
+mod names;
+mod requests;
+mod samples;
+mod writer;
+
+pub use logs::Logs;
+pub use metrics::Metrics;
+pub(crate) use names::DNS_ANSWERS;
+pub use requests::instrument;
+pub use writer::flush as flush_logs;

@@ -1,0 +1,100 @@
+//! Properties that each parser of untrusted input must satisfy for any bytes. Each parser has a module with a `check`
+//! function.
+//!
+//! A check compares the parser with an oracle: an independent implementation written from the specification. It also
+//! tests that parsed values survive a round trip. The fuzz targets (`tests/fuzz`), the corpus replay
+//! (`tests/tests/corpora.rs`) and the property tests (`tests/tests/parsers.rs`) all run these checks.
+//!
+//! The fuzz targets compile this module as a separate crate, so it may only depend on `domain`, `dns` and `serde_json`.
+
+pub mod content_range;
+pub mod countries;
+pub mod digest;
+pub mod dns_query;
+pub mod entity_tag;
+pub mod json;
+pub mod manifest;
+pub mod path;
+pub mod query;
+pub mod range;
+pub mod reference;
+pub mod upload_id;
+
+/// A check of one input. It panics when the parser and its oracle disagree.
+pub type Check = fn(&[u8]);
+
+/// Each fuzz target's name and check. The corpus and the binary have the same name.
+pub const TARGETS: &[(&str, Check)] = &[
+    ("content_range", content_range::check),
+    ("countries", countries::check),
+    ("digest", digest::check),
+    ("dns_query", dns_query::check),
+    ("entity_tag", entity_tag::check),
+    ("manifest", manifest::check),
+    ("path", path::check),
+    ("query", query::check),
+    ("range", range::check),
+    ("reference", reference::check),
+    ("upload_id", upload_id::check),
+];
+
+/// An error message must not echo unbounded input.
+const MESSAGE_BYTES_MAX: usize = 1200;
+
+/// Asserts that an error message is neither empty nor too long.
+fn assert_short_message(error: &impl std::fmt::Display) {
+    let message = error.to_string();
+    assert!(!message.is_empty() && message.len() <= MESSAGE_BYTES_MAX, "a message of {} bytes", message.len());
+}
+
+/// Splits at the first line feed. Without one, the first part is empty.
+fn split_first_line(bytes: &[u8]) -> (&[u8], &[u8]) {
+    match bytes.iter().position(|byte| *byte == b'\n') {
+        Some(at) => (&bytes[..at], &bytes[at + 1..]),
+        None => (&[], bytes),
+    }
+}
+
+/// Parses a string of decimal digits. Saturates above 38 significant digits.
+fn parse_decimal(text: &str) -> Option<u128> {
+    if text.is_empty() || text.contains(|char: char| !char.is_ascii_digit()) {
+        return None;
+    }
+    let digits = text.trim_start_matches('0');
+    if digits.len() > 38 {
+        return Some(u128::MAX);
+    }
+    Some(digits.chars().fold(0, |sum, digit| sum * 10 + u128::from(u32::from(digit) - u32::from('0'))))
+}
+
+/// Decodes `%XX` sequences and leaves all other bytes unchanged.
+fn percent_decoded(text: &str) -> Vec<u8> {
+    let mut decoded = Vec::new();
+    let mut rest = text.as_bytes();
+    while let Some((&first, after)) = rest.split_first() {
+        let pair = match after {
+            [high, low, ..] if first == b'%' => char::from(*high).to_digit(16).zip(char::from(*low).to_digit(16)),
+            _ => None,
+        };
+        match pair {
+            Some((high, low)) => {
+                decoded.push(u8::try_from(high * 16 + low).expect("two hexadecimal digits"));
+                rest = &after[2..];
+            }
+            None => {
+                decoded.push(first);
+                rest = after;
+            }
+        }
+    }
+    decoded
+}
+
+/// Percent-encodes every byte except letters, digits and the characters in `plain`.
+fn percent_encoded(text: &str, plain: &str) -> String {
+    let encode = |byte: u8| {
+        let char = char::from(byte);
+        if byte.is_ascii_alphanumeric() || plain.contains(char) { char.to_string() } else { format!("%{byte:02X}") }
+    };
+    text.bytes().map(encode).collect()
+}
