@@ -4,6 +4,7 @@ pub(crate) mod args;
 mod check;
 mod client;
 mod export;
+mod nearest;
 mod push;
 mod rpc;
 

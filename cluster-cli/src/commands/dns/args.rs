@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use domain::{Network, RegionName};
 
 use super::check::DnsCheck;
+use super::export::DnsExport;
 use super::push::DnsPush;
 use crate::client::Endpoints;
 use crate::options::{CommonArgs, Output};
@@ -39,9 +40,8 @@ pub(crate) enum DnsCommand {
     Ds(CommonArgs),
     /// Query the parent zone and every name server from this machine, and report problems
     Check(DnsCheck),
-    /// Print records for an external DNS service, as zone file lines or (with --json) as a change batch for a hosted
-    /// zone
-    Export(CommonArgs),
+    /// Print records for an external DNS service, optionally with nearest-region routing and health checks
+    Export(DnsExport),
     /// Publish the addresses of healthy regions to an external DNS server (RFC 2136)
     Push(DnsPush),
 }

@@ -1,11 +1,13 @@
-//! `dns export`: prints static records for an external DNS provider, without geographic routing.
+//! `dns export`: prints static records for an external DNS provider. [`nearest`] handles `--provider`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use clap::Args;
 use serde_json::{Value, json};
 
+use super::nearest::args::RoutingArgs;
 use super::rpc::{DnsStatus, current_dns_status};
-use super::{Record, print_records, zone_name};
+use super::{Record, nearest, print_records, zone_name};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::print_json;
@@ -13,7 +15,25 @@ use crate::output::print_json;
 /// Maximum length of one string in a TXT record (RFC 1035 §3.3).
 const STRING_BYTES_MAX: usize = 255;
 
-pub(crate) async fn run(options: CommonArgs) -> Result<(), Failure> {
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli dns export --provider route53 --url https://registry.example.com
+  cluster-cli dns export --provider google --address paris=192.0.2.7 --location paris=europe-west9
+
+Without --provider, the records send every client to all regions that are healthy now.
+They are printed as zone file lines, or with --json as a Route 53 change batch.")]
+pub(crate) struct DnsExport {
+    #[command(flatten)]
+    routing: RoutingArgs,
+    #[command(flatten)]
+    options: CommonArgs,
+}
+
+pub(crate) async fn run(DnsExport { routing, options }: DnsExport) -> Result<(), Failure> {
+    if let Some(provider) = routing.provider {
+        return nearest::run(provider, &routing, &options).await;
+    }
     let status = current_dns_status(&options.endpoints).await?;
     let as_json = options.output.json;
     let (name, mut records) = (zone_name(&status)?, address_records(&status)?);

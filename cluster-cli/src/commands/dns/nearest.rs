@@ -1,0 +1,67 @@
+//! `dns export --provider`: prints a template that makes a DNS provider route clients to the nearest ready region.
+
+pub(super) mod args;
+mod cloud_regions;
+mod google;
+mod plan;
+mod route53;
+mod target;
+#[cfg(test)]
+mod tests;
+
+use domain::Coordinates;
+use proto::admin::{ClusterStatusRequest, ClusterStatusResponse, RegionState, RegionStatus};
+
+use self::args::{Provider, RoutingArgs};
+use self::plan::{Plan, Region};
+use super::rpc::{DnsStatus, dns_status};
+use crate::client::{Client, READ};
+use crate::failure::Failure;
+use crate::options::CommonArgs;
+use crate::output::errln;
+
+pub(super) async fn run(provider: Provider, options: &RoutingArgs, common: &CommonArgs) -> Result<(), Failure> {
+    let CommonArgs { endpoints, output } = common;
+    let cluster = endpoints.call(READ, &ClusterStatusRequest {}, Client::cluster_status).await?;
+    let dns = dns_status(endpoints, None).await?;
+    let plan = Plan::new(provider, options, &dns, &regions(&cluster, &dns))?;
+    let (template, next) = match provider {
+        Provider::Route53 => (route53::template(&plan), route53::apply_hint(&plan)),
+        Provider::Google => (google::module(&plan), google::APPLY_HINT.to_owned()),
+    };
+    output.print(&template, |_| format!("{template:#}\n"))?;
+    for route in &plan.routes {
+        errln!("{}: {} serves clients near {}", route.region, route.target, route.cloud_region);
+    }
+    if !cluster.writes_ok {
+        errln!("warning: the queried node has no quorum, so its list of regions may be out of date");
+    }
+    for warning in &plan.warnings {
+        errln!("warning: {warning}");
+    }
+    errln!("{next}");
+    Ok(())
+}
+
+fn regions(cluster: &ClusterStatusResponse, dns: &DnsStatus) -> Vec<Region> {
+    let region = |row: &RegionStatus| {
+        let mut members = cluster.members.iter().filter(|member| member.region == row.id);
+        let node = members.find_map(|member| member.status.as_ref());
+        let addresses = dns.regions.iter().filter(|entry| entry.region == row.name).flat_map(|entry| &entry.addresses);
+        let location = row.place.as_ref().map(|place| Coordinates {
+            latitude_micros: place.latitude_micros,
+            longitude_micros: place.longitude_micros,
+        });
+        Region {
+            name: row.name.clone(),
+            addresses: addresses.filter_map(|address| address.parse().ok()).collect(),
+            public_url: node.map_or(&row.registry_url, |node| &node.registry_url).clone(),
+            // The metadata stores a missing location as 0,0.
+            location: location.filter(|location| *location != Coordinates::default()),
+            is_witness: row.witness,
+            is_leaving: row.state() == RegionState::Leaving,
+            is_unreachable: node.is_none(),
+        }
+    };
+    cluster.regions.iter().map(region).collect()
+}
