@@ -1,0 +1,111 @@
+{{/* The configuration keys that name a file, each with its Secret, as YAML. */}}
+{{- define "longshore.secretFiles" -}}
+{{- $v := .Values }}{{ $files := dict -}}
+{{- range $key, $secret := dict
+  "peer.seal_key_file" $v.sealKeySecret
+  "storage.bucket_credentials" $v.bucket.credentialsSecret
+  "backup.bucket_credentials" $v.backup.credentialsSecret
+  "backup.key_file" $v.backup.keySecret
+-}}
+  {{- if $secret.name }}{{ $_ := set $files $key $secret }}{{ end -}}
+{{- end -}}
+{{- if eq $v.bootstrap.mode "join" -}}
+  {{- /* Optional: the first region issues tokens only after this node has answered it. */ -}}
+  {{- $_ := set $files "bootstrap.token_file" (dict "name" (include "longshore.tokenSecret" .) "key" $v.bootstrap.tokenSecret.key "optional" true) -}}
+{{- end -}}
+{{- range $section, $secrets := $v.configSecrets }}{{ range $name, $secret := $secrets -}}
+  {{- include "longshore.addKey" (list $files (print $section "." $name) $secret) -}}
+{{- end }}{{ end -}}
+{{- toYaml $files -}}
+{{- end }}
+
+{{/* Takes (list KEYS KEY VALUE). */}}
+{{- define "longshore.addKey" -}}
+{{- if hasKey (first .) (index . 1) -}}
+  {{- fail (printf "%s is already set by another value of the chart: remove it from config and configSecrets, and see values.yaml" (index . 1)) -}}
+{{- end -}}
+{{- $_ := set (first .) (index . 1) (last .) -}}
+{{- end }}
+
+{{/* A value in the syntax of the node's variables. Numbers go through JSON, because Helm prints 1000000 as 1e+06. */}}
+{{- define "longshore.variableValue" -}}
+{{- if kindIs "string" . }}{{ . }}
+{{- else if kindIs "slice" . }}{{ join "," . }}
+{{- else if kindIs "map" . -}}
+  {{- $pairs := list }}{{ range $key, $value := . }}{{ $pairs = append $pairs (print $key "=" $value) }}{{ end }}{{ join "," $pairs }}
+{{- else }}{{ toJson . }}
+{{- end -}}
+{{- end }}
+
+{{/* The node's whole configuration, as environment variables. */}}
+{{- define "longshore.environment" -}}
+{{- $v := .Values -}}
+{{- $listen := printf (contains ":" $v.listenAddress | ternary "[%s]:" "%s:") $v.listenAddress -}}
+{{- $keys := dict
+  "http.listen" (print $listen $v.containerPorts.registry)
+  "http.public_url" (include "longshore.publicUrl" .)
+  "http.plain" (or $v.tls.allowPlain (eq (include "longshore.scheme" .) "http"))
+  "http.cluster_certificate" $v.tls.clusterCertificate
+  "metrics.listen" (print $listen $v.containerPorts.metrics)
+  "peer.listen" (print $listen $v.containerPorts.peer)
+  "peer.address" (include "longshore.peerAddress" .)
+  "storage.data" "/var/lib/longshore"
+  "raft.profile" $v.raftProfile
+  "bootstrap.mode" $v.bootstrap.mode
+-}}
+{{- $optional := dict
+  "region.location" $v.location
+  "storage.bucket" $v.bucket.url
+  "storage.bucket_endpoint" $v.bucket.endpoint
+  "storage.bucket_region" $v.bucket.region
+  "storage.bucket_account" $v.bucket.account
+  "dns.addresses" $v.dns.addresses
+  "bootstrap.witness" $v.bootstrap.witness
+-}}
+{{- if ne $v.bootstrap.mode "manual" -}}
+  {{- $_ := merge $keys (dict "bootstrap.region" (include "longshore.region" .) "bootstrap.peers" (include "longshore.otherPeers" .)) -}}
+{{- end -}}
+{{- if eq $v.bootstrap.mode "init" -}}
+  {{- $_ := merge $keys (dict "bootstrap.init_before" $v.bootstrap.initBefore "bootstrap.durability" $v.bootstrap.durability) -}}
+{{- end -}}
+{{- if $v.tls.secretName -}}
+  {{- $_ := merge $keys (dict "http.certificate" "/etc/longshore/tls/tls.crt" "http.key" "/etc/longshore/tls/tls.key") -}}
+{{- end -}}
+{{- if $v.dns.enabled -}}
+  {{- $_ := merge $optional (dict "dns.listen" (print $listen $v.containerPorts.dns) "dns.server_addresses" $v.dns.serverAddresses) -}}
+{{- end -}}
+{{- if or $v.backup.existingClaim $v.backup.bucket -}}
+  {{- $_ := merge $optional (dict
+    "backup.directory" (and $v.backup.existingClaim "/var/backups/longshore")
+    "backup.bucket" $v.backup.bucket
+    "backup.bucket_endpoint" $v.backup.endpoint
+    "backup.bucket_region" $v.backup.region
+    "backup.interval" $v.backup.interval
+    "backup.keep" $v.backup.keep
+  ) -}}
+{{- end -}}
+{{- if $v.tracing.endpoint -}}
+  {{- $_ := merge $keys (dict "tracing.endpoint" $v.tracing.endpoint "tracing.protocol" $v.tracing.protocol "tracing.sample_ratio" $v.tracing.sampleRatio) -}}
+{{- end -}}
+{{- range $key, $value := $optional }}{{ if $value }}{{ $_ := set $keys $key $value }}{{ end }}{{ end -}}
+{{- range $key, $secret := include "longshore.secretFiles" . | fromYaml -}}
+  {{- include "longshore.addKey" (list $keys $key (printf "/etc/longshore/%s/%s" $key $secret.key)) -}}
+{{- end -}}
+{{- range $section, $values := $v.config }}{{ range $name, $value := $values -}}
+  {{- if not (kindIs "invalid" $value) }}{{ include "longshore.addKey" (list $keys (print $section "." $name) $value) }}{{ end -}}
+{{- end }}{{ end -}}
+
+{{- /* The first two are for `kubectl exec … -- cluster-cli`. */ -}}
+- name: LONGSHORE_ENDPOINTS
+  value: {{ print "unix:" (get $keys "peer.socket" | default "/var/lib/longshore/admin.sock") | quote }}
+- name: LONGSHORE_HOME
+  value: /tmp/cluster-cli
+{{- range $key, $value := $keys }}
+- name: LONGSHORE_{{ $key | replace "." "_" | upper }}
+  {{- /* Kubernetes would expand $(NAME). */}}
+  value: {{ include "longshore.variableValue" $value | replace "$" "$$" | quote }}
+{{- end }}
+{{- with $v.extraEnv }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}

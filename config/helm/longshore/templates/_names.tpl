@@ -1,0 +1,75 @@
+{{/* At most 52 characters, because Kubernetes appends 11 for a label. The hash keeps shortened names distinct. */}}
+{{- define "longshore.fullname" -}}
+{{- $name := hasPrefix "longshore" .Release.Name | ternary .Release.Name (print "longshore-" .Release.Name) -}}
+{{- if or (gt (len $name) 52) (contains "." $name) -}}
+  {{- $name = printf "%s-%s" ($name | replace "." "-" | trunc 43) (sha256sum $name | trunc 8) -}}
+{{- end -}}
+{{- .Values.fullnameOverride | default $name -}}
+{{- end }}
+
+{{- define "longshore.region" -}}
+{{- .Values.region | default .Release.Name -}}
+{{- end }}
+
+{{- define "longshore.serviceAccount" -}}
+{{- .Values.serviceAccount.name | default (.Values.serviceAccount.create | ternary (include "longshore.fullname" .) "default") -}}
+{{- end }}
+
+{{- define "longshore.tokenSecret" -}}
+{{- .Values.bootstrap.tokenSecret.name | default (print (include "longshore.fullname" .) "-join") -}}
+{{- end }}
+
+{{- define "longshore.peerAddress" -}}
+{{- $host := printf "%s-peer.%s.svc.%s" (include "longshore.fullname" .) .Release.Namespace .Values.clusterDomain -}}
+{{- .Values.peerAddress | default (printf "%s:%d" $host (int .Values.peerService.port)) -}}
+{{- end }}
+
+{{/* bootstrap.peers, separated by commas, without this region under any name of its peer Service. */}}
+{{- define "longshore.otherPeers" -}}
+{{- $peers := without (.Values.bootstrap.peers | default list) .Values.peerAddress -}}
+{{- $host := include "longshore.fullname" . -}}
+{{- range list "-peer" (print "." .Release.Namespace) ".svc" (print "." .Values.clusterDomain) "." -}}
+  {{- $host = print $host . }}{{ $peers = without $peers (print $host ":" $.Values.peerService.port) -}}
+{{- end -}}
+{{- join "," $peers -}}
+{{- end }}
+
+{{/* The protocol of the registry port. */}}
+{{- define "longshore.scheme" -}}
+http{{ if or .Values.tls.secretName .Values.tls.clusterCertificate }}s{{ end }}
+{{- end }}
+
+{{- define "longshore.publicUrl" -}}
+{{- if .Values.publicUrl -}}
+  {{ .Values.publicUrl }}
+{{- else if .Values.ingress.enabled -}}
+  http{{ if .Values.ingress.tlsSecretName }}s{{ end }}://{{ first .Values.ingress.hosts }}
+{{- else -}}
+  {{ include "longshore.scheme" . }}://{{ include "longshore.fullname" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ .Values.service.port }}
+{{- end -}}
+{{- end }}
+
+{{/* Immutable in a StatefulSet, so it must not depend on a value or a version. */}}
+{{- define "longshore.selector" -}}
+app.kubernetes.io/name: longshore
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "longshore.labels" -}}
+{{ include "longshore.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | replace "+" "_" | trunc 63 | trimAll "-_." | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ printf "longshore-%s" .Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_." }}
+{{- end }}
+
+{{/* Takes (list ROOT SUFFIX SETTINGS), where SETTINGS may have labels and annotations. */}}
+{{- define "longshore.metadata" -}}
+{{- $root := index . 0 }}{{ $settings := index . 2 -}}
+metadata:
+  name: {{ print (include "longshore.fullname" $root) (index . 1) | quote }}
+  namespace: {{ $root.Release.Namespace | quote }}
+  labels: {{- merge (include "longshore.labels" $root | fromYaml) ($settings.labels | default dict) | toYaml | nindent 4 }}
+  {{- with $settings.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+{{- end }}

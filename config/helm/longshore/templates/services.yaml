@@ -1,0 +1,15 @@
+{{- /* Only clients depend on readiness. A node that joins, backfills or is cordoned must stay reachable for the rest. */ -}}
+{{ include "longshore.service" (dict "root" . "suffix" "" "settings" .Values.service "ports" (list (dict "name" "registry"))) }}
+---
+{{ include "longshore.service" (dict "root" . "suffix" "-peer" "settings" .Values.peerService "ports" (list (dict "name" "peer")) "includeNotReady" true) }}
+---
+{{- /* Metrics have no authentication, so they never share a Service that can be exposed. */}}
+{{- $metrics := dict "type" "ClusterIP" "clusterIP" "None" "port" .Values.containerPorts.metrics "labels" (dict "app.kubernetes.io/component" "metrics") }}
+{{ include "longshore.service" (dict "root" . "suffix" "-metrics" "settings" $metrics "ports" (list (dict "name" "metrics")) "includeNotReady" true) }}
+{{- if .Values.dns.enabled }}
+---
+{{- /* By number: the pod lists this port once, because a client-side patch confuses container ports that share a number. */}}
+{{- $port := .Values.containerPorts.dns }}
+{{- $ports := list (dict "name" "dns-udp" "protocol" "UDP" "target" $port) (dict "name" "dns-tcp" "target" $port) }}
+{{ include "longshore.service" (dict "root" . "suffix" "-dns" "settings" .Values.dns.service "ports" $ports "includeNotReady" true) }}
+{{- end }}

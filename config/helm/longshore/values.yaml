@@ -1,0 +1,196 @@
+# One release is one region, with one pod. See docs/operating/kubernetes.md.
+
+# The region's name. Default: the release's name. It has no effect once the node is in a cluster.
+region: ""
+# Latitude and longitude, such as "48.86,2.35".
+location: ""
+# "wan" for round trips of 50 to 250 ms between the regions, "lan" for a few milliseconds. Use the same in every region.
+raftProfile: wan
+# The URL at which clients reach this region. Default: the first host of the Ingress, or else the client Service.
+publicUrl: ""
+# The host:port at which the other regions reach this one. Default: the peer Service, inside this Kubernetes cluster.
+peerAddress: ""
+
+image:
+  # Replace this with the repository to which you pushed the image.
+  repository: images.example.com/longshore
+  # Default: the chart's appVersion.
+  tag: ""
+  # "sha256:…". Takes precedence over the tag.
+  digest: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# How the node gets into a cluster. A member ignores these values.
+bootstrap:
+  # "manual" waits for cluster-cli, "init" creates the cluster (in one region only), and "join" joins it.
+  mode: manual
+  # The peer addresses of all regions. This region may be left out.
+  peers: []
+  # init: a UTC time at most 24 hours ahead, such as "2027-01-31T12:00:00Z". After it, the node never creates a cluster.
+  initBefore: ""
+  # init: the regions that must store a push: local, majority, all or a number.
+  durability: majority
+  # join: the node waits until this Secret exists. Default name: longshore-RELEASE-join.
+  tokenSecret: {name: "", key: token}
+  # join: vote, but store no blobs.
+  witness: false
+
+tls:
+  # A Secret of type kubernetes.io/tls. A renewed certificate needs no restart.
+  secretName: ""
+  # Serve the certificate of `cluster-cli cert set` instead.
+  clusterCertificate: false
+  # Accept plain HTTP although there is a certificate, or although the registry is exposed outside Kubernetes.
+  allowPlain: false
+
+# The key that encrypts the cluster's keys on the volume.
+sealKeySecret: {name: "", key: key}
+
+# The volume for metadata and, without a bucket, blobs. An upgrade keeps the settings of the first installation.
+persistence:
+  size: 100Gi
+  # Default: the default StorageClass. "-" selects a volume without a class.
+  storageClass: ""
+  accessMode: ReadWriteOnce
+  # Use this PersistentVolumeClaim instead of creating one.
+  existingClaim: ""
+
+bucket:
+  # Store blobs under this s3://, gs:// or az:// URL. Give each region its own prefix.
+  url: ""
+  endpoint: ""
+  region: ""
+  # The Azure storage account.
+  account: ""
+  # A credentials file. For workload identity, leave the name empty and set serviceAccount.annotations.
+  credentialsSecret: {name: "", key: credentials}
+
+# Scheduled backups of the metadata. Set one destination to turn them on.
+backup:
+  # A PersistentVolumeClaim other than the node's.
+  existingClaim: ""
+  # Or an s3://, gs:// or az:// URL, with its own settings.
+  bucket: ""
+  endpoint: ""
+  region: ""
+  credentialsSecret: {name: "", key: credentials}
+  # With this key, a backup also holds the cluster's keys, encrypted.
+  keySecret: {name: "", key: key}
+  interval: 6h
+  keep: 28
+
+tracing:
+  # The URL of an OTLP receiver. Default: no tracing.
+  endpoint: ""
+  # "grpc" or "http/protobuf".
+  protocol: grpc
+  sampleRatio: 0.01
+
+# Any other configuration key, by section: {log: {format: json}, http: {trusted_proxies: [10.0.0.0/8]}}
+config: {}
+# Keys that name a file, with the Secret that holds it: {storage: {bucket_ca_file: {name: minio-ca, key: ca.crt}}}
+configSecrets: {}
+
+# The Service for registry clients. Every Service also takes labels, nodePort, externalTrafficPolicy, loadBalancerIP,
+# loadBalancerClass, loadBalancerSourceRanges and ipFamilyPolicy.
+service:
+  type: ClusterIP
+  port: 5000
+  annotations: {}
+
+# The Service for other regions and cluster-cli.
+peerService:
+  type: ClusterIP
+  port: 7000
+  annotations: {}
+
+ingress:
+  enabled: false
+  className: ""
+  annotations: {}
+  # This region's own name first.
+  hosts: []
+  tlsSecretName: ""
+
+# The built-in GeoDNS server.
+dns:
+  enabled: false
+  # The IP addresses at which clients reach this region's registry.
+  addresses: []
+  # The IP addresses at which resolvers reach the DNS Service.
+  serverAddresses: []
+  service:
+    type: LoadBalancer
+    port: 53
+    # GeoDNS and its rate limit need the resolver's address.
+    externalTrafficPolicy: Local
+    annotations: {}
+
+# Needs the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  # The same in all regions of a cluster, and different for each cluster.
+  job: longshore
+  interval: 15s
+  labels: {}
+
+podDisruptionBudget:
+  enabled: true
+  # "region" covers this release's pod. "namespace" covers every Longshore pod in the namespace, so that drains take one
+  # region at a time: set it in one release, and disable the budget in the others.
+  scope: region
+  maxUnavailable: 1
+
+serviceAccount:
+  create: true
+  name: ""
+  annotations: {}
+
+maintenance:
+  # Stop the node.
+  enabled: false
+  # Run longshore-node once with these arguments, in a Job that has the node's volume and configuration: [compact]
+  args: []
+
+# Use "::" in an IPv6 or dual-stack cluster.
+listenAddress: 0.0.0.0
+containerPorts: {registry: 5000, peer: 7000, metrics: 5100, dns: 5353}
+clusterDomain: cluster.local
+# Default: longshore-RELEASE. A new name means a new, empty volume.
+fullnameOverride: ""
+
+resources:
+  requests: {cpu: 250m, memory: 512Mi}
+# A start may have to check or migrate the metadata.
+startupProbe: {periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 900}
+livenessProbe: {periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
+readinessProbe: {periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 2}
+terminationGracePeriodSeconds: 100
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  # Otherwise the kubelet changes the mode of every blob at every start.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
+podLabels: {}
+podAnnotations: {}
+priorityClassName: ""
+nodeSelector: {}
+tolerations: []
+topologySpreadConstraints: []
+# Default: prefer a machine without another region.
+affinity: {}
+extraArgs: []
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []
