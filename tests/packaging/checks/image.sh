@@ -1,0 +1,31 @@
+# shellcheck shell=bash
+# Runs the image in a chroot, with the user, environment and entrypoint of its configuration.
+. tests/packaging/lib.sh
+
+umoci unpack --image "$OUT/image:$(release_version)" "$SCRATCH/bundle"
+root=$SCRATCH/bundle/rootfs
+setting() { skopeo inspect --config "oci:$OUT/image" | jq -r ".config.$1"; }
+
+[ "$(find "$root" ! -type d -perm /111 -printf '%f\n' | sort | xargs)" = 'cluster-cli longshore-node' ]
+passed "the image has no shell or other program"
+
+diff <(sort -u "$root/etc/ssl/certs/ca-certificates.crt") <(sort -u /usr/share/ca-certificates/mozilla/*)
+passed "the image has the public CA roots and no others"
+
+mount --bind "$root" "$root"
+mount --bind "$root/var/lib/longshore" "$root/var/lib/longshore"
+mount -o remount,bind,ro "$root"
+mapfile -t environment < <(setting 'Env[]')
+inside=(env -i "${environment[@]}" "$(command -v chroot)" "--userspec=$(setting User)" "$root")
+"${inside[@]}" "$(setting 'Entrypoint[]')" &
+node=$!
+initialise "${inside[@]}" cluster-cli
+grep -P '^Uid:\t65532\t' "/proc/$node/status"
+push_image 5000
+pull_image 5000
+passed "the image serves a push and a pull as user 65532, with a read-only root"
+
+mount -o remount,bind,rw "$root"
+echo '127.0.0.1 paris.example.com' >"$root/etc/hosts"
+"${inside[@]}" cluster-cli status --endpoint paris.example.com:7000
+passed "host names resolve without shared libraries"
