@@ -68,6 +68,7 @@ pub use settings::Settings;
 use body::RequestBody;
 pub(crate) use body::{BodyObserver, ObservedBody};
 use endpoint::Endpoint;
+pub(crate) use endpoint::route_template;
 use error::{ApiError, Code, HttpResult};
 pub(crate) use error::{Overload, RETRY_AFTER_S};
 use fair_share::Holder;

@@ -21,6 +21,28 @@ pub(super) enum AccountResource {
     Robot(String),
 }
 
+/// The path with placeholders for its variable parts, or `None` if it names no endpoint.
+pub(crate) fn route_template(path: &str) -> Option<&'static str> {
+    Some(match Endpoint::parse(path)? {
+        Endpoint::Registry(path) => match path.resource {
+            Resource::Base => "/v2/",
+            Resource::BaseWithoutSlash => "/v2",
+            Resource::Catalog => "/v2/_catalog",
+            Resource::Tags => "/v2/{name}/tags/list",
+            Resource::Manifest(_) => "/v2/{name}/manifests/{reference}",
+            Resource::Blob(_) => "/v2/{name}/blobs/{digest}",
+            Resource::Uploads => "/v2/{name}/blobs/uploads/",
+            Resource::Upload(_) => "/v2/{name}/blobs/uploads/{id}",
+            Resource::Referrers(_) => "/v2/{name}/referrers/{digest}",
+        },
+        Endpoint::Events => "/v2/_events",
+        Endpoint::Token => "/token",
+        Endpoint::Account(AccountResource::Overview) => "/account",
+        Endpoint::Account(AccountResource::Grants) => "/account/grants",
+        Endpoint::Account(AccountResource::Robot(_)) => "/account/robots/{name}",
+    })
+}
+
 impl Endpoint {
     /// Fails with 404 for an unknown path, and 405 for an unsupported method.
     pub(super) fn resolve(method: &Method, path: &str) -> Result<Endpoint, ApiError> {

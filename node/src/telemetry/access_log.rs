@@ -7,6 +7,7 @@ use axum::extract::Request;
 use http::header;
 use prometheus_client::metrics::counter::Counter;
 use runtime::clock::{self, Instant};
+use runtime::trace::{self, SpanContext};
 
 use crate::http::{AuthenticatedName, BodyObserver, RequestSource, redacted_path};
 
@@ -22,6 +23,7 @@ pub(super) struct AccessLogEntry {
     path: String,
     agent: String,
     received: Arc<AtomicU64>,
+    trace_id: Option<String>,
 }
 
 impl AccessLogEntry {
@@ -38,11 +40,12 @@ impl AccessLogEntry {
             path: redacted_path(request.uri()),
             agent: agent.unwrap_or_default().chars().take(FIELD_CHARS_MAX).collect(),
             received,
+            trace_id: trace::current().map(SpanContext::trace_id_hex),
         }
     }
 
     pub(super) fn write(&self, status: u16, bytes: u64, is_complete: bool) {
-        let AccessLogEntry { started, source, user, method, path, agent, received } = self;
+        let AccessLogEntry { started, source, user, method, path, agent, received, trace_id } = self;
         let (client, request_id) = source.as_ref().map(|source| (source.address, source.id.as_str())).unzip();
         let client = client.map(tracing::field::display);
         let (received_bytes, elapsed_ms) = (received.load(Ordering::Relaxed), clock::elapsed_ms(*started));
@@ -50,7 +53,7 @@ impl AccessLogEntry {
         tracing::info!(
             target: super::logs::ACCESS_TARGET,
             client, user = user.name(), request_id, method, path, status, bytes, received_bytes, elapsed_ms, agent,
-            "{outcome}"
+            trace_id, "{outcome}"
         );
     }
 }

@@ -67,6 +67,10 @@ impl Logs {
         self.identity.get_or_init(|| (region.to_owned(), node));
     }
 
+    pub(super) fn identity(&self) -> Option<&(String, u64)> {
+        self.identity.get()
+    }
+
     pub(super) fn is_access_log_enabled(&self) -> bool {
         self.access.load(Ordering::Relaxed)
     }
@@ -88,6 +92,7 @@ fn filter(level: &str) -> EnvFilter {
 fn request_fields(event: &Event<'_>) -> Vec<(&'static str, String)> {
     let Some(Request { id, details }) = correlation::request() else { return Vec::new() };
     let mut fields = vec![("request_id", id.to_string())];
+    fields.extend(runtime::trace::current().map(|span| ("trace_id", span.trace_id_hex())));
     fields.extend(
         details.into_iter().flat_map(|details| [("method", details.method().to_owned()), ("path", details.path())]),
     );

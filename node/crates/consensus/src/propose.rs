@@ -9,6 +9,7 @@ use domain::injected::{Bug, is_active};
 use domain::{NodeId, Revision, limits};
 use openraft::errors::{ClientWriteError, RaftError};
 use runtime::clock::{self, Instant};
+use runtime::trace::{Span, SpanKind};
 use runtime::{DurationHistogram, correlation, random};
 use state::command::{Command, Proposal, ProposalSource};
 use state::outcome::{Outcome, Refusal};
@@ -200,7 +201,9 @@ impl Proposer {
         }
         let bytes = u32::try_from(proposal.len()).unwrap_or(u32::MAX);
         let Ok(_permit) = self.leader_budget.try_acquire_many(bytes) else { return ProposeAttempt::Busy };
-        match self.member.raft.client_write(EntryData(proposal)).await {
+        let write = self.member.raft.client_write(EntryData(proposal));
+        let span = Span::child("raft commit", SpanKind::Internal);
+        match span.run(write, |result| result.is_err().then_some("not_leader")).await {
             Ok(written) => match written.data {
                 ApplyResponse::Applied(revision, outcome) => {
                     ProposeAttempt::Applied { index: Revision(written.log_id.index), revision, outcome }
@@ -239,6 +242,14 @@ impl Proposer {
         };
         // After a leader change, the next attempt goes to the new leader with the same request id.
         let cancel = async { drop(tokio::time::timeout(timeout, leader_lost).await) };
-        forward::propose(&self.member.peers, leader, proposal, cancel).await
+        let mut span = Span::child("forward proposal", SpanKind::Client);
+        span.set_number("longshore.peer.node", leader.0);
+        span.run(forward::propose(&self.member.peers, leader, proposal, cancel), |attempt| match attempt {
+            ProposeAttempt::Applied { .. } => None,
+            ProposeAttempt::NotLeader(_) => Some("not_leader"),
+            ProposeAttempt::Busy => Some("busy"),
+            ProposeAttempt::Unknown => Some("outcome_unknown"),
+        })
+        .await
     }
 }

@@ -13,6 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use runtime::clock::{self, Instant};
+use runtime::trace::{self, Span, SpanContext, SpanKind};
 use state::view::{Freshness, View};
 use tokio::sync::{mpsc, oneshot};
 
@@ -31,7 +32,10 @@ const ROUND_PAUSE: Duration = Duration::from_millis(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 
 /// Delivers a read index to one reader. The round must start after the reader's request.
-pub(crate) type Waiter = oneshot::Sender<Result<Revision, String>>;
+pub(crate) struct Waiter {
+    reply: oneshot::Sender<Result<Revision, String>>,
+    span: Option<SpanContext>,
+}
 
 /// Serves views of the state at a requested consistency. Cheap to clone.
 #[derive(Clone)]
@@ -187,8 +191,10 @@ impl Reader {
         {
             return Ok(());
         }
+        let span = Span::child("raft read index", SpanKind::Internal);
         // Box the large slow-path future, to keep the future of every other read small.
-        Box::pin(self.confirm_with_retries(timeout, fail_fast)).await
+        let confirming = Box::pin(self.confirm_with_retries(timeout, fail_fast));
+        span.run(confirming, |result| result.is_err().then_some("unavailable")).await
     }
 
     async fn confirm_with_retries(&self, timeout: Duration, fail_fast: bool) -> Result<(), ReadError> {
@@ -212,7 +218,8 @@ impl Reader {
             Some(index) => index,
             None => {
                 let (sender, receiver) = oneshot::channel();
-                self.waiters.send(sender).await.map_err(|_| "this node is stopping".to_owned())?;
+                let waiter = Waiter { reply: sender, span: trace::current() };
+                self.waiters.send(waiter).await.map_err(|_| "this node is stopping".to_owned())?;
                 receiver.await.map_err(|_| "this node is stopping".to_owned())??
             }
         };
@@ -252,11 +259,13 @@ impl Reader {
     async fn run_round(&self, waiters: Vec<Waiter>) -> Duration {
         let started = clock::now();
         let timeout = self.member.timing.read_wait;
-        let round = tokio::time::timeout(timeout, self.fetch_read_index()).await;
+        // One call serves all waiters, so it appears in the first trace only.
+        let span = waiters.iter().find_map(|waiter| waiter.span);
+        let round = tokio::time::timeout(timeout, trace::scope(span, self.fetch_read_index())).await;
         let round = round.unwrap_or_else(|_| Err(self.member.quorum.loss_reason()));
         for waiter in waiters {
             // The reader may have been cancelled.
-            drop(waiter.send(round.clone()));
+            drop(waiter.reply.send(round.clone()));
         }
         started.elapsed()
     }

@@ -8,8 +8,10 @@ use runtime::clock::{self, Instant};
 use crate::model::config::Config;
 
 pub(crate) mod cluster;
+mod traces;
 
 use cluster::Cluster;
+use traces::BlobTraces;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -18,12 +20,13 @@ pub(crate) struct Context {
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) blobs: blobs::Handle,
     pub(crate) tasks: Tasks,
+    pub(crate) traces: Arc<BlobTraces>,
     started: Instant,
 }
 
 impl Context {
     pub(crate) fn new(config: Config, cluster: Arc<dyn Cluster>, blobs: blobs::Handle, tasks: Tasks) -> Self {
-        Context { config: Arc::new(config), cluster, blobs, tasks, started: clock::now() }
+        Context { config: Arc::new(config), cluster, blobs, tasks, traces: Arc::default(), started: clock::now() }
     }
 
     /// Monotonic milliseconds since the context was created.

@@ -14,6 +14,7 @@ use itertools::Itertools as _;
 use parking_lot::Mutex;
 use runtime::TaskKind;
 use runtime::clock::{self, Instant};
+use runtime::trace::{self, Span, SpanContext, SpanKind};
 use tokio::sync::{Notify, oneshot};
 use tracing::debug;
 
@@ -61,6 +62,7 @@ struct Wait {
     stall: StallDetector,
     /// `None` once the client has been sent a retryable error. The wait then only maintains the blobs' priority.
     done: Option<oneshot::Sender<DurabilityStatus>>,
+    span: Option<SpanContext>,
 }
 
 impl Wait {
@@ -131,6 +133,25 @@ impl DurabilityWaiter {
         respond_by: Instant,
         deadline: Instant,
     ) -> DurabilityStatus {
+        let mut span = Span::child("wait for durability", SpanKind::Internal);
+        span.set_number("longshore.blob.count", digests.len() as u64);
+        span.set_number("longshore.durability.regions", requirement.need.into());
+        span.add_links(digests.iter().filter_map(|digest| self.fetcher.context.traces.get(digest, Duration::ZERO)));
+        span.run(self.wait_for_replicas(digests, requirement, respond_by, deadline), |status| match status {
+            DurabilityStatus::Durable => None,
+            DurabilityStatus::Replicating => Some("timeout"),
+            DurabilityStatus::Stalled => Some("stalled"),
+        })
+        .await
+    }
+
+    async fn wait_for_replicas(
+        &self,
+        digests: &[Digest],
+        requirement: DurabilityRequirement,
+        respond_by: Instant,
+        deadline: Instant,
+    ) -> DurabilityStatus {
         // Fast path: most blobs are already durable.
         let pending = match self.shortfall(digests.to_vec(), &requirement).await {
             Some(shortfall) if shortfall.digests.is_empty() => return DurabilityStatus::Durable,
@@ -140,7 +161,14 @@ impl DurabilityWaiter {
         let limit = Duration::from_millis(self.fetcher.context.config.durability_stall_ms);
         let stall = StallDetector { limit, seen: (usize::MAX, 0, 0), since: clock::now() };
         let (done, outcome) = oneshot::channel();
-        self.incoming.lock().push(Wait { requirement, pending, respond_by, deadline, stall, done: Some(done) });
+        let (span, traces) = (trace::current(), &self.fetcher.context.traces);
+        if let Some(span) = span {
+            // The remaining fetches join this trace, unless the blob's upload has its own.
+            for digest in pending.iter().filter(|digest| traces.get(digest, Duration::ZERO).is_none()) {
+                traces.insert(*digest, span);
+            }
+        }
+        self.incoming.lock().push(Wait { requirement, pending, respond_by, deadline, stall, done: Some(done), span });
         self.wake.notify_one();
         outcome.await.unwrap_or(DurabilityStatus::Stalled)
     }
@@ -226,8 +254,9 @@ impl DurabilityWaiter {
         let pending = waits.iter().flat_map(|wait| &wait.pending);
         let requested = pending.unique().take(limits::REPORT_DIGESTS_MAX).copied().collect();
         let (fetcher, progress) = (self.fetcher.clone(), progress.clone());
+        let span = waits.iter().filter(|wait| wait.done.is_some()).find_map(|wait| wait.span);
         self.fetcher.context.tasks.spawn(TaskKind::Request, "urge", async move {
-            let latest = prioritize_everywhere(&fetcher, requested).await;
+            let latest = trace::scope(span, prioritize_everywhere(&fetcher, requested)).await;
             *progress.lock() = latest;
         });
     }

@@ -225,6 +225,13 @@ impl Handle {
         self.services.eager.clone()
     }
 
+    /// Makes other regions' fetches of this blob part of the current trace, if there is one.
+    pub fn trace_replication(&self, digest: Digest) {
+        if let Some(span) = runtime::trace::current() {
+            self.services.context.traces.insert(digest, span);
+        }
+    }
+
     /// Reconciles this node's disk with the metadata in the background. With `confirm_loss`, any number of replicas
     /// found corrupt or missing within the next hour are marked lost and refetched.
     pub fn request_reconcile(&self, confirm_loss: bool) {

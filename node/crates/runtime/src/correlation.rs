@@ -8,7 +8,7 @@ use std::sync::Arc;
 use domain::CorrelationId;
 use tokio_util::either::Either;
 
-use crate::random;
+use crate::{random, trace};
 
 /// Request details that are only computed when a line is logged.
 pub trait RequestDetails: Send + Sync {
@@ -54,9 +54,10 @@ pub fn scope<F: Future>(request: impl Into<Request>, work: F) -> impl Future<Out
     CURRENT.scope(request.into(), work)
 }
 
-/// Attaches the current request to a future that runs elsewhere: in another task, or in a response body after the
-/// handler has returned.
+/// Attaches the current request and span to a future that runs elsewhere: in another task, or in a response body after
+/// the handler has returned.
 pub fn propagate<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    let work = trace::scope(trace::current(), work);
     match request() {
         Some(request) => Either::Left(CURRENT.scope(request, work)),
         None => Either::Right(work),

@@ -6,6 +6,7 @@
 //! ```text
 //! tasks                   spawning, supervision and graceful shutdown
 //! correlation             the request id of the current task
+//! trace                   the spans of sampled requests
 //! backoff, threads        retry delays; thread pools with stall detection
 //! histogram               latency histograms
 //! clock, random           time; secure random bytes and ids
@@ -21,6 +22,7 @@ pub mod random;
 pub mod simulated;
 pub mod tasks;
 pub mod threads;
+pub mod trace;
 
 pub use backoff::Backoff;
 pub use histogram::DurationHistogram;

@@ -2,6 +2,7 @@
 
 use domain::{RepositoryName, Revision};
 use runtime::clock::Instant;
+use runtime::trace::{Span, SpanKind};
 use state::command::{Command, StoreClaim};
 use state::view;
 
@@ -20,7 +21,15 @@ impl Writes {
     /// Forwards it to the leader, and retries across leader changes under one request id. Returns `Unknown` if the
     /// outcome is still open after 30 s.
     pub async fn propose(&self, origin: Origin, command: Command) -> Result<AppliedProposal, ProposeError> {
-        self.proposer.propose(origin, command).await
+        let span = Span::child("raft propose", SpanKind::Internal);
+        span.run(self.proposer.propose(origin, command), |result| match result {
+            // A refusal is a decision, and the client's status code reports it.
+            Ok(_) | Err(ProposeError::Refused(_)) => None,
+            Err(ProposeError::Busy) => Some("busy"),
+            Err(ProposeError::Unknown) => Some("outcome_unknown"),
+            Err(ProposeError::Unavailable { .. }) => Some("unavailable"),
+        })
+        .await
     }
 
     /// This node's claim on its blob store, or `None` until its `OpenStore` command is applied locally.

@@ -22,6 +22,16 @@ pub(crate) struct Timing {
     pub(crate) windows: (u32, u32),
 }
 
+impl Profile {
+    /// The heartbeat interval, which is also the deadline of one Raft request.
+    pub fn heartbeat(self) -> Duration {
+        Duration::from_millis(match self {
+            Profile::Lan => 100,
+            Profile::Wan => 500,
+        })
+    }
+}
+
 impl Timing {
     /// The smallest `election_max` of any profile.
     pub(crate) const ELECTION_MAX_SHORTEST: Duration = Duration::from_millis(800);
@@ -30,7 +40,7 @@ impl Timing {
         let ms = Duration::from_millis;
         let mut timing = match config.profile {
             Profile::Lan => Timing {
-                heartbeat: ms(100),
+                heartbeat: config.profile.heartbeat(),
                 election_min: ms(400),
                 election_max: Timing::ELECTION_MAX_SHORTEST,
                 stall_timeout: ms(3_000),
@@ -39,7 +49,7 @@ impl Timing {
                 windows: (4 << 20, 8 << 20),
             },
             Profile::Wan => Timing {
-                heartbeat: ms(500),
+                heartbeat: config.profile.heartbeat(),
                 election_min: ms(2_000),
                 election_max: ms(4_000),
                 stall_timeout: ms(8_000),

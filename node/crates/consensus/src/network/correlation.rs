@@ -1,6 +1,7 @@
-//! Propagates a client's request id to peers, so that it appears in their logs too.
+//! Propagates a client's request id and trace context to peers, for their logs and spans.
 
 use runtime::correlation;
+use runtime::trace::{self, SpanContext};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -13,7 +14,7 @@ const REQUEST_ID: &str = "x-request-id";
 /// A channel that propagates the current request id.
 pub type CorrelatedChannel = InterceptedService<Channel, RequestIdInterceptor>;
 
-/// Adds the current request id, if any, to outgoing calls.
+/// Adds the current request id and trace context, if any, to outgoing calls.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RequestIdInterceptor;
 
@@ -25,14 +26,17 @@ impl RequestIdInterceptor {
 
 impl Interceptor for RequestIdInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        add_request_id(request.metadata_mut());
+        add_request_context(request.metadata_mut());
         Ok(request)
     }
 }
 
-pub(super) fn add_request_id(metadata: &mut MetadataMap) {
+pub(super) fn add_request_context(metadata: &mut MetadataMap) {
     if let Some(value) = correlation::current().and_then(|id| AsciiMetadataValue::try_from(id.as_str()).ok()) {
         metadata.insert(REQUEST_ID, value);
+    }
+    if let Some(value) = trace::current().and_then(|span| AsciiMetadataValue::try_from(span.to_string()).ok()) {
+        metadata.insert(SpanContext::HEADER, value);
     }
 }
 

@@ -236,14 +236,14 @@ impl Peers {
     }
 }
 
-/// Adds the cluster header and the request id.
+/// Adds the cluster header, the request id and the trace context.
 #[derive(Clone)]
 pub(crate) struct ClusterHeader(AsciiMetadataValue);
 
 impl Interceptor for ClusterHeader {
     fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
         request.metadata_mut().insert(CLUSTER_HEADER, self.0.clone());
-        correlation::add_request_id(request.metadata_mut());
+        correlation::add_request_context(request.metadata_mut());
         Ok(request)
     }
 }

@@ -47,7 +47,7 @@ async fn lagging_region_delays_only_first_pull() {
     let successful_round = async {
         loop {
             let (sender, receiver) = oneshot::channel();
-            reader.waiters.send(sender).await.expect("rounds run");
+            reader.waiters.send(super::Waiter { reply: sender, span: None }).await.expect("rounds run");
             if let Ok(index) = receiver.await.expect("answered") {
                 break index;
             }

@@ -302,6 +302,7 @@ impl LocalSessions {
         let CommittedBlob { digest, size, root, copy: replica } = committed;
         let is_repair = self.metadata.reads.format_level() >= state::SAFEGUARDS_LEVEL
             && self.replication.is_last_replica_corrupt(digest).await;
+        self.replication.trace_replication(digest);
         let command = Command::RecordBlob { repository, digest, size, root, claim, replica, is_repair };
         match self.metadata.writes.propose(Origin::new(actor), command).await {
             Ok(applied) => {

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use proto::sessions::sessions_client::SessionsClient;
 use proto::sessions::{BodyPart, Broken, End, SessionReply, body_part};
 use runtime::clock::{self, Instant};
+use runtime::trace::{Span, SpanKind};
 use tokio::sync::oneshot;
 use tonic::{Response, Status, Streaming};
 
@@ -80,11 +81,18 @@ impl RemoteSessions {
         }
     }
 
+    fn span(&self) -> Span {
+        let mut span = Span::child("forward upload", SpanKind::Client);
+        span.set_text("longshore.peer.region", &self.owner);
+        span
+    }
+
     /// Makes a unary call. A timeout or transport error means that the owner is unreachable.
     async fn call_unary(
         &self,
         call: impl Future<Output = tonic::Result<Response<SessionReply>>> + Send,
     ) -> Result<SessionResponse, Error> {
+        let call = self.span().run(call, |result| result.is_err().then_some("unreachable"));
         match tokio::time::timeout(self.wait_max, call).await {
             Ok(Ok(response)) => decode_reply(response.into_inner()),
             Ok(Err(status)) => {
@@ -103,6 +111,7 @@ impl RemoteSessions {
         progress: &SendProgress,
     ) -> Result<SessionResponse, Error> {
         let response = async { await_reply(call.await?.into_inner(), body_requested).await };
+        let response = self.span().run(response, |result| result.is_err().then_some("unreachable"));
         tokio::select! {
             result = response => match result {
                 Ok(reply) => decode_reply(reply),

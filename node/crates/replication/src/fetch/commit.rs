@@ -7,6 +7,7 @@ use std::time::Duration;
 use blobs::handle::{CommittedBlob, Ingest, Pin};
 use bytes::Bytes;
 use domain::{ReplicaId, Revision};
+use runtime::trace::Span;
 use state::command::ReplicaRef;
 use tracing::{debug, warn};
 
@@ -92,6 +93,7 @@ pub(super) async fn store_staged(
 /// Publishes the outcome. The fetch stays registered until the report of its replica has completed.
 pub(super) async fn finish_fetch(fetcher: &Fetcher, guard: &FetchGuard, result: Result<StoredReplica, FetchError>) {
     let fetch = &guard.fetch;
+    let _span = replication_span(fetcher, fetch, result.is_ok());
     match result {
         Ok(stored) => {
             let uncommitted = stored.is_some().then(|| fetcher.inflight.track_uncommitted());
@@ -120,6 +122,17 @@ pub(super) async fn finish_fetch(fetcher: &Fetcher, guard: &FetchGuard, result: 
         }
     }
     fetcher.wake.notify_one();
+}
+
+/// Adds the fetch to the trace of the blob's push, if a holder named one.
+fn replication_span(fetcher: &Fetcher, fetch: &InflightFetch, has_succeeded: bool) -> Option<Span> {
+    let push = fetcher.context.traces.get(&fetch.digest, fetch.age())?;
+    let mut span = Span::backdated("replicate blob", push, fetch.age());
+    fetch.describe(&mut span);
+    if !has_succeeded {
+        span.fail("fetch_failed");
+    }
+    Some(span)
 }
 
 async fn report_replica(fetcher: &Fetcher, fetch: &InflightFetch, stored: &CommittedBlob, pin: Pin) {

@@ -12,6 +12,7 @@ use blobs::handle::StagedReader;
 use domain::{Digest, ReplicaId};
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
+use runtime::trace::{Span, SpanKind};
 use state::rows;
 use tokio::sync::watch;
 
@@ -79,6 +80,11 @@ impl InflightFetch {
 
     pub(crate) fn age(&self) -> Duration {
         self.started.elapsed()
+    }
+
+    pub(super) fn describe(&self, span: &mut Span) {
+        span.set_text("longshore.blob.digest", self.digest);
+        span.set_number("longshore.blob.size", self.blob.size);
     }
 
     /// Makes `written` bytes readable.
@@ -160,13 +166,15 @@ impl InflightFetch {
     /// Subscribes a client until the returned value is dropped.
     pub(crate) fn subscribe_client(self: &Arc<Self>) -> Subscription {
         self.clients.fetch_add(1, Ordering::Relaxed);
-        Subscription { state: self.state.subscribe(), fetch: self.clone(), is_client: true }
+        let mut span = Span::child("fetch-through", SpanKind::Internal);
+        self.describe(&mut span);
+        Subscription { state: self.state.subscribe(), fetch: self.clone(), is_client: true, span: Some(span) }
     }
 
     /// Subscribes a peer. Unlike a client, a peer neither makes the fetch urgent nor keeps an unwanted fetch running.
     pub(crate) fn subscribe_relay(self: &Arc<Self>) -> Subscription {
         self.relays.fetch_add(1, Ordering::Relaxed);
-        Subscription { state: self.state.subscribe(), fetch: self.clone(), is_client: false }
+        Subscription { state: self.state.subscribe(), fetch: self.clone(), is_client: false, span: None }
     }
 }
 
@@ -175,10 +183,16 @@ pub(crate) struct Subscription {
     pub(crate) state: watch::Receiver<FetchState>,
     fetch: Arc<InflightFetch>,
     is_client: bool,
+    span: Option<Span>,
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
+        if let Some(span) = &mut self.span
+            && matches!(self.state.borrow().outcome, Some(FetchOutcome::Failed(_)))
+        {
+            span.fail("fetch_failed");
+        }
         let counter = if self.is_client { &self.fetch.clients } else { &self.fetch.relays };
         if counter.fetch_sub(1, Ordering::Relaxed) == 1 {
             self.fetch.close_reader();

@@ -81,7 +81,9 @@ pub(crate) async fn read(
     let first_byte_timeout = Duration::from_millis(context.config.first_byte_ms_max);
     let mut client = client(context, node, class)?;
     let opening = async {
-        let mut stream = client.read(wire::ReadRequest::from(request)).await?.into_inner();
+        let response = client.read(wire::ReadRequest::from(request)).await?;
+        context.traces.extract(&[request.digest], &response);
+        let mut stream = response.into_inner();
         Ok((stream.message().await?, stream))
     };
     let (first, stream) = within(first_byte_timeout, "first message", opening).await?;
@@ -153,6 +155,7 @@ pub(crate) async fn read_many(context: &Context, node: NodeId, digests: &[Digest
     let request = wire::ReadManyRequest { digests: digests.iter().map(digest_to_wire).collect() };
     let mut client = client(context, node, ChannelClass::Bulk)?;
     let reply = within(first_byte_timeout, "first message", client.read_many(request)).await?;
+    context.traces.extract(digests, &reply);
     Ok(RemoteBatch { stream: reply.into_inner(), limit: Duration::from_millis(context.config.progress_ms_max) })
 }
 

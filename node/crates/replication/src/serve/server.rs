@@ -86,7 +86,8 @@ impl Server {
         if request.end > relay.size {
             return Err(Status::out_of_range(format!("blob has {} bytes", relay.size)));
         }
-        Ok(self.respond("relay blob", slot, |queue| relay.send_range(self.shared.clone(), request, queue)))
+        let response = self.respond("relay blob", slot, |queue| relay.send_range(self.shared.clone(), request, queue));
+        Ok(self.shared.context.traces.inject(&[request.digest], response))
     }
 
     /// Opens a replica, or its replacement if it was just replaced.
@@ -220,7 +221,9 @@ impl Blobs for Server {
             drop(self.shared.health.repair(stored, failure.clone()));
             read_error_status(&failure)
         })?;
-        Ok(self.respond("serve blob", slot, |queue| send_replica(self.shared.clone(), stored, hashes, bytes, queue)))
+        let response =
+            self.respond("serve blob", slot, |queue| send_replica(self.shared.clone(), stored, hashes, bytes, queue));
+        Ok(self.shared.context.traces.inject(&[request.digest], response))
     }
 
     async fn read_many(
@@ -232,6 +235,7 @@ impl Blobs for Server {
         let slot = self.acquire_slot()?;
         let server = Server { shared: self.shared.clone() };
         let (queue, replies) = mpsc::channel(QUEUE_MESSAGES);
+        let response = self.shared.context.traces.inject(&digests, Response::new(ReceiverStream::new(replies)));
         self.shared.context.tasks.spawn(TaskKind::Transfer, "serve small blobs", async move {
             for digest in digests {
                 let small = tokio::select! {
@@ -244,7 +248,7 @@ impl Blobs for Server {
             }
             drop(slot);
         });
-        Ok(Response::new(ReceiverStream::new(replies)))
+        Ok(response)
     }
 
     async fn urge(&self, request: Request<wire::UrgeRequest>) -> Result<Response<wire::UrgeReply>, Status> {
