@@ -32,7 +32,7 @@ Exit codes: 0 success, 1 failure, 2 usage error, 3 try again later, 4 refused to
 
 /// Manage a Longshore cluster, a geo-replicated container registry.
 #[derive(Debug, Parser)]
-#[command(name = "cluster-cli", version, after_help = EXAMPLES, arg_required_else_help = true)]
+#[command(name = "cluster-cli", version = version::summary(), after_help = EXAMPLES, arg_required_else_help = true)]
 pub(crate) struct Arguments {
     /// Allow unencrypted, unauthenticated connections to remote nodes (for clusters without mTLS)
     #[arg(long, global = true, env = "LONGSHORE_INSECURE", value_parser = clap::builder::FalseyValueParser::new())]
@@ -65,7 +65,7 @@ fn try_parse(mut command: Command, words: impl Iterator<Item = OsString>) -> Res
 }
 
 /// Builds the complete command line. `saved_endpoints` replaces the default of `--endpoint` unless it is empty.
-fn definition(saved_endpoints: &'static str) -> Command {
+pub(crate) fn definition(saved_endpoints: &'static str) -> Command {
     let shared = Output::augment_args(Endpoints::augment_args(Command::new("")));
     // Only a command that uses an option reads its environment variable and its default.
     let globals: Vec<Arg> =

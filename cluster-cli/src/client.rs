@@ -1,6 +1,7 @@
 //! Client for the gRPC admin API: failover between endpoints, deadlines and error conversion.
 
 pub(crate) mod connect;
+pub(crate) mod fan_out;
 pub(crate) mod membership;
 pub(crate) mod operators;
 pub(crate) mod wire;

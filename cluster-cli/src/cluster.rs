@@ -115,6 +115,9 @@ pub(crate) struct Node {
     pub(crate) region: String,
     pub(crate) cluster: String,
     pub(crate) version: String,
+    /// The program's source commit, and the highest format level that it supports. Older nodes send neither.
+    pub(crate) commit: Option<String>,
+    pub(crate) format_level_max: Option<u32>,
     pub(crate) process_id: u64,
     pub(crate) uptime_ms: u64,
     pub(crate) registry_url: String,

@@ -6,8 +6,10 @@ mod backup;
 mod bench;
 mod cert;
 mod cordon;
+mod debug;
 mod dev;
 mod dns;
+mod doctor;
 mod events;
 mod gc;
 mod grant;
@@ -17,6 +19,7 @@ mod init;
 mod join;
 mod leave;
 mod login;
+mod manual;
 mod node;
 mod operator;
 mod pause;
@@ -53,6 +56,8 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("TLS and DNS", &["cert", "dns"]),
     ("Maintenance", &["cordon", "uncordon", "pause", "resume", "transfer-leader", "node"]),
     ("Backup and repair", &["backup", "verify", "sync", "recover", "recover-admin"]),
+    ("Diagnostics", &["doctor", "debug"]),
+    ("Shell integration", &["completions", "man"]),
 ];
 
 #[derive(Debug, Subcommand)]
@@ -161,9 +166,18 @@ pub(crate) enum CliCommand {
     /// Benchmark Longshore or any other OCI registry
     #[command(subcommand)]
     Bench(bench::args::BenchCommand),
+    /// Check the network, clocks, certificates, stores and DNS of a cluster or a new node
+    Doctor(doctor::Doctor),
+    /// Collect information for a bug report
+    #[command(subcommand)]
+    Debug(debug::DebugCommand),
+    /// Print a shell completion script
+    Completions(manual::Completions),
+    /// Write man pages to a directory
+    Man(manual::Man),
 }
 
-pub(crate) async fn run(command: CliCommand) -> Result<(), Failure> {
+pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) -> Result<(), Failure> {
     match command {
         CliCommand::Dev(options) => {
             // Commands meant for the dev cluster must not go to the cluster of an earlier login.
@@ -212,5 +226,9 @@ pub(crate) async fn run(command: CliCommand) -> Result<(), Failure> {
         CliCommand::Verify(options) => verify::verify(options).await,
         CliCommand::TransferLeader(options) => transfer_leader::transfer(options).await,
         CliCommand::Bench(bench) => bench::run(bench).await,
+        CliCommand::Doctor(options) => doctor::run(options).await,
+        CliCommand::Debug(command) => debug::run(command).await,
+        CliCommand::Completions(options) => manual::completions(options, definition()),
+        CliCommand::Man(options) => manual::man(options, definition()),
     }
 }

@@ -37,7 +37,7 @@ fn run() -> Result<(), Failure> {
         Failure::failed(format!("cannot start the async runtime: {error}"), "check the process limits with `ulimit -a`")
     })?;
     accept_insecure(arguments.insecure);
-    let result = runtime.block_on(commands::run(arguments.command));
+    let result = runtime.block_on(commands::run(arguments.command, || cli::definition("")));
     // Do not wait for a task that may still be blocked on stdin.
     runtime.shutdown_background();
     result

@@ -56,9 +56,19 @@ impl Certificate {
         self.0.files.is_none()
     }
 
+    /// The certificate being served, if one is installed.
+    pub(crate) fn current(&self) -> Option<CertificatePair> {
+        self.0.current.lock().clone()
+    }
+
     /// Expiry time in Unix seconds, or 0 if no certificate is installed.
     pub fn not_after(&self) -> i64 {
         self.0.current.lock().as_ref().map_or(0, CertificatePair::not_after)
+    }
+
+    /// Like [`Certificate::not_after`], for the certificate of the chain that expires first.
+    pub fn chain_not_after(&self) -> i64 {
+        self.0.current.lock().as_ref().map_or(0, CertificatePair::chain_not_after)
     }
 
     /// Whether a certificate is installed and within its validity period.

@@ -95,7 +95,7 @@ pub(crate) fn node_from_wire(response: NodeStatusResponse) -> Node {
         state_hash_index, store_open, disk_total_bytes, disk_free_bytes, disk_reserve_bytes, fetches,
         fetched_bytes, fetched_blobs, fetch_failures, copies_damaged, fetch_bytes_per_second,
         confirm_loss, scrub, last_log_term, last_log_index, impaired, links, remarks, quorum_lost_ms, keys_in_clear,
-        problems, warnings, next_retention_ms: _,
+        problems, warnings, next_retention_ms: _, commit, format_level_max, wall_ms: _,
     } = response;
     let problem = |Problem { code, message }| NodeProblem { code, message };
     let link = |WireLink { node, round_trip_us, bytes_per_second, bytes }| PeerLink {
@@ -113,6 +113,7 @@ pub(crate) fn node_from_wire(response: NodeStatusResponse) -> Node {
         fetch_bytes_per_second, confirm_loss, scrub: scrub_from_wire(scrub.unwrap_or_default()), last_log_term,
         last_log_index, impaired, links: links.into_iter().map(link).collect(), remarks, quorum_lost_ms, keys_in_clear,
         problems: problems.into_iter().map(problem).collect(), warnings: warnings.into_iter().map(problem).collect(),
+        commit: non_empty(commit), format_level_max: (format_level_max != 0).then_some(format_level_max),
     };
     node
 }

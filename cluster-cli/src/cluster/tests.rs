@@ -9,6 +9,8 @@ pub(crate) fn node(id: u64, region: &str) -> Node {
         region: region.to_owned(),
         cluster: "7f3a90".to_owned(),
         version: "0.1.0".to_owned(),
+        commit: Some("1a2b3c4".to_owned()),
+        format_level_max: Some(10),
         process_id: 41_206 + id,
         uptime_ms: 41 * 86_400_000,
         registry_url: format!("http://127.0.0.1:500{id}"),

@@ -10,11 +10,13 @@ use crate::cluster::{Node, short_cluster_id};
 use crate::failure::Failure;
 use crate::keys::ConfigDirectory;
 use crate::options::Output;
-use crate::output::{errln, outln, print_json};
+use crate::output::{errln, outln, print_json, shell_word};
 use crate::value_parsers::{coordinates, durability, host_port, region_name};
 
 /// The first peer address of `cluster-cli dev`, and a node's default `peer.listen`.
 const LOCAL_NODES: [&str; 2] = ["127.0.0.1:7001", "127.0.0.1:7000"];
+pub(super) const NODE_ADVICE: &str =
+    "add --node HOST:PORT unless the new node listens on 127.0.0.1:7000 or 0.0.0.0:7000";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
@@ -57,9 +59,13 @@ pub(crate) async fn init(options: Init) -> Result<(), Failure> {
     }
     let name = short_cluster_id(&new_node.cluster);
     outln!("cluster {name} initialized in {region} (node {} at {node}), durability {durability}", new_node.node);
+    let advertised = &new_node.peer_address;
     if new_node.insecure {
-        outln!("next: cluster-cli join {node} --node HOST:PORT --region NAME");
+        outln!("next, on the new machine: cluster-cli join {} --region region-2 --insecure", shell_word(advertised));
+        outln!("replace region-2 with a name of your choice; {NODE_ADVICE}");
     } else {
+        // Behind NAT, this machine may not reach its own advertised address.
+        let node = shell_word(&if node == *advertised { node } else { format!("{node},{advertised}") });
         outln!("your key is enrolled as owner {operator}; next: cluster-cli token create --join --endpoint {node}");
         if !open {
             outln!("login is required for registry clients; add a user: cluster-cli user add NAME --endpoint {node}");

@@ -4,13 +4,16 @@ use std::time::Duration;
 
 use clap::Args;
 use domain::limits::VOTERS_MAX;
-use domain::{Coordinates, RegionName, Token, TokenKind};
+use domain::{Coordinates, RegionName, Token};
 use proto::admin::{JoinRequest, JoinResponse};
+use tokio::time::Instant;
 
 use crate::client::wire::node_from_wire;
 use crate::client::{Client, Endpoints, call_uninitialized_node, membership};
 use crate::cluster::{Cluster, Node, Region, RegionState, short_cluster_id};
+use crate::commands::doctor;
 use crate::commands::init::{coordinates_to_wire, local_node, warn_if_keys_unencrypted};
+use crate::commands::token::JoinToken;
 use crate::failure::Failure;
 use crate::output::progress::Progress;
 use crate::output::{outln, units};
@@ -19,6 +22,8 @@ use crate::value_parsers::{coordinates, host_port, region_name};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait for an unreachable joining node. Long enough to cover a restart.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the new node may apply no metadata.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
@@ -39,9 +44,8 @@ pub(crate) struct Join {
     /// Name of the new node's region
     #[arg(long, value_name = "NAME", value_parser = region_name)]
     region: RegionName,
-    /// Join token. Required unless the cluster runs without mTLS
-    #[arg(long, value_name = "TOKEN", env = "LONGSHORE_TOKEN", hide_env_values = true, value_parser = join_token)]
-    token: Option<Token>,
+    #[command(flatten)]
+    token: JoinToken,
     /// Latitude and longitude of the region in degrees. Default: region.location in the node's configuration
     #[arg(long, alias = "place", value_name = "LAT,LON", value_parser = coordinates, allow_hyphen_values = true)]
     location: Option<Coordinates>,
@@ -60,14 +64,14 @@ pub(crate) struct Join {
     /// Watch a join in progress instead of starting one
     #[arg(long, conflicts_with = "no_wait")]
     attach: bool,
-}
-
-fn join_token(text: &str) -> Result<Token, String> {
-    Token::parse(TokenKind::Join, text).map_err(|error| error.to_string())
+    /// Do not run the checks of `cluster-cli doctor` first
+    #[arg(long, conflicts_with = "attach")]
+    skip_checks: bool,
 }
 
 pub(crate) async fn join(options: Join) -> Result<(), Failure> {
-    let Join { member, node, region, token, location, replace, yes, witness, no_wait, attach } = options;
+    let Join { member, node, region, token, location, replace, yes, witness, no_wait, attach, skip_checks } = options;
+    let token = token.read()?;
     let mut members = Endpoints::new(vec![member.clone()]).quiet();
     if let Some(old) = replace.filter(|_| !yes)
         // Skip this check if the status is unavailable. The cluster still validates the join.
@@ -78,9 +82,13 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
     }
     let mut new_node = None;
     if !attach {
+        let node = local_node(node).await;
+        if !skip_checks {
+            doctor::before_join(&node, doctor::join_request(&member, Some(&region), replace, token.as_ref())).await?;
+        }
         let request =
             JoinOptions { region: region.as_str(), coordinates: location, replace, witness, token: token.as_ref() };
-        let (joined, socket) = join_node(&local_node(node).await, &member, request).await?;
+        let (joined, socket) = join_node(&node, &member, request).await?;
         if token.is_some() && !socket.is_empty() {
             // The user may hold only a join token and no operator key, so poll the new node's local socket.
             members = Endpoints::new(vec![format!("unix:{socket}")]).quiet();
@@ -139,8 +147,12 @@ async fn watch_join(name: &str, member: &str, mut new_node: Option<u64>, members
     let progress = Progress::stdout();
     let mut previous_line = String::new();
     let mut unreachable_for = Duration::ZERO;
+    let mut metadata = MetadataWait { applied: 0, since: Instant::now() };
     loop {
         let cluster = members.cluster().await?;
+        if metadata.has_stalled(&cluster, name, Instant::now()) {
+            return Err(metadata_error(name, member));
+        }
         if cluster.regions.is_empty() {
             // The response came from the new node, which has no metadata yet.
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -191,6 +203,35 @@ async fn watch_join(name: &str, member: &str, mut new_node: Option<u64>, members
         previous_line = line;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Tracks when a joining node last applied metadata.
+struct MetadataWait {
+    applied: u64,
+    since: Instant,
+}
+
+impl MetadataWait {
+    fn has_stalled(&mut self, cluster: &Cluster, name: &str, now: Instant) -> bool {
+        // A node that is down, or that has caught up, is not waiting for metadata.
+        let applied = cluster.region(name).map_or(Some(cluster.revision), |region| {
+            region.node().filter(|_| region.state == RegionState::Joining).map(|node| node.applied)
+        });
+        if applied != Some(self.applied) {
+            *self = MetadataWait { applied: applied.unwrap_or(0), since: now };
+        }
+        now - self.since >= METADATA_TIMEOUT
+    }
+}
+
+fn metadata_error(name: &str, member: &str) -> Failure {
+    let message = format!("{name} was admitted, but has applied no metadata for {} s", METADATA_TIMEOUT.as_secs());
+    let hint = format!(
+        "run `cluster-cli doctor --endpoint {member}` as an operator to see whether the leader reaches the node; \
+         repeat this command to keep watching"
+    );
+    let detail = "the join continues in the background; a large snapshot can take longer to arrive";
+    Failure::unavailable(message, hint).with_details(vec![detail.to_owned()])
 }
 
 /// Returns an error if the region is being decommissioned or its node has been unreachable for too long.
@@ -308,6 +349,17 @@ mod tests {
         let error =
             stalled_join_error("127.0.0.1:7001", &region, Duration::ZERO).expect("a leaving region fails the join");
         assert!(error.exit == Exit::Failed && error.message.contains("tokyo"), "{error}");
+    }
+
+    #[test]
+    fn wait_for_metadata_ends_only_without_progress() {
+        let start = Instant::now();
+        let mut wait = MetadataWait { applied: 0, since: start };
+        let empty = |revision| Cluster { revision, regions: Vec::new(), ..cluster() };
+        assert!(!wait.has_stalled(&empty(0), "tokyo", start + POLL_INTERVAL));
+        assert!(wait.has_stalled(&empty(0), "tokyo", start + METADATA_TIMEOUT));
+        assert!(!wait.has_stalled(&empty(1), "tokyo", start + METADATA_TIMEOUT));
+        assert!((2..4).all(|round| !wait.has_stalled(&cluster(), "tokyo", start + METADATA_TIMEOUT * round)));
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub(crate) struct Status {
 
 /// The JSON output of `status`.
 #[derive(Serialize)]
-struct StatusOutput<'a> {
+pub(super) struct StatusOutput<'a> {
     #[serde(flatten)]
     cluster: &'a Cluster,
     problems: Vec<Problem>,
@@ -52,7 +52,7 @@ struct StatusOutput<'a> {
 }
 
 impl<'a> StatusOutput<'a> {
-    fn new(cluster: &'a Cluster) -> Self {
+    pub(super) fn new(cluster: &'a Cluster) -> Self {
         StatusOutput { cluster, problems: health_problems(cluster), warnings: warnings(cluster) }
     }
 }

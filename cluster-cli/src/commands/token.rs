@@ -1,5 +1,6 @@
 //! `token`: manages join tokens and operator enrollment tokens.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -9,13 +10,15 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::Serialize;
 use tls::token_id_from_secret;
 
+use super::init::NODE_ADVICE;
 use crate::client::operators::{OperatorOverview, PendingToken, operator_overview};
 use crate::client::wire::non_empty;
 use crate::client::{Client, Endpoints, WRITE};
 use crate::failure::Failure;
-use crate::options::{CommonArgs, Output};
-use crate::output::{errln, outln, print_json, table, units};
-use crate::value_parsers::{duration_ms, region_name};
+use crate::options::{CommonArgs, Output, read_text};
+use crate::output::private_file::PrivateFile;
+use crate::output::{errln, outln, print_json, shell_word, table, units};
+use crate::value_parsers::{duration_ms, host_port, region_name};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
@@ -45,6 +48,12 @@ pub(crate) struct TokenCreate {
     /// Time until the token expires
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration_ms)]
     ttl: u64,
+    /// Write the token to this file, with mode 0600, instead of printing it. Replaces the file atomically
+    #[arg(long, value_name = "FILE")]
+    output_file: Option<PathBuf>,
+    /// Peer address of the new node, to include in the printed join command
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    node: Option<String>,
     #[command(flatten)]
     endpoints: Endpoints,
     #[command(flatten)]
@@ -60,6 +69,33 @@ pub(crate) struct TokenRevoke {
     endpoints: Endpoints,
 }
 
+// The options that pass a join token. It is parsed after clap, whose errors would echo it.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct JoinToken {
+    /// Join token. Required to join, unless the cluster runs without mTLS
+    #[arg(long, value_name = "TOKEN", env = "LONGSHORE_TOKEN", hide_env_values = true)]
+    token: Option<String>,
+    /// Read the join token from this file. Takes precedence over --token
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+}
+
+impl JoinToken {
+    pub(crate) fn read(self) -> Result<Option<Token>, Failure> {
+        let hint = "create a token with `cluster-cli token create --join`";
+        let (text, source) = match (self.token_file, self.token) {
+            (Some(file), _) => {
+                let text = read_text(&file).map_err(|failure| Failure::usage(failure.message, hint))?;
+                (text, file.display().to_string())
+            }
+            (None, Some(text)) => (text, "--token".to_owned()),
+            (None, None) => return Ok(None),
+        };
+        let parsed = Token::parse(TokenKind::Join, text.trim());
+        parsed.map(Some).map_err(|error| Failure::usage(format!("invalid token in {source}: {error}"), hint))
+    }
+}
+
 pub(crate) async fn run(command: TokenCommand) -> Result<(), Failure> {
     match command {
         TokenCommand::Create(options) => create_token(options).await,
@@ -68,28 +104,52 @@ pub(crate) async fn run(command: TokenCommand) -> Result<(), Failure> {
     }
 }
 
-/// JSON output for a new join or enrollment token.
+/// JSON output for a new enrollment token.
 #[derive(Serialize)]
 pub(crate) struct TokenOutput {
     pub(crate) token: String,
     pub(crate) ttl_ms: u64,
 }
 
-async fn create_token(TokenCreate { join: _, region, ttl, endpoints, output }: TokenCreate) -> Result<(), Failure> {
+async fn create_token(options: TokenCreate) -> Result<(), Failure> {
+    let TokenCreate { join: _, region, ttl, output_file, node, endpoints, output } = options;
+    let file = output_file.as_deref().map(PrivateFile::prepare).transpose()?;
     let region = region.map(|region| region.to_string()).unwrap_or_default();
     let (token, member) = issue_token(&endpoints, None, &region, Duration::from_millis(ttl)).await?;
     let token = token.reveal();
+    file.map(|file| file.write(format!("{token}\n").as_bytes())).transpose()?;
+    let (field, value) = match &output_file {
+        Some(path) => ("token_file", path.display().to_string()),
+        None => ("token", token),
+    };
+    let name = if region.is_empty() { unused_region_name(endpoints).await } else { region.clone() };
+    let target = node.as_deref().map(|node| format!(" --node {}", shell_word(node))).unwrap_or_default();
+    let (member, flag) = (shell_word(&member), field.replace('_', "-"));
+    let next = format!("cluster-cli join {member}{target} --region {name} --{flag} {}", shell_word(&value));
     if output.json {
-        return print_json(&TokenOutput { token, ttl_ms: ttl });
+        return print_json(&serde_json::json!({ field: value, "ttl_ms": ttl, "next": next }));
     }
-    outln!("{token}");
-    let description =
-        if region.is_empty() { "join token for any region".to_owned() } else { format!("join token for {region}") };
-    errln!("{description}: single use, expires in {}", units::duration_ms(ttl));
-    let region = if region.is_empty() { "REGION" } else { &region };
-    errln!("next, on the new machine: cluster-cli join {member} --region {region} --token TOKEN");
-    errln!("add --node HOST:PORT unless the new node listens on 127.0.0.1:7000");
+    match output_file {
+        Some(_) => errln!("wrote the token to {value}; copy that file to the new machine"),
+        None => outln!("{value}"),
+    }
+    let scope = if region.is_empty() { "any region" } else { &region };
+    errln!("join token for {scope}: single use, expires in {}", units::duration_ms(ttl));
+    errln!("next, on the new machine: {next}");
+    if region.is_empty() {
+        errln!("replace {name} with a name of your choice; a region cannot be renamed later");
+    }
+    if node.is_none() {
+        errln!("{NODE_ADVICE}");
+    }
     Ok(())
+}
+
+/// A name with which the suggested command works as printed.
+async fn unused_region_name(endpoints: Endpoints) -> String {
+    let regions = endpoints.quiet().cluster().await.map(|cluster| cluster.regions).unwrap_or_default();
+    let mut names = (regions.len() + 1..).map(|number| format!("region-{number}"));
+    names.find(|name| regions.iter().all(|region| region.name != *name)).unwrap_or_default()
 }
 
 async fn revoke_token(TokenRevoke { id, endpoints }: TokenRevoke) -> Result<(), Failure> {

@@ -50,6 +50,9 @@ async fn authorize_request(State(server): State<Arc<Server>>, mut request: Reque
 /// Identifies the caller, and checks that it may call the method at `path`.
 fn authorize(server: &Server, connection: &ConnectionInfo, path: &str) -> Result<CallerIdentity, Status> {
     let required = required_access(path).ok_or_else(|| Status::unimplemented("unknown method"))?;
+    if required == RequiredAccess::Anonymous {
+        return Ok(CallerIdentity::Unknown);
+    }
     let local = CallerIdentity::Operator { name: LOCAL_ACTOR.to_owned(), role: Role::Own };
     let identity = match (connection.transport, server.keys()) {
         (Transport::Socket, _) => return Ok(local),

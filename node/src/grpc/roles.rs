@@ -14,6 +14,8 @@ pub(super) enum RequiredAccess {
     Operator(Role),
     /// Any caller. The request carries its own credentials or reveals nothing sensitive.
     Public,
+    /// Any caller, even without TLS and on an unjoined node.
+    Anonymous,
     /// A caller on the node's machine, because an unjoined node has no operators yet.
     Local,
 }
@@ -50,8 +52,11 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
         "Events" | "ShowCert" | "ShowWebhooks" => RequiredAccess::Operator(Role::View),
         "ChangeWebhook" => RequiredAccess::Operator(Role::Operate),
         "SetEvents" | "SetCert" => RequiredAccess::Operator(Role::Own),
-        "Init" | "Join" => RequiredAccess::Local,
-        "Enrol" => RequiredAccess::Public,
+        "Init" | "Join" | "CheckJoin" => RequiredAccess::Local,
+        "Enrol" | "ProbeJoin" => RequiredAccess::Public,
+        "Hello" => RequiredAccess::Anonymous,
+        "Diagnose" => RequiredAccess::NodeOr(Role::View),
+        "DebugInfo" => RequiredAccess::NodeOr(Role::Operate),
         "NodeStatus" | "LookAround" => RequiredAccess::NodeOr(Role::View),
         "ClusterStatus" | "SurveyPolicy" | "ImageStatus" | "ShowPolicies" | "SurveyRetention" | "Removals"
         | "TagHistory" | "Comparison" | "ShowTrust" | "ShowAccess" | "Audit" | "ShowDns" => {
@@ -73,6 +78,7 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
 /// Whether an authenticated caller meets the requirement.
 pub(super) fn is_allowed(identity: &CallerIdentity, required: RequiredAccess) -> bool {
     match (required, identity) {
+        (RequiredAccess::Anonymous, _) => true,
         // Security control: node-only-methods
         // Security control: node-is-not-operator
         (RequiredAccess::Public, _) | (RequiredAccess::Node | RequiredAccess::NodeOr(_), CallerIdentity::Node(_)) => {
@@ -134,11 +140,11 @@ mod tests {
             open.map(|method| method.rsplit('.').next().unwrap_or_default()).collect()
         };
         let public = open_to(&CallerIdentity::Unknown);
-        assert_eq!(public, ["v1.Birth/Mint", "v1.Birth/Standing", "v1.Admin/Enrol"].map(|name| &name[3..]));
+        assert_eq!(public, ["Birth/Mint", "Birth/Standing", "Admin/Enrol", "Admin/Hello", "Admin/ProbeJoin"]);
         assert_eq!(open_to(&CallerIdentity::Removed(NodeId(2))), public, "a removed node has only public access");
         let node = open_to(&CallerIdentity::Node(NodeId(2)));
         let admin = |open: &[&str]| open.iter().filter(|method| method.starts_with("Admin/")).count();
-        assert_eq!(admin(&node), 4, "a node must not have operator access: {node:?}");
+        assert_eq!(admin(&node), 8, "a node must not have operator access: {node:?}");
         assert_eq!(
             open_to(&CallerIdentity::UnconfirmedNode(NodeId(2))),
             public,

@@ -19,7 +19,7 @@ use super::connections::{ConnectionInfo, wait_for_admin_socket};
 use super::errors::to_status;
 use crate::node_admin::reload::reload;
 use crate::node_admin::status::node_status;
-use crate::node_admin::{bootstrap, cert, dns};
+use crate::node_admin::{bootstrap, cert, debug_info, dns, doctor, forward};
 use crate::server::Server;
 
 /// Administration of one node and, through it, of its cluster.
@@ -154,6 +154,18 @@ admin_methods! {
     show_dns(ShowDnsRequest) -> ShowDnsResponse = dns::show(&server.dns_server, services?, &request);
     look_around(HealthProbeRequest) -> HealthProbeResponse =
         Ok(dns::report_health(&server.dns_server, server.config().public_url(), &request));
+    hello(HelloRequest) -> HelloResponse = Ok(doctor::responder::hello(server, &request));
+    check_join(CheckJoinRequest) -> DiagnoseResponse = doctor::join::check(server, request).await;
+    probe_join(ProbeJoinRequest) -> ProbeJoinResponse =
+        doctor::responder::probe_join(server, services?, caller.credentials, request).await;
+    diagnose(DiagnoseRequest) -> DiagnoseResponse = {
+        forward::check_hops(server, request.node, caller.is_forwarded).map_err(to_status)?;
+        doctor::diagnose(server, request).await
+    };
+    debug_info(DebugInfoRequest) -> DebugInfoResponse = {
+        forward::check_hops(server, request.node, caller.is_forwarded).map_err(to_status)?;
+        debug_info::collect(server, request).await
+    };
 }
 
 #[cfg(test)]

@@ -12,7 +12,10 @@ use crate::{cluster_cert, dns, lost_secrets};
 pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
     let phase = server.phase.get();
     let mut status = NodeStatusResponse {
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: version::RELEASE.to_owned(),
+        commit: version::COMMIT.to_owned(),
+        format_level_max: version::FORMAT_LEVEL,
+        wall_ms: runtime::clock::wall_ms(),
         process_id: u64::from(std::process::id()),
         uptime_ms: runtime::clock::elapsed_ms(server.started),
         registry_url: server.config().public_url(),
@@ -32,6 +35,7 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
     if let Some(services) = phase.services() {
         let renewal = cluster_cert::renewal_warning(&services);
         status.warnings.splice(..0, renewal.map(|text| ProblemCode::CertificateRenewalFailing.with(text)));
+        status.problems.extend(server.backups.problem().map(|text| ProblemCode::BackupFailing.with(text)));
         let lost = lost_secrets(&services).unwrap_or_default();
         status.problems.extend(lost.into_iter().map(|text| ProblemCode::SecretLost.with(text)));
     }

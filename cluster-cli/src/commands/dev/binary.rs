@@ -14,7 +14,9 @@ pub(crate) async fn find(explicit_path: Option<PathBuf>) -> Result<PathBuf, Fail
     let current_exe = std::env::current_exe().map_err(|error| {
         Failure::failed(format!("cannot determine the path of cluster-cli: {error}"), "add --node-binary FILE")
     })?;
-    if let Some(cargo) = std::env::var_os("CARGO") {
+    // An installed program inherits CARGO when another project's tests or build scripts run it.
+    let is_cargo_run = std::env::var_os("CARGO_PKG_NAME").is_some_and(|name| name == env!("CARGO_PKG_NAME"));
+    if let Some(cargo) = std::env::var_os("CARGO").filter(|_| is_cargo_run) {
         build(Path::new(&cargo), &current_exe).await?;
     }
     require_file(

@@ -1,6 +1,7 @@
 //! Renders the output of `cluster-cli status`.
 
 use domain::text::escape;
+use itertools::Itertools as _;
 
 use super::problems::{footer_lines, no_writes_reason};
 use crate::cluster::{Cluster, Member, Node, PeerLink, Region, RegionState, ScrubProgress, short_cluster_id};
@@ -15,6 +16,7 @@ pub(crate) fn render_page(cluster: &Cluster, verbose: bool, colour: bool) -> Str
     let mut page = render_headline(cluster, colour);
     page.push('\n');
     page.push_str(&render_regions(cluster, colour));
+    page.push_str(&render_versions(cluster));
     if verbose {
         page.push('\n');
         page.push_str(&render_nodes(cluster, colour));
@@ -58,6 +60,19 @@ fn render_regions(cluster: &Cluster, colour: bool) -> String {
         ]
     };
     render(&heading, cluster.regions.iter().map(row), colour)
+}
+
+/// One line for each build that is running, with its regions.
+fn render_versions(cluster: &Cluster) -> String {
+    let describe = |node: &Node| match node.commit.as_ref().zip(node.format_level_max) {
+        Some((commit, max)) if max == node.format_level => format!("commit {commit}, format level {max}"),
+        Some((commit, max)) => format!("commit {commit}, format level {}, supports {max}", node.format_level),
+        None => format!("commit unknown, format level {}", node.format_level),
+    };
+    let running = cluster.regions.iter().filter_map(|region| Some((region.node()?, &region.name)));
+    let builds = running.map(|(node, name)| (format!("{} ({})", node.version, describe(node)), name)).into_group_map();
+    let lines = builds.iter().map(|(build, names)| format!("version {build}: {}", names.iter().join(", ")));
+    lines.sorted().map(|line| format!("  {}\n", escape(&line))).join("")
 }
 
 /// The STATE column. Shows `down` if none of the region's nodes is reachable.

@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use consensus::{Origin, ReadConsistency};
-use domain::event::{Kind, Kinds};
+use domain::event::{Kind, Kinds, Position};
 use domain::{RegionId, Revision};
 use events::{DeliveryOutcome, DeliveryStatus, FeedError, FeedStart, NewWebhook, Notice, WebhookStatus};
 use state::command::{Command, EventsChange, WebhookChange};
@@ -23,6 +23,8 @@ use crate::types::{
 
 /// Maximum duration of a long poll. It is short because shutdown waits for it.
 const WAIT_MAX: Duration = Duration::from_secs(3);
+/// At most one page of the feed.
+const RECENT_EVENTS_MAX: u64 = 500;
 
 fn invalid_argument(message: impl ToString) -> Error {
     Error::invalid(message, "see docs/operating/webhooks.md")
@@ -42,6 +44,27 @@ fn from_events(services: &Services, error: events::Error) -> Error {
         events::Error::Read(error) => Error::from(error),
         events::Error::Propose(error) => services.explain(error),
     }
+}
+
+/// The latest events in the local state, as lines of JSON. Needs no quorum.
+pub async fn recent(services: &Services) -> Result<String, Error> {
+    let (feed, start) = (services.events.feed(), recent_start(&services.metadata.local_view()?)?);
+    let page = feed.page(&start, ReadConsistency::Local).await.map_err(|error| Error::unavailable(error, "retry"))?;
+    Ok(page.notices.iter().map(|notice| notice.to_json(feed.cluster()).to_string() + "\n").collect())
+}
+
+/// Bisects the revisions, because the feed can only be read forwards.
+fn recent_start(view: &View) -> Result<FeedStart, view::Error> {
+    let (mut low, mut high) = (0, view.event_log()?.newest.revision.0);
+    while low < high {
+        let middle = low.midpoint(high);
+        if view.count_events(Position::before(Revision(middle)))? > RECENT_EVENTS_MAX {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    Ok(if low == 0 { FeedStart::Oldest } else { FeedStart::From(Revision(low)) })
 }
 
 /// The next page of events.

@@ -52,6 +52,7 @@ problem_codes! {
         NoIntactReplica = "no_intact_replica": "The only replica of a blob is corrupt. Push it again.",
         CertificateInvalid = "certificate_invalid": "The TLS certificate is missing, expired or not valid yet.",
         SecretLost = "secret_lost": "A webhook secret, DNSSEC key or TLS key was not restored from a backup.",
+        BackupFailing = "backup_failing": "The node's last scheduled backup failed.",
     }
     "Warnings" {
         CertificateExpiring = "certificate_expiring": "The TLS certificate expires soon.",
@@ -77,7 +78,7 @@ and messages may change. A new release may add codes.
 
 | Source | Field | Contents |
 | --- | --- | --- |
-| `GET /readyz` | `problems` | All problems except warnings, `certificate_invalid` and `secret_lost` |
+| `GET /readyz` | `problems` | All problems except warnings, `backup_failing`, `certificate_invalid` and `secret_lost` |
 | Admin API, `NodeStatus` | `problems`, `warnings` | The problems and warnings that one node reports |
 | Admin API, `ClusterStatus` | `write_problem` | Why the cluster refuses writes |
 

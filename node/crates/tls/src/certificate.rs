@@ -122,6 +122,13 @@ impl CertificatePair {
         self.names.iter().any(|candidate| candidate.eq_ignore_ascii_case(name))
     }
 
+    /// Whether a client accepts the leaf for `host`, a DNS name or an IP address. Expands wildcards.
+    pub fn covers(&self, host: &str) -> bool {
+        let leaf = self.certified.cert.first().and_then(|leaf| rustls::server::ParsedCertificate::try_from(leaf).ok());
+        let name = rustls::pki_types::ServerName::try_from(host).ok();
+        leaf.zip(name).is_some_and(|(leaf, name)| rustls::client::verify_server_name(&leaf, &name).is_ok())
+    }
+
     /// The start of validity, in Unix seconds.
     pub fn not_before(&self) -> i64 {
         self.not_before
@@ -130,6 +137,12 @@ impl CertificatePair {
     /// The end of validity, in Unix seconds.
     pub fn not_after(&self) -> i64 {
         self.not_after
+    }
+
+    /// The earliest end of validity among the leaf and its intermediates, in Unix seconds.
+    pub fn chain_not_after(&self) -> i64 {
+        let chain = self.certified.cert.iter().filter_map(|der| X509Certificate::from_der(der).ok());
+        chain.map(|(_, parsed)| parsed.validity().not_after.timestamp()).fold(self.not_after, i64::min)
     }
 
     /// `now` is in Unix seconds.

@@ -1,0 +1,126 @@
+//! `doctor`: checks a running cluster, or a node that is about to join one. The nodes run the checks themselves.
+
+mod report;
+
+use std::time::Duration;
+
+use clap::Args;
+use domain::{RegionName, Token};
+use futures_util::future::join_all;
+use proto::admin::{CheckJoinRequest, CheckResult, DiagnoseRequest, Finding};
+
+use self::report::{Outcome, Report, Row};
+use super::init::local_node;
+use super::token::JoinToken;
+use crate::client::fan_out::{Inventory, Target};
+use crate::client::{Client, Endpoints, call_uninitialized_node};
+use crate::failure::{Exit, Failure};
+use crate::options::Output;
+use crate::output::errln;
+use crate::value_parsers::{host_port, region_name};
+
+/// Longer than a node waits for its store, or for a member to which it forwards the request.
+const DEADLINE: Duration = Duration::from_secs(22);
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli doctor                                       check every node, also without a quorum
+  cluster-cli doctor --join 10.1.0.4:7000 --token lsj1-…   check a new node (run on its machine)
+
+The checks change nothing and do not spend the token.
+Exit codes: 0 no check failed, 1 a check failed, 3 no node could be asked.")]
+pub(crate) struct Doctor {
+    /// Check whether an uninitialized node can join the cluster of the member at this peer address
+    #[arg(long, value_name = "MEMBER", value_parser = host_port)]
+    join: Option<String>,
+    /// Check only the node at this peer address. With --join, the default is that of `cluster-cli join`
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    node: Option<String>,
+    /// Name of the new node's region
+    #[arg(long, value_name = "NAME", value_parser = region_name, requires = "join")]
+    region: Option<RegionName>,
+    /// Id of the node that the new one will replace
+    #[arg(long, value_name = "NODE", requires = "join")]
+    replace: Option<u64>,
+    #[command(flatten)]
+    token: JoinToken,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(crate) async fn run(options: Doctor) -> Result<(), Failure> {
+    let Doctor { join, node, region, replace, token, endpoints, output } = options;
+    let rows = match (join, node) {
+        (Some(member), node) => {
+            let request = join_request(&member, region.as_ref(), replace, token.read()?.as_ref());
+            check_join(&local_node(node).await, request).await?
+        }
+        (None, Some(node)) => check_node(&Target::at(&node).await?).await,
+        (None, None) => join_all(Inventory::discover(&endpoints).await?.targets.iter().map(check_node)).await.concat(),
+    };
+    let report = Report::new(rows);
+    output.print(&report, |colour| report.render(colour))?;
+    report.verdict()
+}
+
+async fn check_node(target: &Target) -> Vec<Row> {
+    let not_checked = |result: CheckResult, message, hint| {
+        vec![Finding { check: "node".to_owned(), result: result.into(), message, hint, ..Finding::default() }]
+    };
+    let findings = match target.call(DEADLINE, DiagnoseRequest { node: target.node }, Client::diagnose).await {
+        Ok(Some(response)) => response.findings,
+        Ok(None) => {
+            let message = "not checked: this node or the endpoint runs an older release".to_owned();
+            not_checked(CheckResult::Warning, message, "upgrade it".to_owned())
+        }
+        Err(failure) => not_checked(CheckResult::Failed, failure.message, failure.hint),
+    };
+    findings.into_iter().map(|finding| Row::new(&target.region, finding)).collect()
+}
+
+pub(super) fn join_request(
+    member: &str,
+    region: Option<&RegionName>,
+    replace: Option<u64>,
+    token: Option<&Token>,
+) -> CheckJoinRequest {
+    CheckJoinRequest {
+        member: member.to_owned(),
+        region: region.map(RegionName::to_string).unwrap_or_default(),
+        replace: replace.unwrap_or(0),
+        token: token.map(Token::reveal).unwrap_or_default(),
+    }
+}
+
+async fn check_join(node: &str, request: CheckJoinRequest) -> Result<Vec<Row>, Failure> {
+    let name = if request.region.is_empty() { "new node".to_owned() } else { request.region.clone() };
+    let response = call_uninitialized_node(node, request, Client::check_join).await?;
+    Ok(response.findings.into_iter().map(|finding| Row::new(&name, finding)).collect())
+}
+
+/// Fails if the join could not complete, and prints other problems as warnings.
+pub(super) async fn before_join(node: &str, request: CheckJoinRequest) -> Result<(), Failure> {
+    let rows = match check_join(node, request).await {
+        Ok(rows) => rows,
+        Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
+        // The node is a member already, runs an older release or rejects the arguments. The join handles each case.
+        Err(_) => return Ok(()),
+    };
+    let problems = rows.iter().filter(|row| matches!(row.result, Outcome::Warning | Outcome::Failed));
+    let (blockers, warnings): (Vec<&Row>, Vec<&Row>) = problems.partition(|row| row.blocks_join);
+    for row in warnings {
+        errln!("warning: {}\n         next: {}", row.describe(), row.advice());
+    }
+    let Some((first, others)) = blockers.split_first() else {
+        errln!("doctor: {}", Report::new(rows).summary());
+        return Ok(());
+    };
+    let mut details: Vec<_> = others.iter().map(|row| format!("also {}; {}", row.describe(), row.advice())).collect();
+    details.push("nothing was changed, and no token was spent; --skip-checks joins without these checks".to_owned());
+    // These are the exit codes with which the join itself fails.
+    let exit = if matches!(first.check.as_str(), "store" | "certificate") { Exit::Failed } else { Exit::Unavailable };
+    Err(Failure::new(exit, format!("cannot join: {}", first.describe()), first.advice()).with_details(details))
+}

@@ -1,0 +1,77 @@
+//! The checks of `cluster-cli doctor`. They read only local state, so they work without a quorum.
+
+mod findings;
+pub(crate) mod join;
+mod link;
+mod names;
+pub(crate) mod responder;
+mod store;
+
+use admin::error::Error;
+use admin::phase::Services;
+use admin::types::{DiagnoseRequest, DiagnoseResponse, Finding, NodeStatusRequest};
+use domain::KeyId;
+use futures_util::future::join_all;
+use state::rows;
+use tls::NodeName;
+
+use self::findings::Check;
+use super::forward;
+use crate::config::Config;
+use crate::peer_probe::{ProbeError, TIMEOUT, call, connect};
+use crate::server::Server;
+
+pub(crate) async fn diagnose(server: &Server, request: DiagnoseRequest) -> Result<DiagnoseResponse, Error> {
+    if let Some(mut client) = forward::client_for(server, request.node)? {
+        return forward::response(store::TIMEOUT + TIMEOUT, client.diagnose(forward::request(request))).await;
+    }
+    let (config, services) = (server.config(), server.phase.get().services());
+    let (mut peers, mut dns_name) = (Vec::new(), None);
+    if let Some(services) = &services {
+        let view = services.metadata.local_view()?;
+        dns_name = view.dns_zone()?.map(|zone| zone.settings.name);
+        peers = link::members(&view)?;
+        peers.retain(|(node, _)| node.id != services.metadata.identity().node);
+    }
+    let mut links = Vec::new();
+    if let Some(services) = &services {
+        links.extend(peers.iter().map(|(node, region)| check_peer(&config, services, node, region)));
+    }
+    let (links, names, store) =
+        tokio::join!(join_all(links), names::check(server, dns_name.as_deref()), store::check(server, None));
+    Ok(DiagnoseResponse { findings: [vec![check_quorum(services.as_deref()), store], names, links.concat()].concat() })
+}
+
+fn check_quorum(services: Option<&Services>) -> Finding {
+    let Some(Services { metadata, .. }) = services else {
+        let hint = "run `cluster-cli init`, or check a join with `cluster-cli doctor --join MEMBER --token TOKEN`";
+        return Check::Quorum.warning("the node is not in a cluster yet", hint);
+    };
+    match metadata.removal() {
+        Some(removal) => Check::Quorum.failed(removal.describe(metadata.identity().node), "stop this node"),
+        None if metadata.quorum().has_quorum => Check::Quorum.ok("in contact with a quorum"),
+        None => Check::Quorum.failed(metadata.no_quorum_reason(), findings::QUORUM_HINT),
+    }
+}
+
+/// Opens a new connection, because a firewall may let an established one continue.
+async fn check_peer(config: &Config, services: &Services, peer: &rows::Node, region: &str) -> Vec<Finding> {
+    let address = config.peer.via.0.get(&peer.id).unwrap_or(&peer.peer_address);
+    let dialer = services.metadata.keys().map(|keys| {
+        let pinned = keys.client().pinned(KeyId::decode_list(&peer.certificate).collect());
+        pinned.dialer(Some(NodeName { node: peer.id, ..keys.name() }))
+    });
+    let measured = async {
+        let client = connect(address, dialer).await?;
+        link::measure(|| async {
+            let status = call(TIMEOUT, client.clone().node_status(NodeStatusRequest {})).await?;
+            if status.node == peer.id.0 { Ok((status.wall_ms, status.profile)) } else { Err(ProbeError::WrongNode) }
+        })
+        .await
+    };
+    let found = match measured.await {
+        Ok(sample) => findings::measured(address, &sample, config.raft.profile),
+        Err(error) => vec![findings::unreachable(address, &error)],
+    };
+    found.into_iter().map(|finding| Finding { peer: region.to_owned(), ..finding }).collect()
+}

@@ -1,0 +1,168 @@
+//! Turns measurements and errors into findings. Does no I/O.
+
+use admin::types::{CheckResult, Finding};
+use consensus::Profile;
+
+use super::link::Sample;
+use crate::peer_probe::ProbeError;
+
+pub(super) const QUORUM_HINT: &str =
+    "start or reconnect a majority of the regions; if they are lost for good, run `cluster-cli recover`";
+/// An offset that no working time service leaves.
+const OFFSET_WARNING_MS: u64 = 1_000;
+/// An offset at which regions begin to disagree on the validity of OIDC tokens and new certificates.
+const OFFSET_FAILURE_MS: u64 = 30_000;
+
+#[derive(Clone, Copy)]
+pub(super) enum Check {
+    Reachability,
+    RoundTrip,
+    Clock,
+    Certificate,
+    Store,
+    Dns,
+    Quorum,
+    Token,
+    Region,
+}
+
+impl Check {
+    pub(super) fn ok(self, message: impl ToString) -> Finding {
+        self.finding(CheckResult::Ok, message.to_string(), "")
+    }
+
+    pub(super) fn skipped(self, message: impl ToString) -> Finding {
+        self.finding(CheckResult::Skipped, message.to_string(), "")
+    }
+
+    pub(super) fn warning(self, message: impl ToString, hint: &str) -> Finding {
+        self.finding(CheckResult::Warning, message.to_string(), hint)
+    }
+
+    pub(super) fn failed(self, message: impl ToString, hint: &str) -> Finding {
+        self.finding(CheckResult::Failed, message.to_string(), hint)
+    }
+
+    fn finding(self, result: CheckResult, message: String, hint: &str) -> Finding {
+        let check = match self {
+            Check::Reachability => "reachability",
+            Check::RoundTrip => "round_trip",
+            Check::Clock => "clock",
+            Check::Certificate => "certificate",
+            Check::Store => "store",
+            Check::Dns => "dns",
+            Check::Quorum => "quorum",
+            Check::Token => "token",
+            Check::Region => "region",
+        };
+        Finding { check: check.to_owned(), result: result.into(), message, hint: hint.to_owned(), ..Finding::default() }
+    }
+}
+
+/// Marks a failure as one that a join cannot get past.
+pub(super) fn blocking(finding: Finding) -> Finding {
+    Finding { blocks_join: finding.result() == CheckResult::Failed, ..finding }
+}
+
+pub(super) fn reachable(address: &str) -> Finding {
+    Check::Reachability.ok(format!("connected to {address}"))
+}
+
+pub(super) fn unreachable(address: &str, error: &ProbeError) -> Finding {
+    let hint = match error {
+        ProbeError::InvalidAddress => "use the node's peer address, such as paris.example.com:7000",
+        ProbeError::Unresolved => "create the DNS record, or correct the name in peer.address or peer.via",
+        ProbeError::Refused => "start that node, and check that this address leads to its peer.listen",
+        ProbeError::NoRoute => "check the route to that host, or set its peer.address to an address that has one",
+        ProbeError::TimedOut => "allow TCP to that port in the firewall, and check that the node is not frozen",
+        ProbeError::WrongProtocol => {
+            "check that this is the peer port of a member and not the registry port, and that no proxy terminates TLS"
+        }
+        ProbeError::Untrusted | ProbeError::WrongNode => {
+            "set that node's peer.address to an address at which other machines reach it, or correct peer.via"
+        }
+        ProbeError::Rejected(_) => "read that node's log, then retry",
+    };
+    let check = match error {
+        ProbeError::Unresolved => Check::Dns,
+        ProbeError::Untrusted => Check::Certificate,
+        _ => Check::Reachability,
+    };
+    check.failed(format!("{address:.300} is unreachable: {error}"), hint)
+}
+
+pub(super) fn measured(address: &str, sample: &Sample, profile: Profile) -> Vec<Finding> {
+    vec![reachable(address), round_trip(sample, profile), clock(sample)]
+}
+
+fn round_trip(sample: &Sample, profile: Profile) -> Finding {
+    let (heartbeat, ms) = (profile.heartbeat(), sample.round_trip.as_secs_f64() * 1000.0);
+    let (name, comfortable, hint) = match profile {
+        Profile::Lan => ("lan", heartbeat / 2, "set raft.profile = \"wan\" on every node, and restart them in turn"),
+        Profile::Wan => ("wan", heartbeat * 3 / 5, "use a faster network path between these regions"),
+    };
+    let describe =
+        |relation| format!("{ms:.1} ms {relation} the {} ms heartbeat of raft.profile {name}", heartbeat.as_millis());
+    if sample.round_trip >= heartbeat {
+        Check::RoundTrip.failed(describe("exceeds"), hint)
+    } else if sample.round_trip >= comfortable {
+        Check::RoundTrip.warning(describe("is close to"), hint)
+    } else if sample.profile != name {
+        let message = format!("raft.profile is {name} here and {:.20} on the peer", sample.profile);
+        Check::RoundTrip.warning(message, "use the same raft.profile on every node, to avoid needless elections")
+    } else {
+        Check::RoundTrip.ok(describe("is within"))
+    }
+}
+
+fn clock(sample: &Sample) -> Finding {
+    let Some(offset_ms) = sample.offset_ms else {
+        return Check::Clock.skipped("the peer runs an older release, which does not report its time");
+    };
+    let direction = if offset_ms < 0 { "behind" } else { "ahead" };
+    let message = format!("the peer's clock is {:.3} s {direction}", offset_ms.unsigned_abs() as f64 / 1000.0);
+    let hint = "synchronize both machines with NTP; `timedatectl` shows which one is not synchronized";
+    let uncertainty_ms = u64::try_from(sample.round_trip.as_millis() / 2).unwrap_or(u64::MAX);
+    match offset_ms.unsigned_abs().saturating_sub(uncertainty_ms) {
+        ..OFFSET_WARNING_MS => Check::Clock.ok(message),
+        OFFSET_WARNING_MS..OFFSET_FAILURE_MS => Check::Clock.warning(message, hint),
+        _ => Check::Clock.failed(message, hint),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use CheckResult::{Failed, Ok, Skipped, Warning};
+
+    use super::*;
+
+    fn sample(ms: u64, offset_ms: Option<i64>, profile: &str) -> Sample {
+        Sample { round_trip: Duration::from_millis(ms), offset_ms, profile: profile.to_owned() }
+    }
+
+    #[test]
+    fn round_trip_is_judged_against_the_profile() {
+        let lan = [49, 50, 100].map(|ms| round_trip(&sample(ms, None, "lan"), Profile::Lan).result());
+        let wan = [299, 300, 500].map(|ms| round_trip(&sample(ms, None, "wan"), Profile::Wan).result());
+        assert_eq!([lan, wan], [[Ok, Warning, Failed]; 2]);
+    }
+
+    #[test]
+    fn mixed_profiles_warn() {
+        assert_eq!(round_trip(&sample(1, None, "wan"), Profile::Lan).result(), Warning);
+    }
+
+    #[test]
+    fn clock_offset_is_judged_in_both_directions() {
+        let offsets = [None, Some(999), Some(-1_000), Some(30_000), Some(i64::MIN)];
+        let results = offsets.map(|offset| clock(&sample(0, offset, "lan")).result());
+        assert_eq!(results, [Skipped, Ok, Warning, Failed, Failed]);
+    }
+
+    #[test]
+    fn slow_response_is_not_a_clock_offset() {
+        assert_eq!(clock(&sample(3_000, Some(1_500), "lan")).result(), Ok);
+    }
+}

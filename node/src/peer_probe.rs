@@ -1,0 +1,126 @@
+//! Probes a peer port over a new connection, and names the cause of a failure.
+
+use std::io::ErrorKind;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::admin::admin_client::AdminClient;
+use proto::admin::{HelloRequest, HelloResponse, NodeStatusRequest};
+use tls::{HandshakeFailure, PeerDialer};
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Response, Status};
+
+/// The deadline for connecting, and for a request that needs no further network call.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(4);
+/// The longest DNS name, a colon and a port.
+const ADDRESS_BYTES_MAX: usize = 253 + 6;
+
+pub(crate) type Client = AdminClient<Channel>;
+
+/// Never contains bytes that a server of another protocol sent.
+#[derive(Debug)]
+pub(crate) enum ProbeError {
+    InvalidAddress,
+    Unresolved,
+    Refused,
+    NoRoute,
+    TimedOut,
+    Untrusted,
+    WrongProtocol,
+    WrongNode,
+    /// The node responded with an error.
+    Rejected(Status),
+}
+
+impl std::fmt::Display for ProbeError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            ProbeError::InvalidAddress => "not an address of the form host:port",
+            ProbeError::Unresolved => "the host name does not resolve",
+            ProbeError::Refused => "connection refused",
+            ProbeError::NoRoute => "no route to the host",
+            ProbeError::TimedOut => "timed out",
+            ProbeError::Untrusted => "its certificate belongs to another node or cluster",
+            ProbeError::WrongProtocol => "the connection closed without a valid response",
+            ProbeError::WrongNode => "a different node is listening there",
+            ProbeError::Rejected(status) => return write!(f, "{:.300}", status.message()),
+        })
+    }
+}
+
+/// A random id of this process. It shows whether an address leads to this node.
+pub(crate) fn instance_id() -> Bytes {
+    static ID: LazyLock<[u8; 16]> = LazyLock::new(runtime::random::bytes);
+    Bytes::copy_from_slice(&*ID)
+}
+
+/// True only if the node at `address` says that it belongs to no cluster, and false if it is a member. Needs no
+/// credentials, so the answer is not authenticated. Takes at most three times [`TIMEOUT`].
+pub(crate) async fn is_uninitialized(address: &str) -> Result<bool, String> {
+    let mut client = connect(address, None).await.map_err(|error| error.to_string())?;
+    match call(TIMEOUT, client.hello(HelloRequest { instance: instance_id() })).await {
+        Ok(HelloResponse { is_same_instance: true, .. }) => Err("the address leads to this node itself".to_owned()),
+        Ok(HelloResponse { is_member: Some(is_member), .. }) => Ok(!is_member),
+        Ok(_) => Err("the node is starting or joining".to_owned()),
+        Err(ProbeError::Rejected(status)) if status.code() == Code::Unimplemented => {
+            match call(TIMEOUT, client.node_status(NodeStatusRequest {})).await {
+                Ok(status) if status.node != 0 => Ok(false),
+                // Only a member has a certificate, and so insists on TLS.
+                Err(ProbeError::Rejected(status)) if status.code() == Code::Unauthenticated => Ok(false),
+                _ => Err("the node runs an older release, which cannot confirm that it is in no cluster".to_owned()),
+            }
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Connects with mTLS, or in plaintext if there is no `dialer`.
+pub(crate) async fn connect(address: &str, dialer: Option<PeerDialer>) -> Result<Client, ProbeError> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| ProbeError::InvalidAddress)?;
+    if address.len() > ADDRESS_BYTES_MAX || address.contains(['/', '@', '?', '#']) || endpoint.uri().port().is_none() {
+        return Err(ProbeError::InvalidAddress);
+    }
+    let deadline = runtime::clock::now() + TIMEOUT;
+    // Resolve separately, because a connector's error does not distinguish DNS failures.
+    if !matches!(tokio::time::timeout_at(deadline, tokio::net::lookup_host(address)).await, Ok(Ok(_))) {
+        return Err(ProbeError::Unresolved);
+    }
+    let connected = match dialer {
+        Some(dialer) => tokio::time::timeout_at(deadline, endpoint.connect_with_connector(dialer)).await,
+        None => tokio::time::timeout_at(deadline, endpoint.connect()).await,
+    };
+    connected.map_err(|_| ProbeError::TimedOut)?.map(AdminClient::new).map_err(|error| classify(&error))
+}
+
+pub(crate) async fn call<T>(
+    timeout: Duration,
+    request: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, ProbeError> {
+    match tokio::time::timeout(timeout, request).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(classify(&status)),
+        // A registry port speaks HTTP/2 too, and tonic derives a gRPC code from its HTTP status.
+        Ok(Err(status)) if status.metadata().get("content-type").is_none_or(|kind| kind != "application/grpc") => {
+            Err(ProbeError::WrongProtocol)
+        }
+        Ok(Err(status)) => Err(ProbeError::Rejected(status)),
+        Err(_) => Err(ProbeError::TimedOut),
+    }
+}
+
+fn classify(error: &(dyn std::error::Error + 'static)) -> ProbeError {
+    if let Some(source) = error.source() {
+        return classify(source);
+    }
+    let Some(error) = error.downcast_ref::<std::io::Error>() else { return ProbeError::WrongProtocol };
+    match (tls::classify_handshake_error(error), error.kind()) {
+        (Some(HandshakeFailure::UntrustedCertificate), _) => ProbeError::Untrusted,
+        (_, ErrorKind::ConnectionRefused) => ProbeError::Refused,
+        (_, ErrorKind::TimedOut) => ProbeError::TimedOut,
+        (_, ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable | ErrorKind::AddrNotAvailable) => {
+            ProbeError::NoRoute
+        }
+        _ => ProbeError::WrongProtocol,
+    }
+}
