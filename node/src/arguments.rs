@@ -1,9 +1,12 @@
 //! The command line of `longshore-node`.
 
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use clap::{Args, Parser, Subcommand};
 use domain::RegionName;
+
+use crate::config::Source;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -18,19 +21,23 @@ Examples:
   longshore-node restore FILE --region paris --config node.toml   restore the cluster from a backup
   longshore-node log --config node.toml | grep team/app           search the Raft log of a stopped node
 
-A new node waits for `cluster-cli init` or `cluster-cli join`. `cluster-cli dev` runs a whole cluster on one machine.
+A new node waits for `cluster-cli init` or `cluster-cli join`, unless bootstrap.mode is set.
+`cluster-cli dev` runs a whole cluster on one machine.
 
 Exit codes: 0 success or clean shutdown, 1 failure, 2 usage error, 64 invalid configuration (nothing was started),
 75 a subsystem failed at runtime (restart the node)";
 
-#[cfg(not(feature = "planted"))]
-const VERSION: &str = env!("CARGO_PKG_VERSION");
-#[cfg(feature = "planted")]
-const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " WITH AN INJECTED BUG, for testing only");
+const _: () = assert!(version::FORMAT_LEVEL == state::FORMAT_LEVEL, "update version::FORMAT_LEVEL");
+
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let warning = if cfg!(feature = "planted") { " WITH AN INJECTED BUG, for testing only" } else { "" };
+    format!("{}{warning}", version::summary())
+});
 
 /// One regional node of the Longshore registry.
 #[derive(Debug, Parser)]
-#[command(name = "longshore-node", version = VERSION, after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
+#[command(name = "longshore-node", version = VERSION.as_str(), after_help = EXAMPLES)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Arguments {
     /// A maintenance command to run instead of the server.
     #[command(subcommand)]
@@ -42,12 +49,18 @@ pub struct Arguments {
 /// Options that select the configuration file.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ConfigFile {
-    /// Configuration file
-    #[arg(long, value_name = "FILE", default_value = "node.toml", env = "LONGSHORE_CONFIG")]
-    pub config: PathBuf,
+    /// Configuration file. Default: node.toml, which may be missing if LONGSHORE_* variables set the keys
+    #[arg(long, value_name = "FILE", env = "LONGSHORE_CONFIG")]
+    pub config: Option<PathBuf>,
     /// Only warn about unknown keys, for example after a rollback to an older release
     #[arg(long)]
     pub allow_unknown_config: bool,
+}
+
+impl ConfigFile {
+    pub(crate) fn source(&self) -> Source {
+        Source::select(self.config.as_deref(), self.allow_unknown_config)
+    }
 }
 
 /// Options for running the server.
@@ -78,9 +91,12 @@ pub enum NodeCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// List or download scheduled backups
+    #[command(subcommand)]
+    Backup(BackupCommand),
     /// Restore the cluster from a metadata backup, with this node as its first member
     Restore {
-        /// Backup file written by `cluster-cli backup`
+        /// Backup file written by `cluster-cli backup` or by a scheduled backup
         #[arg(value_name = "FILE")]
         backup: PathBuf,
         /// Region that this node will serve
@@ -107,17 +123,45 @@ pub enum NodeCommand {
         #[arg(long, value_name = "REVISION", default_value_t = 0)]
         from: u64,
     },
+    /// Print a shell completion script
+    Completions {
+        /// Shell that will load the script
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages
+    Man {
+        /// Directory for the pages; it is created if necessary
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+    },
 }
 
 /// What `restore` does with the cluster's keys in a backup.
 #[derive(Args, Clone, Debug)]
 pub struct BackupKeys {
-    /// The key file that was given to `cluster-cli backup`
+    /// The key file that was given to `cluster-cli backup`, or set as backup.key_file
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
     /// Ignore the keys in the backup, because the key file is lost
     #[arg(long, conflicts_with = "key_file")]
     pub without_keys: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum BackupCommand {
+    /// Print the names of the backups in backup.directory or backup.bucket, oldest first
+    List(ConfigFile),
+    /// Copy a backup from backup.directory or backup.bucket to a file, for `restore`
+    Fetch {
+        /// Output file. It must not exist yet
+        #[arg(value_name = "FILE")]
+        output: PathBuf,
+        /// A name that `backup list` printed. Default: the newest backup of any region
+        #[arg(long, value_name = "NAME")]
+        name: Option<String>,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
 }
 
 #[derive(Debug, Subcommand)]

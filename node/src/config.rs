@@ -1,23 +1,25 @@
 //! Loads and validates the configuration from a TOML file and the environment. All errors are reported together, before
 //! any port is opened.
 
+mod backup;
 pub mod bandwidth_schedule;
+mod bootstrap;
 mod check;
 mod example;
 mod files;
 pub mod keys;
 mod legacy;
 pub mod reader;
+mod redact;
 pub mod reload;
 pub mod schema;
+mod source;
 pub mod value;
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use blobs::BucketConfig;
 use derive_more::Display;
-use domain::encoding::read_text;
 use domain::text::escape;
 use itertools::Itertools as _;
 
@@ -26,14 +28,14 @@ pub use example::render as render_example;
 pub use keys::{Config, Dns};
 pub use reader::Diagnostic;
 pub use reload::ConfigChanges;
-pub use value::{LogFormat, ReadLease, StaleHead};
+pub use source::Source;
+pub use value::{LogFormat, OtlpProtocol, ReadLease, StaleHead};
 
 use files::SealCheck;
 use reader::{DIAGNOSTICS_SHOWN_MAX, Reader};
 
 /// Exit code for an invalid configuration (EX_USAGE).
 pub const EXIT_CODE: u8 = 64;
-const FILE_KIB_MAX: u64 = 1024;
 
 /// Why a configuration is read, which decides what is checked beyond its text.
 #[derive(Clone, Copy)]
@@ -91,23 +93,11 @@ pub fn format_diagnostics(list: &[Diagnostic]) -> String {
 }
 
 impl Config {
-    /// Reads a file and the environment. `allow_unknown` turns unknown keys into warnings, so that an older release can
-    /// read a newer file after a rollback.
-    pub(crate) fn load(file: &Path, allow_unknown: bool, mode: LoadMode) -> Result<LoadedConfig, ConfigErrors> {
-        let name = file.display().to_string();
-        let text = File::open(file).and_then(|file| read_text(file, FILE_KIB_MAX)).map_err(|error| {
-            let remedy = match error.kind() {
-                std::io::ErrorKind::InvalidData => "pass a UTF-8 TOML file with --config",
-                _ => "pass an existing file with --config; `longshore-node config example` prints one",
-            };
-            let problem = format!("cannot be read: {}", describe_io_error(&error));
-            let diagnostic = Diagnostic::new(&name, "", problem, remedy);
-            ConfigErrors { file: name.clone(), list: vec![diagnostic.escaped()] }
-        })?;
-        let environment: Vec<(String, String)> = std::env::vars_os()
-            .filter_map(|(key, value)| Some((key.into_string().ok()?, value.into_string().ok()?)))
-            .collect();
-        Config::parse_for(&name, &text, &environment, allow_unknown, mode)
+    pub(crate) fn load(source: &Source, mode: LoadMode) -> Result<LoadedConfig, ConfigErrors> {
+        let name = source.to_string();
+        let text =
+            source.read_file().map_err(|error| ConfigErrors { file: name.clone(), list: vec![error.escaped()] })?;
+        Config::parse_for(&name, &text, &source::environment(), source.allow_unknown, mode)
     }
 
     /// Parses TOML text and environment variables. `with_disk` also checks that the directories are writable.
@@ -131,12 +121,15 @@ impl Config {
     ) -> Result<LoadedConfig, ConfigErrors> {
         let mut reader = Reader::new(keys::SECTIONS, file, text, environment);
         let mut config = Config::read(&mut reader);
-        let (mut errors, mut warnings) = (std::mem::take(&mut reader.errors), Vec::new());
+        let (mut errors, mut warnings) = (std::mem::take(&mut reader.errors), std::mem::take(&mut reader.warnings));
         let with_disk = matches!(mode, LoadMode::Start | LoadMode::Check(_));
         if let Some(config) = &mut config {
             warnings.extend(legacy::apply_deprecated(config, &reader));
             warnings.extend(check::redirect_warning(config, &reader));
             errors.extend(check::rules(config, &reader));
+            warnings.extend(backup::unused_warning(config, &reader));
+            errors.extend(backup::rules(config, &reader));
+            errors.extend(bootstrap::rules(config, &reader));
             let violations = check::newer_rules(config, &reader, with_disk);
             let is_exempt = !violations.is_empty()
                 && !matches!(mode, LoadMode::Parse)
@@ -148,6 +141,7 @@ impl Config {
                 LoadMode::Start => warnings.extend(files::check_optional(config, &reader)),
                 LoadMode::Check(seal) => {
                     errors.extend(files::check_optional(config, &reader));
+                    errors.extend(backup::check_files(config, &reader));
                     errors.extend(files::check_seal(config, &reader, seal));
                 }
             }
@@ -174,6 +168,12 @@ impl Config {
     /// `host:port` by which other nodes reach this one.
     pub fn peer_address(&self) -> String {
         self.peer.address.as_ref().map_or_else(|| self.peer.listen.to_string(), |address| address.0.clone())
+    }
+
+    /// `bootstrap.peers` without this node, so that all regions can share one list.
+    pub(crate) fn bootstrap_peers(&self) -> Vec<&str> {
+        let own = self.peer_address();
+        self.bootstrap.peers.0.iter().map(|peer| peer.0.as_str()).filter(|peer| *peer != own).collect()
     }
 
     pub fn blobs_directory(&self) -> PathBuf {
@@ -208,7 +208,7 @@ fn location_sort_key(location: &str) -> (String, u64) {
 }
 
 /// Describes an I/O error for users.
-fn describe_io_error(error: &std::io::Error) -> String {
+pub(crate) fn describe_io_error(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::NotFound => "no such file".to_owned(),
         std::io::ErrorKind::PermissionDenied => "permission denied".to_owned(),

@@ -6,12 +6,15 @@
 //!
 //! ```text
 //! run                              process lifecycle: validate, bind, start, serve, drain, exit
+//! commands, systemd                maintenance commands; readiness and watchdog notifications
 //! grpc, health                     peer listener and gRPC admin adapter; health and metrics endpoints
+//! unattended                       init or join as configured, without an operator
 //! node_admin                       admin operations on the server: init, join, reload, DNS, certificate
 //! recover                          offline disaster recovery: recover, restore, reset
 //! store                            offline commands that test, migrate and format the blob store
-//! output                           terminal output of commands
 //! server                           starts the services and bootstraps the node
+//! backup                           scheduled metadata backups
+//! output                           terminal output of commands
 //! cluster_cert                     the cluster-managed TLS certificate and its ACME renewal
 //! dns                              the GeoDNS server and its health checks
 //! telemetry, handover              logs and metrics; waiting for replication at shutdown
@@ -20,15 +23,19 @@
 //! certificate, seal                the registry's TLS certificate; the key for encryption at rest
 //! http                             the OCI distribution API, one module per resource
 //! lost_secrets                     warnings after a restore without keys
+//! peer_probe                       asks another node whether it has a cluster
 //! file_modes                       permissions of stored files
-//! arguments, config, swappable     command line; configuration; values replaced at runtime
+//! arguments                        the command line
+//! config, swappable                configuration; values replaced at runtime
 //! log_dump, injected_bug           Raft log dump; bug injection for tests
 //! ```
 
 pub mod arguments;
+mod backup;
 mod blob_disk;
 mod certificate;
 mod cluster_cert;
+mod commands;
 pub mod config;
 mod dns;
 mod fd_limit;
@@ -43,10 +50,13 @@ mod log_dump;
 mod lost_secrets;
 mod node_admin;
 mod output;
+mod peer_probe;
 mod recover;
 pub mod run;
 mod seal;
 pub mod server;
 mod store;
 pub mod swappable;
+mod systemd;
 pub mod telemetry;
+mod unattended;

@@ -8,24 +8,25 @@ use std::time::Duration;
 
 use axum::Router;
 use consensus::{Profile, SealKeys, bootstrap};
-use domain::Revision;
+use futures_util::FutureExt as _;
 use proto::admin::admin_server::AdminServer;
 use runtime::{TaskKind, Tasks};
+use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::arguments::{Arguments, ConfigCommand, ConfigFile, NodeCommand, RunOptions, StoreCommand};
+use crate::arguments::{Arguments, NodeCommand, RunOptions};
 use crate::certificate::Certificate;
-use crate::config::{self, Config, ConfigChanges, LoadMode};
+use crate::config::{self, Config, ConfigChanges, LoadMode, Source};
 use crate::dns::Sockets;
 use crate::grpc::AdminService;
 use crate::grpc::auth::{self, with_authorization};
 use crate::grpc::connections::{self, Acceptor, Connections};
-use crate::output::{CommandResult, confirm, fail, print};
-use crate::server::{Server, consensus_config};
+use crate::output::{CommandResult, fail};
+use crate::server::Server;
 use crate::telemetry::{self, Logs};
-use crate::{fd_limit, file_modes, health, http, log_dump, recover, seal, store};
+use crate::{commands, fd_limit, file_modes, health, http, seal, systemd, unattended};
 
 const MIB: u32 = 1024 * 1024;
 const METRICS_CONNECTIONS_MAX: usize = 64;
@@ -43,85 +44,31 @@ pub fn main(arguments: Arguments) -> ExitCode {
     if let Err(code) = crate::injected_bug::activate_from_env() {
         return code;
     }
-    file_modes::set_umask();
+    if !matches!(arguments.command, Some(NodeCommand::Man { .. })) {
+        file_modes::set_umask();
+    }
     match arguments.command {
         None => run(&arguments.run).unwrap_or_else(|code| code),
-        Some(command) => run_command(command).err().unwrap_or(ExitCode::SUCCESS),
+        Some(command) => commands::run(command).err().unwrap_or(ExitCode::SUCCESS),
     }
 }
-
-fn run_command(command: NodeCommand) -> CommandResult {
-    let load = |file: &ConfigFile| load_config(file, LoadMode::Start);
-    match command {
-        NodeCommand::Config(ConfigCommand::Example) => print(&config::render_example()),
-        NodeCommand::Config(ConfigCommand::Check(file)) => {
-            load_config(&file, LoadMode::Check(|config| seal::read(config).map(drop)))?;
-            print(&format!("{} is valid\n", file.config.display()));
-        }
-        NodeCommand::Store(StoreCommand::Check(file)) => store::check(&load(&file)?)?,
-        NodeCommand::Store(StoreCommand::Move { file, to, finish, leave_unreadable }) => {
-            store::relocate(&load(&file)?, &load(&ConfigFile { config: to, ..file })?, finish, leave_unreadable)?;
-        }
-        NodeCommand::Store(StoreCommand::Format { file, replace }) => store::format(&load(&file)?, replace)?,
-        NodeCommand::Compact(file) => {
-            let files = bootstrap::compact(&consensus_config(&load(&file)?, SealKeys::default()))
-                .map_err(|error| fail(error, "no data was lost; fix the cause and retry"))?;
-            for bootstrap::CompactedFile { file, before, after } in files {
-                print(&format!("{}: {before} bytes, now {after}\n", file.display()));
-            }
-        }
-        NodeCommand::Recover { file, yes } => {
-            let config = load(&file)?;
-            confirm(yes, "--yes", RECOVER_WARNING)?;
-            print(&recover::recover(&config)?);
-        }
-        NodeCommand::Reset { file, yes } => {
-            let config = load(&file)?;
-            confirm(yes, "--yes", RESET_WARNING)?;
-            print(&recover::reset(&config)?);
-        }
-        NodeCommand::Restore { backup, region, keys, file } => {
-            print(&recover::restore(&load(&file)?, &backup, &region, &keys)?);
-        }
-        NodeCommand::Log { file, from } => {
-            log_dump::print(&consensus_config(&load(&file)?, SealKeys::default()), Revision(from))
-                .map_err(|reason| fail(reason, "stop the node first, and pass its configuration with --config"))?;
-        }
-    }
-    Ok(())
-}
-
-fn load_config(file: &ConfigFile, mode: LoadMode) -> CommandResult<Config> {
-    let loaded = Config::load(&file.config, file.allow_unknown_config, mode).map_err(|errors| {
-        eprintln!("error: {errors}");
-        ExitCode::from(config::EXIT_CODE)
-    })?;
-    if !loaded.warnings.is_empty() {
-        let warnings = config::format_diagnostics(&loaded.warnings);
-        eprintln!("warning: the configuration is accepted, but should be updated\n{warnings}");
-    }
-    Ok(loaded.config)
-}
-
-const RECOVER_WARNING: &str =
-    "this permanently removes the nodes of all other regions, and loses any writes that only they have";
-const RESET_WARNING: &str =
-    "this discards the node's identity and metadata, including Raft entries that it has acknowledged";
 
 fn run(options: &RunOptions) -> CommandResult<ExitCode> {
-    let config = load_config(&options.file, LoadMode::Start)?;
+    let source = options.file.source();
+    let config = commands::load_config(&source, LoadMode::Start)?;
     let seals = seal::read(&config).map_err(|error| fail(error, seal::HINT))?;
     let runtime = tokio::runtime::Runtime::new()
         .map_err(|error| fail(format!("failed to start threads: {error}"), "check the process limits"))?;
-    let code = runtime.block_on(serve(config, seals, options));
+    let code = runtime.block_on(serve(config, source, seals, options));
     // Blocking work that is still running, such as a hash or an fsync, must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
     telemetry::flush_logs();
     code
 }
 
-async fn serve(config: Config, seals: SealKeys, options: &RunOptions) -> CommandResult<ExitCode> {
+async fn serve(config: Config, source: Source, seals: SealKeys, options: &RunOptions) -> CommandResult<ExitCode> {
     let logs = Logs::start(&config.log);
+    let traces = telemetry::Traces::start(&config.tracing, logs.clone()).map_err(|error| fail(&error, error.hint))?;
     #[cfg(feature = "planted")]
     crate::injected_bug::log_active();
     fd_limit::raise();
@@ -132,23 +79,34 @@ async fn serve(config: Config, seals: SealKeys, options: &RunOptions) -> Command
     let listeners = Listeners::bind(&config)?;
     let groups = TaskGroups { services: Tasks::new(), requests: Tasks::new(), peers: CancellationToken::new() };
     let tasks = (groups.services.clone(), groups.requests.clone());
-    let server = Server::new(config, options.file.clone(), certificate, tasks, logs, seals);
+    let server = Server::new(config, source, certificate, tasks, logs, seals);
     start_listeners(&server, &groups, listeners);
     groups.services.spawn(TaskKind::Worker, "memory", release_free_memory(groups.services.token()));
     reload_on_hangup(&server, &groups);
     let parent = watch_parent(options.stop_when_stdin_closes);
+    systemd::start(server.phase.clone(), &groups.services);
+    let mut shutdown = std::pin::pin!(wait_for_shutdown(&groups, &parent));
     let code = tokio::select! {
+        // The first poll installs the signal handlers, which must precede the readiness notification.
+        biased;
+        code = &mut shutdown => code,
         opened = server.open() => match opened {
             Err(error @ bootstrap::Error::SuspectedCorruption { .. }) => {
                 fail(error, "restart the node");
                 ExitCode::from(EXIT_RESTART)
             }
             Err(error) => fail(error, ""),
-            Ok(()) => wait_for_shutdown(&groups, &parent).await,
+            Ok(()) => {
+                systemd::notify(NotifyState::Ready);
+                let bootstrap = groups.services.token().run_until_cancelled_owned(unattended::run(server.clone()));
+                groups.services.spawn(TaskKind::Worker, "unattended bootstrap", bootstrap.map(drop));
+                shutdown.await
+            }
         },
-        code = wait_for_shutdown(&groups, &parent) => code,
     };
+    systemd::notify(NotifyState::Stopping);
     drain(&server, &groups).await;
+    traces.flush().await;
     Ok(code)
 }
 
@@ -244,6 +202,7 @@ fn start_listeners(server: &Arc<Server>, groups: &TaskGroups, listeners: Listene
     serve_metrics(groups, metrics, health.clone());
     let routes = health::merge_with_registry(server.registry_routes.clone(), health, server.phase.clone());
     let routes = telemetry::instrument(routes, &server.metrics, server.logs.clone());
+    let routes = telemetry::trace_requests(routes, &server.config().tracing);
     let (shutdown, tasks) = (groups.requests.token(), groups.requests.clone());
     let tls = server.certificate.as_ref().map(Certificate::server);
     if let Some(certificate) = server.certificate.clone() {
@@ -275,6 +234,7 @@ fn serve_peers(server: &Arc<Server>, groups: &TaskGroups, peers: TcpListener) {
     };
     let admin = tonic::service::Routes::new(AdminServer::new(AdminService(Arc::clone(server))));
     let routes = http::propagate_request_id(admin.into_axum_router().fallback_service(server.peer_routes.clone()));
+    let routes = telemetry::trace_peer_calls(routes);
     let routes = with_authorization(routes, Arc::clone(server));
     let shutdown = groups.peers.clone();
     let (connections, key_source) = (Connections::default(), Arc::clone(server));
@@ -419,7 +379,7 @@ mod tests {
         let config = Config::parse("node.toml", &text, &[], false, false).expect("valid config").config;
         let server = Server::new(
             config,
-            ConfigFile::default(),
+            Source::default(),
             None,
             (groups.services.clone(), groups.requests.clone()),
             Logs::default(),

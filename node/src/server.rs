@@ -21,13 +21,12 @@ use tokio::sync::Mutex;
 pub use self::settings::consensus_config;
 pub(crate) use self::settings::format_store;
 use self::settings::{blobs_config, dns_settings, listener_settings, registry_config, replication_config};
-use crate::arguments::ConfigFile;
 use crate::certificate::Certificate;
-use crate::config::{Config, ConfigChanges, ConfigErrors, LoadMode};
+use crate::config::{Config, ConfigChanges, ConfigErrors, LoadMode, Source};
 use crate::dns::DnsServer;
 use crate::swappable::Swappable;
 use crate::telemetry::{Logs, Metrics};
-use crate::{blob_disk, cluster_cert, handover, http};
+use crate::{backup, blob_disk, cluster_cert, handover, http};
 
 /// How often `replication.bandwidth_hours` is re-evaluated.
 const BANDWIDTH_SCHEDULE_INTERVAL: Duration = Duration::from_secs(10);
@@ -45,12 +44,13 @@ pub struct JoinOptions {
 /// A running node: its configuration, its services once started, and the routes of its registry and peer listeners.
 pub struct Server {
     config: Swappable<Arc<Config>>,
-    pub(crate) source: ConfigFile,
+    pub(crate) source: Source,
     pub(crate) tasks: Tasks,
     requests: Tasks,
     pub(crate) phase: PhaseCell,
     pub(crate) logs: Logs,
     pub(crate) metrics: Metrics,
+    pub(crate) backups: Arc<backup::Status>,
     /// Concurrency limits of the registry listener.
     pub(crate) limits: http::Limits,
     /// The registry's TLS certificate. `None` if it serves only plain HTTP.
@@ -86,7 +86,7 @@ impl Server {
     /// `tasks` owns background work. `requests` owns client requests, which are drained first at shutdown.
     pub fn new(
         config: Config,
-        source: ConfigFile,
+        source: Source,
         certificate: Option<Certificate>,
         (tasks, requests): (Tasks, Tasks),
         logs: Logs,
@@ -97,6 +97,9 @@ impl Server {
         let registry_routes =
             Swappable::new(http::unavailable_routes(limits.clone(), requests.clone(), http::NOT_STARTED_MESSAGE));
         let metrics = Metrics::new(phase.clone(), limits.clone(), certificate.clone());
+        let backups = Arc::<backup::Status>::default();
+        let status = Arc::clone(&backups);
+        metrics.observe_backups(move || (status.last_success_ms(), status.failures(), status.interval()));
         let dns_server = DnsServer::new(dns_settings(&config), phase.clone(), certificate.clone(), &metrics);
         Arc::new(Server {
             oidc: Arc::new(OidcVerifier::new(config.http.issuer_ca_file.clone(), requests.clone())),
@@ -105,6 +108,7 @@ impl Server {
             tasks,
             requests,
             metrics,
+            backups,
             dns_server,
             certificate,
             seals,
@@ -128,12 +132,12 @@ impl Server {
     /// Rereads the configuration and applies the reloadable keys. An invalid configuration changes nothing.
     pub async fn reload(&self) -> Result<ConfigChanges, ConfigErrors> {
         let _lock = self.reload_lock.lock().await;
-        let ConfigFile { config: file, allow_unknown_config: allow_unknown } = self.source.clone();
+        let source = self.source.clone();
         // The file may be on a slow disk.
-        let read = tokio::task::spawn_blocking(move || Config::load(&file, allow_unknown, LoadMode::Reload)).await;
+        let read = tokio::task::spawn_blocking(move || Config::load(&source, LoadMode::Reload)).await;
         let newer = read.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?.config;
         if let Some(certificate) = &self.certificate {
-            certificate.reload_for_config(&self.source.config).await?;
+            certificate.reload_for_config(self.source.name()).await?;
         }
         let mut config = Config::clone(&self.config());
         let changes = config.apply_reloadable(&newer);
@@ -370,6 +374,7 @@ impl Server {
         let services = Arc::new(Services { metadata, blobs, replication, registry, events });
         self.phase.set(Phase::Member(Arc::clone(&services)));
         self.dns_server.start(&services, &self.tasks);
+        backup::start(self.config(), self.phase.clone(), Arc::clone(&self.backups), &self.tasks);
         cluster_cert::start(&services, &self.dns_server, self.certificate.as_ref(), &self.tasks);
         // The configuration may have been reloaded while the services were starting.
         self.apply_limits();

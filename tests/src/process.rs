@@ -30,14 +30,19 @@ impl Process {
 
     /// Like [`Process::start`], with additional environment variables.
     pub fn start_with(binary: &Path, config: &Path, log: &Path, variables: &[(&str, &str)]) -> Process {
+        Process::spawn(
+            isolate(&mut Command::new(binary)).arg("--config").arg(config).envs(variables.iter().copied()),
+            log,
+        )
+    }
+
+    /// Starts a prepared `longshore-node` command.
+    pub fn spawn(command: &mut Command, log: &Path) -> Process {
         let out = File::options().append(true).create(true).open(log).expect("the test directory is writable");
         let err = out.try_clone().expect("the file handle can be cloned");
-        let child = isolate(&mut Command::new(binary))
-            .arg("--config")
-            .arg(config)
+        let child = command
             .arg("--stop-when-stdin-closes")
             .env("RUST_BACKTRACE", "1")
-            .envs(variables.iter().copied())
             .stdin(Stdio::piped())
             .stdout(out)
             .stderr(err)

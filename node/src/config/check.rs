@@ -185,7 +185,7 @@ fn existing_ancestor(path: &Path) -> &Path {
 }
 
 /// Returns why the directory is unusable, and the remedy.
-fn directory_problem(path: &Path) -> Option<(String, &'static str)> {
+pub(super) fn directory_problem(path: &Path) -> Option<(String, &'static str)> {
     let uid = rustix::process::geteuid().as_raw();
     let directory = existing_ancestor(path);
     let [quoted, parent] = [path, directory].map(|path| format!("{:?}", path.display().to_string()));

@@ -5,16 +5,16 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use consensus::Profile;
-use domain::Coordinates;
+use domain::{Coordinates, Durability, RegionName};
 
 use super::bandwidth_schedule::BandwidthSchedule;
 use super::reader::Reader;
-use super::reload::ConfigChanges;
+use super::reload::{ConfigChanges, RELOADABLE_KEYS};
 use super::schema::Preset::{Set, Unset};
-use super::schema::{Key, KeyNames, Section};
+use super::schema::{Key, KeyNames, Section, WrittenValues};
 use super::value::{
-    Addresses, Bandwidth, ByteSize, Count, Endpoint, HostPort, LogFormat, LogLevel, Networks, ReadLease, Span,
-    StaleHead, Url, Value, Via,
+    Addresses, Bandwidth, BootstrapMode, ByteSize, Count, Endpoint, HostPort, HostPorts, LogFormat, LogLevel, Networks,
+    OtlpProtocol, Ratio, ReadLease, Span, StaleHead, UnixMillis, Url, Value, Via,
 };
 
 macro_rules! sections {
@@ -67,18 +67,20 @@ macro_rules! sections {
         pub struct Config {
             $($(#[doc = $doc])+ pub $section: $struct,)+
             pub(crate) names: KeyNames,
+            pub(super) written: WrittenValues,
         }
 
         impl Config {
             pub(super) fn read(reader: &mut Reader) -> Option<Self> {
                 $(let $section = $struct::read(reader);)+
-                Some(Config { $($section: $section?,)+ names: reader.names.clone() })
+                Some(Config { $($section: $section?,)+ names: reader.names.clone(), written: reader.written_values() })
             }
 
             /// Copies the reloadable keys from `newer`, and returns all keys that differ.
             pub fn apply_reloadable(&mut self, newer: &Config) -> ConfigChanges {
                 let mut changes = ConfigChanges::default();
                 self.names.0.extend(&newer.names.0);
+                self.written.copy_from(&newer.written, RELOADABLE_KEYS);
                 $(self.$section.apply_reloadable(&newer.$section, &self.names, &mut changes);)+
                 changes
             }
@@ -161,7 +163,7 @@ sections! {
         /// File with the key that encrypts the node's secrets in `storage.data`, so that a copy of the disk reveals no
         /// cluster keys. The first line is the key, at least 32 characters. Previous keys may follow, one per line.
         /// Unset: no encryption at rest.
-        seal_key_file: Option<PathBuf> = Unset("\"/run/credentials/longshore/seal\"");
+        seal_key_file: Option<PathBuf> = Unset("\"/run/credentials/longshore.service/seal\"");
         /// Command that prints the seal key, for example from a secret manager. Run with `/bin/sh -c` at every start.
         seal_key_command: Option<String> = Unset("\"vault kv get -field=seal secret/longshore\"");
         /// Create or join a cluster without mTLS. Peer traffic is then unencrypted, and anyone who can reach a peer
@@ -194,6 +196,28 @@ sections! {
         location: Option<Coordinates> = Unset("\"48.86,2.35\""), alias "region.place";
     }
 
+    /// How a node that is not in a cluster yet gets into one (docs/operating/unattended-bootstrap.md). These keys have
+    /// no effect on a member.
+    Bootstrap in bootstrap {
+        /// "manual": wait for `cluster-cli init` or `cluster-cli join`. "init": create the cluster, if `init_file` or
+        /// `init_before` permits it; set this in one region only. "join": join through one of `peers`.
+        mode: BootstrapMode = Set("\"manual\"");
+        /// Name of this node's region.
+        region: Option<RegionName> = Unset("\"paris\"");
+        /// Peer addresses of the other regions, at most 64. "init" waits until each confirms that it has no cluster.
+        peers: HostPorts = Set("[]");
+        /// "join": file with the join token, at most 4 KiB. The node waits for it to appear.
+        token_file: Option<PathBuf> = Unset("\"/etc/longshore/join-token\"");
+        /// "join": vote, but store no blobs.
+        witness: bool = Set("false");
+        /// "init": a file whose existence permits one new cluster. The node deletes it.
+        init_file: Option<PathBuf> = Unset("\"/var/lib/longshore/init\"");
+        /// "init": permits a new cluster during the 24 hours before this time. Requires `peers`.
+        init_before: Option<UnixMillis> = Unset("\"2027-01-31T12:00:00Z\"");
+        /// "init": regions that must store a push before it is acknowledged: "local", "majority", "all" or a number.
+        durability: Durability = Set("\"majority\"");
+    }
+
     /// Disks and object storage.
     Storage in storage {
         /// Directory for the node's identity, Raft log, replicated state and, by default, blobs.
@@ -218,7 +242,7 @@ sections! {
         /// Credentials file of the bucket (docs/operating/object-stores.md). S3: an AWS credentials file. Google: the
         /// JSON of a service account, a user or workload identity federation. Azure: lines `account = …` and `key = …`.
         /// Unset: the node's environment, then the machine's IAM role or managed identity.
-        bucket_credentials: Option<PathBuf> = Unset("\"/run/credentials/longshore/bucket\"");
+        bucket_credentials: Option<PathBuf> = Unset("\"/run/credentials/longshore.service/bucket\"");
         /// S3 and Azure: the profile to read from that file. Unset: AWS_PROFILE (S3 only), then `default`, then the
         /// file's only profile.
         bucket_profile: Option<String> = Unset("\"registry\"");
@@ -249,6 +273,39 @@ sections! {
         /// Interval between the starts of two scrubs. "0s" disables scrubbing. Unset: 30 days on a disk, and 180 days
         /// in a bucket, where every scrub is billed as a download of all blobs (docs/operating/object-stores.md).
         scrub_every: Option<Span> = Unset("\"30d\"");
+    }
+
+    /// Scheduled metadata backups (docs/operating/disaster-recovery.md). Set `directory` or `bucket` to enable them.
+    Backup in backup {
+        /// Write backups to this directory, preferably on another disk. Regions and clusters can share it.
+        directory: Option<PathBuf> = Unset("\"/var/backups/longshore\"");
+        /// Write backups to this bucket and prefix: s3://, gs:// or az://. It must be outside `storage.bucket`, and
+        /// inherits none of its settings. Regions and clusters can share it.
+        bucket: Option<String> = Unset("\"s3://registry-backups/metadata\"");
+        /// Time between backups, from 1 s to 365 days.
+        interval: Span = Set("\"6h\"");
+        /// Number of this region's backups to keep, from 1 to 10000.
+        keep: Count = Set("28");
+        /// Include the cluster's keys, encrypted with the first line of this file (`openssl rand -hex 32`). Unset: a
+        /// restore loses webhooks, DNSSEC keys and the cluster's TLS certificate.
+        key_file: Option<PathBuf> = Unset("\"/etc/longshore/backup.key\"");
+        /// Time after which an unfinished backup counts as failed, from 1 s to 365 days.
+        timeout: Span = Set("\"15min\"");
+        /// Endpoint URL of the object store. Unset: the provider's default.
+        bucket_endpoint: Option<Endpoint> = Unset("\"https://minio.example.com:9000\"");
+        /// The cloud provider's region of the bucket.
+        bucket_region: Option<String> = Unset("\"eu-west-3\"");
+        /// S3: put the bucket's name in the host name instead of the path.
+        bucket_virtual_hosted: bool = Set("false");
+        /// Azure: the storage account. Unset: the one in `bucket_credentials`, or AZURE_STORAGE_ACCOUNT_NAME.
+        bucket_account: Option<String> = Unset("\"registrybackups\"");
+        /// Credentials file, in the format of `storage.bucket_credentials`. Unset: the node's environment, then the
+        /// machine's IAM role or managed identity.
+        bucket_credentials: Option<PathBuf> = Unset("\"/run/credentials/longshore.service/backup-bucket\"");
+        /// S3 and Azure: the profile to read from that file.
+        bucket_profile: Option<String> = Unset("\"backups\"");
+        /// CA bundle (PEM) for the object store. Unset: the system trust store.
+        bucket_ca_file: Option<PathBuf> = Unset("\"/etc/longshore/minio.crt\"");
     }
 
     /// Raft consensus for metadata.
@@ -336,6 +393,27 @@ sections! {
         level: LogLevel = Set("\"info\"");
         /// Log one line per completed registry request, excluding health checks and metrics.
         access: bool = Set("false");
+    }
+
+    /// OpenTelemetry traces, exported over OTLP.
+    Tracing in tracing {
+        /// URL of the OTLP receiver; https:// enables TLS. With "http/protobuf", /v1/traces is appended unless the URL
+        /// already ends with it. Unset: tracing is off.
+        endpoint: Option<Endpoint> = Unset("\"http://127.0.0.1:4317\"");
+        /// "grpc" (usually port 4317) or "http/protobuf" (usually port 4318).
+        protocol: OtlpProtocol = Set("\"grpc\"");
+        /// Fraction of registry requests that are traced, from 0 to 1.
+        sample_ratio: Ratio = Set("0.01");
+        /// Continue the trace in a client's `traceparent` header, and follow its sampled flag. If false, the header is
+        /// ignored and `sample_ratio` decides for every request.
+        parent_based: bool = Set("true");
+        /// File of headers for the receiver, such as an API key, with one `Name: value` per line. It is read again for
+        /// every export.
+        headers_file: Option<PathBuf> = Unset("\"/etc/longshore/otlp-headers\"");
+        /// CA certificates (PEM) that verify the receiver. Unset: the system trust store.
+        ca_file: Option<PathBuf> = Unset("\"/etc/longshore/otlp-ca.crt\"");
+        /// The `service.name` of this node's spans.
+        service_name: String = Set("\"longshore\"");
     }
 
     /// Graceful shutdown.

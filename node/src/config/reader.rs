@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use domain::text::escape;
 use toml::de::{DeTable, DeValue};
 
-use super::schema::{self, KeyNames, Preset, Section};
+use super::schema::{self, KeyNames, Preset, Section, WrittenValues};
 use super::value::{RawValue, Value};
 
 /// Maximum length of a string in a value.
@@ -14,6 +14,8 @@ const VALUE_BYTES_MAX: usize = 64 * 1024;
 pub(super) const DIAGNOSTICS_SHOWN_MAX: usize = 100;
 /// Maximum length of a key or value quoted in a message.
 const QUOTED_CHARS_MAX: usize = 80;
+/// Earlier releases ignored all variables of these sections, so an unknown one must not keep a node from starting.
+const NEWER_SECTIONS: [&str; 3] = ["backup", "bootstrap", "tracing"];
 
 /// Escapes `text`, and elides its middle if it is longer than `chars_max`.
 pub(super) fn printable(text: &str, chars_max: usize) -> String {
@@ -67,6 +69,7 @@ pub struct Reader {
     pub errors: Vec<Diagnostic>,
     /// Unknown keys.
     pub unknown: Vec<Diagnostic>,
+    pub(super) warnings: Vec<Diagnostic>,
 }
 
 impl Reader {
@@ -80,6 +83,7 @@ impl Reader {
             names: KeyNames::default(),
             errors: Vec::new(),
             unknown: Vec::new(),
+            warnings: Vec::new(),
         };
         reader.read_file(text);
         reader.read_environment(environment);
@@ -110,6 +114,15 @@ impl Reader {
             }
             (None, Preset::Unset(_)) => T::unset(),
         }
+    }
+
+    /// True if no key is set, whether known or not.
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.unknown.is_empty()
+    }
+
+    pub(super) fn written_values(&self) -> WrittenValues {
+        WrittenValues(self.entries.iter().map(|(path, entry)| (*path, entry.raw.clone())).collect())
     }
 
     /// Returns the value if it was set explicitly and is valid. Records no error.
@@ -195,6 +208,9 @@ impl Reader {
             let path = format!("{section}.{name}");
             if !self.insert(&path, RawValue::Variable(value.clone()), variable) && !may_be_foreign {
                 self.record_unknown(variable.clone(), path);
+                if NEWER_SECTIONS.contains(&section) {
+                    self.warnings.extend(self.unknown.pop());
+                }
             }
         }
     }
@@ -225,7 +241,10 @@ fn convert(value: &DeValue<'_>) -> RawValue {
                 .map_or(RawValue::Other("a number out of range"), RawValue::Integer)
         }
         DeValue::Boolean(flag) => RawValue::Flag(*flag),
-        DeValue::Float(_) => RawValue::Other("a number with a fraction"),
+        DeValue::Float(number) => {
+            number.as_str().parse().map_or(RawValue::Other("a number out of range"), RawValue::Float)
+        }
+        DeValue::Datetime(time) if time.offset.is_some() => RawValue::Text(time.to_string()),
         DeValue::Datetime(_) => RawValue::Other("a date"),
         DeValue::Array(items) => {
             let texts: Option<_> = items.iter().map(|item| item.get_ref().as_str().map(str::to_owned)).collect();

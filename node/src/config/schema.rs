@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::value::RawValue;
+
 /// The default of a key.
 #[derive(Clone, Copy, Debug)]
 pub enum Preset {
@@ -46,6 +48,24 @@ impl KeyNames {
 
 /// Configurations that differ only in their use of aliases are equal.
 impl PartialEq for KeyNames {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+/// The values that the file and the environment set, by path.
+#[derive(Clone, Debug, Default)]
+pub(super) struct WrittenValues(pub(super) BTreeMap<&'static str, RawValue>);
+
+impl WrittenValues {
+    pub(super) fn copy_from(&mut self, newer: &Self, paths: &[&'static str]) {
+        self.0.retain(|path, _| !paths.contains(path));
+        self.0.extend(paths.iter().filter_map(|path| Some((*path, newer.0.get(path)?.clone()))));
+    }
+}
+
+/// Configurations that differ only in the spelling of their values are equal.
+impl PartialEq for WrittenValues {
     fn eq(&self, _: &Self) -> bool {
         true
     }

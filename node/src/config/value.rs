@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use consensus::Profile;
 use derive_more::Display;
-use domain::{Coordinates, NodeId, units};
+use domain::{Coordinates, Durability, NodeId, RegionName, units};
 use ipnet::IpNet;
 
 /// An untyped value from the file or the environment.
@@ -16,6 +16,8 @@ pub enum RawValue {
     #[display("{_0:?}")]
     Text(String),
     Integer(i128),
+    #[display("{_0:?}")]
+    Float(f64),
     Flag(bool),
     #[display("a table")]
     Table(BTreeMap<String, String>),
@@ -34,7 +36,7 @@ impl RawValue {
             RawValue::Text(text) | RawValue::Variable(text) => text.len(),
             RawValue::List(items) => items.iter().map(String::len).max().unwrap_or(0),
             RawValue::Table(table) => table.values().map(String::len).max().unwrap_or(0),
-            RawValue::Integer(_) | RawValue::Flag(_) | RawValue::Other(_) => 0,
+            RawValue::Integer(_) | RawValue::Float(_) | RawValue::Flag(_) | RawValue::Other(_) => 0,
         }
     }
 
@@ -168,6 +170,37 @@ impl Value for Span {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UnixMillis(pub u64);
+
+impl Value for UnixMillis {
+    const NAME: &'static str = "time";
+    const ACCEPTS: &'static str = "a UTC time such as \"2027-01-31T12:00:00Z\"";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        let time = humantime::parse_rfc3339(raw.text()?.trim()).ok()?;
+        Some(UnixMillis(Span(time.duration_since(UNIX_EPOCH).ok()?).as_ms()))
+    }
+}
+
+impl Value for RegionName {
+    const NAME: &'static str = "region name";
+    const ACCEPTS: &'static str = "a name of lower-case letters, digits and hyphens such as \"us-east-1\"";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        RegionName::parse(raw.text()?.trim()).ok()
+    }
+}
+
+impl Value for Durability {
+    const NAME: &'static str = "durability level";
+    const ACCEPTS: &'static str = "\"local\", \"majority\", \"all\" or a number of regions";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        Durability::parse(&raw.text().map_or_else(|| raw.to_string(), |text| text.trim().to_ascii_lowercase())).ok()
+    }
+}
+
 impl Value for SocketAddr {
     const NAME: &'static str = "IP:port";
     const ACCEPTS: &'static str = "an IP address and a port such as \"127.0.0.1:5000\" or \"[::]:5000\"";
@@ -197,6 +230,20 @@ impl Value for HostPort {
 
     fn read(raw: &RawValue) -> Option<Self> {
         HostPort::parse(raw.text()?.trim())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostPorts(pub Vec<HostPort>);
+
+impl Value for HostPorts {
+    const NAME: &'static str = "list of host:port";
+    const ACCEPTS: &'static str = "a list of at most 64 addresses such as [\"10.2.0.4:7000\", \"10.3.0.4:7000\"] \
+         (environment: \"10.2.0.4:7000,10.3.0.4:7000\")";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        let items = raw.items().filter(|items| items.len() <= 64)?;
+        items.into_iter().map(|item| HostPort::parse(item.trim())).collect::<Option<_>>().map(HostPorts)
     }
 }
 
@@ -286,13 +333,13 @@ impl Value for Url {
     }
 }
 
-/// The URL of an object store. It may have a path, which Azurite uses for the account name.
+/// The URL of an object store or a trace receiver. It may have a path, which Azurite uses for the account name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint(pub String);
 
 impl Value for Endpoint {
     const NAME: &'static str = "URL";
-    const ACCEPTS: &'static str = "a URL such as \"https://minio.example.com:9000\"";
+    const ACCEPTS: &'static str = "a URL such as \"https://host.example.com:9000\"";
 
     fn read(raw: &RawValue) -> Option<Self> {
         let text = raw.text()?.trim().trim_end_matches('/');
@@ -318,7 +365,7 @@ impl Value for Coordinates {
 }
 
 /// Looks up a case-insensitive keyword.
-fn keyword<T>(raw: &RawValue, choices: [(&str, T); 2]) -> Option<T> {
+fn keyword<T, const N: usize>(raw: &RawValue, choices: [(&str, T); N]) -> Option<T> {
     let text = raw.text()?.trim();
     choices.into_iter().find_map(|(word, value)| text.eq_ignore_ascii_case(word).then_some(value))
 }
@@ -328,6 +375,21 @@ impl Value for Profile {
 
     fn read(raw: &RawValue) -> Option<Self> {
         keyword(raw, [("lan", Profile::Lan), ("wan", Profile::Wan)])
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BootstrapMode {
+    Manual,
+    Init,
+    Join,
+}
+
+impl Value for BootstrapMode {
+    const NAME: &'static str = "\"manual\", \"init\" or \"join\"";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        keyword(raw, [("manual", Self::Manual), ("init", Self::Init), ("join", Self::Join)])
     }
 }
 
@@ -372,6 +434,38 @@ impl Value for LogFormat {
 
     fn read(raw: &RawValue) -> Option<Self> {
         keyword(raw, [("text", LogFormat::Text), ("json", LogFormat::Json)])
+    }
+}
+
+/// A fraction from 0 to 1.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Ratio(pub f64);
+
+impl Value for Ratio {
+    const NAME: &'static str = "ratio";
+    const ACCEPTS: &'static str = "a number from 0 to 1, such as 0.05";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        let ratio = match raw {
+            RawValue::Float(number) => *number,
+            RawValue::Integer(number) => f64::from(u8::try_from(*number).ok()?),
+            _ => raw.text()?.trim().parse().ok()?,
+        };
+        (0.0..=1.0).contains(&ratio).then_some(Ratio(ratio))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OtlpProtocol {
+    Grpc,
+    HttpProtobuf,
+}
+
+impl Value for OtlpProtocol {
+    const NAME: &'static str = "\"grpc\" or \"http/protobuf\"";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        keyword(raw, [("grpc", OtlpProtocol::Grpc), ("http/protobuf", OtlpProtocol::HttpProtobuf)])
     }
 }
 

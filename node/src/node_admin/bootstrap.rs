@@ -23,7 +23,7 @@ pub(crate) async fn init(server: &Arc<Server>, request: InitRequest) -> Result<I
         let message = format!("`{operator}` is not a valid operator name");
         return Err(Error::invalid(message, "pass --operator with only letters, digits and . _ - @"));
     }
-    let node = new_node(server, &region, location)?;
+    let node = new_node(server, parse_region(&region)?, location);
     let durability = parse_durability(if durability.is_empty() { "majority" } else { &durability })?;
     // Without mTLS between nodes, a registry login would protect little.
     let login = requires_login && !server.config().peer.insecure;
@@ -41,7 +41,7 @@ pub(crate) async fn init(server: &Arc<Server>, request: InitRequest) -> Result<I
 
 pub(crate) async fn join(server: &Arc<Server>, request: JoinRequest) -> Result<(), Error> {
     let JoinRequest { member, region, place: location, replace, witness, token } = request;
-    let node = new_node(server, &region, location)?;
+    let node = new_node(server, parse_region(&region)?, location);
     let token = (!token.is_empty()).then(|| Token::parse(TokenKind::Join, &token)).transpose();
     let token =
         token.map_err(|error| Error::invalid(error, "create a token with `cluster-cli token create --join`"))?;
@@ -59,13 +59,15 @@ pub(crate) async fn join(server: &Arc<Server>, request: JoinRequest) -> Result<(
     check_repeated(&*server.phase.get().require_services()?, &member, &node.region).await
 }
 
-fn new_node(server: &Server, region: &str, location: Option<ApiCoordinates>) -> Result<NewNode, Error> {
-    let region = RegionName::parse(region)
-        .map_err(|error| Error::invalid(error, "choose another name, such as paris or us-east-1"))?;
+fn parse_region(name: &str) -> Result<RegionName, Error> {
+    RegionName::parse(name).map_err(|error| Error::invalid(error, "choose another name, such as paris or us-east-1"))
+}
+
+pub(crate) fn new_node(server: &Server, region: RegionName, location: Option<ApiCoordinates>) -> NewNode {
     let location = match location {
         Some(ApiCoordinates { latitude_micros, longitude_micros }) => Coordinates { latitude_micros, longitude_micros },
         None => server.config().region.location.unwrap_or_default(),
     };
     let (public_url, peer_address) = (server.config().public_url(), server.config().peer_address());
-    Ok(NewNode { region, location, public_url, peer_address, certificate: Vec::new() })
+    NewNode { region, location, public_url, peer_address, certificate: Vec::new() }
 }

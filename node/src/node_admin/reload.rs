@@ -21,7 +21,7 @@ pub(crate) async fn reload(server: &Server, origin: Origin) -> Result<ReloadResp
     let to_strings = |keys: Vec<&str>| keys.into_iter().map(str::to_owned).collect();
     Ok(ReloadResponse {
         node: services.map_or(0, |services| services.metadata.identity().node.0),
-        file: server.source.config.display().to_string(),
+        file: server.source.to_string(),
         adopted: to_strings(applied),
         after_restart: to_strings(after_restart),
     })

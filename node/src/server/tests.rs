@@ -13,7 +13,7 @@ pub(crate) fn new_server(directory: &Path) -> (Arc<Server>, NewNode) {
         directory.join("data").display()
     );
     let config = Config::parse("node.toml", &text, &[], false, false).expect("valid config").config;
-    let (source, tasks) = (ConfigFile::default(), Tasks::new());
+    let (source, tasks) = (Source::default(), Tasks::new());
     let server = Server::new(config, source, None, (tasks.clone(), Tasks::new()), Logs::default(), SealKeys::default());
     let node = NewNode {
         region: RegionName::parse("paris").expect("valid"),

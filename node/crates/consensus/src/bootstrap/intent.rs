@@ -21,7 +21,7 @@ const JOIN_FILE: &str = "join";
 const JOIN_KEY_FILE: &str = "join.key";
 
 /// True if `data` holds an unfinished `init`.
-pub(super) fn has_unfinished_init(data: &Path) -> bool {
+pub fn has_unfinished_init(data: &Path) -> bool {
     data.join(INIT_FILE).exists()
 }
 

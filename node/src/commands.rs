@@ -1,0 +1,93 @@
+//! Runs the subcommands of `longshore-node`, which do not start the server.
+
+use std::process::ExitCode;
+
+use clap::CommandFactory as _;
+use consensus::{SealKeys, bootstrap};
+use domain::Revision;
+
+use crate::arguments::{Arguments, BackupCommand, ConfigCommand, ConfigFile, NodeCommand, StoreCommand};
+use crate::config::{self, Config, LoadMode, Source};
+use crate::output::{CommandResult, confirm, fail, print};
+use crate::server::consensus_config;
+use crate::telemetry::Traces;
+use crate::{backup, log_dump, recover, seal, store};
+
+pub(crate) fn run(command: NodeCommand) -> CommandResult {
+    let load = |file: &ConfigFile| load_config(&file.source(), LoadMode::Start);
+    match command {
+        NodeCommand::Config(ConfigCommand::Example) => print(&config::render_example()),
+        NodeCommand::Config(ConfigCommand::Check(file)) => {
+            let config = load_config(&file.source(), LoadMode::Check(|config| seal::read(config).map(drop)))?;
+            if let Err(error) = Traces::check(&config.tracing) {
+                fail(&error, error.hint);
+                return Err(ExitCode::from(config::EXIT_CODE));
+            }
+            print(&format!("{} is valid\n", file.source()));
+        }
+        NodeCommand::Store(StoreCommand::Check(file)) => store::check(&load(&file)?)?,
+        NodeCommand::Store(StoreCommand::Move { file, to, finish, leave_unreadable }) => {
+            store::relocate(&load(&file)?, &load(&ConfigFile { config: Some(to), ..file })?, finish, leave_unreadable)?;
+        }
+        NodeCommand::Store(StoreCommand::Format { file, replace }) => store::format(&load(&file)?, replace)?,
+        NodeCommand::Compact(file) => {
+            let files = bootstrap::compact(&consensus_config(&load(&file)?, SealKeys::default()))
+                .map_err(|error| fail(error, "no data was lost; fix the cause and retry"))?;
+            for bootstrap::CompactedFile { file, before, after } in files {
+                print(&format!("{}: {before} bytes, now {after}\n", file.display()));
+            }
+        }
+        NodeCommand::Recover { file, yes } => {
+            let config = load(&file)?;
+            confirm(yes, "--yes", RECOVER_WARNING)?;
+            print(&recover::recover(&config)?);
+        }
+        NodeCommand::Reset { file, yes } => {
+            let config = load(&file)?;
+            confirm(yes, "--yes", RESET_WARNING)?;
+            print(&recover::reset(&config)?);
+        }
+        NodeCommand::Backup(BackupCommand::List(file)) => {
+            backup::list(&load_config(&file.source(), LoadMode::Reload)?)?;
+        }
+        NodeCommand::Backup(BackupCommand::Fetch { output, name, file }) => {
+            backup::fetch(&load_config(&file.source(), LoadMode::Reload)?, name.as_deref(), &output)?;
+        }
+        NodeCommand::Restore { backup, region, keys, file } => {
+            print(&recover::restore(&load(&file)?, &backup, &region, &keys)?);
+        }
+        NodeCommand::Log { file, from } => {
+            log_dump::print(&consensus_config(&load(&file)?, SealKeys::default()), Revision(from))
+                .map_err(|reason| fail(reason, "stop the node first, and pass its configuration with --config"))?;
+        }
+        NodeCommand::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Arguments::command(), "longshore-node", &mut script);
+            print(&String::from_utf8_lossy(&script));
+        }
+        NodeCommand::Man { directory } => std::fs::create_dir_all(&directory)
+            .and_then(|()| clap_mangen::generate_to(Arguments::command(), &directory))
+            .map_err(|error| {
+                let (directory, error) = (directory.display(), config::describe_io_error(&error));
+                fail(format!("cannot write to {directory}: {error}"), "name a writable directory")
+            })?,
+    }
+    Ok(())
+}
+
+pub(crate) fn load_config(source: &Source, mode: LoadMode) -> CommandResult<Config> {
+    let loaded = Config::load(source, mode).map_err(|errors| {
+        eprintln!("error: {errors}");
+        ExitCode::from(config::EXIT_CODE)
+    })?;
+    if !loaded.warnings.is_empty() {
+        let warnings = config::format_diagnostics(&loaded.warnings);
+        eprintln!("warning: the configuration is accepted, but should be updated\n{warnings}");
+    }
+    Ok(loaded.config)
+}
+
+const RECOVER_WARNING: &str =
+    "this permanently removes the nodes of all other regions, and loses any writes that only they have";
+const RESET_WARNING: &str =
+    "this discards the node's identity and metadata, including Raft entries that it has acknowledged";

@@ -1,0 +1,67 @@
+//! Checks the constraints between the `bootstrap` keys.
+
+use super::keys::Config;
+use super::reader::{Diagnostic, Reader};
+use super::value::BootstrapMode;
+
+pub(super) fn rules(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
+    let (bootstrap, mut errors) = (&config.bootstrap, Vec::new());
+    let mut report = |key: &str, problem: &str, remedy: &str| errors.push(reader.diagnostic(key, problem, remedy));
+    let has_peers = !config.bootstrap_peers().is_empty();
+    match bootstrap.mode {
+        BootstrapMode::Manual => return Vec::new(),
+        BootstrapMode::Init => {
+            if bootstrap.witness {
+                report("bootstrap.witness", "the first region cannot be a witness", "initialize another region");
+            }
+            if bootstrap.init_before.is_some() && !has_peers {
+                let remedy = "list the other regions; for a single region, use bootstrap.init_file instead";
+                report("bootstrap.peers", "is required with bootstrap.init_before", remedy);
+            }
+        }
+        BootstrapMode::Join => {
+            if !has_peers {
+                report("bootstrap.peers", "is required to join", "list the peer address of at least one other node");
+            }
+            if bootstrap.token_file.is_none() && !config.peer.insecure {
+                report("bootstrap.token_file", "is required to join", "name the file that will hold the join token");
+            }
+        }
+    }
+    if bootstrap.region.is_none() {
+        report("bootstrap.region", "is required when bootstrap.mode is set", "set it to the name of this region");
+    }
+    if bootstrap.token_file.as_ref().is_some_and(|file| file.to_string_lossy().starts_with("lsj1-")) {
+        report("bootstrap.token_file", "is a token instead of a path", "write the token to a file, and name the file");
+    }
+    errors
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn invalid_keys(text: &str) -> Vec<String> {
+        let errors = Config::parse("node.toml", &format!("[bootstrap]\n{text}"), &[], false, false).err();
+        errors.into_iter().flat_map(|errors| errors.list).map(|error| error.key).collect()
+    }
+
+    #[test]
+    fn join_names_every_missing_key() {
+        assert_eq!(invalid_keys("mode = 'join'"), ["bootstrap.peers", "bootstrap.token_file", "bootstrap.region"]);
+    }
+
+    #[test]
+    fn deadline_needs_a_peer_other_than_this_node() {
+        let init = "mode = 'init'\nregion = 'paris'\ninit_before = 2030-01-01T00:00:00Z";
+        assert_eq!(invalid_keys(&format!("{init}\npeers = ['127.0.0.1:7000']")), ["bootstrap.peers"]);
+        assert!(invalid_keys(&format!("{init}\npeers = ['127.0.0.1:7000', '127.0.0.1:7001']")).is_empty());
+    }
+
+    #[test]
+    fn unknown_variable_in_a_new_section_only_warns() {
+        let environment = [("LONGSHORE_BOOTSTRAP_MOD".to_owned(), "join".to_owned())];
+        let loaded = Config::parse("node.toml", "", &environment, false, false).expect("accepted");
+        assert_eq!(loaded.warnings[0].remedy, "did you mean bootstrap.mode?");
+    }
+}

@@ -1,0 +1,100 @@
+//! Initializes or joins a cluster as the `bootstrap` keys say, without an operator.
+//!
+//! An empty data directory can mean a new node or a lost volume. A join therefore never replaces a node, and [`init`]
+//! needs more evidence than that. While the node waits, `cluster-cli init` and `cluster-cli join` still work on it.
+
+mod init;
+
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::bootstrap;
+use domain::encoding::read_text;
+use domain::{Token, TokenKind};
+use state::command::NewNode;
+
+use crate::config::describe_io_error;
+use crate::config::value::BootstrapMode;
+use crate::node_admin::bootstrap::new_node;
+use crate::server::{JoinOptions, Server};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A refused join can cost the cluster a log entry, so it is repeated less and less often.
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
+const TOKEN_FILE_KIB_MAX: u64 = 4;
+
+/// Why the node is not a member yet.
+#[derive(Debug, PartialEq, Eq)]
+enum Obstacle {
+    /// Expected while a cluster is being set up.
+    Waiting(String),
+    /// Probably needs an operator.
+    Blocked(String),
+}
+
+/// Retries until the node is a member.
+pub(crate) async fn run(server: Arc<Server>) {
+    let config = server.config();
+    let Some(region) = config.bootstrap.region.clone() else { return };
+    let node = new_node(&server, region, None);
+    let (mut reported, mut delay) = (None, POLL_INTERVAL);
+    while server.phase.get().services().is_none() && !server.phase.is_draining() {
+        let result = match config.bootstrap.mode {
+            BootstrapMode::Manual => return,
+            BootstrapMode::Init => init::attempt(&server, &node).await,
+            BootstrapMode::Join => join(&server, &node).await,
+        };
+        let Some(obstacle) = result.err().filter(|_| server.phase.get().services().is_none()) else { return };
+        let is_repeated = reported.as_ref() == Some(&obstacle);
+        match &obstacle {
+            _ if is_repeated => {}
+            Obstacle::Waiting(reason) => tracing::info!(reason, "unattended bootstrap is waiting"),
+            Obstacle::Blocked(reason) => {
+                tracing::warn!(code = "bootstrap_blocked", reason, "unattended bootstrap is blocked; will retry");
+            }
+        }
+        let should_back_off = is_repeated && matches!(obstacle, Obstacle::Blocked(_));
+        delay = if should_back_off { (delay * 2).min(RETRY_INTERVAL_MAX) } else { POLL_INTERVAL };
+        reported = Some(obstacle);
+        tokio::time::sleep(delay).await;
+    }
+}
+
+async fn join(server: &Arc<Server>, node: &NewNode) -> Result<(), Obstacle> {
+    let config = server.config();
+    let token = config.bootstrap.token_file.as_deref().map(read_token).transpose()?;
+    let options = JoinOptions { replace: None, witness: config.bootstrap.witness, token };
+    let (mut unavailable, mut refusal) = (Vec::new(), None);
+    for peer in config.bootstrap_peers() {
+        match server.join(peer.to_owned(), node.clone(), options.clone()).await {
+            Ok(()) => return Ok(()),
+            Err(bootstrap::Error::Unavailable { detail }) => unavailable.push(detail),
+            // Try the others too, because this peer may have been removed from the cluster.
+            Err(error) => refusal = refusal.or(Some(error)),
+        }
+    }
+    Err(match refusal {
+        Some(error @ bootstrap::Error::Refused { .. }) => Obstacle::Blocked(format!(
+            "{error}. If this region has lost its volume, replace its node with `cluster-cli join --replace`"
+        )),
+        Some(error) => Obstacle::Blocked(error.to_string()),
+        None => Obstacle::Waiting(unavailable.join("; ")),
+    })
+}
+
+fn read_token(file: &Path) -> Result<Token, Obstacle> {
+    let name = file.display();
+    let text = match File::open(file).and_then(|file| read_text(file, TOKEN_FILE_KIB_MAX)) {
+        Ok(text) => text,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
+        Err(error) => return Err(Obstacle::Blocked(format!("cannot read {name}: {}", describe_io_error(&error)))),
+    };
+    let hint = "create one with `cluster-cli token create --join`";
+    if text.trim().is_empty() {
+        return Err(Obstacle::Waiting(format!("there is no join token in {name} yet; {hint}")));
+    }
+    Token::parse(TokenKind::Join, text.trim())
+        .map_err(|_| Obstacle::Blocked(format!("{name} does not hold a valid join token; {hint}")))
+}
