@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use admin::phase::PhaseCell;
 use parking_lot::Mutex;
@@ -13,7 +14,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{self, Registry};
 use runtime::histogram::HistogramSnapshot;
 
-use super::names::Metric;
+use super::names::{self, Metric};
 use super::samples::{Number, Value, samples};
 use crate::certificate::Certificate;
 use crate::http::Limits;
@@ -24,9 +25,28 @@ pub struct Metrics(Arc<Mutex<Registry>>);
 
 impl Metrics {
     pub fn new(phase: PhaseCell, limits: Limits, certificate: Option<Certificate>) -> Self {
-        let mut registry = Registry::default();
-        registry.register_collector(Box::new(NodeCollector(phase, limits, certificate)));
-        Metrics(Arc::new(Mutex::new(registry)))
+        let metrics = Metrics(Arc::default());
+        let started = runtime::clock::wall_ms() / 1_000;
+        metrics.observe(move || samples(&phase.get(), &limits, certificate.as_ref()));
+        metrics.observe(move || vec![(names::PROCESS_START, started.into())]);
+        metrics
+    }
+
+    /// `read` returns the Unix time of the last backup in milliseconds, the number of failures, and the interval.
+    pub fn observe_backups(&self, read: impl Fn() -> (u64, u64, Option<Duration>) + Send + Sync + 'static) {
+        self.observe(move || {
+            let (last_success_ms, failures, interval) = read();
+            vec![
+                (names::BACKUP_SUCCESS, (last_success_ms / 1_000).into()),
+                (names::BACKUP_FAILURES, failures.into()),
+                (names::BACKUP_INTERVAL, interval.unwrap_or_default().as_secs().into()),
+            ]
+        });
+    }
+
+    /// Calls `read` at every scrape.
+    fn observe(&self, read: impl Fn() -> Samples + Send + Sync + 'static) {
+        self.0.lock().register_collector(Box::new(NodeCollector(Box::new(read))));
     }
 
     /// Lets another module register its own metrics.
@@ -42,7 +62,9 @@ impl Metrics {
     }
 }
 
-struct NodeCollector(PhaseCell, Limits, Option<Certificate>);
+type Samples = Vec<(Metric, Value)>;
+
+struct NodeCollector(Box<dyn Fn() -> Samples + Send + Sync>);
 
 impl fmt::Debug for NodeCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -52,13 +74,18 @@ impl fmt::Debug for NodeCollector {
 
 impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        for (metric, value) in samples(&self.0.get(), &self.1, self.2.as_ref()) {
+        for (metric, value) in (self.0)() {
             let mut line = encoder.encode_descriptor(metric.name, metric.help, None, metric.kind)?;
             match value {
                 Value::Single(number) => encode_number(line, metric.kind, number)?,
                 Value::Labelled(label, numbers) => {
                     for (name, number) in numbers {
                         encode_number(line.encode_family(&[(label, name.as_str())])?, metric.kind, number)?;
+                    }
+                }
+                Value::Series(series) => {
+                    for (labels, number) in series {
+                        encode_number(line.encode_family(&labels)?, metric.kind, number)?;
                     }
                 }
                 Value::Durations(HistogramSnapshot { buckets, count, sum }) => {

@@ -20,6 +20,8 @@ macro_rules! metrics {
 }
 
 metrics! {
+    BUILD_INFO Gauge "longshore_build_info" "Always 1, with the version, commit and format_level of this program";
+    PROBLEM Gauge "longshore_problem" "1 for each problem that /readyz lists, by code; absent otherwise";
     READY Gauge "longshore_ready" "1 when this region serves pulls (like /readyz)";
     READY_FOR_PUSH Gauge "longshore_ready_for_push" "1 when this region accepts pushes (like /readyz?for=push)";
     QUORUM Gauge "longshore_quorum_heard" "1 when this node had contact with a quorum within the lease period";
@@ -44,6 +46,10 @@ metrics! {
         "Snapshot bytes that did not need resending when an interrupted transfer resumed";
     COMMIT_SECONDS Histogram "longshore_commit_seconds" "Write latency on this node, from proposal to apply";
     PEER_ROUND_TRIP Gauge "longshore_peer_round_trip_seconds" "Network round-trip time to other regions, by region";
+    PEER_REACHABLE Gauge "longshore_peer_reachable" "1 when another region responded in the last 30 s, by peer";
+    REPLICATION_PAUSED Gauge "longshore_replication_paused" "1 while an operator has paused replication to this region";
+    BACKLOG_AGE Gauge "longshore_backlog_age_seconds"
+        "Time that the oldest blob in this region's backlog has waited; 0 without a backlog";
     BACKLOG_BLOBS Gauge "longshore_backlog_blobs" "Blobs waiting to be replicated to this region, excluding lost blobs";
     BACKLOG_BYTES Gauge "longshore_backlog_bytes" "Bytes waiting to be replicated to this region, excluding lost blobs";
     LOST_BLOBS Gauge "longshore_lost_blobs" "Blobs that this region needs but no region holds; push them again";
@@ -91,9 +97,26 @@ metrics! {
     UPLOADS_MAX Gauge "longshore_uploads_max" "Maximum number of open upload sessions on this node";
     CERTIFICATE_EXPIRY Gauge "longshore_certificate_not_after_seconds"
         "Expiry time of the registry's TLS certificate, as a Unix timestamp";
+    CHAIN_EXPIRY Gauge "longshore_certificate_chain_not_after_seconds"
+        "Earliest expiry time among the registry's TLS certificate and its intermediates, as a Unix timestamp";
+    RENEWAL_ON_SCHEDULE Gauge "longshore_certificate_renewal_on_schedule"
+        "1 when the cluster renews the TLS certificate with ACME, and the renewal is not overdue";
+    QUOTAS Gauge "longshore_quotas" "Prefixes that have a quota";
+    QUOTA_USED Gauge "longshore_quota_used"
+        "Usage of the 100 fullest quotas, by prefix and resource: bytes, manifests, tags, repositories";
+    QUOTA_LIMIT Gauge "longshore_quota_limit" "Limits of the 100 fullest quotas, by prefix and resource";
+    ROBOTS Gauge "longshore_robots" "Robot accounts, including expired ones";
+    ROBOT_EXPIRY Gauge "longshore_robot_expiry_timestamp_seconds"
+        "Expiry time of the 100 robots whose expiry is nearest to now, as a Unix timestamp, by robot";
+    BACKUP_SUCCESS Gauge "longshore_backup_last_success_timestamp_seconds"
+        "Time of the last scheduled backup of this node, as a Unix timestamp; 0 before the first";
+    BACKUP_FAILURES Counter "longshore_backup_failures" "Scheduled backups that failed on this node";
+    BACKUP_INTERVAL Gauge "longshore_backup_interval_seconds" "Time between scheduled backups; 0 when they are off";
     HTTP_PERMITS Gauge "longshore_http_places_taken"
         "Connection and request permits in use on the registry listener, by pool";
     HTTP_PERMITS_MAX Gauge "longshore_http_places" "Connection and request limits of the registry listener, by pool";
+    PROCESS_START Gauge "process_start_time_seconds" "Start time of the process, as a Unix timestamp";
+    PROCESS_CPU Counter "process_cpu_seconds" "User and system CPU time in seconds";
     PROCESS_FILES Gauge "process_open_fds" "Number of open file descriptors";
     PROCESS_FILES_MAX Gauge "process_max_fds" "Maximum number of open file descriptors";
     PROCESS_MEMORY Gauge "process_resident_memory_bytes" "Resident memory size in bytes";

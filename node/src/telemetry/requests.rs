@@ -48,6 +48,29 @@ struct RequestMetrics {
     logs: Logs,
 }
 
+impl RequestMetrics {
+    /// Starts the series of pulls and pushes at 0. Prometheus cannot see the increase that creates a series, so it
+    /// would miss the first burst of errors.
+    fn create_common_series(&self) {
+        for (method, route, success) in [
+            ("GET", "manifests", 200),
+            ("HEAD", "manifests", 200),
+            ("PUT", "manifests", 201),
+            ("GET", "blobs", 200),
+            ("HEAD", "blobs", 200),
+            ("POST", "uploads", 202),
+            ("PATCH", "uploads", 202),
+            ("PUT", "uploads", 201),
+        ] {
+            drop(self.seconds.get_or_create(&LatencyLabels { method, route }));
+            for code in [success, 429, 500, 503] {
+                drop(self.responses.get_or_create(&StatusLabels { method, route, code }));
+            }
+        }
+        drop(self.refused.get_or_create(&OverloadLabels { cause: Overload::Requests.to_string() }));
+    }
+}
+
 /// Wraps `routes` with metrics and, if enabled, the access log.
 pub fn instrument(routes: Routes, metrics: &Metrics, logs: Logs) -> Routes {
     // 0.5 ms to 16 s.
@@ -60,6 +83,7 @@ pub fn instrument(routes: Routes, metrics: &Metrics, logs: Logs) -> Routes {
         sent: Counter::default(),
         logs,
     };
+    requests.create_common_series();
     metrics.register(HTTP_REQUESTS, &requests.responses);
     metrics.register(HTTP_REQUEST_SECONDS, &requests.seconds);
     metrics.register(HTTP_REFUSED, &requests.refused);

@@ -1,5 +1,8 @@
 //! Reads the current metric values from the services at scrape time.
 
+mod quotas;
+mod robots;
+
 use std::collections::BTreeMap;
 
 use admin::phase::{Phase, Services};
@@ -7,7 +10,9 @@ use admin::readiness::{HealthSnapshot, Traffic};
 use consensus::DivergenceStatus;
 use domain::{NodeId, RegionId};
 use events::WebhookStatus;
+use itertools::Itertools as _;
 use runtime::histogram::HistogramSnapshot;
+use state::view;
 
 use super::names::{self, Metric};
 use crate::certificate::Certificate;
@@ -18,6 +23,8 @@ pub(super) enum Value {
     Single(Number),
     /// A label name, and one number per label value.
     Labelled(&'static str, Vec<(String, Number)>),
+    /// One number per set of label names and values.
+    Series(Vec<(Vec<(&'static str, String)>, Number)>),
     /// A histogram in seconds.
     Durations(HistogramSnapshot),
 }
@@ -47,8 +54,12 @@ impl From<bool> for Value {
 
 pub(super) fn samples(phase: &Phase, limits: &Limits, certificate: Option<&Certificate>) -> Vec<(Metric, Value)> {
     let health = HealthSnapshot::gather(phase);
+    let readiness = health.readiness(Traffic::Pull);
+    let problems = readiness.degraded.iter().map(|problem| (&problem.code, 1)).unique();
     let mut list = vec![
-        (names::READY, health.readiness(Traffic::Pull).ready.into()),
+        (names::BUILD_INFO, build_info()),
+        (names::PROBLEM, labelled("code", problems)),
+        (names::READY, readiness.ready.into()),
         (names::READY_FOR_PUSH, health.readiness(Traffic::Push).ready.into()),
     ];
     if let Some(quorum) = &health.quorum {
@@ -64,13 +75,57 @@ pub(super) fn samples(phase: &Phase, limits: &Limits, certificate: Option<&Certi
         list.extend(raft_samples(&services));
         list.extend(blob_samples(&services));
         list.extend(webhook_samples(&services));
+        // An unreadable state is reported as a problem above.
+        list.extend(state_samples(&services).unwrap_or_default());
     }
     list.extend(http_samples(limits));
     if let Some(certificate) = certificate {
-        list.push((names::CERTIFICATE_EXPIRY, u64::try_from(certificate.not_after()).unwrap_or_default().into()));
+        list.extend(certificate_samples(phase, certificate));
     }
     list.extend(process_samples());
     list
+}
+
+fn build_info() -> Value {
+    let labels = vec![
+        ("version", version::RELEASE.to_owned()),
+        ("commit", version::COMMIT.to_owned()),
+        ("format_level", version::FORMAT_LEVEL.to_string()),
+    ];
+    Value::Series(vec![(labels, Number::Integer(1))])
+}
+
+fn certificate_samples(phase: &Phase, certificate: &Certificate) -> [(Metric, Value); 3] {
+    let stored = phase.services().and_then(|services| services.metadata.local_view().ok()?.certificate().ok()?);
+    let uses_acme = certificate.is_cluster_managed() && stored.is_some_and(|row| !row.directory.is_empty());
+    let timestamp = |seconds: i64| Value::from(u64::try_from(seconds).unwrap_or_default());
+    [
+        (names::CERTIFICATE_EXPIRY, timestamp(certificate.not_after())),
+        (names::CHAIN_EXPIRY, timestamp(certificate.chain_not_after())),
+        (names::RENEWAL_ON_SCHEDULE, (uses_acme && certificate.expiry_warning().is_none()).into()),
+    ]
+}
+
+/// Reads only the local state and no repository, so a scrape needs no quorum and does not grow with the content.
+fn state_samples(services: &Services) -> Result<Vec<(Metric, Value)>, view::Error> {
+    let metadata = &services.metadata;
+    let (view, region) = (metadata.local_view()?, metadata.identity().region);
+    let now_ms = view.meta()?.map_or(0, |meta| meta.cluster_time_ms);
+    let oldest_ms = services.replication.backlog(region).oldest_ms.unwrap_or(now_ms);
+    let nodes = view.nodes()?;
+    let peers = view.regions()?.into_iter().filter(|peer| peer.id != region).filter_map(|peer| {
+        let members = nodes.iter().filter(|node| node.region == peer.id && !node.removed);
+        let is_reachable = members.map(|node| metadata.round_trip(node.id).is_some()).max()?;
+        Some((peer.name, u64::from(is_reachable)))
+    });
+    let mut list = vec![
+        (names::PEER_REACHABLE, labelled("peer", peers)),
+        (names::REPLICATION_PAUSED, view.is_paused(region)?.into()),
+        (names::BACKLOG_AGE, (now_ms.saturating_sub(oldest_ms) / 1_000).into()),
+    ];
+    list.extend(quotas::samples(view.quotas()?));
+    list.extend(robots::samples(&metadata.access()?.principals(), now_ms, runtime::clock::wall_ms()));
+    Ok(list)
 }
 
 fn raft_samples(services: &Services) -> Vec<(Metric, Value)> {
@@ -194,7 +249,15 @@ fn process_samples() -> Vec<(Metric, Value)> {
     list.extend(fd_limit::open_count().map(|open| (names::PROCESS_FILES, open.into())));
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     list.extend(resident_kib(&status).map(|kib| (names::PROCESS_MEMORY, (kib * 1024).into())));
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    list.extend(cpu_seconds(&stat).map(|seconds| (names::PROCESS_CPU, Value::Single(Number::Float(seconds)))));
     list
+}
+
+/// Adds `utime` and `stime`, which Linux reports in hundredths of a second. Source: proc_pid_stat(5).
+fn cpu_seconds(stat: &str) -> Option<f64> {
+    let (user, system) = stat.rsplit_once(')')?.1.split_whitespace().skip(11).next_tuple()?;
+    Some((user.parse::<f64>().ok()? + system.parse::<f64>().ok()?) / 100.0)
 }
 
 /// Parses the resident set size. Source: proc_pid_status(5).
@@ -210,6 +273,14 @@ mod tests {
     fn reports_process_metrics() {
         assert_eq!(resident_kib("Name:\tnode\nVmRSS:\t   81920 kB\nThreads:\t9\n"), Some(81_920));
         let names: Vec<&str> = process_samples().into_iter().map(|(metric, _)| metric.name).collect();
-        assert_eq!(names, ["process_max_fds", "process_open_fds", "process_resident_memory_bytes"]);
+        assert_eq!(
+            names,
+            ["process_max_fds", "process_open_fds", "process_resident_memory_bytes", "process_cpu_seconds"]
+        );
+    }
+
+    #[test]
+    fn cpu_time_is_parsed_after_any_program_name() {
+        assert_eq!(cpu_seconds("7 (a) b) S 1 7 7 0 -1 4194560 90 0 0 0 125 25 9 9 20"), Some(1.5));
     }
 }

@@ -1,0 +1,314 @@
+# Prometheus alert rules for Longshore. See docs/operating/monitoring.md.
+#
+# Each `job` is one cluster. The target label `region` is optional.
+# Replace https://example.com/longshore in the runbook links with the address of your copy of the repository.
+groups:
+  - name: longshore-availability
+    rules:
+      # The second line recognizes a node under any job name, for a day after its last scrape.
+      - alert: LongshoreNodeDown
+        expr: |
+          up{job=~".*longshore.*"} == 0
+          or (up == 0 and last_over_time(longshore_ready[1d]))
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: Prometheus cannot scrape {{ or $labels.region $labels.instance }}
+          description: Start the node, or check that metrics.listen is reachable.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorenodedown
+
+      - alert: LongshoreMetricsAbsent
+        expr: absent(longshore_ready)
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: No Longshore node reports metrics
+          description: Every node is down, or Prometheus has no working target. Check its Targets page.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoremetricsabsent
+
+      - alert: LongshorePeerUnreachable
+        expr: count by (job, peer) (longshore_peer_reachable == 0)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Other regions cannot reach {{ $labels.peer }}
+          description: Run `cluster-cli doctor` to find the link that fails.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorepeerunreachable
+
+      - alert: LongshoreQuorumLost
+        expr: longshore_quorum_heard == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ or $labels.region $labels.instance }} has no quorum"
+          description: It refuses pushes and serves stale pulls. Restore the nodes or the network.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorequorumlost
+
+      - alert: LongshoreNotReady
+        expr: |
+          longshore_ready == 0
+          unless ignoring (code) longshore_problem{code=~"region_cordoned|region_backfilling"}
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.region $labels.instance }} is not ready for pulls"
+          description: Load balancers send it no clients. Its /readyz gives the reason.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorenotready
+
+      - alert: LongshoreFrequentElections
+        expr: changes(longshore_term[15m]) > 5
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.region $labels.instance }} sees frequent leader elections"
+          description: Each election delays writes. Check the links, the disks and raft.profile.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorefrequentelections
+
+      - alert: LongshoreStateDiverged
+        expr: longshore_diverged == 1 or longshore_undecided == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The metadata of {{ or $labels.region $labels.instance }} differs from that of other regions
+          description: Keep the logs of all nodes, and follow the runbook before you change anything.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorestatediverged
+
+  - name: longshore-requests
+    rules:
+      - alert: LongshoreHighErrorRate
+        expr: |
+          sum without (method, route, code) (rate(longshore_http_requests_total{route!="operators", code=~"5.."}[5m]))
+          / sum without (method, route, code) (rate(longshore_http_requests_total{route!="operators"}[5m]))
+          > 0.05
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ or $labels.region $labels.instance }} fails more than 5% of its requests"
+          description: Run `cluster-cli status`, and cordon the region if the others are healthy.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorehigherrorrate
+
+      - alert: LongshoreRequestsThrottled
+        expr: rate(longshore_http_too_many_requests_total{cause!="replication"}[5m]) > 0.1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.region $labels.instance }} rejects requests at its limit for {{ $labels.cause }}"
+          description: Clients get 429. Find the client that causes the load, or raise the limit.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorerequeststhrottled
+
+      - alert: LongshoreSlowWrites
+        expr: histogram_quantile(0.9, rate(longshore_commit_seconds_bucket[5m])) > 2
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Metadata writes in {{ or $labels.region $labels.instance }} take more than 2 s
+          description: Check the round-trip times between regions, and the metadata disks.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoreslowwrites
+
+      - alert: LongshoreFileDescriptorsLow
+        expr: process_open_fds / process_max_fds > 0.7 and longshore_ready
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.region $labels.instance }} uses more than 70% of its file descriptors"
+          description: It will soon refuse connections. Raise its open-file limit.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorefiledescriptorslow
+
+  - name: longshore-replication
+    rules:
+      - alert: LongshoreReplicationStalled
+        expr: |
+          longshore_backlog_blobs > 0 and rate(longshore_fetched_bytes_total[5m]) == 0
+          unless longshore_replication_paused == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.region $labels.instance }} has a backlog and fetches nothing"
+          description: Check its storage, and that it can reach the regions that have the blobs.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorereplicationstalled
+
+      - alert: LongshoreReplicationLagging
+        expr: |
+          longshore_backlog_age_seconds > 60
+          unless longshore_replication_paused == 1
+          unless ignoring (code) longshore_problem{code="region_backfilling"}
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: Replication to {{ or $labels.region $labels.instance }} does not keep up
+          description: Pulls of new images are slower there. Check replication.bandwidth and the link.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorereplicationlagging
+
+      # A busy region always has a few new blobs, so this also requires a region that is behind or unreachable.
+      - alert: LongshoreBlobsUnderReplicated
+        expr: |
+          longshore_alone_blobs > 0
+          and on (job) (longshore_backlog_age_seconds > 60 or longshore_peer_reachable == 0)
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.region $labels.instance }} has the only replica of some blobs"
+          description: They would be lost with its storage. Find out why the other regions do not fetch them.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoreblobsunderreplicated
+
+      - alert: LongshoreBlobsLost
+        expr: longshore_lost_blobs > 0 or longshore_damaged_last_copies > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ or $labels.region $labels.instance }} needs blobs that have no intact replica"
+          description: Some images cannot be pulled. Run `cluster-cli verify --deep`, and push them again.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoreblobslost
+
+  - name: longshore-storage
+    rules:
+      - alert: LongshoreDiskAlmostFull
+        expr: |
+          (
+            longshore_blob_disk_free_bytes - longshore_blob_disk_reserve_bytes
+            + sum without (kind) (longshore_blob_disk_leftover_bytes)
+          ) / longshore_blob_disk_bytes < 0.1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Less than 10% of the blob disk of {{ or $labels.region $labels.instance }} is available
+          description: Uploads and replication will stop. Grow the disk, or delete images.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorediskalmostfull
+
+      - alert: LongshoreStorageUnavailable
+        expr: |
+          longshore_problem{code=~"storage_full|disk_fault|raft_stopped|state_corrupt|store_not_registered|bucket_.*"} == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ or $labels.region $labels.instance }} refuses pushes because of its storage ({{ $labels.code }})"
+          description: Run `cluster-cli status` for the details.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorestorageunavailable
+
+      - alert: LongshoreCorruptionFound
+        expr: |
+          increase(longshore_damaged_copies_total[1h]) > 0 or increase(longshore_log_damaged_entries_total[1h]) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.region $labels.instance }} found missing or corrupt data"
+          description: The node repairs it from other regions. Check the health of its disks.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorecorruptionfound
+
+      - alert: LongshoreRepairPaused
+        expr: longshore_confirm_loss == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ or $labels.region $labels.instance }} paused repair because many replicas failed"
+          description: Check that the blob disk is mounted before you run `cluster-cli sync --confirm-loss`.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorerepairpaused
+
+  - name: longshore-administration
+    rules:
+      - alert: LongshoreCertificateExpiring
+        expr: |
+          (longshore_certificate_chain_not_after_seconds or longshore_certificate_not_after_seconds) - time() > 0 < 14 * 86400
+          unless longshore_certificate_renewal_on_schedule == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The TLS certificate of {{ or $labels.region $labels.instance }} expires within 14 days
+          description: Replace it, or run `cluster-cli cert show` to see why renewal fails.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorecertificateexpiring
+
+      - alert: LongshoreCertificateExpired
+        expr: (longshore_certificate_chain_not_after_seconds or longshore_certificate_not_after_seconds) <= time()
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: The TLS certificate of {{ or $labels.region $labels.instance }} has expired or is missing
+          description: Clients cannot connect. Install a valid certificate.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorecertificateexpired
+
+      - alert: LongshoreRobotExpiring
+        expr: min by (job, robot) (longshore_robot_expiry_timestamp_seconds) - time() > -86400 < 7 * 86400
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Robot {{ $labels.robot }} expires within 7 days, or has just expired
+          description: Renew it with `cluster-cli robot renew`, or remove it.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorerobotexpiring
+
+      - alert: LongshoreQuotaAlmostFull
+        expr: max by (job, prefix, resource) (longshore_quota_used / (longshore_quota_limit > 0)) > 0.9
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Prefix {{ $labels.prefix }} uses more than 90% of its quota of {{ $labels.resource }}
+          description: Pushes beyond the quota get 403. Delete images, or raise the quota.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorequotaalmostfull
+
+      - alert: LongshoreBackupOverdue
+        expr: |
+          time() - max by (job) (longshore_backup_last_success_timestamp_seconds)
+          > 2 * min by (job) (longshore_backup_interval_seconds > 0)
+        for: 30m
+        labels:
+          severity: critical
+        annotations:
+          summary: No scheduled backup has succeeded for two intervals
+          description: Take one with `cluster-cli backup`, then read the logs of the nodes.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorebackupoverdue
+
+      - alert: LongshoreBackupFailing
+        expr: |
+          increase(longshore_backup_failures_total[1h]) > 0
+          unless changes(longshore_backup_last_success_timestamp_seconds[1h]) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Scheduled backups fail on {{ or $labels.region $labels.instance }}
+          description: Its log gives the reason. Check the space and permissions of the destination.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorebackupfailing
+
+      - alert: LongshoreWebhookFailing
+        expr: |
+          max by (job, webhook) (rate(longshore_webhook_failed_attempts_total[10m])) > 0
+          unless max by (job, webhook) (rate(longshore_webhook_delivered_events_total[10m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Every delivery of webhook {{ $labels.webhook }} fails
+          description: "`cluster-cli webhook history` shows the errors."
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorewebhookfailing
+
+      - alert: LongshoreWebhookEventsUndelivered
+        expr: max by (job, webhook) (longshore_webhook_parked_events + longshore_webhook_gaps) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Webhook {{ $labels.webhook }} has dead-lettered or expired events
+          description: Use `cluster-cli webhook redeliver` or `cluster-cli webhook discard`.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorewebhookeventsundelivered
