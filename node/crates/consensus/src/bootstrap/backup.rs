@@ -1,10 +1,9 @@
 //! Streams the state as a single backup file, from which `restore` can rebuild a cluster.
 
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io;
 
 use bytes::Bytes;
-use domain::{Revision, limits};
+use domain::Revision;
 
 use crate::member::Member;
 use crate::raft::storage_error;
@@ -50,18 +49,8 @@ impl Backup {
             self.offset = self.bytes();
             return Ok(Some(Bytes::copy_from_slice(&self.spool.file.blake3)));
         }
-        let path = self.spool.file.path.clone();
-        let reading = move || -> io::Result<Vec<u8>> {
-            let mut file = File::open(path)?;
-            file.seek(SeekFrom::Start(offset))?;
-            let mut chunk = Vec::new();
-            file.take((snapshot_bytes - offset).min(limits::BULK_MESSAGE_BYTES as u64)).read_to_end(&mut chunk)?;
-            Ok(chunk)
-        };
-        let chunk = self.threads.start(reading).await.map_err(io::Error::other)??;
-        if chunk.is_empty() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
+        let file = self.spool.file.clone();
+        let chunk = self.threads.start(move || file.read_chunk(offset)).await.map_err(io::Error::other)??;
         self.offset += chunk.len() as u64;
         Ok(Some(chunk.into()))
     }

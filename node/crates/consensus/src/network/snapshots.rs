@@ -1,13 +1,11 @@
 //! Sends snapshots to peers over a resumable stream.
 
-use std::io::{Read, Seek, SeekFrom};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use domain::{NodeId, limits};
+use domain::NodeId;
 use futures_util::{Stream, StreamExt as _};
 use proto::raft as pb;
 use runtime::clock;
@@ -53,7 +51,7 @@ pub(crate) async fn send(
     let offer = tokio::time::timeout(RESPONSE_TIMEOUT, client.offer_snapshot(head.clone())).await;
     let offset = offer.map_err(|_| Status::deadline_exceeded("the snapshot offer timed out"))??.into_inner().offset;
     tracing::info!(peer = %target, bytes = file.bytes, offset, "snapshot transfer started");
-    let chunks = chunks(spools.clone(), file.path.clone(), head, offset);
+    let chunks = chunks(spools.clone(), file.clone(), head, offset);
     let opening = tokio::time::timeout(RESPONSE_TIMEOUT, client.send_snapshot(chunks));
     let mut replies =
         opening.await.map_err(|_| Status::deadline_exceeded("the peer did not open the transfer"))??.into_inner();
@@ -87,14 +85,14 @@ async fn acquire_spool(spools: &Arc<SpoolManager>, minimum: SnapshotMeta, to: No
 /// Streams a spool from `offset`, with the header in the first chunk. A read error ends the stream early.
 fn chunks(
     spools: Arc<SpoolManager>,
-    path: PathBuf,
+    file: SpoolFile,
     head: pb::SnapshotHead,
     offset: u64,
 ) -> impl Stream<Item = pb::SnapshotChunk> + Send + 'static {
     futures_util::stream::unfold((Some(head), offset), move |(head, offset)| {
-        let (path, spools) = (path.clone(), spools.clone());
+        let (file, spools) = (file.clone(), spools.clone());
         async move {
-            let reading = spools.file.threads.start(move || read_chunk(&path, offset));
+            let reading = spools.file.threads.start(move || file.read_chunk(offset).map(Bytes::from));
             let read = reading.await.ok()?;
             if let Err(error) = &read {
                 tracing::warn!(code = "spooled_snapshot_unreadable", %error, "failed to read the snapshot file");
@@ -116,10 +114,10 @@ pub(crate) async fn stream_state(
     target: NodeId,
 ) -> Result<impl Stream<Item = Result<pb::SnapshotChunk, Status>> + Send + 'static, Status> {
     let guard = acquire_spool(&spools, SnapshotMeta::default(), target).await?;
-    let (path, head) = (guard.file.path.clone(), snapshot_header(None, &guard.file));
+    let (file, head) = (guard.file.clone(), snapshot_header(None, &guard.file));
     tracing::info!(peer = %target, bytes = head.bytes, "sending snapshot to a peer with an unreadable state");
     // Move the guard into the stream, so that the file outlives the download.
-    Ok(chunks(spools, path, head, 0).map(move |chunk| {
+    Ok(chunks(spools, file, head, 0).map(move |chunk| {
         let _guard = &guard;
         Ok(chunk)
     }))
@@ -133,12 +131,4 @@ pub(crate) fn snapshot_header(vote: Option<&Vote>, file: &SpoolFile) -> pb::Snap
         bytes: file.bytes,
         blake3: Bytes::copy_from_slice(&file.blake3),
     }
-}
-
-fn read_chunk(path: &std::path::Path, offset: u64) -> std::io::Result<Bytes> {
-    let mut file = std::fs::File::open(path)?;
-    file.seek(SeekFrom::Start(offset))?;
-    let mut data = Vec::with_capacity(limits::BULK_MESSAGE_BYTES);
-    file.take(limits::BULK_MESSAGE_BYTES as u64).read_to_end(&mut data)?;
-    Ok(data.into())
 }

@@ -3,7 +3,9 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use domain::Revision;
@@ -29,9 +31,19 @@ pub(crate) struct SpoolFile {
     pub(crate) meta: SnapshotMeta,
     pub(crate) bytes: u64,
     pub(crate) blake3: [u8; 32],
+    /// Stays readable after a newer spool has deleted the path, so that a backup does not interrupt a transfer.
+    handle: Arc<File>,
 }
 
 impl SpoolFile {
+    /// Returns the bytes for one message, or none at the end. Blocking.
+    pub(crate) fn read_chunk(&self, offset: u64) -> io::Result<Vec<u8>> {
+        let left = usize::try_from(self.bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let mut chunk = vec![0; left.min(domain::limits::BULK_MESSAGE_BYTES)];
+        self.handle.read_exact_at(&mut chunk, offset)?;
+        Ok(chunk)
+    }
+
     /// The last log index that the snapshot includes.
     pub(crate) fn index(&self) -> u64 {
         self.meta.last_log_id.map_or(0, |id| id.index)
@@ -97,7 +109,8 @@ pub(super) fn write(state: &StateFile, dir: &Path) -> io::Result<SpoolFile> {
     encoder.write_all(&rows.to_be_bytes())?;
     let mut writer = encoder.finish().map_err(io::Error::other)?;
     writer.flush()?;
-    let file = SpoolFile { path, meta, bytes: writer.bytes, blake3: *writer.hasher.finalize().as_bytes() };
+    let handle = Arc::new(File::open(&path)?);
+    let file = SpoolFile { path, handle, meta, bytes: writer.bytes, blake3: *writer.hasher.finalize().as_bytes() };
     tracing::info!(
         log_index = index,
         rows,

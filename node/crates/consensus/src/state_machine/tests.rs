@@ -61,3 +61,17 @@ async fn spooling_corrupt_state_fails_and_requests_check() {
     tokio::time::timeout(std::time::Duration::ZERO, check_requested).await.expect("a state check is requested");
     assert_eq!(std::fs::read_dir(dir.path().join("snapshots")).unwrap().count(), 0, "no file is left");
 }
+
+/// A backup writes a new spool while a peer may still be receiving the previous one.
+#[tokio::test]
+async fn spool_in_use_stays_readable_after_a_newer_one_is_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let machine = machine(dir.path(), 5);
+    let older = machine.spools.acquire(&meta(5)).unwrap();
+    let database = machine.file.database();
+    let mut batch = Batch::begin(&database).unwrap();
+    batch.set_last_applied(&wire::encode_log_id(&meta(6).last_log_id.unwrap())).unwrap();
+    batch.commit(CommitMode::Durable).unwrap();
+    machine.spools.acquire(&meta(6)).unwrap();
+    assert_eq!(blake3::hash(&older.file.read_chunk(0).unwrap()), older.file.blake3);
+}
