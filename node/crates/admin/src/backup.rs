@@ -37,7 +37,8 @@ pub async fn backup(services: &Services, origin: Origin, request: BackupRequest)
     Ok(Box::pin(parts))
 }
 
-fn cluster_keys(services: &Services) -> Result<Vec<Bytes>, Error> {
+/// The keys to include in a backup. Call it after taking the snapshot.
+pub fn cluster_keys(services: &Services) -> Result<Vec<Bytes>, Error> {
     let Some(keys) = services.metadata.keys() else {
         return Err(Error::precondition("a cluster with peer.insecure has no keys", "run it without --key-file"));
     };

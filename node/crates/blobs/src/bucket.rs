@@ -15,6 +15,7 @@
 //! never copies or renames objects, ignores entity tags, and never deletes blob data based on a listing alone.
 //!
 //! ```text
+//! folder           named objects outside a blob store
 //! ownership        which store a bucket belongs to
 //! capabilities     saved probe results, and the settings derived from them
 //! check            the list of probes, and how they are run
@@ -39,6 +40,7 @@ mod circuit_breaker;
 mod credentials;
 mod driver;
 mod errors;
+mod folder;
 mod integrity;
 mod interceptor;
 mod multipart;
@@ -79,12 +81,13 @@ use crate::disk::{
     prefix_number,
 };
 use crate::model::{BucketSection, CommittedBlob, ReadError, ReplicaDescriptor};
-pub use capabilities::{BucketReport, check_bucket};
+pub use capabilities::{BucketReport, check_bucket, probe_bucket};
 pub use check::Capability;
 use circuit_breaker::{CircuitBreakers, HEALTH_CHECK_MAX};
 pub use driver::BucketConfig;
 use driver::{AdminClient, BucketClients, Driver, IntegrityClients, IntegrityMode, REQUEST_MAX};
 use errors::{is_normal_response, to_io_error, to_write_error};
+pub use folder::{BucketFolder, FolderUpload};
 use interceptor::Interceptor;
 use multipart::MultipartUploads;
 use object::ObjectSource;

@@ -39,9 +39,12 @@ mod transfer;
 mod upload;
 mod writeback;
 
-pub use bucket::{BucketConfig, BucketReport, Capability, check_bucket, format as format_bucket};
+pub use bucket::{
+    BucketConfig, BucketFolder, BucketReport, Capability, FolderUpload, check_bucket, format as format_bucket,
+    probe_bucket,
+};
 pub use disk::Reserve;
-pub use disk::format::{FormatError, format, identify, make_prefixes, wipe};
+pub use disk::format::{FormatError, can_format, format, identify, make_prefixes, wipe};
 pub use handle::Handle;
 pub use hash::{ChunkHashes, chunk_count};
 pub use migration::{Cutover, MigrationProgress, MigrationReport, StorageLocation, move_store};

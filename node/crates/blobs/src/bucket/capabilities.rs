@@ -123,6 +123,15 @@ pub fn check_bucket(config: &BucketConfig, root: &Path) -> io::Result<BucketRepo
     Ok(BucketReport { changes: saved.unwrap_or_default().changes(&capabilities), capabilities, integrity })
 }
 
+/// Writes, reads and deletes a small object. Returns the cluster that owns the bucket, if any. Blocks.
+pub fn probe_bucket(config: &BucketConfig) -> io::Result<Option<domain::ClusterId>> {
+    run_on_new_thread(config, |bucket, config| {
+        let prober = super::probe::Prober::new(config, bucket.keys.for_probe(runtime::random::store_id()))?;
+        prober.write_read_delete()?;
+        Ok(super::ownership::read_marker(bucket)?.map(|marker| marker.cluster))
+    })
+}
+
 impl Bucket {
     fn run_all_probes(&self, config: &BucketConfig) -> io::Result<Vec<Capability>> {
         Ok(check(config, self.keys.for_probe(runtime::random::store_id()), Depth::Full)?.capabilities)

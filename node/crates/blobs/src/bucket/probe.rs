@@ -100,6 +100,13 @@ impl Prober {
         self.request(async { self.bucket.objects.get_opts(key, options).await?.bytes().await })
     }
 
+    pub(super) fn write_read_delete(&self) -> io::Result<()> {
+        let key = self.create_object()?;
+        let read = self.read(&key, None);
+        self.bucket.remove(&key)?;
+        if read? == TEXT { Ok(()) } else { fail("a read did not return the latest write") }
+    }
+
     pub(super) fn read_after_write(&self) -> io::Result<String> {
         let key = self.create_object()?;
         let first = self.read(&key, None)?;

@@ -157,7 +157,7 @@ pub(crate) fn make_root(root: &Path) -> io::Result<()> {
 }
 
 /// Whether the root is empty, apart from `lost+found` or an interrupted format.
-pub(crate) fn can_format(root: &Path) -> io::Result<bool> {
+pub fn can_format(root: &Path) -> io::Result<bool> {
     if root.join(FORMATTING).exists() {
         return Ok(true);
     }

@@ -1,0 +1,95 @@
+//! The file name of a scheduled backup: `longshore-REGION-TIME-CLUSTER-INCARNATION-SEQUENCE.backup`.
+
+use std::fmt;
+use std::time::{Duration, UNIX_EPOCH};
+
+use domain::{ClusterId, RegionName};
+
+/// Follows the name of a backup that is incomplete or not verified yet.
+const PARTIAL_SUFFIX: &str = ".part";
+
+/// The backups that one node writes and rotates. A restored or recovered cluster has a new incarnation, so it cannot
+/// rotate out the history that it lost.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Series {
+    pub(super) cluster: ClusterId,
+    pub(super) incarnation: u32,
+    pub(super) region: RegionName,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct BackupName {
+    pub(super) series: Series,
+    /// Orders the backups of a series, whatever the clock did.
+    pub(super) sequence: u64,
+    pub(super) unix_seconds: u64,
+}
+
+impl BackupName {
+    /// Accepts only the exact form that `Display` writes.
+    fn parse(text: &str) -> Option<BackupName> {
+        let fields: Vec<&str> = text.strip_prefix("longshore-")?.strip_suffix(".backup")?.rsplitn(5, '-').collect();
+        let [sequence, incarnation, cluster, time, region] = fields[..] else { return None };
+        let (year, month, day_and_hour) = (time.get(..4)?, time.get(4..6)?, time.get(6..11)?);
+        let time = format!("{year}-{month}-{day_and_hour}:{}:{}", time.get(11..13)?, time.get(13..)?);
+        let name = BackupName {
+            series: Series {
+                cluster: ClusterId::from_hex(cluster)?,
+                incarnation: incarnation.parse().ok()?,
+                region: RegionName::parse(region).ok()?,
+            },
+            sequence: sequence.parse().ok()?,
+            unix_seconds: humantime::parse_rfc3339(&time).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs(),
+        };
+        (name.to_string() == text).then_some(name)
+    }
+
+    pub(super) fn partial(&self) -> String {
+        format!("{self}{PARTIAL_SUFFIX}")
+    }
+}
+
+impl fmt::Display for BackupName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Series { cluster, incarnation, region } = &self.series;
+        let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(self.unix_seconds));
+        let time = time.to_string().replace(['-', ':'], "");
+        write!(f, "longshore-{region}-{time}-{cluster}-{incarnation}-{:06}.backup", self.sequence)
+    }
+}
+
+/// A file or object that a scheduled backup created.
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) name: BackupName,
+    pub(super) is_partial: bool,
+}
+
+impl Entry {
+    /// `None` for a foreign file.
+    pub(super) fn parse(file_name: &str) -> Option<Entry> {
+        let stem = file_name.strip_suffix(PARTIAL_SUFFIX);
+        Some(Entry { name: BackupName::parse(stem.unwrap_or(file_name))?, is_partial: stem.is_some() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NAME: &str = "longshore-eu-west-1-20270115T080000Z-abababababababababababababababab-1-000042.backup";
+
+    #[test]
+    fn name_format_is_stable() {
+        let region = RegionName::parse("eu-west-1").unwrap();
+        let series = Series { cluster: ClusterId([0xAB; 16]), incarnation: 1, region };
+        assert_eq!(BackupName::parse(NAME), Some(BackupName { series, sequence: 42, unix_seconds: 1_800_000_000 }));
+    }
+
+    #[test]
+    fn similar_names_are_foreign() {
+        for (from, to) in [(".backup", ".backup.gz"), ("000042", "42"), ("0115", "1315"), ("70", "é"), ("long", "")] {
+            assert!(Entry::parse(&NAME.replace(from, to)).is_none(), "{to}");
+        }
+    }
+}

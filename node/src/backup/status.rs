@@ -1,0 +1,57 @@
+//! The outcome of scheduled backups, shared with metrics and the status API.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+/// The state of this node's scheduled backups, for metrics and `cluster-cli status`.
+#[derive(Debug, Default)]
+pub(crate) struct Status(Mutex<Progress>);
+
+#[derive(Debug, Default)]
+struct Progress {
+    interval: Option<Duration>,
+    last_success_ms: u64,
+    failures: u64,
+    last_error: Option<String>,
+}
+
+impl Status {
+    /// Unix time of this region's newest backup, or 0 if there is none.
+    pub(crate) fn last_success_ms(&self) -> u64 {
+        self.0.lock().last_success_ms
+    }
+
+    /// Failed attempts since the process started.
+    pub(crate) fn failures(&self) -> u64 {
+        self.0.lock().failures
+    }
+
+    /// `None` if scheduled backups are off.
+    pub(crate) fn interval(&self) -> Option<Duration> {
+        self.0.lock().interval
+    }
+
+    /// Describes the last attempt, if it failed.
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.0.lock().last_error.as_ref().map(|error| format!("scheduled backup failed: {error}"))
+    }
+
+    pub(super) fn enable(&self, interval: Duration) {
+        self.0.lock().interval = Some(interval);
+    }
+
+    pub(super) fn record_success(&self, unix_ms: u64) {
+        self.0.lock().last_success_ms = unix_ms;
+    }
+
+    pub(super) fn record_failure(&self, error: &str) {
+        let mut progress = self.0.lock();
+        progress.failures += 1;
+        progress.last_error = Some(domain::text::escape(error).into_owned());
+    }
+
+    pub(super) fn clear_error(&self) {
+        self.0.lock().last_error = None;
+    }
+}
