@@ -1,0 +1,12 @@
+#!/bin/sh
+# Runs before the nodes, at every `docker compose up`. Permits paris to create a cluster, the first time only.
+set -eu
+
+chown 65532:65532 /bootstrap /regions/*
+# Longshore's image has no shell, and setup.sh needs one.
+cp -f /bin/busybox /bootstrap/busybox
+
+if [ ! -e /bootstrap/prepared ] && [ -z "$(find /regions -mindepth 2 -maxdepth 2 ! -name lost+found)" ]; then
+  touch /bootstrap/init
+fi
+touch /bootstrap/prepared

@@ -1,0 +1,105 @@
+"""A real etcd, kube-apiserver and kube-controller-manager, and a test case with its own restricted namespace."""
+
+import functools
+import json
+import secrets
+import subprocess
+import unittest
+from pathlib import Path
+from typing import Any
+
+from sandbox import GATEWAY, TOOLS, WORK, run, wait_until
+
+BIN = TOOLS / "current/bin"
+HELMS = [BIN / "helm", TOOLS / "helm3/bin/helm"]
+CHART = Path("config/helm/longshore")
+CERTIFICATE, KEY = WORK / "tls.crt", WORK / "tls.key"
+Object = dict[str, Any]
+
+# Registers the kind. It does not have the Prometheus Operator's schema.
+SERVICE_MONITOR = """
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: servicemonitors.monitoring.coreos.com}
+spec:
+  group: monitoring.coreos.com
+  scope: Namespaced
+  names: {kind: ServiceMonitor, plural: servicemonitors}
+  versions:
+    - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}
+"""
+
+
+def spawn(program: str, *arguments: str) -> subprocess.Popen[bytes]:
+    with (WORK / f"{program}.log").open("w") as log:
+        return subprocess.Popen([BIN / program, *arguments], stdout=log, stderr=log)
+
+
+@functools.cache
+def start() -> list[subprocess.Popen[bytes]]:
+    run(
+        *("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "90", "-subj", "/CN=test"),
+        *("-addext", "subjectAltName=IP:127.0.0.1,DNS:*.registry.example.com", "-keyout", KEY, "-out", CERTIFICATE),
+    )
+    token = secrets.token_hex()
+    (WORK / "tokens").write_text(f"{token},test,test,system:masters\n")
+    config = functools.partial(run, BIN / "kubectl", "config")
+    config("set-cluster", "test", "--server=https://127.0.0.1:6443", f"--certificate-authority={CERTIFICATE}")
+    config("set-credentials", "test", f"--token={token}")
+    config("set-context", "test", "--cluster=test", "--user=test")
+    config("use-context", "test")
+    etcd = spawn("etcd", f"--data-dir={WORK}/etcd")
+    api_server = spawn(
+        "kube-apiserver",
+        *("--etcd-servers=http://127.0.0.1:2379", "--bind-address=127.0.0.1", f"--advertise-address={GATEWAY}"),
+        *(f"--tls-cert-file={CERTIFICATE}", f"--tls-private-key-file={KEY}", f"--token-auth-file={WORK}/tokens"),
+        *(f"--service-account-key-file={KEY}", f"--service-account-signing-key-file={KEY}"),
+        *("--service-account-issuer=https://kubernetes.example.com", "--service-cluster-ip-range=10.98.0.0/16"),
+    )
+    wait_until("the API server is ready", lambda: run(BIN / "kubectl", "get", "--raw=/readyz"))
+    run(BIN / "kubectl", "create", "--filename=-", stdin=SERVICE_MONITOR)
+    wait_until("ServiceMonitor is registered", lambda: run(BIN / "kubectl", "get", "servicemonitors", "-o=json"))
+    controllers = spawn(
+        "kube-controller-manager",
+        *(f"--kubeconfig={WORK}/.kube/config", "--leader-elect=false", "--secure-port=0"),
+        "--controllers=statefulset,job,disruption,endpoint,serviceaccount",
+    )
+    return [etcd, api_server, controllers]
+
+
+class NamespaceTest(unittest.TestCase):
+    def setUp(self) -> None:
+        start()
+        self.namespace = f"test-{secrets.token_hex(4)}"
+        self.kubectl("create", "namespace", self.namespace)
+        labels = [f"pod-security.kubernetes.io/{mode}=restricted" for mode in ("enforce", "warn")]
+        self.kubectl("label", "namespace", self.namespace, *labels)
+
+    def kubectl(self, *arguments: str, stdin: str = "") -> str:
+        return run(BIN / "kubectl", "--namespace", self.namespace, *arguments, stdin=stdin)
+
+    def get(self, *arguments: str) -> Object:
+        return json.loads(self.kubectl("get", "--output=json", *arguments))
+
+    def deploy(self, release: str, values: Object, *flags: str, chart: Path = CHART, helm: Path = HELMS[0]) -> str:
+        """Installs or upgrades a release, and returns its notes."""
+        command = [helm, "upgrade", "--install", release, chart, "--namespace", self.namespace, "--values=-", *flags]
+        return run(*command, stdin=json.dumps(values))
+
+    def pod(self, release: str) -> Object:
+        """Waits for the pod of the release's current revision."""
+        selector = f"--selector=app.kubernetes.io/instance={release},app.kubernetes.io/name=longshore"
+
+        def is_current() -> bool:
+            [owner] = self.get("statefulsets", selector)["items"]
+            is_observed = owner["status"].get("observedGeneration") == owner["metadata"]["generation"]
+            return is_observed and owner["status"].get("updatedReplicas") == 1
+
+        wait_until(f"the pod of {release} is admitted", is_current)
+        return self.get("pods", selector)["items"][0]
+
+    def report_status(self, release: str, is_ready: bool) -> None:
+        conditions = [{"type": "Ready", "status": str(is_ready)}]
+        status = {"phase": "Running", "podIP": "10.99.0.254", "conditions": conditions}
+        name = self.pod(release)["metadata"]["name"]
+        self.kubectl("patch", "pod", name, "--subresource=status", "--type=merge", "-p", json.dumps({"status": status}))

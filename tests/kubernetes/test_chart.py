@@ -1,0 +1,192 @@
+"""What Helm and the Kubernetes control plane make of the chart."""
+
+import json
+import re
+import tomllib
+import unittest
+from pathlib import Path
+
+import yaml
+from control_plane import CHART, HELMS, NamespaceTest, Object
+from sandbox import CommandFailed, new_directory, run, wait_until
+
+EVERYTHING = yaml.safe_load(Path(__file__).with_name("everything.yaml").read_text())
+EXAMPLES = re.findall(r"```yaml\n(.*?)```", Path("docs/operating/kubernetes.md").read_text(), re.DOTALL)
+VALUE_SETS = [
+    {},
+    EVERYTHING,
+    {"persistence": {"existingClaim": "123"}, "serviceAccount": {"create": False}, "listenAddress": "::"},
+    {"tls": {"clusterCertificate": True}, "service": {"type": "NodePort", "nodePort": 30500}},
+    *map(yaml.safe_load, EXAMPLES),
+]
+# Each --set argument, with a part of its error.
+INVALID = {
+    "replicas=3": "replicas",
+    "region=Paris": "region",
+    "bootstrap.mode=auto": "mode",
+    "bootstrap.token=secret": "token",
+    "bootstrap.peers={tokyo}": "peers",
+    "bootstrap.initBefore=tomorrow": "initBefore",
+    "bootstrap.mode=join": "bootstrap.peers names no other",
+    "bootstrap.mode=init,bootstrap.peers={tokyo:7000}": "--set bootstrap.initBefore=20",
+    "bootstrap.witness=true": "bootstrap.mode=join",
+    "persistence.size=10GB": "size",
+    "publicUrl=registry.example.com": "publicUrl",
+    "service.port=70000": "port",
+    "service.type=LoadBalancer": "plain HTTP",
+    "ingress.enabled=true": "ingress.hosts",
+    "ingress.enabled=true,ingress.hosts={example.com}": "plain HTTP",
+    "tls.secretName=tls,tls.clusterCertificate=true": "set only one",
+    "containerPorts.dns=53": "dns",
+    "containerPorts.peer=5000": "containerPorts are equal",
+    "bucket.url=ftp://blobs": "url",
+    "bucket.credentialsSecret.name=bucket": "without bucket.url",
+    "backup.keySecret.name=key": "backup.bucket",
+    "backup.bucket=s3://backups,backup.existingClaim=backups": "set only one",
+    "tracing.sampleRatio=2": "sampleRatio",
+    "config.logs.level=debug": "logs",
+    "config.storage.data=/data": "storage.data is already set",
+    "maintenance.args={compact}": "needs a stopped node",
+}
+
+
+def render(values: Object, *flags: str) -> str:
+    return run(HELMS[0], "template", "paris", CHART, "--values=-", *flags, stdin=json.dumps(values))
+
+
+def pod_spec(values: Object) -> Object:
+    return yaml.safe_load(render(values, "--show-only=templates/statefulset.yaml"))["spec"]["template"]["spec"]
+
+
+def environment(values: Object) -> dict[str, str]:
+    return {entry["name"]: entry["value"] for entry in pod_spec(values)["containers"][0]["env"]}
+
+
+class Templates(unittest.TestCase):
+    def test_every_value_set_passes_strict_lint(self) -> None:
+        for helm in HELMS:
+            for values in VALUE_SETS:
+                output = run(helm, "lint", "--strict", CHART, "--values=-", stdin=json.dumps(values))
+                self.assertIn(" 0 chart(s) failed", output)
+
+    def test_invalid_values_are_refused_by_name(self) -> None:
+        for argument, error in INVALID.items():
+            with self.subTest(argument), self.assertRaisesRegex(CommandFailed, re.escape(error)):
+                render({}, "--set", argument)
+
+    def test_chart_has_the_version_of_the_programs(self) -> None:
+        version = tomllib.loads(Path("Cargo.toml").read_text())["workspace"]["package"]["version"]
+        chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+        self.assertEqual((chart["version"], chart["appVersion"]), (version, version))
+
+    def test_large_zero_and_false_values_reach_the_node(self) -> None:
+        storage = {"cache_bytes": 10**13, "hot_bytes": 0, "bucket_cached": False}
+        variables = environment({"config": {"storage": storage}})
+        values = [variables[f"LONGSHORE_STORAGE_{key.upper()}"] for key in storage]
+        self.assertEqual(values, ["10000000000000", "0", "false"])
+
+    def test_text_is_not_interpreted_by_helm_or_kubernetes(self) -> None:
+        variables = environment({"config": {"tracing": {"service_name": 'a: "{{ b }}"\n$(HOME)'}}})
+        self.assertEqual(variables["LONGSHORE_TRACING_SERVICE_NAME"], 'a: "{{ b }}"\n$$(HOME)')
+
+    def test_services_add_no_variables(self) -> None:
+        self.assertIs(pod_spec({})["enableServiceLinks"], False)
+
+
+class ApiServer(NamespaceTest):
+    def test_every_value_set_passes_a_server_side_dry_run(self) -> None:
+        apply = ["apply", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "--filename=-"]
+        for values in VALUE_SETS:
+            self.assertIn("statefulset", self.kubectl(*apply, stdin=render(values, "--namespace", self.namespace)))
+
+    def test_restricted_namespace_admits_the_pod_only_with_its_security_context(self) -> None:
+        self.deploy("paris", EVERYTHING)
+        self.pod("paris")
+        self.deploy("tokyo", {"securityContext": {"allowPrivilegeEscalation": True}})
+        wait_until("tokyo's pod is refused", lambda: "violates PodSecurity" in self.kubectl("get", "events"))
+
+    def test_upgrade_to_another_version_and_values_replaces_a_pod_that_is_not_ready(self) -> None:
+        directory = new_directory()
+        run(HELMS[0], "package", CHART, "--version=99.0.0+build", "--app-version=99.0.0", "--destination", directory)
+        for release, helm in zip(("paris", "tokyo"), HELMS, strict=True):
+            self.deploy(release, {}, helm=helm)
+            self.report_status(release, is_ready=False)
+            before = self.pod(release)["spec"]["containers"]
+            self.deploy(release, EVERYTHING, chart=next(directory.iterdir()), helm=helm)
+            self.assertRegex(self.pod(release)["spec"]["containers"][0]["image"], ":99.0.0$")
+            run(helm, "rollback", release, "--namespace", self.namespace)
+            self.assertEqual(self.pod(release)["spec"]["containers"], before)
+
+    def test_every_value_set_upgrades_to_the_next(self) -> None:
+        for release, helm in zip(("paris", "virginia"), HELMS, strict=True):
+            for values in VALUE_SETS:
+                if "existingClaim" not in values.get("persistence", {}):
+                    self.assertIn("STATUS: deployed", self.deploy(release, values, "--reset-values", helm=helm))
+
+    def test_new_volume_size_prints_the_command_that_applies_it(self) -> None:
+        self.deploy("paris", {})
+        self.assertNotIn("patch pvc", self.deploy("paris", {}))
+        self.assertRegex(self.deploy("paris", {"persistence": {"size": "1Ti"}}), "patch pvc data-longshore-paris-0 .*1Ti")
+
+    def test_switch_to_an_existing_claim_is_refused_with_the_remedy(self) -> None:
+        self.deploy("paris", {})
+        with self.assertRaisesRegex(CommandFailed, "delete statefulset longshore-paris"):
+            self.deploy("paris", {"persistence": {"existingClaim": "other"}})
+
+    def test_unusual_release_names_get_distinct_pods(self) -> None:
+        releases = ["a" * 53, "a" * 52 + "b", "eu.west", "eu-west", "123"]
+        for release in releases:
+            self.deploy(release, EVERYTHING)
+        self.assertEqual(len({self.pod(release)["metadata"]["name"] for release in releases}), len(releases))
+
+    def test_pod_that_is_not_ready_leaves_only_the_client_service(self) -> None:
+        def serving() -> set[str]:
+            items = [item for item in self.get("endpoints")["items"] if "addresses" in item.get("subsets", [{}])[0]]
+            return {item["metadata"]["name"].removeprefix("longshore-paris") for item in items}
+
+        self.deploy("paris", EVERYTHING)
+        # Only a scheduled pod can be an endpoint.
+        binding = {"apiVersion": "v1", "kind": "Binding", "target": {"name": "machine"}}
+        metadata = {"name": self.pod("paris")["metadata"]["name"]}
+        self.kubectl("create", "--filename=-", stdin=json.dumps(binding | {"metadata": metadata}))
+        self.report_status("paris", is_ready=True)
+        wait_until("every Service has the pod", lambda: serving() == {"", "-peer", "-metrics", "-dns"})
+        self.report_status("paris", is_ready=False)
+        wait_until("only clients lose the pod", lambda: serving() == {"-peer", "-metrics", "-dns"})
+
+    def test_service_monitor_selects_only_the_metrics_port(self) -> None:
+        self.deploy("paris", EVERYTHING)
+        monitor = self.get("servicemonitor/longshore-paris")["spec"]
+        selector = ",".join(f"{key}={value}" for key, value in monitor["selector"]["matchLabels"].items())
+        [service] = self.get("services", "--selector", selector)["items"]
+        self.assertEqual([port["name"] for port in service["spec"]["ports"]], [monitor["endpoints"][0]["port"]])
+
+    def evict(self, release: str, healthy: int) -> str:
+        def is_counted() -> bool:
+            return self.get("pdb/longshore-paris")["status"]["currentHealthy"] == healthy
+
+        wait_until("the budget is up to date", is_counted)
+        pod = self.pod(release)["metadata"]["name"]
+        eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})
+        path = f"/api/v1/namespaces/{self.namespace}/pods/{pod}/eviction"
+        return self.kubectl("create", "--raw", path, "--filename=-", stdin=eviction)
+
+    def test_default_budget_allows_a_drain(self) -> None:
+        self.deploy("paris", {})
+        self.report_status("paris", is_ready=True)
+        self.assertIn("Success", self.evict("paris", healthy=1))
+
+    def test_budget_of_zero_allows_a_drain_of_a_cordoned_region(self) -> None:
+        self.deploy("paris", {"podDisruptionBudget": {"maxUnavailable": 0}})
+        self.report_status("paris", is_ready=False)
+        self.assertIn("Success", self.evict("paris", healthy=0))
+
+    def test_namespace_budget_allows_one_region_at_a_time(self) -> None:
+        for release in ("paris", "virginia", "tokyo"):
+            self.deploy(release, {"podDisruptionBudget": {"enabled": release == "paris", "scope": "namespace"}})
+            self.report_status(release, is_ready=True)
+        self.assertIn("Success", self.evict("tokyo", healthy=3))
+        wait_until("tokyo has a new pod", lambda: self.get("pod/longshore-tokyo-0"))
+        wait_until("it is counted", lambda: self.get("pdb/longshore-paris")["status"]["expectedPods"] == 3)
+        with self.assertRaisesRegex(CommandFailed, "disruption budget"):
+            self.evict("virginia", healthy=2)
