@@ -209,5 +209,6 @@ async fn doctor_names_the_stopped_node_without_quorum() {
 async fn missing_blob_directory_fails_the_store_check() {
     let cluster = Cluster::start(1, tolerant(Options::default())).await;
     fs::rename(cluster.regions[0].data().join("blobs"), cluster.directory().join("moved")).unwrap();
-    assert_eq!(doctor(&cluster).await.failures("store").len(), 1);
+    let failures = doctor(&cluster).await.failures("store");
+    assert!(failures.concat().contains("paris/data/blobs"), "{failures:?}");
 }
