@@ -72,7 +72,7 @@ impl Schedule {
     }
 
     async fn attempt(&mut self, services: &Services) -> Result<(), String> {
-        let (series, interval) = (read_series(services)?, self.config.backup.interval.0);
+        let (series, interval) = (own_series(services), self.config.backup.interval.0);
         let history = History::new(&series, self.worker.run("list", |destination| destination.list()).await?);
         if self.due.is_none() {
             let now_ms = clock::wall_ms();
@@ -85,11 +85,6 @@ impl Schedule {
         let (started, started_ms) = (clock::now(), clock::wall_ms());
         // This precedes the cleanup, because a node that was replaced shares its series with its successor.
         self.require_current_state(services).await?;
-        if read_series(services)? != series {
-            // The local state had not applied a recovery yet.
-            self.due = None;
-            return Ok(());
-        }
         for name in &history.leftovers {
             self.discard(name.clone()).await?;
         }
@@ -153,9 +148,7 @@ impl Schedule {
     }
 }
 
-fn read_series(services: &Services) -> Result<Series, String> {
-    let meta = services.metadata.local_view().and_then(|view| view.meta());
-    let meta = meta.map_err(|error| format!("cannot read the state: {error}"))?.ok_or("the state is empty")?;
-    let region = services.metadata.identity().region_name.clone();
-    Ok(Series { cluster: meta.cluster, incarnation: meta.incarnation, region })
+fn own_series(services: &Services) -> Series {
+    let (identity, incarnation) = (services.metadata.identity(), services.metadata.incarnation().0);
+    Series { cluster: identity.cluster, incarnation, region: identity.region_name.clone() }
 }

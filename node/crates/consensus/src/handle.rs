@@ -183,6 +183,11 @@ impl Handle {
         self.member().fenced.running()
     }
 
+    /// The incarnation that this node belongs to. After a recovery, the state briefly holds the previous one.
+    pub fn incarnation(&self) -> domain::Incarnation {
+        self.member().incarnation
+    }
+
     /// True if the CA is about to be rotated, which invalidates all join and enrollment tokens.
     pub fn is_ca_rotation_pending(&self) -> Result<bool, view::Error> {
         let view = self.local_view()?;
