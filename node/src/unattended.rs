@@ -76,9 +76,9 @@ async fn join(server: &Arc<Server>, node: &NewNode) -> Result<(), Obstacle> {
         }
     }
     Err(match refusal {
-        Some(error @ bootstrap::Error::Refused { .. }) => Obstacle::Blocked(format!(
-            "{error}. If this region has lost its volume, replace its node with `cluster-cli join --replace`"
-        )),
+        Some(error @ (bootstrap::Error::Refused { .. } | bootstrap::Error::TokenRejected { .. })) => Obstacle::Blocked(
+            format!("{error}. If this region has lost its volume, replace its node with `cluster-cli join --replace`"),
+        ),
         Some(error) => Obstacle::Blocked(error.to_string()),
         None => Obstacle::Waiting(unavailable.join("; ")),
     })

@@ -155,7 +155,9 @@ async fn region_with_a_lost_volume_is_replaced_only_by_an_operator() {
     let [paris, _virginia, mut tokyo] = three_regions().await;
     let identity = tokyo.identity().expect("tokyo is a member");
     let old_node = identity.lines().find_map(|line| line.strip_prefix("node = ")).expect("a node id");
-    // This token would permit a replacement.
+    tokyo.start_with_empty_volume();
+    tokyo.await_log("bootstrap_blocked").await;
+    // Unlike the used one, this token would permit a replacement.
     let token = paris.create_token("tokyo").await;
     tokyo.write("token", &token);
     tokyo.start_with_empty_volume();

@@ -190,6 +190,9 @@ impl From<bootstrap::Error> for Error {
                     "check the peer address of the existing member, and retry once a majority of the regions is up";
                 Error::unavailable(message, hint)
             }
+            bootstrap::Error::TokenRejected { .. } => {
+                Error::unavailable(message, "run `cluster-cli token create --join` against a member")
+            }
             bootstrap::Error::Refused { .. } => Error::new(ErrorKind::Aborted, message, STATUS_HINT),
             bootstrap::Error::Storage { .. } | bootstrap::Error::SuspectedCorruption { .. } => {
                 Error::new(ErrorKind::Internal, message, "check the disk and the node's log, then retry")

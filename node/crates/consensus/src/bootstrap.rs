@@ -58,6 +58,9 @@ pub enum Error {
     /// No member responded, or none could commit. Exit code 3.
     #[error("{detail}")]
     Unavailable { detail: String },
+    /// The member does not know the join token. Exit code 3.
+    #[error("{detail}")]
+    TokenRejected { detail: String },
     /// The cluster refused the request. Exit code 1.
     #[error("{detail}")]
     Refused { detail: String },

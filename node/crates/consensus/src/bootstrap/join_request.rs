@@ -84,7 +84,10 @@ pub(crate) async fn send(config: &Config, member: &str, join: JoinRequest<'_>) -
     let reply = tokio::time::timeout(RESPONSE_TIMEOUT, JoinClient::new(channel).mint(request))
         .await
         .map_err(|_| unavailable("timed out; try again".to_owned()))?
-        .map_err(|status| unavailable(describe_status(&status)))?
+        .map_err(|status| match status.code() {
+            tonic::Code::PermissionDenied => Error::TokenRejected { detail: describe_status(&status) },
+            _ => unavailable(describe_status(&status)),
+        })?
         .into_inner();
     let AdmitReply { cluster, incarnation, node, region, refused, unavailable: reason, handed } = reply;
     if !refused.is_empty() {
