@@ -154,7 +154,10 @@ const RESTRICTED_PATHS: &[(&str, &[&str])] = &[
     ("sled::", &["node/crates/kv/src/cache"]),
     ("object_store::", &["node/crates/blobs/"]),
     ("axum::", &["node/src/", "node/tests/"]),
-    ("hyper::server", &["node/src/", "tests/src/balancer", "tests/src/bucket/", "tests/src/receiver"]),
+    (
+        "hyper::server",
+        &["node/src/", "tests/src/balancer", "tests/src/bucket/", "tests/src/receiver", "tests/tests/e2e/traces/"],
+    ),
     ("hyper_util::server", &["node/src/"]),
     ("instant_acme::", &["node/src/cluster_cert/acme.rs"]),
     ("prometheus_client::", &["node/src/"]),
