@@ -83,6 +83,8 @@ pub(crate) type BacklogStats = Mutex<BTreeMap<RegionId, Backlog>>;
 pub(crate) async fn run(context: Context, stats: Arc<BacklogStats>) {
     let mut wanted = context.cluster.watch(WatchTopic::Wanted);
     let mut cluster = context.cluster.watch(WatchTopic::Cluster);
+    // `Wanted` covers only this region. A push here, or a fetch elsewhere, changes the other regions' backlogs.
+    let mut holders = context.cluster.watch(WatchTopic::Holders);
     loop {
         let started = clock::now();
         match scan(&context).await {
@@ -95,6 +97,7 @@ pub(crate) async fn run(context: Context, stats: Arc<BacklogStats>) {
             tokio::select! {
                 _ = wanted.changed() => {}
                 _ = cluster.changed() => {}
+                _ = holders.changed() => {}
             }
         };
         tokio::select! {
