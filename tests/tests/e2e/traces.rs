@@ -54,12 +54,14 @@ async fn push_at_follower_is_one_connected_trace() {
         let location = cluster.at(owner).start_upload("app").await.unwrap();
         send(&cluster, follower, &parent, closing_put(&location, blob)).await;
     }
+    // The follower can link to the forwarded upload only after it has fetched that blob.
+    collector.await_span(1, NAMES[follower], "replicate blob").await;
     let manifest = |method| HttpRequest::new(method, "/v2/app/manifests/v1");
     let put = manifest(Method::PUT).header("content-type", image.manifest.media_type);
     send(&cluster, follower, &parent, put.payload(Payload::Literal(image.manifest.body.clone()))).await;
     send(&cluster, follower, &parent, manifest(Method::HEAD)).await;
 
-    for name in ["forward upload", "forward proposal", "raft read index", "replicate blob"] {
+    for name in ["forward upload", "forward proposal", "raft read index"] {
         collector.await_span(1, NAMES[follower], name).await;
     }
     for name in ["Sessions/Close", "Metadata/Propose", "raft commit", "Metadata/ReadIndex", "replicate blob"] {
