@@ -5,7 +5,7 @@
   os: "linux",
   config: {
     Entrypoint: ["/usr/bin/longshore-node"],
-    Env: ["PATH=/usr/bin", "HOME=/var/lib/longshore"],
+    Env: ["PATH=/usr/bin", "HOME=/var/lib/longshore", "LONGSHORE_STORAGE_DATA=/var/lib/longshore"],
     ExposedPorts: {"5000/tcp": {}, "5100/tcp": {}, "7000/tcp": {}},
     Labels: {
       "org.opencontainers.image.licenses": "Apache-2.0",

@@ -3,7 +3,7 @@
 set -Eeuo pipefail
 trap 'echo "failed at ${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND" >&2' ERR
 trap 'exit 130' INT
-export XDG_CONFIG_HOME=$SCRATCH/config NO_PROXY='*' no_proxy='*'
+export LC_ALL=C.UTF-8 XDG_CONFIG_HOME=$SCRATCH/config NO_PROXY='*' no_proxy='*'
 PASSWORD=packaging-test-password
 
 passed() { echo "ok: $1" >&3; }

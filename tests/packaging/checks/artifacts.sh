@@ -33,8 +33,15 @@ for name in longshore-node cluster-cli; do
   passed "$name names its version and commit"
 
   zgrep '^\.TH' "$SCRATCH/share/man/man1/$name.1.gz"
-  bash -c '. "$1" && complete -p "$2"' bash "$SCRATCH/share/bash-completion/completions/$name" "$name"
-  passed "$name has a man page and completions"
+  passed "$name has a man page"
+
+  bash -s "$name" <<'END' | grep -x zsh
+. "$SCRATCH/share/bash-completion/completions/$1"
+COMP_WORDS=("$1" completions z) COMP_CWORD=2
+"$(complete -p "$1" | grep -oP -- '-F \K\S+')" "$1" z completions
+echo "${COMPREPLY[*]}"
+END
+  passed "bash completes the arguments of a subcommand of $name"
 
   readelf --program-headers --dynamic "$program" | fails grep -E 'INTERP|NEEDED'
   passed "$name is static"
