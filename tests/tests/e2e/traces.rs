@@ -44,6 +44,29 @@ fn closing_put(location: &str, blob: &Blob) -> HttpRequest {
     })
 }
 
+fn manifest_put(image: &Image) -> HttpRequest {
+    let put = HttpRequest::new(Method::PUT, "/v2/app/manifests/v1").header("content-type", image.manifest.media_type);
+    put.payload(Payload::Literal(image.manifest.body.clone()))
+}
+
+#[tokio::test]
+async fn durability_wait_links_to_traced_uploads() {
+    let collector = Collector::start(GRPC, "http").await;
+    let cluster = Cluster::start(3, Options { durability: "all", ..collector.options(&[NEVER_SAMPLE]) }).await;
+    let (leader, image, parent) = (cluster.leader().await, Image::new(1, &[1000]), traceparent(2));
+    let (running, paused) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.regions[paused].process().pause();
+    let location = cluster.at(leader).start_upload("app").await.unwrap();
+    send(&cluster, leader, &traceparent(1), closing_put(&location, &image.blobs[0])).await;
+    cluster.at(leader).push_blob("app", &image.blobs[1]).await.unwrap();
+    tokio::join!(send(&cluster, leader, &parent, manifest_put(&image)), async {
+        collector.await_span(2, NAMES[running], "Blobs/Urge").await;
+        cluster.regions[paused].process().resume();
+    });
+    let links = collector.await_span(2, NAMES[leader], "wait for durability").await.links;
+    assert_eq!(links.into_iter().map(|link| link.trace_id).collect::<Vec<_>>(), [1_u128.to_be_bytes()]);
+}
+
 #[tokio::test]
 async fn push_at_follower_is_one_connected_trace() {
     let collector = Collector::start(GRPC, "http").await;
@@ -54,20 +77,15 @@ async fn push_at_follower_is_one_connected_trace() {
         let location = cluster.at(owner).start_upload("app").await.unwrap();
         send(&cluster, follower, &parent, closing_put(&location, blob)).await;
     }
-    // The follower can link to the forwarded upload only after it has fetched that blob.
-    collector.await_span(1, NAMES[follower], "replicate blob").await;
-    let manifest = |method| HttpRequest::new(method, "/v2/app/manifests/v1");
-    let put = manifest(Method::PUT).header("content-type", image.manifest.media_type);
-    send(&cluster, follower, &parent, put.payload(Payload::Literal(image.manifest.body.clone()))).await;
-    send(&cluster, follower, &parent, manifest(Method::HEAD)).await;
+    send(&cluster, follower, &parent, manifest_put(&image)).await;
+    send(&cluster, follower, &parent, HttpRequest::new(Method::HEAD, "/v2/app/manifests/v1")).await;
 
-    for name in ["forward upload", "forward proposal", "raft read index"] {
+    for name in ["forward upload", "forward proposal", "raft read index", "replicate blob"] {
         collector.await_span(1, NAMES[follower], name).await;
     }
     for name in ["Sessions/Close", "Metadata/Propose", "raft commit", "Metadata/ReadIndex", "replicate blob"] {
         collector.await_span(1, NAMES[leader], name).await;
     }
-    assert_eq!(collector.await_span(1, NAMES[follower], "wait for durability").await.links.len(), 2);
     cluster.finish().await;
     let spans = &collector.state().spans;
     for (_, span) in spans {
