@@ -196,8 +196,8 @@ sections! {
         location: Option<Coordinates> = Unset("\"48.86,2.35\""), alias "region.place";
     }
 
-    /// How a node that is not in a cluster yet gets into one (docs/operating/unattended-bootstrap.md). These keys have
-    /// no effect on a member.
+    /// How a node that is not in a cluster yet gets into one (docs/operating/unattended-bootstrap.md). These keys can
+    /// stay in place afterwards.
     Bootstrap in bootstrap {
         /// "manual": wait for `cluster-cli init` or `cluster-cli join`. "init": create the cluster, if `init_file` or
         /// `init_before` permits it; set this in one region only. "join": join through one of `peers`.

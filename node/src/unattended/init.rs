@@ -12,31 +12,24 @@ use domain::calendar::format_utc;
 use futures_util::future::join_all;
 use state::command::NewNode;
 
-use super::Obstacle;
-use crate::config::describe_io_error;
+use super::{Obstacle, REPLACE_HINT};
+use crate::config::{Config, describe_io_error};
 use crate::peer_probe::is_uninitialized;
 use crate::server::Server;
 
 /// A more distant deadline would be a standing permission.
 const DEADLINE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
-const LOST_VOLUME_HINT: &str = "If this region has lost its volume, replace its node with `cluster-cli join \
-     --replace`, or restore a backup";
 
 pub(super) async fn attempt(server: &Arc<Server>, node: &NewNode) -> Result<(), Obstacle> {
     let config = server.config();
     let keys = &config.bootstrap;
     let peers = config.bootstrap_peers().into_iter();
     let answers = join_all(peers.map(|peer| async move { (peer, is_uninitialized(peer).await) })).await;
-    let file = keys.init_file.as_deref().filter(|file| file.is_file());
+    let has_file = keys.init_file.as_deref().is_some_and(Path::is_file);
     // An interrupted attempt has already used up the permission.
-    let is_permitted = file.is_some() || bootstrap::has_unfinished_init(&config.storage.data);
+    let is_permitted = has_file || bootstrap::has_unfinished_init(&config.storage.data);
     decide(&answers, is_permitted, keys.init_before.map(|time| time.0), runtime::clock::wall_ms())?;
-    if let Some(file) = file {
-        delete_durably(file).map_err(|error| {
-            let (file, error) = (file.display(), describe_io_error(&error));
-            Obstacle::Blocked(format!("cannot delete {file}: {error}; put it in a directory that the node can write"))
-        })?;
-    }
+    delete_file(&config).map_err(Obstacle::Blocked)?;
     // Without mTLS between nodes, a registry login would protect little.
     let requires_login = !config.peer.insecure;
     let initialized = server.init(node.clone(), keys.durability, requires_login).await;
@@ -50,7 +43,7 @@ fn decide(
     deadline_ms: Option<u64>,
     now_ms: u64,
 ) -> Result<(), Obstacle> {
-    let blocked = |reason: &str| Err(Obstacle::Blocked(format!("{reason}. {LOST_VOLUME_HINT}")));
+    let blocked = |reason: &str| Err(Obstacle::Blocked(format!("{reason}. {REPLACE_HINT}, or restore a backup")));
     if let Some((peer, _)) = answers.iter().find(|(_, answer)| *answer == Ok(false)) {
         return blocked(&format!("{peer} already belongs to a cluster"));
     }
@@ -70,6 +63,15 @@ fn decide(
         Some((peer, cause)) => Err(Obstacle::Waiting(format!("{peer} must confirm that it has no cluster: {cause}"))),
         None => Ok(()),
     }
+}
+
+/// Deletes `bootstrap.init_file` if it exists.
+pub(super) fn delete_file(config: &Config) -> Result<(), String> {
+    let Some(file) = config.bootstrap.init_file.as_deref().filter(|file| file.is_file()) else { return Ok(()) };
+    delete_durably(file).map_err(|error| {
+        let (file, error) = (file.display(), describe_io_error(&error));
+        format!("cannot delete {file}: {error}; put it in a directory that the node can write")
+    })
 }
 
 fn delete_durably(file: &Path) -> std::io::Result<()> {

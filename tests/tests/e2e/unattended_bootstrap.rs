@@ -99,7 +99,7 @@ impl Node {
 
     async fn create_token(&self, region: &str) -> String {
         let endpoint = format!("unix:{}", self.path("data/admin.sock").display());
-        cli(&["token", "create", "--join", "--region", region, "--endpoint", &endpoint]).await
+        cli(&["token", "create", "--join", "--quiet", "--region", region, "--endpoint", &endpoint]).await
     }
 }
 
@@ -108,6 +108,7 @@ async fn cli(arguments: &[&str]) -> String {
     wait::until("cluster-cli to succeed", WAIT_TIMEOUT, || async {
         let output = binaries::cli().args(arguments).output().expect("cluster-cli runs");
         let [out, err] = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
+        assert!(!err.contains("lsj1-"), "standard error must not show a token");
         if output.status.success() { Ok(out) } else { Err(err) }
     })
     .await
@@ -160,7 +161,7 @@ async fn region_with_a_lost_volume_is_replaced_only_by_an_operator() {
     // Unlike the used one, this token would permit a replacement.
     let token = paris.create_token("tokyo").await;
     tokyo.write("token", &token);
-    tokyo.start_with_empty_volume();
+    tokyo.start();
     tokyo.await_log("join --replace").await;
     assert_eq!(tokyo.identity(), None);
     let (member, node) = (paris.peer(), tokyo.peer());
@@ -176,10 +177,17 @@ async fn init_file_permits_one_cluster() {
     paris.start();
     paris.await_ready().await;
     paris.await_status("/v2/", StatusCode::UNAUTHORIZED).await;
+    assert!(!paris.path("init").exists());
+    // A member discards a permission that it does not need.
     let identity = paris.identity();
+    paris.write("init", "");
     paris.start();
     paris.await_ready().await;
     assert_eq!(paris.identity(), identity);
+    wait::until("the file to be deleted", WAIT_TIMEOUT, || async {
+        if paris.path("init").exists() { Err("it exists".to_owned()) } else { Ok(()) }
+    })
+    .await;
     paris.start_with_empty_volume();
     paris.await_log("bootstrap_blocked").await;
     assert_eq!(paris.identity(), None);
@@ -199,6 +207,23 @@ async fn invalid_token_is_not_logged_and_can_be_corrected() {
     tokyo.await_ready().await;
     let log = fs::read_to_string(tokyo.path("log")).expect("a log");
     assert!(!log.contains("hunter2") && !log.contains("lsj1-"), "{log}");
+}
+
+#[tokio::test]
+async fn unreachable_node_keeps_its_token() {
+    let (mut paris, mut tokyo, closed) = (Node::new("paris", "init"), Node::new("tokyo", "join"), Ports::reserve(1));
+    paris.write("init", "");
+    paris.start();
+    paris.await_ready().await;
+    tokyo.write("token", &paris.create_token("tokyo").await);
+    tokyo.set("LONGSHORE_BOOTSTRAP_PEERS", paris.peer());
+    tokyo.set("LONGSHORE_PEER_ADDRESS", closed.address(0));
+    tokyo.start();
+    tokyo.await_log("connection refused").await;
+    assert_eq!(tokyo.identity(), None);
+    tokyo.set("LONGSHORE_PEER_ADDRESS", tokyo.peer());
+    tokyo.start();
+    tokyo.await_ready().await;
 }
 
 #[test]
