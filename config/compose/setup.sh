@@ -20,7 +20,7 @@ retry() {
 is_ready() { /usr/bin/cluster-cli wait --for "ready=$1" --timeout 2s; }
 
 create_token() {
-  /usr/bin/cluster-cli token create --join --region "$1" --ttl 10min >token.new && ./busybox mv token.new "$1.token"
+  /usr/bin/cluster-cli token create --join --quiet --region "$1" --ttl 10min >token.new && ./busybox mv token.new "$1.token"
 }
 
 create_user() {

@@ -56,7 +56,7 @@ pub(crate) async fn run(options: Doctor) -> Result<(), Failure> {
     let rows = match (join, node) {
         (Some(member), node) => {
             let request = join_request(&member, region.as_ref(), replace, token.read()?.as_ref());
-            check_join(&local_node(node).await, request).await?
+            check_join(&local_node(node, Some(&member)).await, request).await?
         }
         (None, Some(node)) => check_node(&Target::at(&node).await?).await,
         (None, None) => join_all(Inventory::discover(&endpoints).await?.targets.iter().map(check_node)).await.concat(),

@@ -1,5 +1,7 @@
 //! `init`: creates a cluster on its first node.
 
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+
 use clap::Args;
 use domain::{Coordinates, Durability, RegionName};
 use proto::admin::{InitRequest, InitResponse, NodeStatusRequest, Place as WireCoordinates};
@@ -15,8 +17,8 @@ use crate::value_parsers::{coordinates, durability, host_port, region_name};
 
 /// The first peer address of `cluster-cli dev`, and a node's default `peer.listen`.
 const LOCAL_NODES: [&str; 2] = ["127.0.0.1:7001", "127.0.0.1:7000"];
-pub(super) const NODE_ADVICE: &str =
-    "add --node HOST:PORT unless the new node listens on 127.0.0.1:7000 or 0.0.0.0:7000";
+const DEFAULT_PEER_PORT: u16 = 7000;
+pub(super) const NODE_ADVICE: &str = "add --node HOST:PORT if the new node's peer port is not 7000";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
@@ -50,7 +52,7 @@ pub(crate) struct Init {
 
 pub(crate) async fn init(options: Init) -> Result<(), Failure> {
     let Init { node, region, location, durability, operator, open, output } = options;
-    let node = local_node(node).await;
+    let node = local_node(node, None).await;
     // Security control: login-required-by-default
     let new_node = init_node(&node, region.as_str(), location, durability, &operator, !open).await?;
     warn_if_keys_unencrypted(&new_node);
@@ -61,8 +63,9 @@ pub(crate) async fn init(options: Init) -> Result<(), Failure> {
     outln!("cluster {name} initialized in {region} (node {} at {node}), durability {durability}", new_node.node);
     let advertised = &new_node.peer_address;
     if new_node.insecure {
-        outln!("next, on the new machine: cluster-cli join {} --region region-2 --insecure", shell_word(advertised));
-        outln!("replace region-2 with a name of your choice; {NODE_ADVICE}");
+        outln!("next: cluster-cli join {} --region region-2 --insecure", shell_word(advertised));
+        outln!("run that on the new machine, with a region name of your choice");
+        outln!("{NODE_ADVICE}");
     } else {
         // Behind NAT, this machine may not reach its own advertised address.
         let node = shell_word(&if node == *advertised { node } else { format!("{node},{advertised}") });
@@ -83,12 +86,26 @@ pub(crate) fn warn_if_keys_unencrypted(new_node: &Node) {
     }
 }
 
-/// Returns the target of `init` or `join`: the explicit `--node`, or a node at a default local address.
-pub(crate) async fn local_node(explicit: Option<String>) -> String {
-    match explicit {
-        Some(node) => node,
-        None => find_node(LOCAL_NODES).await.to_owned(),
+/// Returns the target of `init` or `join`: the explicit `--node`, or a node at a default port on loopback or on the
+/// interface that leads to `member`.
+pub(crate) async fn local_node(explicit: Option<String>, member: Option<&str>) -> String {
+    if let Some(node) = explicit {
+        return node;
     }
+    let routed = tokio::time::timeout(READ.deadline, async { source_address(member?).await }).await.ok().flatten();
+    let routed = routed.filter(|ip| !ip.is_loopback()).map(|ip| SocketAddr::new(ip, DEFAULT_PEER_PORT).to_string());
+    let on_loopback = find_node(LOCAL_NODES).await;
+    match &routed {
+        Some(routed) => find_node([on_loopback, routed]).await.to_owned(),
+        None => on_loopback.to_owned(),
+    }
+}
+
+/// This machine's address on the route to `member`. Connecting a UDP socket sends nothing.
+async fn source_address(member: &str) -> Option<IpAddr> {
+    let member = tokio::net::lookup_host(member).await.ok()?.next()?;
+    let socket = UdpSocket::bind(if member.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+    socket.connect(member).and_then(|()| socket.local_addr()).ok().map(|address| address.ip())
 }
 
 /// Returns the first uninitialized candidate. Falls back to the first that is listening, then to the last.

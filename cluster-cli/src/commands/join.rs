@@ -16,7 +16,7 @@ use crate::commands::init::{coordinates_to_wire, local_node, warn_if_keys_unencr
 use crate::commands::token::JoinToken;
 use crate::failure::Failure;
 use crate::output::progress::Progress;
-use crate::output::{outln, units};
+use crate::output::{errln, outln, units};
 use crate::value_parsers::{coordinates, host_port, region_name};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -38,7 +38,7 @@ pub(crate) struct Join {
     /// Peer address of any existing cluster member
     #[arg(value_name = "MEMBER", value_parser = host_port)]
     member: String,
-    /// Peer address of the new node. Default: the uninitialized node at 127.0.0.1:7000 or 127.0.0.1:7001
+    /// Peer address of the new node. Default: the uninitialized node at port 7000 of this machine, or 127.0.0.1:7001
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     node: Option<String>,
     /// Name of the new node's region
@@ -82,7 +82,7 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
     }
     let mut new_node = None;
     if !attach {
-        let node = local_node(node).await;
+        let node = local_node(node, Some(&member)).await;
         if !skip_checks {
             doctor::before_join(&node, doctor::join_request(&member, Some(&region), replace, token.as_ref())).await?;
         }
@@ -151,7 +151,9 @@ async fn watch_join(name: &str, member: &str, mut new_node: Option<u64>, members
     loop {
         let cluster = members.cluster().await?;
         if metadata.has_stalled(&cluster, name, Instant::now()) {
-            return Err(metadata_error(name, member));
+            metadata.since = Instant::now();
+            progress.clear();
+            warn_of_missing_metadata(name, member);
         }
         if cluster.regions.is_empty() {
             // The response came from the new node, which has no metadata yet.
@@ -224,14 +226,10 @@ impl MetadataWait {
     }
 }
 
-fn metadata_error(name: &str, member: &str) -> Failure {
-    let message = format!("{name} was admitted, but has applied no metadata for {} s", METADATA_TIMEOUT.as_secs());
-    let hint = format!(
-        "run `cluster-cli doctor --endpoint {member}` as an operator to see whether the leader reaches the node; \
-         repeat this command to keep watching"
-    );
-    let detail = "the join continues in the background; a large snapshot can take longer to arrive";
-    Failure::unavailable(message, hint).with_details(vec![detail.to_owned()])
+/// This is no error, because a node also applies nothing while a large snapshot arrives.
+fn warn_of_missing_metadata(name: &str, member: &str) {
+    errln!("warning: {name} has applied no metadata for {} s; still waiting", METADATA_TIMEOUT.as_secs());
+    errln!("         to check that the leader reaches it, run `cluster-cli doctor --endpoint {member}` as an operator");
 }
 
 /// Returns an error if the region is being decommissioned or its node has been unreachable for too long.

@@ -54,6 +54,9 @@ pub(crate) struct TokenCreate {
     /// Peer address of the new node, to include in the printed join command
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     node: Option<String>,
+    /// Do not print the join command, which contains the token, on standard error
+    #[arg(long)]
+    quiet: bool,
     #[command(flatten)]
     endpoints: Endpoints,
     #[command(flatten)]
@@ -84,6 +87,9 @@ impl JoinToken {
     pub(crate) fn read(self) -> Result<Option<Token>, Failure> {
         let hint = "create a token with `cluster-cli token create --join`";
         let (text, source) = match (self.token_file, self.token) {
+            (Some(file), _) if Token::parse(TokenKind::Join, &file.to_string_lossy()).is_ok() => {
+                return Err(Failure::usage("--token-file needs a path, but was given a token", "pass it with --token"));
+            }
             (Some(file), _) => {
                 let text = read_text(&file).map_err(|failure| Failure::usage(failure.message, hint))?;
                 (text, file.display().to_string())
@@ -112,7 +118,7 @@ pub(crate) struct TokenOutput {
 }
 
 async fn create_token(options: TokenCreate) -> Result<(), Failure> {
-    let TokenCreate { join: _, region, ttl, output_file, node, endpoints, output } = options;
+    let TokenCreate { join: _, region, ttl, output_file, node, quiet, endpoints, output } = options;
     let file = output_file.as_deref().map(PrivateFile::prepare).transpose()?;
     let region = region.map(|region| region.to_string()).unwrap_or_default();
     let (token, member) = issue_token(&endpoints, None, &region, Duration::from_millis(ttl)).await?;
@@ -132,6 +138,9 @@ async fn create_token(options: TokenCreate) -> Result<(), Failure> {
     match output_file {
         Some(_) => errln!("wrote the token to {value}; copy that file to the new machine"),
         None => outln!("{value}"),
+    }
+    if quiet {
+        return Ok(());
     }
     let scope = if region.is_empty() { "any region" } else { &region };
     errln!("join token for {scope}: single use, expires in {}", units::duration_ms(ttl));

@@ -62,7 +62,7 @@ fn render_regions(cluster: &Cluster, colour: bool) -> String {
     render(&heading, cluster.regions.iter().map(row), colour)
 }
 
-/// One line for each build that is running, with its regions.
+/// One line for each build that is running, with its regions if the builds differ.
 fn render_versions(cluster: &Cluster) -> String {
     let describe = |node: &Node| match node.commit.as_ref().zip(node.format_level_max) {
         Some((commit, max)) if max == node.format_level => format!("commit {commit}, format level {max}"),
@@ -71,7 +71,10 @@ fn render_versions(cluster: &Cluster) -> String {
     };
     let running = cluster.regions.iter().filter_map(|region| Some((region.node()?, &region.name)));
     let builds = running.map(|(node, name)| (format!("{} ({})", node.version, describe(node)), name)).into_group_map();
-    let lines = builds.iter().map(|(build, names)| format!("version {build}: {}", names.iter().join(", ")));
+    let lines = builds.iter().map(|(build, names)| match builds.len() {
+        1 => format!("version {build}"),
+        _ => format!("version {build}: {}", names.iter().join(", ")),
+    });
     lines.sorted().map(|line| format!("  {}\n", escape(&line))).join("")
 }
 

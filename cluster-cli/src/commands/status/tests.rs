@@ -21,7 +21,7 @@ cluster c-7f3a90 · revision 128,417 · 3 of 3 regions up · writes ok
   paris     ready  41 d   128,417  –    –        –     61 %
   virginia  ready  41 d   128,417  –    –        –     61 %
   tokyo     ready  41 d   128,417  –    –        –     61 %
-  version 0.1.0 (commit 1a2b3c4, format level 1, supports 10): paris, virginia, tokyo
+  version 0.1.0 (commit 1a2b3c4, format level 1, supports 10)
 ";
     assert_eq!(render_page(&cluster(), false, false), expected);
 }
@@ -71,7 +71,7 @@ cluster c-7f3a90 · revision 128,417 · 2 of 3 regions up · no writes: this nod
   paris     down         –            –  –            –                –          –
   virginia  backfilling  41 d   128,417  0.8 s        20,118 · 668 GB  –          61 %
   tokyo     ready        41 d   128,415  2 revisions  –                96.0 MB/s  61 %
-  version 0.1.0 (commit 1a2b3c4, format level 1, supports 10): virginia, tokyo
+  version 0.1.0 (commit 1a2b3c4, format level 1, supports 10)
   paris: node 1 at 127.0.0.1:7001: no response within 1 s
   tokyo: no uploads: blob storage is full
   tokyo: the registry's TLS certificate expires within 4 days
