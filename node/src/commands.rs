@@ -63,7 +63,8 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
         NodeCommand::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Arguments::command(), "longshore-node", &mut script);
-            print(&String::from_utf8_lossy(&script));
+            // For a program with a hyphen in its name, the bash script has case labels that never match.
+            print(&String::from_utf8_lossy(&script).replace("longshore__subcmd__node", "longshore__node"));
         }
         NodeCommand::Man { directory } => std::fs::create_dir_all(&directory)
             .and_then(|()| clap_mangen::generate_to(Arguments::command(), &directory))

@@ -27,7 +27,8 @@ pub(crate) struct Man {
 pub(crate) fn completions(Completions { shell }: Completions, mut definition: Command) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut definition, "cluster-cli", &mut script);
-    write_raw(&String::from_utf8_lossy(&script));
+    // For a program with a hyphen in its name, the bash script has case labels that never match.
+    write_raw(&String::from_utf8_lossy(&script).replace("cluster__subcmd__cli", "cluster__cli"));
     Ok(())
 }
 
