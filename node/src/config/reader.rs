@@ -102,8 +102,10 @@ impl Reader {
             (Some(entry), _) => {
                 let value = T::read(&entry.raw);
                 if value.is_none() {
-                    let problem =
-                        format!("{} is not accepted here", printable(&entry.raw.to_string(), QUOTED_CHARS_MAX));
+                    let text = entry.raw.to_string();
+                    let has_credentials = text.contains("://") && text.contains(['@', '?']);
+                    let shown = if has_credentials { "a URL with credentials or a query" } else { &text };
+                    let problem = format!("{} is not accepted here", printable(shown, QUOTED_CHARS_MAX));
                     self.errors.push(self.diagnostic(path, problem, &format!("use {}", T::ACCEPTS)));
                 }
                 value

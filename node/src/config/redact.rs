@@ -65,6 +65,12 @@ mod tests {
     }
 
     #[test]
+    fn rejected_url_is_not_echoed_with_its_password() {
+        let errors = Config::parse("node.toml", "tracing.endpoint = 'http://me:hunter2@a'", &[], false, false);
+        assert!(!errors.expect_err("invalid").to_string().contains("hunter2"));
+    }
+
+    #[test]
     fn only_applied_changes_are_shown_after_a_reload() {
         let mut config = parse("log.access = true\nraft.profile = 'wan'\npeer.via = { 2 = 'a:1' }");
         config.apply_reloadable(&parse("log.level = 'debug'\nraft.profile = 'lan'"));
