@@ -46,7 +46,7 @@ END
   readelf --program-headers --dynamic "$program" | fails grep -E 'INTERP|NEEDED'
   passed "$name is static"
 
-  fails grep -aoF -e "$PWD/node" -e /registry/src/ -e "$(rustc --print sysroot)" "$program"
+  fails grep -aoF -e "$PWD/node" -e "${CARGO_HOME:-$HOME/.cargo}/" -e "$(rustc --print sysroot)" "$program"
   passed "$name contains no path of the build machine"
 
   grep -aoP '/crates/\K[\w-]+-\d+\.\d+\.[\w.+-]+(?=/src/)' "$program" | sort -u | fails grep -vxFf "$SCRATCH/listed"
