@@ -84,6 +84,18 @@ async fn start(server: &MinioServer) -> Cluster {
     cluster.join(SECOND, FIRST, None).await;
     cluster.join(DISK, FIRST, None).await;
     cluster.await_ready().await;
+    // A region leaves a fetch to its bucket peer only after that peer has answered a periodic ping.
+    for (from, to) in [(FIRST, SECOND), (SECOND, FIRST)] {
+        let client = Client::new(cluster.regions[from].operator.to_string());
+        let series = format!("longshore_peer_round_trip_seconds{{region=\"{}\"}}", cluster.regions[to].name);
+        wait::until(&series, WAIT_TIMEOUT, || async {
+            match client.send(HttpRequest::new(Method::GET, "/metrics")).await {
+                Ok(metrics) if metrics.text().contains(&series) => Ok(()),
+                _ => Err("not measured yet".to_owned()),
+            }
+        })
+        .await;
+    }
     cluster
 }
 
