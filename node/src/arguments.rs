@@ -10,16 +10,16 @@ use crate::config::Source;
 
 const EXAMPLES: &str = "\
 Examples:
-  longshore-node --config /etc/longshore/node.toml                run the node
-  longshore-node config example > node.toml                       create a configuration file
-  longshore-node config check --config node.toml                  validate it without starting the node
-  longshore-node store check --config node.toml                   test the configured bucket
-  longshore-node store format --replace --config node.toml        replace a corrupt blob store with an empty one
-  longshore-node store move --to new.toml --config node.toml      migrate the blobs to another disk or bucket
-  longshore-node compact --config node.toml                       shrink the log and state files of a stopped node
-  longshore-node recover --config node.toml                       recover from permanent loss of quorum
-  longshore-node restore FILE --region paris --config node.toml   restore the cluster from a backup
-  longshore-node log --config node.toml | grep team/app           search the Raft log of a stopped node
+  longshore-node --config /etc/longshore/node.toml   run the node
+  longshore-node config example > node.toml          create a configuration file
+  longshore-node config check                        validate it without starting the node
+  longshore-node store check                         test the configured bucket
+  longshore-node store format --replace              empty a corrupt blob store
+  longshore-node store move --to new.toml            migrate the blobs to another disk or bucket
+  longshore-node compact                             shrink the files of a stopped node
+  longshore-node recover                             recover from permanent loss of quorum
+  longshore-node restore FILE --region paris         restore the cluster from a backup
+  longshore-node log | grep team/app                 search the Raft log of a stopped node
 
 A new node waits for `cluster-cli init` or `cluster-cli join`, unless bootstrap.mode is set.
 `cluster-cli dev` runs a whole cluster on one machine.
