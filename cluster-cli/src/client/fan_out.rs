@@ -26,7 +26,7 @@ pub(crate) struct Target {
 }
 
 impl Inventory {
-    /// Asks all endpoints at once, because one may be frozen and each may see another side of a partition.
+    /// Asks all endpoints in parallel, because one may be frozen and each may see another side of a partition.
     pub(crate) async fn discover(endpoints: &Endpoints) -> Result<Inventory, Failure> {
         let ask = async |endpoint: &String| {
             Endpoints::new(vec![endpoint.clone()]).cluster().await.map(|cluster| (endpoint.clone(), cluster))

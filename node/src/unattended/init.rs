@@ -17,7 +17,7 @@ use crate::config::{Config, describe_io_error};
 use crate::peer_probe::is_uninitialized;
 use crate::server::Server;
 
-/// A more distant deadline would be a standing permission.
+/// A more distant deadline would permit new clusters almost indefinitely.
 const DEADLINE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
 pub(super) async fn attempt(server: &Arc<Server>, node: &NewNode) -> Result<(), Obstacle> {

@@ -78,11 +78,11 @@ async fn list(drill: &Drill, region: &str) -> Vec<String> {
     names.lines().filter(|name| name.contains(region)).map(str::to_owned).collect()
 }
 
-/// Waits until a metric of a region exceeds `floor`, and returns it.
-async fn await_above(drill: &Drill, index: usize, name: &str, floor: u64) -> u64 {
+/// Waits until a metric of a region exceeds `threshold`, and returns it.
+async fn await_above(drill: &Drill, index: usize, name: &str, threshold: u64) -> u64 {
     wait::until(name, WAIT_TIMEOUT, || async {
         let value = metric(&drill.cluster.regions[index], name).await?;
-        if value > floor { Ok(value) } else { Err(format!("{value} is not above {floor}")) }
+        if value > threshold { Ok(value) } else { Err(format!("{value} is not above {threshold}")) }
     })
     .await
 }

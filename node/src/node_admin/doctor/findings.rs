@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn round_trip_is_judged_against_the_profile() {
+    fn round_trip_is_checked_against_the_profile() {
         let lan = [49, 50, 100].map(|ms| round_trip(&sample(ms, None, "lan"), Profile::Lan).result());
         let wan = [299, 300, 500].map(|ms| round_trip(&sample(ms, None, "wan"), Profile::Wan).result());
         assert_eq!([lan, wan], [[Ok, Warning, Failed]; 2]);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_offset_is_judged_in_both_directions() {
+    fn clock_offset_is_checked_in_both_directions() {
         let offsets = [None, Some(999), Some(-1_000), Some(30_000), Some(i64::MIN)];
         let results = offsets.map(|offset| clock(&sample(0, offset, "lan")).result());
         assert_eq!(results, [Skipped, Ok, Warning, Failed, Failed]);

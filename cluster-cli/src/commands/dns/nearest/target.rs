@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-/// Leaves room, within the 253 characters of a domain name, for the labels that a template adds.
+/// Reserves space, within the 253 characters of a domain name, for the labels that a template adds.
 const HOSTNAME_CHARS_MAX: usize = 220;
 
 /// Returns the name in lower case, without a trailing dot.
