@@ -76,9 +76,39 @@ pub fn parse_duration_ms(text: &str) -> Result<u64, Error> {
     u64::try_from(total.as_millis()).ok().filter(|_| is_exact_ms).ok_or_else(out_of_range)
 }
 
+/// Formats bytes in decimal units with three digits, such as `41.0 MB`.
+pub fn format_size(bytes: u64) -> String {
+    let (mut value, mut unit) = (bytes as f64, "B");
+    for larger in ["kB", "MB", "GB", "TB", "PB"] {
+        // A value that would round to 1000 uses the next unit.
+        if value >= 999.5 {
+            (value, unit) = (value / 1000.0, larger);
+        }
+    }
+    let decimals = if unit == "B" { 0 } else { usize::from(value < 9.995) + usize::from(value < 99.95) };
+    format!("{value:.decimals$} {unit}")
+}
+
 /// Formats milliseconds for a message, such as `1h 30m`.
 pub fn format_duration_ms(ms: u64) -> String {
     humantime::format_duration(std::time::Duration::from_millis(ms)).to_string()
+}
+
+/// Formats a size as one word that [`parse_size`] reads back exactly, such as `100GB` or `512MiB`.
+pub fn exact_size(bytes: u64) -> String {
+    let decimal = [("B", 0), ("kB", 1), ("MB", 2), ("GB", 3), ("TB", 4)].map(|(unit, n)| (unit, 1000_u64.pow(n)));
+    let binary = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
+    in_largest_unit(bytes, decimal.into_iter().chain(binary))
+}
+
+/// Formats milliseconds as one word that [`parse_duration_ms`] reads back exactly, such as `7d` or `90min`.
+pub fn exact_duration(ms: u64) -> String {
+    in_largest_unit(ms, [("ms", 1), ("s", 1000), ("min", 60_000), ("h", 3_600_000), ("d", 86_400_000)].into_iter())
+}
+
+fn in_largest_unit(value: u64, units: impl Iterator<Item = (&'static str, u64)>) -> String {
+    let exact = units.filter(|(_, factor)| value.is_multiple_of(*factor)).min_by_key(|(_, factor)| value / factor);
+    exact.map(|(unit, factor)| format!("{}{unit}", value / factor)).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -86,6 +116,15 @@ mod tests {
     use proptest::prelude::{prop_assert_eq, proptest};
 
     use super::*;
+
+    #[test]
+    fn exact_values_are_read_back() {
+        for value in [0, 1, 1500, 512 << 20, 5_400_000, 100_000_000_000, u64::MAX] {
+            assert_eq!(parse_size(&exact_size(value)), Ok(value));
+            assert_eq!(parse_duration_ms(&exact_duration(value)), Ok(value));
+        }
+        assert_eq!([exact_size(512 << 20), exact_duration(5_400_000)], ["512MiB", "90min"]);
+    }
 
     #[test]
     fn sizes_are_read_in_their_common_spellings() {
