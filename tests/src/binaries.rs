@@ -13,10 +13,17 @@ pub struct Binaries {
     pub cli: PathBuf,
 }
 
-/// Builds both binaries once per test process, with the cargo that runs the tests.
+static BINARIES: OnceLock<Binaries> = OnceLock::new();
+
+/// Builds the binaries once per test process, with the cargo that runs the tests.
 pub fn binaries() -> &'static Binaries {
-    static BUILT: OnceLock<Binaries> = OnceLock::new();
-    BUILT.get_or_init(build)
+    BINARIES.get_or_init(build)
+}
+
+/// Uses existing binaries instead of building them.
+pub fn use_programs_in(directory: &Path) {
+    let binaries = Binaries { node: directory.join("longshore-node"), cli: directory.join("cluster-cli") };
+    BINARIES.set(binaries).expect("no binary has been used yet");
 }
 
 /// A `cluster-cli` command with a private home directory, so that it never touches the developer's keys.
@@ -82,7 +89,8 @@ fn build() -> Binaries {
     let BuildDirs { profile, target, is_built } = BuildDirs::current();
     let built = Binaries { node: profile.join("longshore-node"), cli: profile.join("cluster-cli") };
     if !(is_built && built.node.exists() && built.cli.exists()) {
-        cargo_build(&["--bin", "longshore-node", "--bin", "cluster-cli"], &target, &profile);
+        let programs = ["--bin=longshore-node", "--bin=cluster-cli", "--bin=docker-credential-longshore"];
+        cargo_build(&programs, &target, &profile);
     }
     built
 }

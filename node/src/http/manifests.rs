@@ -9,6 +9,7 @@ use domain::query::Query;
 use domain::{Reference, RepositoryName, Tag, manifest, reference};
 use http::{Method, Response, StatusCode, header};
 use itertools::Itertools as _;
+use registry::PullKind;
 use registry::manifest::{PutRequest, WaitPolicy};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -51,7 +52,10 @@ async fn get(request: &RequestContext, name: RepositoryName, reference: &Referen
     let response = headers::response_with_etag(&tag);
     let response = headers::with_as_of(response, manifest.as_of, request.registry().region());
     headers::if_match(&request.headers, &manifest.digest)?;
-    if headers::if_none_match(&request.headers, &tag) {
+    let is_cached = headers::if_none_match(&request.headers, &tag);
+    let kind = if is_cached || request.is_head() { PullKind::Check } else { PullKind::Download };
+    request.registry().count_pull(name, manifest.digest, kind);
+    if is_cached {
         return headers::not_modified(response);
     }
     let response =

@@ -27,10 +27,14 @@ passed "the notices name every third-party component"
 passed "the packaged chart deploys this version"
 
 commit=$(release_commit)
-for name in longshore-node cluster-cli; do
+for name in longshore-node cluster-cli docker-credential-longshore; do
   program=$SCRATCH/bin/$name
   "$program" --version | grep -F "$(release_version)" | grep -F "${commit:0:12}"
   passed "$name names its version and commit"
+
+  dpkg-deb --fsys-tarfile "$OUT"/*.deb | tar -xO "./usr/bin/$name" | cmp - "$program"
+  grep -qF "$(sha256sum <"$program" | cut -d ' ' -f 1)" "$OUT"/*.cdx.json
+  passed "the package and the SBOM have the same $name as the tarball"
 
   zgrep '^\.TH' "$SCRATCH/share/man/man1/$name.1.gz"
   passed "$name has a man page"

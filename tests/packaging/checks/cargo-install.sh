@@ -7,9 +7,9 @@ cd "$SCRATCH"
 CARGO_INCREMENTAL=0 cargo install --locked --git "file://$repository" node cluster-cli \
   --debug --root installed --target-dir "$TOOLS/cargo-install"
 PATH=$SCRATCH/installed/bin:$PATH
-[ "$(cd installed/bin && echo *)" = 'cluster-cli longshore-node' ]
+[ "$(cd installed/bin && echo *)" = 'cluster-cli docker-credential-longshore longshore-node' ]
 longshore-node --version | grep "$(git -C "$repository" rev-parse --short=12 HEAD)"
-passed "cargo installs the two programs of this commit"
+passed "cargo installs the three programs of this commit"
 
 HOME=$SCRATCH "$repository/.ci/loopback-only" bash -s "$repository/tests/packaging/lib.sh" <<'END'
 . "$1"

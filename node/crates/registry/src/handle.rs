@@ -25,6 +25,7 @@ use crate::logins::FailedLogins;
 use crate::manifest::{self, Manifests, PutOutcome, PutRequest};
 use crate::metadata::Metadata;
 use crate::permissions;
+use crate::pull_counts::{PullCounter, PullKind};
 use crate::pulls::PullTracker;
 use crate::read::{MetadataClient, ReadOptions, Revisions};
 use crate::referrers::{self, ReferrersQuery};
@@ -40,6 +41,8 @@ pub struct Config {
     pub owner_wait_max: Duration,
     /// Without quorum, serve a manifest HEAD from local state with a stale warning instead of failing it.
     pub serve_stale_head: bool,
+    /// How often pull counts are reported. `None` turns counting off.
+    pub pull_count_interval: Option<Duration>,
 }
 
 impl Default for Config {
@@ -49,6 +52,7 @@ impl Default for Config {
             response_max: Duration::from_secs(19),
             owner_wait_max: Duration::from_secs(2),
             serve_stale_head: true,
+            pull_count_interval: Some(Duration::from_mins(1)),
         }
     }
 }
@@ -66,6 +70,7 @@ struct Inner {
     manifests: Manifests,
     uploads: Uploads,
     logins: FailedLogins,
+    pull_counts: Arc<PullCounter>,
 }
 
 impl Handle {
@@ -79,7 +84,8 @@ impl Handle {
         tasks: Tasks,
         requests: Tasks,
     ) -> Self {
-        let Config { durability_wait_max, response_max, owner_wait_max, serve_stale_head } = config;
+        let Config { durability_wait_max, response_max, owner_wait_max, serve_stale_head, pull_count_interval } =
+            config;
         let metadata = MetadataClient::new(metadata, response_max);
         let logins = FailedLogins::default();
         tasks.supervise("failed logins", {
@@ -91,12 +97,13 @@ impl Handle {
             let (pulls, metadata, tasks) = (pulls.clone(), metadata.clone(), tasks.clone());
             move || pulls.clone().run(metadata.clone(), tasks.clone())
         });
+        let pull_counts = PullCounter::start(metadata.clone(), pull_count_interval, &tasks);
         let uploads =
             Uploads::start(metadata.clone(), blobs.clone(), replication.clone(), tasks, requests, owner_wait_max);
         let manifests =
             Manifests::new(metadata.clone(), replication.clone(), durability_wait_max, serve_stale_head, pulls);
         let blobs = Blobs::new(metadata.clone(), blobs, replication.clone());
-        Handle { inner: Arc::new(Inner { metadata, replication, blobs, manifests, uploads, logins }) }
+        Handle { inner: Arc::new(Inner { metadata, replication, blobs, manifests, uploads, logins, pull_counts }) }
     }
 
     /// Registers the gRPC service that receives forwarded requests for this node's upload sessions.
@@ -193,6 +200,11 @@ impl Handle {
         let available = async { while self.token_signer().is_err() && changes.changed().await.is_ok() {} };
         let _timed_out = tokio::time::timeout(limit, available).await;
         self.token_signer()
+    }
+
+    /// Opens the secrets in the replicated state. `None` in a cluster without mTLS.
+    pub fn sealer(&self) -> Option<consensus::Sealer> {
+        self.inner.metadata.security.sealer()
     }
 
     /// A signer whose key is specific to `purpose` and the same in every region.
@@ -357,6 +369,16 @@ impl Handle {
         is_head: bool,
     ) -> Result<manifest::StoredManifest, manifest::GetError> {
         self.inner.manifests.get(repository, reference, options, is_head).await
+    }
+
+    /// Counts a client's successful request for a manifest.
+    pub fn count_pull(&self, repository: RepositoryName, digest: Digest, kind: PullKind) {
+        self.inner.pull_counts.record(repository, digest, kind);
+    }
+
+    /// Reports the remaining pull counts before shutdown. Takes at most two seconds.
+    pub async fn flush_pull_counts(&self) {
+        self.inner.pull_counts.finish().await;
     }
 
     /// Stores a manifest and moves its tags.

@@ -11,7 +11,7 @@
 //! upload, manifest, referrers     upload sessions; manifests and tags; the referrers API
 //! blob, listing                   blob lookup and deletion; paginated tag and repository lists
 //! deletion                        deletions that wait for durability
-//! pulls, logins                   batched reports of pulls and failed logins
+//! pulls, pull_counts, logins      batched reports of pull times for retention, pull statistics and failed logins
 //! permissions                     self-service permission changes
 //! read                            metadata reads and their consistency rules
 //! condition, fault, bounded_map   conditional requests, shared errors, a size-limited map
@@ -30,6 +30,7 @@ mod logins;
 pub mod manifest;
 mod metadata;
 pub mod permissions;
+mod pull_counts;
 mod pulls;
 pub mod read;
 pub mod referrers;
@@ -39,4 +40,5 @@ pub use condition::Condition;
 pub use fault::{AsOf, QuotaExceeded, ReadFault, Unavailable, WriteFault};
 pub use handle::{Config, Handle};
 pub use metadata::Metadata;
+pub use pull_counts::PullKind;
 pub use read::{Consistency, ReadOptions, Revisions};
