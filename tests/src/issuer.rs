@@ -1,5 +1,7 @@
 //! A mock OIDC issuer, like that of a CI system. It serves its discovery document and keys over HTTPS, and supports the
-//! device flow.
+//! device flow and the authorization code flow.
+
+mod code_flow;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,9 +19,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
+use self::code_flow::CodeFlow;
 use crate::certificate;
 
-/// The secret that the device flow requires.
+/// The secret that both flows require.
 pub const CLIENT_SECRET: &str = "client secret";
 
 /// Serves until it is dropped.
@@ -31,6 +34,7 @@ pub struct Issuer {
     pending_polls: Arc<AtomicU64>,
     /// Claims of the user who approves device logins. While this is `None`, logins stay pending.
     user: Arc<Mutex<Option<Value>>>,
+    code_flow: Arc<Mutex<CodeFlow>>,
     _tasks: JoinSet<()>,
 }
 
@@ -61,9 +65,13 @@ fn handle_device_flow(
     let Some(user) = user else {
         return Some(("400 Bad Request", json!({ "error": "authorization_pending" })));
     };
+    Some(("200 OK", json!({ "id_token": id_token(url, key, user) })))
+}
+
+fn id_token(url: &str, key: &Ed25519KeyPair, user: &Value) -> String {
     let mut claims = json!({ "iss": url, "aud": "longshore", "sub": "7", "iat": now(), "exp": now() + 300 });
     claims.as_object_mut().expect("claims").extend(user.as_object().expect("claims").clone());
-    Some(("200 OK", json!({ "id_token": sign(key, &json!({ "alg": "EdDSA", "kid": "one" }), &claims) })))
+    sign(key, &json!({ "alg": "EdDSA", "kid": "one" }), &claims)
 }
 
 fn new_key() -> Ed25519KeyPair {
@@ -118,12 +126,15 @@ impl Issuer {
         let discovery = json!({
             "issuer": url, "jwks_uri": format!("{url}/keys"), "token_endpoint": format!("{url}/token"),
             "device_authorization_endpoint": format!("{url}/device"),
+            "authorization_endpoint": format!("{url}/authorize"), "userinfo_endpoint": format!("{url}/userinfo"),
         });
         let user = Arc::new(Mutex::new(None));
         let (jwks_counter, server_key, approver, server_url) =
             (jwks_requests.clone(), key.clone(), user.clone(), url.clone());
         let pending_polls = Arc::new(AtomicU64::new(0));
         let polls = pending_polls.clone();
+        let code_flow = Arc::<Mutex<CodeFlow>>::default();
+        let flow = code_flow.clone();
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
             loop {
@@ -133,7 +144,10 @@ impl Issuer {
                 let is_keys = request.starts_with("GET /keys ");
                 jwks_counter.fetch_add(u64::from(is_keys), Ordering::Relaxed);
                 let user = approver.lock().expect("the lock is not poisoned").clone();
-                let (status, body) = match handle_device_flow(&server_url, &request, &server_key, user.as_ref()) {
+                let sign = |claims| id_token(&server_url, &server_key, &claims);
+                let answer = flow.lock().expect("not poisoned").handle(&request, CLIENT_SECRET, user.as_ref(), sign);
+                let answer = answer.or_else(|| handle_device_flow(&server_url, &request, &server_key, user.as_ref()));
+                let (status, body) = match answer {
                     Some(response) => response,
                     // As a Kubernetes API server does.
                     None if is_keys && !request.contains("application/jwk-set+json") => {
@@ -151,10 +165,16 @@ impl Issuer {
                 }
             }
         });
-        (Issuer { url, key, jwks_requests, pending_polls, user, _tasks: tasks }, certificate)
+        (Issuer { url, key, jwks_requests, pending_polls, user, code_flow, _tasks: tasks }, certificate)
     }
 
-    /// Approves device logins as a user with these claims. `None` leaves them pending.
+    /// Stands in for a browser at the authorization endpoint. Returns the query for the client's callback.
+    pub fn authorize(&self, url: &str) -> String {
+        let query = url.strip_prefix(&format!("{}/authorize?", self.url)).expect("the authorization endpoint");
+        self.code_flow.lock().expect("the lock is not poisoned").authorize(query)
+    }
+
+    /// Approves logins as a user with these claims. `None` leaves device logins pending, and refuses others.
     pub fn approve_as(&self, user: Option<Value>) {
         *self.user.lock().expect("the lock is not poisoned") = user;
     }

@@ -141,6 +141,7 @@ fn principal_row(principal: &AccountInfo) -> Vec<table::Cell> {
     let kind = match &principal.issuer {
         Some(issuer) => format!("robot (OIDC: {issuer})"),
         None if principal.is_robot => "robot".to_owned(),
+        None if !principal.sso_issuer.is_empty() => format!("user (SSO: {})", principal.sso_issuer),
         None => "user".to_owned(),
     };
     let remaining = match principal.left_ms {
@@ -148,7 +149,7 @@ fn principal_row(principal: &AccountInfo) -> Vec<table::Cell> {
         Some(0) => "expired".to_owned(),
         Some(remaining) => units::duration_ms(remaining),
     };
-    let AccountInfo { name, groups, by, .. } = principal;
+    let (AccountInfo { name, by, .. }, groups) = (principal, Vec::from_iter(principal.all_groups()));
     vec![name.into(), kind.into(), groups.join(" ").into(), remaining.into(), by.into()]
 }
 
@@ -218,7 +219,7 @@ fn matching_grants<'a>(
     let applies = |grant: &&GrantInfo| {
         let is_grantee = principal.is_some_and(|principal| {
             let group = grant.who.strip_prefix('@');
-            principal.name == grant.who || group.is_some_and(|group| principal.groups.iter().any(|name| name == group))
+            principal.name == grant.who || group.is_some_and(|group| principal.all_groups().any(|name| name == group))
         });
         let rest = repository.strip_prefix(&grant.prefix);
         let covers = grant.prefix.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
@@ -252,6 +253,7 @@ mod tests {
             groups: vec!["dev".to_owned()],
             left_ms,
             by: "grace".to_owned(),
+            ..AccountInfo::default()
         };
         AccessOverview {
             login_required: true,

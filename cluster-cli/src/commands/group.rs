@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
+use proto::admin::SetGroupRequest;
+use tonic::{Code, Response};
 
-use crate::client::Endpoints;
+use crate::client::{Client, Endpoints, WRITE};
 use crate::commands::access::rpc::{AccountInfo, access_for, fetch_access};
 use crate::commands::user::{UserGroups, set_groups};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
-use crate::output::table;
+use crate::output::{errln, outln, table, units};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
@@ -19,6 +21,16 @@ pub(crate) enum GroupCommand {
     Add(GroupMember),
     /// Remove a user or robot from a group
     Remove(GroupMember),
+    /// Replace all members of a group, except those from single sign-on
+    Set {
+        /// Group name, without the @ prefix used in grants
+        group: String,
+        /// Complete list of users and robots. Omit to empty the group
+        #[arg(value_name = "NAME")]
+        names: Vec<String>,
+        #[command(flatten)]
+        endpoints: Endpoints,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -38,6 +50,13 @@ pub(crate) async fn run(command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::List(options) => list_groups(options).await,
         GroupCommand::Add(options) => set_group_membership(options, true).await,
         GroupCommand::Remove(options) => set_group_membership(options, false).await,
+        GroupCommand::Set { group, names, endpoints } => {
+            let members = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+            let request = SetGroupRequest { group, replace: true, add: names, remove: Vec::new() };
+            let revision = units::thousands(endpoints.call(WRITE, &request, Client::set_group).await?.revision);
+            outln!("members of {} as of revision {revision}: {members}", request.group);
+            Ok(())
+        }
     }
 }
 
@@ -45,7 +64,7 @@ async fn list_groups(CommonArgs { endpoints, output }: CommonArgs) -> Result<(),
     let access = fetch_access(&endpoints, None).await?;
     let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for principal in &access.principals {
-        principal.groups.iter().for_each(|group| groups.entry(group).or_default().push(&principal.name));
+        principal.all_groups().for_each(|group| groups.entry(group).or_default().push(&principal.name));
     }
     let rows = groups.iter().map(|(&group, names)| vec![group.into(), names.join(" ").into()]);
     output.print(&groups, |colour| {
@@ -57,19 +76,40 @@ async fn list_groups(CommonArgs { endpoints, output }: CommonArgs) -> Result<(),
     })
 }
 
-/// Adds a principal to a group or removes it, by reading its list of groups and writing it back.
 async fn set_group_membership(options: GroupMember, is_member: bool) -> Result<(), Failure> {
     let GroupMember { group, name, endpoints } = options;
     let access = access_for(&endpoints, &name).await?;
     let hint = "run `cluster-cli access show` to list users, robots and their groups";
-    let Some(AccountInfo { mut groups, .. }) = access.principals.into_iter().find(|principal| principal.name == name)
+    let Some(AccountInfo { mut groups, sso_groups, .. }) =
+        access.principals.into_iter().find(|principal| principal.name == name)
     else {
         return Err(Failure::usage(format!("user or robot `{name}` not found"), hint));
     };
+    if !is_member && sso_groups.contains(&group) {
+        let message = format!("{name} is a member of `{group}` through single sign-on");
+        if !groups.contains(&group) {
+            return Err(Failure::usage(message, "remove the user from the group at the issuer"));
+        }
+        errln!("warning: {message}, which this does not change");
+    }
     if !is_member && !groups.contains(&group) {
         return Err(Failure::usage(format!("{name} is not a member of group `{group}`"), hint));
     }
     groups.retain(|other| *other != group);
-    groups.extend(is_member.then_some(group));
-    set_groups(UserGroups { name, groups, endpoints }).await
+    groups.extend(is_member.then(|| group.clone()));
+    let (add, remove) = if is_member { (vec![name.clone()], vec![]) } else { (vec![], vec![name.clone()]) };
+    let request = SetGroupRequest { group, replace: false, add, remove };
+    let send = async |client: &mut Client, request| match client.set_group(request).await {
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
+            Ok(Response::new(None))
+        }
+        response => response.map(|response| response.map(Some)),
+    };
+    // Until all nodes are upgraded, the only way is to write back the account's list of groups.
+    let Some(response) = endpoints.call(WRITE, &request, send).await? else {
+        return set_groups(UserGroups { name, groups, endpoints }).await;
+    };
+    let groups = if groups.is_empty() { "no group".to_owned() } else { groups.join(", ") };
+    outln!("{name} belongs to {groups} as of revision {}", units::thousands(response.revision));
+    Ok(())
 }

@@ -11,7 +11,7 @@ use crate::client::{Client, Endpoints, READ, WRITE};
 use crate::failure::Failure;
 
 /// A user or a robot.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct AccountInfo {
     pub(crate) name: String,
     pub(crate) is_robot: bool,
@@ -22,6 +22,22 @@ pub(crate) struct AccountInfo {
     /// Time until the account expires. `None` if it never expires.
     pub(crate) left_ms: Option<u64>,
     pub(crate) by: String,
+    /// The highest role of the account and its groups.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) role: String,
+    /// The name of the issuer, if the user logs in through single sign-on.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) sso_issuer: String,
+    /// The groups that the issuer gave at the last login.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) sso_groups: Vec<String>,
+}
+
+impl AccountInfo {
+    pub(crate) fn all_groups(&self) -> impl Iterator<Item = &str> {
+        let mapped = self.sso_groups.iter().filter(|group| !self.groups.contains(group));
+        self.groups.iter().chain(mapped).map(String::as_str)
+    }
 }
 
 /// A grantee's permissions on a prefix or a repository.
@@ -114,10 +130,11 @@ async fn read_access(endpoints: &Endpoints, request: ShowAccessRequest) -> Resul
         merged.grants.extend(next_page.grants);
         merged.next = next_page.next;
     }
-    let account_from_wire = |Principal { name, is_robot, groups, left_ms, by, issuer }| {
-        let issuer = (!issuer.is_empty()).then_some(issuer);
-        AccountInfo { name, is_robot, issuer, groups, left_ms, by }
-    };
+    let account_from_wire =
+        |Principal { name, is_robot, groups, left_ms, by, issuer, role, sso_issuer, sso_groups }| {
+            let issuer = (!issuer.is_empty()).then_some(issuer);
+            AccountInfo { name, is_robot, issuer, groups, left_ms, by, role, sso_issuer, sso_groups }
+        };
     Ok(AccessOverview {
         login_required: merged.login_required,
         principals: merged.principals.into_iter().map(account_from_wire).collect(),

@@ -2,13 +2,13 @@
 
 use consensus::Origin;
 use credentials::{Federation, StoredCredential};
-use domain::role::is_user_robot_name;
+use domain::role::{is_operator_name, is_user_robot_name};
 use domain::token::{OIDC_PREFIX, ROBOT_HASH_PREFIX};
-use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, allows_anonymous_writes};
-use state::command::{AuthChange, SetPrincipal};
+use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, RESERVED_NAMES, allows_anonymous_writes};
+use state::command::{AuthChange, IdentityChange, NO_EXPIRY, SetPrincipal};
 use state::outcome::{InvalidCommand, Refusal};
 use state::rows::{Actions, Grant, Principal, TagFilter};
-use state::{AUDIT_LEVEL, IDENTITY_LEVEL};
+use state::{AUDIT_LEVEL, Condition, IDENTITY_LEVEL, MANAGEMENT_LEVEL, Resource};
 
 use crate::error::{Error, ErrorKind, VERSION_HINT};
 use crate::parse::parse_repository;
@@ -16,8 +16,12 @@ use crate::phase::Services;
 use crate::types::{
     Actions as ApiActions, Grant as ApiGrant, Principal as ApiPrincipal, RemovePrincipalRequest,
     RemovePrincipalResponse, RequireLoginRequest, RequireLoginResponse, SetGrantRequest, SetGrantResponse,
-    SetPrincipalRequest, SetPrincipalResponse, ShowAccessRequest, ShowAccessResponse,
+    SetGroupRequest, SetGroupResponse, SetPrincipalRequest, SetPrincipalResponse, ShowAccessRequest,
+    ShowAccessResponse,
 };
+
+/// The number of accounts that a cluster can have.
+const GROUP_MEMBERS_MAX: usize = 10_000;
 
 /// Turns authentication for the registry on or off.
 pub async fn require_login(
@@ -44,7 +48,7 @@ fn require_format_level(services: &Services, needed: u32) -> Result<(), Error> {
 
 pub async fn set_principal(
     services: &Services,
-    origin: Origin,
+    mut origin: Origin,
     request: SetPrincipalRequest,
 ) -> Result<SetPrincipalResponse, Error> {
     let SetPrincipalRequest { name, is_new, kept: credential, groups, ttl_ms } = request;
@@ -74,14 +78,18 @@ pub async fn set_principal(
         _ => {}
     }
     check_identity(&access, &name, credential.as_deref(), is_new)?;
+    if ttl_ms == Some(NO_EXPIRY) {
+        require_format_level(services, MANAGEMENT_LEVEL)?;
+    }
+    if is_new && services.metadata.format_level() >= MANAGEMENT_LEVEL {
+        // Another region may create the same name at the same time.
+        origin.condition.get_or_insert(Condition { resource: Resource::Principal(name.clone()), version: None });
+    }
     let groups = groups.map(|groups| groups.names.into_iter().collect());
     let change = AuthChange::SetPrincipal(SetPrincipal { name, credential, groups, ttl_ms });
     let revision = services.change_auth(origin, change).await?;
     Ok(SetPrincipalResponse { revision, service: services.registry.service() })
 }
-
-/// Actors that the cluster itself puts in tag histories, events and the audit log.
-const RESERVED_NAMES: [&str; 4] = ["system", "retention", "operator", "anonymous"];
 
 /// Refuses a name that could pass for the cluster itself, and a secret that would turn a user into a robot or the
 /// reverse.
@@ -93,7 +101,11 @@ fn check_identity(access: &AccessControl, name: &str, credential: Option<&str>, 
         return Err(Error::invalid(format!("`{name}` is reserved for the cluster itself"), "choose another name"));
     }
     let before = access.principals().into_iter().find(|principal| principal.name == name);
-    let (kind, command) = match before.map(|principal| StoredCredential(&principal.credential).is_slow_to_verify()) {
+    if before.is_some_and(|principal| principal.sso.is_some()) {
+        let hint = format!("to use a password instead, first run `cluster-cli sso unlink {name}`");
+        return Err(Error::precondition(format!("`{name}` logs in through single sign-on"), &hint));
+    }
+    let (kind, command) = match before.map(Principal::is_user) {
         Some(true) if !is_user => ("a user, not a robot", "user passwd"),
         Some(false) if is_user => ("a robot, not a user", "robot renew"),
         _ => return Ok(()),
@@ -108,6 +120,38 @@ pub async fn remove_principal(
 ) -> Result<RemovePrincipalResponse, Error> {
     let RemovePrincipalRequest { name } = request;
     Ok(RemovePrincipalResponse { revision: services.change_auth(origin, AuthChange::RemovePrincipal { name }).await? })
+}
+
+/// Changes a group's members in one step. Members that an issuer gives are not affected.
+pub async fn set_group(
+    services: &Services,
+    origin: Origin,
+    request: SetGroupRequest,
+) -> Result<SetGroupResponse, Error> {
+    let SetGroupRequest { group, replace, add, remove } = request;
+    if !is_operator_name(&group) {
+        return Err(Error::invalid(
+            "invalid group name",
+            "use up to 64 letters, digits and . _ - @, without a leading @",
+        ));
+    }
+    let names: Vec<_> = add.iter().chain(&remove).cloned().collect();
+    if names.len() > GROUP_MEMBERS_MAX {
+        return Err(Error::invalid(format!("a group has at most {GROUP_MEMBERS_MAX} members"), "name fewer accounts"));
+    }
+    let (add, remove) = (add.into_iter().collect(), remove.into_iter().collect());
+    let change = AuthChange::Identity(IdentityChange::SetGroup { group, replace, add, remove });
+    let mut error = match services.change_auth(origin, change).await {
+        Ok(revision) => return Ok(SetGroupResponse { revision }),
+        Err(error) => error,
+    };
+    let access = services.metadata.access()?;
+    if error == Refusal::Invalid(InvalidCommand::UnknownPrincipal).into()
+        && let Some(name) = names.iter().find(|name| access.principal(name).is_none())
+    {
+        error.message = format!("user or robot `{name}` not found");
+    }
+    Err(error)
 }
 
 pub async fn set_grant(
@@ -139,7 +183,10 @@ pub async fn set_grant(
 /// Warnings for a grant that probably does not do what the operator intended.
 fn warnings(access: &AccessControl, grantee: &str, grant: &Grant) -> Vec<String> {
     let principals = access.principals();
-    let is_group = |name: &str| principals.iter().any(|principal| principal.groups.contains(name));
+    let is_group = |name: &str| {
+        let mut mapped = access.issuers.values().flat_map(|issuer| &issuer.group_mappings);
+        principals.iter().any(|principal| principal.groups.contains(name)) || mapped.any(|(_, group)| group == name)
+    };
     let is_principal = |name: &str| principals.iter().any(|principal| principal.name == name);
     let unknown = match grantee.strip_prefix(GROUP_PREFIX) {
         _ if grantee == ALL_CLIENTS || grant.actions.is_empty() => None,
@@ -194,9 +241,12 @@ pub fn show(services: &Services, request: ShowAccessRequest) -> Result<ShowAcces
     };
     let principal = |principal: &Principal| ApiPrincipal {
         name: principal.name.clone(),
-        is_robot: !StoredCredential(&principal.credential).is_slow_to_verify(),
+        is_robot: !principal.is_user(),
+        role: access.role(&principal.name).map(|role| role.to_string()).unwrap_or_default(),
+        sso_issuer: principal.sso.as_ref().map(|user| user.issuer.clone()).unwrap_or_default(),
+        sso_groups: principal.sso.as_ref().map(|user| user.groups.clone()).unwrap_or_default(),
         groups: principal.groups.iter().cloned().collect(),
-        left_ms: principal.expires_ms.map(|end| end.saturating_sub(access.now_ms)),
+        left_ms: access.remaining_ms(principal),
         by: principal.actor.clone(),
         issuer: Federation::decode(&principal.credential).map(|login| login.issuer).unwrap_or_default(),
     };
@@ -205,7 +255,7 @@ pub fn show(services: &Services, request: ShowAccessRequest) -> Result<ShowAcces
     let in_group = |grantee: &str| {
         grantee
             .strip_prefix(GROUP_PREFIX)
-            .is_some_and(|group| principals.iter().any(|member| member.groups.contains(group)))
+            .is_some_and(|group| principals.iter().any(|member| member.all_groups().any(|name| name == group)))
     };
     let applies =
         |grantee: &str| only.as_ref().is_none_or(|only| grantee == only || grantee == ALL_CLIENTS || in_group(grantee));
@@ -226,7 +276,7 @@ pub fn show(services: &Services, request: ShowAccessRequest) -> Result<ShowAcces
         true
     };
     for entry in &principals {
-        let size = entry.credential.len() + entry.actor.len() + entry.groups.iter().map(String::len).sum::<usize>();
+        let size = entry.credential.len() + entry.actor.len() + entry.all_groups().map(str::len).sum::<usize>();
         if admit(format!("1 {}", entry.name), size, &mut page) {
             page.principals.push(principal(entry));
         }

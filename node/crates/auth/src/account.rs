@@ -18,8 +18,8 @@ use crate::error::Error;
 
 const DAY_S: u64 = 86_400;
 /// Default and maximum lifetime of a robot.
-const ROBOT_TTL_S: u64 = 90 * DAY_S;
-const ROBOT_TTL_S_MAX: u64 = 366 * DAY_S;
+pub const ROBOT_TTL_S: u64 = 90 * DAY_S;
+pub const ROBOT_TTL_S_MAX: u64 = 366 * DAY_S;
 
 /// The JSON form of a grant.
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -62,7 +62,7 @@ pub struct Account<'a> {
 
 /// An authenticated user, as opposed to a robot or an anonymous client.
 #[derive(Debug)]
-pub struct User(Client);
+pub struct User(pub(crate) Client);
 
 impl User {
     pub fn client(&self) -> &Client {
@@ -143,7 +143,7 @@ impl AccountChange<'_> {
 
     async fn propose(self, change: AuthChange) -> Result<Revision, Error> {
         let client = self.user.client();
-        let origin = Origin { actor: client.actor(), address: self.address, generation: client.generation() };
+        let origin = Origin { address: self.address, generation: client.generation(), ..Origin::new(client.actor()) };
         self.registry.change_permissions(origin, change).await.map_err(|error| match error {
             permissions::Error::Invalid(_) => Error::InvalidRequest(error.to_string()),
             permissions::Error::LimitReached { .. } => Error::Denied(error.to_string()),
@@ -174,8 +174,7 @@ fn parse_grant(entry: GrantEntry) -> Result<AuthChange, Error> {
 pub fn describe<'a>(access: &'a AccessControl, user: &'a User, last: Option<(&str, &str)>, rows: usize) -> Account<'a> {
     let name = user.name();
     let administers = access.administered_prefixes(name);
-    let groups: Vec<&str> =
-        access.principal(name).into_iter().flat_map(|principal| principal.groups.iter().map(String::as_str)).collect();
+    let groups: Vec<&str> = access.principal(name).into_iter().flat_map(Principal::all_groups).collect();
     let robots = access.principals().into_iter().filter(|principal| robot_owner(&principal.name) == Some(name));
     let remaining_s = |principal: &Principal| principal.expires_ms.map(|end| end.saturating_sub(access.now_ms) / 1000);
     let is_own = |to: &str| {

@@ -15,16 +15,19 @@ use crate::error::Error;
 use crate::oidc::{OidcVerifier, Verdict};
 use crate::passwords::{LoginOutcome, PasswordVerifier};
 use crate::refresh;
+use crate::session::{Sessions, is_helper_secret};
 
 pub(crate) struct Authenticator {
     registry: Handle,
     passwords: Arc<PasswordVerifier>,
-    issuers: Arc<OidcVerifier>,
+    pub(crate) issuers: Arc<OidcVerifier>,
+    pub(crate) sessions: Sessions,
 }
 
 impl Authenticator {
     pub(crate) fn new(registry: Handle, issuers: Arc<OidcVerifier>) -> Authenticator {
-        Authenticator { registry, passwords: Arc::default(), issuers }
+        let sessions = Sessions::new(registry.clone(), issuers.tasks.clone());
+        Authenticator { registry, passwords: Arc::default(), issuers, sessions }
     }
 
     /// Returns `None` if the request's credentials are invalid.
@@ -81,6 +84,9 @@ impl Authenticator {
         // containerd repeats a refused refresh grant as a GET, with the token as the password and no name.
         if secret.starts_with(refresh::PREFIX) && name.is_empty() {
             return self.verify_refresh_token(access, secret);
+        }
+        if is_helper_secret(secret) {
+            return self.sessions.verify_helper_secret(access, secret).map(Some);
         }
         let verdict = match principal.and_then(|account| Federation::decode(&account.credential)) {
             Some(federation) => self.verify_id_token(&name, &federation, secret).await?,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use credentials::Signer;
-use domain::{Digest, RepositoryName};
+use domain::{Digest, RepositoryName, fair_share};
 use registry::{Handle, ReadFault};
 use state::access::AccessControl;
 use state::rows::Actions;
@@ -25,6 +25,8 @@ use crate::rate_limit::RateLimiter;
 
 /// How long a request waits for a joining region to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Single sign-on requests per address and minute. A login takes two or three, and an office may share an address.
+const SSO_STEPS_MAX: u32 = 600;
 
 pub const PULL: Actions = Actions::PULL;
 /// Push includes pull, because clients check which blobs already exist.
@@ -39,6 +41,7 @@ pub struct Authorizer {
     pub(crate) authenticator: Authenticator,
     /// Limits how often each user may change permissions.
     pub(crate) change_limiter: RateLimiter,
+    pub(crate) sso_limiter: RateLimiter<fair_share::Client>,
     /// How long local permissions are trusted without quorum.
     stale_max: Option<Duration>,
 }
@@ -73,6 +76,7 @@ impl Authorizer {
             upload_signer: registry.signer("upload"),
             authenticator: Authenticator::new(registry.clone(), issuers),
             change_limiter: RateLimiter::for_changes(),
+            sso_limiter: RateLimiter::new(SSO_STEPS_MAX),
             stale_max,
         }
     }
@@ -122,7 +126,7 @@ impl Authorizer {
         Ok(access)
     }
 
-    fn unrestricted_client(&self) -> Client {
+    pub(crate) fn unrestricted_client(&self) -> Client {
         Client::Unrestricted { is_rechecked: self.registry.authorizes_on_apply() }
     }
 

@@ -41,3 +41,9 @@ pub enum Error {
     #[error("{0}")]
     Internal(String),
 }
+
+impl Error {
+    pub(crate) fn invalid_credentials(message: impl Into<String>) -> Error {
+        Error::InvalidCredentials { scope: String::new(), message: message.into() }
+    }
+}

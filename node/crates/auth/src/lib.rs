@@ -3,9 +3,12 @@
 //! An API parses a request into a [`Caller`], passes it to the [`Authorizer`], and maps [`Error`] to its own responses.
 //!
 //! ```text
+//! login, sso                           password login to the console; single sign-on
+//! viewer                               the caller of the management API or the console
 //! account, token, revocation           self-service for users; issuing tokens; aborting transfers
 //! authorizer                           permission decisions
 //! authenticator                        verifies every kind of credential
+//! session                              sessions of the console and the credential helper
 //! caller                               a request's unverified credentials and address
 //! client, passwords, oidc              a verified identity; password checks; ID token checks
 //! bearer, refresh, rate_limit, error   token formats; per-key limits; the error type
@@ -18,16 +21,22 @@ mod bearer;
 mod caller;
 mod client;
 mod error;
+mod login;
 pub mod oidc;
 mod passwords;
 pub mod rate_limit;
 mod refresh;
 mod revocation;
+mod session;
+pub mod sso;
 mod token;
+mod viewer;
 
 pub use authorizer::{AccessRequest, Authorizer, DELETE, PULL, PUSH, RequiredAccess};
 pub use bearer::BearerToken;
 pub use caller::{AuthenticatedName, Caller, Credentials};
 pub use client::Client;
 pub use error::Error;
+pub use session::CookieValue;
 pub use token::{IssuedTokens, TokenRequest};
+pub use viewer::Viewer;

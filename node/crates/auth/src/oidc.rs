@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use runtime::{TaskKind, Tasks};
 use tls::{Client, HttpsClient, HttpsError, HttpsLimits, HttpsResponse, Protocol};
-use tokio::sync::{Mutex as AsyncMutex, OnceCell};
+use tokio::sync::{Mutex as AsyncMutex, OnceCell, Semaphore};
 
 use crate::rate_limit::RateLimiter;
 
@@ -34,7 +34,11 @@ const STALE_MAX: Duration = Duration::from_hours(24);
 const REFETCH_INTERVAL: Duration = Duration::from_secs(30);
 /// A shorter minimum while no keys are cached.
 const INITIAL_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-const LIMITS: HttpsLimits = HttpsLimits { body_bytes_max: 256 * 1024, timeout: Duration::from_secs(5) };
+/// Single sign-on logins that may wait for issuers at once.
+const SSO_LOGINS_MAX: usize = 64;
+/// The cache of clients with a private CA is cleared at this size.
+const PRIVATE_CLIENTS_MAX: usize = 32;
+pub(crate) const LIMITS: HttpsLimits = HttpsLimits { body_bytes_max: 256 * 1024, timeout: Duration::from_secs(5) };
 
 /// The result of verifying an ID token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +84,10 @@ pub struct OidcVerifier {
     fetcher: Arc<KeyFetcher>,
     issuers: Mutex<HashMap<String, Arc<Issuer>>>,
     login_limiter: RateLimiter,
-    tasks: Tasks,
+    /// By the PEM text of the CA that they trust.
+    private_clients: Mutex<HashMap<String, HttpsClient>>,
+    pub(crate) sso_permits: Semaphore,
+    pub(crate) tasks: Tasks,
 }
 
 struct KeyFetcher {
@@ -99,8 +106,30 @@ impl OidcVerifier {
             fetcher: Arc::new(KeyFetcher { ca_file, is_forbidden: events::is_always_blocked, https: OnceCell::new() }),
             issuers: Mutex::default(),
             login_limiter: RateLimiter::for_changes(),
+            private_clients: Mutex::default(),
+            sso_permits: Semaphore::new(SSO_LOGINS_MAX),
             tasks,
         }
+    }
+
+    /// The client for an issuer. A private CA takes the place of the node's `ca_file`.
+    pub(crate) async fn https_trusting(&self, ca_pem: &str) -> Result<HttpsClient, String> {
+        if ca_pem.is_empty() {
+            return self.fetcher.https.get_or_try_init(|| self.fetcher.connect()).await.cloned();
+        }
+        if let Some(https) = self.private_clients.lock().get(ca_pem) {
+            return Ok(https.clone());
+        }
+        let pem = ca_pem.to_owned();
+        let client = tokio::task::spawn_blocking(move || Client::trusting_and_system(pem.as_bytes(), Protocol::Http1));
+        let client = client.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        let https = HttpsClient::new(client).with_forbidden_addresses(self.fetcher.is_forbidden);
+        let mut clients = self.private_clients.lock();
+        if clients.len() >= PRIVATE_CLIENTS_MAX {
+            clients.clear();
+        }
+        clients.insert(ca_pem.to_owned(), https.clone());
+        Ok(https)
     }
 
     /// Limits OIDC logins that write to the Raft log.
@@ -227,7 +256,7 @@ impl KeyFetcher {
     }
 }
 
-fn require_ok(reply: Result<HttpsResponse, HttpsError>) -> Result<HttpsResponse, String> {
+pub(crate) fn require_ok(reply: Result<HttpsResponse, HttpsError>) -> Result<HttpsResponse, String> {
     let reply = reply.map_err(|error| error.to_string())?;
     match reply.status {
         200 => Ok(reply),

@@ -14,6 +14,7 @@ use crate::caller::{Caller, Credentials};
 use crate::client::Client;
 use crate::error::Error;
 use crate::refresh;
+use crate::session::is_helper_secret;
 
 /// How long to wait for the signing key. Clients do not retry a 503 from the token endpoint.
 const KEY_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -40,9 +41,10 @@ pub struct IssuedTokens {
 impl Authorizer {
     pub async fn issue_tokens(&self, caller: &Caller<'_>, request: &TokenRequest<'_>) -> Result<IssuedTokens, Error> {
         let access = self.local_permissions().await?;
+        let is_helper = matches!(&caller.credentials, Credentials::Secret { secret, .. } if is_helper_secret(secret));
         let client = match self.authenticate_for_token(&access, caller).await {
             Ok(Some(client)) => client,
-            Err(failure) if !request.is_refresh_grant => return Err(failure),
+            Err(failure) if !request.is_refresh_grant && !is_helper => return Err(failure),
             // Another region may just have created the account, or the key that signed the refresh token.
             refused => match self.registry.access_linearizable().await {
                 Some(newer) => self.authenticate_for_token(&newer, caller).await?,

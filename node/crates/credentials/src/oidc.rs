@@ -146,6 +146,31 @@ fn is_or_contains(claim: &Value, text: &str) -> bool {
 pub struct Claims(Map<String, Value>);
 
 impl Claims {
+    /// Parses a userinfo response, which must be about `subject` (OpenID Connect Core 1.0 §5.3.2).
+    pub fn from_userinfo(body: &[u8], subject: &str) -> Option<Claims> {
+        Some(Claims(serde_json::from_slice(body).ok()?)).filter(|claims| claims.subject() == subject)
+    }
+
+    /// Adds the claims that only `other` has.
+    #[must_use]
+    pub fn completed_by(self, mut other: Claims) -> Claims {
+        other.0.extend(self.0);
+        other
+    }
+
+    pub fn subject(&self) -> &str {
+        self.text("sub").unwrap_or_default()
+    }
+
+    /// A claim's value, if it is a string.
+    pub fn text(&self, name: &str) -> Option<&str> {
+        find_claim(&self.0, name)?.as_str()
+    }
+
+    pub fn contains(&self, name: &str) -> bool {
+        find_claim(&self.0, name).is_some()
+    }
+
     /// True if the claim equals `value` or is an array that contains that string. A numeric or boolean claim is
     /// compared in its JSON form.
     ///

@@ -20,6 +20,10 @@ impl Pkce {
             .expect("the system random number generator is available")
             .expose();
         let verifier = URL_SAFE_NO_PAD.encode(random);
-        Pkce { challenge: URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes())), verifier }
+        Pkce { challenge: Pkce::challenge_for(&verifier), verifier }
+    }
+
+    pub fn challenge_for(verifier: &str) -> String {
+        URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()))
     }
 }

@@ -4,9 +4,15 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
+use ring::rand::SystemRandom;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 const TOKEN_BYTES_MAX: usize = 8 * 1024;
+/// A sealed token may contain an issuer's refresh token.
+const SEALED_BYTES_MAX: usize = 32 * 1024;
 /// Length of the truncated MAC from [`Signer::tag`], before hex encoding.
 const TAG_BYTES: usize = 12;
 
@@ -45,6 +51,32 @@ impl Signer {
         // Security control: cluster-token-signature
         hmac::verify(&self.0, &payload, &mac).ok()?;
         Some(payload)
+    }
+
+    /// Encrypts and authenticates a value for a client to bring back. `prefix` starts the token and selects its key.
+    pub fn seal(&self, prefix: &str, value: &impl Serialize) -> String {
+        let random = ring::rand::generate(&SystemRandom::new());
+        let nonce: [u8; NONCE_LEN] = random.expect("the system random number generator is available").expose();
+        let mut sealed = serde_json::to_vec(value).unwrap_or_default();
+        self.cipher(prefix)
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)
+            .expect("a token is shorter than the cipher's limit");
+        format!("{prefix}{}", URL_SAFE_NO_PAD.encode([&nonce[..], &sealed].concat()))
+    }
+
+    /// Returns the value if `token` was sealed with this key and prefix.
+    pub fn open<T: DeserializeOwned>(&self, prefix: &str, token: &str) -> Option<T> {
+        let encoded = token.strip_prefix(prefix).filter(|encoded| encoded.len() <= SEALED_BYTES_MAX)?;
+        let mut bytes = URL_SAFE_NO_PAD.decode(encoded).ok()?;
+        let (nonce, sealed) = bytes.split_first_chunk_mut()?;
+        let json =
+            self.cipher(prefix).open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), sealed).ok()?;
+        serde_json::from_slice(json).ok()
+    }
+
+    fn cipher(&self, prefix: &str) -> LessSafeKey {
+        let key = hmac::sign(&self.derive(prefix).0, b"\0encryption key");
+        LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key.as_ref()).expect("both have 256 bits"))
     }
 
     /// Returns a truncated, hex-encoded MAC of `parts`, to authenticate values that clients store and send back.
@@ -89,6 +121,16 @@ mod tests {
             assert_eq!(signer.verify(foreign), None, "{foreign}");
         }
         assert_eq!(signer.verify(&"A".repeat(1 << 20)), None);
+    }
+
+    #[test]
+    fn sealed_token_opens_only_with_its_key_and_prefix() {
+        let signer = Signer::new(b"secret", "token");
+        let token = signer.seal("a-", &7);
+        assert_eq!(signer.open("a-", &token), Some(7));
+        assert_eq!(signer.open::<u8>("b-", &token.replacen("a-", "b-", 1)), None);
+        assert_eq!(Signer::new(b"rotated", "token").open::<u8>("a-", &token), None);
+        assert!((0..token.len()).all(|end| signer.open::<u8>("a-", &token[..end]).is_none()));
     }
 
     #[test]

@@ -7,9 +7,9 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use domain::role::robot_owner;
-use domain::{RepositoryName, Revision};
+use domain::{RepositoryName, Revision, Role};
 
-use crate::rows::{Actions, Grant, Permissions, Policy, Principal, TagFilter};
+use crate::rows::{Actions, EndedSessions, Grant, Permissions, Policy, Principal, SsoIssuer, TagFilter};
 
 /// The grantee that matches all clients, including anonymous ones.
 pub const ALL_CLIENTS: &str = "*";
@@ -18,6 +18,9 @@ pub const GROUP_PREFIX: char = '@';
 /// Marks an actor as a registry client. The client's name follows, and is empty for anonymous clients. `apply`
 /// authorizes the writes of such actors again.
 const CLIENT_ACTOR_PREFIX: &str = "user:";
+
+/// Actors that the cluster itself puts in tag histories, events and the audit log. Part of format level 11.
+pub const RESERVED_NAMES: [&str; 4] = ["system", "retention", "operator", "anonymous"];
 
 /// Returns the actor string for a write by a registry client.
 pub fn client_actor(name: &str) -> String {
@@ -57,10 +60,15 @@ pub fn allows_anonymous_writes(grantee: &str, actions: Actions) -> bool {
 /// Returns every grantee that applies to a client: its name, its groups and `*`.
 pub(crate) fn grantees(principal: Option<&Principal>) -> Vec<Cow<'_, str>> {
     let names = principal.into_iter().flat_map(|principal| {
-        let groups = principal.groups.iter().map(|group| format!("{GROUP_PREFIX}{group}").into());
+        let groups = principal.all_groups().map(|group| format!("{GROUP_PREFIX}{group}").into());
         std::iter::once(principal.name.as_str().into()).chain(groups)
     });
     names.chain([ALL_CLIENTS.into()]).collect()
+}
+
+/// Returns the grantees whose roles an account has. A user's robot has no role, even as a member of a group.
+pub(crate) fn role_grantees(principal: Option<&Principal>) -> Vec<Cow<'_, str>> {
+    grantees(principal.filter(|principal| robot_owner(&principal.name).is_none()))
 }
 
 /// Returns the union of the grants that apply to `principal` in `repository`, using `grant` to look them up. A user's
@@ -111,18 +119,26 @@ pub struct AccessControl {
     pub is_login_required: bool,
     /// Cluster time of the snapshot.
     pub now_ms: u64,
+    /// By account name or `@group`.
+    pub roles: BTreeMap<String, Role>,
+    pub issuers: BTreeMap<String, SsoIssuer>,
+    pub(crate) ended_sessions: HashMap<String, EndedSessions>,
     pub(crate) principals: HashMap<String, Principal>,
     pub(crate) grants: HashMap<String, BTreeMap<String, Grant>>,
 }
 
 impl AccessControl {
-    /// Looks up a principal. Returns `None` if it has expired, or if it is a robot whose owner has expired.
+    /// Looks up a principal. Returns `None` if it has expired, or if it is a robot whose owner has expired or stayed
+    /// away for too long.
     pub fn principal(&self, name: &str) -> Option<&Principal> {
         let live = |name: &str| {
             self.principals
                 .get(name)
                 .filter(|principal| principal.expires_ms.is_none_or(|expiry_ms| self.now_ms < expiry_ms))
         };
+        if robot_owner(name).and_then(live).is_some_and(|owner| !owner.has_active_robots(self.now_ms)) {
+            return None;
+        }
         // Security control: robot-requires-active-owner
         live(name).filter(|_| robot_owner(name).is_none_or(|owner| live(owner).is_some()))
     }
@@ -130,6 +146,38 @@ impl AccessControl {
     /// True if the principal is active and its secret is still the one set at revision `generation`.
     pub fn is_current(&self, name: &str, generation: Revision) -> bool {
         self.principal(name).is_some_and(|principal| principal.generation == generation)
+    }
+
+    /// Returns the highest role of an active account and its groups.
+    pub fn role(&self, name: &str) -> Option<Role> {
+        role_grantees(self.principal(name)).iter().filter_map(|grantee| self.roles.get(&**grantee).copied()).max()
+    }
+
+    /// Returns the user who is linked to an account at an issuer, even if the user has expired.
+    pub fn linked_user(&self, url: &str, subject: &str) -> Option<&Principal> {
+        self.principals
+            .values()
+            .find(|user| user.sso.as_ref().is_some_and(|sso| sso.url == url && sso.subject == subject))
+    }
+
+    pub fn has_session_ended(&self, name: &str, id: u64) -> bool {
+        self.ended_sessions.get(name).is_some_and(|ended| ended.contains(id))
+    }
+
+    /// True if all of these sessions have ended in the replicated state.
+    pub fn includes_ended(&self, name: &str, sessions: &EndedSessions) -> bool {
+        let includes = |ended: &EndedSessions| {
+            sessions.through <= ended.through && sessions.ids.iter().all(|id| ended.contains(*id))
+        };
+        self.ended_sessions.get(name).is_some_and(includes)
+    }
+
+    /// Returns the time until an account expires, which is 0 while it is inactive. `None` means never.
+    pub fn remaining_ms(&self, account: &Principal) -> Option<u64> {
+        if self.principal(&account.name).is_none() {
+            return Some(0);
+        }
+        account.expires_ms.map(|end| end.saturating_sub(self.now_ms))
     }
 
     /// Returns the user who owns a robot.
@@ -140,7 +188,8 @@ impl AccessControl {
     /// Returns the cluster time at which the next principal expires.
     pub fn next_expiry_ms(&self) -> Option<u64> {
         let expiries = self.principals.values().filter_map(|principal| principal.expires_ms);
-        expiries.filter(|expiry_ms| *expiry_ms > self.now_ms).min()
+        let lapses = self.principals.values().filter_map(|user| Some(user.sso.as_ref()?.robots_until_ms));
+        expiries.chain(lapses).filter(|expiry_ms| *expiry_ms > self.now_ms).min()
     }
 
     /// Returns all principals, sorted by name.
@@ -215,6 +264,7 @@ mod tests {
             expires_ms: Some(100),
             generation: Revision(1),
             actor: String::new(),
+            sso: None,
         };
         let mut access = AccessControl {
             is_login_required: true,

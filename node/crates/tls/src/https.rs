@@ -8,9 +8,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use domain::query::escape;
-use http::header::{ACCEPT, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, USER_AGENT};
 use http::uri::Scheme;
-use http::{HeaderMap, Method, Request, Uri};
+use http::{HeaderMap, HeaderValue, Method, Request, Uri};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 
 use crate::client::Client;
@@ -29,6 +29,7 @@ pub struct HttpsClient {
     client: Client,
     /// Addresses that must not be dialled, as a protection against SSRF.
     is_forbidden: fn(IpAddr) -> bool,
+    authorization: Option<HeaderValue>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -75,7 +76,7 @@ pub enum HttpsError {
 impl HttpsClient {
     /// `client` must be configured for HTTP/1.1.
     pub fn new(client: Client) -> HttpsClient {
-        HttpsClient { client, is_forbidden: |_| false }
+        HttpsClient { client, is_forbidden: |_| false, authorization: None }
     }
 
     /// Refuses a server if any of its addresses is forbidden. A direct connection uses exactly the checked addresses,
@@ -83,6 +84,14 @@ impl HttpsClient {
     #[must_use]
     pub fn with_forbidden_addresses(self, is_forbidden: fn(IpAddr) -> bool) -> HttpsClient {
         HttpsClient { is_forbidden, ..self }
+    }
+
+    /// Sends this `Authorization` header, unless it has characters that no header may have.
+    #[must_use]
+    pub fn with_authorization(self, value: &str) -> HttpsClient {
+        let mut authorization = HeaderValue::from_str(value).ok();
+        authorization.iter_mut().for_each(|value| value.set_sensitive(true));
+        HttpsClient { authorization, ..self }
     }
 
     /// Fetches a JSON document.
@@ -117,6 +126,9 @@ impl HttpsClient {
         let (uri, server) = parse_url(url)?;
         let mut request =
             Request::get(uri).header(USER_AGENT, "longshore").header(ACCEPT, accept).header(CONNECTION, "close");
+        if let Some(value) = &self.authorization {
+            request = request.header(AUTHORIZATION, value);
+        }
         if form.is_some() {
             request = request.method(Method::POST).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         }

@@ -25,6 +25,7 @@ impl Fixture {
             stored.0 == secret
         });
         let ben = Principal {
+            sso: None,
             name: "ben".to_owned(),
             credential: "right".to_owned(),
             groups: BTreeSet::new(),

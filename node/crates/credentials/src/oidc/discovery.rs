@@ -10,6 +10,12 @@ pub struct DiscoveryDocument {
     /// Starts the device authorization flow (RFC 8628 §4).
     pub device_authorization_endpoint: Option<String>,
     pub token_endpoint: Option<String>,
+    pub authorization_endpoint: Option<String>,
+    pub userinfo_endpoint: Option<String>,
+    pub scopes_supported: Option<Vec<String>>,
+    pub token_endpoint_auth_methods_supported: Option<Vec<String>>,
+    /// Source: RFC 9207 §3.
+    pub authorization_response_iss_parameter_supported: Option<bool>,
 }
 
 impl DiscoveryDocument {

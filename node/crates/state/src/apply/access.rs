@@ -4,14 +4,16 @@ use domain::injected::{Bug, is_active};
 use domain::role::{is_operator_name, is_user_robot_name, robot_owner};
 use domain::{Digest, RepositoryName, Tag};
 
+use super::roles::is_content_change;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit, glob, names};
-use crate::access::{client_name, effective_permissions, grantees, is_grantee};
-use crate::command::{AuthChange, Command, SetPrincipal};
-use crate::level::{IDENTITY_LEVEL, SAFEGUARDS_LEVEL};
+use crate::access::{effective_permissions, grantees, is_grantee};
+use crate::command::{AuthChange, Command, NO_EXPIRY, SetPrincipal};
+use crate::level::{IDENTITY_LEVEL, MANAGEMENT_LEVEL, SAFEGUARDS_LEVEL};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal};
 use crate::rows::{Actions, Grant, Permissions, Policy, Principal, TagFilter};
 use crate::table::Error;
 use crate::table::access::{GrantAuthor, PrincipalRow};
+use crate::table::identity::named;
 use crate::table::read::{ReadState, decode};
 use crate::table::space::{self, Space};
 
@@ -32,6 +34,10 @@ impl ApplyContext<'_> {
         check_limit(LimitKind::Groups, groups.as_ref().map_or(0, |groups| groups.len()), self.rules.groups_max)?;
         let key = space::principal(name);
         let before: Option<PrincipalRow> = self.state.row(&key)?;
+        // A secret would let the user in after the issuer has disabled them.
+        if credential.is_some() && self.state.contains_key(&named(Space::SsoUsers, name))? {
+            return Err(InvalidCommand::AccountConflict.into());
+        }
         if before.is_none() {
             let existing = self.state.entries_with_prefix(&space::root(Space::Principals), None, usize::MAX)?.len();
             check_limit(LimitKind::Principals, existing + 1, self.limit_for_actor(self.rules.principals_max))?;
@@ -50,6 +56,7 @@ impl ApplyContext<'_> {
             // Security control: group-removal
             groups: groups.clone().or_else(|| before.as_ref().map(|row| row.groups.clone())).unwrap_or_default(),
             expires_ms: match ttl_ms {
+                Some(NO_EXPIRY) if self.meta.format_level >= MANAGEMENT_LEVEL => None,
                 Some(ttl_ms) => Some(now_ms.saturating_add(*ttl_ms)),
                 None => before.and_then(|row| row.expires_ms),
             },
@@ -66,6 +73,14 @@ impl ApplyContext<'_> {
             return Err(InvalidCommand::UnknownPrincipal.into());
         }
         self.state.delete(key)?;
+        for space in [Space::Roles, Space::SsoUsers, Space::EndedSessions] {
+            self.state.delete(named(space, name))?;
+        }
+        for (key, _) in
+            self.state.entries_with_prefix(&named(Space::EndedSessions, &format!("{name}+")), None, usize::MAX)?
+        {
+            self.state.delete(key)?;
+        }
         // Delete the user's robots too.
         for (key, _) in self.state.entries_with_prefix(&space::robots_prefix(name), None, usize::MAX)? {
             self.state.delete(key)?;
@@ -85,7 +100,7 @@ impl ApplyContext<'_> {
 
     /// Returns the part of `limit` that the actor may use. Half is reserved for operators.
     fn limit_for_actor(&self, limit: usize) -> usize {
-        if client_name(&self.proposal.actor).is_some() { limit / 2 } else { limit }
+        if self.client().is_some() { limit / 2 } else { limit }
     }
 
     /// Returns the owner if `name` is a user's robot and the format level supports such robots.
@@ -125,8 +140,7 @@ impl ApplyContext<'_> {
             // An admin can grant any tag, so globs would limit nothing.
             return Err(InvalidCommand::Glob { position: 1 }.into());
         }
-        let proposal = self.proposal;
-        let author = client_name(&proposal.actor);
+        let author = self.client();
         if !self.state.contains_key(&key)? {
             let existing = self.state.entries_with_prefix(&space::root(Space::Grants), None, usize::MAX)?;
             check_limit(LimitKind::Grants, existing.len() + 1, self.limit_for_actor(self.rules.grants_max))?;
@@ -183,7 +197,7 @@ impl ApplyContext<'_> {
         digest: &Digest,
         tags: &[Tag],
     ) -> Result<(), ApplyError> {
-        let Some(client) = client_name(&self.proposal.actor) else { return Ok(()) };
+        let Some(client) = self.client() else { return Ok(()) };
         if !self.state.contains_key(&space::root(Space::LoginRequired))? {
             return Ok(());
         }
@@ -230,7 +244,7 @@ impl ApplyContext<'_> {
     }
 
     /// True if the user has `admin` on the prefix or on one of its parents.
-    fn is_prefix_admin(&self, user: &Principal, prefix: &str) -> Result<bool, ApplyError> {
+    pub(super) fn is_prefix_admin(&self, user: &Principal, prefix: &str) -> Result<bool, ApplyError> {
         for parent in Policy::prefixes(prefix) {
             for grantee in grantees(Some(user)) {
                 let grant: Option<Grant> = self.state.row(&space::grant(parent, &grantee))?;
@@ -244,7 +258,10 @@ impl ApplyContext<'_> {
 
     /// Authorizes a client's command again, because permissions may have changed since the HTTP layer checked them.
     pub(super) fn authorize(&self, command: &Command) -> Result<(), ApplyError> {
-        let Some(client) = client_name(&self.proposal.actor) else { return Ok(()) };
+        if self.proposal.source.uses_role {
+            return self.authorize_role(command);
+        }
+        let Some(client) = self.client() else { return Ok(()) };
         if is_active(Bug::TrustDoor) {
             return Ok(());
         }
@@ -253,7 +270,8 @@ impl ApplyContext<'_> {
             return self.authorize_access_change(client, change);
         }
         if !self.state.contains_key(&space::root(Space::LoginRequired))? {
-            return Ok(());
+            let is_allowed = self.meta.format_level < MANAGEMENT_LEVEL || is_content_change(command);
+            return if is_allowed { Ok(()) } else { Err(Refusal::Denied.into()) };
         }
         match command {
             // Security control: blob-push-permission
@@ -290,6 +308,7 @@ impl ApplyContext<'_> {
                     Ok(())
                 }
             }
+            Command::Trash(change) => self.authorize_trash(client, change),
             // Clients send no other commands.
             _ => Err(Refusal::Denied.into()),
         }
@@ -310,14 +329,15 @@ impl ApplyContext<'_> {
     }
 
     /// Looks up a client. Returns `None` for an anonymous client, and denies a deleted or expired one.
-    fn active_principal(&self, name: &str) -> Result<Option<Principal>, ApplyError> {
+    pub(super) fn active_principal(&self, name: &str) -> Result<Option<Principal>, ApplyError> {
         if name.is_empty() {
             return Ok(None);
         }
         let row: Option<PrincipalRow> = self.state.row(&space::principal(name))?;
         // Security control: account-expiry
         let row = row.filter(|row| row.expires_ms.is_none_or(|expiry_ms| self.now_ms() < expiry_ms));
-        row.map(|row| Some(row.into_principal(name))).ok_or_else(|| Refusal::Denied.into())
+        let principal = row.ok_or(Refusal::Denied)?.into_principal(name);
+        Ok(Some(Principal { sso: self.state.row(&named(Space::SsoUsers, name))?, ..principal }))
     }
 
     /// True if an index references the manifest, or if the manifest has a subject.
@@ -328,14 +348,17 @@ impl ApplyContext<'_> {
     }
 
     /// Returns a client's permissions in a repository. Denies a deleted or expired client.
-    fn permissions(&self, client: &str, repository: &RepositoryName) -> Result<Permissions, ApplyError> {
+    pub(super) fn permissions(&self, client: &str, repository: &RepositoryName) -> Result<Permissions, ApplyError> {
         let principal = self.active_principal(client)?;
         let owner = robot_owner(client).map(|owner| self.active_principal(owner)).transpose()?.flatten();
+        if owner.as_ref().is_some_and(|owner| !owner.has_active_robots(self.now_ms())) {
+            return Err(Refusal::Denied.into());
+        }
         let find = |prefix: &str, grantee: &str| self.state.row::<Grant>(&space::grant(prefix, grantee));
         Ok(effective_permissions(repository, principal.as_ref(), owner.as_ref(), find)?)
     }
 
-    fn check_permission(
+    pub(super) fn check_permission(
         &self,
         client: &str,
         repository: &RepositoryName,

@@ -68,6 +68,7 @@ impl ApplyContext<'_> {
             AuthChange::FailedLogins(failures) => {
                 check_limit(LimitKind::FailedLogins, failures.len(), self.rules.failed_logins_max)?
             }
+            AuthChange::Identity(change) => self.change_identity(change)?,
             AuthChange::AuditOnly { .. } => {}
         }
         Ok(Outcome::Done)

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use domain::{InvitationId, KeyId, NodeId, Revision, Role};
 
+use super::identity::IdentityChange;
 use crate::rows::{AuditRetention, Grant, TokenPurpose};
 
 /// A change to credentials, permissions or the audit log. Never contains a plaintext secret.
@@ -95,6 +96,8 @@ pub enum AuthChange {
         /// `None` revokes the grant.
         grant: Option<Grant>,
     },
+    /// Changes roles, groups, sessions or single sign-on. Requires format level 11.
+    Identity(IdentityChange),
     /// Sets the audit log's retention. Values below the format level's minimum are raised to it.
     SetAuditRetention(AuditRetention),
     /// Audits a region's failed logins. The format level limits the number of accounts, so the proposer aggregates the

@@ -6,12 +6,15 @@ use domain::Revision;
 use domain::role::robot_owner;
 use domain::token::{PASSWORD_HASH_PREFIX, ROBOT_HASH_PREFIX};
 
+use super::identity::SsoUser;
+
 /// A registry user or robot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Principal {
     pub name: String,
     /// The password or secret hash, or the OIDC settings.
     pub credential: String,
+    /// The groups that operators have assigned. See [`Principal::all_groups`].
     pub groups: BTreeSet<String>,
     /// Expiry in cluster time.
     pub expires_ms: Option<u64>,
@@ -19,12 +22,29 @@ pub struct Principal {
     pub generation: Revision,
     /// The actor that last updated the principal.
     pub actor: String,
+    /// Set for a user who logs in through single sign-on.
+    pub sso: Option<SsoUser>,
 }
 
 impl Principal {
-    /// True for a user with a password. Robots and CI identities have none, and cannot change permissions.
+    /// The credential of a user without a password. No secret matches it.
+    pub const NO_PASSWORD: &'static str = "oidc:user";
+
+    /// False for robots and CI identities, which cannot change permissions without a role.
     pub fn is_user(&self) -> bool {
-        robot_owner(&self.name).is_none() && self.credential.starts_with(PASSWORD_HASH_PREFIX)
+        robot_owner(&self.name).is_none()
+            && (self.credential.starts_with(PASSWORD_HASH_PREFIX) || self.credential == Self::NO_PASSWORD)
+    }
+
+    /// The assigned groups, followed by those that only the issuer gives.
+    pub fn all_groups(&self) -> impl Iterator<Item = &str> {
+        let mapped = self.sso.iter().flat_map(|user| &user.groups).filter(|group| !self.groups.contains(*group));
+        self.groups.iter().chain(mapped).map(String::as_str)
+    }
+
+    /// False for a user without a password whom no issuer has confirmed recently.
+    pub fn has_active_robots(&self, now_ms: u64) -> bool {
+        self.credential != Self::NO_PASSWORD || self.sso.as_ref().is_some_and(|user| now_ms < user.robots_until_ms)
     }
 
     /// True if `credential` is the hash of a robot secret.

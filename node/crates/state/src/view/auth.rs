@@ -8,6 +8,7 @@ use crate::codec::DecodeError;
 use crate::rows::{self, TokenPurpose};
 use crate::table::access::{PrincipalRow, SealedSecret};
 use crate::table::auth::{ExposureRow, OidcBindingRow, OperatorRow, SessionRow, TokenRow};
+use crate::table::identity::RoleRow;
 use crate::table::read::{ReadState, decode, row_error};
 use crate::table::space::{self, Space};
 
@@ -63,15 +64,25 @@ impl View {
         Ok(self.rows.row(&space::oidc_binding(name))?.map(|row| oidc_binding(name.to_owned(), row)))
     }
 
+    pub fn sso_issuers(&self) -> Result<Vec<(String, rows::SsoIssuer)>, Error> {
+        Ok(self.rows.all(Space::SsoIssuers)?)
+    }
+
     /// Loads all principals and grants.
     pub fn access(&self) -> Result<AccessControl, Error> {
         let mut access = AccessControl {
             is_login_required: self.rows.contains_key(&space::root(Space::LoginRequired))?,
             now_ms: self.meta()?.map_or(0, |meta| meta.cluster_time_ms),
+            roles: self.rows.all(Space::Roles)?.into_iter().map(|(grantee, RoleRow(role))| (grantee, role)).collect(),
+            issuers: self.sso_issuers()?.into_iter().collect(),
+            ended_sessions: self.rows.all(Space::EndedSessions)?.into_iter().collect(),
             ..AccessControl::default()
         };
         for (name, row) in self.rows.all::<String, PrincipalRow>(Space::Principals)? {
             access.principals.insert(name.clone(), row.into_principal(&name));
+        }
+        for (name, user) in self.rows.all(Space::SsoUsers)? {
+            access.principals.entry(name).and_modify(|principal| principal.sso = Some(user));
         }
         for (key, value) in self.rows.entries_with_prefix(&space::root(Space::Grants), None, usize::MAX)? {
             let (prefix, grantee) =

@@ -5,6 +5,7 @@ use proto::log::{self, trust::Kind};
 
 use super::Error;
 use super::fields::{array, id, invalid_field, required};
+use super::identity::{identity_change, read_identity_change};
 use crate::command::{AuthChange, LoginFailures, SetPrincipal};
 use crate::rows::{Actions, AuditRetention, Certificate, Grant, TokenPurpose};
 
@@ -16,6 +17,7 @@ pub(super) fn auth_change(value: &AuthChange) -> log::Trust {
             node: node.0,
             key: id(key.as_bytes()),
         }),
+        AuthChange::Identity(change) => Kind::Identity(identity_change(change)),
         AuthChange::RotateSecrets => Kind::RenewSecrets(true),
         AuthChange::AuditOnly { action, target } => {
             Kind::Note(log::Note { action: action.clone(), target: target.clone() })
@@ -131,6 +133,7 @@ pub(super) fn read_auth_change(log::Trust { kind }: log::Trust) -> Result<AuthCh
             let grant = Grant { actions: Actions { pull, push, delete, admin }, tags };
             AuthChange::Grant { prefix, grantee, grant: Some(grant).filter(|grant| !grant.actions.is_empty()) }
         }
+        Kind::Identity(change) => AuthChange::Identity(read_identity_change(change)?),
         Kind::RenewSecrets(_) => AuthChange::RotateSecrets,
         Kind::Note(log::Note { action, target }) => AuthChange::AuditOnly { action, target },
         Kind::ReplaceAuthority(log::ReplaceAuthority { certificate, sealed_key, known_since: exposed_since }) => {

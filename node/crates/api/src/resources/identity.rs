@@ -1,0 +1,28 @@
+//! Role assignments and single sign-on issuers. Only an owner of the cluster changes them, with `cluster-cli`.
+
+use admin::types::{RoleAssignment, SsoIssuer};
+use domain::Role;
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::paging::{Listing, Page};
+use crate::route::{Access, Route};
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/roles", "listRoles", "List role assignments", roles).needs(Access::View),
+        Route::get("/issuers", "listIssuers", "List single sign-on issuers", issuers).needs(Access::View),
+    ]
+}
+
+pub async fn roles(context: &Context, input: Listing) -> Result<Page<RoleAssignment>, Error> {
+    context.require_role(Role::View)?;
+    let roles = admin::roles::list(context.viewer().access()).roles;
+    Ok(Page::of(roles, input.after.as_deref(), input.limit, |role| role.grantee.clone()))
+}
+
+pub async fn issuers(context: &Context, input: Listing) -> Result<Page<SsoIssuer>, Error> {
+    context.require_role(Role::View)?;
+    let issuers = admin::sso::list(context.viewer().access()).issuers;
+    Ok(Page::of(issuers, input.after.as_deref(), input.limit, |issuer| issuer.name.clone()))
+}

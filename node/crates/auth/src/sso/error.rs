@@ -1,0 +1,31 @@
+//! The errors of single sign-on.
+
+use crate::error::Error;
+
+/// Messages are written for the user, and may quote the issuer.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SsoError {
+    /// The user has to start again, or may not log in.
+    #[error("{0}")]
+    Refused(String),
+    /// The issuer or the cluster cannot answer now. Retryable.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl SsoError {
+    pub(super) fn refused(message: &str) -> SsoError {
+        SsoError::Refused(message.to_owned())
+    }
+}
+
+impl From<Error> for SsoError {
+    fn from(error: Error) -> SsoError {
+        SsoError::Unavailable(error.to_string())
+    }
+}
+
+/// Shortens text from an issuer, and escapes the characters that could disguise the message around it.
+pub(super) fn quote(text: &str) -> String {
+    domain::text::escape(&text.chars().take(255).collect::<String>()).into_owned()
+}

@@ -1,0 +1,119 @@
+//! Manages the roles and groups of registry accounts, and authorizes commands that rely on a role.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use domain::Role;
+use domain::role::is_operator_name;
+
+use super::{ApplyContext, ApplyError, check_limit};
+use crate::access::{GROUP_PREFIX, allows_anonymous_writes, client_name, role_grantees};
+use crate::command::{AuthChange, Command, EventsChange, IdentityChange};
+use crate::outcome::{InvalidCommand, LimitKind, Refusal};
+use crate::table::access::PrincipalRow;
+use crate::table::identity::{RoleRow, named};
+use crate::table::read::ReadState;
+use crate::table::space::{self, Space};
+
+/// Part of format level 11.
+const ROLES_MAX: usize = 1000;
+
+/// The changes to repositories that grants can also allow.
+pub(super) fn is_content_change(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::RecordBlob { .. }
+            | Command::MountBlob { .. }
+            | Command::UnlinkBlob { .. }
+            | Command::PutManifest(_)
+            | Command::DeleteManifest { .. }
+            | Command::DeleteTag { .. }
+            | Command::Trash(_)
+    )
+}
+
+/// Commands that are not listed need `own`, or are proposed only by nodes.
+fn is_allowed_to_operate(command: &Command) -> bool {
+    match command {
+        Command::Auth(AuthChange::Grant { grantee, grant, .. }) => {
+            grant.as_ref().is_none_or(|grant| !allows_anonymous_writes(grantee, grant.actions))
+        }
+        Command::Auth(
+            AuthChange::SetPrincipal(_)
+            | AuthChange::RemovePrincipal { .. }
+            | AuthChange::AuditOnly { .. }
+            | AuthChange::Identity(IdentityChange::SetGroup { .. }),
+        )
+        | Command::Events(EventsChange::Webhook(..))
+        | Command::SetPolicy(_)
+        | Command::SetCordoned { .. }
+        | Command::SetPaused { .. }
+        | Command::CancelDecommission { .. } => true,
+        _ => is_content_change(command),
+    }
+}
+
+impl<'a> ApplyContext<'a> {
+    /// The registry client whose grants limit this command. `None` for operators, nodes and uses of a role.
+    pub(super) fn client(&self) -> Option<&'a str> {
+        client_name(&self.proposal.actor).filter(|_| !self.proposal.source.uses_role)
+    }
+
+    /// Checks that the actor still has the role `operate`, and that the role allows the command.
+    pub(super) fn authorize_role(&self, command: &Command) -> Result<(), ApplyError> {
+        let principal = self.active_principal(client_name(&self.proposal.actor).unwrap_or_default())?;
+        let mut has_role = false;
+        for grantee in role_grantees(principal.as_ref()) {
+            has_role |= self.state.row(&named(Space::Roles, &grantee))? == Some(RoleRow(Role::Operate));
+        }
+        if has_role && is_allowed_to_operate(command) { Ok(()) } else { Err(Refusal::Denied.into()) }
+    }
+
+    pub(super) fn set_role(&mut self, grantee: &str, role: Option<Role>) -> Result<(), ApplyError> {
+        let group = grantee.strip_prefix(GROUP_PREFIX);
+        // This also excludes `*` and users' robots.
+        if !is_operator_name(group.unwrap_or(grantee)) {
+            return Err(InvalidCommand::OperatorName.into());
+        }
+        if role == Some(Role::Own) {
+            return Err(Refusal::Denied.into());
+        }
+        // A role must not wait for whoever gets the name next.
+        if group.is_none() && !self.state.contains_key(&space::principal(grantee))? {
+            return Err(InvalidCommand::UnknownPrincipal.into());
+        }
+        let key = named(Space::Roles, grantee);
+        if role.is_some() && !self.state.contains_key(&key)? {
+            check_limit(LimitKind::Roles, self.state.all::<String, RoleRow>(Space::Roles)?.len() + 1, ROLES_MAX)?;
+        }
+        Ok(self.state.set(key, role.map(RoleRow).as_ref())?)
+    }
+
+    pub(super) fn set_group(
+        &mut self,
+        group: &str,
+        replace: bool,
+        add: &BTreeSet<String>,
+        remove: &BTreeSet<String>,
+    ) -> Result<(), ApplyError> {
+        if !is_operator_name(group) {
+            return Err(InvalidCommand::Grantee.into());
+        }
+        let accounts = BTreeMap::from_iter(self.state.all::<String, PrincipalRow>(Space::Principals)?);
+        if !add.iter().chain(remove).all(|name| accounts.contains_key(name)) {
+            return Err(InvalidCommand::UnknownPrincipal.into());
+        }
+        let mut changed = Vec::new();
+        for (name, mut row) in accounts {
+            let has_changed = if add.contains(&name) {
+                row.groups.insert(group.to_owned())
+            } else {
+                (replace || remove.contains(&name)) && row.groups.remove(group)
+            };
+            if has_changed {
+                check_limit(LimitKind::Groups, row.groups.len(), self.rules.groups_max)?;
+                changed.push((space::principal(&name), PrincipalRow { actor: self.proposal.actor.clone(), ..row }));
+            }
+        }
+        Ok(changed.into_iter().try_for_each(|(key, row)| self.state.put(key, &row))?)
+    }
+}

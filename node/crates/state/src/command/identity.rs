@@ -1,0 +1,86 @@
+//! Commands for roles, groups, sessions and single sign-on (format level 11 and later).
+
+use std::collections::BTreeSet;
+
+use domain::{Revision, Role};
+
+use crate::rows::SsoIssuer;
+
+/// As the lifetime of an account, removes its expiry.
+pub const NO_EXPIRY: u64 = u64::MAX;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum IdentityChange {
+    /// Gives `view` or `operate` to a user, a robot or `@group`. `None` removes the role.
+    SetRole { grantee: String, role: Option<Role> },
+    /// Changes a group's members. `replace` removes all that are not in `add`. Groups from an issuer are not affected.
+    SetGroup { group: String, replace: bool, add: BTreeSet<String>, remove: BTreeSet<String> },
+    /// Ends one session of an account.
+    EndSession { name: String, session: u64 },
+    /// `issuer.changed` is the revision of the issuer that is replaced, or 0 for a new one.
+    SetIssuer { name: String, issuer: SsoIssuer },
+    /// Also logs out the issuer's users. Their accounts and grants remain.
+    RemoveIssuer { name: String },
+    /// Stores the client secret under a newer cluster key, unless the issuer has changed.
+    ResealIssuer { name: String, changed: Revision, sealed_secret: Vec<u8> },
+    /// Records a login that the proposer has verified, and creates the user if the name is free.
+    LogIn {
+        link: SsoLink,
+        /// Revision of the issuer's settings that the login was verified against.
+        issuer_revision: Revision,
+        groups: BTreeSet<String>,
+        /// For a renewal, the generation that the account must still have.
+        renews: Option<Revision>,
+    },
+    /// Replaces a user's password with an account at an issuer, or creates the user.
+    Link(SsoLink),
+    /// Leaves a user without a way to log in, until they get a password or another link.
+    Unlink { name: String },
+    /// Ends all sessions of a linked user. Their robots and groups from the issuer lapse until the next login.
+    LogOut { name: String },
+}
+
+/// A user's name, and their account at an issuer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SsoLink {
+    pub name: String,
+    pub issuer: String,
+    pub subject: String,
+}
+
+type Details = Vec<(&'static str, String)>;
+
+impl IdentityChange {
+    /// Sessions and their renewals are too frequent for the audit log.
+    pub(crate) fn is_audited(&self) -> bool {
+        !matches!(self, Self::EndSession { .. } | Self::ResealIssuer { .. } | Self::LogIn { renews: Some(_), .. })
+    }
+
+    /// The action, target and details, without secrets. Audit records store them, so they must not change.
+    pub(crate) fn describe(&self) -> (&'static str, &str, Details) {
+        let list = |names: &BTreeSet<String>| Vec::from_iter(names.iter().map(String::as_str)).join(" ");
+        let account = |link: &SsoLink| vec![("issuer", link.issuer.clone()), ("subject", link.subject.clone())];
+        match self {
+            Self::SetRole { grantee, role: Some(role) } => ("role.set", grantee, vec![("role", role.to_string())]),
+            Self::SetRole { grantee, role: None } => ("role.remove", grantee, vec![]),
+            Self::SetGroup { group, replace: true, add, .. } => ("group.set", group, vec![("members", list(add))]),
+            Self::SetGroup { group, add, remove, .. } => {
+                let changes = [("add", list(add)), ("remove", list(remove))].into_iter();
+                ("group.set", group, changes.filter(|(_, names)| !names.is_empty()).collect())
+            }
+            Self::EndSession { name, .. } => ("session.end", name, vec![]),
+            Self::SetIssuer { name, issuer } => {
+                let mappings = issuer.group_mappings.iter().map(|(value, group)| format!("{value}={group}"));
+                ("sso.add", name, vec![("url", issuer.url.clone()), ("groups", list(&mappings.collect()))])
+            }
+            Self::RemoveIssuer { name } => ("sso.remove", name, vec![]),
+            Self::ResealIssuer { name, .. } => ("sso.reseal", name, vec![]),
+            Self::LogIn { link, groups, .. } => {
+                ("sso.login", &link.name, [account(link), vec![("groups", list(groups))]].concat())
+            }
+            Self::Link(link) => ("sso.link", &link.name, account(link)),
+            Self::Unlink { name } => ("sso.unlink", name, vec![]),
+            Self::LogOut { name } => ("sso.logout", name, vec![]),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The login page, password login and logout.
+//!
+//! ```text
+//! sso      the routes that a browser passes through in single sign-on
+//! tokens   the JSON routes of docker-credential-longshore
+//! page     the forms and messages
+//! common   what these routes read from requests and add to responses
+//! ```
+
+mod common;
+mod page;
+mod sso;
+mod tokens;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::{Backend, Request};
+use auth::{Caller, Credentials};
+use axum::body::Body;
+use http::{Method, Response};
+
+use self::common::{caller, console_path, query, with_cookie};
+use self::page::LoginPage;
+use crate::params::Params;
+use crate::response;
+use crate::route::Route;
+
+const FIELD_BYTES_MAX: usize = 1024;
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::public(Method::GET, "/console/login", show),
+        Route::public(Method::POST, "/console/login", log_in),
+        Route::public(Method::POST, "/console/logout", log_out),
+        Route::public(Method::POST, "/console/sso/start", sso::start),
+        Route::public(Method::GET, auth::sso::CALLBACK_PATH, sso::callback),
+        Route::public(Method::GET, "/console/sso/cli", sso::confirm_helper),
+        Route::public(Method::GET, "/console/sso/info", tokens::info),
+        Route::public(Method::POST, "/console/sso/token", tokens::token),
+        Route::public(Method::POST, "/console/sso/revoke", tokens::revoke),
+    ]
+}
+
+async fn show(backend: Arc<Backend>, request: Request) -> Response<Body> {
+    let params = Params::parse(query(&request));
+    LoginPage { next: console_path(params.get("next")), username: "", problem: None }.respond(&backend, &request)
+}
+
+async fn log_in(backend: Arc<Backend>, request: Request) -> Response<Body> {
+    let form = Params::parse(&request.body);
+    let (username, password, next) = (form.get("username"), form.raw("password"), console_path(form.get("next")));
+    let credentials = match username.len().max(password.len()) {
+        ..=FIELD_BYTES_MAX => Credentials::Secret { name: username.to_owned(), secret: password.to_owned() },
+        _ => Credentials::Unrecognized,
+    };
+    match backend.authorizer.log_in(&Caller { credentials, ..caller(&request) }).await {
+        Ok(session) => {
+            let cookie = api::set_session_cookie(&request.origin, &session.value, session.lifetime);
+            with_cookie(response::redirect(next), &cookie)
+        }
+        Err(error) => {
+            let message = error.to_string();
+            let status = api::Error::from(error).status();
+            LoginPage { next, username, problem: Some((status, &message)) }.respond(&backend, &request)
+        }
+    }
+}
+
+async fn log_out(backend: Arc<Backend>, request: Request) -> Response<Body> {
+    if let Some(cookie) = api::session_cookie(&request.parts.headers, &request.origin) {
+        backend.authorizer.log_out(&cookie).await;
+    }
+    with_cookie(response::redirect("/console/login"), &api::set_session_cookie(&request.origin, "", Duration::ZERO))
+}

@@ -1,0 +1,118 @@
+//! The forms and messages of the login pages.
+
+use api::{Backend, Request};
+use auth::sso::{HelperRequest, Settings};
+use axum::body::Body;
+use http::{Response, StatusCode};
+use maud::{Markup, html};
+
+use crate::form::Field;
+use crate::ui::{self, Tone};
+use crate::{layout, response};
+
+/// The name and label of each issuer.
+pub(super) fn issuers(backend: &Backend) -> Vec<(String, String)> {
+    let access = backend.services.registry.access().unwrap_or_default();
+    access.issuers.iter().filter_map(|(name, row)| Some((name.clone(), Settings::decode(row)?.label))).collect()
+}
+
+fn host(request: &Request) -> &str {
+    request.origin.rsplit('/').next().unwrap_or_default()
+}
+
+fn issuer_buttons(issuers: &[(String, String)], hidden: &[Field]) -> Markup {
+    html! {
+        form.stack.issuers method="post" action="/console/sso/start" {
+            @for field in hidden { (field) }
+            @for (name, label) in issuers {
+                button.button.primary.wide name="issuer" value=(name) { span { "Continue with " (ui::text(label)) } }
+            }
+        }
+    }
+}
+
+/// Shows a message of the form "what failed; what to do".
+fn alert(message: &str) -> Markup {
+    let (cause, next_step) = message.split_once("; ").unwrap_or((message, ""));
+    html! { div role="alert" { (ui::notice(Tone::Bad, &ui::sentence(cause), "", &ui::sentence(next_step))) } }
+}
+
+pub(super) struct LoginPage<'a> {
+    pub(super) next: &'a str,
+    pub(super) username: &'a str,
+    pub(super) problem: Option<(StatusCode, &'a str)>,
+}
+
+impl LoginPage<'_> {
+    pub(super) fn respond(&self, backend: &Backend, request: &Request) -> Response<Body> {
+        let (issuers, access) = (issuers(backend), backend.services.registry.access().unwrap_or_default());
+        let can_browse = !access.is_login_required || !access.readable_prefixes(None).is_empty();
+        let body = html! {
+            p.muted { "Use your account for " strong { (host(request)) } "." }
+            @if let Some((_, message)) = self.problem { (alert(message)) }
+            @if !issuers.is_empty() {
+                (issuer_buttons(&issuers, &[Field::hidden("next", self.next)]))
+                p.separator.muted.small { "or" }
+            }
+            (self.password_form(issuers.is_empty()))
+            @if can_browse { p.small { a href="/console/repositories" { "Browse without logging in" } } }
+            @if issuers.is_empty() {
+                (ui::disclosure("No account yet?", html! {
+                    p.muted.small { "An owner of the cluster creates the first administrator with:" }
+                    (ui::command("cluster-cli user add admin"))
+                    (ui::command("cluster-cli role set admin operate"))
+                }))
+            }
+        };
+        response::html(self.problem.map_or(StatusCode::OK, |(status, _)| status), layout::standalone("Log in", body))
+    }
+
+    fn password_form(&self, is_primary: bool) -> Markup {
+        let is_retry = !self.username.is_empty();
+        html! {
+            form.stack method="post" action="/console/login" {
+                (Field::hidden("next", self.next))
+                div.field {
+                    label for="username" { "User name" }
+                    input #username type="text" name="username" value=(self.username) autocomplete="username"
+                        autocapitalize="none" spellcheck="false" required autofocus[is_primary && !is_retry];
+                }
+                div.field {
+                    label for="password" { "Password" }
+                    input #password type="password" name="password" autocomplete="current-password" required
+                        autofocus[is_retry];
+                }
+                button.button.wide.primary[is_primary] type="submit" { "Log in" }
+            }
+        }
+    }
+}
+
+pub(super) fn helper_confirmation(request: &Request, helper: &HelperRequest, issuers: &[(String, String)]) -> Markup {
+    let mut hidden =
+        vec![Field::hidden("code_challenge", &helper.code_challenge), Field::hidden("state", &helper.state)];
+    hidden.extend(helper.port.map(|port| Field::hidden("port", port)));
+    let body = html! {
+        p { "Docker, podman and Helm will use " strong { (host(request)) } " with all of your permissions." }
+        p.muted { "Continue only if you just ran " code { "docker-credential-longshore login" } " yourself." }
+        (issuer_buttons(issuers, &hidden))
+    };
+    layout::standalone("Log in from the command line", body)
+}
+
+pub(super) fn helper_code(code: &str) -> Markup {
+    let body = html! {
+        p { "Paste this code into your terminal. It works once, within five minutes." }
+        div #login-code { (ui::copyable("login code", code)) }
+        (ui::notice(Tone::Warning, "Never send this code to anyone", "It would give them your access.", ""))
+    };
+    layout::standalone("Your login code", body)
+}
+
+pub(super) fn helper_failure(status: StatusCode, message: &str) -> Response<Body> {
+    let body = html! {
+        (alert(message))
+        p.muted { "To start again, run " code { "docker-credential-longshore login" } "." }
+    };
+    response::html(status, layout::standalone("Login failed", body))
+}
