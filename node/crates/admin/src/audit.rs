@@ -30,10 +30,10 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An empty field matches every record.
-struct AuditFilter {
-    actor: String,
-    action: String,
-    target: String,
+pub struct AuditFilter {
+    pub actor: String,
+    pub action: String,
+    pub target: String,
 }
 
 #[derive(Clone, Copy)]
@@ -63,7 +63,21 @@ impl AuditFilter {
             && record.target.starts_with(&self.target)
     }
 
-    fn scan(&self, view: &View, from: ScanStart) -> Result<ScanResult, StateError> {
+    /// Returns up to `limit` records, newest first, and the revision before which the search continues.
+    pub fn newest(
+        &self,
+        view: &View,
+        before: Option<Revision>,
+        limit: usize,
+    ) -> Result<(Vec<AuditEntry>, Option<Revision>), StateError> {
+        let ScanResult { mut records, last, more } = self.scan(view, ScanStart::Before(before), limit + 1)?;
+        let is_full = records.len() > limit;
+        records.truncate(limit);
+        let next = if is_full { records.last().map(|entry| entry.record.revision) } else { last.filter(|_| more) };
+        Ok((records, next))
+    }
+
+    fn scan(&self, view: &View, from: ScanStart, limit: usize) -> Result<ScanResult, StateError> {
         let (mut result, mut scanned) = (ScanResult::default(), 0);
         loop {
             let page = match from {
@@ -76,7 +90,7 @@ impl AuditFilter {
                 result.last = Some(audited.record.revision);
                 if self.matches(&audited.record) {
                     result.records.push(audited);
-                    if result.records.len() == RESPONSE_RECORDS_MAX {
+                    if result.records.len() == limit {
                         return Ok(ScanResult { more: true, ..result });
                     }
                 }
@@ -108,8 +122,9 @@ pub async fn show(services: &Services, request: AuditRequest) -> Result<AuditRes
             Err(_) => services.metadata.local_view()?,
         };
         let task_filter = filter.clone();
-        let result =
-            tokio::task::spawn_blocking(move || Ok::<_, Error>((task_filter.scan(&view, from)?, view.audit_chain()?)));
+        let result = tokio::task::spawn_blocking(move || {
+            Ok::<_, Error>((task_filter.scan(&view, from, RESPONSE_RECORDS_MAX)?, view.audit_chain()?))
+        });
         let (result, chain) = result.await??;
         if result.records.is_empty() && !result.more && started.elapsed() + POLL_INTERVAL < wait {
             if let (ScanStart::After(_), Some(last)) = (from, result.last) {

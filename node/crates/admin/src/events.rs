@@ -176,7 +176,8 @@ pub async fn change(
     Ok(ChangeWebhookResponse { revision: revision.0, secret: secret.unwrap_or_default(), pinged: String::new() })
 }
 
-async fn ping(services: &Services, name: &str) -> Result<ChangeWebhookResponse, Error> {
+/// Fails with [`ErrorKind::Aborted`] if the receiver does not accept the ping.
+pub async fn ping(services: &Services, name: &str) -> Result<ChangeWebhookResponse, Error> {
     let started = runtime::clock::now();
     let DeliveryOutcome { status: response, detail, retry_after_ms: _ } =
         services.events.ping(name).await.map_err(|error| from_events(services, error))?;
@@ -197,6 +198,13 @@ pub async fn show(services: &Services) -> Result<ShowWebhooksResponse, Error> {
     };
     let webhooks = tokio::task::spawn_blocking(all).await?;
     Ok(ShowWebhooksResponse { webhooks: webhooks? })
+}
+
+pub fn webhook(view: &View, name: &str) -> Result<Option<Webhook>, view::Error> {
+    let Some(hook) = view.webhook(name)? else { return Ok(None) };
+    let deliveries = view.deliveries(name)?;
+    let backlog = view.count_events(deliveries.progress.cursor)?;
+    webhook_to_api(view, WebhookStatus { name: name.to_owned(), hook, deliveries, backlog }).map(Some)
 }
 
 fn webhook_to_api(view: &View, status: WebhookStatus) -> Result<Webhook, view::Error> {

@@ -1,0 +1,164 @@
+//! Who is asking, and the one state from which they are answered.
+
+use std::sync::Arc;
+
+use admin::phase::Services;
+use admin::visibility::Visibility;
+use auth::Viewer;
+use domain::{RepositoryName, Role};
+use schemars::JsonSchema;
+use serde::Serialize;
+use state::{Resource, View};
+use tokio_util::sync::CancellationToken;
+
+use crate::error::{Code, Error, LOGIN_HINT};
+use crate::precondition::Precondition;
+
+/// The parts of a node that the API and the console use.
+pub struct Backend {
+    pub services: Arc<Services>,
+    pub authorizer: Arc<auth::Authorizer>,
+    pub monitor: Arc<admin::overview::Monitor>,
+    pub shutdown: CancellationToken,
+}
+
+/// Whose view an answer is, and how old.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct AsOf {
+    /// The region that answered.
+    pub region: String,
+    /// The last change that the region had applied.
+    pub revision: u64,
+    /// For how long the region has had no contact with a majority of the regions. 0 while it has contact.
+    pub age_ms: u64,
+    /// True without that contact. Other regions may then have newer data.
+    pub stale: bool,
+}
+
+/// The first argument of every resource function. It pins pages of the state file, so it must be short-lived.
+#[derive(Clone)]
+pub struct Context {
+    backend: Arc<Backend>,
+    viewer: Viewer,
+    visibility: Arc<Visibility>,
+    view: Arc<View>,
+    is_dry_run: bool,
+    pub(crate) address: String,
+    pub(crate) precondition: Precondition,
+}
+
+impl Context {
+    /// Opens the local state, without waiting for any peer.
+    pub fn new(backend: &Arc<Backend>, viewer: Viewer, address: &str) -> Result<Context, Error> {
+        let view = Arc::new(backend.services.metadata.local_view()?);
+        // Permissions must be at least as new as the view, or it could show what was pushed after a revocation.
+        let viewer = backend.authorizer.recheck(&viewer)?;
+        let visibility = if viewer.role().is_some() || viewer.is_registry_open() {
+            Visibility::all()
+        } else {
+            Visibility::of(Arc::clone(viewer.access()), viewer.name())
+        };
+        Ok(Context {
+            backend: Arc::clone(backend),
+            viewer,
+            visibility: Arc::new(visibility),
+            view,
+            is_dry_run: false,
+            address: address.to_owned(),
+            precondition: Precondition::default(),
+        })
+    }
+
+    /// The same request, with the newest local state and permissions.
+    pub fn refreshed(&self) -> Result<Context, Error> {
+        let context = Context::new(&self.backend, self.viewer.clone(), &self.address)?;
+        Ok(context.with_dry_run(self.is_dry_run).with_precondition(self.precondition.clone()))
+    }
+
+    pub fn with_dry_run(self, is_dry_run: bool) -> Context {
+        Context { is_dry_run, ..self }
+    }
+
+    pub fn with_precondition(self, precondition: Precondition) -> Context {
+        Context { precondition, ..self }
+    }
+
+    pub fn backend(&self) -> &Arc<Backend> {
+        &self.backend
+    }
+
+    pub fn services(&self) -> &Arc<Services> {
+        &self.backend.services
+    }
+
+    pub fn viewer(&self) -> &Viewer {
+        &self.viewer
+    }
+
+    pub fn visibility(&self) -> &Visibility {
+        &self.visibility
+    }
+
+    pub fn view(&self) -> &View {
+        &self.view
+    }
+
+    pub fn is_dry_run(&self) -> bool {
+        self.is_dry_run
+    }
+
+    pub fn as_of(&self) -> AsOf {
+        let age = self.services().registry.time_without_quorum();
+        AsOf {
+            region: self.services().metadata.identity().region_name.to_string(),
+            revision: self.view.revision().0,
+            age_ms: age.map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+            stale: age.is_some(),
+        }
+    }
+
+    /// `None` if the resource does not exist.
+    pub fn etag(&self, resource: &Resource) -> Result<Option<String>, Error> {
+        Ok(self.view.resource_version(resource)?.map(|version| version.to_string()))
+    }
+
+    pub fn has_role(&self, role: Role) -> bool {
+        self.viewer.role() >= Some(role)
+    }
+
+    pub fn require_role(&self, role: Role) -> Result<(), Error> {
+        if self.has_role(role) {
+            return Ok(());
+        }
+        Err(self.denied(format!("this needs the role `{role}`"), "ask an owner of the cluster for the role"))
+    }
+
+    /// The name of the user or robot who is asking.
+    pub fn require_account(&self) -> Result<&str, Error> {
+        self.viewer.name().ok_or_else(|| Error::new(Code::Unauthenticated, "this needs a login", LOGIN_HINT))
+    }
+
+    /// The error for a missing permission. Anonymous callers are asked to log in instead.
+    pub fn denied(&self, message: impl ToString, hint: &str) -> Error {
+        match self.viewer.name() {
+            Some(_) => Error::new(Code::PermissionDenied, message, hint),
+            None => Error::new(Code::Unauthenticated, message, LOGIN_HINT),
+        }
+    }
+
+    /// Parses the name of a repository that the caller may see. It need not exist.
+    pub fn visible_repository(&self, name: &str) -> Result<RepositoryName, Error> {
+        let hint = "use the repository name without the registry address";
+        let name = RepositoryName::parse(name).map_err(|error| Error::invalid(error, hint))?;
+        if self.visibility.includes(&name) { Ok(name) } else { Err(Error::unknown_repository(name)) }
+    }
+
+    /// Runs a scan off the async threads.
+    pub async fn blocking<T: Send + 'static>(
+        &self,
+        scan: impl FnOnce(&Context) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let context = self.clone();
+        tokio::task::spawn_blocking(move || scan(&context)).await?
+    }
+}

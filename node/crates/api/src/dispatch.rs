@@ -1,0 +1,139 @@
+//! Answers an HTTP request by calling the resource function of its route.
+
+use std::sync::{Arc, LazyLock};
+
+use axum::body::Body;
+use consensus::ReadConsistency;
+use domain::Revision;
+use http::{HeaderMap, Method, Response, StatusCode, Uri};
+use itertools::Itertools as _;
+use serde_json::{Value, json};
+
+use crate::change::CATCH_UP_TIMEOUT;
+use crate::context::{Backend, Context};
+use crate::error::{Code, Error};
+use crate::precondition::Precondition;
+use crate::request::Request;
+use crate::response::{encode, encoded_response, json_response, next_link, set_header};
+use crate::route::Route;
+use crate::router::{self, ROUTES};
+use crate::{input, openapi};
+
+const ROUTES_HINT: &str = "see /api/v1/openapi.json for the operations";
+/// Attempts of a change that keeps losing against concurrent changes of the same resource.
+const ATTEMPTS_MAX: usize = 16;
+
+static DOCUMENT: LazyLock<String> = LazyLock::new(|| encode(&openapi::document(&ROUTES)));
+
+/// Serves `/api/*`, `/v1/search` and `/v1/_ping`.
+pub async fn serve(backend: &Arc<Backend>, request: Request) -> Response<Body> {
+    respond(backend, &request).await.unwrap_or_else(|error| {
+        if error.code == Code::Internal {
+            tracing::error!(code = "api_request_failed", reason = %error, "management API request failed");
+        }
+        error.into()
+    })
+}
+
+/// Documents that are the same for every caller.
+fn constant(path: &str) -> Option<&'static str> {
+    match path {
+        "/api/v1/openapi.json" => Some(&DOCUMENT),
+        "/api/v1" | "/api/v1/" => Some(r#"{"openapi":"/api/v1/openapi.json"}"#),
+        // Docker sends its credentials with a search only if the registry calls itself standalone.
+        "/v1/_ping" => Some(r#"{"standalone":true}"#),
+        _ => None,
+    }
+}
+
+async fn respond(backend: &Arc<Backend>, request: &Request) -> Result<Response<Body>, Error> {
+    request.check_same_origin()?;
+    let (parts, path) = (&request.parts, request.parts.uri.path());
+    let method = if parts.method == Method::HEAD { Method::GET } else { parts.method.clone() };
+    match constant(path) {
+        Some(text) if method == Method::GET => return Ok(encoded_response(StatusCode::OK, text.into())),
+        Some(_) => return Ok(method_not_allowed("GET")),
+        None => {}
+    }
+    let found = router::find(ROUTES.iter().map(|route| route.path.as_str()), path);
+    let found = found.ok_or_else(|| Error::not_found("the API has no such path", ROUTES_HINT))?;
+    let candidates = || ROUTES.iter().filter(|route| route.path == found.template);
+    let Some(route) = candidates().find(|route| route.method == method) else {
+        return Ok(method_not_allowed(&candidates().map(|route| &route.method).join(", ")));
+    };
+    let viewer = request.viewer.clone()?;
+    let input = input::parse(route, found.parameters, parts, &request.body)?;
+    wait_for_consistency(backend, &parts.headers).await?;
+    let context = Context::new(backend, viewer, &request.address)?.with_dry_run(input.is_dry_run);
+    let context = context.with_precondition(Precondition::from_headers(&parts.headers));
+    let output = call(route, &context, input.fields).await?;
+    Ok(success(route, &context, &parts.uri, output))
+}
+
+fn method_not_allowed(allowed: &str) -> Response<Body> {
+    let mut response = Error::new(Code::MethodNotAllowed, format!("this path allows {allowed}"), ROUTES_HINT).into();
+    set_header(&mut response, "allow", &allowed.replace("GET", "GET, HEAD"));
+    response
+}
+
+/// Waits only if the client asks for more than the local state, with the same headers as under `/v2`.
+async fn wait_for_consistency(backend: &Backend, headers: &HeaderMap) -> Result<(), Error> {
+    let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    let revision = text("longshore-min-revision").map(|text| text.parse().map(Revision)).transpose();
+    let revision = revision.map_err(|_| Error::invalid("Longshore-Min-Revision is invalid", "use a whole number"))?;
+    let consistency = match text("longshore-consistency") {
+        None | Some("local") if revision.is_none() => return Ok(()),
+        None | Some("local") => ReadConsistency::Local,
+        Some("strict") => ReadConsistency::Linearizable,
+        Some(_) => return Err(Error::invalid("Longshore-Consistency is invalid", "use strict or local")),
+    };
+    let read = tokio::time::timeout(CATCH_UP_TIMEOUT, backend.services.metadata.view(consistency, revision)).await;
+    read.map_err(|_| Error::new(Code::Unavailable, "this region has not caught up", "retry, or use another region"))??;
+    Ok(())
+}
+
+/// Repeats a change whose resource was changed between reading and writing, unless the client wants to be told.
+async fn call(route: &Route, context: &Context, input: Value) -> Result<Value, Error> {
+    let mut context = context.clone();
+    for attempt in 0..ATTEMPTS_MAX {
+        let may_be_behind = attempt == 0 && !route.method.is_safe() && context.viewer().name().is_some();
+        match (route.handler)(context.clone(), input.clone()).await {
+            Err(error) if error.code == Code::PreconditionFailed && context.precondition.is_empty() => {}
+            // Another region may just have given the caller the role or grant.
+            Err(error) if may_be_behind && matches!(error.code, Code::PermissionDenied | Code::NotFound) => {
+                context.try_catch_up().await;
+                let newer = context.refreshed()?;
+                if Arc::ptr_eq(newer.viewer().access(), context.viewer().access()) {
+                    return Err(error);
+                }
+                context = newer;
+            }
+            result => return result,
+        }
+    }
+    Err(Error::conflict("other requests keep changing this resource", "retry"))
+}
+
+fn success(route: &Route, context: &Context, uri: &Uri, mut output: Value) -> Response<Body> {
+    let mut as_of = context.as_of();
+    // Inventory queries open a view of their own.
+    as_of.revision = as_of.revision.max(output["revision"].as_u64().unwrap_or(0));
+    if !route.method.is_safe() {
+        as_of.revision = context.services().metadata.local_view().map_or(as_of.revision, |view| view.revision().0);
+    }
+    if let Some(fields) = output.as_object_mut().filter(|_| route.is_versioned()) {
+        fields.insert("as_of".to_owned(), json!(as_of));
+    }
+    let text = |field: &str| output[field].as_str().filter(|text| !text.is_empty());
+    let is_created = route.method == Method::PUT && output["created"] == true && !context.is_dry_run();
+    // There is no 304, because an ETag covers the settings of a resource but not its live figures.
+    let mut response = json_response(if is_created { StatusCode::CREATED } else { StatusCode::OK }, &output);
+    set_header(&mut response, "longshore-revision", &as_of.revision.to_string());
+    if let Some(etag) = text("etag") {
+        set_header(&mut response, "etag", &format!("\"{etag}\""));
+    }
+    if let Some(next) = text("next") {
+        set_header(&mut response, "link", &next_link(uri, next));
+    }
+    response
+}

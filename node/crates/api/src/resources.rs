@@ -1,0 +1,41 @@
+//! The resource functions. Each one authorizes its caller, because the console calls them without a route.
+
+mod accounts;
+pub mod audit;
+pub mod deletions;
+pub mod events;
+pub mod grants;
+pub mod groups;
+pub mod identity;
+pub mod inventory;
+pub mod policies;
+pub mod regions;
+pub mod robots;
+pub mod status;
+pub mod trash;
+pub mod users;
+pub mod webhooks;
+pub mod whoami;
+
+use crate::route::Route;
+
+pub(crate) fn routes() -> Vec<Route> {
+    let areas = [
+        audit::routes(),
+        deletions::routes(),
+        events::routes(),
+        grants::routes(),
+        groups::routes(),
+        identity::routes(),
+        inventory::routes(),
+        policies::routes(),
+        regions::routes(),
+        robots::routes(),
+        status::routes(),
+        trash::routes(),
+        users::routes(),
+        webhooks::routes(),
+        whoami::routes(),
+    ];
+    areas.into_iter().flatten().collect()
+}

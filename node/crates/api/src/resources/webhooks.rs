@@ -1,0 +1,247 @@
+//! Webhooks: their settings, their deliveries, and the actions that repair them.
+
+mod model;
+
+use std::collections::BTreeMap;
+
+use admin::error::ErrorKind;
+use admin::types::change_webhook_request::Change as Action;
+use admin::types::{AddWebhook, ChangeWebhookRequest, RedeliverEvents};
+use domain::Role;
+use domain::event::Position;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use state::Resource;
+
+pub use self::model::{Delivery, Webhook, WebhookSettings};
+use crate::change::Change;
+use crate::change::{Secret, Write};
+use crate::cli_command::CliCommand;
+use crate::context::Context;
+use crate::error::Error;
+use crate::paging::{Listing, Page};
+use crate::route::{Access, Route};
+use crate::syntax::{EVENT, REPOSITORY};
+
+pub(crate) fn routes() -> Vec<Route> {
+    let reads = [
+        Route::get("/webhooks", "listWebhooks", "List webhooks", list),
+        Route::get("/webhooks/{webhook}", "getWebhook", "Show a webhook", get),
+        Route::get("/webhooks/{webhook}/deliveries", "listDeliveries", "List the last 100 attempts", deliveries),
+    ];
+    let changes = [
+        Route::put("/webhooks/{webhook}", "putWebhook", "Create or replace a webhook", put),
+        Route::delete("/webhooks/{webhook}", "deleteWebhook", "Delete a webhook", delete),
+        Route::post("/webhooks/{webhook}/test", "testWebhook", "Send a test request", test),
+        Route::post("/webhooks/{webhook}/redeliver", "redeliverEvents", "Send events again", redeliver),
+        Route::post("/webhooks/{webhook}/replay", "replayEvents", "Restart delivery at a revision", replay),
+        Route::post("/webhooks/{webhook}/discard", "discardEvents", "Clear dead-lettered events and gaps", discard),
+        Route::post("/webhooks/{webhook}/pause", "pauseWebhook", "Pause delivery", pause),
+        Route::post("/webhooks/{webhook}/resume", "resumeWebhook", "Resume delivery", resume),
+        Route::post("/webhooks/{webhook}/rotate-secret", "rotateWebhookSecret", "Replace the signing secret", rotate),
+    ];
+    let reads = reads.into_iter().map(|route| route.needs(Access::View));
+    reads.chain(changes.map(|route| route.needs(Access::Operate))).collect()
+}
+
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+pub struct WebhookName {
+    pub webhook: String,
+}
+
+/// Replaces all settings. The webhook keeps its signing secret and its position in the feed.
+#[derive(Clone, Default, Deserialize, JsonSchema)]
+pub struct PutWebhook {
+    pub webhook: String,
+    /// Required for a new webhook. Absent keeps the URL, the headers and the CA bundle.
+    pub url: Option<String>,
+    /// Extra request headers, by name.
+    #[serde(default)]
+    pub headers: BTreeMap<String, String>,
+    /// PEM certificates that verify the receiver. Empty uses the system's trust store.
+    #[serde(default)]
+    pub ca_bundle: String,
+    #[serde(flatten)]
+    pub settings: WebhookSettings,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
+pub struct Redeliver {
+    pub webhook: String,
+    /// Event ids, or their ends such as 128/2. Empty means all dead-lettered events.
+    #[serde(default)]
+    #[schemars(length(max = 1000), inner(pattern(EVENT.pattern)))]
+    pub events: Vec<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+pub struct Replay {
+    pub webhook: String,
+    /// The first revision to deliver. An earlier one sends events again, and a later one skips events.
+    pub from: u64,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
+pub struct Rotate {
+    pub webhook: String,
+    /// Stop signing with the old secret, instead of creating a new one.
+    #[serde(default)]
+    pub finish: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
+pub struct TestResult {
+    /// False in a dry run, which sends nothing.
+    pub delivered: bool,
+    /// The receiver's answer, or why there was none.
+    pub message: String,
+}
+
+fn find(context: &Context, name: &str) -> Result<admin::types::Webhook, Error> {
+    REPOSITORY.check(name)?;
+    let unknown = || Error::not_found(format!("there is no webhook `{name}`"), "list the webhooks to check the name");
+    admin::events::webhook(context.view(), name)?.ok_or_else(unknown)
+}
+
+fn describe(context: &Context, name: &str) -> Result<Webhook, Error> {
+    Ok(Webhook::new(find(context, name)?, context.etag(&Resource::Webhook(name.to_owned()))?))
+}
+
+pub async fn list(context: &Context, input: Listing) -> Result<Page<Webhook>, Error> {
+    context.require_role(Role::View)?;
+    let scan = move |context: &Context| {
+        input.page(context.view().webhooks()?, |(name, _)| name.clone()).try_map(|(name, _)| describe(context, &name))
+    };
+    context.blocking(scan).await
+}
+
+pub async fn get(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Webhook, Error> {
+    context.require_role(Role::View)?;
+    describe(context, &webhook)
+}
+
+/// Newest first. The state keeps so few attempts that they always fit on one page.
+pub async fn deliveries(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Page<Delivery>, Error> {
+    context.require_role(Role::View)?;
+    Ok(Page { items: find(context, &webhook)?.attempts.into_iter().rev().map(Delivery::from).collect(), next: None })
+}
+
+async fn begin(context: &Context, name: &str) -> Result<Write, Error> {
+    context.require_role(Role::Operate)?;
+    REPOSITORY.check(name)?;
+    context.begin(Some(Resource::Webhook(name.to_owned()))).await
+}
+
+/// Returns the revision, and the signing secret if there is a new one.
+async fn store(write: &Write, name: &str, action: Action) -> Result<(u64, Option<String>), Error> {
+    let request = ChangeWebhookRequest { name: name.to_owned(), change: Some(action) };
+    let stored = admin::events::change(write.services(), write.pinned_origin(), request).await;
+    let stored = stored.map_err(|error| write.refused(error))?;
+    Ok((stored.revision, Some(stored.secret).filter(|secret| !secret.is_empty())))
+}
+
+fn command(verb: &str, name: &str) -> CliCommand {
+    CliCommand::new("webhook").flag(verb).arg(name)
+}
+
+pub async fn put(context: &Context, input: PutWebhook) -> Result<Change<Secret>, Error> {
+    let PutWebhook { webhook, url, headers, ca_bundle, settings } = input;
+    let (write, url) = (begin(context, &webhook).await?, url.unwrap_or_default());
+    let before = write.view().webhook(&webhook)?.map(|_| describe(&write, &webhook)).transpose()?;
+    if url.is_empty() && (before.is_none() || !headers.is_empty() || !ca_bundle.is_empty()) {
+        return Err(Error::conflict("a new webhook, new headers and a new CA bundle need the URL", "set `url`"));
+    }
+    let headers: Vec<_> = headers.iter().map(|(name, value)| format!("{name}: {value}")).collect();
+    let command = settings
+        .to_options()
+        .append_to(command("add", &webhook).flag_if(!url.is_empty(), "\"$WEBHOOK_URL\""))
+        .flag_if(settings.skip_backfill, "--skip-backfill")
+        .flag_if(!headers.is_empty(), "--header @headers.txt")
+        .flag_if(!ca_bundle.is_empty(), "--ca-file ca.pem")
+        .flag_if(before.is_some(), "--replace");
+    let (settings, subject) = (settings.with_default_kinds(), format!("the webhook {webhook}"));
+    let all = |settings: &WebhookSettings| settings.to_options().with("skip-backfill", [settings.skip_backfill]);
+    let mut details = all(&settings).diff(before.map(|before| all(&before.settings)).as_ref());
+    let encrypted = write.services().events.compare_destination(&webhook, &url, &headers, &ca_bundle)?;
+    details.extend(encrypted.iter().map(|part| format!("{part}: changed")));
+    if details.is_empty() {
+        return Ok(write.kept(&subject, command).with_secret(None));
+    }
+    let add = AddWebhook { url, headers, authorities: ca_bundle, settings: Some(settings.into()), replace: true };
+    let (revision, secret) = store(&write, &webhook, Action::Add(add)).await?;
+    Ok(write.stored(revision, &subject, command)?.with_details(details).with_secret(secret))
+}
+
+/// Acts on an existing webhook. `verb` is the summary up to "the webhook".
+async fn act(context: &Context, name: &str, action: Action, verb: &str, command: CliCommand) -> Result<Change, Error> {
+    let (write, subject) = (begin(context, name).await?, format!("the webhook {name}"));
+    let before = find(&write, name)?;
+    let is_redundant = match &action {
+        Action::Pause(is_paused) => *is_paused == (before.state == "paused"),
+        Action::Redeliver(selection) => selection.events.is_empty() && before.parked.is_empty(),
+        _ => false,
+    };
+    if is_redundant {
+        return Ok(write.kept(&subject, command));
+    }
+    write.changed(store(&write, name, action).await?.0, format!("{verb} {subject}"), command)
+}
+
+pub async fn delete(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change, Error> {
+    act(context, &webhook, Action::Remove(true), "Delete", command("remove", &webhook)).await
+}
+
+pub async fn pause(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change, Error> {
+    act(context, &webhook, Action::Pause(true), "Pause", command("pause", &webhook)).await
+}
+
+pub async fn resume(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change, Error> {
+    act(context, &webhook, Action::Pause(false), "Resume", command("resume", &webhook)).await
+}
+
+pub async fn discard(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change, Error> {
+    let verb = "Clear the dead-lettered events and gaps of";
+    act(context, &webhook, Action::Discard(true), verb, command("discard", &webhook)).await
+}
+
+pub async fn replay(context: &Context, Replay { webhook, from }: Replay) -> Result<Change, Error> {
+    let verb = format!("Send the events since revision {from} to");
+    act(context, &webhook, Action::ReplayFrom(from), &verb, command("replay", &webhook).option("--from", from)).await
+}
+
+pub async fn redeliver(context: &Context, Redeliver { webhook, events }: Redeliver) -> Result<Change, Error> {
+    let verb = match events.as_slice() {
+        [] => "Redeliver all dead-lettered events to".to_owned(),
+        [event] => format!("Redeliver the event {event} to"),
+        events => format!("Redeliver {} events to", events.len()),
+    };
+    let command =
+        events.iter().flat_map(|id| id.parse::<Position>()).fold(command("redeliver", &webhook), CliCommand::arg);
+    act(context, &webhook, Action::Redeliver(RedeliverEvents { events }), &verb, command).await
+}
+
+pub async fn rotate(context: &Context, Rotate { webhook, finish }: Rotate) -> Result<Change<Secret>, Error> {
+    let write = begin(context, &webhook).await?;
+    find(&write, &webhook)?;
+    let (revision, secret) = store(&write, &webhook, Action::FinishRotation(finish)).await?;
+    let verb = if finish { "Retire the old signing secret of" } else { "Add a new signing secret to" };
+    let command = command("rotate-secret", &webhook).flag_if(finish, "--finish");
+    Ok(write.changed(revision, format!("{verb} the webhook {webhook}"), command)?.with_secret(secret))
+}
+
+/// A receiver that fails is a result of the test, not an error.
+pub async fn test(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change<TestResult>, Error> {
+    let write = begin(context, &webhook).await?;
+    let summary = format!("Send a test request to {}", find(&write, &webhook)?.receiver);
+    let change = write.unchanged(summary, command("ping", &webhook));
+    if write.is_dry_run() {
+        return Ok(change.with_result(TestResult::default()));
+    }
+    match admin::events::ping(write.services(), &webhook).await {
+        Ok(response) => Ok(change.with_result(TestResult { delivered: true, message: response.pinged })),
+        Err(error) if error.kind == ErrorKind::Aborted => {
+            Ok(change.with_result(TestResult { delivered: false, message: error.message }))
+        }
+        Err(error) => Err(write.refused(error)),
+    }
+}

@@ -1,0 +1,162 @@
+//! The JSON form of webhooks and their deliveries.
+
+use admin::types;
+use domain::event::{Format, Kind, Kinds};
+use domain::units::exact_duration;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::resources::events::kind_schema;
+use crate::settings::Settings;
+use crate::syntax::GLOB;
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct WebhookSettings {
+    #[schemars(extend("enum" = Vec::from_iter(Format::ALL.iter().map(|format| format.name()))))]
+    pub format: String,
+    /// The event kinds to send. Empty selects the usual kinds of the format.
+    #[schemars(extend("items" = kind_schema()))]
+    pub kinds: Vec<String>,
+    /// Only send events of the repositories under this prefix.
+    pub prefix: String,
+    /// Only send events of the tags that match these globs.
+    #[schemars(length(max = 16), inner(pattern(GLOB.pattern)))]
+    pub tags: Vec<String>,
+    /// Deliver from this region, and send `region-ready` only for it. With null, the leader delivers.
+    pub region: Option<String>,
+    #[schemars(range(min = 10, max = 30_000))]
+    pub timeout_ms: u64,
+    /// Consecutive failures after which the receiver is considered down.
+    #[schemars(range(min = 1))]
+    pub threshold: u32,
+    /// The first retry delay while the receiver is down.
+    #[schemars(range(min = 10, max = 3_600_000))]
+    pub backoff_ms: u64,
+    /// Skip `region-ready` for the tags that a joining region backfills.
+    pub skip_backfill: bool,
+}
+
+impl Default for WebhookSettings {
+    fn default() -> WebhookSettings {
+        let format = Format::CloudEvents.name().to_owned();
+        types::WebhookSettings { format, timeout_ms: 15_000, threshold: 10, backoff_ms: 1000, ..Default::default() }
+            .into()
+    }
+}
+
+impl From<types::WebhookSettings> for WebhookSettings {
+    fn from(settings: types::WebhookSettings) -> Self {
+        let types::WebhookSettings {
+            format,
+            kinds,
+            prefix,
+            tags,
+            region,
+            timeout_ms,
+            threshold,
+            backoff_ms,
+            skip_backfill,
+        } = settings;
+        let region = Some(region).filter(|name| !name.is_empty());
+        Self { format, kinds, prefix, tags, region, timeout_ms, threshold, backoff_ms, skip_backfill }
+    }
+}
+
+impl From<WebhookSettings> for types::WebhookSettings {
+    fn from(settings: WebhookSettings) -> Self {
+        let WebhookSettings { format, kinds, prefix, tags, region, timeout_ms, threshold, backoff_ms, skip_backfill } =
+            settings;
+        let region = region.unwrap_or_default();
+        Self { format, kinds, prefix, tags, region, timeout_ms, threshold, backoff_ms, skip_backfill }
+    }
+}
+
+impl WebhookSettings {
+    /// Fills in the kinds that `cluster-cli webhook add` selects by default.
+    pub(super) fn with_default_kinds(self) -> WebhookSettings {
+        let changes = Kinds::from_slice(&[Kind::ManifestPushed, Kind::TagMoved, Kind::ManifestDeleted]);
+        let kinds = match self.format.parse() {
+            _ if !self.kinds.is_empty() => return self,
+            Ok(Format::DockerV1 | Format::DockerV2) => changes.union(Kinds::from_slice(&[Kind::TagDeleted])),
+            Ok(Format::Acr) if self.region.is_some() => Kinds::from_slice(&[Kind::RegionReady, Kind::ManifestDeleted]),
+            Ok(Format::Acr) => changes,
+            _ => Kinds::DEFAULT,
+        };
+        WebhookSettings { kinds: kinds.iter().map(|kind| kind.name().to_owned()).collect(), ..self }
+    }
+
+    /// All settings except `skip_backfill`, whose option takes no value.
+    pub(super) fn to_options(&self) -> Settings {
+        Settings::default()
+            .with("format", [&self.format])
+            .with("kind", &self.kinds)
+            .with("prefix", Some(&self.prefix).filter(|prefix| !prefix.is_empty()))
+            .with("tag", &self.tags)
+            .with("region", &self.region)
+            .with("timeout", [exact_duration(self.timeout_ms)])
+            .with("threshold", [self.threshold])
+            .with("backoff", [exact_duration(self.backoff_ms)])
+    }
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct Webhook {
+    pub name: String,
+    /// The scheme, host and port of the URL. The rest may be a secret, and is never shown.
+    pub receiver: String,
+    #[serde(flatten)]
+    pub settings: WebhookSettings,
+    /// `active`, `failing` or `paused`.
+    pub state: String,
+    /// The region that last claimed delivery. Empty if none has.
+    pub owner: String,
+    /// Events that have not been processed yet, including those that the filters exclude.
+    pub behind: u64,
+    pub delivered: u64,
+    pub failed: u64,
+    /// How often events expired before they were delivered.
+    pub gaps: u64,
+    /// Events that the receiver kept refusing. They wait for redelivery.
+    pub dead_lettered: Vec<String>,
+    pub last_delivery: Option<Delivery>,
+    pub etag: Option<String>,
+}
+
+impl Webhook {
+    pub(super) fn new(mut webhook: types::Webhook, etag: Option<String>) -> Webhook {
+        Webhook {
+            name: webhook.name,
+            receiver: webhook.receiver,
+            settings: webhook.settings.unwrap_or_default().into(),
+            state: webhook.state,
+            owner: webhook.owner,
+            behind: webhook.behind,
+            delivered: webhook.delivered,
+            failed: webhook.failed,
+            gaps: webhook.gaps,
+            dead_lettered: webhook.parked,
+            last_delivery: webhook.attempts.pop().map(Delivery::from),
+            etag,
+        }
+    }
+}
+
+/// One attempt to deliver an event.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct Delivery {
+    /// The end of the event's id, such as 128/2.
+    pub event: String,
+    /// Unix time.
+    pub at_ms: u64,
+    pub took_ms: u32,
+    pub delivered: bool,
+    /// The receiver's status, or why there was none.
+    pub result: String,
+}
+
+impl From<types::WebhookAttempt> for Delivery {
+    fn from(types::WebhookAttempt { event, at_ms, took_ms, delivered, result }: types::WebhookAttempt) -> Delivery {
+        Delivery { event, at_ms, took_ms, delivered, result }
+    }
+}

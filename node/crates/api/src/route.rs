@@ -1,0 +1,124 @@
+//! One entry of the route table, from which both dispatch and the OpenAPI document are generated.
+
+use futures_util::future::BoxFuture;
+use http::Method;
+use schemars::generate::SchemaSettings;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::schema::{self, SCHEMA_HINT};
+
+pub(crate) const BASE_PATH: &str = "/api/v1";
+
+/// The input of an operation without parameters.
+#[derive(Clone, Copy, Debug, Default, Deserialize, JsonSchema)]
+pub struct NoInput {}
+
+/// The least that a caller needs. This is documentation: the resource function authorizes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Access {
+    /// Grants decide, and may include anonymous callers.
+    Anyone,
+    Account,
+    View,
+    Operate,
+}
+
+/// A resource function. `AsyncFn` cannot express that its future is `Send`.
+pub trait Handler<'a, I, O>: Fn(&'a Context, I) -> Self::Future + Copy + Send + Sync + 'static {
+    type Future: Future<Output = Result<O, Error>> + Send;
+}
+
+impl<'a, I, O, F, R> Handler<'a, I, O> for F
+where
+    F: Fn(&'a Context, I) -> R + Copy + Send + Sync + 'static,
+    R: Future<Output = Result<O, Error>> + Send,
+{
+    type Future = R;
+}
+
+type JsonHandler = Box<dyn Fn(Context, Value) -> BoxFuture<'static, Result<Value, Error>> + Send + Sync>;
+
+pub struct Route {
+    pub(crate) method: Method,
+    /// The complete path, with parameters in braces.
+    pub(crate) path: String,
+    pub(crate) id: &'static str,
+    pub(crate) summary: &'static str,
+    pub(crate) access: Access,
+    /// The schema of all parameters and body fields, without references.
+    pub(crate) input: Value,
+    pub(crate) output: fn(&mut SchemaGenerator) -> Schema,
+    /// Fields of the GET response that a PUT accepts and ignores.
+    pub(crate) read_only: Vec<String>,
+    pub(crate) handler: JsonHandler,
+}
+
+macro_rules! constructors {
+    ($($name:ident $method:ident),*) => {$(
+        pub fn $name<I, O, F>(path: &str, id: &'static str, summary: &'static str, handler: F) -> Route
+        where
+            I: DeserializeOwned + JsonSchema + Send + 'static,
+            O: Serialize + JsonSchema + 'static,
+            F: for<'a> Handler<'a, I, O>,
+        {
+            Route {
+                method: Method::$method,
+                path: format!("{BASE_PATH}{path}"),
+                id,
+                summary,
+                access: Access::Anyone,
+                input: input_schema(path, I::json_schema),
+                output: SchemaGenerator::subschema_for::<O>,
+                read_only: Vec::new(),
+                handler: Box::new(move |context, input| Box::pin(async move {
+                    let input = serde_json::from_value(input).map_err(|error| Error::invalid(error, SCHEMA_HINT))?;
+                    serde_json::to_value(handler(&context, input).await?).map_err(Error::internal)
+                })),
+            }
+        }
+    )*};
+}
+
+impl Route {
+    constructors!(get GET, put PUT, post POST, delete DELETE);
+
+    pub fn needs(self, access: Access) -> Route {
+        Route { access, ..self }
+    }
+
+    /// For a route that another protocol defines. Its path is absolute, and it ignores unknown parameters.
+    pub fn unversioned(self) -> Route {
+        Route { path: self.path.trim_start_matches(BASE_PATH).to_owned(), ..self }
+    }
+
+    pub(crate) fn is_versioned(&self) -> bool {
+        self.path.starts_with(BASE_PATH)
+    }
+
+    pub(crate) fn has_body(&self) -> bool {
+        self.method == Method::PUT || self.method == Method::POST
+    }
+
+    pub(crate) fn is_in_path(&self, field: &str) -> bool {
+        self.path.contains(&format!("{{{field}}}"))
+    }
+
+    pub(crate) fn output_fields(&self) -> Vec<String> {
+        let output = (self.output)(&mut inlining(SchemaSettings::draft2020_12().for_serialize()));
+        schema::properties(output.as_value()).map(|(name, _)| name.clone()).collect()
+    }
+}
+
+fn inlining(settings: SchemaSettings) -> SchemaGenerator {
+    settings.with(|settings| settings.inline_subschemas = true).into_generator()
+}
+
+fn input_schema(path: &str, derive: fn(&mut SchemaGenerator) -> Schema) -> Value {
+    schema::complete_input(derive(&mut inlining(SchemaSettings::draft2020_12())), path)
+}

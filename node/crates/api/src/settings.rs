@@ -1,0 +1,36 @@
+//! Settings as `cluster-cli` spells them. A PUT derives from them whether anything changes, the diff and the command.
+
+use itertools::Itertools as _;
+
+use crate::cli_command::CliCommand;
+
+/// Option names, each with its values. An option that is not set has none.
+#[derive(Debug, Default)]
+pub(crate) struct Settings(Vec<(&'static str, Vec<String>)>);
+
+impl Settings {
+    /// The order of the values does not count.
+    pub(crate) fn with(mut self, name: &'static str, values: impl IntoIterator<Item: ToString>) -> Settings {
+        self.0.push((name, values.into_iter().map(|value| value.to_string()).sorted().dedup().collect()));
+        self
+    }
+
+    fn values(&self, name: &str) -> &[String] {
+        self.0.iter().find(|(known, _)| *known == name).map_or(&[], |(_, values)| values)
+    }
+
+    /// One line for each setting that differs from `before`, which is `None` for a new resource.
+    pub(crate) fn diff(&self, before: Option<&Settings>) -> Vec<String> {
+        let text = |values: &[String]| Some(values.join(", ")).filter(|text| !text.is_empty());
+        let line = |(name, values): &(&str, Vec<String>)| {
+            let Some(before) = before else { return Some(format!("{name}: {}", text(values)?)) };
+            let [old, new] = [before.values(name), values].map(|values| text(values).unwrap_or("not set".to_owned()));
+            (before.values(name) != values).then(|| format!("{name}: {old} -> {new}"))
+        };
+        self.0.iter().filter_map(line).collect()
+    }
+
+    pub(crate) fn append_to(&self, command: CliCommand) -> CliCommand {
+        self.0.iter().fold(command, |command, (name, values)| command.options(&format!("--{name}"), values))
+    }
+}

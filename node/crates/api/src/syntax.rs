@@ -1,0 +1,122 @@
+//! The syntax of names. Each has a pattern for the OpenAPI document, and a parser that accepts the same texts.
+
+use domain::event::Position;
+use domain::role::{is_operator_name, is_user_robot_name};
+use domain::{Digest, RegionName, RepositoryName, Tag};
+
+use crate::error::Error;
+
+/// Stands for the empty prefix in a path, where a segment cannot be empty.
+pub(crate) const ROOT_PREFIX: &str = "_";
+
+pub(crate) fn describe_prefix(prefix: &str) -> &str {
+    if prefix.is_empty() { "all repositories" } else { prefix }
+}
+
+pub(crate) struct Syntax {
+    pub(crate) pattern: &'static str,
+    /// Completes the sentence "The value must be …".
+    pub(crate) expected: &'static str,
+    pub(crate) is_valid: fn(&str) -> bool,
+}
+
+impl Syntax {
+    pub(crate) fn check(&self, text: &str) -> Result<(), Error> {
+        let invalid = || Error::invalid(format!("`{text:.100}` is invalid"), &format!("use {}", self.expected));
+        (self.is_valid)(text).then_some(()).ok_or_else(invalid)
+    }
+}
+
+pub(crate) const ALL: [Syntax; 14] = [
+    WINDOW,
+    REPOSITORY,
+    PREFIX,
+    PATH_PREFIX,
+    TAG,
+    DIGEST,
+    REFERENCE,
+    REGION,
+    NAME,
+    ACCOUNT,
+    GRANTEE,
+    GLOB,
+    POLICY_GLOB,
+    EVENT,
+];
+
+pub(crate) const REPOSITORY: Syntax = Syntax {
+    pattern: "^[a-z0-9]+(([._/]|__|-+)[a-z0-9]+)*$",
+    expected: "a lowercase name such as team/api",
+    is_valid: |text| RepositoryName::parse(text).is_ok(),
+};
+pub(crate) const PREFIX: Syntax = Syntax {
+    pattern: "^([a-z0-9]+(([._/]|__|-+)[a-z0-9]+)*)?$",
+    expected: "complete lowercase path components such as team/api, or nothing for all repositories",
+    is_valid: |text| text.is_empty() || (REPOSITORY.is_valid)(text),
+};
+pub(crate) const PATH_PREFIX: Syntax = Syntax {
+    pattern: "^(_|[a-z0-9]+(([._/]|__|-+)[a-z0-9]+)*)$",
+    expected: "complete lowercase path components such as team/api, or _ for all repositories",
+    is_valid: |text| text == ROOT_PREFIX || (REPOSITORY.is_valid)(text),
+};
+pub(crate) const TAG: Syntax = Syntax {
+    pattern: "^[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}$",
+    expected: "a tag such as v1.2",
+    is_valid: |text| Tag::parse(text).is_ok(),
+};
+pub(crate) const DIGEST: Syntax = Syntax {
+    pattern: "^(sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128})$",
+    expected: "a complete sha256 or sha512 digest",
+    is_valid: |text| Digest::parse(text).is_ok(),
+};
+pub(crate) const REFERENCE: Syntax = Syntax {
+    pattern: "^([A-Za-z0-9_][A-Za-z0-9_.-]{0,127}|sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128})$",
+    expected: "a tag or a complete digest",
+    is_valid: |text| (TAG.is_valid)(text) || (DIGEST.is_valid)(text),
+};
+pub(crate) const REGION: Syntax = Syntax {
+    pattern: "^[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?$",
+    expected: "a region name such as eu-west",
+    is_valid: |text| RegionName::parse(text).is_ok(),
+};
+/// A user or a group.
+pub(crate) const NAME: Syntax = Syntax {
+    pattern: "^[A-Za-z0-9][A-Za-z0-9._@-]{0,63}$",
+    expected: "up to 64 letters, digits and . _ - @, starting with a letter or digit",
+    is_valid: is_operator_name,
+};
+/// A user or a robot.
+pub(crate) const ACCOUNT: Syntax = Syntax {
+    pattern: "^[A-Za-z0-9][A-Za-z0-9._@-]{0,63}([+][A-Za-z0-9][A-Za-z0-9._@-]{0,63})?$",
+    expected: "NAME or USER+NAME, each of up to 64 letters, digits and . _ - @",
+    is_valid: |text| is_operator_name(text) || is_user_robot_name(text),
+};
+pub(crate) const GRANTEE: Syntax = Syntax {
+    pattern: "^([*]|(@|[A-Za-z0-9][A-Za-z0-9._@-]{0,63}[+])?[A-Za-z0-9][A-Za-z0-9._@-]{0,63})$",
+    expected: "a user or robot name, @GROUP, or * for all clients",
+    is_valid: |text| state::access::is_grantee(text) || is_user_robot_name(text),
+};
+pub(crate) const GLOB: Syntax = Syntax {
+    pattern: "^[A-Za-z0-9_.*?-]{1,128}$",
+    expected: "a glob such as v* or 1.?",
+    is_valid: |text| Tag::parse(&text.replace(['*', '?', '.', '-'], "_")).is_ok(),
+};
+pub(crate) const POLICY_GLOB: Syntax = Syntax {
+    pattern: "^!?[A-Za-z0-9_.*?-]{1,128}$",
+    expected: "a glob such as v*, or an exclusion such as !latest",
+    is_valid: |text| (GLOB.is_valid)(text.strip_prefix('!').unwrap_or(text)),
+};
+pub(crate) const WINDOW: Syntax = Syntax {
+    pattern: "^[1-9][0-9]{0,5}(ms|s|m|min|h|d|w|y)$",
+    expected: "a whole number with a unit, such as 90d or 12h",
+    is_valid: |text| {
+        let (number, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+        let is_number = (1..=6).contains(&number.len()) && !number.starts_with('0');
+        is_number && ["ms", "s", "m", "min", "h", "d", "w", "y"].contains(&unit)
+    },
+};
+pub(crate) const EVENT: Syntax = Syntax {
+    pattern: "^([0-9a-f-]+/)?[0-9]{1,18}/[0-9]{1,9}$",
+    expected: "an event id, or its end such as 128/2",
+    is_valid: |text| text.parse::<Position>().is_ok(),
+};

@@ -1,0 +1,180 @@
+//! A cluster with two tenants, and a client of `/api/v1`.
+
+use http::Method;
+use serde_json::{Value, json};
+use tests::client::{HttpRequest, HttpResponse, Payload};
+use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::image::Image;
+use tests::operator::Operator;
+use tests::receiver::Receiver;
+use tests::registry::Registry;
+use tests::wait;
+
+use crate::access_control::{PASSWORD, basic};
+
+/// `line` is a method and a path below `/api/v1`. A null body is not sent.
+pub(crate) fn request(line: &str, body: &Value) -> HttpRequest {
+    let (method, path) = line.split_once(' ').expect("a method and a path");
+    let base = if path.starts_with("/v1/") || path.starts_with("/api/") { "" } else { "/api/v1" };
+    let request = HttpRequest::new(method.parse().expect("a method"), format!("{base}{path}"));
+    if body.is_null() {
+        return request;
+    }
+    request.header("content-type", "application/json").payload(Payload::Literal(body.to_string().into()))
+}
+
+pub(crate) fn json_of(response: &HttpResponse) -> Value {
+    serde_json::from_slice(&response.body).unwrap_or_else(|_| panic!("not JSON: {}", response.text()))
+}
+
+pub(crate) struct Api(pub(crate) Registry);
+
+impl Api {
+    pub(crate) async fn send(&self, request: HttpRequest) -> HttpResponse {
+        self.0.send(request).await.expect("a response")
+    }
+
+    pub(crate) async fn expect(&self, status: u16, request: HttpRequest) -> Value {
+        let response = self.send(request.clone()).await;
+        assert_eq!(response.status, status, "{} {}: {}", request.method, request.path, response.text());
+        json_of(&response)
+    }
+
+    pub(crate) async fn call(&self, status: u16, line: &str, body: Value) -> Value {
+        self.expect(status, request(line, &body)).await
+    }
+
+    pub(crate) async fn get(&self, path: &str) -> Value {
+        self.call(200, &format!("GET {path}"), Value::Null).await
+    }
+
+    pub(crate) async fn create(&self, path: &str, body: Value) -> Value {
+        self.call(201, &format!("PUT {path}"), body).await
+    }
+}
+
+pub(crate) struct Fixture {
+    pub(crate) cluster: Cluster,
+    pub(crate) cli: Operator,
+    pub(crate) receiver: Receiver,
+    /// Has the role `operate`, and may push everywhere.
+    pub(crate) operator: Api,
+}
+
+impl Fixture {
+    pub(crate) async fn start(regions: usize) -> Fixture {
+        let (cluster, cli, receiver) =
+            crate::webhooks::start(regions, Options { login: true, ..Options::default() }).await;
+        cli.run("role set tests operate").await;
+        Fixture { operator: Api(cluster.at(0)), cluster, cli, receiver }
+    }
+
+    pub(crate) fn anonymous(&self) -> Api {
+        Api(Registry::at(self.cluster.regions[0].http.to_string()))
+    }
+
+    pub(crate) fn login(&self, name: &str, secret: &str) -> Api {
+        Api(self.anonymous().0.with_authorization(basic(name, secret)))
+    }
+
+    pub(crate) async fn add_robot(&self, name: &str) -> Api {
+        let created = self.operator.create(&format!("/robots/{name}"), json!({})).await;
+        self.login(name, created["result"]["secret"].as_str().expect("a secret"))
+    }
+
+    /// Creates one resource of every kind, named after `team`. All tenants push the same images. Returns the admin of
+    /// the prefix, and the revision at which the tag `old` went to the trash.
+    pub(crate) async fn add_tenant(&self, team: &str) -> (Api, u64) {
+        for (path, body) in [
+            ("/users/TEAM-dev", json!({ "password": PASSWORD, "groups": [team] })),
+            ("/robots/TEAM-dev+ci", json!({})),
+            ("/grants/TEAM/@TEAM", json!({ "permissions": ["admin"] })),
+            ("/policies/TEAM", json!({ "trash_ms": 3_600_000, "quota": { "tags": 100 } })),
+            ("/webhooks/TEAM", json!({ "url": format!("{}/{team}", self.receiver.url), "prefix": team })),
+        ] {
+            self.operator.create(&path.replace("TEAM", team), body).await;
+        }
+        for (seed, tag) in [(1, "v1"), (2, "v1"), (3, "old")] {
+            self.operator.0.push_image(&format!("{team}/api"), tag, &Image::new(seed, &[100])).await.expect("a push");
+        }
+        let deleted =
+            self.operator.call(200, &format!("DELETE /repositories/{team}/api/images/old"), Value::Null).await;
+        (self.login(&format!("{team}-dev"), PASSWORD), deleted["revision"].as_u64().expect("a revision"))
+    }
+
+    pub(crate) async fn await_delivered(&self) {
+        wait::until("the webhooks to catch up", WAIT_TIMEOUT, || self.cli.check_delivered()).await;
+    }
+
+    /// A valid request for every operation of the OpenAPI document, aimed at the resources of `team`.
+    pub(crate) async fn operations(&self, team: &str, deletion: u64) -> Vec<Operation> {
+        let values = [
+            ("{repository}", "TEAM%2Fapi"),
+            ("{prefix}", "TEAM"),
+            ("{user}", "TEAM-dev"),
+            ("{robot}", "TEAM-dev+ci"),
+            ("{group}", "TEAM"),
+            ("{grantee}", "@TEAM"),
+            ("{webhook}", "TEAM"),
+            ("{tag}", "v1"),
+            ("{reference}", "v1"),
+            ("{region}", "paris"),
+            ("{revision}", &deletion.to_string()),
+            ("/search", "/search?q=api"),
+            ("TEAM", team),
+        ];
+        let (document, mut operations) = (self.anonymous().get("/openapi.json").await, Vec::new());
+        for (template, methods) in document["paths"].as_object().expect("paths") {
+            let path = values.iter().fold(template.clone(), |path, (name, value)| path.replace(name, value));
+            for (method, operation) in methods.as_object().expect("operations") {
+                let [id, access] =
+                    ["operationId", "x-longshore-access"].map(|key| operation[key].as_str().expect(key).to_owned());
+                let body = operation.get("requestBody").map_or(Value::Null, |_| body_of(&id));
+                operations.push(Operation {
+                    id,
+                    access,
+                    request: request(&format!("{} {path}", method.to_uppercase()), &body),
+                });
+            }
+        }
+        operations
+    }
+}
+
+fn body_of(operation: &str) -> Value {
+    match operation {
+        "putUser" => json!({ "groups": [] }),
+        "putGroup" => json!({ "members": ["tests"] }),
+        "putGrant" => json!({ "permissions": ["pull"] }),
+        "replayEvents" => json!({ "from": 1 }),
+        "setCordon" => json!({ "cordoned": true }),
+        "setPause" => json!({ "paused": true }),
+        _ => json!({}),
+    }
+}
+
+pub(crate) struct Operation {
+    pub(crate) id: String,
+    /// What the document says that a caller needs.
+    pub(crate) access: String,
+    pub(crate) request: HttpRequest,
+}
+
+impl Operation {
+    pub(crate) fn dry_run(&self) -> HttpRequest {
+        let query = if self.request.method == Method::GET { "" } else { "?dry_run=true" };
+        HttpRequest { path: format!("{}{query}", self.request.path), ..self.request.clone() }
+    }
+}
+
+/// Removes the named fields at any depth.
+pub(crate) fn without(value: Value, names: &[&str]) -> Value {
+    match value {
+        Value::Array(items) => items.into_iter().map(|item| without(item, names)).collect(),
+        Value::Object(fields) => {
+            let kept = fields.into_iter().filter(|(name, _)| !names.contains(&name.as_str()));
+            kept.map(|(name, field)| (name, without(field, names))).collect()
+        }
+        other => other,
+    }
+}
