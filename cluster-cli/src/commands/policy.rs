@@ -2,7 +2,7 @@
 
 pub(crate) mod args;
 mod overrides;
-mod placement;
+pub(crate) mod placement;
 pub(crate) mod rpc;
 
 use itertools::Itertools as _;
@@ -43,6 +43,8 @@ async fn set(options: PolicySet) -> Result<(), Failure> {
         placement,
         quota: options.quota,
         retention: options.retention,
+        trash_ms: options.trash,
+        inherit: options.inherit,
     };
     let summary = describe_change(&change);
     if dry_run {
@@ -101,7 +103,7 @@ async fn explain(PolicyExplain { repository, endpoints, output }: PolicyExplain)
 }
 
 fn describe_change(change: &PolicyChange) -> String {
-    let PolicyChange { durability, sparse, immutable_tags, gc_grace_ms, placement, quota, retention } = change;
+    let PolicyChange { durability, sparse, immutable_tags, gc_grace_ms, placement, quota, retention, .. } = change;
     let durability = durability.map(|durability| format!("durability {durability}"));
     let sparse = sparse.map(|sparse| format!("sparse manifests {}", if sparse { "accepted" } else { "refused" }));
     let immutable = immutable_tags.as_ref().map(|globs| match globs.as_slice() {
@@ -115,7 +117,25 @@ fn describe_change(change: &PolicyChange) -> String {
     });
     let quota = quota.as_ref().map(describe_quota);
     let retention = retention.as_ref().map(describe_retention);
-    [durability, sparse, immutable, grace, placement, quota, retention].into_iter().flatten().join(", ")
+    let trash = change.trash_ms.map(describe_trash);
+    let inherit = (!change.inherit.is_empty()).then(|| format!("inherited {}", change.inherit.join(" and ")));
+    [durability, sparse, immutable, grace, placement, quota, retention, trash, inherit].into_iter().flatten().join(", ")
+}
+
+fn describe_trash(period_ms: u64) -> String {
+    if period_ms == 0 {
+        "trash off".to_owned()
+    } else {
+        format!("keep deleted images for {}", units::duration_ms(period_ms))
+    }
+}
+
+/// Renders trash periods. Returns an empty string if there are none.
+fn trash_table(policies: &[Policy], colour: bool) -> String {
+    let periods = policies.iter().filter_map(|policy| policy.trash_prefix.as_ref().zip(policy.trash_ms)).unique();
+    let rows: Vec<_> =
+        periods.map(|(prefix, ms)| vec![describe_prefix(prefix).into(), describe_trash(ms).into()]).collect();
+    if rows.is_empty() { String::new() } else { format!("\n{}", table::render(&["TRASH", ""], rows, colour)) }
 }
 
 fn describe_quota(quota: &Quota) -> String {
@@ -148,7 +168,7 @@ fn quotas_table(policies: &[Policy], colour: bool) -> String {
         None => Cell::number(used),
         Some(allowed) => Cell::number(format!("{used} of {allowed}")),
     };
-    let row = |QuotaStatus { prefix, allowed, used, counting }: &QuotaStatus| {
+    let row = |QuotaStatus { prefix, allowed, used, counting, trash_bytes }: &QuotaStatus| {
         let name = describe_prefix(prefix);
         vec![
             if *counting { format!("{name} (being counted)") } else { name }.into(),
@@ -156,13 +176,14 @@ fn quotas_table(policies: &[Policy], colour: bool) -> String {
             usage_cell(units::thousands(used.manifests), allowed.manifests.map(units::thousands)),
             usage_cell(units::thousands(used.tags), allowed.tags.map(units::thousands)),
             usage_cell(units::thousands(used.repositories), allowed.repositories.map(units::thousands)),
+            Cell::number(units::bytes(*trash_bytes)),
         ]
     };
     let rows: Vec<_> = policies.iter().flat_map(|policy| &policy.quotas).map(row).collect();
     if rows.is_empty() {
         return String::new();
     }
-    format!("\n{}", table::render(&["QUOTAS", "SIZE", "MANIFESTS", "TAGS", "REPOSITORIES"], rows, colour))
+    format!("\n{}", table::render(&["QUOTAS", "SIZE", "MANIFESTS", "TAGS", "REPOSITORIES", "IN TRASH"], rows, colour))
 }
 
 /// Renders retention rules. Returns an empty string if there are none.
@@ -183,6 +204,7 @@ async fn show(PolicyShow { repository, endpoints, output }: PolicyShow) -> Resul
     let colour = output::should_use_colour();
     out!("{}", policies_table(&policies, colour));
     out!("{}{}", quotas_table(&policies, colour), retentions_table(&policies, colour));
+    out!("{}", trash_table(&policies, colour));
     if let Some(prefix) = moving_prefix {
         outln!("  a placement change for {} is in progress", describe_prefix(&prefix));
     }
@@ -230,6 +252,7 @@ mod tests {
             placement: Some(vec!["paris".to_owned(), "oslo".to_owned()]),
             quota: Some(Quota { bytes: Some(100_000_000_000), manifests: None, tags: Some(1), repositories: None }),
             retention: Some(Retention { last: Some(10), untagged_ms: Some(604_800_000), ..Retention::default() }),
+            ..PolicyChange::default()
         };
         let expected = "durability all, sparse manifests refused, immutable tags v*, GC grace period 24 h, \
              stored in paris, oslo, at most 100 GB, 1 tag, keep tags: the newest 10; keep untagged manifests for 7 d";
@@ -249,6 +272,8 @@ mod tests {
             placement: if prefix.is_empty() { vec![] } else { vec!["oslo".to_owned()] },
             quotas: vec![],
             retention: None,
+            trash_ms: None,
+            trash_prefix: None,
             retention_prefix: None,
         };
         let expected = "
@@ -266,7 +291,7 @@ mod tests {
         let used = Usage { bytes: 2_000, manifests: 3, tags: 1, repositories: 1 };
         let quota = |prefix: &str, bytes, counting| {
             let allowed = Quota { bytes, tags: Some(9), ..Quota::default() };
-            QuotaStatus { prefix: prefix.to_owned(), allowed, used, counting }
+            QuotaStatus { prefix: prefix.to_owned(), allowed, used, counting, trash_bytes: 5_000 }
         };
         let policy = Policy {
             prefix: "team/app".to_owned(),
@@ -277,12 +302,14 @@ mod tests {
             placement: vec![],
             quotas: vec![quota("team", Some(1_000_000), false), quota("", None, true)],
             retention: Some(Retention { last: Some(2), ..Retention::default() }),
+            trash_ms: None,
+            trash_prefix: None,
             retention_prefix: Some(String::new()),
         };
         let expected = "
-  QUOTAS                                          SIZE  MANIFESTS    TAGS  REPOSITORIES
-  team/…                            2.00 kB of 1.00 MB          3  1 of 9             1
-  all repositories (being counted)             2.00 kB          3  1 of 9             1
+  QUOTAS                                          SIZE  MANIFESTS    TAGS  REPOSITORIES  IN TRASH
+  team/…                            2.00 kB of 1.00 MB          3  1 of 9             1   5.00 kB
+  all repositories (being counted)             2.00 kB          3  1 of 9             1   5.00 kB
 ";
         assert_eq!(quotas_table(std::slice::from_ref(&policy), false), expected);
         assert!(retentions_table(&[policy], false).contains("all repositories  keep tags: the newest 2"));

@@ -180,6 +180,8 @@ impl TestCluster {
             quota: None,
             retention: None,
             remove: false,
+            trash_ms: None,
+            inherit: Default::default(),
         });
         self.nodes[0].metadata.propose(Origin::new("test"), command).await.unwrap();
     }
@@ -292,11 +294,12 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
             .await
             .unwrap();
     });
+    let authorizer = auth::Authorizer::new(&registry, oidc_verifier(&tasks), settings.stale_permissions_max);
     let limits = node::http::Limits::new(settings);
     let routes = node::http::routes(
         registry,
         events::Feed::new(metadata.reads.clone()),
-        oidc_verifier(&tasks),
+        authorizer.into(),
         limits.clone(),
         tasks.clone(),
     );

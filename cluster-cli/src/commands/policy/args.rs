@@ -55,6 +55,7 @@ Examples:
   cluster-cli policy set eu --placement paris,oslo --dry-run      preview replicas to add and delete
   cluster-cli policy set eu --placement everywhere
   cluster-cli policy set \"\" --gc-grace 24h
+  cluster-cli policy set team --trash 7d
   cluster-cli policy set team --quota 100GB,tags=10000
   cluster-cli policy set ci --retention last=20,pushed=30d,matching='v*',untagged=7d --dry-run      preview deletions
 
@@ -91,6 +92,14 @@ pub(crate) struct PolicySet {
     /// period), matching=GLOB. untagged=7d deletes unreferenced manifests after that period. `none` keeps everything
     #[arg(long, group = "settings", value_name = "RULE,…", value_parser = retention)]
     pub(crate) retention: Option<Retention>,
+    /// Keep deleted images, tags and repositories restorable for this long (1s to 365d), or `off`. Applies to later
+    /// deletions
+    #[arg(long, group = "settings", value_name = "DURATION", value_parser = trash_period)]
+    pub(crate) trash: Option<u64>,
+    /// Take these settings from the parent prefix again
+    #[arg(long, group = "settings", value_name = "SETTING,…", value_delimiter = ',')]
+    #[arg(value_parser = ["placement", "retention", "trash"])]
+    pub(crate) inherit: Vec<String>,
     /// Also update longer prefixes that have their own policy
     #[arg(long)]
     pub(crate) recursive: bool,
@@ -106,8 +115,8 @@ pub(crate) struct PolicySet {
 Examples:
   cluster-cli policy remove team/app
 
-This also removes the prefix's quota, retention rules and placement. The parent prefix's settings then apply, including
-its retention rules.")]
+This also removes the prefix's quota, retention rules, trash period and placement. The parent prefix's settings then
+apply, including its retention rules.")]
 pub(crate) struct PolicyRemove {
     /// Repository prefix, as shown by `policy show`
     #[arg(value_name = "PREFIX")]
@@ -136,8 +145,17 @@ pub(crate) struct PolicyShow {
     pub(crate) output: Output,
 }
 
+/// Parses a duration, or `off` as 0.
+fn trash_period(text: &str) -> Result<u64, String> {
+    if ["off", "none", "0"].iter().any(|word| word.eq_ignore_ascii_case(text)) {
+        return Ok(0);
+    }
+    let period_ms = Some(duration_ms(text)?).filter(|period_ms| (1_000..=365 * 86_400_000).contains(period_ms));
+    period_ms.ok_or_else(|| "expected a duration between 1s and 365d, or off".to_owned())
+}
+
 /// Parses `100GB,manifests=1000,tags=5000` or `none`.
-fn quota(text: &str) -> Result<Quota, String> {
+pub(crate) fn quota(text: &str) -> Result<Quota, String> {
     let mut quota = Quota::default();
     if text.eq_ignore_ascii_case("none") {
         return Ok(quota);

@@ -23,12 +23,15 @@ fn find_overrides(policies: &[Policy], prefix: &str, change: &PolicyChange) -> V
         let ancestors = policies.iter().filter(|other| is_below(&other.prefix, &policy.prefix));
         let parent = ancestors.max_by_key(|other| other.prefix.len());
         let has_own_placement = parent.is_none_or(|parent| parent.placement != policy.placement);
+        let has_own_trash = policy.trash_prefix.as_ref() == Some(&policy.prefix);
         let overridden = PolicyChange {
             durability: change.durability.filter(|new| new.to_string() != policy.durability),
             sparse: change.sparse.filter(|new| *new != policy.sparse),
             immutable_tags: change.immutable_tags.clone().filter(|new| set(new) != set(&policy.immutable_tags)),
             placement: change.placement.clone().filter(|new| has_own_placement && set(new) != set(&policy.placement)),
             retention: change.retention.clone().filter(|new| policy.retention.as_ref().is_some_and(|own| own != new)),
+            trash_ms: change.trash_ms.filter(|new| has_own_trash && policy.trash_ms != Some(*new)),
+            inherit: Vec::new(),
             // These settings apply to everything under the prefix and cannot be overridden.
             gc_grace_ms: None,
             quota: None,

@@ -2,7 +2,7 @@
 
 use domain::{Durability, RepositoryName};
 use proto::admin::{
-    Globs, Places, Policy as WirePolicy, Quota as WireQuota, QuotaInForce as WireQuotaStatus,
+    Globs, ListTrashRequest, Places, Policy as WirePolicy, Quota as WireQuota, QuotaInForce as WireQuotaStatus,
     Retention as WireRetention, SetPolicyRequest, ShowPoliciesRequest, ShowPoliciesResponse, Usage as WireUsage,
 };
 use serde::Serialize;
@@ -31,6 +31,11 @@ pub(crate) struct Policy {
     /// The prefix that defines the retention rules.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) retention_prefix: Option<String>,
+    /// The effective trash period, where 0 means off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) trash_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) trash_prefix: Option<String>,
 }
 
 /// A quota and its current usage.
@@ -41,6 +46,8 @@ pub(crate) struct QuotaStatus {
     pub(crate) used: Usage,
     /// True while content that predates the quota is still being counted.
     pub(crate) counting: bool,
+    /// Size of the trash, which does not count against the quota.
+    pub(crate) trash_bytes: u64,
 }
 
 /// A partial policy update. `None` leaves a setting unchanged.
@@ -53,6 +60,8 @@ pub(crate) struct PolicyChange {
     /// Region names. Empty means all regions.
     pub(crate) placement: Option<Vec<String>>,
     pub(crate) quota: Option<Quota>,
+    pub(crate) trash_ms: Option<u64>,
+    pub(crate) inherit: Vec<String>,
     pub(crate) retention: Option<Retention>,
 }
 
@@ -79,21 +88,23 @@ fn policy_from_wire(policy: WirePolicy) -> Policy {
         placement: policy.regions,
         quotas: policy.quotas.into_iter().map(quota_from_wire).collect(),
         retention_prefix: retention.is_some().then_some(policy.retention_prefix),
+        trash_ms: policy.trash_ms,
+        trash_prefix: policy.trash_ms.map(|_| policy.trash_prefix),
         retention,
     }
 }
 
 fn quota_from_wire(quota: WireQuotaStatus) -> QuotaStatus {
-    let WireQuotaStatus { prefix, allowed, used, counting } = quota;
+    let WireQuotaStatus { prefix, allowed, used, counting, trash_bytes } = quota;
     let WireQuota { bytes, manifests, tags, repositories } = allowed.unwrap_or_default();
     let allowed = Quota { bytes, manifests, tags, repositories };
     let WireUsage { bytes, manifests, tags, repositories } = used.unwrap_or_default();
-    QuotaStatus { prefix, allowed, used: Usage { bytes, manifests, tags, repositories }, counting }
+    QuotaStatus { prefix, allowed, used: Usage { bytes, manifests, tags, repositories }, counting, trash_bytes }
 }
 
 /// Applies a partial policy update and returns the revision.
 pub(crate) async fn set_policy(endpoints: &Endpoints, prefix: &str, change: PolicyChange) -> Result<u64, Failure> {
-    let PolicyChange { durability, sparse, immutable_tags, gc_grace_ms, placement, quota, retention } = change;
+    let PolicyChange { durability, sparse, immutable_tags, gc_grace_ms, placement, quota, retention, .. } = change;
     let request = SetPolicyRequest {
         prefix: prefix.to_owned(),
         durability: durability.map(|durability| durability.to_string()),
@@ -109,8 +120,17 @@ pub(crate) async fn set_policy(endpoints: &Endpoints, prefix: &str, change: Poli
         }),
         retention: retention.map(retention_to_wire),
         remove: false,
+        trash_ms: change.trash_ms,
+        inherit: change.inherit,
     };
-    Ok(endpoints.call(WRITE, &request, Client::set_policy).await?.revision)
+    let send = async |client: &mut Client, request: SetPolicyRequest| {
+        if request.trash_ms.is_some() || !request.inherit.is_empty() {
+            // An older node would ignore these fields and report success, but it rejects this call.
+            client.list_trash(ListTrashRequest { limit: 1, ..Default::default() }).await?;
+        }
+        client.set_policy(request).await
+    };
+    Ok(endpoints.call(WRITE, &request, send).await?.revision)
 }
 
 pub(crate) struct PolicyList {

@@ -7,7 +7,7 @@ use consensus::{Origin, ProposeError, ReadConsistency};
 use domain::{Digest, Durability, RegionId, RepositoryName};
 use runtime::clock::{self, Instant};
 use serde::{Deserialize, Serialize};
-use state::command::{Command, SetPolicy};
+use state::command::{Command, Inherit, SetPolicy};
 use state::outcome::{InvalidCommand, Refusal};
 use state::rows::{Placement, Region, RetentionRow};
 use state::view::{Error as StateError, View};
@@ -50,10 +50,37 @@ fn region_names(regions: &[Region], placement: &Placement) -> Vec<String> {
     assigned.iter().map(name).collect()
 }
 
+fn check_trash_period(period_ms: Option<u64>) -> Result<Option<u64>, Error> {
+    if period_ms.is_some_and(|period_ms| period_ms > 0 && !(1_000..=365 * 86_400_000).contains(&period_ms)) {
+        return Err(Error::invalid(
+            "the trash period must be between 1s and 365d",
+            "use a period such as 7d, or `off`",
+        ));
+    }
+    Ok(period_ms)
+}
+
+fn parse_inherit(request: &SetPolicyRequest) -> Result<Inherit, Error> {
+    let mut inherit = Inherit::default();
+    for name in &request.inherit {
+        match name.as_str() {
+            "placement" if request.placement.is_none() => inherit.placement = true,
+            "retention" if request.retention.is_none() => inherit.retention = true,
+            "trash" if request.trash_ms.is_none() => inherit.trash = true,
+            _ => {
+                let hint = "inherit placement, retention or trash, and do not set it in the same request";
+                return Err(Error::invalid(format!("cannot inherit `{name:.100}`"), hint));
+            }
+        }
+    }
+    Ok(inherit)
+}
+
 pub async fn set(services: &Services, origin: Origin, request: SetPolicyRequest) -> Result<SetPolicyResponse, Error> {
+    let (trash_ms, inherit) = (check_trash_period(request.trash_ms)?, parse_inherit(&request)?);
     #[rustfmt::skip]
     let SetPolicyRequest {
-        prefix, durability, sparse, immutable_tags, gc_grace_ms, placement: requested, quota, retention, remove,
+        prefix, durability, sparse, immutable_tags, gc_grace_ms, placement: requested, quota, retention, remove, ..
     } = request;
     let durability = durability.as_deref().map(parse_durability).transpose()?;
     let immutable_tags = immutable_tags.map(|Globs { globs }| globs);
@@ -65,8 +92,19 @@ pub async fn set(services: &Services, origin: Origin, request: SetPolicyRequest)
         return Err(Error::invalid(message, "run `cluster-cli policy show` to list the policies"));
     }
     drop(view);
-    let change =
-        SetPolicy { prefix, durability, sparse, immutable_tags, gc_grace_ms, placement, quota, retention, remove };
+    let change = SetPolicy {
+        prefix,
+        durability,
+        sparse,
+        immutable_tags,
+        gc_grace_ms,
+        placement,
+        quota,
+        retention,
+        remove,
+        trash_ms,
+        inherit,
+    };
     let applied = services.metadata.propose(origin, Command::SetPolicy(change.clone())).await;
     let revision = applied.map_err(|error| explain_refusal(services, error, &change))?.revision.0;
     Ok(SetPolicyResponse { revision })
@@ -123,7 +161,7 @@ pub async fn show(services: &Services, request: ShowPoliciesRequest) -> Result<S
     Ok(page)
 }
 
-fn policies(
+pub fn policies(
     view: &View,
     name: Option<&RepositoryName>,
     from: Option<&str>,
@@ -133,7 +171,15 @@ fn policies(
         Some(name) => vec![view.policy(name)?],
     };
     let next = keep_page(&mut rows, from, |(prefix, _)| prefix);
-    let placements: BTreeMap<String, Placement> = view.placements()?.into_iter().collect();
+    let moving = view.placement_move()?.map(|moving| moving.prefix);
+    let mut placements: BTreeMap<String, Placement> = view.placements()?.into_iter().collect();
+    if view.is_inheriting_placement()? {
+        placements.retain(|prefix, _| Some(prefix) != moving.as_ref());
+    }
+    let with_trash = |quota: &(String, state::rows::QuotaRow)| {
+        let trash_bytes = view.trash_usage_under(&quota.0)?.iter().map(|(_, usage)| usage.bytes).sum();
+        Ok(retention::quota_to_api(quota.clone(), trash_bytes))
+    };
     let gc_grace_ms = view.meta()?.map(|meta| meta.gc_grace_ms);
     let regions = view.regions()?;
     let quotas = name.map_or_else(|| view.quotas(), |name| view.quotas_of(name))?;
@@ -142,27 +188,30 @@ fn policies(
         let state::rows::Policy { durability, sparse, immutable_tags } = policy;
         // For a single repository, the placement may come from a longer prefix than the rest of the policy.
         let path = name.map_or(prefix.as_str(), RepositoryName::as_str);
-        let placement = state::rows::Policy::prefixes(path).find_map(|prefix| placements.get(prefix));
+        let placement = state::rows::Policy::prefixes(path).find_map(|prefix| placements.get_key_value(prefix));
+        let (trash_prefix, trash_ms) = view.trash_period(path)?;
         let quotas = quotas.iter().filter(|(quota_prefix, _)| name.is_some() || *quota_prefix == prefix);
-        let quotas = quotas.cloned().map(retention::quota_to_api).collect();
+        let quotas = quotas.map(with_trash).collect::<Result<_, StateError>>()?;
         let retention = match name {
             None => retentions.get_key_value(&prefix),
             Some(_) => state::rows::Policy::prefixes(path).find_map(|prefix| retentions.get_key_value(prefix)),
         };
-        Policy {
+        Ok(Policy {
             durability: durability.to_string(),
             sparse,
             immutable_tags,
             gc_grace_ms: gc_grace_ms.filter(|_| prefix.is_empty()),
-            regions: placement.map(|placement| region_names(&regions, placement)).unwrap_or_default(),
+            regions: placement.map(|(_, placement)| region_names(&regions, placement)).unwrap_or_default(),
             quotas,
             retention: retention.map(|(_, row)| retention::rule_to_api(row.retention.clone())),
             retention_prefix: retention.map(|(prefix, _)| prefix.clone()).unwrap_or_default(),
+            placement_prefix: placement.map(|(prefix, _)| prefix.clone()).unwrap_or_default(),
+            trash_ms,
+            trash_prefix,
             prefix,
-        }
+        })
     };
-    let policies = rows.into_iter().map(show).collect();
-    let moving = view.placement_move()?.map(|moving| moving.prefix);
+    let policies = rows.into_iter().map(show).collect::<Result<_, StateError>>()?;
     Ok(ShowPoliciesResponse { revision: view.revision().0, policies, moving, next, next_retention_ms: None })
 }
 

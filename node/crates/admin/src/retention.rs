@@ -81,12 +81,12 @@ pub(crate) fn quota_from_api(ApiQuota { bytes, manifests, tags, repositories }: 
     Quota { bytes, manifests, tags, repositories }
 }
 
-pub(crate) fn quota_to_api((prefix, row): (String, QuotaRow)) -> EffectiveQuota {
+pub(crate) fn quota_to_api((prefix, row): (String, QuotaRow), trash_bytes: u64) -> EffectiveQuota {
     let QuotaRow { allowed: Quota { bytes, manifests, tags, repositories }, used, cursor } = row;
     let allowed = ApiQuota { bytes, manifests, tags, repositories };
     let Usage { bytes, manifests, tags, repositories } = used;
     let used = ApiUsage { bytes, manifests, tags, repositories };
-    EffectiveQuota { prefix, allowed: Some(allowed), used: Some(used), counting: cursor.is_some() }
+    EffectiveQuota { prefix, allowed: Some(allowed), used: Some(used), counting: cursor.is_some(), trash_bytes }
 }
 
 pub(crate) fn rule_from_api(retention: ApiRetention) -> Retention {

@@ -55,9 +55,11 @@ pub fn kind(command: &Command) -> &'static str {
         Command::Recover { .. } => "recover",
         Command::CountUsage { .. } => "count usage",
         Command::Expire(_) => "expire",
+        Command::CountPulls(_) => "count pulls",
         Command::RecordPulls { .. } => "record pulls",
         Command::SetPaused { .. } => "set paused",
         Command::Auth(_) => "auth",
+        Command::Trash(_) => "trash",
         Command::Dns(_) => "dns",
         Command::SetCertificate(_) => "set certificate",
         Command::Events(_) => "events",
@@ -335,6 +337,8 @@ fn policy(rng: &mut SeededRng) -> Command {
     let durabilities = [Durability::Local, Durability::Local, Durability::Majority, Durability::AtLeast(9)];
     Command::SetPolicy(SetPolicy {
         remove: false,
+        trash_ms: None,
+        inherit: Default::default(),
         prefix: (*rng.pick(&["", "team", "a", "no such/"]).unwrap()).to_owned(),
         durability: rng.pick(&durabilities),
         sparse: Some(rng.once_in(3)),

@@ -74,6 +74,8 @@ named! {
         CopyDamaged = 13 "copy-damaged",
         /// Disaster recovery started a new incarnation of the cluster. The most recent earlier writes may be lost.
         ClusterRecovered = 14 "cluster-recovered",
+        /// A repository was deleted and has left the catalog.
+        RepositoryDeleted = 15 "repository-deleted",
     }
 }
 
@@ -176,9 +178,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_events_of_single_blobs_are_off_by_default() {
+    fn blob_events_and_later_kinds_are_off_by_default() {
         let off: Vec<_> = Kind::ALL.iter().filter(|kind| !Kinds::DEFAULT.contains(**kind)).collect();
-        assert_eq!(off, [&Kind::BlobMounted, &Kind::BlobDeleted]);
+        assert_eq!(off, [&Kind::BlobMounted, &Kind::BlobDeleted, &Kind::RepositoryDeleted]);
     }
 
     #[test]

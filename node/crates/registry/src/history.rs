@@ -14,7 +14,7 @@ use state::rows::{Manifest, TagMove};
 use crate::condition::Condition;
 use crate::fault::{AsOf, ReadFault};
 use crate::manifest::{Manifests, PutError, PutRequest, WaitPolicy};
-use crate::read::{LookupResult, MetadataClient, ReadOptions};
+use crate::read::{Consistency, LookupResult, MetadataClient, ReadOptions};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -124,7 +124,8 @@ pub(crate) async fn rollback(
         };
         Ok(Some((from, to)))
     };
-    let (found, _) = manifests.metadata.query(ReadOptions::default().strict(), find).await?;
+    let consistency = Some(if origin.is_dry_run { Consistency::Local } else { Consistency::Strict });
+    let (found, _) = manifests.metadata.query(ReadOptions { consistency, ..ReadOptions::default() }, find).await?;
     let unknown = || Error::Unknown { repository: repository.clone(), tag: tag.clone() };
     let (from, to) = found.ok_or_else(unknown)?;
     let (digest, stored) = to.map_err(Error::NoTarget)?;

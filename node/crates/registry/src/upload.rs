@@ -210,7 +210,7 @@ impl Uploads {
         let view = self.metadata.view(ReadConsistency::Linearizable, None).await?;
         let linked = match from {
             Some(from) => blob::find_linked(&view, from, &digest)?.is_some(),
-            None => view.blob(&digest)?.is_some_and(|row| row.references > 0),
+            None => view.blob(&digest)?.map_or(0, |row| row.references) > view.trash_links(&digest)?,
         };
         Ok(linked && !view.holders(&digest)?.is_empty())
     }

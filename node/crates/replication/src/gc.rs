@@ -4,3 +4,4 @@ pub(crate) mod collector;
 pub(crate) mod condemned;
 mod grace;
 mod retention;
+pub(crate) mod trash;

@@ -157,6 +157,8 @@ impl Handle {
         supervise(tasks, "condemned", inputs, |(context, reports, meta)| condemned::run(context, reports, meta));
         let inputs = (context.clone(), metadata.clone(), services.gc_schedule.clone());
         supervise(tasks, "collector", inputs, |(context, meta, schedule)| collector::run(context, meta, schedule));
+        let inputs = (context.clone(), metadata.clone());
+        supervise(tasks, "trash", inputs, |(context, metadata)| crate::gc::trash::run(context, metadata));
         let inputs = (context.clone(), backlog_stats.clone());
         supervise(tasks, "backlog stats", inputs, |(context, stats)| backlog_stats::run(context, stats));
         let inputs = (context.clone(), reporter.in_doubt_pins.clone());
@@ -186,6 +188,11 @@ impl Handle {
         range: ByteRange,
     ) -> Result<ByteStream<FetchError>, FetchError> {
         reader::read(&self.services.serve_state, digest, blob, range).await
+    }
+
+    /// The replica that this node can read without a peer.
+    pub fn readable_replica(&self, digest: Digest) -> Option<ReplicaDescriptor> {
+        self.services.health.blob_info(&digest).ok()?.0.readable_replica(digest)
     }
 
     /// A presigned URL for the blob in this region's bucket. Such downloads bypass verification, so this requires a

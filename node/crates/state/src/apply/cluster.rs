@@ -3,14 +3,16 @@
 use domain::event::{Kind, Position};
 use domain::{Durability, JoinAttemptId, NodeId, RegionId, Revision};
 
+use super::trash::PERIOD_MS_MAX;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit, glob, names};
 use crate::command::{NewNode, SetPolicy};
-use crate::level::{AUDIT_LEVEL, EVENTS_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SAFEGUARDS_LEVEL};
+use crate::level::{AUDIT_LEVEL, EVENTS_LEVEL, MANAGEMENT_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SAFEGUARDS_LEVEL};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
-use crate::rows::{EventData, Meta, Policy, RegionState};
-use crate::table::cluster::{NodeRow, RegionRow, TimeMark};
+use crate::rows::{EventData, Meta, Placement, Policy, RegionState};
+use crate::table::cluster::{Marker, NodeRow, RegionRow, TimeMark};
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
+use crate::table::trash::{PeriodRow, period_key};
 use crate::table::{Batch, Error};
 
 /// Writes the initial rows of a new cluster.
@@ -96,6 +98,7 @@ impl ApplyContext<'_> {
         if before < SAFEGUARDS_LEVEL && level >= SAFEGUARDS_LEVEL {
             self.recount_quotas()?;
         }
+        super::pulls::start_counting(self.state, level, self.proposal.wall_ms)?;
         if before < EVENTS_LEVEL {
             // Readers that request earlier events will see a gap.
             let now = Position::before(self.index);
@@ -105,43 +108,76 @@ impl ApplyContext<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn set_policy(&mut self, change: &SetPolicy) -> ApplyResult {
-        let SetPolicy { prefix, durability, sparse, immutable_tags, gc_grace_ms, placement, quota, retention, remove } =
-            change;
-        if *remove {
-            return self.remove_policy(prefix);
-        }
+    /// `placement` is the new placement, whether requested or inherited.
+    fn check_policy(&self, change: &SetPolicy, placement: Option<&Placement>) -> Result<(), ApplyError> {
+        let (prefix, durability) = (change.prefix.as_str(), change.durability);
         if !prefix.is_empty() && !names::is_repository(prefix) {
             return Err(InvalidCommand::Prefix.into());
         }
-        self.check_replica_count(*durability, None)?;
-        if self.meta.format_level >= PLACEMENT_LEVEL {
-            self.check_policies_satisfiable(None, durability.map(|requested| (prefix.as_str(), requested)), None)?;
+        self.check_replica_count(durability, None)?;
+        // Earlier levels check a new durability and a new placement each against the old value of the other.
+        let is_combined = self.meta.format_level >= MANAGEMENT_LEVEL;
+        if self.meta.format_level >= PLACEMENT_LEVEL && (!is_combined || durability.is_some() || placement.is_none()) {
+            let placement = placement.filter(|_| is_combined).map(|new| (prefix, new));
+            self.check_policies_satisfiable(placement, durability.map(|new| (prefix, new)), None)?;
         }
-        self.check_policy_globs(immutable_tags.as_deref().unwrap_or_default())?;
-        if let Some(retention) = retention {
+        self.check_policy_globs(change.immutable_tags.as_deref().unwrap_or_default())?;
+        if let Some(retention) = &change.retention {
             self.check_retention(retention)?;
         }
         if let Some(placement) = placement {
-            self.check_placement(prefix, placement)?;
+            self.check_placement(prefix, placement, durability.filter(|_| is_combined))?;
         }
-        if let Some(grace_ms) = *gc_grace_ms {
-            if !prefix.is_empty() {
-                return Err(InvalidCommand::GraceNotGlobal.into());
+        if change.trash_ms.is_some_and(|period_ms| period_ms > PERIOD_MS_MAX) {
+            return Err(InvalidCommand::Lifetime { at_most_ms: PERIOD_MS_MAX }.into());
+        }
+        match change.gc_grace_ms {
+            Some(_) if !prefix.is_empty() => Err(InvalidCommand::GraceNotGlobal.into()),
+            Some(grace_ms) if grace_ms < self.rules.grace_ms_min => {
+                Err(InvalidCommand::GraceTooShort { at_least_ms: self.rules.grace_ms_min }.into())
             }
-            if grace_ms < self.rules.grace_ms_min {
-                return Err(InvalidCommand::GraceTooShort { at_least_ms: self.rules.grace_ms_min }.into());
-            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The placement that a prefix would have without its own. `None` if it has none of its own.
+    fn inherited_placement(&self, prefix: &str) -> Result<Option<Placement>, Error> {
+        if !self.state.contains_key(&space::placement(prefix))? {
+            return Ok(None);
+        }
+        let Some(parent) = Policy::prefixes(prefix).nth(1) else { return Ok(Some(Placement::Everywhere)) };
+        Ok(Some(self.state.effective_placement(parent)?.1))
+    }
+
+    pub(super) fn set_policy(&mut self, change: &SetPolicy) -> ApplyResult {
+        let SetPolicy { prefix, durability, sparse, immutable_tags, quota, retention, inherit, .. } = change;
+        if change.remove {
+            return self.remove_policy(prefix);
+        }
+        let placement = if inherit.placement { self.inherited_placement(prefix)? } else { change.placement.clone() };
+        self.check_policy(change, placement.as_ref())?;
+        if let Some(grace_ms) = change.gc_grace_ms {
             self.meta.gc_grace_ms = grace_ms;
             self.write_meta()?;
         }
-        if let Some(placement) = placement {
+        if let Some(placement) = &placement {
             self.set_placement(prefix, placement)?;
+            if inherit.placement {
+                self.state.put(space::root(Space::InheritedPlacement), &Marker)?;
+                self.drop_removed_placement(prefix)?;
+            }
+        }
+        if inherit.trash {
+            self.state.delete(period_key(prefix))?;
+        } else if let Some(period_ms) = change.trash_ms {
+            self.state.put(period_key(prefix), &PeriodRow(period_ms))?;
         }
         if let Some(quota) = quota {
             self.set_quota(prefix, *quota)?;
         }
-        if let Some(retention) = retention {
+        if inherit.retention {
+            self.state.delete(space::retention(prefix))?;
+        } else if let Some(retention) = retention {
             self.set_retention(prefix, retention)?;
         }
         // Unset fields keep the value of the currently effective policy.
@@ -182,16 +218,14 @@ impl ApplyContext<'_> {
         if prefix.is_empty() || !self.state.contains_key(&space::policy(prefix))? {
             return Err(InvalidCommand::Prefix.into());
         }
-        let (_, inherited) =
-            self.state.effective_placement(prefix.rsplit_once('/').map_or("", |(parent, _)| parent))?;
-        let has_placement = self.state.contains_key(&space::placement(prefix))?;
-        if has_placement {
-            self.check_placement(prefix, &inherited)?;
+        let inherited = self.inherited_placement(prefix)?;
+        if let Some(inherited) = &inherited {
+            self.check_placement(prefix, inherited, None)?;
         }
-        for key in [space::policy(prefix), space::quota(prefix), space::retention(prefix)] {
+        for key in [space::policy(prefix), space::quota(prefix), space::retention(prefix), period_key(prefix)] {
             self.state.delete(key)?;
         }
-        if has_placement {
+        if let Some(inherited) = inherited {
             self.set_placement(prefix, &inherited)?;
             self.drop_removed_placement(prefix)?;
         }
@@ -199,11 +233,13 @@ impl ApplyContext<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Deletes the placement of a removed policy once its blobs have moved to the inherited placement.
+    /// Deletes a removed placement once its blobs have moved to the inherited placement.
     pub(super) fn drop_removed_placement(&mut self, prefix: &str) -> Result<(), Error> {
         let is_removed =
             self.meta.format_level >= SAFEGUARDS_LEVEL && !self.state.contains_key(&space::policy(prefix))?;
-        if is_removed && self.state.placement_move()?.is_none() {
+        let marker = space::root(Space::InheritedPlacement);
+        if (is_removed || self.state.contains_key(&marker)?) && self.state.placement_move()?.is_none() {
+            self.state.delete(marker)?;
             self.state.delete(space::placement(prefix))
         } else {
             Ok(())

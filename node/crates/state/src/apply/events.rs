@@ -74,7 +74,7 @@ impl ApplyContext<'_> {
         log.newest = last_position(self.index, &events);
         // Allow more evictions than appends, so that the log shrinks after its limit is lowered.
         self.evict_events(&mut log, Revision(0), (events.len() + 1).min(self.rules.arrivals_max))?;
-        let ProposalSource { address, request } = self.proposal.source.clone();
+        let ProposalSource { address, request, .. } = self.proposal.source.clone();
         let origin = EventOrigin {
             incarnation: self.meta.incarnation,
             at_ms: self.proposal.wall_ms,

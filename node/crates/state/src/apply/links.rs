@@ -11,6 +11,7 @@ use crate::table::Error;
 use crate::table::cluster::Marker;
 use crate::table::read::ReadState;
 use crate::table::space;
+use crate::table::trash::{self, CountRow};
 
 impl ApplyContext<'_> {
     /// Returns the repository row. For a new repository, returns an empty row and emits the creation event.
@@ -43,6 +44,16 @@ impl ApplyContext<'_> {
         })
     }
 
+    /// Removes a deleted repository from the catalog, unless something was pushed during its deletion.
+    pub(super) fn remove_repository_if_empty(&mut self, name: &RepositoryName) -> Result<(), Error> {
+        if self.state.repository(name)?.is_some_and(|row| super::quota::is_empty(&row)) {
+            self.state.delete(space::repository(name))?;
+            self.events
+                .push(EventData { repository: Some(name.clone()), ..EventData::for_name(Kind::RepositoryDeleted, "") });
+        }
+        Ok(())
+    }
+
     /// All link rows are written here, to keep the idle link index and the repository and blob counters consistent.
     pub(super) fn write_link(
         &mut self,
@@ -66,26 +77,32 @@ impl ApplyContext<'_> {
             (None, None) | (Some(_), Some(_)) => {}
         }
         let present = |link: Option<&Link>| link.is_some_and(|link| link.present);
-        if present(before) != present(after)
-            && let Some(old) = self.state.blob(digest)?
-        {
-            let mut blob = old.clone();
-            if present(after) {
-                blob.references += 1;
-            } else {
-                blob.references -= 1;
-            }
-            blob.unreferenced_since_ms = (blob.references == 0).then_some(self.now_ms());
-            self.write_blob(digest, Some(&old), Some(&blob))?;
+        if present(before) != present(after) {
+            let size = self.count_link(repository, digest, present(after))?;
             self.update_usage(repository, Some(digest), |used| {
-                used.bytes = if present(after) { used.bytes + old.size } else { used.bytes.saturating_sub(old.size) };
+                used.bytes = if present(after) { used.bytes + size } else { used.bytes.saturating_sub(size) };
             })?;
-            self.update_link_placement(repository, digest, &old, &blob)?;
-            if old.references == 0 {
-                self.rewind_decommission(digest)?;
-            }
         }
         self.state.set(space::link(repository, digest), after)
+    }
+
+    /// Updates a blob's references and placement for an added or removed link or trash link. Returns the blob's size.
+    pub(super) fn count_link(
+        &mut self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        is_added: bool,
+    ) -> Result<u64, Error> {
+        let Some(old) = self.state.blob(digest)? else { return Ok(0) };
+        let mut blob = old.clone();
+        blob.references = if is_added { old.references + 1 } else { old.references - 1 };
+        blob.unreferenced_since_ms = (blob.references == 0).then_some(self.now_ms());
+        self.write_blob(digest, Some(&old), Some(&blob))?;
+        self.update_link_placement(repository, digest, &old, &blob)?;
+        if old.references == 0 {
+            self.rewind_decommission(digest)?;
+        }
+        Ok(old.size)
     }
 
     /// Links an existing blob, or restarts the grace period of its link.
@@ -94,6 +111,7 @@ impl ApplyContext<'_> {
         let references = before.as_ref().map_or(0, |link| link.references);
         let unreferenced_since_ms = (references == 0).then_some(self.now_ms());
         let after = Link { present: true, references, unreferenced_since_ms };
+        self.protect_upload(repository)?;
         self.write_link(repository, digest, before.as_ref(), Some(&after))
     }
 
@@ -130,7 +148,8 @@ impl ApplyContext<'_> {
         }
         // Treat a blob without replicas as unknown, so that the client uploads it again.
         let Some(blob) = self.state.blob(digest)? else { return Err(unknown().into()) };
-        if self.state.holders(digest)?.is_empty() {
+        let is_only_in_trash = self.state.row(&trash::blob_key(digest))? == Some(CountRow(blob.references));
+        if is_only_in_trash || self.state.holders(digest)?.is_empty() {
             return Err(unknown().into());
         }
         self.check_blob_quota(to, digest, blob.size)?;
@@ -148,6 +167,10 @@ impl ApplyContext<'_> {
             return Err(Refusal::UnknownRepository.into());
         }
         let Some(before) = self.state.link(repository, digest)?.filter(|link| link.present) else {
+            // Clients delete an image's blobs after its manifest, which has already moved them to the trash.
+            if self.state.contains_key(&trash::link_key(repository, digest))? {
+                return Ok(Outcome::Done);
+            }
             return Err(Refusal::UnknownDigests { digests: vec![*digest] }.into());
         };
         if before.references > 0 {

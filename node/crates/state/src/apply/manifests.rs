@@ -17,6 +17,7 @@ use crate::table::Error;
 use crate::table::content::{BodyRow, ChildKind, ReferrerRow};
 use crate::table::read::ReadState;
 use crate::table::space;
+use crate::table::trash::Item;
 
 impl ApplyContext<'_> {
     pub(super) fn put_manifest(&mut self, put: &PutManifest) -> ApplyResult {
@@ -30,6 +31,7 @@ impl ApplyContext<'_> {
         }
         // Validation is complete. The command cannot be refused after this point.
         let mut revision = self.store_manifest(put, &validated)?;
+        self.protect_children(put)?;
         let event = |kind| EventData {
             media_type: put.media_type.clone(),
             size: Some(put.body.len() as u64),
@@ -74,7 +76,7 @@ impl ApplyContext<'_> {
     }
 
     /// Writes the manifest, its children and its referrer entry. Returns the manifest's revision.
-    fn store_manifest(&mut self, put: &PutManifest, validated: &ValidatedPut) -> Result<Revision, Error> {
+    pub(super) fn store_manifest(&mut self, put: &PutManifest, validated: &ValidatedPut) -> Result<Revision, Error> {
         let repository = &put.repository;
         let before = match validated.existing {
             Some(_) => self.state.body(repository, &put.digest)?,
@@ -103,6 +105,7 @@ impl ApplyContext<'_> {
         self.state.put(space::manifest(repository, &put.digest), &row)?;
         if validated.existing.is_none() {
             self.change_repository(repository, |row| row.manifests += 1)?;
+            self.remove_entry(repository, &Item::manifest(&put.digest))?;
         }
         if let Some(old) = validated.existing.as_ref().and_then(|row| row.subject)
             && Some(old) != subject
@@ -145,6 +148,9 @@ impl ApplyContext<'_> {
             if stored != Some(merged) {
                 self.state.put(space::child(repository, digest, &put.digest), &merged)?;
             }
+            if child.is_trashed {
+                self.link_blob(repository, digest)?;
+            }
             if merged.blob && !before.blob {
                 self.add_reference(repository, digest)?;
             }
@@ -180,11 +186,13 @@ impl ApplyContext<'_> {
         if self.meta.format_level >= AUDIT_LEVEL && !policy.immutable_tags.is_empty() {
             self.check_ancestors_mutable(repository, digest, &prefix, &policy)?;
         }
+        let deletion = self.deletion(repository)?;
         for tag in tags {
-            let before = self.state.tag(repository, &tag)?;
-            self.move_tag(repository, &tag, before.as_ref(), None)?;
+            if let Some(row) = self.state.tag(repository, &tag)? {
+                self.discard_tag(repository, &tag, &row, &deletion)?;
+            }
         }
-        self.remove_manifest(repository, digest, &row, None)?;
+        self.discard_manifest(repository, (digest, &row), None, &deletion)?;
         Ok(Outcome::Done)
     }
 

@@ -15,7 +15,7 @@ use std::ops::Bound;
 
 use domain::injected::{Bug, is_active};
 use domain::{Digest, Durability, RegionId, RepositoryName};
-use kv::database::prefix_end;
+use kv::database::{Entry, prefix_end};
 
 use super::replicas::BlobInfo;
 use super::{ApplyContext, ApplyError, ApplyResult};
@@ -26,7 +26,7 @@ use crate::table::Error;
 use crate::table::content::CondemnedRow;
 use crate::table::placement::BlobPlacementRow;
 use crate::table::read::{Direction, ReadState, decode, parse_key};
-use crate::table::space::{self, Space};
+use crate::table::space::{self, KeyBuilder, Space};
 
 /// Row budget for moving one link. Covers its placement row and the backlog, counter and holder rows of several
 /// regions.
@@ -126,7 +126,13 @@ impl ApplyContext<'_> {
     }
 
     /// Refuses a placement that cannot be satisfied, or any placement while another move is in progress.
-    pub(super) fn check_placement(&self, prefix: &str, placement: &Placement) -> Result<(), ApplyError> {
+    /// `durability` is a new durability that the same command sets.
+    pub(super) fn check_placement(
+        &self,
+        prefix: &str,
+        placement: &Placement,
+        durability: Option<Durability>,
+    ) -> Result<(), ApplyError> {
         if let Some(PlacementMove { prefix, .. }) = self.state.placement_move()? {
             return Err(InvalidCommand::MoveInProgress { prefix }.into());
         }
@@ -141,7 +147,7 @@ impl ApplyContext<'_> {
                 return Err(InvalidCommand::WitnessConflict(*region).into());
             }
         }
-        self.check_policies_satisfiable(Some((prefix, placement)), None, None)
+        self.check_policies_satisfiable(Some((prefix, placement)), durability.map(|new| (prefix, new)), None)
     }
 
     /// Checks that, with the given changes, every prefix has enough regions in its placement to meet its durability.
@@ -195,14 +201,14 @@ impl ApplyContext<'_> {
         let is_last = page.len() < links_max;
         let (_, placement) = self.state.effective_placement(&placement_move.prefix)?;
         let mut scanned = 0;
-        for (repository, digest, link) in &page {
+        for (repository, digest, links) in &page {
             if self.state.changes() - changes_before + ROWS_PER_LINK > rows_max {
                 break;
             }
             scanned += 1;
             // Skip links under a longer prefix that has its own placement.
-            if link.present && self.state.effective_placement(repository.as_str())?.0 == placement_move.prefix {
-                self.move_link(digest, &placement_move.before, &placement)?;
+            if self.state.effective_placement(repository.as_str())?.0 == placement_move.prefix {
+                (0..*links).try_for_each(|_| self.move_link(digest, &placement_move.before, &placement))?;
             }
         }
         if let Some((repository, digest, _)) = page.get(..scanned).and_then(<[_]>::last) {
@@ -224,18 +230,32 @@ impl ApplyContext<'_> {
         self.set_target_regions(BlobInfo { digest, size: blob.size, is_counted: true }, &row)
     }
 
-    /// Returns the next links under the moving prefix, in key order.
+    /// Returns the next linked blobs under the moving prefix, in key order, with their number of links. A repository can
+    /// have both a link and a trash link to a blob.
     fn next_links_to_move(
         &self,
         placement_move: &PlacementMove,
         limit: usize,
-    ) -> Result<Vec<(RepositoryName, Digest, Link)>, Error> {
+    ) -> Result<Vec<(RepositoryName, Digest, u8)>, Error> {
+        let mut counts: BTreeMap<Vec<u8>, u8> = BTreeMap::new();
+        for space in [Space::Links, Space::TrashLinks] {
+            for (mut key, value) in self.next_link_rows(space, placement_move, limit)? {
+                let is_present = space == Space::TrashLinks || decode::<Link>(&key, &value)?.present;
+                key[0] = Space::Links as u8;
+                *counts.entry(key).or_default() += u8::from(is_present);
+            }
+        }
+        let page = counts.into_iter().take(limit);
+        page.map(|(key, count)| parse_key(&key, 1).map(|(repository, digest)| (repository, digest, count))).collect()
+    }
+
+    fn next_link_rows(&self, space: Space, placement_move: &PlacementMove, limit: usize) -> Result<Vec<Entry>, Error> {
         let PlacementMove { prefix, before: _, last } = placement_move;
-        let links = space::root(Space::Links);
+        let links = space::root(space);
         let key_prefix = |end: &[u8]| [&links[..], prefix.as_bytes(), end].concat();
         // Scan the repository `team` and then `team/` separately, because names such as `team-b` sort between them.
         let ranges = if prefix.is_empty() { vec![links.clone()] } else { vec![key_prefix(&[0]), key_prefix(b"/")] };
-        let after = last.as_ref().map(|(repository, digest)| space::link(repository, digest));
+        let after = last.as_ref().map(|(name, digest)| KeyBuilder::new(space).repository(name).digest(digest).build());
         let mut page = Vec::new();
         for range in ranges {
             let end = prefix_end(&range);
@@ -247,10 +267,7 @@ impl ApplyContext<'_> {
             if end.as_ref().is_some_and(|end| after.as_ref().is_some_and(|after| after >= end)) {
                 continue;
             }
-            for (key, value) in self.state.entries(lower, upper, Direction::Ascending, limit - page.len())? {
-                let (repository, digest) = parse_key(&key, 1)?;
-                page.push((repository, digest, decode(&key, &value)?));
-            }
+            page.extend(self.state.entries(lower, upper, Direction::Ascending, limit - page.len())?);
         }
         Ok(page)
     }

@@ -244,6 +244,7 @@ impl ApplyContext<'_> {
             }
         }
         let rows_max = self.rules.command_rows_max as u64;
+        let deletion = self.deletion(repository)?;
         let mut removed = Vec::new();
         for (tag, revision) in tags {
             if self.state.changes() - changes_before >= rows_max {
@@ -259,7 +260,7 @@ impl ApplyContext<'_> {
             if is_kept && !evaluator.should_delete_orphan(self.state, repository, tag, &row)? {
                 continue;
             }
-            self.move_tag(repository, tag, Some(&row), None)?;
+            self.discard_tag(repository, tag, &row, &deletion)?;
             removed.push(RemovedItem::Tag(repository.clone(), tag.clone(), row.digest));
         }
         for digest in untagged.iter().filter(|_| evaluator.retention.untagged_ms.is_some()) {
@@ -275,7 +276,7 @@ impl ApplyContext<'_> {
             if since_ms.is_none() {
                 self.state.put(space::untagged(repository, digest), &TimestampRow(self.now_ms()))?;
             } else if evaluator.should_delete_untagged(self.state, repository, (digest, &row), since_ms)? {
-                self.remove_manifest(repository, digest, &row, since_ms)?;
+                self.discard_manifest(repository, (digest, &row), since_ms, &deletion)?;
                 removed.push(RemovedItem::Manifest(repository.clone(), *digest));
             }
         }

@@ -13,6 +13,7 @@ use crate::table::cluster::Marker;
 use crate::table::content::{DeletedTagRow, TagMoveRow};
 use crate::table::read::{ReadState, decode};
 use crate::table::space;
+use crate::table::trash::Item;
 
 /// Refuses to move or delete a tag that the policy makes immutable.
 pub(super) fn check_mutable(tag: &Tag, prefix: &str, policy: &Policy) -> Result<(), ApplyError> {
@@ -42,6 +43,7 @@ impl ApplyContext<'_> {
                 let row = TagRow { digest: *digest, revision: self.index, at_ms, actor: actor.clone(), region };
                 self.state.put(space::tag(repository, tag), &row)?;
                 self.state.put(space::tagged(repository, digest, tag), &Marker)?;
+                self.remove_entry(repository, &Item::tag(digest, tag))?;
             }
             None if self.legacy.is_some() => self.state.delete(space::tag(repository, tag))?,
             None => {
@@ -96,7 +98,7 @@ impl ApplyContext<'_> {
         if condition.is_some_and(|condition| !condition.is_satisfied(Some(&before.digest))) {
             return Err(Refusal::Precondition { current: Some(before.digest) }.into());
         }
-        self.move_tag(repository, tag, Some(&before), None)?;
+        self.discard_tag(repository, tag, &before, &self.deletion(repository)?)?;
         Ok(Outcome::Done)
     }
 }

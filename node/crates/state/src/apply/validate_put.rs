@@ -18,14 +18,16 @@ use crate::outcome::{InvalidCommand, LimitKind, Refusal};
 use crate::rows::{Holder, Manifest, Placement, Policy, RegionState, TagRow, Usage};
 use crate::table::content::ChildKind;
 use crate::table::read::ReadState;
-use crate::table::space;
+use crate::table::{space, trash};
 
 /// A manifest child, resolved against the repository.
 pub(super) struct ResolvedChild {
     pub(super) digest: Digest,
     pub(super) kind: ChildKind,
     /// The blob's holders, if the child is a blob that must meet the durability policy.
-    holders: Option<Vec<Holder>>,
+    pub(super) holders: Option<Vec<Holder>>,
+    /// The blob is in the repository's trash, and must be linked again.
+    pub(super) is_trashed: bool,
 }
 
 /// The current row of each tag in the push.
@@ -68,7 +70,10 @@ pub(super) fn validate_put(
     }
     check_tag_count(state, put, &tags, rules)?;
     let new_tags = tags.values().filter(|row| row.is_none()).count() as u64;
-    let bytes = if has_safeguards && existing.is_none() { put.body.len() as u64 } else { 0 };
+    let mut bytes = if has_safeguards && existing.is_none() { put.body.len() as u64 } else { 0 };
+    for child in children.iter().filter(|child| child.is_trashed) {
+        bytes += state.blob(&child.digest)?.map_or(0, |blob| blob.size);
+    }
     let added = Usage { bytes, manifests: u64::from(existing.is_none()), tags: new_tags, repositories: 0 };
     quota::check(state, &put.repository, &added)?;
     let (_, placement) = state.effective_placement(put.repository.as_str())?;
@@ -113,19 +118,21 @@ fn resolve_children(
         let row = if may_be_manifest { state.manifest(&put.repository, &digest)? } else { None };
         let manifest = row.is_some();
         let linked = state.link(&put.repository, &digest)?.is_some_and(|link| link.present);
-        let holders = if linked { state.holders(&digest)? } else { Vec::new() };
+        // The client may have seen the blob just before the last image that used it was deleted.
+        let is_trashed = !linked && state.contains_key(&trash::link_key(&put.repository, &digest))?;
+        let holders = if linked || is_trashed { state.holders(&digest)? } else { Vec::new() };
         if !holders.is_empty() {
             size_check.compare(digest, declared, state.blob(&digest)?.map(|blob| blob.size));
             let kind = ChildKind { manifest, blob: true, missing: false };
-            children.push(ResolvedChild { digest, kind, holders: Some(holders) });
+            children.push(ResolvedChild { digest, kind, holders: Some(holders), is_trashed });
         } else if let Some(row) = row {
             size_check.compare(digest, declared, Some(row.size));
             let kind = ChildKind { manifest, blob: linked, missing: false };
-            children.push(ResolvedChild { digest, kind, holders: None });
+            children.push(ResolvedChild { digest, kind, holders: None, is_trashed: false });
         } else if exempt || policy.sparse || is_active(Bug::AcceptWithoutBlobs) {
             // Reference it as a blob, so that garbage collection keeps it if it is pushed later.
             let kind = ChildKind { manifest: false, blob: true, missing: true };
-            children.push(ResolvedChild { digest, kind, holders: None });
+            children.push(ResolvedChild { digest, kind, holders: None, is_trashed: false });
         } else {
             unknown.push(digest);
         }
@@ -185,7 +192,7 @@ fn check_durability(
     // `local` requires a replica in the origin region. If that region does not count, any region that does will do.
     let required_region = (durability == Durability::Local && ready.contains(&origin_region)).then_some(origin_region);
     let (mut waiting, mut fewest_replicas) = (Vec::new(), need);
-    for ResolvedChild { digest, kind: _, holders } in children {
+    for ResolvedChild { digest, holders, .. } in children {
         let Some(holders) = holders else { continue };
         let is_eligible = |region: &RegionId| {
             ready.contains(region) && required_region.is_none_or(|required_region| *region == required_region)

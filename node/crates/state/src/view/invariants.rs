@@ -1,5 +1,7 @@
 //! Checks the state's invariants by recomputing its indexes and counters from the rows.
 
+mod trash;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use domain::{Digest, RegionId, ReplicaId, RepositoryName, Revision, StoreId, Tag};
@@ -52,6 +54,7 @@ pub(crate) fn check(snapshot: Snapshot, store_reopened: bool) {
     check_quotas(&rows);
     check_untagged(&rows);
     check_events(&rows);
+    trash::check(&rows);
     let view = View::new(snapshot, Revision(0), Freshness::Local);
     assert_eq!(view.state_hash().unwrap(), view.recompute_hash().unwrap(), "stored and recomputed state hashes differ");
 }
@@ -106,6 +109,9 @@ fn check_links(rows: &Rows<'_>) {
             assert!(blobs.contains_key(digest), "link {repository} {digest} without a blob");
             *present.entry(*digest).or_default() += 1;
         }
+    }
+    for (_, digest) in rows.keys::<(RepositoryName, Digest)>(Space::TrashLinks) {
+        *present.entry(digest).or_default() += 1;
     }
     assert!(references.is_empty(), "children without links: {references:?}");
     assert_eq!(rows.keys(Space::IdleLinks), idle, "index of idle links");
@@ -217,8 +223,9 @@ fn check_replicas(rows: &Rows<'_>) {
 /// A blob's target regions match its links, and only target regions want it.
 fn check_placements(rows: &Rows<'_>) {
     let mut expected: BTreeMap<Digest, BlobPlacementRow> = BTreeMap::new();
-    for ((repository, digest), _) in all_links(rows).iter().filter(|(_, link)| link.present) {
-        expected.entry(*digest).or_default().add(&rows.0.placement_of_link(repository, digest).unwrap());
+    let present = all_links(rows).into_iter().filter(|(_, link)| link.present).map(|(key, _)| key);
+    for (repository, digest) in present.chain(rows.keys::<(RepositoryName, Digest)>(Space::TrashLinks)) {
+        expected.entry(digest).or_default().add(&rows.0.placement_of_link(&repository, &digest).unwrap());
     }
     let link_counts: BTreeMap<Digest, BlobPlacementRow> = rows.map(Space::BlobPlacements);
     for (digest, blob) in all_blobs(rows).iter().filter(|(_, blob)| blob.references > 0) {

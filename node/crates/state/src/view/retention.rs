@@ -27,16 +27,20 @@ impl View {
         }
         Ok(result)
     }
+    /// True if the placement move in progress ends with its prefix inheriting the placement.
+    pub fn is_inheriting_placement(&self) -> Result<bool, Error> {
+        Ok(self.rows.contains_key(&space::root(Space::InheritedPlacement))?)
+    }
     /// Returns all retention policies, sorted by prefix.
     pub fn retentions(&self) -> Result<Vec<(String, RetentionRow)>, Error> {
         Ok(self.rows.all(Space::Retentions)?)
     }
-    /// Returns the shortest duration in any retention policy.
+    /// Returns the shortest duration in any retention policy, or the shortest period of an entry in the trash.
     pub fn shortest_retention_ms(&self) -> Result<Option<u64>, Error> {
         let times = |(_, row): (String, RetentionRow)| {
             [row.retention.pushed_ms, row.retention.pulled_ms, row.retention.untagged_ms]
         };
-        Ok(self.retentions()?.into_iter().flat_map(times).flatten().min())
+        Ok(self.retentions()?.into_iter().flat_map(times).flatten().chain(self.next_trash_period(0)?).min())
     }
     /// Returns a repository's effective retention policy and the prefix that it is set on.
     pub fn retention(&self, repository: &RepositoryName) -> Result<(String, RetentionRow), Error> {

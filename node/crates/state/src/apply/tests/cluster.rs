@@ -290,6 +290,8 @@ fn longest_policy_prefix_wins() {
     let set = |prefix: &str, durability, sparse| {
         Command::SetPolicy(SetPolicy {
             remove: false,
+            trash_ms: None,
+            inherit: Default::default(),
             prefix: prefix.to_owned(),
             durability,
             sparse,
@@ -321,6 +323,8 @@ fn excess_or_malformed_globs_are_refused() {
     let set = |globs: &[&str]| {
         Command::SetPolicy(SetPolicy {
             remove: false,
+            trash_ms: None,
+            inherit: Default::default(),
             prefix: "team".to_owned(),
             durability: None,
             sparse: None,

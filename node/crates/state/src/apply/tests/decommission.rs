@@ -342,6 +342,8 @@ fn leaving_region_does_not_count_for_durability() {
     assert_eq!(refusal, Refusal::NotYetDurable { digests: vec![digest(1)], have: 1, need: 2 });
     let three = Command::SetPolicy(SetPolicy {
         remove: false,
+        trash_ms: None,
+        inherit: Default::default(),
         prefix: String::new(),
         durability: Some(Durability::AtLeast(3)),
         sparse: None,

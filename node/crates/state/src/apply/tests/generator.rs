@@ -1,5 +1,7 @@
 //! Generates random commands from a seed.
 
+mod management;
+
 use std::collections::BTreeSet;
 
 use domain::limits::PAGE_ROWS_MAX;
@@ -94,7 +96,8 @@ impl CommandGenerator {
 
     pub(super) fn command(&mut self, fixture: &Fixture) -> Command {
         let view = fixture.view();
-        match self.rng.below(106) {
+        match self.rng.below(124) {
+            106.. => self.management(&view),
             100..=104 => Command::Events(self.events(&view)),
             105 if self.rng.one_in(3) => {
                 let read = view.certificate().unwrap().filter(|_| self.rng.one_in(2));
@@ -440,6 +443,7 @@ impl CommandGenerator {
             quota: self.quota(),
             retention: self.retention(),
             remove: self.rng.one_in(12),
+            ..SetPolicy::default()
         })
     }
 

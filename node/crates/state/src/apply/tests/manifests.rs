@@ -14,6 +14,8 @@ use crate::view::View;
 fn policy(durability: Durability) -> Command {
     Command::SetPolicy(SetPolicy {
         remove: false,
+        trash_ms: None,
+        inherit: Default::default(),
         prefix: String::new(),
         durability: Some(durability),
         sparse: None,
@@ -28,6 +30,8 @@ fn policy(durability: Durability) -> Command {
 fn sparse(sparse: bool) -> Command {
     Command::SetPolicy(SetPolicy {
         remove: false,
+        trash_ms: None,
+        inherit: Default::default(),
         prefix: "r".to_owned(),
         durability: None,
         sparse: Some(sparse),

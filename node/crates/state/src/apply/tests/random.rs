@@ -16,10 +16,11 @@ use crate::outcome::{Outcome, Refusal};
 use crate::table::{Batch, TABLE};
 use crate::view::invariants;
 use crate::view::{Freshness, View};
+use crate::wire::{decode_proposal, encode_proposal};
 
 const COMMANDS: usize = 10_000;
 /// Number of command variants other than `Genesis`.
-const COMMAND_KINDS: usize = 33;
+const COMMAND_KINDS: usize = 35;
 
 fn seed() -> u64 {
     let seed = std::env::var("LONGSHORE_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(20_240);
@@ -49,9 +50,13 @@ fn write_log(
             _ => {
                 let command = generator.command(fixture);
                 fixture.region = generator.region(&fixture.view());
-                fixture.proposal(command)
+                let mut proposal = fixture.proposal(command);
+                generator.vary_source(&fixture.view(), &mut proposal);
+                proposal
             }
         };
+        // The recorded log must hold what was applied.
+        assert_eq!(decode_proposal(encode_proposal(&proposal)).as_ref(), Ok(&proposal));
         let response = fixture.propose(&proposal);
         log.push((proposal, response));
         let is_decommission_step = matches!(log[log.len() - 1].0.command, Command::AdvanceDecommission { .. });

@@ -85,6 +85,8 @@ fn immutable_tag_cannot_be_moved_or_deleted() {
     fixture.record("r", 1, 1);
     fixture.run_ok(Command::SetPolicy(SetPolicy {
         remove: false,
+        trash_ms: None,
+        inherit: Default::default(),
         prefix: "r".to_owned(),
         durability: None,
         sparse: None,

@@ -1,0 +1,213 @@
+//! `repo delete`, `image delete` and `tags delete`, and the confirmation and progress that `trash` shares with them.
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use clap::Args;
+use domain::{Digest, RepositoryName, Tag};
+use proto::admin::{
+    DeleteImageRequest, DeleteRepositoryRequest, DeleteTagsRequest, ShowTrashOperationRequest, TrashOperation,
+};
+use tokio::time::Instant;
+
+use crate::client::{Client, Endpoints, READ, WRITE};
+use crate::failure::Failure;
+use crate::options::Output;
+use crate::output::errln;
+use crate::value_parsers;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// How long to follow an operation that makes no progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ChangeOptions {
+    /// Show what would happen without changing anything
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli repo delete team/api --dry-run
+  cluster-cli repo delete team/api --yes
+
+The deletion is permanent unless the policy has a trash period (`policy set --trash`). Repositories below this one stay,
+and so do policies and grants.")]
+pub(crate) struct RepositoryArgs {
+    /// Repository name
+    #[arg(value_name = "REPOSITORY", value_parser = value_parsers::repository)]
+    repository: RepositoryName,
+    #[command(flatten)]
+    options: ChangeOptions,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli image delete team/api:v1 --dry-run
+  cluster-cli image delete team/api:v1 --yes
+
+This deletes every tag of the image, and the platform manifests, signatures and SBOMs that no other image uses. It asks
+for confirmation if the trash is off.")]
+pub(crate) struct ImageArgs {
+    /// REPOSITORY:TAG or REPOSITORY@DIGEST
+    #[arg(value_name = "IMAGE", value_parser = image_target)]
+    image: (RepositoryName, String),
+    #[command(flatten)]
+    options: ChangeOptions,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Example:
+  cluster-cli tags delete team/api pr-17 pr-18
+
+The images stay, and can be pulled by digest. To delete an image, use `image delete`.")]
+pub(crate) struct TagsArgs {
+    /// Repository name
+    #[arg(value_name = "REPOSITORY", value_parser = value_parsers::repository)]
+    repository: RepositoryName,
+    /// Up to 100 tags. Either all are deleted, or none
+    #[arg(value_name = "TAG", required = true, value_parser = value_parsers::tag)]
+    tags: Vec<Tag>,
+    #[command(flatten)]
+    options: ChangeOptions,
+}
+
+/// Parses `REPOSITORY`, `REPOSITORY:TAG` or `REPOSITORY[:TAG]@DIGEST`.
+pub(crate) fn parse_target(text: &str) -> Result<(RepositoryName, Option<String>), String> {
+    let (name, digest) = text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
+    let (name, tag) = name.split_once(':').map_or((name, None), |(name, tag)| (name, Some(tag)));
+    tag.map(value_parsers::tag).transpose()?;
+    digest.map(Digest::parse).transpose().map_err(|error| error.to_string())?;
+    Ok((value_parsers::repository(name)?, digest.or(tag).map(str::to_owned)))
+}
+
+/// Unlike other commands, a deletion does not assume `latest`.
+fn image_target(text: &str) -> Result<(RepositoryName, String), String> {
+    let (repository, reference) = parse_target(text)?;
+    Ok((repository, reference.ok_or("expected REPOSITORY:TAG or REPOSITORY@DIGEST")?))
+}
+
+pub(crate) async fn repository(RepositoryArgs { repository, options }: RepositoryArgs) -> Result<(), Failure> {
+    let request = |dry_run| DeleteRepositoryRequest { repository: repository.to_string(), dry_run };
+    if options.should_confirm() {
+        let preview = options.endpoints.call(WRITE, &request(true), Client::delete_repository).await?;
+        confirm(repository.as_str(), &[preview])?;
+    }
+    options.finish(options.endpoints.call(WRITE, &request(options.dry_run), Client::delete_repository).await?).await
+}
+
+pub(crate) async fn image(ImageArgs { image: (repository, reference), options }: ImageArgs) -> Result<(), Failure> {
+    let mut request = DeleteImageRequest { repository: repository.to_string(), reference, dry_run: true };
+    if options.should_confirm() {
+        let preview = options.endpoints.call(WRITE, &request, Client::delete_image).await?;
+        if preview.trash_ms == 0 {
+            confirm(repository.as_str(), std::slice::from_ref(&preview))?;
+            // The tag may have moved while the prompt was open.
+            request.reference = preview.digest.unwrap_or(request.reference);
+        }
+    }
+    request.dry_run = options.dry_run;
+    options.finish(options.endpoints.call(WRITE, &request, Client::delete_image).await?).await
+}
+
+pub(crate) async fn tags(TagsArgs { repository, tags, options }: TagsArgs) -> Result<(), Failure> {
+    let tags = tags.iter().map(Tag::to_string).collect();
+    let request = DeleteTagsRequest { repository: repository.to_string(), tags, dry_run: options.dry_run };
+    options.finish(options.endpoints.call(WRITE, &request, Client::delete_tags).await?).await
+}
+
+/// Asks the user to type `name`. Scripts must pass `--yes`.
+pub(crate) fn confirm(name: &str, previews: &[TrashOperation]) -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() {
+        let failure = Failure::usage("this change requires confirmation, but stdin is not a terminal", "add --yes");
+        return Err(failure.with_details(previews.iter().map(|preview| preview.summary.clone()).collect()));
+    }
+    errln!("{}Type `{name}` to confirm:", previews.iter().map(render).collect::<String>());
+    let mut line = String::new();
+    if std::io::stdin().read_line(&mut line).is_ok() && line.trim() == name {
+        return Ok(());
+    }
+    Err(Failure::failed("aborted; nothing was changed", ""))
+}
+
+impl ChangeOptions {
+    pub(crate) fn should_confirm(&self) -> bool {
+        !self.dry_run && !self.yes
+    }
+
+    /// Waits until the operation has ended, and prints its result.
+    pub(crate) async fn finish(&self, mut operation: TrashOperation) -> Result<(), Failure> {
+        let (repository, revision) = (operation.repository.clone(), operation.revision);
+        let (request, endpoints) = (ShowTrashOperationRequest { repository, revision }, self.endpoints.clone().quiet());
+        let (mut progressed, mut printed) = (Instant::now(), Instant::now());
+        while operation.state == "running" {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            // Calls fail during an election, after which the new leader continues.
+            match endpoints.call(READ, &request, Client::show_trash_operation).await {
+                Ok(current) if current != operation => (operation, progressed) = (current, Instant::now()),
+                _ if Instant::now() < progressed + STALL_TIMEOUT => {}
+                _ => {
+                    let hint = "it continues while the cluster has a leader; follow it with `cluster-cli trash list`";
+                    return Err(Failure::unavailable("the operation has reported no progress for two minutes", hint));
+                }
+            }
+            if Instant::now() >= printed + PROGRESS_INTERVAL && operation.state == "running" {
+                errln!("{}", operation.summary);
+                printed = Instant::now();
+            }
+        }
+        self.output.print(&operation, |_| render(&operation))?;
+        if operation.state == "failed" {
+            return Err(Failure::refused(
+                "the operation stopped early",
+                "remove the cause, then run the command again",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Joins the first tags, and says how many others there are.
+pub(crate) fn tag_list(names: &[String], count: u64, shown_max: usize) -> String {
+    let shown = &names[..names.len().min(shown_max)];
+    match count.saturating_sub(shown.len() as u64) {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+fn render(operation: &TrashOperation) -> String {
+    let digest = operation.digest.as_ref().map(|digest| format!("  digest    {digest}\n"));
+    let tags =
+        (operation.tags > 0).then(|| format!("  tags      {}\n", tag_list(&operation.tag_names, operation.tags, 10)));
+    let revision = (!operation.dry_run).then(|| format!("  revision  {}\n", operation.revision));
+    [Some(format!("{}\n", operation.summary)), digest, tags, revision].into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn image_deletion_never_assumes_a_tag() {
+        assert!(["team/api", "team/api:", "team/api@", "team/api@v1"].iter().all(|text| image_target(text).is_err()));
+    }
+
+    #[test]
+    fn digest_takes_precedence_over_tag() {
+        let digest = Digest::Sha256([1; 32]).to_string();
+        assert_eq!(image_target(&format!("team/api:v1@{digest}")).unwrap().1, digest);
+    }
+}

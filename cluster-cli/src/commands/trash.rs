@@ -1,0 +1,195 @@
+//! `trash`: lists, restores and purges deleted images, tags and repositories.
+
+use clap::{Args, Subcommand};
+use proto::admin::{ListTrashRequest, ListTrashResponse, PurgeTrashRequest, RestoreTrashRequest, TrashItem};
+
+use super::delete::{ChangeOptions, confirm, parse_target, tag_list};
+use crate::client::{Client, Endpoints, READ, WRITE};
+use crate::failure::Failure;
+use crate::options::Output;
+use crate::output::table::{self, Cell};
+use crate::output::{errln, units};
+
+const PAGE_ITEMS: u32 = 1_000;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TrashCommand {
+    /// List deleted images, tags and repositories that can be restored
+    List(TrashList),
+    /// Restore a deleted image, tag or repository
+    Restore(TrashRestore),
+    /// Permanently remove content from the trash before it expires
+    Purge(TrashPurge),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli trash list
+  cluster-cli trash list team/api --json")]
+pub(crate) struct TrashList {
+    /// Repository or prefix. Name a deleted repository to see its images. Default: all repositories
+    #[arg(value_name = "PREFIX")]
+    prefix: Option<String>,
+    /// Only list what was deleted at or after this revision
+    #[arg(long, value_name = "REVISION")]
+    since: Option<u64>,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Selection {
+    /// REPOSITORY, REPOSITORY:TAG or REPOSITORY@DIGEST. With --recursive, a prefix or "" for all repositories
+    #[arg(value_name = "TARGET")]
+    target: String,
+    /// Include every repository under the prefix
+    #[arg(long)]
+    recursive: bool,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli trash restore team/api:v1                        an image with its tags, platforms and signatures
+  cluster-cli trash restore team/api --dry-run                 a repository
+  cluster-cli trash restore team --recursive --since 128417    undo the deletions under a prefix
+
+A tag that now points to another image is not overwritten.")]
+pub(crate) struct TrashRestore {
+    #[command(flatten)]
+    selection: Selection,
+    /// Restore what was deleted at or after this revision. Default: the repository's last `repo delete`, or else 0
+    #[arg(long, value_name = "REVISION")]
+    since: Option<u64>,
+    #[command(flatten)]
+    options: ChangeOptions,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli trash purge team/api:v1 --dry-run
+  cluster-cli trash purge team --recursive --yes
+
+An image is purged with the platform manifests and signatures that no other image uses, even if they were not deleted.
+Layers that nothing else uses are removed from every region without a grace period.")]
+pub(crate) struct TrashPurge {
+    #[command(flatten)]
+    selection: Selection,
+    #[command(flatten)]
+    options: ChangeOptions,
+}
+
+pub(crate) async fn run(command: TrashCommand) -> Result<(), Failure> {
+    match command {
+        TrashCommand::List(options) => list(options).await,
+        TrashCommand::Restore(options) => restore(options).await,
+        TrashCommand::Purge(options) => purge(options).await,
+    }
+}
+
+/// Fetches all pages.
+async fn fetch(endpoints: &Endpoints, request: ListTrashRequest) -> Result<ListTrashResponse, Failure> {
+    let (mut request, mut items) = (ListTrashRequest { limit: PAGE_ITEMS, ..request }, Vec::new());
+    loop {
+        let mut page = endpoints.call(READ, &request, Client::list_trash).await?;
+        items.append(&mut page.items);
+        if page.next.is_empty() {
+            return Ok(ListTrashResponse { items, ..page });
+        }
+        request.after = page.next;
+    }
+}
+
+async fn list(TrashList { prefix, since, endpoints, output }: TrashList) -> Result<(), Failure> {
+    let (prefix, since) = (prefix.unwrap_or_default(), since.unwrap_or(0));
+    let trash = fetch(&endpoints, ListTrashRequest { prefix, since, ..Default::default() }).await?;
+    output.print_each(&trash.items, |colour| render(&trash, colour))
+}
+
+fn render(trash: &ListTrashResponse, colour: bool) -> String {
+    let running: String = trash.running.iter().flat_map(|operation| [operation.summary.as_str(), "\n"]).collect();
+    if trash.items.is_empty() {
+        return running
+            + "nothing found in the trash; `cluster-cli policy set PREFIX --trash 7d` keeps deleted images\n";
+    }
+    let row = |item: &TrashItem| {
+        let tags = if item.tag_names.is_empty() {
+            units::count(item.tags, "tag")
+        } else {
+            tag_list(&item.tag_names, item.tags, 3)
+        };
+        vec![
+            item.kind.clone().into(),
+            item.repository.clone().into(),
+            tags.into(),
+            Cell::number(if item.manifests == 0 { units::DASH.to_owned() } else { units::bytes(item.bytes) }),
+            units::timestamp(item.deleted_at_ms).into(),
+            item.deleted_by.clone().into(),
+            // Omit thousands separators, so that the revision can be pasted into `--since`.
+            Cell::number(item.deleted_revision.to_string()),
+            units::timestamp(item.expires_at_ms).into(),
+            item.digest.clone().unwrap_or(units::DASH.to_owned()).into(),
+        ]
+    };
+    let heading = ["KIND", "REPOSITORY", "TAGS", "SIZE", "DELETED", "BY", "REVISION", "EXPIRES", "DIGEST"];
+    format!(
+        "{}\nthe trash holds {} and {}: {}, including layers that other images share\n{running}",
+        table::render(&heading, trash.items.iter().map(row), colour),
+        units::count(trash.total_manifests, "manifest"),
+        units::count(trash.total_tags, "tag"),
+        units::bytes(trash.total_bytes),
+    )
+}
+
+impl Selection {
+    /// The selected repositories, each with an optional tag or digest.
+    async fn resolve(&self, endpoints: &Endpoints, since: u64) -> Result<Vec<(String, Option<String>)>, Failure> {
+        if !self.recursive {
+            let hint = "use REPOSITORY, REPOSITORY:TAG or REPOSITORY@DIGEST, or a prefix with --recursive";
+            let (repository, reference) = parse_target(&self.target).map_err(|error| Failure::usage(error, hint))?;
+            return Ok(vec![(repository.to_string(), reference)]);
+        }
+        let request =
+            ListTrashRequest { prefix: self.target.clone(), since, by_repository: true, ..Default::default() };
+        let items = fetch(endpoints, request).await?.items;
+        if items.is_empty() {
+            errln!("nothing found in the trash under this prefix");
+        }
+        Ok(items.into_iter().map(|item| (item.repository, None)).collect())
+    }
+}
+
+async fn restore(TrashRestore { selection, since, options }: TrashRestore) -> Result<(), Failure> {
+    if selection.recursive && since.is_none() {
+        let hint = "take the revision from `cluster-cli trash list`, or restore everything with --since 0";
+        return Err(Failure::usage("--recursive needs --since REVISION", hint));
+    }
+    for (repository, reference) in selection.resolve(&options.endpoints, since.unwrap_or(0)).await? {
+        let request = RestoreTrashRequest { repository, reference, since, dry_run: options.dry_run };
+        options.finish(options.endpoints.call(WRITE, &request, Client::restore_trash).await?).await?;
+    }
+    Ok(())
+}
+
+async fn purge(TrashPurge { selection, options }: TrashPurge) -> Result<(), Failure> {
+    let targets = selection.resolve(&options.endpoints, 0).await?;
+    let requests = |dry_run| {
+        targets.iter().cloned().map(move |(repository, reference)| PurgeTrashRequest { repository, reference, dry_run })
+    };
+    if options.should_confirm() && !targets.is_empty() {
+        let mut previews = Vec::new();
+        for request in requests(true) {
+            previews.push(options.endpoints.call(WRITE, &request, Client::purge_trash).await?);
+        }
+        let name = selection.target.split([':', '@']).next().filter(|name| !name.is_empty());
+        confirm(name.unwrap_or("all repositories"), &previews)?;
+    }
+    for request in requests(options.dry_run) {
+        options.finish(options.endpoints.call(WRITE, &request, Client::purge_trash).await?).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,97 @@
+//! Lists the trash in pages.
+
+use domain::digest::encode_hex;
+use domain::{RepositoryName, Revision, Tag};
+use proto::admin::{ListTrashRequest, ListTrashResponse, TrashItem};
+use state::View;
+use state::rows::Deletion;
+use state::view::TrashedImage;
+
+use super::wording::describe_job;
+use crate::error::Error;
+use crate::parse::parse_repository;
+use crate::visibility::Visibility;
+
+const ITEMS_DEFAULT: usize = 100;
+const ITEMS_MAX: usize = 1_000;
+const RUNNING_MAX: usize = 100;
+/// A page ends early after reading about this many rows.
+const COST_MAX: usize = 10_000;
+
+/// Returns one page. Its cursor is `REPOSITORY:POSITION`, and any other text starts at that name.
+pub fn page(view: &View, visibility: &Visibility, request: &ListTrashRequest) -> Result<ListTrashResponse, Error> {
+    let prefix = request.prefix.trim_end_matches('/');
+    if !prefix.is_empty() {
+        parse_repository(prefix)?;
+    }
+    let mut repositories = view.trash_usage_under(prefix)?;
+    repositories.retain(|(name, _)| visibility.includes(name));
+    let mut jobs = view.trash_jobs()?;
+    jobs.retain(|job| visibility.includes(&job.repository) && state::access::covers(prefix, job.repository.as_str()));
+    let mut response = ListTrashResponse {
+        revision: view.revision().0,
+        total_bytes: repositories.iter().map(|(_, usage)| usage.bytes).sum(),
+        total_manifests: repositories.iter().map(|(_, usage)| usage.manifests).sum(),
+        total_tags: repositories.iter().map(|(_, usage)| usage.tags).sum(),
+        running: jobs.into_iter().take(RUNNING_MAX).map(|job| describe_job(view, job)).collect(),
+        ..ListTrashResponse::default()
+    };
+    let limit = if request.limit == 0 { ITEMS_DEFAULT } else { ITEMS_MAX.min(request.limit as usize) };
+    let (first, start) = request.after.split_once(':').unwrap_or((&request.after, ""));
+    let (since, mut cost) = (Revision(request.since), 0);
+    for (name, usage) in repositories.iter().filter(|(name, _)| name.as_str() >= first) {
+        // A deleted repository is one item, unless the request names it.
+        if request.by_repository || (name.as_str() != prefix && view.repository(name)?.is_none()) {
+            let Some(deletion) = view.last_deletion(name)?.filter(|last| last.revision >= since) else { continue };
+            if response.items.len() == limit {
+                return Ok(ListTrashResponse { next: format!("{name}:"), ..response });
+            }
+            let (tags, manifests, bytes) = (usage.tags, usage.manifests, usage.bytes);
+            response.items.push(TrashItem { tags, manifests, bytes, ..item("repository", name, deletion) });
+            continue;
+        }
+        let mut position = if name.as_str() == first { decode_position(start) } else { Vec::new() };
+        while let Some(step) = view.scan_trash(name, since, &position)? {
+            if cost >= COST_MAX || (step.image.is_some() && response.items.len() == limit) {
+                return Ok(ListTrashResponse { next: format!("{name}:{}", encode_hex(&position)), ..response });
+            }
+            response.items.extend(step.image.map(|image| image_item(view, name, image)).transpose()?);
+            (position, cost) = (step.position, cost + step.cost);
+        }
+    }
+    Ok(response)
+}
+
+fn decode_position(hex: &str) -> Vec<u8> {
+    (0..hex.len()).step_by(2).map_while(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok()).collect()
+}
+
+fn item(kind: &str, repository: &RepositoryName, deletion: Deletion) -> TrashItem {
+    TrashItem {
+        kind: kind.to_owned(),
+        repository: repository.to_string(),
+        deleted_revision: deletion.revision.0,
+        deleted_at_ms: deletion.at_ms,
+        deleted_by: deletion.actor,
+        expires_at_ms: deletion.at_ms.saturating_add(deletion.period_ms),
+        ..TrashItem::default()
+    }
+}
+
+fn image_item(view: &View, repository: &RepositoryName, image: TrashedImage) -> Result<TrashItem, Error> {
+    let TrashedImage { digest, deletion, manifests, tags, bytes } = image;
+    // A tag name selects only its most recent deletion.
+    let reference = match tags.names.first().and_then(|tag| Tag::parse(tag).ok()) {
+        Some(tag) if manifests == 0 && view.trashed_tag(repository, &tag)? == Some(digest) => tag.to_string(),
+        _ => digest.to_string(),
+    };
+    Ok(TrashItem {
+        reference: Some(reference),
+        digest: Some(digest.to_string()),
+        tag_names: tags.names,
+        tags: tags.count,
+        manifests,
+        bytes,
+        ..item(if manifests == 0 { "tag" } else { "image" }, repository, deletion)
+    })
+}

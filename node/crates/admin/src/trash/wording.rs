@@ -1,0 +1,168 @@
+//! Turns the reports and refusals of trash commands into responses and errors.
+
+use std::fmt;
+
+use domain::units::format_duration_ms;
+use domain::{Reference, RepositoryName, Revision, Tag};
+use proto::admin::TrashOperation;
+use state::View;
+use state::command::TrashChange;
+use state::outcome::{InvalidCommand, LimitKind, Refusal};
+use state::rows::{TrashAction, TrashReport};
+use state::view::TrashJob;
+
+use crate::error::{Error, ErrorKind};
+
+/// An action on an image, on some tags, or else on a whole repository.
+pub(super) struct Target {
+    pub(super) action: TrashAction,
+    pub(super) repository: RepositoryName,
+    pub(super) reference: Option<Reference>,
+    pub(super) tags: Vec<Tag>,
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.reference, self.tags.as_slice()) {
+            (Some(Reference::Digest(digest)), _) => write!(formatter, "{}@{digest}", self.repository),
+            (Some(Reference::Tag(tag)), _) | (None, [tag]) => write!(formatter, "{}:{tag}", self.repository),
+            (None, []) => write!(formatter, "repository {}", self.repository),
+            (None, _) => write!(formatter, "tags of {}", self.repository),
+        }
+    }
+}
+
+fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+fn content(report: &TrashReport) -> String {
+    let tags = count(report.tags.count, "tag");
+    if report.manifests == 0 { tags } else { format!("{} and {tags}", count(report.manifests, "manifest")) }
+}
+
+pub(super) fn describe_job(view: &View, job: TrashJob) -> TrashOperation {
+    let target = Target { action: job.action, repository: job.repository, reference: None, tags: Vec::new() };
+    let report = TrashReport { job: job.report.job.filter(|_| job.is_running), ..job.report };
+    let progress = content(&report);
+    let operation = target.describe(job.start.revision, report, false);
+    let Some(refusal) = job.failure else { return operation };
+    let Error { message, hint, .. } = target.explain(view, refusal);
+    let summary = format!("Stopped after {progress}: {message}. To continue, {hint}.");
+    TrashOperation { state: "failed".to_owned(), summary, ..operation }
+}
+
+impl Target {
+    pub(super) fn change(&self, since: Option<Revision>) -> TrashChange {
+        let (action, repository) = (self.action, self.repository.clone());
+        match self.reference.clone() {
+            Some(reference) => TrashChange::Image { action, repository, reference },
+            None => TrashChange::Repository { action, repository, since },
+        }
+    }
+
+    pub(super) fn describe(&self, revision: Revision, report: TrashReport, is_dry_run: bool) -> TrashOperation {
+        TrashOperation {
+            summary: self.summarize(&report, is_dry_run),
+            revision: report.job.unwrap_or(revision).0,
+            action: self.action.to_string(),
+            repository: self.repository.to_string(),
+            digest: report.digest.map(|digest| digest.to_string()),
+            state: if report.job.is_some() { "running" } else { "done" }.to_owned(),
+            dry_run: is_dry_run,
+            manifests: report.manifests,
+            tags: report.tags.count,
+            tag_names: report.tags.names,
+            skipped_tags: report.skipped.count,
+            skipped_tag_names: report.skipped.names,
+            missing_manifests: report.missing,
+            trash_ms: report.period_ms,
+        }
+    }
+
+    fn summarize(&self, report: &TrashReport, is_dry_run: bool) -> String {
+        let (done, running) = match self.action {
+            TrashAction::Delete => ("Deleted", "Deleting"),
+            TrashAction::Restore => ("Restored", "Restoring"),
+            TrashAction::Purge => ("Purged", "Purging"),
+        };
+        let what = if self.action == TrashAction::Purge { format!("{self} from the trash") } else { self.to_string() };
+        let mut text = match (is_dry_run, report.job) {
+            (true, _) => format!("Would {} {what}: {}.", self.action, content(report)),
+            (false, Some(_)) => format!("{running} {what} in the background: {} so far.", content(report)),
+            (false, None) => format!("{done} {what}: {}.", content(report)),
+        };
+        match (self.action, report.period_ms) {
+            (TrashAction::Delete, 0) if self.tags.is_empty() => text += " The trash is off, so this cannot be undone.",
+            (TrashAction::Delete | TrashAction::Restore, 0) => {}
+            (TrashAction::Purge, _) if report.manifests == 0 => text += " The images themselves still exist.",
+            (TrashAction::Purge, _) => text += " This cannot be undone.",
+            (_, period_ms) => text += &format!(" Restorable from the trash for {}.", format_duration_ms(period_ms)),
+        }
+        if report.skipped.count > 0 {
+            let (tags, names) = (count(report.skipped.count, "tag"), report.skipped.names.join(", "));
+            text += &format!(" This leaves out {tags} now used by another image: {names}.");
+        }
+        if report.missing > 0 {
+            let missing = count(report.missing, "child manifest");
+            text += &format!(" The content is incomplete, with {missing} permanently deleted; push it again.");
+        }
+        text
+    }
+
+    pub(super) fn explain(&self, view: &View, refusal: Refusal) -> Error {
+        let Target { action, repository, .. } = self;
+        let conflict = |cause: String, hint: &str| (ErrorKind::FailedPrecondition, cause, hint.to_owned());
+        let (kind, cause, hint) = match &refusal {
+            Refusal::UnknownRepository | Refusal::UnknownManifest => {
+                let (cause, hint) = self.explain_missing(view, &refusal);
+                (ErrorKind::NotFound, cause, hint)
+            }
+            Refusal::Immutable { prefix, .. } => conflict(
+                refusal.to_string(),
+                &format!("lift the protection with `cluster-cli policy set '{prefix}' --immutable-tags ''` and retry"),
+            ),
+            // The quota's usage may include repositories that the caller cannot see.
+            Refusal::QuotaExceeded { prefix, resource, requested, .. } => conflict(
+                format!("the quota of `{prefix}` has no room for {requested} more {resource}"),
+                "delete other images or raise the quota, and retry",
+            ),
+            Refusal::Referenced => conflict("it is part of an index".to_owned(), "delete the index instead"),
+            Refusal::Invalid(InvalidCommand::RepositoryBusy) => conflict(
+                refusal.to_string(),
+                &format!("follow it with `cluster-cli trash list {repository}`, then retry"),
+            ),
+            Refusal::Invalid(InvalidCommand::TooMany { kind: LimitKind::Children, allowed, .. }) => conflict(
+                format!("it has more than {allowed} tags, manifests and layers"),
+                &format!("{action} some of its parts first, or the whole repository"),
+            ),
+            Refusal::Denied => {
+                let needed = match action {
+                    TrashAction::Delete => "`delete` permission for all affected tags",
+                    TrashAction::Restore => "`push` permission for all affected tags",
+                    TrashAction::Purge => "`admin` permission",
+                };
+                (ErrorKind::PermissionDenied, format!("this needs the {needed}"), "ask an operator for it".to_owned())
+            }
+            _ => return refusal.into(),
+        };
+        Error::new(kind, format!("cannot {action} {self}: {cause}"), &hint)
+    }
+
+    fn explain_missing(&self, view: &View, refusal: &Refusal) -> (String, String) {
+        let repository = &self.repository;
+        if *refusal == Refusal::UnknownRepository {
+            return ("the repository does not exist".to_owned(), "run `cluster-cli repo list`".to_owned());
+        }
+        if self.action == TrashAction::Delete {
+            let missing = self.tags.iter().find(|tag| matches!(view.tag(repository, tag), Ok(None)));
+            let subject = missing.map_or("the image".to_owned(), |tag| format!("the tag `{tag}`"));
+            return (format!("{subject} does not exist"), format!("run `cluster-cli tags list {repository}`"));
+        }
+        if self.reference.is_none() && matches!(view.last_deletion(repository), Ok(Some(_))) {
+            let hint = format!("restore them with `cluster-cli trash restore {repository} --since 0`");
+            return ("its trash holds only older deletions".to_owned(), hint);
+        }
+        ("it is not in the trash".to_owned(), format!("run `cluster-cli trash list {repository}`"))
+    }
+}

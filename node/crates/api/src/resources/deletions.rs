@@ -1,0 +1,110 @@
+//! Deletes repositories, images and tags.
+
+use admin::trash::{self, DeleteImageRequest, DeleteRepositoryRequest, DeleteTagsRequest, TrashOperation};
+use domain::{RepositoryName, Role, Tag};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use state::Resource;
+use state::rows::TrashAction;
+
+use crate::change::{Change, Write};
+use crate::cli_command::CliCommand;
+use crate::context::Context;
+use crate::error::Error;
+use crate::route::Route;
+
+pub(super) type ChangeResult = Result<Change<TrashOperation>, Error>;
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::delete("/repositories/{repository}", "deleteRepository", "Delete a repository", delete_repository),
+        Route::delete(
+            "/repositories/{repository}/images/{reference}",
+            "deleteImage",
+            "Delete an image with its tags, platforms and signatures",
+            delete_image,
+        ),
+        Route::delete("/repositories/{repository}/tags/{tag}", "deleteTag", "Delete a tag", delete_tag),
+    ]
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub struct RepositoryInput {
+    pub repository: String,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub struct ImageInput {
+    pub repository: String,
+    /// A tag or a digest.
+    pub reference: String,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub struct TagInput {
+    pub repository: String,
+    pub tag: String,
+}
+
+/// Checks the caller's permission on the repository. `apply` checks it again, and also checks each tag.
+pub(super) fn authorize(context: &Context, repository: &str, action: TrashAction) -> Result<RepositoryName, Error> {
+    let name = context.visible_repository(repository)?;
+    let (is_open, granted) = (context.viewer().is_registry_open(), context.viewer().permissions(&name).actions);
+    let (is_allowed, needed) = match action {
+        TrashAction::Delete => (is_open || granted.delete, "delete"),
+        TrashAction::Restore => (is_open || granted.push, "push"),
+        TrashAction::Purge => (!is_open && granted.admin, "admin"),
+    };
+    if is_allowed || context.has_role(Role::Operate) {
+        return Ok(name);
+    }
+    let message = format!("this needs the `{needed}` permission on `{name}`, or the role `operate`");
+    Err(context.denied(message, "ask an operator for access"))
+}
+
+/// The argument with which `cluster-cli` names an image or a repository.
+pub(super) fn target(repository: &str, reference: Option<&str>) -> String {
+    match reference {
+        Some(digest) if digest.contains(':') => format!("{repository}@{digest}"),
+        Some(tag) => format!("{repository}:{tag}"),
+        None => repository.to_owned(),
+    }
+}
+
+pub(super) fn report(write: &Write, operation: TrashOperation, command: CliCommand) -> ChangeResult {
+    let change = write.changed(operation.revision, &operation.summary, command)?;
+    let is_noop = operation.manifests + operation.tags == 0 && operation.skipped_tags > 0 && operation.state == "done";
+    Ok(Change { changed: !is_noop, ..change }.with_result(operation))
+}
+
+/// If-Match applies to the tag or the repository. A digest has no versions.
+async fn begin(context: &Context, repository: &str, reference: Option<&str>) -> Result<Write, Error> {
+    let name = authorize(context, repository, TrashAction::Delete)?;
+    let resource = match reference {
+        Some(reference) => Tag::parse(reference).ok().map(|tag| Resource::Tag(name.clone(), tag)),
+        None => Some(Resource::Repository(name.clone())),
+    };
+    let write = context.begin(resource).await?;
+    if write.view().repository(&name)?.is_some() { Ok(write) } else { Err(Error::unknown_repository(name)) }
+}
+
+pub async fn delete_repository(context: &Context, RepositoryInput { repository }: RepositoryInput) -> ChangeResult {
+    let write = begin(context, &repository, None).await?;
+    let command = CliCommand::new("repo delete").arg(&repository).flag("--yes");
+    let request = DeleteRepositoryRequest { repository, dry_run: write.is_dry_run() };
+    report(&write, trash::delete_repository(write.services(), write.origin(), request).await?, command)
+}
+
+pub async fn delete_image(context: &Context, ImageInput { repository, reference }: ImageInput) -> ChangeResult {
+    let write = begin(context, &repository, Some(&reference)).await?;
+    let command = CliCommand::new("image delete").arg(target(&repository, Some(&reference))).flag("--yes");
+    let request = DeleteImageRequest { repository, reference, dry_run: write.is_dry_run() };
+    report(&write, trash::delete_image(write.services(), write.origin(), request).await?, command)
+}
+
+pub async fn delete_tag(context: &Context, TagInput { repository, tag }: TagInput) -> ChangeResult {
+    let write = begin(context, &repository, Some(&tag)).await?;
+    let command = CliCommand::new("tags delete").arg(&repository).arg(&tag);
+    let request = DeleteTagsRequest { repository, tags: vec![tag], dry_run: write.is_dry_run() };
+    report(&write, trash::delete_tags(write.services(), write.origin(), request).await?, command)
+}

@@ -1,0 +1,77 @@
+//! Lists, restores and purges deleted content.
+
+use admin::trash::{self, ListTrashRequest, ListTrashResponse, PurgeTrashRequest, RestoreTrashRequest, TrashOperation};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use state::rows::TrashAction;
+
+use super::deletions::{ChangeResult, authorize, report, target};
+use crate::cli_command::CliCommand;
+use crate::context::Context;
+use crate::error::Error;
+use crate::route::Route;
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/trash", "listTrash", "List deleted images, tags and repositories", list),
+        Route::post("/trash/{repository}/restore", "restoreTrash", "Restore an image or a repository", restore),
+        Route::post("/trash/{repository}/purge", "purgeTrash", "Permanently remove content from the trash", purge),
+        Route::get(
+            "/trash/{repository}/operations/{revision}",
+            "getTrashOperation",
+            "Follow a deletion, restore or purge that continues in the background",
+            operation,
+        ),
+    ]
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub struct RestoreInput {
+    pub repository: String,
+    /// A tag or a digest. Without it, the whole repository is restored.
+    pub reference: Option<String>,
+    /// Without `reference`, restores what was deleted at or after this revision. The default is the repository's last
+    /// deletion, or else 0.
+    pub since: Option<u64>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub struct PurgeInput {
+    pub repository: String,
+    /// A tag or a digest. Without it, all of the repository's trash is purged.
+    pub reference: Option<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub struct OperationInput {
+    pub repository: String,
+    /// The revision at which the operation started.
+    pub revision: u64,
+}
+
+pub async fn list(context: &Context, input: ListTrashRequest) -> Result<ListTrashResponse, Error> {
+    context.blocking(move |context| Ok(trash::page(context.view(), context.visibility(), &input)?)).await
+}
+
+pub async fn operation(context: &Context, input: OperationInput) -> Result<TrashOperation, Error> {
+    Ok(trash::operation(context.view(), &context.visible_repository(&input.repository)?, input.revision)?)
+}
+
+pub async fn restore(context: &Context, RestoreInput { repository, reference, since }: RestoreInput) -> ChangeResult {
+    authorize(context, &repository, TrashAction::Restore)?;
+    if reference.is_some() && since.is_some() {
+        return Err(Error::conflict("`since` applies only to whole repositories", "omit `since` or `reference`"));
+    }
+    let write = context.begin(None).await?;
+    let command = CliCommand::new("trash restore").arg(target(&repository, reference.as_deref()));
+    let request = RestoreTrashRequest { repository, reference, since, dry_run: write.is_dry_run() };
+    report(&write, trash::restore(write.services(), write.origin(), request).await?, command.options("--since", since))
+}
+
+pub async fn purge(context: &Context, PurgeInput { repository, reference }: PurgeInput) -> ChangeResult {
+    authorize(context, &repository, TrashAction::Purge)?;
+    let write = context.begin(None).await?;
+    let command = CliCommand::new("trash purge").arg(target(&repository, reference.as_deref())).flag("--yes");
+    let request = PurgeTrashRequest { repository, reference, dry_run: write.is_dry_run() };
+    report(&write, trash::purge(write.services(), write.origin(), request).await?, command)
+}

@@ -1,0 +1,137 @@
+//! Generates the commands of format level 11: trash, pull counts, roles, single sign-on and conditions.
+
+use std::collections::BTreeSet;
+
+use domain::{Digest, Reference, Revision, Role};
+
+use super::{CommandGenerator, NAMES, TAGS};
+use crate::access::client_actor;
+use crate::apply::tests::fixture::{child, digest, policy, put, repo, tag};
+use crate::command::{
+    AuthChange, Command, IdentityChange, Inherit, ManifestChild, Proposal, PullReport, SetPolicy, SsoLink, TrashChange,
+};
+use crate::rows::{Pulls, SsoIssuer, TrashAction};
+use crate::view::View;
+use crate::{Condition, Resource};
+
+impl CommandGenerator {
+    pub(super) fn management(&mut self, view: &View) -> Command {
+        match self.rng.below(16) {
+            0 => self.count_pulls(view),
+            1..=3 => Command::Auth(AuthChange::Identity(self.identity(view))),
+            4 => Command::SetPolicy(SetPolicy {
+                trash_ms: Some([0, 200_000, 900_000, 3_000_000][self.rng.below(4)]),
+                inherit: Inherit {
+                    placement: self.rng.one_in(3),
+                    retention: self.rng.one_in(6),
+                    trash: self.rng.one_in(4),
+                },
+                ..policy(["", "team", "a"][self.rng.below(3)])
+            }),
+            5 => self.put_unusual(view),
+            _ => Command::Trash(self.trash(view)),
+        }
+    }
+
+    /// Occasionally makes a proposal conditional, or sends it with an account's role.
+    pub(in crate::apply::tests) fn vary_source(&mut self, view: &View, proposal: &mut Proposal) {
+        let resource = match &proposal.command {
+            Command::SetPolicy(change) => Resource::Policy(change.prefix.clone()),
+            Command::DeleteTag { repository, tag, .. } => Resource::Tag(repository.clone(), tag.clone()),
+            Command::Trash(TrashChange::Repository { repository, .. }) => Resource::Repository(repository.clone()),
+            Command::SetCordoned { region, .. } => Resource::Region(*region),
+            Command::Auth(AuthChange::SetPrincipal(set)) => Resource::Principal(set.name.clone()),
+            Command::Auth(AuthChange::Identity(IdentityChange::SetGroup { group, .. })) => {
+                Resource::Group(group.clone())
+            }
+            _ => return,
+        };
+        if self.rng.one_in(3) {
+            let version = view.resource_version(&resource).unwrap().filter(|_| !self.rng.one_in(4));
+            proposal.source.condition = Some(Condition { resource, version });
+        } else if self.rng.one_in(6) {
+            (proposal.actor, proposal.source.uses_role) = (client_actor(NAMES[self.rng.below(4)]), true);
+        }
+    }
+
+    /// Pushes a signature tag, or a manifest that is too large for one step of a job.
+    fn put_unusual(&mut self, view: &View) -> Command {
+        let name = self.rng.name();
+        let image = self.rng.pick(&view.manifests(&repo(name), None, 9).unwrap()).copied().unwrap_or(digest(100));
+        let mut manifest = put(name, 120, &[], &[&format!("{image}.sig").replace(':', "-")]);
+        if self.rng.one_in(4) {
+            let foreign = |number: u16| {
+                let mut raw = [99; 32];
+                raw[1..3].copy_from_slice(&number.to_be_bytes());
+                ManifestChild { digest: Digest::Sha256(raw), exempt: true, ..child(99) }
+            };
+            manifest = put(name, 98, &[], &[]);
+            manifest.children = (0..400).map(foreign).collect();
+        }
+        Command::PutManifest(Box::new(manifest))
+    }
+
+    fn trash(&mut self, view: &View) -> TrashChange {
+        if let Some(job) = view.trash_jobs().unwrap().pop().filter(|_| self.rng.one_in(2)) {
+            return TrashChange::Advance(job.repository);
+        }
+        let (repository, tag) = (repo(self.rng.name()), tag(TAGS[self.rng.below(4)]));
+        let action = [TrashAction::Delete, TrashAction::Restore, TrashAction::Purge][self.rng.below(5) / 2];
+        match self.rng.below(10) {
+            0 => TrashChange::DeleteTags { repository, tags: vec![tag] },
+            1 => {
+                let period_ms = view.next_trash_period(self.rng.below(2) as u64 * 200_000).unwrap();
+                TrashChange::Expire { period_ms: period_ms.unwrap_or(1) }
+            }
+            2 | 3 => TrashChange::Repository { action, repository, since: self.rng.one_in(2).then_some(Revision(0)) },
+            4..=7 => TrashChange::Image { action, repository, reference: Reference::Tag(tag) },
+            _ => TrashChange::Image {
+                action,
+                repository,
+                reference: Reference::Digest(digest(100 + self.rng.below(21) as u8)),
+            },
+        }
+    }
+
+    fn count_pulls(&mut self, view: &View) -> Command {
+        let (repository, now_ms) = (repo(self.rng.name()), view.revision().0 * 3_600_000);
+        let pulls = Pulls { count: self.rng.below(5) as u64, checks: 1, last_pull_ms: now_ms, last_check_ms: now_ms };
+        Command::CountPulls(PullReport {
+            session: self.rng.below(6) as u64,
+            sequence: view.revision().0 / 200,
+            is_counting: !self.rng.one_in(8),
+            images: (100..120).step_by(2).map(|number| (repository.clone(), digest(number), pulls)).collect(),
+        })
+    }
+
+    fn identity(&mut self, view: &View) -> IdentityChange {
+        let (name, issuer, group) = (NAMES[self.rng.below(4)].to_owned(), "corp".to_owned(), "dev".to_owned());
+        let changed = view.sso_issuers().unwrap().pop().map_or(Revision(0), |(_, row)| row.changed);
+        let link = SsoLink { name: name.clone(), issuer: issuer.clone(), subject: name.to_uppercase() };
+        match self.rng.below(15) {
+            0..=2 => {
+                let role = [None, Some(Role::View), Some(Role::Operate), Some(Role::Operate)][self.rng.below(4)];
+                IdentityChange::SetRole { grantee: if self.rng.one_in(2) { name } else { "@dev".to_owned() }, role }
+            }
+            3 => IdentityChange::SetGroup {
+                group,
+                replace: self.rng.one_in(2),
+                add: [name].into(),
+                remove: BTreeSet::new(),
+            },
+            4 => IdentityChange::EndSession { name, session: self.rng.below(9) as u64 },
+            5 | 6 => {
+                let (url, robot_grace_ms) = ("https://login.example.com".to_owned(), self.rng.below(900_000) as u64);
+                let group_mappings = vec![("developers".to_owned(), group); self.rng.below(2)];
+                let row = SsoIssuer { url, group_mappings, robot_grace_ms, changed, ..SsoIssuer::default() };
+                IdentityChange::SetIssuer { name: issuer, issuer: row }
+            }
+            7 if self.rng.one_in(2) => IdentityChange::RemoveIssuer { name: issuer },
+            7 => IdentityChange::ResealIssuer { name: issuer, changed, sealed_secret: vec![self.rng.number()] },
+            8 | 9 => IdentityChange::Link(link),
+            10 => IdentityChange::Unlink { name },
+            11 => IdentityChange::LogOut { name },
+            _ => IdentityChange::LogIn { link, issuer_revision: changed, groups: [group].into(), renews: None },
+        }
+    }
+}

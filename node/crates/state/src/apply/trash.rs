@@ -1,0 +1,223 @@
+//! Soft delete: under a trash period, deleted tags and manifests move to trash rows, which no pull can read.
+//!
+//! Invariants:
+//! - A manifest, or a tag with a given target, is never both live and trashed.
+//! - The blobs of a trashed manifest have a *trash link*. It counts like a link for garbage collection, placement and
+//!   decommissioning, but not for pulls, mounts or quotas.
+
+mod entries;
+pub(crate) mod graph;
+pub(crate) mod jobs;
+mod removal;
+pub(crate) mod restore;
+
+use std::collections::BTreeMap;
+
+use domain::{Digest, Reference, RepositoryName, Revision, Tag};
+
+use self::jobs::{IMAGE_COST_MAX, STEP_COST};
+use self::removal::RemovalPlan;
+use self::restore::{RestorePlan, TagAge};
+use super::tags::check_mutable;
+use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
+use crate::command::TrashChange;
+use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal};
+use crate::rows::{Actions, TagFilter, TrashAction, TrashReport};
+use crate::table::Error;
+use crate::table::read::ReadState;
+use crate::table::space::{self, Space};
+use crate::table::trash::{Index, Item, job_key};
+
+/// The longest trash period: 365 days.
+pub(super) const PERIOD_MS_MAX: u64 = 365 * 86_400_000;
+/// Tags in one `DeleteTags`.
+const TAGS_MAX: usize = 100;
+
+type ReportResult = Result<TrashReport, ApplyError>;
+
+/// The oldest expired items among those with a trash period. Ends at a repository with a job, which may be restoring them.
+pub(crate) fn expired_items(
+    state: &impl ReadState,
+    period_ms: u64,
+    limit: usize,
+) -> Result<Vec<(RepositoryName, Item)>, Error> {
+    let now_ms = state.meta()?.map_or(0, |meta| meta.cluster_time_ms);
+    let (cutoff, mut items) = (state.revision_older_than(now_ms, period_ms)?, Vec::new());
+    let prefix = Index::Expiry.key().u64(period_ms).build();
+    for (deleted, repository, item) in state.keys::<(Revision, RepositoryName, Item)>(&prefix, None, limit)? {
+        if deleted > cutoff || state.contains_key(&job_key(&repository))? {
+            break;
+        }
+        items.push((repository, item));
+    }
+    Ok(items)
+}
+
+impl ApplyContext<'_> {
+    pub(super) fn change_trash(&mut self, change: &TrashChange) -> ApplyResult {
+        let report = match change {
+            TrashChange::DeleteTags { repository, tags } => self.delete_tags(repository, tags)?,
+            TrashChange::Image { action, repository, reference } => match action {
+                TrashAction::Delete => self.delete_image(repository, reference)?,
+                _ if self.running_job(repository)?.is_some() => return Err(InvalidCommand::RepositoryBusy.into()),
+                TrashAction::Restore => self.restore_image(repository, reference)?,
+                TrashAction::Purge => self.purge_image(repository, reference)?,
+            },
+            TrashChange::Repository { action, repository, since } => self.start_job(*action, repository, *since)?,
+            TrashChange::Advance(repository) => return Ok(self.advance_job(repository).map(|()| Outcome::Done)?),
+            TrashChange::Expire { period_ms } => return self.expire_trash(*period_ms),
+        };
+        Ok(Outcome::Trash(Box::new(report)))
+    }
+
+    /// Checks a client's permission on the repository. The tags of an image are checked once they are known.
+    pub(super) fn authorize_trash(&self, client: &str, change: &TrashChange) -> Result<(), ApplyError> {
+        let (action, repository, needs_all_tags) = match change {
+            TrashChange::DeleteTags { repository, tags } => {
+                return self.check_permission(client, repository, Actions::DELETE, tags);
+            }
+            TrashChange::Image { action, repository, .. } => (action, repository, false),
+            TrashChange::Repository { action, repository, .. } => (action, repository, true),
+            TrashChange::Advance(_) | TrashChange::Expire { .. } => return Err(Refusal::Denied.into()),
+        };
+        let permissions = self.permissions(client, repository)?;
+        let covers = |filter: &TagFilter| !needs_all_tags || *filter == TagFilter::default();
+        let is_allowed = match action {
+            TrashAction::Delete => permissions.actions.delete && covers(&permissions.delete_tags),
+            TrashAction::Restore => permissions.actions.push && covers(&permissions.push_tags),
+            // The trash would not protect against a leaked credential that could also empty it.
+            TrashAction::Purge => permissions.actions.admin,
+        };
+        if is_allowed { Ok(()) } else { Err(Refusal::Denied.into()) }
+    }
+
+    /// The client whose grants limit this command, if there is one.
+    fn restricted_client(&self) -> Result<Option<&str>, Error> {
+        let is_login_required = self.state.contains_key(&space::root(Space::LoginRequired))?;
+        Ok(self.client().filter(|_| is_login_required))
+    }
+
+    fn authorize_tags<'a>(
+        &self,
+        repository: &RepositoryName,
+        needed: Actions,
+        tags: impl Iterator<Item = &'a Tag>,
+    ) -> Result<(), ApplyError> {
+        let Some(client) = self.restricted_client()? else { return Ok(()) };
+        self.check_permission(client, repository, needed, &tags.cloned().collect::<Vec<_>>())
+    }
+
+    fn delete_tags(&mut self, repository: &RepositoryName, tags: &[Tag]) -> ReportResult {
+        check_limit(LimitKind::Tags, tags.len(), TAGS_MAX)?;
+        self.state.repository(repository)?.ok_or(Refusal::UnknownRepository)?;
+        let (prefix, policy) = self.state.effective_policy(repository.as_str())?;
+        let mut rows = BTreeMap::new();
+        for tag in tags {
+            rows.insert(tag, self.state.tag(repository, tag)?.ok_or(Refusal::UnknownManifest)?);
+            check_mutable(tag, &prefix, &policy)?;
+        }
+        let deletion = self.deletion(repository)?;
+        rows.iter().try_for_each(|(tag, row)| self.discard_tag(repository, tag, row, &deletion))?;
+        let mut report = TrashReport { period_ms: deletion.period_ms, ..TrashReport::default() };
+        report.tags.add(rows.into_keys());
+        Ok(report)
+    }
+
+    fn live_target(&self, repository: &RepositoryName, reference: &Reference) -> Result<Digest, ApplyError> {
+        match reference {
+            Reference::Tag(tag) => Ok(self.state.tag(repository, tag)?.ok_or(Refusal::UnknownManifest)?.digest),
+            Reference::Digest(digest) => Ok(*digest),
+        }
+    }
+
+    fn delete_image(&mut self, repository: &RepositoryName, reference: &Reference) -> ReportResult {
+        self.state.repository(repository)?.ok_or(Refusal::UnknownRepository)?;
+        let (digest, graph) = (self.live_target(repository, reference)?, self.graph(repository));
+        let row = self.state.manifest(repository, &digest)?.ok_or(Refusal::UnknownManifest)?;
+        if !graph.live_parents(&digest, 1)?.is_empty() {
+            return Err(Refusal::Referenced.into());
+        }
+        // A client that is restricted to certain tags must not remove the signatures of other images.
+        if let Some(client) = self.restricted_client()?
+            && row.subject.is_some()
+            && self.permissions(client, repository)?.delete_tags != TagFilter::default()
+        {
+            return Err(Refusal::Denied.into());
+        }
+        let mut plan = RemovalPlan::for_deletion(&graph, IMAGE_COST_MAX)?;
+        plan.add_image(&graph, digest, self.index)?;
+        check_limit(LimitKind::Children, plan.cost, IMAGE_COST_MAX)?;
+        self.authorize_tags(repository, Actions::DELETE, plan.live_tags.keys())?;
+        let (prefix, policy) = self.state.effective_policy(repository.as_str())?;
+        plan.live_tags.keys().try_for_each(|tag| check_mutable(tag, &prefix, &policy))?;
+        let deletion = self.deletion(repository)?;
+        self.discard(repository, &plan, &deletion)?;
+        let mut report = TrashReport { digest: Some(digest), period_ms: deletion.period_ms, ..TrashReport::default() };
+        plan.add_to(&mut report);
+        Ok(report)
+    }
+
+    /// The manifest and the trashed tags that a reference selects. A trashed tag takes precedence over a live one.
+    fn trashed_target(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<(Digest, Vec<Tag>), ApplyError> {
+        let graph = self.graph(repository);
+        Ok(match reference {
+            Reference::Digest(digest) => (*digest, graph.trashed_tags(digest)?),
+            Reference::Tag(tag) => match graph.trashed_target(tag)? {
+                Some(digest) => (digest, vec![tag.clone()]),
+                None => (self.live_target(repository, reference)?, Vec::new()),
+            },
+        })
+    }
+
+    fn restore_image(&mut self, repository: &RepositoryName, reference: &Reference) -> ReportResult {
+        let ((digest, tags), graph) = (self.trashed_target(repository, reference)?, self.graph(repository));
+        let mut plan = RestorePlan::new(self.rules, IMAGE_COST_MAX);
+        tags.into_iter().try_for_each(|tag| plan.add_tag(&graph, tag, digest))?;
+        plan.add_image(&graph, digest)?;
+        let report = image_report(digest, plan.cost, |report| plan.add_to(report))?;
+        self.authorize_tags(repository, Actions::PUSH, plan.tags.keys())?;
+        plan.check_quotas(&graph)?;
+        self.restore(repository, &plan, TagAge::Reset)?;
+        Ok(report)
+    }
+
+    fn purge_image(&mut self, repository: &RepositoryName, reference: &Reference) -> ReportResult {
+        let ((digest, tags), graph) = (self.trashed_target(repository, reference)?, self.graph(repository));
+        let mut plan = RemovalPlan::for_purge(&graph, IMAGE_COST_MAX)?;
+        plan.add_item(&graph, Item::manifest(&digest))?;
+        tags.iter().try_for_each(|tag| plan.add_item(&graph, Item::tag(&digest, tag)))?;
+        let report = image_report(digest, plan.cost, |report| plan.add_to(report))?;
+        self.purge(repository, &plan)?;
+        Ok(report)
+    }
+
+    /// Garbage collection deletes the blobs of expired manifests after its usual grace period.
+    fn expire_trash(&mut self, period_ms: u64) -> ApplyResult {
+        let changes_before = self.state.changes();
+        for (repository, item) in expired_items(self.state, period_ms, STEP_COST)? {
+            if self.state.changes() - changes_before >= self.rules.command_rows_max as u64 {
+                break;
+            }
+            match item.tag {
+                Some(_) => self.remove_entry(&repository, &item)?,
+                None => self.forget_manifest(&repository, &item.digest)?,
+            };
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+/// Refuses a plan that is too large or found nothing in the trash.
+fn image_report(digest: Digest, cost: usize, fill: impl FnOnce(&mut TrashReport)) -> ReportResult {
+    check_limit(LimitKind::Children, cost, IMAGE_COST_MAX)?;
+    let mut report = TrashReport::default();
+    fill(&mut report);
+    if report == TrashReport::default() {
+        return Err(Refusal::UnknownManifest.into());
+    }
+    Ok(TrashReport { digest: Some(digest), ..report })
+}

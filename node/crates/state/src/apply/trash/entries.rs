@@ -1,0 +1,175 @@
+//! Adds and removes trash entries. All trash rows are written here, to keep indexes and counters consistent.
+
+use domain::{Digest, RepositoryName, Tag};
+
+use super::graph::Graph;
+use crate::access::display_actor;
+use crate::apply::ApplyContext;
+use crate::apply::retention::last_push;
+use crate::level::MANAGEMENT_LEVEL;
+use crate::rows::{Deletion, Manifest, TagRow, TrashUsage};
+use crate::table::cluster::Marker;
+use crate::table::content::ReferrerRow;
+use crate::table::read::ReadState;
+use crate::table::trash::{self, CountRow, EntryRow, Item, TrashedManifest};
+use crate::table::{Batch, Error, space};
+
+impl ApplyContext<'_> {
+    pub(super) fn graph<'a>(&'a self, repository: &'a RepositoryName) -> Graph<'a, Batch> {
+        Graph { state: self.state, repository }
+    }
+
+    pub(in crate::apply) fn is_in_trash(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+        self.graph(repository).is_trashed(digest)
+    }
+
+    /// Describes a deletion by the current command under the repository's policy.
+    pub(in crate::apply) fn deletion(&self, repository: &RepositoryName) -> Result<Deletion, Error> {
+        let (at_ms, actor) = (self.proposal.wall_ms, display_actor(&self.proposal.actor));
+        Ok(Deletion { revision: self.index, at_ms, actor, period_ms: self.graph(repository).period_ms()? })
+    }
+
+    /// Deletes a tag, and keeps it in the trash unless the deletion is permanent.
+    pub(in crate::apply) fn discard_tag(
+        &mut self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        row: &TagRow,
+        deletion: &Deletion,
+    ) -> Result<(), Error> {
+        if deletion.period_ms > 0 {
+            let entry = EntryRow { deletion: deletion.clone(), pushed: last_push(self.state, repository, tag, row)? };
+            self.insert_entry(repository, &Item::tag(&row.digest, tag), &entry)?;
+            self.change_trash_usage(repository, |usage| usage.tags += 1)?;
+        }
+        self.move_tag(repository, tag, Some(row), None)
+    }
+
+    /// Deletes an untagged manifest, and keeps it in the trash unless the deletion is permanent.
+    pub(in crate::apply) fn discard_manifest(
+        &mut self,
+        repository: &RepositoryName,
+        (digest, row): (&Digest, &Manifest),
+        untagged_since_ms: Option<u64>,
+        deletion: &Deletion,
+    ) -> Result<(), Error> {
+        if deletion.period_ms == 0 {
+            self.remove_manifest(repository, digest, row, untagged_since_ms)?;
+            return self.forget_manifest(repository, digest).map(drop);
+        }
+        let Some(body) = self.state.body(repository, digest)? else { return Ok(()) };
+        let (mut blobs, mut bytes) = (Vec::new(), row.size);
+        for (child, _) in body.children.iter().filter(|(_, kind)| kind.blob) {
+            if self.state.link(repository, child)?.is_some_and(|link| link.present) {
+                bytes += self.count_trash_reference(repository, child, true)?;
+                blobs.push(*child);
+            }
+        }
+        blobs.sort();
+        let referrer = row.subject.map(|subject| self.state.row(&space::referrer(repository, &subject, digest)));
+        let annotations = referrer.transpose()?.flatten().and_then(|referrer: ReferrerRow| referrer.annotations);
+        let trashed = TrashedManifest { row: row.clone(), body, annotations, blobs };
+        trashed.index_keys(repository, digest).into_iter().try_for_each(|key| self.state.put(key, &Marker))?;
+        self.state.put(trash::manifest_key(repository, digest), &trashed)?;
+        let entry = EntryRow { deletion: deletion.clone(), pushed: self.graph(repository).last_push(digest, row)? };
+        self.insert_entry(repository, &Item::manifest(digest), &entry)?;
+        self.change_trash_usage(repository, |usage| {
+            usage.manifests += 1;
+            usage.bytes += bytes;
+        })?;
+        self.remove_manifest(repository, digest, row, untagged_since_ms)?;
+        // Hide the layers at once. A push that has already seen them links them again with its manifest.
+        for blob in &trashed.blobs {
+            if let Some(link) = self.state.link(repository, blob)?.filter(|link| link.references == 0) {
+                self.write_link(repository, blob, Some(&link), None)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn insert_entry(&mut self, repository: &RepositoryName, item: &Item, entry: &EntryRow) -> Result<(), Error> {
+        item.index_keys(repository, &entry.deletion).into_iter().try_for_each(|key| self.state.put(key, &Marker))?;
+        self.state.put(item.key(repository), entry)
+    }
+
+    /// Removes an item from the trash, if it is there. Returns the blobs that it referenced.
+    pub(in crate::apply) fn remove_entry(
+        &mut self,
+        repository: &RepositoryName,
+        item: &Item,
+    ) -> Result<Vec<Digest>, Error> {
+        let Some(entry) = self.graph(repository).entry(item)? else { return Ok(Vec::new()) };
+        item.index_keys(repository, &entry.deletion).into_iter().try_for_each(|key| self.state.delete(key))?;
+        self.state.delete(item.key(repository))?;
+        if item.tag.is_some() {
+            self.change_trash_usage(repository, |usage| usage.tags -= 1)?;
+            return Ok(Vec::new());
+        }
+        let key = trash::manifest_key(repository, &item.digest);
+        let Some(trashed) = self.state.row::<TrashedManifest>(&key)? else { return Ok(Vec::new()) };
+        self.state.delete(key)?;
+        trashed.index_keys(repository, &item.digest).into_iter().try_for_each(|key| self.state.delete(key))?;
+        let mut bytes = trashed.row.size;
+        for blob in &trashed.blobs {
+            bytes += self.count_trash_reference(repository, blob, false)?;
+        }
+        self.change_trash_usage(repository, |usage| {
+            usage.manifests -= 1;
+            usage.bytes -= bytes;
+        })?;
+        Ok(trashed.blobs)
+    }
+
+    /// Permanently removes what is left of a manifest that is no longer live. Returns the blobs that it referenced.
+    pub(super) fn forget_manifest(
+        &mut self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Vec<Digest>, Error> {
+        if self.meta.format_level < MANAGEMENT_LEVEL {
+            return Ok(Vec::new());
+        }
+        for tag in self.graph(repository).trashed_tags(digest)? {
+            self.remove_entry(repository, &Item::tag(digest, &tag))?;
+        }
+        self.forget_image_pulls(repository, digest)?;
+        self.remove_entry(repository, &Item::manifest(digest))
+    }
+
+    /// Adds or removes a trashed manifest's reference to a blob. Returns the blob's size if that created or deleted the
+    /// trash link, and otherwise 0.
+    fn count_trash_reference(
+        &mut self,
+        repository: &RepositoryName,
+        blob: &Digest,
+        is_added: bool,
+    ) -> Result<u64, Error> {
+        if self.change_count(trash::link_key(repository, blob), is_added)? != u64::from(is_added) {
+            return Ok(0);
+        }
+        self.change_count(trash::blob_key(blob), is_added)?;
+        self.count_link(repository, blob, is_added)
+    }
+
+    fn change_count(&mut self, key: Vec<u8>, is_added: bool) -> Result<u64, Error> {
+        let CountRow(before) = self.state.row(&key)?.unwrap_or_default();
+        let count = if is_added { before + 1 } else { before.saturating_sub(1) };
+        self.state.set(key, (count > 0).then_some(&CountRow(count)))?;
+        Ok(count)
+    }
+
+    /// The usage row exists only while the repository has trash.
+    pub(super) fn change_trash_usage(
+        &mut self,
+        repository: &RepositoryName,
+        change: impl FnOnce(&mut TrashUsage),
+    ) -> Result<(), Error> {
+        let mut usage = self.graph(repository).usage()?;
+        change(&mut usage);
+        let is_empty = usage.manifests + usage.tags == 0;
+        if is_empty && self.state.repository(repository)?.is_none() {
+            self.forget_repository_pulls(repository)?;
+        }
+        self.state.set(trash::usage_key(repository), (!is_empty).then_some(&usage))
+    }
+}

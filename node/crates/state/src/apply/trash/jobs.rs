@@ -1,0 +1,294 @@
+//! Deletes, restores and purges whole repositories in bounded steps.
+//!
+//! The cursor is part of the state, so any leader can continue a job. Pushes are accepted throughout: a deletion removes
+//! only what was pushed before its first step, and a restore never overwrites a tag.
+
+use domain::{Digest, RepositoryName, Revision, Tag};
+
+use super::graph::Graph;
+use super::removal::RemovalPlan;
+use super::restore::{RestorePlan, TagAge};
+use crate::apply::retention::last_push;
+use crate::apply::tags::check_mutable;
+use crate::apply::{ApplyContext, ApplyError};
+use crate::command::PutManifest;
+use crate::level::Rules;
+use crate::outcome::{InvalidCommand, Refusal};
+use crate::rows::{Link, Manifest, TagRow, TrashAction, TrashReport};
+use crate::table::Error;
+use crate::table::read::{ReadState, decode, parse_key};
+use crate::table::space::{self, KeyBuilder, Space};
+use crate::table::trash::{self, Index, Item, TrashJob};
+
+/// The work after which a step ends, in tags, manifests and descriptors. Each changes about ten rows.
+pub(super) const STEP_COST: usize = 400;
+/// The most work for one image, which is never split across commands.
+pub(super) const IMAGE_COST_MAX: usize = 16_384;
+/// Finished jobs whose results are kept.
+const FINISHED_JOBS_MAX: usize = 100;
+/// The order in which a deletion empties a repository. Tags go first, so that none points to an incomplete image.
+const DELETION_ORDER: [Space; 3] = [Space::Tags, Space::Manifests, Space::Links];
+
+/// Computes the result of a whole job from one snapshot. Unlike a step, this reads the entire repository.
+pub(crate) fn preview(
+    graph: &Graph<'_, impl ReadState>,
+    rules: &Rules,
+    action: TrashAction,
+    since: Option<Revision>,
+) -> Result<Result<TrashReport, Refusal>, Error> {
+    let mut report = TrashReport::default();
+    let since = oldest_deletion(graph, action, since)?;
+    let checked = match action {
+        TrashAction::Delete => {
+            let Some(row) = graph.state.repository(graph.repository)? else {
+                return Ok(Err(Refusal::UnknownRepository));
+            };
+            report.tags.add(&first_tags(graph, STEP_COST)?);
+            (report.manifests, report.tags.count, report.period_ms) = (row.manifests, row.tags, graph.period_ms()?);
+            check_tags_mutable(graph, usize::MAX)
+        }
+        TrashAction::Restore => {
+            let mut plan = RestorePlan::new(rules, usize::MAX);
+            scan(graph, since, &mut None, |item| plan.add_item(graph, item).map(|()| 0))?;
+            plan.add_to(&mut report);
+            plan.check_quotas(graph)
+        }
+        TrashAction::Purge => {
+            let mut plan = RemovalPlan::for_purge(graph, usize::MAX)?;
+            scan(graph, since, &mut None, |item| plan.add_item(graph, item).map(|()| 0))?;
+            plan.add_to(&mut report);
+            Ok(())
+        }
+    };
+    match checked {
+        Ok(()) => Ok(Ok(report)),
+        Err(ApplyError::Refused(refusal)) => Ok(Err(refusal)),
+        Err(ApplyError::Storage(error)) => Err(error),
+    }
+}
+
+fn oldest_deletion(
+    graph: &Graph<'_, impl ReadState>,
+    action: TrashAction,
+    requested: Option<Revision>,
+) -> Result<Revision, Error> {
+    let since = requested.or(graph.usage()?.repository_deleted);
+    Ok(since.filter(|_| action == TrashAction::Restore).unwrap_or(Revision(0)))
+}
+
+fn first_tags(graph: &Graph<'_, impl ReadState>, limit: usize) -> Result<Vec<Tag>, Error> {
+    graph.state.keys(&KeyBuilder::new(Space::Tags).repository(graph.repository).build(), None, limit)
+}
+
+fn check_tags_mutable(graph: &Graph<'_, impl ReadState>, limit: usize) -> Result<(), ApplyError> {
+    let (prefix, policy) = graph.state.effective_policy(graph.repository.as_str())?;
+    if policy.immutable_tags.is_empty() {
+        return Ok(());
+    }
+    first_tags(graph, limit)?.iter().try_for_each(|tag| check_mutable(tag, &prefix, &policy))
+}
+
+/// Passes trashed items to `add` until it returns the cost of a full step. Returns true if items may remain.
+fn scan(
+    graph: &Graph<'_, impl ReadState>,
+    since: Revision,
+    cursor: &mut Option<Vec<u8>>,
+    mut add: impl FnMut(Item) -> Result<usize, Error>,
+) -> Result<bool, Error> {
+    loop {
+        let page = graph.timeline(since, cursor.clone(), STEP_COST)?;
+        if page.is_empty() {
+            return Ok(false);
+        }
+        for (deleted, item) in page {
+            *cursor = Some(item.timeline_key(graph.repository, deleted));
+            if add(item)? >= STEP_COST {
+                return Ok(true);
+            }
+        }
+    }
+}
+
+impl ApplyContext<'_> {
+    pub(super) fn running_job(&self, repository: &RepositoryName) -> Result<Option<TrashJob>, Error> {
+        self.state.row(&trash::job_key(repository))
+    }
+
+    /// Performs the first step, and stores a job if more are needed. Repeating a request joins its running job.
+    pub(super) fn start_job(
+        &mut self,
+        action: TrashAction,
+        repository: &RepositoryName,
+        since: Option<Revision>,
+    ) -> Result<TrashReport, ApplyError> {
+        let graph = self.graph(repository);
+        let since = oldest_deletion(&graph, action, since)?;
+        if let Some(job) = self.running_job(repository)? {
+            let is_same = (job.action, job.since) == (action, since);
+            return if is_same { Ok(job.report) } else { Err(InvalidCommand::RepositoryBusy.into()) };
+        }
+        let (start, mut report) = (self.deletion(repository)?, TrashReport::default());
+        if action == TrashAction::Delete {
+            self.state.repository(repository)?.ok_or(Refusal::UnknownRepository)?;
+            check_tags_mutable(&graph, STEP_COST)?;
+            report.period_ms = start.period_ms;
+        } else if graph.timeline(since, None, 1)?.is_empty() {
+            return Err(Refusal::UnknownManifest.into());
+        }
+        let mut job = TrashJob {
+            action,
+            repository: repository.clone(),
+            start,
+            since,
+            cursor: None,
+            has_uploads: false,
+            report,
+            is_running: true,
+            failure: None,
+        };
+        if self.step(&mut job)? {
+            job.report.job = Some(self.index);
+            self.state.put(trash::job_key(repository), &job)?;
+        }
+        Ok(job.report)
+    }
+
+    pub(super) fn advance_job(&mut self, repository: &RepositoryName) -> Result<(), Error> {
+        let Some(mut job) = self.running_job(repository)? else { return Ok(()) };
+        match self.step(&mut job) {
+            Ok(true) => return self.state.put(trash::job_key(repository), &job),
+            Ok(false) => {}
+            Err(ApplyError::Refused(refusal)) => job.failure = Some(refusal),
+            Err(ApplyError::Storage(error)) => return Err(error),
+        }
+        let mut finished =
+            self.state.entries_descending(&Index::FinishedJobs.key().build(), None, FINISHED_JOBS_MAX)?;
+        if finished.len() == FINISHED_JOBS_MAX {
+            finished.pop().map_or(Ok(()), |(oldest, _)| self.state.delete(oldest))?;
+        }
+        self.state.delete(trash::job_key(repository))?;
+        self.state.put(Index::FinishedJobs.key().u64(self.index.0).build(), &TrashJob { is_running: false, ..job })
+    }
+
+    /// Returns true if another step is needed.
+    fn step(&mut self, job: &mut TrashJob) -> Result<bool, ApplyError> {
+        let repository = &job.repository.clone();
+        let graph = &self.graph(repository);
+        match job.action {
+            TrashAction::Delete => {
+                let has_more = self.delete_page(job)?;
+                self.change_trash_usage(repository, |usage| usage.repository_deleted = Some(job.start.revision))?;
+                Ok(has_more)
+            }
+            TrashAction::Restore => {
+                let mut plan = RestorePlan::new(self.rules, IMAGE_COST_MAX);
+                let add = |item| plan.add_item(graph, item).map(|()| plan.cost);
+                let has_more = scan(graph, job.since, &mut job.cursor, add)?;
+                plan.check_quotas(graph)?;
+                self.restore(repository, &plan, TagAge::Keep)?;
+                plan.add_to(&mut job.report);
+                Ok(has_more)
+            }
+            TrashAction::Purge => {
+                let mut plan = RemovalPlan::for_purge(graph, IMAGE_COST_MAX)?;
+                let add = |item| plan.add_item(graph, item).map(|()| plan.cost);
+                let has_more = scan(graph, job.since, &mut job.cursor, add)?;
+                self.purge(repository, &plan)?;
+                plan.add_to(&mut job.report);
+                Ok(has_more)
+            }
+        }
+    }
+
+    fn delete_page(&mut self, job: &mut TrashJob) -> Result<bool, ApplyError> {
+        let current = job.cursor.as_ref().and_then(|cursor| cursor.first().copied()).unwrap_or(Space::Tags as u8);
+        let mut cost = 0;
+        for space in DELETION_ORDER.into_iter().skip_while(|space| *space as u8 != current) {
+            if space == Space::Links && job.has_uploads {
+                // Any unreferenced link may belong to the push. Garbage collection deletes the others.
+                break;
+            }
+            let prefix = KeyBuilder::new(space).repository(&job.repository).build();
+            let last = job.cursor.take().filter(|cursor| cursor.starts_with(&prefix));
+            for (key, value) in self.state.entries_with_prefix(&prefix, last.as_deref(), STEP_COST)? {
+                cost += match space {
+                    Space::Tags => self.delete_old_tag(job, &parse_key(&key, prefix.len())?, &decode(&key, &value)?)?,
+                    Space::Manifests => {
+                        self.delete_old_manifest(job, &parse_key(&key, prefix.len())?, &decode(&key, &value)?)?
+                    }
+                    _ => self.delete_idle_link(job, &parse_key(&key, prefix.len())?, &decode(&key, &value)?)?,
+                };
+                if cost >= STEP_COST {
+                    job.cursor = Some(key);
+                    return Ok(true);
+                }
+            }
+        }
+        self.remove_repository_if_empty(&job.repository)?;
+        Ok(false)
+    }
+
+    /// Like the next two functions, returns its cost, which is at least 1.
+    fn delete_old_tag(&mut self, job: &mut TrashJob, tag: &Tag, row: &TagRow) -> Result<usize, ApplyError> {
+        if last_push(self.state, &job.repository, tag, row)? < job.start.revision {
+            let (prefix, policy) = self.state.effective_policy(job.repository.as_str())?;
+            check_mutable(tag, &prefix, &policy)?;
+            self.discard_tag(&job.repository, tag, row, &job.start)?;
+            job.report.tags.add([tag]);
+        }
+        Ok(1)
+    }
+
+    fn delete_old_manifest(&mut self, job: &mut TrashJob, digest: &Digest, row: &Manifest) -> Result<usize, Error> {
+        let graph = self.graph(&job.repository);
+        // Every remaining tag was pushed during the job, and that push renewed its manifest.
+        if graph.last_push(digest, row)? > job.start.revision {
+            return Ok(1);
+        }
+        let cost = graph.node(digest)?.map_or(1, |node| node.cost());
+        self.discard_manifest(&job.repository, (digest, row), None, &job.start)?;
+        job.report.manifests += 1;
+        Ok(cost)
+    }
+
+    fn delete_idle_link(&mut self, job: &TrashJob, digest: &Digest, link: &Link) -> Result<usize, Error> {
+        if link.references == 0 {
+            self.write_link(&job.repository, digest, Some(link), None)?;
+        }
+        Ok(1)
+    }
+
+    fn running_deletion(&self, repository: &RepositoryName) -> Result<Option<TrashJob>, Error> {
+        Ok(self.running_job(repository)?.filter(|job| job.action == TrashAction::Delete))
+    }
+
+    /// Keeps a running deletion from removing a new link before its manifest arrives.
+    pub(in crate::apply) fn protect_upload(&mut self, repository: &RepositoryName) -> Result<(), Error> {
+        let Some(job) = self.running_deletion(repository)? else { return Ok(()) };
+        self.state.put(trash::job_key(repository), &TrashJob { has_uploads: true, ..job })
+    }
+
+    /// Keeps a running deletion from removing the older children of a pushed index.
+    pub(in crate::apply) fn protect_children(&mut self, put: &PutManifest) -> Result<(), Error> {
+        let repository = &put.repository;
+        let Some(job) = self.running_deletion(repository)? else { return Ok(()) };
+        let children = put.children.iter().filter(|child| child.may_be_manifest);
+        let mut pending: std::collections::VecDeque<Digest> = children.map(|child| child.digest).collect();
+        let mut cost = 0;
+        while let Some(digest) = pending.pop_front() {
+            let graph = self.graph(repository);
+            let Some(row) = self.state.manifest(repository, &digest)? else { continue };
+            if graph.last_push(&digest, &row)? > job.start.revision {
+                continue;
+            }
+            if cost < IMAGE_COST_MAX
+                && let Some(node) = graph.node(&digest)?
+            {
+                cost += node.cost();
+                pending.extend(node.body.manifests());
+            }
+            self.renew(space::manifest_renewal(repository, &digest))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,208 @@
+//! Plans and performs restores. Planning only reads, so a refused restore changes nothing.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use domain::event::Kind;
+use domain::manifest::Subject;
+use domain::{Digest, RepositoryName, Tag};
+
+use super::graph::{Graph, Node};
+use crate::apply::validate_put::{ResolvedChild, ValidatedPut};
+use crate::apply::{ApplyContext, ApplyError, quota};
+use crate::command::PutManifest;
+use crate::level::Rules;
+use crate::rows::{EventData, Manifest, TrashReport, Usage};
+use crate::table::read::ReadState;
+use crate::table::retention::RenewalRow;
+use crate::table::trash::{self, Item, TrashedManifest};
+use crate::table::{Error, space};
+
+#[derive(Default)]
+pub(crate) struct RestorePlan {
+    /// Trashed manifests, parents first.
+    manifests: Vec<Digest>,
+    pub(super) tags: BTreeMap<Tag, Digest>,
+    skipped: BTreeSet<Tag>,
+    missing: BTreeSet<Digest>,
+    visited: BTreeSet<Digest>,
+    blobs: BTreeSet<Digest>,
+    /// Live and planned tags of each manifest.
+    tag_counts: BTreeMap<Digest, usize>,
+    tags_per_manifest_max: usize,
+    /// Size of the manifests and their blobs.
+    pub(crate) bytes: u64,
+    /// The part of `bytes` that the repository already has.
+    linked_bytes: u64,
+    pub(crate) cost: usize,
+    /// Planning stops following references above this cost.
+    cost_max: usize,
+}
+
+impl RestorePlan {
+    pub(crate) fn new(rules: &Rules, cost_max: usize) -> Self {
+        RestorePlan { tags_per_manifest_max: rules.tags_per_manifest_max, cost_max, ..RestorePlan::default() }
+    }
+
+    /// Adds a manifest with its children, referrers and companion tags, and the tags of those that are trashed.
+    pub(crate) fn add_image(&mut self, graph: &Graph<'_, impl ReadState>, image: Digest) -> Result<(), Error> {
+        let mut pending = vec![image];
+        while let Some(digest) = pending.pop().filter(|_| self.cost <= self.cost_max) {
+            let Some(node) = self.visit(graph, digest)? else { continue };
+            if node.trashed_blobs.is_some() {
+                graph.trashed_tags(&digest)?.into_iter().try_for_each(|tag| self.add_tag(graph, tag, digest))?;
+            }
+            pending.extend(node.body.manifests().chain(graph.referrers(&digest)?));
+            for tag in graph.live_companions(&digest)? {
+                self.cost += 1;
+                pending.extend(graph.state.tag(graph.repository, &tag)?.map(|row| row.digest));
+            }
+            for (tag, target) in graph.trashed_companions(&digest)? {
+                self.add_tag(graph, tag.clone(), target)?;
+                pending.extend(self.tags.get(&tag));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds one item and the manifests that are needed to pull it.
+    pub(super) fn add_item(&mut self, graph: &Graph<'_, impl ReadState>, item: Item) -> Result<(), Error> {
+        let mut pending = vec![item.digest];
+        while let Some(digest) = pending.pop().filter(|_| self.cost <= self.cost_max) {
+            pending.extend(self.visit(graph, digest)?.iter().flat_map(|node| node.body.manifests()));
+        }
+        item.tag.map_or(Ok(()), |tag| self.add_tag(graph, tag, item.digest))
+    }
+
+    /// Adds a trashed tag, unless its name is taken or its manifest has no room for it.
+    pub(super) fn add_tag(&mut self, graph: &Graph<'_, impl ReadState>, tag: Tag, digest: Digest) -> Result<(), Error> {
+        if self.tags.get(&tag) == Some(&digest) {
+            return Ok(());
+        }
+        self.cost += 1;
+        let count = match self.tag_counts.entry(digest) {
+            Entry::Occupied(count) => count.into_mut(),
+            Entry::Vacant(count) => {
+                let live = graph.state.tags_of(graph.repository, &digest)?.len();
+                self.cost += live / 64;
+                count.insert(live)
+            }
+        };
+        let is_taken = self.tags.contains_key(&tag) || graph.state.tag(graph.repository, &tag)?.is_some();
+        if is_taken || *count >= self.tags_per_manifest_max || !graph.exists(&digest)? {
+            self.skipped.insert(tag);
+        } else {
+            *count += 1;
+            self.tags.insert(tag, digest);
+        }
+        Ok(())
+    }
+
+    /// Returns the manifest at its first visit.
+    fn visit(&mut self, graph: &Graph<'_, impl ReadState>, digest: Digest) -> Result<Option<Node>, Error> {
+        if !self.visited.insert(digest) {
+            return Ok(None);
+        }
+        let Some(node) = graph.node(&digest)? else { return Ok(None) };
+        self.cost += node.cost();
+        let Some(blobs) = &node.trashed_blobs else { return Ok(Some(node)) };
+        self.manifests.push(digest);
+        self.bytes += node.row.size;
+        for blob in blobs.iter().filter(|blob| self.blobs.insert(**blob)) {
+            let size = graph.state.blob(blob)?.map_or(0, |row| row.size);
+            self.bytes += size;
+            if graph.state.link(graph.repository, blob)?.is_some_and(|link| link.present) {
+                self.linked_bytes += size;
+            }
+        }
+        for (child, kind) in &node.body.children {
+            if kind.manifest && !graph.exists(child)? {
+                self.missing.insert(*child);
+            }
+        }
+        Ok(Some(node))
+    }
+
+    pub(super) fn check_quotas(&self, graph: &Graph<'_, impl ReadState>) -> Result<(), ApplyError> {
+        let (manifests, tags) = (self.manifests.len() as u64, self.tags.len() as u64);
+        let added = Usage { bytes: self.bytes - self.linked_bytes, manifests, tags, repositories: 0 };
+        quota::check(graph.state, graph.repository, &added)
+    }
+
+    pub(crate) fn add_to(&self, report: &mut TrashReport) {
+        report.manifests += self.manifests.len() as u64;
+        report.tags.add(self.tags.keys());
+        report.skipped.add(&self.skipped);
+        report.missing += self.missing.len() as u64;
+    }
+}
+
+/// How retention treats restored tags.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TagAge {
+    /// As newly pushed, so that retention does not delete them again at once.
+    Reset,
+    /// As before their deletion, so that many old tags do not displace the newest ones.
+    Keep,
+}
+
+impl ApplyContext<'_> {
+    pub(super) fn restore(
+        &mut self,
+        repository: &RepositoryName,
+        plan: &RestorePlan,
+        age: TagAge,
+    ) -> Result<(), Error> {
+        let tagged: BTreeSet<&Digest> = plan.tags.values().collect();
+        for digest in plan.manifests.iter().rev() {
+            self.restore_manifest(repository, digest, tagged.contains(digest))?;
+        }
+        for (tag, digest) in &plan.tags {
+            let Some(entry) = self.graph(repository).entry(&Item::tag(digest, tag))? else { continue };
+            let Some(manifest) = self.state.manifest(repository, digest)? else { continue };
+            self.move_tag(repository, tag, None, Some(digest))?;
+            if age == TagAge::Keep {
+                let renewal = RenewalRow { pushed: entry.pushed, is_orphaned: false };
+                self.state.put(space::tag_renewal(repository, tag), &renewal)?;
+            }
+            self.events
+                .push(EventData { tag: Some(tag.clone()), ..event(Kind::TagMoved, repository, digest, manifest) });
+        }
+        Ok(())
+    }
+
+    fn restore_manifest(&mut self, repository: &RepositoryName, digest: &Digest, is_tagged: bool) -> Result<(), Error> {
+        let trashed = self.state.row(&trash::manifest_key(repository, digest))?;
+        let Some(TrashedManifest { row, body, annotations, blobs }) = trashed else { return Ok(()) };
+        let resolve = |(digest, kind)| ResolvedChild {
+            digest,
+            kind,
+            holders: None,
+            is_trashed: blobs.binary_search(&digest).is_ok(),
+        };
+        let children = body.children.into_iter().map(resolve).collect();
+        let put = PutManifest {
+            repository: repository.clone(),
+            digest: *digest,
+            media_type: row.media_type.clone(),
+            body: body.body,
+            children: Vec::new(),
+            subject: row.subject.map(|digest| Subject { digest, size: 0 }),
+            artifact_type: row.artifact_type.clone(),
+            annotations: None,
+            tags: Vec::new(),
+            precondition: None,
+        };
+        self.store_manifest(&put, &ValidatedPut { children, tags: BTreeMap::new(), existing: None, annotations })?;
+        // Keep who pushed the manifest, where and when.
+        let row = Manifest { revision: self.index, ..row };
+        self.state.put(space::manifest(repository, digest), &row)?;
+        self.count_manifest(repository, digest, row.size.into())?;
+        self.events.push(EventData { is_tagged, ..event(Kind::ManifestPushed, repository, digest, row) });
+        Ok(())
+    }
+}
+
+fn event(kind: Kind, repository: &RepositoryName, digest: &Digest, row: Manifest) -> EventData {
+    EventData { media_type: row.media_type, size: Some(row.size), ..EventData::for_content(kind, repository, digest) }
+}

@@ -1,0 +1,62 @@
+//! Recomputes the indexes and counters of the trash from its entries.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use domain::{Digest, RepositoryName};
+
+use super::Rows;
+use crate::rows::TrashUsage;
+use crate::table::read::ReadState;
+use crate::table::space::Space;
+use crate::table::trash::{CountRow, EntryRow, Index, Item, TrashedManifest, blob_key};
+
+pub(super) fn check(rows: &Rows<'_>) {
+    let mut manifests: BTreeMap<(RepositoryName, Digest), TrashedManifest> = rows.map(Space::TrashManifests);
+    let exists = |(name, digest): &(RepositoryName, Digest)| {
+        rows.0.manifest(name, digest).unwrap().is_some()
+            || rows.0.contains_key(&Item::manifest(digest).key(name)).unwrap()
+    };
+    let mut links = BTreeMap::<(RepositoryName, Digest), CountRow>::new();
+    let (mut indexes, mut totals) = (BTreeSet::new(), BTreeMap::<RepositoryName, TrashUsage>::new());
+    for ((name, item), entry) in rows.map::<(RepositoryName, Item), EntryRow>(Space::TrashEntries) {
+        indexes.extend(item.index_keys(&name, &entry.deletion));
+        let usage = totals.entry(name.clone()).or_default();
+        if let Some(tag) = &item.tag {
+            let target = rows.0.tag(&name, tag).unwrap().map(|row| row.digest);
+            assert_ne!(target, Some(item.digest), "{name}:{tag} is both live and trashed");
+            assert!(exists(&(name, item.digest)), "trashed tag {tag} has no manifest");
+            usage.tags += 1;
+            continue;
+        }
+        assert_eq!(rows.0.manifest(&name, &item.digest).unwrap(), None, "a manifest is both live and trashed");
+        let trashed = manifests.remove(&(name.clone(), item.digest)).expect("a trashed manifest has a body");
+        indexes.extend(trashed.index_keys(&name, &item.digest));
+        usage.manifests += 1;
+        usage.bytes += trashed.row.size;
+        trashed.blobs.iter().for_each(|blob| links.entry((name.clone(), *blob)).or_default().0 += 1);
+    }
+    assert!(manifests.is_empty(), "trashed bodies without entries: {:?}", manifests.keys());
+    assert_eq!(rows.map::<_, CountRow>(Space::TrashLinks), links, "trash links");
+    let mut blobs = BTreeMap::<Digest, CountRow>::new();
+    for (name, digest) in links.into_keys() {
+        totals.entry(name).or_default().bytes += rows.0.blob(&digest).unwrap().expect("a trashed blob exists").size;
+        blobs.entry(digest).or_default().0 += 1;
+    }
+    for (digest, count) in blobs {
+        assert_eq!(rows.0.row(&blob_key(&digest)).unwrap(), Some(count), "trash links of {digest}");
+        indexes.insert(blob_key(&digest));
+    }
+    let stored = rows.in_space(Space::TrashIndexes).into_iter().map(|(key, _)| key);
+    assert_eq!(BTreeSet::from_iter(stored.filter(|key| key[1] != Index::FinishedJobs as u8)), indexes, "trash indexes");
+    let mut stored: BTreeMap<RepositoryName, TrashUsage> = rows.map(Space::TrashUsage);
+    stored.values_mut().for_each(|usage| usage.repository_deleted = None);
+    assert_eq!(stored, totals, "trash usage");
+    assert!(rows.keys(Space::ImagePulls).iter().all(exists), "pull counts outlive their manifest");
+    let is_listed = |name: &RepositoryName| rows.0.repository(name).unwrap().is_some();
+    for name in rows.keys(Space::RepositoryPulls) {
+        assert!(is_listed(&name) || totals.contains_key(&name), "pull counts outlive the repository {name}");
+    }
+    for space in [Space::Tags, Space::Manifests, Space::Links] {
+        assert!(rows.keys(space).iter().all(is_listed), "{space:?} rows outlive their repository");
+    }
+}

@@ -1,0 +1,181 @@
+//! Reads the trash, its periods and its jobs.
+
+use domain::{Digest, RepositoryName, Revision, Tag};
+use kv::database::Snapshot;
+
+use super::{Error, View};
+use crate::apply::retention::companion_subject;
+use crate::apply::trash::graph::Graph;
+use crate::apply::trash::restore::RestorePlan;
+use crate::apply::trash::{expired_items, jobs};
+use crate::level::{Rules, rules};
+use crate::outcome::Refusal;
+use crate::rows::{Deletion, Policy, TagSample, TrashAction, TrashReport, TrashUsage};
+use crate::table::read::ReadState;
+use crate::table::space::{KeyBuilder, Space};
+use crate::table::trash::{self, CountRow, Index, Item, PeriodRow, TrashJob};
+
+/// The work after which the size of a listed image is no longer counted.
+const IMAGE_COST_MAX: usize = 8_192;
+
+/// A trashed image with its trashed parts, or a trashed tag of a live image.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TrashedImage {
+    pub digest: Digest,
+    pub deletion: Deletion,
+    /// 0 for a tag of a live image.
+    pub manifests: u64,
+    pub tags: TagSample,
+    pub bytes: u64,
+}
+
+/// One step of a scan over a repository's trash.
+pub struct TrashScanStep {
+    /// `None` if the entry is listed as part of another image.
+    pub image: Option<TrashedImage>,
+    /// Where the next step continues.
+    pub position: Vec<u8>,
+    /// Approximately the number of rows that were read.
+    pub cost: usize,
+}
+
+impl View {
+    fn graph<'a>(&'a self, repository: &'a RepositoryName) -> Graph<'a, Snapshot> {
+        Graph { state: &self.rows, repository }
+    }
+
+    fn trash_rules(&self) -> Result<&'static Rules, Error> {
+        let active = self.meta()?.map_or(1, |meta| meta.format_level);
+        Ok(rules(active).ok_or(crate::table::Error::UnsupportedLevel { active })?)
+    }
+
+    /// The trash period of a repository or prefix, and the prefix that sets it. 0 and `None` both mean no trash.
+    pub fn trash_period(&self, name: &str) -> Result<(String, Option<u64>), Error> {
+        for prefix in Policy::prefixes(name) {
+            if let Some(PeriodRow(period_ms)) = self.rows.row(&trash::period_key(prefix))? {
+                return Ok((prefix.to_owned(), Some(period_ms)));
+            }
+        }
+        Ok((String::new(), None))
+    }
+
+    pub fn trash_usage(&self, repository: &RepositoryName) -> Result<TrashUsage, Error> {
+        Ok(self.graph(repository).usage()?)
+    }
+
+    /// The repositories at or under `prefix` that have trash, sorted by name.
+    pub fn trash_usage_under(&self, prefix: &str) -> Result<Vec<(RepositoryName, TrashUsage)>, Error> {
+        let start = KeyBuilder::new(Space::TrashUsage).raw(prefix.as_bytes()).build();
+        let mut repositories = Vec::new();
+        for (key, value) in self.rows.entries_with_prefix(&start, None, usize::MAX)? {
+            let name: RepositoryName = super::parse_key(&key, 1)?;
+            if crate::access::covers(prefix, name.as_str()) {
+                repositories.push((name, super::decode(&key, &value)?));
+            }
+        }
+        Ok(repositories)
+    }
+
+    /// The part of a blob's `references` that comes from the trash.
+    pub fn trash_links(&self, digest: &Digest) -> Result<u64, Error> {
+        Ok(self.rows.row::<CountRow>(&trash::blob_key(digest))?.unwrap_or_default().0)
+    }
+
+    pub fn is_in_trash(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+        Ok(self.graph(repository).is_trashed(digest)?)
+    }
+
+    /// The manifest that a trashed tag pointed to when it was last deleted.
+    pub fn trashed_tag(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, Error> {
+        Ok(self.graph(repository).trashed_target(tag)?)
+    }
+
+    /// The most recent deletion in a repository's trash.
+    pub fn last_deletion(&self, repository: &RepositoryName) -> Result<Option<Deletion>, Error> {
+        let graph = self.graph(repository);
+        let Some((_, item)) = graph.timeline(Revision(0), None, 1)?.pop() else { return Ok(None) };
+        Ok(graph.entry(&item)?.map(|entry| entry.deletion))
+    }
+
+    /// Reads the next entry that was deleted at or after `since`, newest first. An empty `position` starts the scan.
+    pub fn scan_trash(
+        &self,
+        repository: &RepositoryName,
+        since: Revision,
+        position: &[u8],
+    ) -> Result<Option<TrashScanStep>, Error> {
+        let (graph, prefix) = (self.graph(repository), Index::Timeline.key().repository(repository).build());
+        let Some((deleted, item)) = graph.timeline(since, Some([&prefix, position].concat()), 1)?.pop() else {
+            return Ok(None);
+        };
+        let Some(entry) = graph.entry(&item)? else { return Ok(None) };
+        let position_of = |item: &Item| item.timeline_key(repository, deleted).split_off(prefix.len());
+        let (digest, deletion) = (item.digest, entry.deletion);
+        let mut image = TrashedImage { digest, deletion, manifests: 0, tags: TagSample::default(), bytes: 0 };
+        if !graph.is_trashed(&digest)? {
+            image.tags.add(&item.tag);
+            return Ok(Some(TrashScanStep { image: Some(image), position: position_of(&item), cost: 1 }));
+        }
+        // The tags of a trashed manifest are listed with it. No tag contains the byte 0xFF, so this skips them.
+        let position = [position_of(&Item::manifest(&digest)), vec![u8::MAX]].concat();
+        let tags = if item.tag.is_none() { graph.trashed_tags(&digest)? } else { Vec::new() };
+        if item.tag.is_some() || is_part(&graph, &digest, &tags)? {
+            return Ok(Some(TrashScanStep { image: None, position, cost: 1 + tags.len() }));
+        }
+        let (mut plan, mut report) = (RestorePlan::new(self.trash_rules()?, IMAGE_COST_MAX), TrashReport::default());
+        plan.add_image(&graph, digest)?;
+        plan.add_to(&mut report);
+        image.tags.add(&tags);
+        (image.manifests, image.bytes) = (report.manifests, plan.bytes);
+        Ok(Some(TrashScanStep { image: Some(image), position, cost: plan.cost }))
+    }
+
+    /// What deleting, restoring or purging a whole repository would do. This is slow, so use `spawn_blocking`.
+    pub fn preview_trash_job(
+        &self,
+        action: TrashAction,
+        repository: &RepositoryName,
+        since: Option<Revision>,
+    ) -> Result<Result<TrashReport, Refusal>, Error> {
+        Ok(jobs::preview(&self.graph(repository), self.trash_rules()?, action, since)?)
+    }
+
+    /// The running jobs, at most one per repository.
+    pub fn trash_jobs(&self) -> Result<Vec<TrashJob>, Error> {
+        Ok(self.rows.all::<RepositoryName, _>(Space::TrashJobs)?.into_iter().map(|(_, job)| job).collect())
+    }
+
+    /// The running or recently finished job that started at a revision.
+    pub fn trash_job(&self, repository: &RepositoryName, started: Revision) -> Result<Option<TrashJob>, Error> {
+        let running = self.rows.row::<TrashJob>(&trash::job_key(repository))?;
+        let finished = self.rows.list::<u64, TrashJob>(&Index::FinishedJobs.key().build(), None, usize::MAX)?;
+        let mut jobs = running.into_iter().chain(finished.into_iter().map(|(_, job)| job));
+        Ok(jobs.find(|job| job.start.revision == started && job.repository == *repository))
+    }
+
+    /// The shortest period above `after_ms` among the entries in the trash.
+    pub fn next_trash_period(&self, after_ms: u64) -> Result<Option<u64>, Error> {
+        let last = Index::Expiry.key().u64(after_ms.saturating_add(1)).build();
+        Ok(self.rows.keys(&Index::Expiry.key().build(), Some(last), 1)?.pop())
+    }
+
+    /// True if `TrashChange::Expire` would remove an entry.
+    pub fn has_expired_trash(&self, period_ms: u64) -> Result<bool, Error> {
+        Ok(!expired_items(&self.rows, period_ms, 1)?.is_empty())
+    }
+}
+
+/// True if a trashed manifest belongs to another trashed image and has no tag of its own.
+fn is_part(graph: &Graph<'_, Snapshot>, digest: &Digest, tags: &[Tag]) -> Result<bool, Error> {
+    let Some(mut owners) = tags.iter().map(companion_subject).collect::<Option<Vec<Digest>>>() else {
+        return Ok(false);
+    };
+    owners.extend(graph.trashed_relatives(Index::Parents, digest, 1)?);
+    owners.extend(graph.node(digest)?.and_then(|node| node.row.subject));
+    for owner in owners.iter().filter(|owner| *owner != digest) {
+        if graph.is_trashed(owner)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
