@@ -1,0 +1,219 @@
+//! The steps of every change: a form, a dry run with the equivalent command, a confirmation and the result.
+//!
+//! The node keeps nothing between steps, so any region can answer any of them. Hidden fields carry the state:
+//!
+//! | Field | Content |
+//! | --- | --- |
+//! | `_step` | `apply` to make the change, `edit` to return to the form. Anything else shows the preview |
+//! | `_values` | What was entered in the form, URL-encoded |
+//! | `_version` | The resource that the user saw, and its version |
+//! | `_confirm` | The name that the user typed to confirm a destructive change |
+
+mod steps;
+
+use api::{Code, Precondition};
+use maud::{Markup, Render};
+use state::Resource;
+
+use crate::form::Field;
+use crate::page::{Nav, Page};
+use crate::params::Params;
+use crate::request::PageRequest;
+use crate::route::{Handler, Route};
+
+/// Describes an action and its inputs.
+#[derive(Default)]
+pub(crate) struct Form {
+    nav: Nav,
+    title: String,
+    submit_label: String,
+    back_url: String,
+    intro: Option<Markup>,
+    fields: Vec<Field>,
+    name_to_type: Option<String>,
+    resource: Option<Resource>,
+    /// Stands in for the version of something that is not a [`Resource`].
+    fingerprint: String,
+    /// The fields were filled from the resource.
+    is_edit: bool,
+}
+
+impl Form {
+    pub(crate) fn new(
+        nav: Nav,
+        title: impl Into<String>,
+        submit_label: impl Into<String>,
+        back_url: impl Into<String>,
+    ) -> Form {
+        let (title, submit_label, back_url) = (title.into(), submit_label.into(), back_url.into());
+        Form { nav, title, submit_label, back_url, ..Form::default() }
+    }
+
+    pub(crate) fn intro(self, intro: impl Render) -> Form {
+        Form { intro: Some(intro.render()), ..self }
+    }
+
+    pub(crate) fn field(self, field: Field) -> Form {
+        self.fields([field])
+    }
+
+    pub(crate) fn fields(mut self, fields: impl IntoIterator<Item = Field>) -> Form {
+        self.fields.extend(fields);
+        self
+    }
+
+    /// The user must type `name` to confirm.
+    pub(crate) fn destructive(self, name: impl Into<String>) -> Form {
+        Form { name_to_type: Some(name.into()), ..self }
+    }
+
+    /// Refuses the change if `resource` has changed since the preview.
+    pub(crate) fn guard(self, resource: Resource) -> Form {
+        Form { resource: Some(resource), ..self }
+    }
+
+    /// Refuses the change if `resource` has changed since the form was opened. The form then contains the resource's
+    /// version, so the viewer must be allowed to read it.
+    pub(crate) fn edits(self, resource: Resource) -> Form {
+        Form { is_edit: true, ..self.guard(resource) }
+    }
+
+    /// Refuses the change if `facts` differ from those of the preview. Unlike [`Form::guard`], this is not atomic.
+    pub(crate) fn depends_on(self, facts: &str) -> Form {
+        Form { fingerprint: format!("facts:{}", blake3::hash(facts.as_bytes())), ..self }
+    }
+
+    fn has_inputs(&self) -> bool {
+        self.fields.iter().any(Field::is_visible)
+    }
+}
+
+/// What an action would do, or has done.
+pub(crate) struct Outcome {
+    summary: String,
+    command: String,
+    details: Markup,
+    next: Option<(String, String)>,
+}
+
+impl Outcome {
+    pub(crate) fn new(summary: impl Into<String>, command: impl Into<String>) -> Outcome {
+        Outcome { summary: summary.into(), command: command.into(), details: Markup::default(), next: None }
+    }
+
+    pub(crate) fn details(self, details: Markup) -> Outcome {
+        Outcome { details, ..self }
+    }
+
+    /// Where the result leads, instead of back to where the action began.
+    pub(crate) fn next(self, label: impl Into<String>, url: impl Into<String>) -> Outcome {
+        Outcome { next: Some((label.into(), url.into())), ..self }
+    }
+}
+
+/// `form` is called in every step. `run` is called for the preview and for the change, and passes `request.api` on.
+pub(crate) fn route<F, R>(path: &'static str, form: fn(PageRequest) -> F, run: fn(PageRequest) -> R) -> Route
+where
+    F: Future<Output = Result<Form, api::Error>> + Send + 'static,
+    R: Future<Output = Result<Outcome, api::Error>> + Send + 'static,
+{
+    let handler = Handler::Action(Box::new(move |mut request, posted| {
+        Box::pin(async move {
+            let entered = posted.as_ref().map(entered_values).unwrap_or_default();
+            request.api = request.api.with_dry_run(true);
+            let form = form(with_values(&request, &entered)).await?;
+            Flow::new(request, form, entered)?.advance(posted, &|request| Box::pin(run(request))).await
+        })
+    }));
+    Route { path, handler }
+}
+
+fn entered_values(posted: &Params) -> Params {
+    let carried = Params::parse(posted.raw("_values").as_bytes());
+    posted.iter().filter(|(name, _)| !name.starts_with('_')).chain(carried.iter()).collect()
+}
+
+fn with_values(request: &PageRequest, entered: &Params) -> PageRequest {
+    PageRequest { params: entered.iter().chain(request.params.iter()).collect(), ..request.clone() }
+}
+
+type Run<'a> =
+    &'a (dyn Fn(PageRequest) -> futures_util::future::BoxFuture<'static, Result<Outcome, api::Error>> + Sync);
+
+/// One request of an action.
+struct Flow {
+    /// Always in dry-run mode.
+    request: PageRequest,
+    form: Form,
+    entered: Params,
+    /// The current value for `_version`. Only a successful dry run proves that the viewer may know it.
+    version: String,
+    precondition: Precondition,
+}
+
+impl Flow {
+    fn new(mut request: PageRequest, form: Form, mut entered: Params) -> Result<Flow, api::Error> {
+        if !form.has_inputs() {
+            let hidden = form.fields.iter().flat_map(Field::initial_values);
+            entered = entered.iter().chain(hidden.filter(|(name, _)| entered.raw(name).is_empty())).collect();
+        }
+        // A link may suggest initial values. It must not tick a checkbox that the user sees unticked.
+        let is_field = |name: &str| form.fields.iter().any(|field| field.is_checkbox_named(name));
+        request.params = entered.iter().chain(request.params.iter().filter(|(name, _)| !is_field(name))).collect();
+        let (mut version, mut precondition) = (form.fingerprint.clone(), Precondition::default());
+        if let Some(resource) = &form.resource {
+            let etag = request.api.etag(resource)?;
+            let name = blake3::hash(format!("{resource:?}").as_bytes()).to_hex();
+            version = format!("{}:{}", &name[..16], etag.as_deref().unwrap_or_default());
+            // Lower format levels cannot check a condition in `apply`, which leaves the comparison in `advance`.
+            if request.backend.services.metadata.format_level() >= state::level::MANAGEMENT_LEVEL {
+                precondition = etag.map_or_else(Precondition::absent, Precondition::matching);
+            }
+        }
+        Ok(Flow { request, form, entered, version, precondition })
+    }
+
+    async fn advance(self, posted: Option<Params>, run: Run<'_>) -> Result<Page, api::Error> {
+        if posted.is_none() && self.form.has_inputs() {
+            return Ok(steps::blank_form(&self));
+        }
+        let posted = posted.unwrap_or_default();
+        let (step, seen_version) = (posted.get("_step"), posted.get("_version"));
+        if step == "edit" {
+            return Ok(steps::filled_form(&self, seen_version, None));
+        }
+        let preview = match run(self.request.clone()).await {
+            Ok(preview) => preview,
+            Err(error) if error.code == Code::Unauthenticated => return Err(error),
+            Err(error) => return Ok(steps::filled_form(&self, seen_version, Some(&error))),
+        };
+        if has_changed(seen_version, &self.version) {
+            return Ok(steps::preview(&self, &preview, Some(&changed_meanwhile())));
+        }
+        if step != "apply" || seen_version != self.version {
+            return Ok(steps::preview(&self, &preview, None));
+        }
+        if let Some(name) = self.form.name_to_type.as_ref().filter(|name| *name != posted.get("_confirm")) {
+            let error = api::Error::invalid(
+                "nothing was changed, because the name does not match",
+                &format!("type `{name}` to confirm"),
+            );
+            return Ok(steps::preview(&self, &preview, Some(&error)));
+        }
+        let api = self.request.api.clone().with_dry_run(false).with_precondition(self.precondition.clone());
+        Ok(match run(PageRequest { api, ..self.request.clone() }).await {
+            Ok(outcome) => steps::result(&self, &outcome),
+            Err(error) => steps::preview(&self, &preview, Some(&error)),
+        })
+    }
+}
+
+/// True for two versions of the same resource. Entering another name selects another resource.
+fn has_changed(seen: &str, current: &str) -> bool {
+    seen != current && seen.split(':').next() == current.split(':').next()
+}
+
+fn changed_meanwhile() -> api::Error {
+    let hint = "nothing was applied. The dry run below starts from the new state: check it before you confirm";
+    api::Error::new(Code::PreconditionFailed, "someone else changed this in the meantime", hint)
+}

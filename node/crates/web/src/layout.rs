@@ -1,0 +1,199 @@
+//! The frame around every page: navigation, heading, and whose view the page shows.
+
+use maud::{DOCTYPE, Markup, html};
+
+use crate::assets;
+use crate::page::{Nav, Page};
+use crate::request::PageRequest;
+use crate::ui::{self, Icon, Tone};
+
+/// The label, URL and icon of a navigation entry.
+fn entry(nav: Nav) -> (&'static str, &'static str, Icon) {
+    match nav {
+        Nav::Regions => ("Regions", "/console", Icon::Globe),
+        Nav::Repositories => ("Repositories", "/console/repositories", Icon::Box),
+        Nav::Trash => ("Trash", "/console/trash", Icon::Trash),
+        Nav::Account => ("Account", "/console/account", Icon::Key),
+        Nav::Policies => ("Policies", "/console/admin/policies", Icon::Sliders),
+        Nav::People => ("People and robots", "/console/admin/people", Icon::People),
+        Nav::Webhooks => ("Webhooks", "/console/admin/webhooks", Icon::Webhook),
+        Nav::Audit => ("Audit log", "/console/admin/audit", Icon::List),
+        Nav::RegionSettings => ("Maintenance", "/console/admin/regions", Icon::Server),
+        Nav::None => ("Console", "/console", Icon::Globe),
+    }
+}
+
+pub(crate) fn login_url(next: &str) -> String {
+    ui::url("/console/login", &[("next", next)])
+}
+
+fn window_title(title: &str) -> String {
+    format!("{title} · Longshore")
+}
+
+fn html_document(title: &str, head: Markup, body: Markup) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                meta name="robots" content="noindex";
+                title { (window_title(title)) }
+                link rel="icon" href=(assets::url("logo.svg"));
+                link rel="stylesheet" href=(assets::url("console.css"));
+                script src=(assets::url("console.js")) {}
+                (head)
+            }
+            body { (body) }
+        }
+    }
+}
+
+fn brand() -> Markup {
+    html! { a.brand href="/console" { img src=(assets::url("logo.svg")) alt="" width="26" height="26"; "Longshore" } }
+}
+
+fn centered(title: &str, body: Markup) -> Markup {
+    html! {
+        main.standalone { (brand()) (ui::panel(html! { h1 { (title) } (body) })) }
+        div.overlays { div #toast role="status" {} }
+    }
+}
+
+/// A page without navigation, for visitors who are not logged in.
+pub(crate) fn standalone(title: &str, body: Markup) -> Markup {
+    html_document(title, html! {}, centered(title, body))
+}
+
+/// A page that continues to `url` at once. Unlike a redirect, it starts a new navigation from this origin.
+pub(crate) fn forward(url: &str) -> Markup {
+    let refresh = html! { meta http-equiv="refresh" content={ "0; url=" (url) }; };
+    html_document("Logging in", refresh, centered("Logging in", ui::button("Continue", url)))
+}
+
+pub(crate) fn document(request: &PageRequest, page: &Page) -> Markup {
+    let loaded_at = html! { "loaded " (ui::timestamp(runtime::clock::wall_ms())) };
+    let body = html! {
+        a.button.skip href="#main" { "Skip to content" }
+        div.shell #shell data-page=[page.is_live.then_some(&request.url)] data-version=(*assets::VERSION) {
+            (shell(request, page, loaded_at))
+        }
+        div.overlays { div #toast role="status" {} }
+    };
+    html_document(&page.title, html! {}, body)
+}
+
+/// The part of the document that live updates replace. They skip elements with `data-client`, which the script fills.
+pub(crate) fn shell(request: &PageRequest, page: &Page, age: Markup) -> Markup {
+    let as_of = request.api.as_of();
+    html! {
+        (sidebar(request, page.nav))
+        main #main tabindex="-1" data-title=(window_title(&page.title)) {
+            (offline_notice(&as_of.region))
+            div.topbar {
+                (breadcrumbs(page))
+                div.viewpoint {
+                    span {
+                        "Seen from " strong { (as_of.region) }
+                        // The revision would show a tenant when others push.
+                        @if request.api.visibility().is_all() { " at revision " (ui::count(as_of.revision)) }
+                        " · " span #age data-client { (age) }
+                    }
+                    @if as_of.stale {
+                        (ui::badge(Tone::Warning, &format!("{} old", ui::format_duration(as_of.age_ms))))
+                    }
+                    @if page.is_live {
+                        button.live.needs-script #live data-client title="Pause or resume live updates" { "Connecting" }
+                    }
+                }
+            }
+            div.content {
+                div.page-head {
+                    div {
+                        h1 { (page.heading.clone().unwrap_or_else(|| ui::text(&page.title))) }
+                        @if let Some(subtitle) = &page.subtitle { div.subtitle { (subtitle) } }
+                    }
+                    @if let Some(actions) = &page.actions { div.row { (actions) } }
+                }
+                @if page.has_outage_notice { (crate::outage::notice(&request.api)) }
+                (page.body)
+            }
+        }
+    }
+}
+
+/// Hidden until the script misses the node's heartbeat.
+fn offline_notice(region: &str) -> Markup {
+    html! {
+        div.notice.bad #offline role="alert" hidden {
+            (Tone::Bad.icon())
+            p {
+                strong { "Connection lost. " }
+                "The node in " (region) " has not responded since " span #offline-since data-client {} ". "
+                "This page shows its last data and reconnects by itself. "
+                "If this lasts, check your network or open the console of another region."
+            }
+        }
+    }
+}
+
+fn breadcrumbs(page: &Page) -> Markup {
+    let (section, section_url, _) = entry(page.nav);
+    html! {
+        nav aria-label="Breadcrumb" { ol.crumbs {
+            @if page.crumbs.is_empty() && page.title != section { li { a href=(section_url) { (section) } } }
+            @for (label, href) in &page.crumbs { li { a href=(href) { (ui::text(label)) } } }
+            li aria-current="page" { (ui::text(page.last_crumb.as_ref().unwrap_or(&page.title))) }
+        } }
+    }
+}
+
+fn sidebar(request: &PageRequest, current: Nav) -> Markup {
+    let links = |entries: &[Nav]| {
+        html! {
+            @for &nav in entries {
+                @let (label, href, icon) = entry(nav);
+                a.menu-item href=(href) aria-current=[(nav == current).then_some("true")] { (ui::icon(icon)) (label) }
+            }
+        }
+    };
+    html! {
+        header.sidebar {
+            (brand())
+            button.button.menu-toggle popovertarget="menu" { (ui::icon(Icon::Menu)) "Menu" }
+            div.menu #menu popover {
+                nav aria-label="Main" {
+                    (links(&[Nav::Regions, Nav::Repositories, Nav::Trash]))
+                    @if request.viewer.name().is_some() { (links(&[Nav::Account])) }
+                    @if request.can_view() {
+                        p { "Administration" }
+                        (links(&[Nav::Policies, Nav::People, Nav::Webhooks, Nav::Audit, Nav::RegionSettings]))
+                    }
+                }
+                div {
+                    button.menu-item.needs-script data-switch-theme {
+                        (ui::icon(Icon::Theme)) span #theme data-client { "Theme" }
+                    }
+                    div.viewer { (viewer(request)) }
+                }
+            }
+        }
+    }
+}
+
+fn viewer(request: &PageRequest) -> Markup {
+    let Some(name) = request.viewer.name() else {
+        return html! { a.button.wide href=(login_url(&request.url)) { "Log in" } };
+    };
+    html! {
+        span.avatar { (ui::icon(Icon::User)) }
+        div {
+            strong { (ui::text(name)) }
+            span.sub { @if let Some(role) = request.viewer.role() { "Role: " (role.name()) } @else { "Registry user" } }
+        }
+        form.logout method="post" action="/console/logout" {
+            button.icon-button aria-label="Log out" title="Log out" { (ui::icon(Icon::Logout)) }
+        }
+    }
+}

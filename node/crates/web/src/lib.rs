@@ -1,0 +1,39 @@
+//! Layer 10: the web console at `/console`.
+//!
+//! Pages are rendered on the node, from its local state. They read and change things only through the resource
+//! functions of the `api` crate, which authorize the viewer. Everything that a browser loads is in `assets/`.
+//!
+//! Each module depends only on modules listed below it:
+//!
+//! ```text
+//! router                         the route table, and the checks that all routes share
+//! administration                 policies, people, webhooks, the audit log and the trash
+//! regions, repositories, login   the other pages
+//! action, live                   form, dry run and confirmation; live updates
+//! layout                         the frame around a page
+//! error_page, outage, form       errors; unreachable regions; form fields
+//! ui, route, assets              components; an entry of the route table; stylesheet, script and images
+//! page, request, response        what handlers take and return
+//! params                         query strings and form bodies
+//! ```
+
+mod action;
+mod administration;
+mod assets;
+mod error_page;
+mod form;
+mod layout;
+mod live;
+mod login;
+mod outage;
+mod page;
+mod params;
+mod regions;
+mod repositories;
+mod request;
+mod response;
+mod route;
+mod router;
+mod ui;
+
+pub use router::Console;

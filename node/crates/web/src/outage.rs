@@ -1,0 +1,39 @@
+//! Says on every page which regions are unreachable, and what that means for the page.
+
+use admin::overview::Outage;
+use api::resources::status;
+use maud::{Markup, html};
+
+use crate::ui::{self, Tone};
+
+/// The regions that this node cannot reach, as far as the viewer may know.
+pub(crate) fn unreachable_regions(context: &api::Context) -> Vec<(String, Outage)> {
+    status::summary(context).map(|summary| summary.unreachable).unwrap_or_default()
+}
+
+pub(crate) fn since(outage: &Outage) -> Markup {
+    html! { "since " @if !outage.is_start_known { "at least " } (ui::timestamp(outage.since_ms)) }
+}
+
+pub(crate) fn notice(context: &api::Context) -> Markup {
+    let (as_of, unreachable) = (context.as_of(), unreachable_regions(context));
+    if !as_of.stale && unreachable.is_empty() {
+        return html! {};
+    }
+    let tone = if as_of.stale { Tone::Bad } else { Tone::Warning };
+    html! {
+        div.notice.(tone.class()) #outage role="status" {
+            (tone.icon())
+            div {
+                @if as_of.stale { p.strong { "Read-only: " (as_of.region) " cannot reach a majority of the regions" } }
+                @for (region, outage) in &unreachable {
+                    p { strong { (region) } " has been unreachable " (since(outage)) "." }
+                }
+                p {
+                    @if as_of.stale { "This page may be out of date, and changes are refused. " }
+                    a href="/console" { "See the cause and what to do" }
+                }
+            }
+        }
+    }
+}

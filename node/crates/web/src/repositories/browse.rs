@@ -1,0 +1,148 @@
+//! The Repositories page: a flat list, or one level of the prefix tree.
+
+use admin::types::{ContentSize, ListRepositoriesRequest, PrefixUsage, ShowUsageRequest, ShowUsageResponse};
+use api::resources::inventory;
+use maud::{Markup, html};
+
+use super::parts::{self, PAGE_SIZE};
+use super::search;
+use crate::page::{Nav, Page};
+use crate::request::PageRequest;
+use crate::ui::{self, Icon};
+
+pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
+    let (prefix, view) = (request.get("prefix").trim_matches('/'), request.get("view"));
+    let is_search = !request.get("q").is_empty();
+    let is_tree = !is_search && view != "list";
+    let query = ShowUsageRequest {
+        prefix: prefix.to_owned(),
+        sort: if is_tree && view == "size" { "size" } else { "name" }.to_owned(),
+        after: request.optional("after").filter(|_| is_tree).unwrap_or_default(),
+        limit: if is_tree { PAGE_SIZE } else { 1 },
+    };
+    let usage = inventory::usage(&request.api, query).await?;
+    let summary = usage.summary.clone().unwrap_or_default();
+    let listing = if is_search {
+        search::results(&request, prefix).await?
+    } else if summary.repositories == 0 {
+        no_repositories(&request, prefix)
+    } else if is_tree {
+        tree(&request, &summary, &usage)
+    } else {
+        list(&request, prefix).await?
+    };
+    let tabs = [("By prefix", ""), ("Largest first", "size"), ("All repositories", "list")].map(|(label, value)| {
+        (label, ui::url(&request.path, &[("prefix", prefix), ("view", value)]), view == value && !is_search)
+    });
+    let body = html! {
+        (parts::quota_notices(&summary.quotas))
+        @if summary.repositories > 0 { (figures(&summary)) }
+        div.list-controls {
+            (ui::tabs("Views", tabs)) (ui::search(&request, "q", "Search repositories, tags and digests"))
+        }
+        (ui::panel(listing))
+    };
+    Ok(match prefix {
+        "" => Page::new(Nav::Repositories, "Repositories", body)
+            .subtitle("Images, charts and artifacts that you have access to."),
+        _ => parts::with_path(Page::new(Nav::Repositories, format!("{prefix}/"), body), prefix)
+            .subtitle("The repositories under this prefix."),
+    })
+}
+
+fn figures(summary: &PrefixUsage) -> Markup {
+    let figures = [
+        ui::stat(
+            "Repositories",
+            ui::count(summary.repositories),
+            html! { "Last push " (ui::ago(summary.pushed_at_ms)) },
+        ),
+        ui::stat("Tags", ui::count(summary.tags), ui::plural(summary.manifests, "manifest", "manifests")),
+        parts::size_stat(summary.size, "other prefixes"),
+        ui::stat(
+            "Quota usage",
+            ui::size(summary.quota_bytes),
+            html! {
+                @for quota in &summary.quotas { (parts::quota_meter(quota)) }
+                @if summary.quotas.is_empty() { "A layer counts once per repository" }
+            },
+        ),
+    ];
+    ui::stats(figures)
+}
+
+fn no_repositories(request: &PageRequest, prefix: &str) -> Markup {
+    let example = format!("{}/app", if prefix.is_empty() { "team" } else { prefix });
+    let explanation = if request.api.visibility().is_all() {
+        "A repository appears here as soon as you push to it."
+    } else {
+        "Push an image, or ask an operator for access to existing repositories."
+    };
+    ui::empty(Icon::Box, "No repositories yet", explanation, parts::push_commands(request, &example))
+}
+
+fn size_cell(size: Option<ContentSize>) -> Markup {
+    let size = size.unwrap_or_default();
+    html! { (ui::size(size.bytes)) @if size.shared_bytes > 0 { span.sub { (ui::size(size.shared_bytes)) " shared" } } }
+}
+
+fn tree(request: &PageRequest, summary: &PrefixUsage, usage: &ShowUsageResponse) -> Markup {
+    let rows = html! {
+        @if summary.is_repository {
+            @let note = html! { "The repository with the same name as this prefix" };
+            tr {
+                td colspan="5" { (parts::entry(Icon::Box, &summary.prefix, &ui::repository_url(&summary.prefix), note)) }
+            }
+        }
+        @for item in &usage.items {
+            tr {
+                td { (tree_entry(item)) }
+                td { (ui::count(item.tags)) }
+                td { (size_cell(item.size)) }
+                td { (ui::ago(item.pushed_at_ms)) }
+                td.quota-cell { @for quota in &item.quotas { (parts::quota_meter(quota)) } }
+            }
+        }
+    };
+    html! {
+        (ui::table("Repositories", &["Name", ">Tags", ">Size", ">Last push", ">Quota"], rows))
+        (ui::pager(request, "after", usage.next.as_deref()))
+    }
+}
+
+fn tree_entry(item: &PrefixUsage) -> Markup {
+    let name = &item.prefix;
+    if item.has_children {
+        let note = html! { (ui::plural(item.repositories, "repository", "repositories")) };
+        parts::entry(Icon::Folder, &format!("{name}/"), &parts::prefix_url(name), note)
+    } else {
+        repository_entry(name, item.manifests)
+    }
+}
+
+fn repository_entry(name: &str, manifests: u64) -> Markup {
+    parts::entry(Icon::Box, name, &ui::repository_url(name), html! { (ui::plural(manifests, "manifest", "manifests")) })
+}
+
+async fn list(request: &PageRequest, prefix: &str) -> Result<Markup, api::Error> {
+    let (prefix, after) = (prefix.to_owned(), request.get("after").to_owned());
+    let query = ListRepositoriesRequest { prefix, after, limit: PAGE_SIZE, ..Default::default() };
+    let repositories = inventory::repositories(&request.api, query).await?;
+    let rows = html! {
+        @for item in &repositories.items {
+            @let pulls = item.pulls.unwrap_or_default();
+            tr {
+                td { (repository_entry(&item.name, item.manifests)) }
+                td { (ui::count(item.tags)) }
+                td { (size_cell(item.size)) }
+                td { (ui::count(pulls.pulls)) }
+                td { (ui::ago(pulls.last_used_at_ms)) }
+                td { (ui::ago(item.pushed_at_ms)) }
+            }
+        }
+    };
+    Ok(html! {
+        (ui::table("Repositories", &["Name", ">Tags", ">Size", "~>Pulls", "~>Last used", ">Last push"], rows))
+        (ui::pager(request, "after", repositories.next.as_deref()))
+    })
+}

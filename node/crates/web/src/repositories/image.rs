@@ -1,0 +1,147 @@
+//! The Image page: how to pull an image, where it is complete, and what it consists of.
+
+mod contents;
+mod replicas;
+
+use admin::types::{ImageSummary, ShowImageRequest, ShowImageResponse};
+use api::resources::inventory;
+use maud::{Markup, html};
+use state::rows::Actions;
+
+use super::{history, parts};
+use crate::page::{Nav, Page};
+use crate::request::PageRequest;
+use crate::ui::{self, Tone};
+
+const TAGS_SHOWN: usize = 30;
+
+pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
+    let (repository, reference) = (request.get("repository"), request.get("reference"));
+    let query = ShowImageRequest { repository: repository.to_owned(), reference: reference.to_owned() };
+    let shown = inventory::image(&request.api, query).await?;
+    let image = shown.image.clone().unwrap_or_default();
+    let is_tag = shown.tagged.is_some();
+    let history = if is_tag {
+        history::card(&request, repository, reference).await?
+    } else {
+        html! {}
+    };
+    let pull = |reference| ui::command(&pull_command(&request.origin, repository, reference, &image.kind));
+    let body = html! {
+        (notices(&shown))
+        (pull(reference))
+        (figures(&shown, &image))
+        (replicas::card(&request, &shown.regions))
+        div.columns.with-aside {
+            div.stack { (contents::platforms(&shown)) (contents::attachments(&shown)) (history) }
+            div.stack.aside {
+                (details(&shown, &image, is_tag.then(|| pull(&image.digest))))
+                (contents::annotations(&shown.annotations))
+            }
+        }
+    };
+    let actions = html! {
+        @if parts::is_allowed(&request, repository, Actions::DELETE) {
+            @if is_tag {
+                @let params = [("repository", repository), ("tag", reference)];
+                (ui::button("Delete tag", &ui::url("/console/tag/delete", &params)))
+            }
+            @let params = [("repository", repository), ("digest", &image.digest)];
+            (ui::danger_button("Delete image", &ui::url("/console/image/delete", &params)))
+        }
+    };
+    let (separator, label) = if is_tag { (':', reference) } else { ('@', ui::short_digest(reference)) };
+    let page = Page::new(Nav::Repositories, format!("{repository}{separator}{label}"), body).actions(actions);
+    let description = shown.annotations.iter().find(|entry| entry.name == "org.opencontainers.image.description");
+    let subtitle = description.map(|entry| contents::shortened(&entry.value));
+    Ok(parts::within_repository(Page { subtitle, ..page }, repository, label))
+}
+
+/// Uses the client that can pull this kind of content.
+fn pull_command(origin: &str, repository: &str, reference: &str, kind: &str) -> String {
+    let (scheme, host) = origin.split_once("://").unwrap_or_default();
+    let name = format!("{host}/{}", parts::image_name(repository, reference));
+    let plain_http = if scheme == "http" { " --plain-http" } else { "" };
+    match kind {
+        "image" | "index" => ui::shell(["docker", "pull", &name]),
+        "chart" if reference.contains(':') => ui::shell(["helm", "pull", &format!("oci://{name}")]) + plain_http,
+        "chart" => {
+            // Helm stores the `+` of a version as `_`, because a tag cannot contain it.
+            let version = reference.replace('_', "+");
+            ui::shell(["helm", "pull", &format!("oci://{host}/{repository}"), "--version", &version]) + plain_http
+        }
+        _ => ui::shell(["oras", "pull", &name]) + plain_http,
+    }
+}
+
+fn notices(shown: &ShowImageResponse) -> Markup {
+    html! {
+        @if shown.lost_blobs > 0 {
+            @let cause = format!("No region has a replica of {}.", ui::plural(shown.lost_blobs, "blob", "blobs"));
+            (ui::notice(Tone::Bad, "Part of this image is lost", &cause, "Push the image again."))
+        }
+        @if shown.missing > 0 {
+            @let missing = ui::plural(shown.missing, "manifest or blob", "manifests or blobs");
+            @let cause = format!("It references {missing} that the repository does not have.");
+            @let next_step = "Push the image again, or restore the deleted parts from the trash.";
+            (ui::notice(Tone::Warning, "Part of this image is missing", &cause, next_step))
+        }
+        @if shown.truncated {
+            (ui::notice(Tone::Neutral, "Long lists are shortened", "Sizes and regions cover the whole image.", ""))
+        }
+    }
+}
+
+fn figures(shown: &ShowImageResponse, image: &ImageSummary) -> Markup {
+    let push = shown.tagged.as_ref().or(image.pushed.as_ref()).cloned().unwrap_or_default();
+    let pulls = image.pulls.unwrap_or_default();
+    let placed = shown.regions.iter().filter(|region| region.state != "not_placed").count();
+    let complete = shown.regions.iter().filter(|region| region.state == "complete").count();
+    ui::stats([
+        parts::size_stat(shown.size, "other images"),
+        ui::stat("Replicas", format!("{complete} of {placed}"), "Regions that have every layer"),
+        ui::stat("Pulls", ui::count(pulls.pulls), parts::last_used(pulls)),
+        ui::stat("Pushed", ui::ago(push.at_ms), parts::author(&push.actor, &push.region)),
+    ])
+}
+
+fn details(shown: &ShowImageResponse, image: &ImageSummary, pull_by_digest: Option<Markup>) -> Markup {
+    let repository = &shown.repository;
+    let tags = html! {
+        div.row {
+            @for tag in image.tags.iter().take(TAGS_SHOWN) { a.chip href=(ui::image_url(repository, tag)) { (tag) } }
+            @if image.has_more_tags || image.tags.len() > TAGS_SHOWN { span.muted { "and more" } }
+            @if image.tags.is_empty() { span.muted { "Untagged" } }
+        }
+    };
+    let kind = html! {
+        (parts::kind_label(&image.kind))
+        @for name in [&image.media_type, &shown.artifact_type] { span.sub { (ui::text(name)) } }
+    };
+    let mut facts = vec![("Tags", tags), ("Type", kind), ("Digest", ui::copyable("digest", &image.digest))];
+    facts.extend(pull_by_digest.map(|command| ("Pull by digest", command)));
+    facts.extend(shown.subject.iter().map(|digest| ("Attached to", parts::digest_link(repository, digest))));
+    if !shown.parents.is_empty() {
+        facts.push((
+            "Part of",
+            html! { div.row { @for index in &shown.parents { (parts::digest_link(repository, index)) } } },
+        ));
+    }
+    ui::card("Details", ui::facts(facts))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pull_command_uses_the_client_for_the_content() {
+        for (origin, reference, kind, expected) in [
+            ("https://example.com", "sha256:ab", "index", "docker pull example.com/app@sha256:ab"),
+            ("https://example.com", "1.0.0_b", "chart", "helm pull oci://example.com/app --version 1.0.0+b"),
+            ("http://[::1]:5000", "1", "sbom", "oras pull '[::1]:5000/app:1' --plain-http"),
+        ] {
+            assert_eq!(pull_command(origin, "app", reference, kind), expected);
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The platforms, layers, attachments and annotations of an image. Its author chooses how many there are, so each list
+//! has a limit.
+
+use admin::types::{ImageAnnotation, ImageManifest, ShowImageResponse};
+use maud::{Markup, html};
+
+use crate::repositories::parts;
+use crate::ui::{self, Icon, Tone};
+
+const ITEMS_MAX: usize = 50;
+/// Divided among the platforms of an index.
+const LAYERS_MAX: usize = 300;
+const TEXT_BYTES_MAX: usize = 400;
+
+pub(super) fn shortened(text: &str) -> Markup {
+    html! { (ui::text(&text[..text.floor_char_boundary(TEXT_BYTES_MAX)])) @if text.len() > TEXT_BYTES_MAX { "…" } }
+}
+
+fn omitted(total: usize, limit: usize) -> Markup {
+    html! {
+        @if total > limit {
+            p.sub {
+                "The first " (limit) " of " (total) " are shown. " code { "cluster-cli image show" } " lists more."
+            }
+        }
+    }
+}
+
+pub(super) fn platforms(shown: &ShowImageResponse) -> Markup {
+    let layers_max = LAYERS_MAX / shown.manifests.len().clamp(1, ITEMS_MAX);
+    ui::card(
+        "Platforms and layers",
+        html! {
+            @if shown.manifests.is_empty() { p.muted { "This index is empty." } } @else {
+                div.platforms {
+                    @for (position, manifest) in shown.manifests.iter().take(ITEMS_MAX).enumerate() {
+                        (platform(&shown.repository, manifest, position == 0, layers_max))
+                    }
+                }
+            }
+            (omitted(shown.manifests.len(), ITEMS_MAX))
+        },
+    )
+}
+
+fn platform(repository: &str, manifest: &ImageManifest, is_open: bool, layers_max: usize) -> Markup {
+    let name = if manifest.platform.is_empty() { ui::short_digest(&manifest.digest) } else { &manifest.platform };
+    let largest = manifest.layers.iter().map(|layer| layer.bytes).max().unwrap_or(0);
+    html! {
+        details data-key=(name) open[is_open] {
+            summary {
+                strong { (shortened(name)) }
+                @if manifest.missing { (ui::badge(Tone::Warning, "Missing")) } @else {
+                    span.muted { (ui::plural(manifest.layers.len() as u64, "layer", "layers")) }
+                    (ui::size(manifest.bytes))
+                }
+            }
+            ol.layers aria-label={ "Layers of " (name) } {
+                @for layer in manifest.layers.iter().take(layers_max) {
+                    li title=(layer.media_type) {
+                        div {
+                            (ui::digest(&layer.digest)) " "
+                            @if layer.missing { (ui::badge(Tone::Warning, "Missing")) }
+                            @else if layer.shared { span.muted { "shared" } }
+                            @if !layer.title.is_empty() { span.sub { (shortened(&layer.title)) } }
+                        }
+                        div aria-hidden="true" { (ui::meter(Tone::Busy, "Size", layer.bytes, largest)) }
+                        (ui::size(layer.bytes))
+                    }
+                }
+            }
+            (omitted(manifest.layers.len(), layers_max))
+            p.sub {
+                "Manifest " (parts::digest_link(repository, &manifest.digest))
+                @if let Some(config) = &manifest.config { " · Config " (ui::digest(&config.digest)) }
+            }
+        }
+    }
+}
+
+pub(super) fn attachments(shown: &ShowImageResponse) -> Markup {
+    const TITLE: &str = "Signatures and SBOMs";
+    if shown.attachments.is_empty() {
+        let text =
+            "Nothing is attached in this repository. What you add with `cosign sign` or `oras attach` appears here.";
+        return ui::card(TITLE, html! { p.muted { (ui::prose(text)) } });
+    }
+    let rows = html! {
+        @for item in shown.attachments.iter().take(ITEMS_MAX) {
+            @let icon = if item.kind == "signature" { Icon::Shield } else { Icon::File };
+            @let subject = shown.manifests.iter().find(|child| child.digest == item.subject);
+            @let note = html! {
+                (shortened(&item.artifact_type))
+                @if let Some(child) = subject.filter(|child| !child.platform.is_empty()) {
+                    " for " (shortened(&child.platform))
+                }
+            };
+            @let href = ui::image_url(&shown.repository, &item.digest);
+            tr {
+                td { (parts::entry(icon, parts::kind_label(&item.kind), &href, note)) }
+                td { (ui::size(item.bytes)) }
+                td { (parts::pushed(item.pushed.as_ref())) }
+            }
+        }
+    };
+    let table = ui::table(TITLE, &["Artifact", ">Size", ">Pushed"], rows);
+    let body = html! { (table) (omitted(shown.attachments.len(), ITEMS_MAX)) };
+    ui::card_with(TITLE, "Longshore stores signatures, but does not verify them.", html! {}, body)
+}
+
+/// Values are never links, because anyone who may push chooses them.
+pub(super) fn annotations(annotations: &[ImageAnnotation]) -> Markup {
+    if annotations.is_empty() {
+        return html! {};
+    }
+    ui::card(
+        "Annotations",
+        html! {
+            dl.facts {
+                @for entry in annotations.iter().take(ITEMS_MAX) {
+                    div { dt { (shortened(&entry.name)) } dd { (shortened(&entry.value)) } }
+                }
+            }
+            (omitted(annotations.len(), ITEMS_MAX))
+        },
+    )
+}

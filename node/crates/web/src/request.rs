@@ -1,0 +1,104 @@
+//! What a page handler knows about its request.
+
+use std::sync::Arc;
+
+use domain::Role;
+
+pub(crate) use crate::params::Params;
+use crate::params::encode;
+
+/// Who asks for which page. Unlike a [`PageRequest`], it holds no state open, so a live view can keep it.
+#[derive(Clone)]
+pub(crate) struct PageTarget {
+    pub(crate) backend: Arc<api::Backend>,
+    pub(crate) viewer: auth::Viewer,
+    pub(crate) address: String,
+    pub(crate) origin: String,
+    /// The path and the query string.
+    pub(crate) url: String,
+}
+
+impl PageTarget {
+    /// Checks the login again, and opens the newest local state.
+    pub(crate) fn open(&self) -> Result<PageRequest, api::Error> {
+        let api = api::Context::new(&self.backend, self.viewer.clone(), &self.address)?;
+        let viewer = api.viewer().clone();
+        if viewer.name().is_none() && !viewer.is_registry_open() && viewer.access().readable_prefixes(None).is_empty() {
+            api.require_account()?;
+        }
+        let (path, query) = self.url.split_once('?').unwrap_or((&self.url, ""));
+        Ok(PageRequest {
+            api,
+            viewer,
+            backend: Arc::clone(&self.backend),
+            origin: self.origin.clone(),
+            url: self.url.clone(),
+            path: path.to_owned(),
+            params: Params::parse(query.as_bytes()),
+        })
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct PageRequest {
+    pub(crate) api: api::Context,
+    pub(crate) backend: Arc<api::Backend>,
+    pub(crate) viewer: auth::Viewer,
+    /// The `scheme://host` that the browser dialled.
+    pub(crate) origin: String,
+    /// The path and the query string.
+    pub(crate) url: String,
+    pub(crate) path: String,
+    /// The entered values of an action, followed by the query string.
+    pub(crate) params: Params,
+}
+
+impl PageRequest {
+    /// A parameter without surrounding whitespace, or an empty string.
+    pub(crate) fn get(&self, name: &str) -> &str {
+        self.params.get(name)
+    }
+
+    pub(crate) fn optional(&self, name: &str) -> Option<String> {
+        Some(self.get(name).to_owned()).filter(|value| !value.is_empty())
+    }
+
+    pub(crate) fn all(&self, name: &str) -> Vec<String> {
+        self.params.all(name)
+    }
+
+    pub(crate) fn is_checked(&self, name: &str) -> bool {
+        !self.get(name).is_empty()
+    }
+
+    /// The registry's address, as it appears in image names.
+    pub(crate) fn host(&self) -> &str {
+        self.origin.split_once("://").map_or(&self.origin, |(_, host)| host)
+    }
+
+    pub(crate) fn is_dry_run(&self) -> bool {
+        self.api.is_dry_run()
+    }
+
+    /// Chooses the wording for a preview or for a result.
+    pub(crate) fn tense<'a>(&self, preview: &'a str, result: &'a str) -> &'a str {
+        if self.is_dry_run() { preview } else { result }
+    }
+
+    /// Decides only which links to offer. The `api` crate authorizes.
+    pub(crate) fn can_view(&self) -> bool {
+        self.api.has_role(Role::View)
+    }
+
+    /// Decides only which buttons to offer. The `api` crate authorizes.
+    pub(crate) fn can_operate(&self) -> bool {
+        self.api.has_role(Role::Operate)
+    }
+
+    /// This page's URL with one parameter replaced. An empty value removes it.
+    pub(crate) fn url_with(&self, name: &str, value: &str) -> String {
+        let others = self.params.iter().filter(|(other, _)| *other != name);
+        let query = encode(others.chain((!value.is_empty()).then_some((name, value))));
+        if query.is_empty() { self.path.clone() } else { format!("{}?{query}", self.path) }
+    }
+}

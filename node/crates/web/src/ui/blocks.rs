@@ -1,0 +1,88 @@
+//! Cards, figures and messages.
+
+use maud::{Markup, Render, html};
+
+use super::icons::{Icon, Tone, icon};
+use super::values::{prose, text};
+
+/// A state as word, shape and colour.
+pub(crate) fn badge(tone: Tone, word: &str) -> Markup {
+    html! { span.badge.(tone.class()) { (tone.icon()) (text(word)) } }
+}
+
+/// A short label that is not a state, such as a platform.
+pub(crate) fn chip(label: &str) -> Markup {
+    html! { span.chip { (text(label)) } }
+}
+
+pub(crate) fn card(title: &str, body: Markup) -> Markup {
+    card_with(title, "", html! {}, body)
+}
+
+pub(crate) fn card_with(title: &str, description: &str, actions: Markup, body: Markup) -> Markup {
+    html! {
+        section.card data-key=(title) {
+            div.card-head {
+                div {
+                    h2 { (text(title)) }
+                    @if !description.is_empty() { p.muted { (prose(description)) } }
+                }
+                @if !actions.0.is_empty() { div.row { (actions) } }
+            }
+            div.card-body { (body) }
+        }
+    }
+}
+
+/// A card without a title.
+pub(crate) fn panel(body: Markup) -> Markup {
+    html! { section.card { div.card-body { (body) } } }
+}
+
+/// A row of headline figures, each made by [`stat`].
+pub(crate) fn stats(figures: impl IntoIterator<Item = Markup>) -> Markup {
+    html! { dl.stats { @for figure in figures { (figure) } } }
+}
+
+pub(crate) fn stat(label: &str, value: impl Render, note: impl Render) -> Markup {
+    html! { div { dt { (label) } dd.stat-value { (value) } dd.stat-note { (note) } } }
+}
+
+/// Labelled values, one per line.
+pub(crate) fn facts(facts: impl IntoIterator<Item = (impl AsRef<str>, Markup)>) -> Markup {
+    html! { dl.facts { @for (label, value) in facts { div { dt { (text(label.as_ref())) } dd { (value) } } } } }
+}
+
+/// A bar. Only screen readers get `label`, so print the figures next to it.
+pub(crate) fn meter(tone: Tone, label: &str, value: u64, max: u64) -> Markup {
+    html! { progress.meter.(tone.class()) aria-label=(label) value=(value.min(max)) max=(max.max(1)) {} }
+}
+
+/// Stands in for an empty list, and says how to fill it.
+pub(crate) fn empty(symbol: Icon, title: &str, explanation: &str, action: Markup) -> Markup {
+    html! {
+        div.empty {
+            span.empty-icon { (icon(symbol)) }
+            p.strong { (prose(title)) }
+            p.muted { (prose(explanation)) }
+            (action)
+        }
+    }
+}
+
+pub(crate) fn notice(tone: Tone, title: &str, cause: &str, next_step: &str) -> Markup {
+    html! {
+        div.notice.(tone.class()) {
+            (tone.icon())
+            div {
+                p.strong { (prose(title)) }
+                @if !cause.is_empty() { p { (prose(cause)) } }
+                @if !next_step.is_empty() { p { (prose(next_step)) } }
+            }
+        }
+    }
+}
+
+pub(crate) fn disclosure(summary: &str, body: Markup) -> Markup {
+    html! { details.disclosure { summary { (text(summary)) } div.stack { (body) } } }
+}

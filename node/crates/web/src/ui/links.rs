@@ -1,0 +1,45 @@
+//! URLs and shell commands that contain names from users.
+
+use domain::text::is_unprintable;
+use itertools::Itertools;
+
+/// A path with a query string. Empty values are left out.
+pub(crate) fn url(path: &str, params: &[(&str, &str)]) -> String {
+    let query = crate::params::encode(params.iter().copied().filter(|(_, value)| !value.is_empty()));
+    if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
+}
+
+pub(crate) fn repository_url(name: &str) -> String {
+    url("/console/repository", &[("name", name)])
+}
+
+pub(crate) fn image_url(repository: &str, reference: &str) -> String {
+    url("/console/image", &[("repository", repository), ("reference", reference)])
+}
+
+/// Joins words into a command line in which a shell expands nothing.
+pub(crate) fn shell(words: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    words.into_iter().map(|word| quote(word.as_ref())).join(" ")
+}
+
+fn quote(word: &str) -> String {
+    match shlex::try_quote(word) {
+        Ok(quoted) if !word.contains(is_unprintable) => quoted.into_owned(),
+        _ => format!("$'{}'", word.as_bytes().escape_ascii()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn value_cannot_add_a_query_parameter() {
+        assert_eq!(url("/p", &[("q", "a/b&c=d#e"), ("after", "")]), "/p?q=a/b%26c%3Dd%23e");
+    }
+
+    #[test]
+    fn shell_words_are_quoted_and_stay_on_one_line() {
+        assert_eq!(shell(["team/app:1", "$(id)", "a'\nb"]), r"team/app:1 '$(id)' $'a\'\nb'");
+    }
+}

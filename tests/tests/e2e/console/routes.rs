@@ -1,0 +1,173 @@
+//! Every route of the console, with every role.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use tests::client::HttpResponse;
+use tests::cluster::HttpTransport;
+
+use super::fixture::{Site, Visitor, confirmation, form};
+
+/// Who gets the page. Nobody but `operate` has a grant for anything that the URLs name.
+#[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
+enum Needs {
+    Nothing,
+    Login,
+    View,
+    Operate,
+}
+
+/// Paths below `/console`, and the parameters to request them with.
+const ROUTES: &[(Needs, &str, &str)] = &[
+    (Needs::Nothing, "/ /login /logout /sso/start /sso/callback /sso/cli /sso/info /sso/token /sso/revoke", ""),
+    (Needs::Nothing, "/assets/ /live", "page=/unknown"),
+    (Needs::Login, "", ""),
+    (Needs::Login, "/repositories /trash /account /account/robot/new", ""),
+    (Needs::Login, "/repositories", "q=api"),
+    (Needs::View, "/repository", "name=payments/api"),
+    (Needs::View, "/image /tag/history", "repository=payments/api&reference=1&tag=1"),
+    (Needs::View, "/admin/policies /admin/people /admin/webhooks /admin/audit /admin/regions /admin/regions/add", ""),
+    (Needs::View, "/region", "name=paris"),
+    (Needs::View, "/admin/user", "name=payments-dev"),
+    (Needs::View, "/robot /admin/webhook", "name=payments-ci"),
+    (Needs::Operate, "/tag/rollback /tag/delete /repository/delete", "repository=payments/api&tag=1"),
+    (Needs::Operate, "/image/delete", "repository=payments/api&digest=DIGEST"),
+    (Needs::Operate, "/trash/restore /trash/purge", "repository=payments/old"),
+    (Needs::Operate, "/grant/new /grant/edit /grant/revoke", "prefix=payments&grantee=payments-dev&permissions=pull"),
+    (Needs::Operate, "/admin/policies/new /admin/policies/edit /admin/policies/remove", "prefix=payments"),
+    (Needs::Operate, "/admin/user/new /admin/group/new /admin/robot/new /admin/webhook/new", "name=new"),
+    (Needs::Operate, "/admin/user/edit /admin/user/delete", "name=payments-dev"),
+    (Needs::Operate, "/admin/group/edit /admin/group/delete", "name=payments"),
+    (Needs::Operate, "/robot/edit /robot/renew /robot/delete", "name=payments-ci"),
+    (Needs::Operate, "/admin/webhook/edit /admin/webhook/delete /admin/webhook/discard", "name=payments-ci"),
+    (Needs::Operate, "/admin/webhook/pause /admin/webhook/resume /admin/webhook/redeliver", "name=payments-ci"),
+    (Needs::Operate, "/admin/webhook/replay /admin/webhook/rotate /admin/webhook/test", "name=payments-ci"),
+    (Needs::Operate, "/admin/regions/cordon /admin/regions/uncordon", "name=paris"),
+    (Needs::Operate, "/admin/regions/pause /admin/regions/resume", "name=paris"),
+];
+
+fn routes() -> impl Iterator<Item = (Needs, &'static str, &'static str)> {
+    ROUTES.iter().flat_map(|&(needs, paths, query)| paths.split(' ').map(move |path| (needs, path, query)))
+}
+
+/// The paths below `/console` in the string literals of a file or directory.
+fn paths_in(source: &Path) -> BTreeSet<String> {
+    if let Ok(entries) = source.read_dir() {
+        return entries.flatten().flat_map(|entry| paths_in(&entry.path())).collect();
+    }
+    let text = std::fs::read_to_string(source).expect("sources are readable");
+    let literals = text.split("#[cfg(test)]").take(1).flat_map(|code| code.split("\"/console").skip(1));
+    literals
+        .filter_map(|rest| rest.split(['"', '?']).next())
+        .filter(|path| !path.contains('{'))
+        .map(str::to_owned)
+        .collect()
+}
+
+#[test]
+fn table_lists_every_path_in_the_sources() {
+    let mut paths = paths_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/crates/web/src"));
+    assert!(paths.contains("/image"));
+    paths.retain(|path| routes().all(|(_, listed, _)| listed != path));
+    assert!(paths.is_empty(), "add these to ROUTES: {paths:?}");
+}
+
+/// Creates everything that the URLs name, and returns the image's digest.
+async fn add_payments(site: &Site) -> String {
+    site.user("payments-dev").await;
+    site.push("payments/old", "1", 1).await;
+    site.push("payments/api", "1", 1).await;
+    for command in [
+        "policy set payments --trash 7d --quota 1GB",
+        "repo delete payments/old --yes",
+        "robot create payments-ci",
+        "group add payments payments-dev",
+        "grant payments-dev push payments",
+        "webhook allow --network 127.0.0.0/8 --port 9 --plain",
+        // Nothing happens under this prefix, so nothing is sent.
+        "webhook add payments-ci http://127.0.0.1:9/ --prefix payments/none --kind tag-moved",
+    ] {
+        site.cli(command).await;
+    }
+    site.push("payments/api", "1", 2).await.digest
+}
+
+fn assert_security_headers(url: &str, response: &HttpResponse) {
+    let policy = response.header("content-security-policy");
+    assert!(policy.starts_with("default-src 'none'") && policy.contains("frame-ancestors 'none'"), "{url}: {policy}");
+    assert!(!policy.contains("unsafe-"), "{url}: {policy}");
+    assert_eq!(["x-content-type-options", "cache-control"].map(|name| response.header(name)), ["nosniff", "no-store"]);
+}
+
+/// Submits the URL's parameters, and confirms if the console offers that.
+async fn attempt_change(visitor: &Visitor, url: &str, query: &str) -> HttpResponse {
+    let fields: Vec<(&str, &str)> = query.split('&').filter_map(|pair| pair.split_once('=')).collect();
+    let preview = visitor.send(form(url, &fields)).await;
+    if preview.status == 200 { visitor.send(confirmation(url, &preview, fields[0].1)).await } else { preview }
+}
+
+#[tokio::test]
+async fn every_route_answers_each_role_as_listed() {
+    let site = Site::with_login(HttpTransport::Plain).await;
+    let visitors = [
+        (Needs::Nothing, site.anonymous()),
+        (Needs::Login, site.user("web-dev").await),
+        (Needs::View, site.user("auditor").await),
+        (Needs::Operate, site.user("admin").await),
+    ];
+    for command in ["grant web-dev admin web", "role set auditor view", "role set admin operate"] {
+        site.cli(command).await;
+    }
+    let digest = add_payments(&site).await;
+    let mut wrong = Vec::new();
+    for (needs, path, query) in routes() {
+        let query = query.replace("DIGEST", &digest);
+        let url = format!("/console{path}?{query}");
+        for (has, visitor) in &visitors {
+            let is_refused_change = needs == Needs::Operate && *has < needs;
+            let response =
+                if is_refused_change { attempt_change(visitor, &url, &query).await } else { visitor.get(&url).await };
+            assert_security_headers(&url, &response);
+            let is_expected = match response.status.as_u16() {
+                status if needs == Needs::Nothing => status < 500,
+                _ if *has == Needs::Nothing => response.header("location").starts_with("/console/login?next="),
+                // The cluster's state can rule out a change, such as a redelivery without failed deliveries.
+                200 | 409 => *has >= needs,
+                403 | 404 => *has < needs,
+                _ => false,
+            };
+            wrong.extend((!is_expected).then(|| format!("{url} with {has:?}: {}", response.status)));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+    site.cluster.finish().await;
+}
+
+fn without_times(html: &str) -> String {
+    html.split("<time").map(|part| part.split_once("</time>").map_or(part, |(_, rest)| rest)).collect()
+}
+
+#[tokio::test]
+async fn pages_of_a_tenant_are_the_same_with_and_without_another_tenant() {
+    let site = Site::with_login(HttpTransport::Plain).await;
+    let tenant = site.user("web-dev").await;
+    site.cli("grant web-dev admin web").await;
+    // Both tenants get the same image, so all of its layers are shared.
+    let digest = site.push("web/api", "1", 2).await.digest;
+    let own = [
+        "/repository?name=web/api",
+        "/image?repository=web/api&reference=1",
+        "/repositories?q=DIGEST",
+        "/repositories?prefix=payments",
+    ];
+    let urls = routes().map(|(_, path, query)| format!("{path}?{query}")).chain(own.map(str::to_owned));
+    let mut before = Vec::new();
+    for url in urls.map(|url| format!("/console{}", url.replace("DIGEST", &digest))) {
+        before.push((without_times(&tenant.get(&url).await.text()), url));
+    }
+    add_payments(&site).await;
+    for (page, url) in before {
+        assert_eq!(without_times(&tenant.get(&url).await.text()), page, "{url}");
+    }
+    site.cluster.finish().await;
+}
