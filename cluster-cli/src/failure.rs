@@ -12,6 +12,8 @@ pub(crate) enum Exit {
     Unavailable = 3,
     /// The operation would violate a guarantee.
     Refused = 4,
+    /// `apply --check` found a difference.
+    Drift = 5,
 }
 
 /// An error to print to the user.

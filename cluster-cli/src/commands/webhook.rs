@@ -67,16 +67,19 @@ fn resolve_format_and_kinds(options: &WebhookAdd) -> (Format, Vec<Kind>) {
         Preset::Gitlab => Format::DockerV1,
         Preset::Acr => Format::Acr,
     });
-    let kinds = match format {
-        _ if !options.kinds.is_empty() => options.kinds.clone(),
+    let has_kinds = !options.kinds.is_empty();
+    (format, if has_kinds { options.kinds.clone() } else { default_kinds(format, options.region.is_some()) })
+}
+
+pub(crate) fn default_kinds(format: Format, has_region: bool) -> Vec<Kind> {
+    match format {
         Format::CloudEvents | Format::CloudEventsBinary | Format::CloudEventsBatch => Kinds::DEFAULT.iter().collect(),
         Format::DockerV1 | Format::DockerV2 => {
             vec![Kind::ManifestPushed, Kind::TagMoved, Kind::ManifestDeleted, Kind::TagDeleted]
         }
-        Format::Acr if options.region.is_some() => vec![Kind::RegionReady, Kind::ManifestDeleted],
+        Format::Acr if has_region => vec![Kind::RegionReady, Kind::ManifestDeleted],
         Format::Acr => vec![Kind::ManifestPushed, Kind::TagMoved, Kind::ManifestDeleted],
-    };
-    (format, kinds)
+    }
 }
 
 fn build_add_request(options: WebhookAdd) -> Result<Change, Failure> {
@@ -101,7 +104,8 @@ fn build_add_request(options: WebhookAdd) -> Result<Change, Failure> {
         skip_backfill: options.skip_backfill,
     });
     let authorities = options.ca_file.as_deref().map(read_text).transpose()?.unwrap_or_default();
-    Ok(Change::Add(AddWebhook { url: options.url, headers, authorities, settings, replace: options.replace }))
+    let url = options.url.unwrap_or_default();
+    Ok(Change::Add(AddWebhook { url, headers, authorities, settings, replace: options.replace }))
 }
 
 async fn update_allowlist(options: WebhookAllow, forbid: bool) -> Result<(), Failure> {

@@ -91,8 +91,9 @@ Examples:
 pub(crate) struct WebhookAdd {
     #[command(flatten)]
     pub(crate) hook: WebhookSelector,
-    /// URL of the receiver
-    pub(crate) url: String,
+    /// URL of the receiver. With --replace, omit it to keep the stored URL, headers and CA bundle
+    #[arg(required_unless_present = "replace")]
+    pub(crate) url: Option<String>,
     /// Payload format
     #[arg(long, default_value = "cloudevents", value_parser = format(), ignore_case = true)]
     pub(crate) format: Format,
@@ -118,10 +119,10 @@ pub(crate) struct WebhookAdd {
     #[arg(long)]
     pub(crate) skip_backfill: bool,
     /// Extra HTTP header as `Name: value`, or @FILE with one header per line (repeatable)
-    #[arg(long = "header", value_name = "HEADER")]
+    #[arg(long = "header", value_name = "HEADER", requires = "url")]
     pub(crate) headers: Vec<String>,
     /// CA bundle (PEM) for the receiver. Default: the nodes' system trust store
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", requires = "url")]
     pub(crate) ca_file: Option<PathBuf>,
     /// Timeout for each request
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration_ms)]

@@ -1,5 +1,6 @@
 //! The crate's public API: webhook management and status.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use consensus::{Origin, ProposeError, ReadConsistency, ReadError};
@@ -50,6 +51,7 @@ impl From<view::Error> for Error {
 
 /// The operator's settings for a new webhook.
 pub struct NewWebhook {
+    /// Empty keeps the URL, headers and CA bundle of the webhook that is replaced.
     pub url: String,
     /// Custom request headers, as name and value.
     pub headers: Vec<(String, String)>,
@@ -141,8 +143,11 @@ impl Handle {
         let existing = reads.view(ReadConsistency::Linearizable, None).await?.webhook(name)?.filter(|_| replace);
         let old_secrets = existing.as_ref().and_then(|hook| Secrets::unseal(security, name, &hook.subscription.sealed));
         let secret = old_secrets.is_none().then(|| WebhookKey::encode_secret(&random::bytes()));
-        let keys = old_secrets.map_or_else(|| secret.iter().cloned().collect(), |old_secrets| old_secrets.keys);
-        let secrets = Secrets { url, headers, keys, authorities: ca_bundle };
+        let secrets = match old_secrets {
+            Some(old) if url.is_empty() && headers.is_empty() && ca_bundle.is_empty() => old,
+            Some(old) => Secrets { url, headers, keys: old.keys, authorities: ca_bundle },
+            None => Secrets { url, headers, keys: secret.iter().cloned().collect(), authorities: ca_bundle },
+        };
         let target =
             Sender::new(&self.metadata, &secrets).await.map_err(|reply| Error::InvalidRequest(reply.detail))?.target;
         let subscription = Subscription { receiver: target.origin.clone(), ..subscription };
@@ -153,6 +158,30 @@ impl Handle {
             return Err(Error::InvalidRequest(reason.to_string()));
         }
         Ok((self.save(origin, name, subscription, &secrets, existing.map(|hook| hook.changed)).await?, secret))
+    }
+
+    /// Names the encrypted settings that replacing a webhook would change. Headers have the form `Name: value`.
+    pub fn compare_destination(
+        &self,
+        name: &str,
+        url: &str,
+        headers: &[String],
+        ca_bundle: &str,
+    ) -> Result<Vec<&'static str>, view::Error> {
+        let hook = self.metadata.reads.local_view()?.webhook(name)?;
+        let Some(hook) = hook.filter(|_| !url.is_empty()) else { return Ok(Vec::new()) };
+        let Some(stored) = Secrets::unseal(&self.metadata.security, name, &hook.subscription.sealed) else {
+            return Ok(vec!["url"]);
+        };
+        let normalize = |(name, value): (&str, &str)| (name.to_ascii_lowercase(), value.trim().to_owned());
+        let before: BTreeSet<_> = stored.headers.iter().map(|(name, value)| normalize((name, value))).collect();
+        let after: BTreeSet<_> = headers.iter().filter_map(|line| line.split_once(':')).map(normalize).collect();
+        let parts = [
+            ("url", stored.url != url),
+            ("headers", before != after),
+            ("ca_file", stored.authorities.lines().ne(ca_bundle.lines())),
+        ];
+        Ok(parts.into_iter().filter(|(_, differs)| *differs).map(|(part, _)| part).collect())
     }
 
     /// Generates and returns a signing secret. Requests are signed with both the old and the new secret until a call

@@ -1,0 +1,56 @@
+//! Renders a plan as text.
+
+use toml::Value;
+
+use super::plan::{Action, FieldChange, Plan};
+use crate::output::table::Style;
+
+pub(super) fn render_changes(plan: &Plan, colour: bool) -> String {
+    let mut text = String::new();
+    for change in &plan.changes {
+        let (verb, style) = match change.action {
+            Action::Create => ("+ create", Style::Good),
+            Action::Update => ("~ update", Style::Warn),
+            Action::Delete => ("- delete", Style::Bad),
+        };
+        text += &format!("{} {}\n", style.paint(verb, colour), change.id);
+        for (style, line) in change.fields.iter().flat_map(field_lines) {
+            text += &format!("    {}\n", style.paint(&line, colour));
+        }
+        text += "\n";
+    }
+    text
+}
+
+fn field_lines(FieldChange { key, before, after }: &FieldChange) -> Vec<(Style, String)> {
+    match (before, after) {
+        (None, None) => vec![(Style::Warn, format!("~ {key} (secret, not shown)"))],
+        // Groups can be large, so only the members that differ are listed.
+        (Some(Value::Array(old)), Some(Value::Array(new))) if key == "members" => {
+            let removed = old.iter().filter(|name| !new.contains(name)).map(|name| format!("- member {name}"));
+            let added = new.iter().filter(|name| !old.contains(name)).map(|name| format!("+ member {name}"));
+            removed.map(|line| (Style::Bad, line)).chain(added.map(|line| (Style::Good, line))).collect()
+        }
+        _ => {
+            let removed = before.iter().map(|value| (Style::Bad, format!("- {key} = {value}")));
+            removed.chain(after.iter().map(|value| (Style::Good, format!("+ {key} = {value}")))).collect()
+        }
+    }
+}
+
+pub(super) fn render_summary(plan: &Plan) -> String {
+    let count = |action| plan.changes.iter().filter(|change| change.action == action).count();
+    let summary = match [Action::Create, Action::Update, Action::Delete].map(count) {
+        [0, 0, 0] => "no changes: the cluster matches the file".to_owned(),
+        [create, update, delete] => {
+            format!("{create} to create, {update} to update, {delete} to delete, {} unchanged", plan.unchanged)
+        }
+    };
+    match plan.unmanaged.as_slice() {
+        [] => format!("{summary}\n"),
+        [only] => format!("{summary}\nnot in the file, and kept (see --prune): {only}\n"),
+        [first, rest @ ..] => {
+            format!("{summary}\nnot in the file, and kept (see --prune): {first} and {} more\n", rest.len())
+        }
+    }
+}

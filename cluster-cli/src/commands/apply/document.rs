@@ -1,0 +1,188 @@
+//! Parses TOML or JSON into one kind of tree, in which every value knows its line.
+
+use std::fmt;
+
+use serde::de::{Deserializer as _, MapAccess, Visitor};
+use serde_json::value::RawValue;
+use toml::de::{DeTable, DeValue};
+
+/// Deeper than any valid file.
+const JSON_DEPTH_MAX: usize = 8;
+
+/// A mistake in the file. Line 0 stands for a resource that the file does not mention.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Problem {
+    pub(super) line: usize,
+    pub(super) message: String,
+}
+
+pub(super) struct Node {
+    pub(super) line: usize,
+    pub(super) value: Value,
+}
+
+pub(super) enum Value {
+    /// A string, number or boolean. The key decides how it is read.
+    Scalar(String),
+    List(Vec<Node>),
+    Table(Vec<(String, Node)>),
+}
+
+/// Errors never quote the line, which could hold a secret that was pasted by mistake.
+pub(super) fn parse(text: &str) -> Result<Node, Problem> {
+    let source = Source { text, line_feeds: text.match_indices('\n').map(|(offset, _)| offset).collect() };
+    if text.trim_start().starts_with('{') {
+        return serde_json::from_str(text)
+            .and_then(|root| source.convert_json(root, 0))
+            .map_err(|error| Problem { line: error.line().max(1), message: format!("invalid JSON: {error}") });
+    }
+    let root = DeTable::parse(text).map_err(|error| Problem {
+        line: source.line(error.span().map_or(0, |span| span.start)),
+        message: format!("invalid TOML: {} (the file must be TOML or a JSON object)", error.message()),
+    })?;
+    Ok(source.convert_toml(0, &DeValue::Table(root.into_inner())))
+}
+
+struct Source<'a> {
+    text: &'a str,
+    line_feeds: Vec<usize>,
+}
+
+impl Source<'_> {
+    fn line(&self, offset: usize) -> usize {
+        self.line_feeds.partition_point(|line_feed| *line_feed < offset) + 1
+    }
+
+    fn convert_toml(&self, offset: usize, value: &DeValue<'_>) -> Node {
+        let value = match value {
+            DeValue::String(text) => Value::Scalar(text.to_string()),
+            DeValue::Integer(number) => Value::Scalar(number.to_string()),
+            DeValue::Float(number) => Value::Scalar(number.to_string()),
+            DeValue::Boolean(flag) => Value::Scalar(flag.to_string()),
+            DeValue::Datetime(time) => Value::Scalar(time.to_string()),
+            DeValue::Array(items) => {
+                Value::List(items.iter().map(|item| self.convert_toml(item.span().start, item.get_ref())).collect())
+            }
+            DeValue::Table(table) => Value::Table(
+                table
+                    .iter()
+                    .map(|(key, item)| (key.get_ref().to_string(), self.convert_toml(key.span().start, item.get_ref())))
+                    .collect(),
+            ),
+        };
+        Node { line: self.line(offset), value }
+    }
+
+    /// `raw` borrows from the source text, so its address gives its offset.
+    fn convert_json(&self, raw: &RawValue, depth: usize) -> serde_json::Result<Node> {
+        let (text, convert) = (raw.get(), |child| self.convert_json(child, depth + 1));
+        let value = match text.as_bytes().first() {
+            _ if depth > JSON_DEPTH_MAX => return Err(serde::de::Error::custom("values are nested too deeply")),
+            Some(b'{') => {
+                let members = serde_json::Deserializer::from_str(text).deserialize_map(Members)?;
+                let members = members.into_iter().filter(|(_, child)| child.get() != "null");
+                Value::Table(members.map(|(key, child)| Ok((key, convert(child)?))).collect::<serde_json::Result<_>>()?)
+            }
+            Some(b'[') => {
+                let items: Vec<&RawValue> = serde_json::from_str(text)?;
+                Value::List(items.into_iter().map(convert).collect::<Result<_, _>>()?)
+            }
+            Some(b'"') => Value::Scalar(serde_json::from_str(text)?),
+            // A null in a list must not become the text `null`. No list accepts a list as an item.
+            Some(b'n') => Value::List(Vec::new()),
+            _ => Value::Scalar(text.to_owned()),
+        };
+        Ok(Node { line: self.line(text.as_ptr().addr() - self.text.as_ptr().addr()), value })
+    }
+}
+
+/// Reads a JSON object and keeps repeated keys, so that they can be reported.
+struct Members;
+
+impl<'de> Visitor<'de> for Members {
+    type Value = Vec<(String, &'de RawValue)>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        std::iter::from_fn(|| map.next_entry().transpose()).collect()
+    }
+}
+
+impl Node {
+    pub(super) fn problem(&self, message: impl Into<String>) -> Problem {
+        Problem { line: self.line, message: message.into() }
+    }
+
+    pub(super) fn scalar<T>(&self, parse: impl Fn(&str) -> Result<T, String>) -> Result<T, Problem> {
+        let Value::Scalar(text) = &self.value else { return Err(self.problem("expected a string, number or boolean")) };
+        parse(text.trim()).map_err(|message| self.problem(message))
+    }
+
+    /// A single value counts as a list of one.
+    pub(super) fn items(&self) -> &[Node] {
+        if let Value::List(items) = &self.value { items } else { std::slice::from_ref(self) }
+    }
+}
+
+/// Reads the keys of one table, and collects all of its problems instead of stopping at the first.
+pub(super) struct Table<'a, 'p> {
+    pub(super) node: &'a Node,
+    pub(super) members: &'a [(String, Node)],
+    pub(super) problems: &'p mut Vec<Problem>,
+}
+
+impl<'a, 'p> Table<'a, 'p> {
+    /// Reports keys that are repeated or not among `keys`.
+    pub(super) fn open(node: &'a Node, keys: &[&str], problems: &'p mut Vec<Problem>) -> Option<Self> {
+        let Value::Table(members) = &node.value else {
+            problems.push(node.problem(format!("expected a table with the keys {}", keys.join(", "))));
+            return None;
+        };
+        let mut seen = std::collections::BTreeSet::new();
+        for (key, member) in members {
+            if !keys.contains(&key.as_str()) {
+                problems.push(member.problem(format!("unknown key `{key:.64}`; expected one of: {}", keys.join(", "))));
+            } else if !seen.insert(key) {
+                problems.push(member.problem(format!("`{key}` is set twice; remove one")));
+            }
+        }
+        Some(Table { node, members, problems })
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<&'a Node> {
+        self.members.iter().find(|(name, _)| name == key).map(|(_, node)| node)
+    }
+
+    pub(super) fn reject(&mut self, key: &str, reason: &str) {
+        let problem = self.get(key).unwrap_or(self.node).problem(format!("{key}: {reason}"));
+        self.problems.push(problem);
+    }
+
+    pub(super) fn require(&mut self, keys: &[&str]) {
+        for key in keys {
+            if self.get(key).is_none() {
+                self.reject(key, "this key is required");
+            }
+        }
+    }
+
+    pub(super) fn value<T>(&mut self, key: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
+        self.record(key, self.get(key)?.scalar(parse))
+    }
+
+    pub(super) fn list<T, C: FromIterator<T>>(
+        &mut self,
+        key: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Option<C> {
+        self.record(key, self.get(key)?.items().iter().map(|item| item.scalar(&parse)).collect())
+    }
+
+    pub(super) fn record<T>(&mut self, key: &str, result: Result<T, Problem>) -> Option<T> {
+        let with_key = |Problem { line, message }| Problem { line, message: format!("{key}: {message}") };
+        result.map_err(|problem| self.problems.push(with_key(problem))).ok()
+    }
+}

@@ -1,0 +1,153 @@
+//! Writes settings as a file spells them, for the export and the diff. Equal settings have equal spellings.
+
+use std::collections::BTreeMap;
+
+use domain::units::{exact_duration, exact_size};
+use proto::admin::Actions;
+use toml::Value;
+
+use super::settings::{Grant, Names, Policy, ResourceId, SECTIONS, Settings, Webhook, inherited};
+use crate::commands::gc::retention::Retention;
+use crate::commands::policy::args::Quota;
+use crate::commands::webhook::default_kinds;
+
+/// The keys and values of an entry, without those that identify it.
+pub(super) type Fields = Vec<(&'static str, Value)>;
+
+/// The part of a webhook's URL that the diff shows. It is not a key of the file.
+const RECEIVER: &str = "receiver";
+
+pub(super) fn entries(settings: &Settings) -> BTreeMap<ResourceId, Fields> {
+    let Settings { policies, groups, grants, webhooks } = settings;
+    let policies = policies.iter().map(|(prefix, policy)| (ResourceId::policy(prefix), policy_fields(policy)));
+    // A group exists only as long as it has members.
+    let groups = groups.iter().filter(|(_, members)| !members.is_empty());
+    let groups = groups.map(|(name, all)| (ResourceId::Group { name: name.clone() }, vec![("members", list(all))]));
+    let grants = grants.iter().map(|((prefix, grantee), grant)| {
+        (ResourceId::Grant { prefix: prefix.clone(), grantee: grantee.clone() }, grant_fields(grant))
+    });
+    let webhooks = webhooks.iter().map(|(name, hook)| (ResourceId::Webhook { name: name.clone() }, hook_fields(hook)));
+    policies.chain(groups).chain(grants).chain(webhooks).collect()
+}
+
+/// Removes the values that a policy has without declaring them.
+pub(super) fn without_inherited(settings: &Settings, id: &ResourceId, mut fields: Fields) -> Fields {
+    if let ResourceId::Policy { prefix } = id {
+        let inherited = policy_fields(&inherited(&settings.policies, prefix));
+        fields.retain(|field| !inherited.contains(field));
+    }
+    fields
+}
+
+fn exported(settings: &Settings) -> impl Iterator<Item = (&'static str, Fields)> {
+    entries(settings).into_iter().filter(|(id, _)| !id.is_self_service()).map(|(id, fields)| {
+        let identity: Fields = match id.clone() {
+            ResourceId::Policy { prefix } => vec![("prefix", prefix.into())],
+            ResourceId::Group { name } | ResourceId::Webhook { name } => vec![("name", name.into())],
+            ResourceId::Grant { prefix, grantee } => vec![("grantee", grantee.into()), ("prefix", prefix.into())],
+        };
+        (id.section(), [identity, without_inherited(settings, &id, fields)].concat())
+    })
+}
+
+pub(super) fn to_toml(settings: &Settings) -> String {
+    let mut text = "# Longshore settings. Apply them with `cluster-cli apply -f FILE`.\n".to_owned();
+    for (section, fields) in exported(settings) {
+        text += &format!("\n[[{section}]]\n");
+        for (key, value) in fields {
+            text += &match key {
+                RECEIVER => format!("# Sends to {value}. Without `url` or `url_env`, the stored URL is kept.\n"),
+                _ => format!("{key} = {value}\n"),
+            };
+        }
+    }
+    text
+}
+
+pub(super) fn to_json(settings: &Settings) -> BTreeMap<&'static str, Vec<Value>> {
+    let mut sections = BTreeMap::from(SECTIONS.map(|section| (section, Vec::new())));
+    for (section, mut fields) in exported(settings) {
+        fields.retain(|(key, _)| *key != RECEIVER);
+        sections.entry(section).or_default().extend(table(fields));
+    }
+    sections
+}
+
+fn policy_fields(policy: &Policy) -> Fields {
+    let Quota { bytes, manifests, tags, repositories } = policy.quota;
+    let quota = present([
+        ("size", bytes.map(|bytes| exact_size(bytes).into())),
+        ("manifests", manifests.map(count)),
+        ("tags", tags.map(count)),
+        ("repositories", repositories.map(count)),
+    ]);
+    let placement = |regions: &Names| if regions.is_empty() { "everywhere".into() } else { list(regions) };
+    present([
+        ("durability", policy.durability.map(|durability| durability.to_string().into())),
+        ("sparse", policy.sparse.map(|sparse| if sparse { "accept" } else { "refuse" }.into())),
+        ("immutable_tags", policy.immutable_tags.as_ref().map(list)),
+        ("placement", policy.placement.as_ref().map(placement)),
+        ("quota", table(quota)),
+        ("retention", policy.retention.as_ref().map(retention)),
+        ("trash", policy.trash_ms.map(|ms| if ms == 0 { "off".into() } else { duration(ms) })),
+        ("gc_grace", policy.gc_grace_ms.map(duration)),
+    ])
+}
+
+fn retention(Retention { last, pushed_ms, pulled_ms, matching, untagged_ms }: &Retention) -> Value {
+    let rules = present([
+        ("last", last.map(Value::from)),
+        ("pushed", pushed_ms.map(duration)),
+        ("pulled", pulled_ms.map(duration)),
+        ("matching", (!matching.is_empty()).then(|| matching.clone().into())),
+        ("untagged", untagged_ms.map(duration)),
+    ]);
+    table(rules).unwrap_or_else(|| "none".into())
+}
+
+fn grant_fields(Grant { permissions, tags }: &Grant) -> Fields {
+    let Actions { pull, push, delete, admin } = *permissions;
+    let allowed = [("pull", pull), ("push", push), ("delete", delete)].into_iter().filter(|(_, is_set)| *is_set);
+    let names = if admin { vec!["admin"] } else { allowed.map(|(name, _)| name).collect() };
+    present([("permissions", Some(names.into())), ("tags", (!tags.is_empty()).then(|| list(tags)))])
+}
+
+/// Leaves out the defaults.
+fn hook_fields(Webhook { receiver, settings, .. }: &Webhook) -> Fields {
+    let text = |text: &str| (!text.is_empty()).then(|| text.into());
+    let defaults = settings.format.parse().map(|format| default_kinds(format, !settings.region.is_empty()));
+    let defaults: Names = defaults.iter().flatten().map(|kind| kind.name().to_owned()).collect();
+    present([
+        (RECEIVER, text(receiver)),
+        ("format", text(&settings.format)),
+        ("kinds", Some(list(&settings.kinds)).filter(|kinds| *kinds != list(&defaults))),
+        ("prefix", text(&settings.prefix)),
+        ("tags", (!settings.tags.is_empty()).then(|| list(&settings.tags))),
+        ("region", text(&settings.region)),
+        ("skip_backfill", settings.skip_backfill.then_some(true.into())),
+        ("timeout", (settings.timeout_ms != Webhook::TIMEOUT_MS).then(|| duration(settings.timeout_ms))),
+        ("threshold", (settings.threshold != Webhook::THRESHOLD).then(|| settings.threshold.into())),
+        ("backoff", (settings.backoff_ms != Webhook::BACKOFF_MS).then(|| duration(settings.backoff_ms))),
+    ])
+}
+
+fn present(fields: impl IntoIterator<Item = (&'static str, Option<Value>)>) -> Fields {
+    fields.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
+}
+
+fn table(fields: Fields) -> Option<Value> {
+    (!fields.is_empty()).then(|| Value::Table(fields.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()))
+}
+
+fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> Value {
+    Vec::from_iter(names.into_iter().cloned().collect::<Names>()).into()
+}
+
+/// TOML integers are signed, so the largest counts become strings.
+fn count(count: u64) -> Value {
+    i64::try_from(count).map_or_else(|_| count.to_string().into(), Value::Integer)
+}
+
+fn duration(ms: u64) -> Value {
+    exact_duration(ms).into()
+}

@@ -1,0 +1,154 @@
+//! Admin API calls for `apply`.
+
+use std::time::Duration;
+
+use domain::{Durability, RegionName};
+use proto::admin::check_setting_request::Setting;
+use proto::admin::{
+    CheckSettingRequest, CheckSettingResponse, Policy as WirePolicy, Quota as WireQuota, Retention as WireRetention,
+    ShowAccessRequest, ShowPoliciesRequest, ShowWebhooksRequest,
+};
+use tokio::time::Instant;
+use tonic::Code;
+
+use super::settings::{Grant, Policy, Snapshot, Webhook};
+use crate::client::{CallOptions, Client, Endpoints, READ, WRITE};
+use crate::cluster::RegionState;
+use crate::commands::gc::retention::Retention;
+use crate::commands::policy::args::Quota;
+use crate::commands::policy::rpc::fetch_policies;
+use crate::failure::Failure;
+use crate::output::errln;
+
+/// The format level from which a cluster supports every request that `apply` sends.
+const FORMAT_LEVEL_MIN: u32 = 11;
+/// Checking a webhook includes a DNS lookup.
+const CHECK: CallOptions = CallOptions { deadline: Duration::from_secs(20), is_write: false };
+const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const PLACEMENT_WAIT_MAX: Duration = Duration::from_secs(600);
+
+pub(super) async fn read_cluster(endpoints: &Endpoints) -> Result<Snapshot, Failure> {
+    let cluster = endpoints.cluster().await?;
+    if cluster.format_level < FORMAT_LEVEL_MIN {
+        let message = format!("the cluster is at format level {}, below {FORMAT_LEVEL_MIN}", cluster.format_level);
+        return Err(Failure::refused(message, "upgrade every node; see docs/operating/upgrades.md"));
+    }
+    if let Some(reason) = cluster.no_writes {
+        errln!("warning: the settings that this node reports may be out of date: {reason}");
+    }
+    let mut snapshot = Snapshot::default();
+    for region in cluster.regions.iter().filter(|region| !region.witness && region.state != RegionState::Leaving) {
+        let domain = region.beside.iter().fold(&region.name, Ord::min);
+        snapshot.regions.insert(region.name.clone(), domain.clone());
+    }
+    // Policies come first: reading them makes the node catch up with the leader, and reading accounts does not.
+    let mut request = ShowPoliciesRequest { from: Some(String::new()), ..ShowPoliciesRequest::default() };
+    while request.from.is_some() {
+        let page = endpoints.call(READ, &request, Client::show_policies).await?;
+        snapshot.settings.policies.extend(page.policies.into_iter().map(policy_from_wire));
+        request.from = Some(page.next).filter(|next| !next.is_empty());
+    }
+    read_access(endpoints, &mut snapshot).await?;
+    for hook in endpoints.call(READ, &ShowWebhooksRequest {}, Client::show_webhooks).await?.webhooks {
+        let (receiver, settings) = (hook.receiver, hook.settings.unwrap_or_default());
+        snapshot.settings.webhooks.insert(hook.name, Webhook { receiver, settings, ..Webhook::default() });
+    }
+    Ok(snapshot)
+}
+
+async fn read_access(endpoints: &Endpoints, snapshot: &mut Snapshot) -> Result<(), Failure> {
+    let mut request = ShowAccessRequest { after: Some(String::new()), ..ShowAccessRequest::default() };
+    while request.after.is_some() {
+        let page = endpoints.call(READ, &request, Client::show_access).await?;
+        for account in page.principals {
+            for group in account.groups {
+                snapshot.settings.groups.entry(group).or_default().insert(account.name.clone());
+            }
+            snapshot.accounts.insert(account.name);
+        }
+        for wire in page.grants {
+            let mut permissions = wire.actions.unwrap_or_default();
+            // In a file, push always includes pull. An export must not differ from the cluster that it came from.
+            permissions.pull |= permissions.push;
+            let grant = Grant { permissions, tags: wire.tags.into_iter().collect() };
+            snapshot.settings.grants.insert((wire.prefix, wire.grantee), grant);
+        }
+        request.after = Some(page.next).filter(|next| !next.is_empty());
+    }
+    Ok(())
+}
+
+fn policy_from_wire(wire: WirePolicy) -> (String, Policy) {
+    let WireQuota { bytes, manifests, tags, repositories } =
+        wire.quotas.first().and_then(|quota| quota.allowed).unwrap_or_default();
+    // A placement keeps listing a region that has left, under a description instead of a name.
+    let regions = wire.regions.into_iter().filter(|region| RegionName::parse(region).is_ok());
+    let policy = Policy {
+        durability: Durability::parse(&wire.durability).ok(),
+        sparse: Some(wire.sparse),
+        immutable_tags: Some(wire.immutable_tags.into_iter().collect()),
+        placement: (wire.placement_prefix == wire.prefix).then(|| regions.collect()),
+        retention: wire.retention.map(|WireRetention { last, pushed_ms, pulled_ms, mut matching, untagged_ms }| {
+            matching.sort();
+            Retention { last, pushed_ms, pulled_ms, matching, untagged_ms }
+        }),
+        trash_ms: wire.trash_ms.filter(|_| wire.trash_prefix == wire.prefix),
+        quota: Quota { bytes, manifests, tags, repositories },
+        gc_grace_ms: wire.gc_grace_ms,
+    };
+    (wire.prefix, policy)
+}
+
+/// True if the operator's role allows [`check`]. The node looks at the role before it refuses the empty request.
+pub(super) async fn may_check(endpoints: &Endpoints) -> Result<bool, Failure> {
+    let probe = async |client: &mut Client, request| match client.check_setting(request).await {
+        Err(status) if status.code() == Code::PermissionDenied => Ok(false.into()),
+        Err(status) if status.code() != Code::InvalidArgument => Err(status),
+        _ => Ok(true.into()),
+    };
+    endpoints.call(READ, &CheckSettingRequest::default(), probe).await
+}
+
+/// Asks a node whether it would accept the request.
+pub(super) async fn check(endpoints: &Endpoints, mut setting: Setting) -> Result<CheckSettingResponse, Failure> {
+    if let Setting::Policy(policy) = &mut setting {
+        // Whether these are valid depends on earlier steps, so the planner checks them.
+        (policy.durability, policy.placement, policy.inherit, policy.remove) = (None, None, Vec::new(), false);
+    }
+    endpoints.call(CHECK, &CheckSettingRequest { setting: Some(setting) }, Client::check_setting).await
+}
+
+/// Returns the revision, and the signing secret if the request created a webhook.
+pub(super) async fn send(endpoints: &Endpoints, setting: &Setting) -> Result<(u64, Option<String>), Failure> {
+    let revision = match setting {
+        Setting::Policy(request) => {
+            if request.placement.is_some() || request.remove || !request.inherit.is_empty() {
+                wait_for_placement(endpoints).await?;
+            }
+            endpoints.call(WRITE, request, Client::set_policy).await?.revision
+        }
+        Setting::Group(request) => endpoints.call(WRITE, request, Client::set_group).await?.revision,
+        Setting::Grant(request) => endpoints.call(WRITE, request, Client::set_grant).await?.revision,
+        Setting::Webhook(request) => {
+            let response = endpoints.call(WRITE, request, Client::change_webhook).await?;
+            return Ok((response.revision, Some(response.secret).filter(|secret| !secret.is_empty())));
+        }
+    };
+    Ok((revision, None))
+}
+
+/// A cluster runs one placement change at a time.
+async fn wait_for_placement(endpoints: &Endpoints) -> Result<(), Failure> {
+    let (started, mut is_announced) = (Instant::now(), false);
+    while let Some(prefix) = fetch_policies(endpoints, None).await?.moving_prefix {
+        if started.elapsed() > PLACEMENT_WAIT_MAX {
+            let message = format!("the placement change for {prefix:?} is still in progress");
+            return Err(Failure::unavailable(message, "wait until `cluster-cli policy show` no longer reports it"));
+        }
+        if !std::mem::replace(&mut is_announced, true) {
+            errln!("waiting for the placement change for {prefix:?} to finish");
+        }
+        tokio::time::sleep(PLACEMENT_POLL_INTERVAL).await;
+    }
+    Ok(())
+}

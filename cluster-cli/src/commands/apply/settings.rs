@@ -1,0 +1,154 @@
+//! The settings that `apply` manages, as a file declares them or a cluster has them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use domain::Durability;
+use proto::admin::{Actions, WebhookSettings};
+use serde::Serialize;
+
+use crate::commands::gc::retention::Retention;
+use crate::commands::policy::args::Quota;
+
+/// The top-level keys of a file.
+pub(super) const SECTIONS: [&str; 4] = ["policy", "group", "grant", "webhook"];
+
+pub(super) type Names = BTreeSet<String>;
+pub(super) type Policies = BTreeMap<String, Policy>;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub(super) enum ResourceId {
+    Policy { prefix: String },
+    Group { name: String },
+    Grant { prefix: String, grantee: String },
+    Webhook { name: String },
+}
+
+impl ResourceId {
+    pub(super) fn policy(prefix: &str) -> ResourceId {
+        ResourceId::Policy { prefix: prefix.to_owned() }
+    }
+
+    /// True for a grant to a user's own robot. Users manage those themselves, so they are neither exported nor pruned.
+    pub(super) fn is_self_service(&self) -> bool {
+        matches!(self, ResourceId::Grant { grantee, .. } if domain::role::is_user_robot_name(grantee))
+    }
+
+    pub(super) fn section(&self) -> &'static str {
+        match self {
+            ResourceId::Policy { .. } => "policy",
+            ResourceId::Group { .. } => "group",
+            ResourceId::Grant { .. } => "grant",
+            ResourceId::Webhook { .. } => "webhook",
+        }
+    }
+}
+
+impl fmt::Display for ResourceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ResourceId::Policy { prefix: name } | ResourceId::Group { name } | ResourceId::Webhook { name } => {
+                write!(f, "{} {name:?}", self.section())
+            }
+            ResourceId::Grant { prefix, grantee } => write!(f, "grant to {grantee:?} on {prefix:?}"),
+        }
+    }
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Settings {
+    pub(super) policies: Policies,
+    pub(super) groups: BTreeMap<String, Names>,
+    /// By prefix and grantee.
+    pub(super) grants: BTreeMap<(String, String), Grant>,
+    pub(super) webhooks: BTreeMap<String, Webhook>,
+}
+
+/// The settings of one prefix. `None` stands for the value of the parent prefix.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Policy {
+    // A cluster stores these three in every policy, so only a file can leave them out.
+    pub(super) durability: Option<Durability>,
+    pub(super) sparse: Option<bool>,
+    pub(super) immutable_tags: Option<Names>,
+    /// Empty means every region.
+    pub(super) placement: Option<Names>,
+    pub(super) retention: Option<Retention>,
+    /// Zero turns the trash off.
+    pub(super) trash_ms: Option<u64>,
+    pub(super) quota: Quota,
+    /// Only for the empty prefix.
+    pub(super) gc_grace_ms: Option<u64>,
+}
+
+/// The prefix itself, and then its parents up to the empty prefix.
+pub(super) fn ancestors(prefix: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(prefix), |prefix| {
+        (!prefix.is_empty()).then(|| prefix.rsplit_once('/').map_or("", |(parent, _)| parent))
+    })
+}
+
+/// The value of a setting that applies under `prefix`.
+pub(super) fn effective<T: Clone + Default>(
+    policies: &Policies,
+    prefix: &str,
+    setting: impl Fn(&Policy) -> &Option<T>,
+) -> T {
+    ancestors(prefix).find_map(|prefix| setting(policies.get(prefix)?).clone()).unwrap_or_default()
+}
+
+/// What a cluster stores for a new policy without settings.
+pub(super) fn inherited(policies: &Policies, prefix: &str) -> Policy {
+    let Some(parent) = ancestors(prefix).nth(1) else {
+        return Policy { sparse: Some(false), immutable_tags: Some(Names::new()), ..Policy::default() };
+    };
+    Policy {
+        durability: Some(effective(policies, parent, |policy| &policy.durability)),
+        sparse: Some(effective(policies, parent, |policy| &policy.sparse)),
+        immutable_tags: Some(effective(policies, parent, |policy| &policy.immutable_tags)),
+        ..Policy::default()
+    }
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Grant {
+    pub(super) permissions: Actions,
+    pub(super) tags: Names,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Webhook {
+    /// The scheme, host and port of the URL, which are not secret. Empty if a file gives no URL.
+    pub(super) receiver: String,
+    /// Empty in what a cluster reports, and in a file that keeps the stored values.
+    pub(super) destination: Destination,
+    pub(super) settings: WebhookSettings,
+}
+
+/// The defaults of `webhook add`.
+impl Webhook {
+    pub(super) const TIMEOUT_MS: u64 = 15_000;
+    pub(super) const THRESHOLD: u32 = 10;
+    pub(super) const BACKOFF_MS: u64 = 1_000;
+}
+
+/// Holds secrets, so it implements neither `Debug` nor `Serialize`.
+#[derive(Clone, Default)]
+pub(super) struct Destination {
+    pub(super) url: String,
+    /// Each as `Name: value`.
+    pub(super) headers: Vec<String>,
+    pub(super) ca_bundle: String,
+}
+
+/// What the planner knows about a cluster.
+#[derive(Clone, Default)]
+pub(super) struct Snapshot {
+    pub(super) settings: Settings,
+    pub(super) accounts: Names,
+    /// The regions that can store blobs, each with its failure domain. Regions that share a bucket have the same one.
+    pub(super) regions: BTreeMap<String, String>,
+    /// For each webhook, the encrypted settings that differ from the file.
+    pub(super) changed_secrets: BTreeMap<String, Vec<String>>,
+}

@@ -1,0 +1,171 @@
+//! Tests of the file format and the planner.
+
+use proto::admin::SetPolicyRequest;
+use proto::admin::check_setting_request::Setting;
+
+use super::document::Problem;
+use super::file::{self, Environment, SettingsFile};
+use super::plan::{Plan, plan, validate};
+use super::settings::Snapshot;
+use super::{diff, export, steps};
+
+const EXAMPLE: &str = include_str!("../../../../config/settings.example.toml");
+
+fn parse(text: &str) -> Result<SettingsFile, Vec<Problem>> {
+    let variable = |name: &str| (name == "DEPLOY_AUTHORIZATION").then(|| "Bearer s3cret".to_owned());
+    file::parse(text, &Environment { variable: &variable, read_file: &|_| Err("no such file".to_owned()) })
+}
+
+fn problem_lines(text: &str) -> Vec<usize> {
+    itertools::sorted(parse(text).err().unwrap().iter().map(|problem| problem.line)).collect()
+}
+
+/// A cluster of three regions to which `text` was applied.
+fn cluster(text: &str) -> Snapshot {
+    let regions = ["paris", "tokyo", "virginia"].map(|name| (name.to_owned(), name.to_owned())).into();
+    let mut cluster = Snapshot { regions, ..Snapshot::default() };
+    for text in ["policy = [{ prefix = '', durability = 'majority', gc_grace = '1d' }]", text] {
+        cluster.settings = plan(&parse(text).unwrap(), &cluster, false).target;
+    }
+    cluster
+}
+
+fn plan_between(before: &str, after: &str, prune: bool) -> Plan {
+    plan(&parse(after).unwrap(), &cluster(before), prune)
+}
+
+fn requests(before: &str, after: &str) -> Vec<Setting> {
+    let steps = steps::steps(&plan_between(before, after, true), &cluster(before).settings);
+    steps.into_iter().map(|step| step.request).collect()
+}
+
+fn policy_requests<const N: usize>(before: &str, after: &str) -> [SetPolicyRequest; N] {
+    let policy = |request| if let Setting::Policy(policy) = request { Some(policy) } else { None };
+    requests(before, after).into_iter().filter_map(policy).collect::<Vec<_>>().try_into().unwrap()
+}
+
+#[test]
+fn exports_plan_no_change() {
+    let settings = cluster(EXAMPLE).settings;
+    for text in [export::to_toml(&settings), serde_json::to_string(&export::to_json(&settings)).unwrap()] {
+        assert_eq!(diff::render_changes(&plan_between(EXAMPLE, &text, true), false), "", "{text}");
+    }
+}
+
+#[test]
+fn spelling_and_order_are_not_changes() {
+    let before = "policy = [{ prefix = 'a', quota = '1GB,tags=1000', trash = '1d', immutable_tags = ['a', 'b'] }]";
+    let after = "[[policy]]\r\nprefix = 'a'\r\nquota = { tags = 1_000, size = '1000 MB' }\r\ntrash = '24h'\r\n\
+                 immutable_tags = ['b', 'a']";
+    assert!(plan_between(before, after, true).changes.is_empty());
+}
+
+#[test]
+fn every_problem_names_its_line() {
+    let toml = "[[policy]]\nprefix = 'a'\ntrash = 7\nqouta = '1GB'\n[[policy]]\nprefix = 'a'\n[[group]]\nname = 'g'";
+    assert_eq!(problem_lines(toml), [3, 4, 5, 7]);
+    let json = "{\"policy\": [\n{\"prefix\": \"a\",\n\"placement\": [],\n\"prefix\": \"b\"}]}";
+    assert_eq!(problem_lines(json), [3, 4]);
+    assert_eq!([problem_lines("\n[[policy]\n"), problem_lines("{\n,}")], [[2], [2]]);
+}
+
+#[test]
+fn empty_file_is_refused() {
+    assert_eq!(["", "# nothing", "{}"].map(problem_lines), [[1], [1], [1]]);
+}
+
+#[test]
+fn secret_in_the_file_is_refused_without_being_repeated() {
+    for keys in [
+        "url = 'https://example.com/?token=s3cret'",
+        "url = 'https://ci:s3cret@example.com/'",
+        "url_env = 'https://example.com/s3cret'",
+        "url = 'https://example.com/s3cret",
+        "url = 'https://example.com'\nheaders = ['Authorization: s3cret']",
+        "url = 'https://example.com'\nheaders_env = { Authorization = 'Bearer s3cret' }",
+    ] {
+        let problems = parse(&format!("[[webhook]]\nname = 'ci'\n{keys}")).err().unwrap();
+        assert!(!format!("{problems:?}").contains("s3cret"), "{problems:?}");
+    }
+}
+
+#[test]
+fn diff_shows_only_what_differs() {
+    let before = "policy = [{ prefix = 'a', trash = '1d' }]\ngroup = [{ name = 'g', members = ['ci', 'old'] }]";
+    let after = "policy = [{ prefix = 'a', trash = '2d' }]\ngroup = [{ name = 'g', members = ['ci', 'new'] }]";
+    let expected = r#"~ update policy "a"
+    - trash = "1d"
+    + trash = "2d"
+
+~ update group "g"
+    - member "old"
+    + member "new"
+
+"#;
+    assert_eq!(diff::render_changes(&plan_between(before, after, false), false), expected);
+}
+
+#[test]
+fn prune_affects_only_the_kinds_in_the_file() {
+    let plan = plan_between(EXAMPLE, "grant = []", true);
+    assert_eq!(Vec::from_iter(plan.changes.iter().map(|change| change.id.section())), ["grant", "grant"]);
+}
+
+#[test]
+fn prune_keeps_the_default_policy_and_grants_to_users_robots() {
+    let before = "grant = [{ grantee = 'payments-dev+ci', prefix = 'a', permissions = 'pull' }]";
+    assert!(plan_between(before, "grant = []\npolicy = []", true).changes.is_empty());
+}
+
+#[test]
+fn child_is_exempted_before_its_parent_gets_a_retention_rule() {
+    let after = "policy = [{ prefix = 'a', retention = 'last=1' }, { prefix = 'a/b', retention = 'none' }]";
+    assert_eq!(policy_requests("policy = []", after).map(|request| request.prefix), ["a/b", "a"]);
+}
+
+#[test]
+fn parent_loses_its_retention_rule_before_a_child_inherits() {
+    let before = "policy = [{ prefix = 'a', retention = 'last=1' }, { prefix = 'a/b', retention = 'none' }]";
+    for after in ["policy = []", "policy = [{ prefix = 'a' }, { prefix = 'a/b' }]"] {
+        assert_eq!(policy_requests(before, after).map(|request| request.prefix), ["a", "a/b"]);
+    }
+}
+
+#[test]
+fn durability_fits_the_placement_after_every_step() {
+    let wide = "policy = [{ prefix = 'a', durability = 3 }]";
+    let narrow = "policy = [{ prefix = 'a', durability = 1, placement = 'paris' }]";
+    assert_eq!(policy_requests(wide, narrow).map(|request| request.durability.is_some()), [true, false]);
+    assert_eq!(policy_requests(narrow, wide).map(|request| request.durability.is_some()), [false, true]);
+}
+
+#[test]
+fn members_leave_before_grants_change_and_join_afterwards() {
+    let after = "group = [{ name = 'g', members = 'new' }]\n\
+                 grant = [{ grantee = '@g', prefix = '', permissions = 'all' }]";
+    let requests = requests("group = [{ name = 'g', members = 'old' }]", after);
+    let [Setting::Group(first), Setting::Grant(_), Setting::Group(last)] = &requests[..] else {
+        panic!("{requests:?}")
+    };
+    assert!(first.remove == ["old"] && last.add == ["new"]);
+}
+
+#[test]
+fn placement_that_a_child_cannot_inherit_is_a_problem() {
+    let cluster = cluster("policy = [{ prefix = 'a/b', durability = 2 }]");
+    let file = parse("policy = [{ prefix = 'a', placement = 'paris' }]").unwrap();
+    let problems = validate(&file, &cluster, &plan(&file, &cluster, false).target);
+    assert!(problems[0].message.starts_with("policy \"a/b\": durability is 2"), "{problems:?}");
+}
+
+#[test]
+fn override_outside_the_file_gets_a_warning() {
+    let plan = plan_between("policy = [{ prefix = 'a/b' }]", "policy = [{ prefix = 'a', durability = 'all' }]", false);
+    assert!(plan.warnings[0].contains("keeps its own durability"), "{:?}", plan.warnings);
+}
+
+#[test]
+fn end_of_immutability_gets_a_warning() {
+    let plan = plan_between("policy = [{ prefix = 'a', immutable_tags = 'v*' }]", "policy = []", true);
+    assert!(plan.warnings[0].contains("`v*` lose their protection"), "{:?}", plan.warnings);
+}
