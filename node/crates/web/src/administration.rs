@@ -1,0 +1,41 @@
+//! The pages for policies, accounts, grants, webhooks, the audit log and the trash.
+
+mod account;
+mod audit;
+mod grants;
+mod groups;
+mod input;
+mod parts;
+mod people;
+mod policies;
+mod policy_actions;
+mod robot_actions;
+mod robots;
+mod trash;
+mod users;
+mod webhook_actions;
+mod webhooks;
+
+use crate::route::Route;
+
+pub(crate) fn routes() -> Vec<Route> {
+    let mut routes = vec![
+        Route::page(parts::ACCOUNT, account::page),
+        Route::page(parts::AUDIT, audit::page),
+        Route::page(parts::PEOPLE, people::page),
+        Route::page(parts::POLICIES, policies::page),
+        Route::page(parts::ROBOT, robots::page),
+        Route::page(parts::TRASH, trash::page),
+        Route::page(parts::USER, users::page),
+        Route::page(parts::WEBHOOK, webhooks::page),
+        Route::page(parts::WEBHOOKS, webhooks::list),
+    ];
+    routes.extend(grants::actions());
+    routes.extend(groups::actions());
+    routes.extend(policy_actions::actions());
+    routes.extend(robot_actions::actions());
+    routes.extend(trash::actions());
+    routes.extend(users::actions());
+    routes.extend(webhook_actions::actions());
+    routes
+}

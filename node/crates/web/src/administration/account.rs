@@ -1,0 +1,51 @@
+//! The viewer's own account: their access, their robots, and the grants of the namespaces that they administer.
+
+use api::resources::whoami;
+use api::{Error, NoInput};
+use maud::{Markup, html};
+
+use super::{grants, input, parts, robot_actions, robots};
+use crate::page::{Nav, Page};
+use crate::request::PageRequest;
+use crate::ui::{self, Icon};
+
+pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
+    let name = request.api.require_account()?;
+    let identity = whoami::get(&request.api, NoInput {}).await?;
+    let access = grants::access_card(&request, name, &identity.groups, false).await?;
+    let robots = robots::list(&request, Some(name)).await?;
+    let administered = administered_card(&request, &identity.administers).await?;
+    let login = if request.viewer.access().principal(name).is_some_and(|account| account.sso.is_some()) {
+        ui::shell(["docker-credential-longshore", "login", request.host()])
+    } else {
+        ui::shell(["docker", "login", request.host(), "--username", name])
+    };
+    let body = html! {
+        (parts::open_registry_notice(&request))
+        (ui::panel(ui::facts([
+            ("Name", ui::text(name)),
+            ("Groups", parts::chips(&identity.groups)),
+            ("Role", parts::role(identity.role.as_deref())),
+            ("Command line", ui::command(&login)),
+        ])))
+        (access)
+        @if request.viewer.is_user() {
+            @let create = ui::primary_button(Icon::Plus, "New robot", robot_actions::NEW_OWN);
+            (ui::card_with("Your robots", "They never have more permissions than you.", create, robots))
+        }
+        (administered)
+    };
+    Ok(Page::new(Nav::Account, "Account", body).subtitle("What you may do in this registry, and your robots."))
+}
+
+async fn administered_card(request: &PageRequest, prefixes: &[String]) -> Result<Markup, Error> {
+    let selected = prefixes.iter().find(|prefix| *prefix == request.get("prefix")).or(prefixes.first());
+    let Some(selected) = selected else { return Ok(html! {}) };
+    let table = grants::list(request, selected, true).await?;
+    let tabs = prefixes.iter().map(|prefix| {
+        (input::prefix_value(prefix), ui::url(parts::ACCOUNT, &[("prefix", prefix)]), prefix == selected)
+    });
+    let body = html! { @if prefixes.len() > 1 { (ui::tabs("Namespaces", tabs)) } (table) };
+    let create = ui::button("Grant access", &grants::new_url(request, "", selected));
+    Ok(ui::card_with("Grants that you manage", "You have `admin` here, so you decide who has access.", create, body))
+}

@@ -1,0 +1,81 @@
+//! The audit log, newest record first.
+
+use api::Error;
+use api::resources::audit::{self, AuditRecord, ListAudit};
+use maud::{Markup, html};
+
+use super::{input, parts};
+use crate::form::Field;
+use crate::page::{Nav, Page};
+use crate::request::PageRequest;
+use crate::ui::{self, Icon};
+
+const FILTERS: [&str; 3] = ["actor", "action", "target"];
+const CATEGORIES: [&str; 10] =
+    ["grant", "group", "login", "manifest", "policy", "region", "tag", "trash", "user", "webhook"];
+
+pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
+    let [actor, action, target] = FILTERS.map(|name| request.optional(name));
+    let is_filtered = actor.is_some() || action.is_some() || target.is_some();
+    let (after, limit) = (request.get("after").parse().ok(), Some(input::ROWS_PER_PAGE));
+    let page = audit::list(&request.api, ListAudit { actor, action, target, after, limit }).await?;
+    let field = |name, label, placeholder| Field::text(name, label).value(request.get(name)).placeholder(placeholder);
+    let explanation = match page.next {
+        Some(_) => "None of the records searched so far matches. The next page searches older ones.",
+        None => "The actor must match exactly. The action may be a category such as `grant`.",
+    };
+    let list = html! {
+        @if page.items.is_empty() {
+            (ui::empty(Icon::List, "No matching records", explanation, html! {}))
+        } @else {
+            @let rows = html! { @for record in &page.items { (row(&request, record)) } };
+            (ui::table("Audit records", &["Action", "Target", "Actor", "~Region", ">Time"], rows))
+        }
+        (ui::pager(&request, "after", page.next.as_deref()))
+    };
+    let body = html! {
+        form.toolbar role="search" aria-label="Filter the audit log" action=(parts::AUDIT) {
+            (field("action", "Action", "Any").suggestions(CATEGORIES))
+            (field("target", "Target starts with", "Anything"))
+            (field("actor", "Actor", "Anyone"))
+            button.button { "Filter" }
+            @if is_filtered { (ui::button("Clear", parts::AUDIT)) }
+        }
+        (ui::panel(list))
+    };
+    Ok(Page::new(Nav::Audit, "Audit log", body).subtitle("Who changed what, in every region. Newest first."))
+}
+
+/// The first page with one more filter.
+fn filter_url(request: &PageRequest, name: &str, value: &str) -> String {
+    ui::url(parts::AUDIT, &FILTERS.map(|filter| (filter, if filter == name { value } else { request.get(filter) })))
+}
+
+fn row(request: &PageRequest, record: &AuditRecord) -> Markup {
+    let source = [("address", &record.address), ("request", &record.request)];
+    let details = record.details.iter().map(|(name, value)| (name.as_str(), value)).chain(source);
+    let facts = details.filter(|(_, value)| !value.is_empty()).map(|(name, value)| (name, ui::text(value)));
+    let facts = facts.chain([("time", ui::timestamp(record.at_ms)), ("revision", ui::count(record.revision))]);
+    let target = record.target.split_once("@sha").map(|(name, digest)| (name, ui::short_digest(digest)));
+    html! {
+        tr.record id={ "record-" (record.revision) } {
+            td.nowrap { a.strong href=(filter_url(request, "action", &record.action)) { (record.action) } }
+            td { details {
+                summary {
+                    @match target.filter(|_| record.target.contains(':')) {
+                        Some((name, digest)) => { (ui::text(name)) span.muted title=(record.target) { "@" (digest) } }
+                        None if record.target.is_empty() => span.muted { "Whole registry" },
+                        None => (ui::text(&record.target)),
+                    }
+                    @if let Some(tags) = record.details.get("tags").filter(|tags| (1..60).contains(&tags.len())) {
+                        " " (ui::chip(tags))
+                    }
+                }
+                (ui::facts(facts))
+            } }
+            td { a href=(filter_url(request, "actor", &record.actor)) { (parts::actor(&record.actor)) } }
+            td { (ui::text(&record.region)) }
+            td.nowrap { (ui::ago(record.at_ms)) }
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Lists groups and changes their members.
+
+use api::Error;
+use api::resources::groups::{self, GroupName, PutGroup};
+use domain::Role;
+use maud::{Markup, html};
+use state::Resource;
+
+use super::{input, parts};
+use crate::action::{self, Form, Outcome};
+use crate::form::Field;
+use crate::page::Nav;
+use crate::request::PageRequest;
+use crate::route::Route;
+use crate::ui::{self, Icon};
+
+pub(super) const NEW: &str = "/console/admin/group/new";
+const EDIT: &str = "/console/admin/group/edit";
+const DELETE: &str = "/console/admin/group/delete";
+
+pub(super) fn actions() -> [Route; 3] {
+    [action::route(NEW, form, save), action::route(EDIT, form, save), action::route(DELETE, form, delete)]
+}
+
+pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
+    let page = groups::list(&request.api, input::listing(request)).await?;
+    let rows = html! {
+        @for group in &page.items {
+            @let grants_url = ui::url(parts::PEOPLE, &[("tab", "grants"), ("q", &format!("@{}", group.name))]);
+            tr id={ "group-" (group.name) } {
+                td { (parts::name_link(Icon::People, &group.name, &grants_url)) }
+                td { (parts::chips(&group.members)) }
+                td { (parts::chips(&group.sso_members)) }
+                td { (parts::role(group.role.as_deref())) }
+                td { @if request.can_operate() { div.row.buttons {
+                    @if !group.members.is_empty() {
+                        (parts::row_button("Delete", &group.name, &parts::named(DELETE, &group.name)))
+                    }
+                    (parts::row_button("Edit", &group.name, &parts::named(EDIT, &group.name)))
+                } } }
+            }
+        }
+    };
+    let table = ui::table("Groups", &["Group", "Members", "From single sign-on", "Role", ""], rows);
+    let explanation = "Put a team in a group, and grant access to `@GROUP` once instead of to each person.";
+    Ok(parts::paged(request, &page, table, ui::empty(Icon::People, "No groups yet", explanation, html! {})))
+}
+
+/// The field in which an account's groups are entered.
+pub(super) fn membership_field(groups: &[String]) -> Field {
+    let help = "Separate names with spaces. The account gets the grants and the role of each group.";
+    Field::text("groups", "Groups").value(groups.join(" ")).placeholder("None").help(help)
+}
+
+fn name(request: &PageRequest) -> GroupName {
+    GroupName { group: request.get("name").trim_start_matches('@').to_owned() }
+}
+
+async fn form(request: PageRequest) -> Result<Form, Error> {
+    request.api.require_role(Role::Operate)?;
+    let GroupName { group } = name(&request);
+    let form = |title: &str, submit: &str| Form::new(Nav::People, title, submit, parts::people_url("groups"));
+    let members = Field::textarea("members", "Members").required().help("Users and robots, separated by spaces.");
+    let resource = Resource::Group(group.clone());
+    Ok(match request.path.as_str() {
+        NEW => {
+            form("New group", "Create group").guard(resource).fields([Field::text("name", "Name").required(), members])
+        }
+        EDIT => {
+            let current = groups::get(&request.api, name(&request)).await?.members.join(" ");
+            form(&format!("Members of {group}"), "Save group").edits(resource).field(members.value(current))
+        }
+        _ => form(&format!("Delete group {group}"), "Delete group").guard(resource).destructive(group),
+    })
+}
+
+async fn save(request: PageRequest) -> Result<Outcome, Error> {
+    let (group, members) = (name(&request).group, input::words(&request, "members"));
+    if request.path == NEW {
+        input::require_unused(&group, groups::get(&request.api, name(&request)).await)?;
+    }
+    if members.is_empty() {
+        return Err(Error::invalid("the group has no members", "enter at least one, or delete the group"));
+    }
+    Ok(parts::outcome(&groups::put(&request.api, PutGroup { group, members }).await?))
+}
+
+async fn delete(request: PageRequest) -> Result<Outcome, Error> {
+    Ok(parts::outcome(&groups::delete(&request.api, name(&request)).await?))
+}

@@ -1,0 +1,79 @@
+//! Reads form fields. `label` names the field in an error.
+
+use std::fmt::Display;
+use std::str::FromStr;
+
+use api::{Code, Error, Listing};
+use domain::units::{parse_duration_ms, parse_size};
+
+use crate::request::PageRequest;
+
+pub(super) const ROWS_PER_PAGE: u32 = 50;
+/// Stands for the empty prefix in a form, so that leaving a field blank never selects every repository.
+pub(super) const ALL_REPOSITORIES: &str = "*";
+
+pub(super) fn listing(request: &PageRequest) -> Listing {
+    Listing { q: request.optional("q"), after: request.optional("after"), limit: Some(ROWS_PER_PAGE) }
+}
+
+/// Values separated by commas or whitespace.
+pub(super) fn words(request: &PageRequest, name: &str) -> Vec<String> {
+    request.get(name).split(',').flat_map(str::split_whitespace).map(str::to_owned).collect()
+}
+
+/// Reads `team`, `team/` and `team/*` alike.
+pub(super) fn prefix(request: &PageRequest) -> Result<String, Error> {
+    match request.get("prefix").trim_end_matches("/*").trim_end_matches('/') {
+        "" => Err(Error::invalid("the namespace is empty", "enter one, or `*` for all repositories")),
+        ALL_REPOSITORIES => Ok(String::new()),
+        prefix => Ok(prefix.to_owned()),
+    }
+}
+
+/// The inverse of [`prefix`].
+pub(super) fn prefix_value(prefix: &str) -> &str {
+    if prefix.is_empty() { ALL_REPOSITORIES } else { prefix }
+}
+
+fn optional<T, E: Display>(text: &str, label: &str, parse: fn(&str) -> Result<T, E>) -> Result<Option<T>, Error> {
+    let parsed = (!text.is_empty()).then(|| parse(text)).transpose();
+    parsed.map_err(|error| Error::invalid(format!("{label}: {error}"), "correct the field, and preview again"))
+}
+
+pub(super) fn duration_ms(request: &PageRequest, name: &str, label: &str) -> Result<Option<u64>, Error> {
+    optional(request.get(name), label, parse_duration_ms)
+}
+
+pub(super) fn size(request: &PageRequest, name: &str, label: &str) -> Result<Option<u64>, Error> {
+    optional(request.get(name), label, parse_size)
+}
+
+pub(super) fn number<T: FromStr>(request: &PageRequest, name: &str, label: &str) -> Result<Option<T>, Error> {
+    optional(request.get(name), label, |text| text.parse().map_err(|_| "this is negative, too large or not whole"))
+}
+
+/// One name and value per line. The error leaves out the line's text, which may be a secret.
+pub(super) fn pairs(
+    request: &PageRequest,
+    name: &str,
+    separator: char,
+) -> Result<std::collections::BTreeMap<String, String>, Error> {
+    let mut pairs = std::collections::BTreeMap::new();
+    for (number, line) in (1..).zip(request.get(name).lines()).filter(|(_, line)| !line.trim().is_empty()) {
+        let pair = line.split_once(separator).map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
+        if pair.is_none_or(|(key, value)| pairs.insert(key, value).is_some()) {
+            let hint = format!("write one `NAME{separator}VALUE` per line, and each name once");
+            return Err(Error::invalid(format!("line {number} of the {name} is invalid"), &hint));
+        }
+    }
+    Ok(pairs)
+}
+
+/// Keeps a form that creates something from replacing what `lookup` found under that name.
+pub(super) fn require_unused<T>(name: &str, lookup: Result<T, Error>) -> Result<(), Error> {
+    match lookup {
+        Ok(_) => Err(Error::conflict(format!("`{name}` already exists"), "choose another name, or edit that one")),
+        Err(error) if error.code == Code::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,152 @@
+//! URLs and markup that several administration pages share.
+
+use api::resources::status;
+use api::{Change, Error, NoInput};
+use maud::{Markup, html};
+
+use crate::action::Outcome;
+use crate::page::Nav;
+use crate::request::PageRequest;
+use crate::ui::{self, Icon, Tone};
+
+pub(super) const ACCOUNT: &str = "/console/account";
+pub(super) const AUDIT: &str = "/console/admin/audit";
+pub(super) const PEOPLE: &str = "/console/admin/people";
+pub(super) const POLICIES: &str = "/console/admin/policies";
+pub(super) const ROBOT: &str = "/console/robot";
+pub(super) const TRASH: &str = "/console/trash";
+pub(super) const USER: &str = "/console/admin/user";
+pub(super) const WEBHOOK: &str = "/console/admin/webhook";
+pub(super) const WEBHOOKS: &str = "/console/admin/webhooks";
+
+const CHIPS_MAX: usize = 16;
+
+pub(super) fn named(path: &str, name: &str) -> String {
+    ui::url(path, &[("name", name)])
+}
+
+pub(super) fn people_url(tab: &str) -> String {
+    ui::url(PEOPLE, &[("tab", tab)])
+}
+
+/// Where the viewer manages robots or grants: the menu entry, its label and its URL.
+pub(super) fn access_home(request: &PageRequest, tab: &str) -> (Nav, &'static str, String) {
+    if request.can_view() {
+        (Nav::People, "People and robots", people_url(tab))
+    } else {
+        (Nav::Account, "Account", ACCOUNT.to_owned())
+    }
+}
+
+/// The regions that can store blobs.
+pub(super) async fn storage_regions(request: &PageRequest) -> Result<Vec<String>, Error> {
+    let regions = status::get(&request.api, NoInput {}).await?.regions;
+    Ok(regions.into_iter().filter(|region| !region.witness).map(|region| region.name).collect())
+}
+
+pub(super) fn namespace(prefix: &str) -> Markup {
+    html! {
+        a.strong href=(ui::url("/console/repositories", &[("prefix", prefix)])) {
+            @if prefix.is_empty() { "All repositories" } @else { (ui::text(prefix)) }
+        }
+    }
+}
+
+pub(super) fn name_link(symbol: Icon, name: &str, url: &str) -> Markup {
+    html! { a.strong.named href=(url) { (ui::icon(symbol)) (ui::text(name)) } }
+}
+
+pub(super) fn chips(labels: &[String]) -> Markup {
+    html! {
+        div.row.chips {
+            @for label in labels.iter().take(CHIPS_MAX) { (ui::chip(label)) }
+            @if labels.len() > CHIPS_MAX { span.muted { "and " (labels.len() - CHIPS_MAX) " more" } }
+            @if labels.is_empty() { (ui::none()) }
+        }
+    }
+}
+
+pub(super) fn role(role: Option<&str>) -> Markup {
+    role.map_or_else(ui::none, |role| html! { span.named { (ui::icon(Icon::Shield)) (role) } })
+}
+
+pub(super) fn actor(actor: &str) -> Markup {
+    ui::text(match actor.strip_prefix("user:") {
+        Some("") => "anonymous",
+        name => name.unwrap_or(actor),
+    })
+}
+
+/// A button in a table. Screen readers also hear which row it belongs to.
+pub(super) fn row_button(label: &str, subject: &str, url: &str) -> Markup {
+    let is_destructive = ["Delete", "Purge", "Remove", "Revoke"].contains(&label);
+    html! { a.button.danger[is_destructive] href=(url) aria-label={ (label) " " (subject) } { (label) } }
+}
+
+/// A button that only the role `operate` gets.
+pub(super) fn create_button(request: &PageRequest, label: &str, url: &str) -> Markup {
+    html! { @if request.can_operate() { (ui::primary_button(Icon::Plus, label, url)) } }
+}
+
+/// One page of a list, or what stands in for it if it has no items.
+pub(super) fn paged<T>(request: &PageRequest, page: &api::Page<T>, table: Markup, empty: Markup) -> Markup {
+    html! {
+        @if !page.items.is_empty() {
+            (table)
+        } @else if request.get("q").is_empty() && request.get("after").is_empty() {
+            (empty)
+        } @else {
+            @let all = ui::button("Clear the filter", &request.url_with("q", ""));
+            (ui::empty(Icon::Search, "Nothing matches", "The filter looks for your text anywhere in a name.", all))
+        }
+        (ui::pager(request, "after", page.next.as_deref()))
+    }
+}
+
+pub(super) fn outcome<T>(change: &Change<T>) -> Outcome {
+    outcome_with(change, html! {})
+}
+
+/// `extra` comes before the change's details.
+pub(super) fn outcome_with<T>(change: &Change<T>, extra: Markup) -> Outcome {
+    let summary = if change.dry_run { change.summary.clone() } else { format!("Done: {}", change.summary) };
+    Outcome::new(summary, &change.command).details(html! {
+        (extra)
+        @if !change.details.is_empty() { ul.changes { @for line in &change.details { li { (detail(line)) } } } }
+        @for warning in &change.warnings { (ui::notice(Tone::Warning, &ui::sentence(warning), "", "")) }
+    })
+}
+
+/// Lays out the lines `SETTING: VALUE` and `SETTING: OLD -> NEW`.
+fn detail(line: &str) -> Markup {
+    let Some((setting, value)) = line.split_once(": ") else { return ui::text(line) };
+    html! {
+        span.muted { (setting) }
+        @if let Some((old, new)) = value.split_once(" -> ") {
+            span { del { (ui::text(old)) } " → " ins { (ui::text(new)) } }
+        } @else {
+            (ui::text(value))
+        }
+    }
+}
+
+pub(super) fn secret(label: &str, secret: &str) -> Markup {
+    html! {
+        div.field #secret {
+            p { span.strong { (label) ". " } "Copy it now: it is shown only once." }
+            (ui::copyable(&label.to_lowercase(), secret))
+        }
+    }
+}
+
+pub(super) fn open_registry_notice(request: &PageRequest) -> Markup {
+    let cause = "This registry requires no login, so every client may pull, push and delete.";
+    let next_step = "Grant what your clients need, then run `cluster-cli access require-login`.";
+    html! {
+        @if request.viewer.is_registry_open() { (ui::notice(Tone::Warning, "Grants have no effect", cause, next_step)) }
+    }
+}
+
+pub(super) fn activity_link(account: &str) -> Markup {
+    html! { a href=(ui::url(AUDIT, &[("actor", &format!("user:{account}"))])) { "Show in the audit log" } }
+}

@@ -1,0 +1,124 @@
+//! Lists each namespace's replication locations, quota, retention rules and protections.
+
+use api::Error;
+use api::resources::policies::{self, Policy, RetentionRules};
+use maud::{Markup, html};
+
+use super::policy_actions::{EDIT, NEW, REMOVE, describe_durability};
+use super::{input, parts};
+use crate::page::{Nav, Page};
+use crate::request::PageRequest;
+use crate::ui::{self, Icon, Tone};
+
+const HEADINGS: &[&str] = &["Namespace", "Replicated to", "Quota", "Retention", "Immutable tags", "Trash", ""];
+
+pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
+    let page = policies::list(&request.api, input::listing(&request)).await?;
+    let regions = parts::storage_regions(&request).await?;
+    let rows = html! { @for policy in &page.items { (row(&request, policy, &regions)) } };
+    let has_only_default = matches!(&page.items[..], [only] if only.prefix.is_empty());
+    let explanation = "Give a namespace its own policy to keep its images in certain regions, limit its size, \
+                       delete old tags or protect releases.";
+    let body = html! {
+        @if !has_only_default { (ui::search(&request, "q", "Filter by namespace")) }
+        (ui::panel(parts::paged(&request, &page, ui::table("Policies", HEADINGS, rows), html! {})))
+        @if has_only_default {
+            (ui::panel(ui::empty(Icon::Sliders, "Every repository follows the default policy", explanation, html! {})))
+        }
+        p.muted.small { (ui::prose("To keep these settings in git, start with `cluster-cli apply --export`.")) }
+    };
+    Ok(Page::new(Nav::Policies, "Policies", body)
+        .subtitle("Where each namespace is stored, how large it may grow and what is kept. The longest match applies.")
+        .actions(parts::create_button(&request, "New policy", NEW)))
+}
+
+fn row(request: &PageRequest, policy: &Policy, regions: &[String]) -> Markup {
+    let Policy { prefix, settings, effective, .. } = policy;
+    let url = |path| ui::url(path, &[("prefix", input::prefix_value(prefix))]);
+    html! {
+        tr id={ "policy-" (prefix) } {
+            td {
+                (parts::namespace(prefix))
+                @if let Some(ms) = settings.gc_grace_ms { span.sub { "GC grace period " (ui::duration(ms)) } }
+                @if settings.sparse == Some(true) { span.sub { "Accepts sparse manifests" } }
+            }
+            td { (locations(policy, regions)) }
+            td { (quota(policy)) }
+            td {
+                (retention(&effective.retention))
+                @if settings.retention.is_none() { span.sub { "inherited" } }
+            }
+            td { (parts::chips(settings.immutable_tags.as_deref().unwrap_or_default())) }
+            td.nowrap {
+                @if effective.trash_ms == 0 { "Off" } @else { (ui::duration(effective.trash_ms)) }
+                @if settings.trash_ms.is_none() { span.sub { "inherited" } }
+            }
+            td { @if request.can_operate() { div.row.buttons {
+                @if !prefix.is_empty() { (parts::row_button("Remove", prefix, &url(REMOVE))) }
+                (parts::row_button("Edit", if prefix.is_empty() { "the default policy" } else { prefix }, &url(EDIT)))
+            } } }
+        }
+    }
+}
+
+fn locations(policy: &Policy, regions: &[String]) -> Markup {
+    let placement = &policy.effective.placement;
+    html! {
+        div.row.chips {
+            @for region in regions {
+                @if placement.is_empty() || placement.contains(region) {
+                    span.location { (ui::icon(Icon::Check)) (region) }
+                } @else {
+                    s.location title="Fetches these images on demand" { span.sr-only { "not " } (region) }
+                }
+            }
+            @if policy.moving { (ui::badge(Tone::Busy, "Moving")) }
+        }
+        @if let Some(level) = &policy.settings.durability {
+            span.sub { "A push waits for " (describe_durability(level)) }
+        }
+    }
+}
+
+fn quota(policy: &Policy) -> Markup {
+    let Some((limits, usage)) = policy.settings.quota.zip(policy.usage) else { return ui::none() };
+    html! {
+        (gauge(usage.bytes, limits.bytes, ui::size, ""))
+        (gauge(usage.repositories, limits.repositories, ui::count, " repositories"))
+        (gauge(usage.manifests, limits.manifests, ui::count, " manifests"))
+        (gauge(usage.tags, limits.tags, ui::count, " tags"))
+        @if usage.counting { span.sub { "still counting" } }
+    }
+}
+
+fn gauge(used: u64, limit: Option<u64>, figure: fn(u64) -> Markup, unit: &str) -> Markup {
+    let Some(limit) = limit else { return html! {} };
+    let (tone, note) = match limit.saturating_sub(used) {
+        0 => (Tone::Bad, "Full: delete images or raise the quota"),
+        left if left <= limit / 10 => (Tone::Warning, "Almost full"),
+        _ => (Tone::Busy, ""),
+    };
+    html! {
+        div.gauge {
+            span.nowrap { (figure(used)) span.muted { " of " (figure(limit)) (unit) } }
+            (ui::meter(tone, "Quota used", used, limit))
+            @if !note.is_empty() { span.sub { (note) } }
+        }
+    }
+}
+
+fn retention(RetentionRules { last, pushed_ms, pulled_ms, matching, untagged_ms }: &RetentionRules) -> Markup {
+    let mut kept = Vec::from_iter(last.map(|last| format!("the newest {last}")));
+    kept.extend(pushed_ms.map(|ms| format!("those pushed within {}", ui::format_duration(ms))));
+    kept.extend(pulled_ms.map(|ms| format!("those pulled within {}", ui::format_duration(ms))));
+    html! {
+        span {
+            "Keep "
+            @if kept.is_empty() { "all tags" } @else {
+                (kept.join(", "))
+                @for glob in matching { ", " (ui::code(glob)) }
+            }
+        }
+        @if let Some(ms) = untagged_ms { span.sub { "untagged for " (ui::duration(*ms)) } }
+    }
+}

@@ -1,0 +1,229 @@
+//! Creates, edits and removes policies.
+
+use api::resources::policies::{self, Policy, PolicyName, PolicySettings, PutPolicy, QuotaLimits, RetentionRules};
+use api::{Code, Error};
+use domain::Role;
+use domain::units::{exact_duration, exact_size};
+use itertools::Itertools as _;
+use state::Resource;
+
+use super::{input, parts};
+use crate::action::{self, Form, Outcome};
+use crate::form::Field;
+use crate::page::Nav;
+use crate::request::PageRequest;
+use crate::route::Route;
+
+pub(super) const NEW: &str = "/console/admin/policies/new";
+pub(super) const EDIT: &str = "/console/admin/policies/edit";
+pub(super) const REMOVE: &str = "/console/admin/policies/remove";
+
+const INHERIT: (&str, &str) = ("", "As the parent namespace");
+
+pub(super) fn actions() -> [Route; 3] {
+    [action::route(NEW, form, save), action::route(EDIT, form, save), action::route(REMOVE, remove_form, remove)]
+}
+
+pub(super) fn describe_durability(durability: &str) -> String {
+    match durability {
+        "local" => "the receiving region".to_owned(),
+        "majority" => "a majority".to_owned(),
+        "all" => "all of them".to_owned(),
+        "1" => "1 region".to_owned(),
+        count => format!("{count} regions"),
+    }
+}
+
+async fn get(request: &PageRequest, prefix: &str) -> Result<Policy, Error> {
+    policies::get(&request.api, PolicyName { prefix: prefix.to_owned() }).await
+}
+
+/// The policy that applies under `prefix`.
+async fn nearest(request: &PageRequest, prefix: &str) -> Result<Policy, Error> {
+    let is_valid = domain::RepositoryName::parse(prefix).is_ok();
+    for above in Vec::from_iter(state::rows::Policy::prefixes(prefix).take_while(|_| is_valid)) {
+        match get(request, above).await {
+            Err(error) if error.code == Code::NotFound => {}
+            found => return found,
+        }
+    }
+    get(request, "").await
+}
+
+async fn form(request: PageRequest) -> Result<Form, Error> {
+    request.api.require_role(Role::Operate)?;
+    let (prefix, is_new) = (input::prefix(&request).unwrap_or_default(), request.path == NEW);
+    let resource = Resource::Policy(prefix.clone());
+    let name = if prefix.is_empty() { "all repositories" } else { &prefix };
+    let (mut form, settings) = if is_new {
+        let help = "`payments` covers `payments/api` and every other repository under it.";
+        let field = Field::text("prefix", "Namespace").value(&prefix).required().help(help);
+        let form = Form::new(Nav::Policies, "New policy", "Create policy", parts::POLICIES);
+        (form.guard(resource).field(field), PolicySettings::default())
+    } else {
+        let form = Form::new(Nav::Policies, format!("Policy of {name}"), "Save policy", parts::POLICIES);
+        (form.edits(resource), get(&request, &prefix).await?.settings)
+    };
+    if let Ok(entered) = read_settings(&request)
+        && removes_data(&request, &prefix, entered).await?
+    {
+        form = form.destructive(name);
+    }
+    let inherit = (is_new || !prefix.is_empty()).then_some(INHERIT);
+    Ok(form
+        .fields(replication_fields(&settings, inherit, &parts::storage_regions(&request).await?))
+        .fields(quota_fields(settings.quota.unwrap_or_default()))
+        .fields(retention_fields(settings.retention.as_ref(), inherit))
+        .fields(protection_fields(&settings, inherit.is_some())))
+}
+
+/// True if the settings bring new retention rules, or take a region out of the placement.
+async fn removes_data(request: &PageRequest, prefix: &str, entered: PolicySettings) -> Result<bool, Error> {
+    let before = nearest(request, prefix).await?.effective;
+    let parent = nearest(request, prefix.rsplit_once('/').unwrap_or_default().0).await?.effective;
+    let retention = entered.retention.unwrap_or(parent.retention);
+    let placement = entered.placement.unwrap_or(parent.placement);
+    let loses_region = before.placement.is_empty() || before.placement.iter().any(|name| !placement.contains(name));
+    Ok(![before.retention, RetentionRules::default()].contains(&retention) || (!placement.is_empty() && loses_region))
+}
+
+fn replication_fields(settings: &PolicySettings, inherit: Option<(&str, &str)>, regions: &[String]) -> [Field; 4] {
+    let modes = inherit.into_iter().chain([("everywhere", "Every region"), ("selected", "Selected regions")]);
+    let mode = settings.placement.as_ref().map_or("", |names| if names.is_empty() { "everywhere" } else { "selected" });
+    let counts = (1..=regions.len().min(domain::limits::VOTERS_MAX)).map(|count| count.to_string());
+    let current = settings.durability.clone().unwrap_or_default();
+    let levels = ["majority", "all", "local"].map(str::to_owned).into_iter().chain(counts).chain([current.clone()]);
+    let label = |level: &str| match level {
+        "" => INHERIT.1.to_owned(),
+        _ => format!("A push waits for {}", describe_durability(level)),
+    };
+    [
+        Field::heading("Replication").help("Regions that do not store an image fetch it on demand."),
+        Field::radios("placement", "Store images in", modes).value(mode),
+        Field::checkboxes("regions", "Regions", regions.iter().zip(regions))
+            .values(settings.placement.iter().flatten()),
+        Field::select("durability", "Durability", levels.unique().map(|level| (level.clone(), label(&level))))
+            .value(current)
+            .help("How many of these regions must store an image before its push succeeds."),
+    ]
+}
+
+fn quota_fields(QuotaLimits { bytes, manifests, tags, repositories }: QuotaLimits) -> [Field; 5] {
+    let limit = |field: Field| field.placeholder("No limit").half();
+    [
+        Field::heading("Quota").help("Limits for the whole namespace. A size needs a unit, such as `100GB`."),
+        limit(Field::text("size", "Size").values(bytes.map(exact_size))),
+        limit(Field::number("repositories", "Repositories").values(repositories)),
+        limit(Field::number("manifests", "Manifests").values(manifests)),
+        limit(Field::number("tags", "Tags").values(tags)),
+    ]
+}
+
+fn retention_fields(rules: Option<&RetentionRules>, inherit: Option<(&str, &str)>) -> [Field; 7] {
+    let modes = inherit.into_iter().chain([("none", "Keep everything"), ("rules", "Delete by rules")]);
+    let mode = rules.map_or("", |rules| if *rules == RetentionRules::default() { "none" } else { "rules" });
+    let RetentionRules { last, pushed_ms, pulled_ms, matching, untagged_ms } = rules.cloned().unwrap_or_default();
+    let period = |name, label, ms: Option<u64>| Field::text(name, label).values(ms.map(exact_duration)).half();
+    [
+        Field::heading("Retention").help("With rules, a tag is deleted unless one of them keeps it."),
+        Field::radios("retention", "Old images", modes).value(mode),
+        Field::number("keep_last", "Keep this many of the newest tags").values(last).half(),
+        Field::text("keep_matching", "Keep tags that match").value(matching.join(" ")).placeholder("such as v*").half(),
+        period("keep_pushed", "Keep tags pushed within", pushed_ms).placeholder("such as 30d"),
+        period("keep_pulled", "Keep tags pulled within", pulled_ms).placeholder("such as 90d"),
+        period("keep_untagged", "Keep untagged images for", untagged_ms).placeholder("Forever"),
+    ]
+}
+
+fn protection_fields(settings: &PolicySettings, has_parent: bool) -> Vec<Field> {
+    let sparse = settings.sparse.is_none().then_some(INHERIT).into_iter();
+    let mut fields = vec![
+        Field::heading("Protection"),
+        Field::text("immutable_tags", "Immutable tags")
+            .values(settings.immutable_tags.as_ref().map(|globs| globs.join(" ")))
+            .placeholder(if settings.immutable_tags.is_none() { INHERIT.1 } else { "None" })
+            .help("Tags that cannot be moved or deleted, such as `v*`, or `* !latest`.")
+            .half(),
+        Field::text("trash", "Trash")
+            .values(settings.trash_ms.map(|ms| if ms == 0 { "off".to_owned() } else { exact_duration(ms) }))
+            .placeholder(if has_parent { INHERIT.1 } else { "off" })
+            .help("How long deleted images can be restored, such as `7d`, or `off`.")
+            .half(),
+        Field::select("sparse", "Sparse manifests", sparse.chain([("false", "Refuse"), ("true", "Accept")]))
+            .values(settings.sparse)
+            .help("Manifests that refer to missing content.")
+            .half(),
+    ];
+    fields.extend(settings.gc_grace_ms.map(|ms| {
+        let help = "How long unreferenced layers are kept.";
+        Field::text("gc_grace", "GC grace period").value(exact_duration(ms)).help(help).half()
+    }));
+    fields
+}
+
+fn read_retention(request: &PageRequest) -> Result<RetentionRules, Error> {
+    let rules = RetentionRules {
+        last: input::number(request, "keep_last", "Newest tags")?,
+        pushed_ms: input::duration_ms(request, "keep_pushed", "Keep tags pushed within")?,
+        pulled_ms: input::duration_ms(request, "keep_pulled", "Keep tags pulled within")?,
+        matching: input::words(request, "keep_matching"),
+        untagged_ms: input::duration_ms(request, "keep_untagged", "Keep untagged images for")?,
+    };
+    let deletes_tags = rules.last.is_some() || rules.pushed_ms.is_some() || rules.pulled_ms.is_some();
+    if !deletes_tags && (rules.untagged_ms.is_none() || !rules.matching.is_empty()) {
+        let hint = "enter a number of tags or a period. Matching tags are only exempt from those rules";
+        return Err(Error::invalid("the retention rules are incomplete", hint));
+    }
+    Ok(rules)
+}
+
+fn read_settings(request: &PageRequest) -> Result<PolicySettings, Error> {
+    let immutable_tags = input::words(request, "immutable_tags");
+    Ok(PolicySettings {
+        durability: request.optional("durability"),
+        sparse: request.get("sparse").parse().ok(),
+        immutable_tags: (request.path != NEW || !immutable_tags.is_empty()).then_some(immutable_tags),
+        placement: match request.get("placement") {
+            "selected" if !request.is_checked("regions") => {
+                return Err(Error::invalid("no region is selected", "select at least one region"));
+            }
+            "selected" => Some(request.all("regions")),
+            mode => (mode == "everywhere").then(Vec::new),
+        },
+        quota: Some(QuotaLimits {
+            bytes: input::size(request, "size", "Size")?,
+            manifests: input::number(request, "manifests", "Manifests")?,
+            tags: input::number(request, "tags", "Tags")?,
+            repositories: input::number(request, "repositories", "Repositories")?,
+        }),
+        retention: match request.get("retention") {
+            "rules" => Some(read_retention(request)?),
+            mode => (mode == "none").then(RetentionRules::default),
+        },
+        trash_ms: match request.get("trash") {
+            off if off.eq_ignore_ascii_case("off") => Some(0),
+            _ => input::duration_ms(request, "trash", "Trash")?,
+        },
+        gc_grace_ms: input::duration_ms(request, "gc_grace", "GC grace period")?,
+    })
+}
+
+async fn save(request: PageRequest) -> Result<Outcome, Error> {
+    let (prefix, settings) = (input::prefix(&request)?, read_settings(&request)?);
+    if request.path == NEW {
+        input::require_unused(request.get("prefix"), get(&request, &prefix).await)?;
+    }
+    Ok(parts::outcome(&policies::put(&request.api, PutPolicy { prefix, settings }).await?))
+}
+
+async fn remove_form(request: PageRequest) -> Result<Form, Error> {
+    let prefix = input::prefix(&request)?;
+    Ok(Form::new(Nav::Policies, format!("Remove the policy of {prefix}"), "Remove policy", parts::POLICIES)
+        .intro("The namespace then follows its parent, including the parent's retention rules.")
+        .destructive(&prefix)
+        .guard(Resource::Policy(prefix)))
+}
+
+async fn remove(request: PageRequest) -> Result<Outcome, Error> {
+    Ok(parts::outcome(&policies::delete(&request.api, PolicyName { prefix: input::prefix(&request)? }).await?))
+}

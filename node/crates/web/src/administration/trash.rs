@@ -1,0 +1,155 @@
+//! Lists deleted images, and restores or purges them.
+
+use admin::trash::{ListTrashRequest, TrashItem, TrashOperation};
+use api::resources::trash::{self, PurgeInput, RestoreInput};
+use api::{Change, Error};
+use domain::RepositoryName;
+use maud::{Markup, html};
+
+use super::{input, parts};
+use crate::action::{self, Form, Outcome};
+use crate::page::{Nav, Page};
+use crate::request::PageRequest;
+use crate::route::Route;
+use crate::ui::{self, Icon, Tone};
+
+const RESTORE: &str = "/console/trash/restore";
+const PURGE: &str = "/console/trash/purge";
+
+pub(super) fn actions() -> [Route; 2] {
+    [action::route(RESTORE, restore_form, restore), action::route(PURGE, purge_form, purge)]
+}
+
+pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
+    let (prefix, after) = (input::prefix(&request).unwrap_or_default(), request.get("after").to_owned());
+    let query = ListTrashRequest { prefix: prefix.clone(), after, limit: input::ROWS_PER_PAGE, ..Default::default() };
+    // Text that is no name matches nothing. An error page would take the filter away.
+    let is_valid = prefix.is_empty() || RepositoryName::parse(&prefix).is_ok();
+    let found = if is_valid { trash::list(&request.api, query).await? } else { Default::default() };
+    let rows = html! { @for item in &found.items { (row(&request, item)) } };
+    let list = html! {
+        @if found.items.is_empty() {
+            (empty(&request, &prefix))
+        } @else {
+            (ui::table("Trash", &["Name", "Tags", ">Size", "Deleted", "Expires", ""], rows))
+        }
+        (ui::pager(&request, "after", Some(&found.next)))
+    };
+    let body = html! {
+        @for operation in &found.running { (ui::notice(Tone::Busy, &operation.summary, "", "")) }
+        @if !found.items.is_empty() {
+            (ui::stats([
+                ui::stat("Size", ui::size(found.total_bytes), "including shared layers"),
+                ui::stat("Manifests", ui::count(found.total_manifests), "with platforms and signatures"),
+                ui::stat("Tags", ui::count(found.total_tags), "restored with their images"),
+            ]))
+        }
+        @if !found.items.is_empty() || !prefix.is_empty() {
+            (ui::search(&request, "prefix", "Namespace or repository"))
+        }
+        (ui::panel(list))
+    };
+    Ok(Page::new(Nav::Trash, "Trash", body)
+        .subtitle("Deleted images, tags and repositories that can still be restored."))
+}
+
+fn empty(request: &PageRequest, prefix: &str) -> Markup {
+    if !prefix.is_empty() {
+        let (title, all) = (format!("Nothing from `{prefix}` is in the trash"), ui::button("Show all", parts::TRASH));
+        return ui::empty(Icon::Search, &title, "The filter takes the full name of a namespace or repository.", all);
+    }
+    let explanation = "Deleted images wait here if their namespace's policy has a trash period. \
+                       Without one, a deletion is permanent.";
+    let policies = html! { @if request.can_view() { a href=(parts::POLICIES) { "See the policies" } } };
+    ui::empty(Icon::Trash, "The trash is empty", explanation, policies)
+}
+
+/// The name as the CLI takes it. An empty reference selects the whole repository.
+fn full_name(repository: &str, reference: &str) -> String {
+    match reference {
+        "" => repository.to_owned(),
+        digest if digest.contains(':') => format!("{repository}@{digest}"),
+        tag => format!("{repository}:{tag}"),
+    }
+}
+
+fn row(request: &PageRequest, item: &TrashItem) -> Markup {
+    let (repository, reference) = (item.repository.as_str(), item.reference.as_deref().unwrap_or_default());
+    let allowed = RepositoryName::parse(repository).map(|name| request.viewer.permissions(&name).actions);
+    let allowed = allowed.unwrap_or_default();
+    let subject =
+        full_name(repository, item.tag_names.first().filter(|_| item.kind == "image").map_or(reference, |tag| tag));
+    let button = |label, path| {
+        parts::row_button(label, &subject, &ui::url(path, &[("repository", repository), ("reference", reference)]))
+    };
+    html! {
+        tr id={ "trash-" (item.deleted_revision) "-" (full_name(repository, reference)) } {
+            td {
+                a.strong href=(ui::url(parts::TRASH, &[("prefix", repository)])) { (ui::text(repository)) }
+                span.sub {
+                    @match item.kind.as_str() {
+                        "repository" => { "Whole repository, " (ui::plural(item.manifests, "manifest", "manifests")) }
+                        "tag" => "Tag of ",
+                        _ => "Image ",
+                    }
+                    @if let Some(digest) = &item.digest { (ui::digest(digest)) }
+                }
+            }
+            td { (tags(&item.tag_names, item.tags)) }
+            td { @if item.kind == "tag" { (ui::none()) } @else { (ui::size(item.bytes)) } }
+            td { (ui::ago(item.deleted_at_ms)) span.sub { "by " (parts::actor(&item.deleted_by)) } }
+            td { (ui::ago(item.expires_at_ms)) }
+            td { div.row.buttons {
+                @if request.can_operate() || allowed.admin { (button("Purge", PURGE)) }
+                @if request.can_operate() || allowed.push { (button("Restore", RESTORE)) }
+            } }
+        }
+    }
+}
+
+/// `names` are the first of `total` tags.
+fn tags(names: &[String], total: u64) -> Markup {
+    html! {
+        div.row.chips {
+            @for name in names { (ui::chip(name)) }
+            @if total == 0 { (ui::none()) } @else if total > names.len() as u64 { (ui::plural(total, "tag", "tags")) }
+        }
+    }
+}
+
+fn form(request: &PageRequest, verb: &str) -> Result<Form, Error> {
+    let repository = request.api.visible_repository(request.get("repository"))?;
+    let name = match request.get("reference") {
+        digest if digest.contains(':') => format!("{repository}@{}", ui::short_digest(digest)),
+        tag => full_name(repository.as_str(), tag),
+    };
+    Ok(Form::new(Nav::Trash, format!("{verb} {name}"), verb, parts::TRASH))
+}
+
+async fn restore_form(request: PageRequest) -> Result<Form, Error> {
+    Ok(form(&request, "Restore")?.intro("Brings it back in every region, with its platforms, signatures and tags."))
+}
+
+async fn purge_form(request: PageRequest) -> Result<Form, Error> {
+    let form = form(&request, "Purge")?.intro("Deletes it permanently, in every region. This cannot be undone.");
+    Ok(form.destructive(request.get("repository")))
+}
+
+async fn restore(request: PageRequest) -> Result<Outcome, Error> {
+    let (repository, reference) = (request.get("repository").to_owned(), request.optional("reference"));
+    let change = trash::restore(&request.api, RestoreInput { repository, reference, since: None }).await?;
+    Ok(outcome(&change).next("Open the repository", ui::repository_url(&change.result.repository)))
+}
+
+async fn purge(request: PageRequest) -> Result<Outcome, Error> {
+    let (repository, reference) = (request.get("repository").to_owned(), request.optional("reference"));
+    Ok(outcome(&trash::purge(&request.api, PurgeInput { repository, reference }).await?))
+}
+
+fn outcome(Change { result: operation, command, .. }: &Change<TrashOperation>) -> Outcome {
+    let mut facts = vec![("Tags", tags(&operation.tag_names, operation.tags))];
+    if operation.skipped_tags > 0 {
+        facts.push(("Tags not restored", tags(&operation.skipped_tag_names, operation.skipped_tags)));
+    }
+    Outcome::new(&operation.summary, command).details(ui::facts(facts))
+}

@@ -1,0 +1,116 @@
+//! Lists, shows and changes users.
+
+use api::Error;
+use api::resources::users::{self, PutUser, User, UserName};
+use domain::Role;
+use maud::{Markup, html};
+use state::Resource;
+
+use super::{grants, groups, input, parts, robots};
+use crate::action::{self, Form, Outcome};
+use crate::form::Field;
+use crate::page::{Nav, Page};
+use crate::request::PageRequest;
+use crate::route::Route;
+use crate::ui::{self, Icon};
+
+pub(super) const NEW: &str = "/console/admin/user/new";
+const EDIT: &str = "/console/admin/user/edit";
+const DELETE: &str = "/console/admin/user/delete";
+
+pub(super) fn actions() -> [Route; 3] {
+    [action::route(NEW, form, save), action::route(EDIT, form, save), action::route(DELETE, form, delete)]
+}
+
+async fn get(request: &PageRequest) -> Result<User, Error> {
+    users::get(&request.api, UserName { user: request.get("name").to_owned() }).await
+}
+
+fn login_method(user: &User) -> Markup {
+    html! { @if let Some(issuer) = &user.sso_issuer { "Single sign-on: " (ui::text(issuer)) } @else { "Password" } }
+}
+
+fn all_groups(user: &User) -> Vec<String> {
+    user.groups.iter().chain(user.sso_groups.iter().filter(|group| !user.groups.contains(group))).cloned().collect()
+}
+
+pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
+    let page = users::list(&request.api, input::listing(request)).await?;
+    let rows = html! {
+        @for user in &page.items {
+            tr id={ "user-" (user.name) } {
+                td { (parts::name_link(Icon::User, &user.name, &parts::named(parts::USER, &user.name))) }
+                td { (login_method(user)) }
+                td { (parts::chips(&all_groups(user))) }
+                td { (parts::role(user.role.as_deref())) }
+                td { (parts::actor(&user.changed_by)) }
+            }
+        }
+    };
+    let table = ui::table("Users", &["User", "Logs in with", "Groups", "Role", "~Last changed by"], rows);
+    let explanation = "Add people with a password, or connect your identity provider with `cluster-cli sso add`.";
+    Ok(parts::paged(request, &page, table, ui::empty(Icon::User, "No users yet", explanation, html! {})))
+}
+
+pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
+    request.api.require_role(Role::View)?;
+    let user = get(&request).await?;
+    let (name, groups) = (&user.name, all_groups(&user));
+    let access = grants::access_card(&request, name, &groups, request.can_operate()).await?;
+    let robots = robots::list(&request, Some(name)).await?;
+    let facts = ui::facts([
+        ("Logs in with", login_method(&user)),
+        ("Groups", parts::chips(&groups)),
+        ("Role", parts::role(user.role.as_deref())),
+        ("Activity", parts::activity_link(name)),
+    ]);
+    let buttons = html! {
+        @if request.can_operate() {
+            (ui::button("Edit", &parts::named(EDIT, name)))
+            (ui::danger_button("Delete user", &parts::named(DELETE, name)))
+        }
+    };
+    let body = html! { (ui::panel(facts)) (access) (ui::card("Robots", robots)) };
+    Ok(Page::new(Nav::People, name, body).crumb("People and robots", parts::PEOPLE).actions(buttons))
+}
+
+async fn form(request: PageRequest) -> Result<Form, Error> {
+    request.api.require_role(Role::Operate)?;
+    let name = request.get("name");
+    let (resource, back_url) = (Resource::Principal(name.to_owned()), parts::named(parts::USER, name));
+    Ok(match request.path.as_str() {
+        NEW => Form::new(Nav::People, "New user", "Create user", parts::PEOPLE)
+            .intro("People who use single sign-on get their account at their first login.")
+            .guard(resource)
+            .field(Field::text("name", "Name").required().help("Letters, digits and `. _ - @`"))
+            .field(Field::password("password", "Password").required().help("At least 8 characters."))
+            .field(groups::membership_field(&[])),
+        EDIT => {
+            let user = get(&request).await?;
+            let password = Field::password("password", "New password").help("Leave this empty to keep the password.");
+            Form::new(Nav::People, format!("Edit user {name}"), "Save user", back_url)
+                .edits(resource)
+                .field(groups::membership_field(&user.groups))
+                .fields(user.sso_issuer.is_none().then_some(password))
+        }
+        _ => Form::new(Nav::People, format!("Delete user {name}"), "Delete user", back_url)
+            .intro("Also deletes the user's robots and grants. Their images stay.")
+            .guard(resource)
+            .destructive(name),
+    })
+}
+
+async fn save(request: PageRequest) -> Result<Outcome, Error> {
+    let name = request.get("name");
+    if request.path == NEW {
+        input::require_unused(name, get(&request).await)?;
+    }
+    let password = Some(request.params.raw("password").to_owned()).filter(|password| !password.is_empty());
+    let user = PutUser { user: name.to_owned(), password, groups: Some(input::words(&request, "groups")) };
+    Ok(parts::outcome(&users::put(&request.api, user).await?).next("Continue", parts::named(parts::USER, name)))
+}
+
+async fn delete(request: PageRequest) -> Result<Outcome, Error> {
+    let change = users::delete(&request.api, UserName { user: request.get("name").to_owned() }).await?;
+    Ok(parts::outcome(&change).next("Continue", parts::PEOPLE))
+}

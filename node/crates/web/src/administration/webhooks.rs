@@ -1,0 +1,154 @@
+//! Lists webhooks, and shows one with its deliveries.
+
+use api::Error;
+use api::resources::webhooks::{self, Delivery, Webhook};
+use maud::{Markup, html};
+
+use super::webhook_actions::{self as actions, name};
+use super::{input, parts};
+use crate::page::{Nav, Page};
+use crate::request::PageRequest;
+use crate::ui::{self, Icon, Tone};
+
+fn state(hook: &Webhook) -> Markup {
+    match hook.state.as_str() {
+        "paused" => ui::badge(Tone::Paused, "Paused"),
+        "failing" => ui::badge(Tone::Bad, "Failing"),
+        _ if hook.gaps > 0 || !hook.dead_lettered.is_empty() => ui::badge(Tone::Warning, "Events undelivered"),
+        _ => ui::badge(Tone::Good, "Active"),
+    }
+}
+
+pub(super) async fn list(request: PageRequest) -> Result<Page, Error> {
+    let page = webhooks::list(&request.api, input::listing(&request)).await?;
+    let rows = html! {
+        @for hook in &page.items {
+            tr id={ "webhook-" (hook.name) } {
+                td {
+                    a.strong href=(parts::named(parts::WEBHOOK, &hook.name)) { (ui::text(&hook.name)) }
+                    span.sub { (ui::text(&hook.receiver)) }
+                }
+                td { (state(hook)) }
+                td {
+                    @if let [kind] = &hook.settings.kinds[..] { (kind) } @else { (hook.settings.kinds.len()) " kinds" }
+                    @if !hook.settings.prefix.is_empty() { span.sub { "in " (ui::text(&hook.settings.prefix)) } }
+                }
+                td {
+                    (ui::ago(hook.last_delivery.as_ref().map_or(0, |last| last.at_ms)))
+                    @if let Some(last) = &hook.last_delivery { span.sub { (ui::text(&last.result)) } }
+                }
+                td { (ui::count(hook.behind)) }
+                td { (ui::count(hook.delivered)) }
+            }
+        }
+    };
+    let table =
+        ui::table("Webhooks", &["Webhook", "State", "~Events", "Last attempt", ">Pending", "~>Delivered"], rows);
+    let explanation = "A webhook can start a deployment as soon as an image has arrived in a region, \
+                       or tell a scanner about each push.";
+    let empty = ui::empty(Icon::Webhook, "No webhooks yet", explanation, html! {});
+    Ok(Page::new(Nav::Webhooks, "Webhooks", ui::panel(parts::paged(&request, &page, table, empty)))
+        .subtitle("Signed requests that tell other systems about pushes, deletions and replication.")
+        .actions(parts::create_button(&request, "New webhook", actions::NEW)))
+}
+
+fn button(request: &PageRequest, label: &str, path: &str) -> Markup {
+    let render = if [actions::DELETE, actions::DISCARD].contains(&path) { ui::danger_button } else { ui::button };
+    html! { @if request.can_operate() { (render(label, &parts::named(path, request.get("name")))) } }
+}
+
+pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
+    let hook = webhooks::get(&request.api, name(&request)).await?;
+    let attempts = webhooks::deliveries(&request.api, name(&request)).await?.items;
+    let repairs = html! {
+        @if !hook.dead_lettered.is_empty() { (button(&request, "Redeliver all", actions::REDELIVER)) }
+        @if !hook.dead_lettered.is_empty() || hook.gaps > 0 { (button(&request, "Discard", actions::DISCARD)) }
+        (button(&request, "Replay", actions::REPLAY))
+    };
+    let edits =
+        html! { (button(&request, "Rotate secret", actions::ROTATE)) (button(&request, "Edit", actions::EDIT)) };
+    let body = html! {
+        (warnings(&hook))
+        (ui::stats([
+            ui::stat("Delivered", ui::count(hook.delivered), "accepted by the receiver"),
+            ui::stat("Pending", ui::count(hook.behind), "events, before filtering"),
+            ui::stat("Failed attempts", ui::count(hook.failed), "since it was created"),
+            ui::stat("Dead-lettered", ui::count(hook.dead_lettered.len() as u64), "waiting for redelivery"),
+        ]))
+        (ui::card_with("Settings", "", edits, settings(&hook)))
+        (ui::card_with("Deliveries", "The last 100 attempts, newest first.", repairs, deliveries(&request, &attempts)))
+    };
+    let (label, path) = if hook.state == "paused" { ("Resume", actions::RESUME) } else { ("Pause", actions::PAUSE) };
+    let buttons = html! {
+        (button(&request, "Send test", actions::TEST))
+        (button(&request, label, path))
+        (button(&request, "Delete", actions::DELETE))
+    };
+    Ok(Page::new(Nav::Webhooks, &hook.name, body)
+        .crumb("Webhooks", parts::WEBHOOKS)
+        .subtitle(html! { span.row { (state(&hook)) (ui::text(&hook.receiver)) } })
+        .actions(buttons))
+}
+
+fn warnings(hook: &Webhook) -> Markup {
+    html! {
+        @if hook.state == "paused" {
+            @let cause = "An operator paused it, or the receiver answered 410 Gone.";
+            (ui::notice(Tone::Paused, "Nothing is being sent", cause, "Resume it to deliver the pending events."))
+        } @else if let Some(last) = hook.last_delivery.as_ref().filter(|last| !last.delivered) {
+            @let next_step = "Repair the receiver or correct the URL. Pending events are retried automatically.";
+            (ui::notice(Tone::Bad, &format!("The last attempt failed: {}", last.result), "", next_step))
+        }
+        @if !hook.dead_lettered.is_empty() {
+            @let title = ui::plural(hook.dead_lettered.len() as u64, "event is", "events are") + " dead-lettered";
+            @let cause = "The receiver kept refusing them, so they are no longer retried.";
+            (ui::notice(Tone::Warning, &title, cause, "Redeliver them once the receiver is repaired, or discard them."))
+        }
+        @if hook.gaps > 0 {
+            @let next_step = "Have the receiver read the current tags, then discard this warning.";
+            (ui::notice(Tone::Warning, "Events were missed", "They expired before they were delivered.", next_step))
+        }
+    }
+}
+
+fn settings(Webhook { settings, owner, .. }: &Webhook) -> Markup {
+    let scope =
+        html! { div.row { (parts::namespace(&settings.prefix)) @for glob in &settings.tags { (ui::chip(glob)) } } };
+    let sender = html! {
+        (settings.format) ", from "
+        @if let Some(region) = &settings.region { (region) } @else {
+            "the leader" @if !owner.is_empty() { " (" (owner) ")" }
+        }
+        @if settings.skip_backfill { ", without backfilled tags" }
+    };
+    let retries = html! {
+        "Timeout " (ui::duration(settings.timeout_ms)) ". After " (settings.threshold)
+        " failures in a row, the delay grows from " (ui::duration(settings.backoff_ms)) "."
+    };
+    ui::facts([
+        ("Events", parts::chips(&settings.kinds)),
+        ("Namespace", scope),
+        ("Sent as", sender),
+        ("Retries", retries),
+    ])
+}
+
+fn deliveries(request: &PageRequest, attempts: &[Delivery]) -> Markup {
+    if attempts.is_empty() {
+        return ui::empty(Icon::Clock, "Nothing was sent yet", "The next matching event will appear here.", html! {});
+    }
+    let rows = html! {
+        @for Delivery { event, at_ms, took_ms, delivered, result } in attempts {
+            @let url = ui::url(actions::REDELIVER, &[("name", request.get("name")), ("event", event)]);
+            tr id={ "attempt-" (event) "-" (at_ms) } {
+                td { (if *delivered { ui::badge(Tone::Good, "Delivered") } else { ui::badge(Tone::Bad, "Failed") }) }
+                td { (ui::code(event)) }
+                td { (ui::text(result)) }
+                td { (ui::ago(*at_ms)) }
+                td { (ui::duration(u64::from(*took_ms))) }
+                td { @if request.can_operate() { div.row.buttons { (parts::row_button("Redeliver", event, &url)) } } }
+            }
+        }
+    };
+    ui::table("Deliveries", &["Result", "Event", "Response", "Time", "~>Duration", ""], rows)
+}
