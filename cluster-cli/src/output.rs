@@ -3,7 +3,8 @@
 pub(crate) mod private_file;
 pub(crate) mod progress;
 pub(crate) mod table;
-pub(crate) mod units;
+
+pub(crate) use health::units;
 
 use std::fmt::Arguments;
 use std::io::{self, IsTerminal, Write};

@@ -1,15 +1,14 @@
 //! `status`: shows the cluster's health.
 
 pub(crate) mod page;
-pub(crate) mod problems;
 
 use std::time::Duration;
 
 use clap::Args;
+use health::problems::{Problem, health_problems, warnings};
 use serde::Serialize;
 
 use self::page::render_page;
-use self::problems::{Problem, health_problems, warnings};
 use crate::client::Endpoints;
 use crate::cluster::Cluster;
 use crate::failure::Failure;

@@ -204,3 +204,19 @@ async fn check_inheritance(cluster: &mut Cluster, server: &MinioServer, tags: &[
     .await;
     assert_serves(cluster, SECOND, tags).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blob_in_a_shared_bucket_only_is_at_risk_with_either_region() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };
+    let cluster = start(&server).await;
+    let operator = tests::operator::Operator(cluster.regions[DISK].endpoint());
+    operator.run("policy set team --durability local").await;
+    operator.run(&format!("pause {}", cluster.regions[DISK].name)).await;
+    cluster.at(FIRST).push_image("team/app", "1", &Image::new(1, &[5000])).await.unwrap();
+    for index in [FIRST, SECOND] {
+        let path = format!("/regions/{}/at-risk", cluster.regions[index].name);
+        let risk = crate::overview::get_when(&cluster.at(FIRST), &path, |risk| risk["scan"].is_object()).await;
+        assert_eq!(risk["scan"]["blobs"], 2, "{risk}");
+    }
+}

@@ -4,7 +4,6 @@ use clap::{Arg, Command};
 
 use crate::cli::definition;
 use crate::commands::GROUPS;
-use crate::commands::status::problems::Code;
 
 const INTRODUCTION: &str = "\
 # CLI reference
@@ -102,8 +101,8 @@ fn render_page() -> String {
         page += &format!("| {title} | {} |\n", links.join(", "));
     }
     page += &format!("\n## Global options\n{}{CONVENTIONS}", render_arguments(root.get_arguments()));
-    for code in <Code as clap::ValueEnum>::value_variants().iter().filter_map(clap::ValueEnum::to_possible_value) {
-        page += &format!("| `{}` | {} |\n", code.get_name(), code.get_help().unwrap());
+    for (code, meaning) in health::problems::CODES {
+        page += &format!("| `{code}` | {meaning} |\n");
     }
     for (title, names) in GROUPS {
         page += &format!("\n## {title}\n");

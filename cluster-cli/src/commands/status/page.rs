@@ -1,9 +1,9 @@
 //! Renders the output of `cluster-cli status`.
 
 use domain::text::escape;
+use health::problems::{footer_lines, no_writes_reason};
 use itertools::Itertools as _;
 
-use super::problems::{footer_lines, no_writes_reason};
 use crate::cluster::{Cluster, Member, Node, PeerLink, Region, RegionState, ScrubProgress, short_cluster_id};
 use crate::output::table::{Cell, Style, render};
 use crate::output::units::{self, DASH};

@@ -1,12 +1,13 @@
 //! Tests of the status page, and cluster fixtures shared with other modules.
 
+use health::cluster::NodeProblem;
+use health::problems::{Problem, footer_lines, health_problems};
 use serde_json::json;
 
 use super::page::{render_links, render_page};
-use super::problems::{Problem, footer_lines, health_problems};
 use super::{StatusOutput, check_health};
 use crate::cluster::tests::cluster;
-use crate::cluster::{Cluster, NodeProblem, RegionState};
+use crate::cluster::{Cluster, RegionState};
 use crate::failure::Exit;
 
 fn problem_lines(cluster: &Cluster) -> Vec<String> {

@@ -86,6 +86,14 @@ See [Troubleshooting](../operating/troubleshooting.md) for remedies.
 ";
 
     #[test]
+    fn every_code_has_a_next_step() {
+        let reported = super::TABLES.lines().filter_map(|line| line.split('`').nth(1));
+        let found = health::problems::CODES.iter().map(|(code, _)| *code);
+        let is_unknown = |code: &&str| health::remedies::remedy(code) == health::remedies::FALLBACK;
+        assert_eq!(reported.chain(found).filter(is_unknown).collect::<Vec<_>>(), ["unclassified"]);
+    }
+
+    #[test]
     fn reference_page_is_up_to_date() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/status-codes.md");
         let page = [INTRODUCTION, super::TABLES].concat();

@@ -187,4 +187,4 @@ impl ScanTotals {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

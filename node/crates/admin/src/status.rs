@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use replication::handle::{Backlog, PeerThroughput, ScrubProgress};
 use runtime::clock;
 use state::rows;
-use state::view::Error as StateError;
+use state::view::{Error as StateError, View};
 
 use crate::error::Error;
 use crate::peers::fetch_status;
@@ -118,47 +118,61 @@ fn fill_replication(status: &mut NodeStatusResponse, services: &Services) {
 /// Combines this node's replicated state with the status that each node reports for itself. `local` is this node's.
 pub async fn cluster_status(phase: &PhaseCell, local: &NodeStatusResponse) -> Result<ClusterStatusResponse, Error> {
     let services = &*phase.get().require_services()?;
+    let (mut response, nodes) = {
+        // Drop the view before the first await, because it pins pages of the state file.
+        let view = services.metadata.local_view()?;
+        let believed = Some(trust_anchors(services, &view)?);
+        (ClusterStatusResponse { believed, ..replicated_status(services, &view)? }, view.nodes()?)
+    };
+    let requests = nodes.into_iter().filter(|node| !node.removed).map(|node| async {
+        let is_local = node.id == services.metadata.identity().node;
+        let answer = if is_local { Ok(local.clone()) } else { fetch_status(services, node.id).await };
+        member_status(node, answer)
+    });
+    response.members = join_all(requests).await;
+    fill_quorum(&mut response, services, &phase.get());
+    Ok(response)
+}
+
+/// The part of the cluster status that needs no peer.
+pub(crate) fn replicated_status(services: &Services, view: &View) -> Result<ClusterStatusResponse, StateError> {
+    let meta = view.meta()?;
     let mut response = ClusterStatusResponse {
         cluster: services.metadata.identity().cluster.to_string(),
         answered_by: services.metadata.identity().node.0,
+        revision: view.revision().0,
+        format_level: meta.as_ref().map_or(0, |meta| meta.format_level),
         ..ClusterStatusResponse::default()
     };
-    let nodes = {
-        // Drop the view before the first await, because it pins pages of the state file.
-        let view = services.metadata.local_view()?;
-        response.revision = view.revision().0;
-        let meta = view.meta()?;
-        response.format_level = meta.as_ref().map_or(0, |meta| meta.format_level);
-        let now_ms = meta.map_or(0, |meta| meta.cluster_time_ms);
-        let (domains, mut listed) = (view.failure_domains()?, view.regions()?);
-        listed.retain(is_listed);
-        let names: Vec<(RegionId, String)> = listed.iter().map(|row| (row.id, row.name.to_string())).collect();
-        for row in listed {
-            let paused = view.is_paused(row.id)?;
-            let others = names.iter().filter(|(id, _)| *id != row.id && domains.is_same_domain(*id, row.id));
-            let sharing_bucket = others.map(|(_, name)| name.clone()).collect();
-            let status = region_status(row, &services.replication, now_ms);
-            response.regions.push(RegionStatus { paused, beside: sharing_bucket, ..status });
-        }
-        response.believed = Some(trust_anchors(services, &view)?);
-        view.nodes()?
-    };
-    let requests = nodes.into_iter().filter(|node| !node.removed).map(|node| member_status(local, services, node));
-    response.members = join_all(requests).await;
+    let now_ms = meta.map_or(0, |meta| meta.cluster_time_ms);
+    let (domains, mut listed) = (view.failure_domains()?, view.regions()?);
+    listed.retain(is_listed);
+    let names: Vec<(RegionId, String)> = listed.iter().map(|row| (row.id, row.name.to_string())).collect();
+    for row in listed {
+        let paused = view.is_paused(row.id)?;
+        let others = names.iter().filter(|(id, _)| *id != row.id && domains.is_same_domain(*id, row.id));
+        let sharing_bucket = others.map(|(_, name)| name.clone()).collect();
+        let status = region_status(row, &services.replication, now_ms);
+        response.regions.push(RegionStatus { paused, beside: sharing_bucket, ..status });
+    }
+    Ok(response)
+}
+
+/// Derives the voters, the leader and the availability of writes from the members' answers.
+pub(crate) fn fill_quorum(response: &mut ClusterStatusResponse, services: &Services, phase: &Phase) {
     let voters = services.metadata.voters();
     response.members.iter_mut().for_each(|member| member.votes = voters.contains(&NodeId(member.node)));
     // A lease can outlive the voters that granted it. So also count the nodes that just responded, and read local
     // status afterwards.
     let responding = response.members.iter().filter(|member| member.status.is_some());
     let up: BTreeSet<NodeId> = responding.map(|member| NodeId(member.node)).collect();
-    let health = HealthSnapshot::gather(&phase.get());
+    let health = HealthSnapshot::gather(phase);
     let reason = health.write_blocker(services.metadata.is_majority(&up));
     response.writes_ok = reason.is_none();
     response.no_writes = reason.clone().unwrap_or_default().message;
     response.write_problem = reason;
     let known_leader = health.quorum.filter(|quorum| quorum.has_quorum).and_then(|quorum| quorum.leader);
     response.leader = known_leader.filter(|leader| up.contains(leader)).map_or(0, |node| node.0);
-    Ok(response)
 }
 
 /// Hides a removed region, which would otherwise appear to be down. Only its rows remain, until the leader clears them.
@@ -223,12 +237,7 @@ fn permille(next: Option<&Digest>) -> u32 {
     u32::from(u16::from_be_bytes([*first, *second])) * 1000 / 65_536
 }
 
-async fn member_status(local: &NodeStatusResponse, services: &Services, row: rows::Node) -> MemberStatus {
-    let response = if row.id == services.metadata.identity().node {
-        Ok(local.clone())
-    } else {
-        fetch_status(services, row.id).await
-    };
+pub(crate) fn member_status(row: rows::Node, response: Result<NodeStatusResponse, String>) -> MemberStatus {
     let (status, unreachable) = match response {
         Ok(status) => (Some(status), String::new()),
         Err(reason) => (None, reason),

@@ -11,7 +11,7 @@ use super::*;
 use crate::paging::decode_cursor;
 
 /// A state of one region with one store.
-struct Fixture {
+pub(crate) struct Fixture {
     database: Database,
     index: u64,
 }
@@ -35,12 +35,12 @@ impl Fixture {
         batch.commit(CommitMode::Visible).unwrap();
     }
 
-    fn view(&self) -> Result<View, StateError> {
+    pub(crate) fn view(&self) -> Result<View, StateError> {
         Ok(View::new(self.database.read().unwrap(), Revision(self.index), Freshness::Local))
     }
 }
 
-fn fixture_with_blobs(blobs: u16) -> Fixture {
+pub(crate) fn fixture_with_blobs(blobs: u16) -> Fixture {
     let mut fixture = Fixture { database: Database::in_memory(&[TABLE]).unwrap(), index: 0 };
     let node = NewNode {
         region: RegionName::parse("paris").unwrap(),

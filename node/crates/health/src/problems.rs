@@ -1,57 +1,52 @@
 //! Finds the problems and warnings in a cluster status.
 
-use clap::ValueEnum;
 use itertools::Itertools as _;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, Member, NodeProblem, Region, RegionState};
-use crate::output::units;
+use crate::units;
 
 /// Under-replicated blobs are reported once any region lags by this much.
 const UNDER_REPLICATED_LAG_MS_MIN: u64 = 2000;
 
-/// Stable codes for what the CLI finds itself. The names and doc comments appear in the CLI reference.
-#[derive(Clone, Copy, ValueEnum)]
-#[value(rename_all = "snake_case")]
-pub(crate) enum Code {
-    /// Problem: writes are unavailable, and the node sent no code for the cause
-    WritesUnavailable,
-    /// Problem: a region has no node
-    RegionWithoutNode,
-    /// Problem: a ready region has no Raft voter
-    RegionWithoutVoter,
-    /// Problem: a node did not respond
-    NodeUnreachable,
-    /// Problem: some blobs have no replica in any active region
-    BlobsLost,
-    /// Problem: two nodes have different metadata at the same revision
-    StateHashMismatch,
-    /// Warning: replication lags, and some blobs exist in only one region
-    UnderReplicated,
-    /// Warning: a node has no contact with a quorum, so its permissions may be out of date
-    QuorumContactLost,
-    /// Warning: several regions share a bucket and count as one replica
-    SharedBucket,
-    /// Warning: `raft.profile` differs between regions
-    MixedRaftProfiles,
-    /// Warning: a node runs without mTLS
-    InsecurePeers,
-    /// Warning: the cluster has two regions, so losing either stops writes
-    TwoRegions,
-    /// A problem or warning from an older node, which sends no codes
-    Unclassified,
+macro_rules! codes {
+    ($($variant:ident = $code:literal: $meaning:literal,)*) => {
+        #[derive(Clone, Copy)]
+        enum Code { $($variant,)* }
+
+        /// The stable codes of what this module finds, with their meanings. They appear in the CLI reference.
+        pub const CODES: &[(&str, &str)] = &[$(($code, $meaning),)*];
+    };
+}
+
+codes! {
+    WritesUnavailable = "writes_unavailable":
+        "Problem: writes are unavailable, and the node sent no code for the cause",
+    RegionWithoutNode = "region_without_node": "Problem: a region has no node",
+    RegionWithoutVoter = "region_without_voter": "Problem: a ready region has no Raft voter",
+    NodeUnreachable = "node_unreachable": "Problem: a node did not respond",
+    BlobsLost = "blobs_lost": "Problem: some blobs have no replica in any active region",
+    StateHashMismatch = "state_hash_mismatch": "Problem: two nodes have different metadata at the same revision",
+    UnderReplicated = "under_replicated": "Warning: replication lags, and some blobs exist in only one region",
+    QuorumContactLost = "quorum_contact_lost":
+        "Warning: a node has no contact with a quorum, so its permissions may be out of date",
+    SharedBucket = "shared_bucket": "Warning: several regions share a bucket and count as one replica",
+    MixedRaftProfiles = "mixed_raft_profiles": "Warning: `raft.profile` differs between regions",
+    InsecurePeers = "insecure_peers": "Warning: a node runs without mTLS",
+    TwoRegions = "two_regions": "Warning: the cluster has two regions, so losing either stops writes",
+    Unclassified = "unclassified": "A problem or warning from an older node, which sends no codes",
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Problem {
-    code: String,
-    region: Option<String>,
-    message: String,
+pub struct Problem {
+    pub code: String,
+    pub region: Option<String>,
+    pub message: String,
 }
 
 impl Problem {
     fn new(code: Code, message: impl Into<String>) -> Self {
-        let code = code.to_possible_value().unwrap_or_default().get_name().to_owned();
+        let code = CODES[code as usize].0.to_owned();
         Problem { code, region: None, message: message.into() }
     }
 
@@ -64,7 +59,7 @@ impl Problem {
         Problem { code: code.cloned().unwrap_or(self.code), ..self }
     }
 
-    pub(crate) fn into_line(self) -> String {
+    pub fn into_line(self) -> String {
         self.region.map(|region| region + ": ").unwrap_or_default() + &self.message
     }
 }
@@ -89,12 +84,12 @@ fn under_replication_warnings(cluster: &Cluster) -> Vec<Problem> {
 }
 
 /// The lines printed below the tables. The headline already says whether writes are available.
-pub(crate) fn footer_lines(cluster: &Cluster) -> Vec<String> {
+pub fn footer_lines(cluster: &Cluster) -> Vec<String> {
     region_problems(cluster).into_iter().chain(warnings(cluster)).map(Problem::into_line).collect()
 }
 
 /// Findings that do not make `status --check` fail.
-pub(crate) fn warnings(cluster: &Cluster) -> Vec<Problem> {
+pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
     let mut warnings = under_replication_warnings(cluster);
     for node in cluster.regions.iter().filter_map(Region::node) {
         if let Some(duration) = node.quorum_lost_ms.map(units::duration_ms) {
@@ -138,7 +133,7 @@ fn shared_bucket_warnings(cluster: &Cluster) -> impl Iterator<Item = String> {
 }
 
 /// The problems that make `status --check` fail.
-pub(crate) fn health_problems(cluster: &Cluster) -> Vec<Problem> {
+pub fn health_problems(cluster: &Cluster) -> Vec<Problem> {
     let writes = (!cluster.writes_ok).then(|| {
         Problem::new(Code::WritesUnavailable, format!("no writes: {}", no_writes_reason(cluster)))
             .with_code(cluster.no_writes_code.as_ref())
@@ -146,7 +141,7 @@ pub(crate) fn health_problems(cluster: &Cluster) -> Vec<Problem> {
     writes.into_iter().chain(region_problems(cluster)).collect()
 }
 
-pub(crate) fn no_writes_reason(cluster: &Cluster) -> &str {
+pub fn no_writes_reason(cluster: &Cluster) -> &str {
     cluster.no_writes.as_deref().unwrap_or("a majority of the regions is unreachable")
 }
 

@@ -1,7 +1,9 @@
 //! Human-readable formatting of counts, sizes, rates and times.
 
+pub use domain::units::format_size as bytes;
+
 /// Formats `128417` as `128,417`.
-pub(crate) fn thousands(number: u64) -> String {
+pub fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
     for (position, digit) in digits.chars().enumerate() {
@@ -13,31 +15,13 @@ pub(crate) fn thousands(number: u64) -> String {
     text
 }
 
-/// Formats a size in decimal units with three significant digits: `61.4 MB`.
-pub(crate) fn bytes(count: u64) -> String {
-    if count < 1000 {
-        return format!("{count} B");
-    }
-    let mut value = count as f64;
-    let mut unit = "B";
-    for larger in ["kB", "MB", "GB", "TB", "PB"] {
-        // A value that would round to 1000 uses the next unit.
-        if value < 999.5 {
-            break;
-        }
-        value /= 1000.0;
-        unit = larger;
-    }
-    format!("{} {unit}", three_digits(value))
-}
-
 /// Formats a transfer rate: `84.0 MB/s`. Returns a dash below 1 B/s.
-pub(crate) fn rate(bytes_per_second: f64) -> String {
+pub fn rate(bytes_per_second: f64) -> String {
     if bytes_per_second >= 1.0 { format!("{}/s", bytes(bytes_per_second as u64)) } else { DASH.to_owned() }
 }
 
 /// Formats a duration with at most two units: `0.8 s`, `45 s`, `2 h 2 min`, `41 d`.
-pub(crate) fn duration_ms(ms: u64) -> String {
+pub fn duration_ms(ms: u64) -> String {
     let seconds = ms / 1000;
     match seconds {
         0..=9 => format!("{:.1} s", ms as f64 / 1000.0),
@@ -52,17 +36,17 @@ pub(crate) fn duration_ms(ms: u64) -> String {
 }
 
 /// Formats milliseconds since the Unix epoch as UTC: `2025-11-21 20:34:56`.
-pub(crate) fn timestamp(at_ms: u64) -> String {
+pub fn timestamp(at_ms: u64) -> String {
     domain::calendar::format_utc(at_ms)
 }
 
 /// Formats a percentage: `61 %`. Returns a dash if `total` is zero.
-pub(crate) fn percent(part: u64, total: u64) -> String {
+pub fn percent(part: u64, total: u64) -> String {
     if total == 0 { DASH.to_owned() } else { format!("{:.0} %", part as f64 * 100.0 / total as f64) }
 }
 
 /// Formats a count with its noun: `1 blob`, `3,000 blobs`, `2 repositories`.
-pub(crate) fn count(number: u64, noun: &str) -> String {
+pub fn count(number: u64, noun: &str) -> String {
     match (number, noun) {
         (1, _) => format!("1 {noun}"),
         (_, "repository") => format!("{} repositories", thousands(number)),
@@ -71,17 +55,7 @@ pub(crate) fn count(number: u64, noun: &str) -> String {
 }
 
 /// Placeholder for a missing value.
-pub(crate) const DASH: &str = "–";
-
-fn three_digits(value: f64) -> String {
-    if value < 9.995 {
-        format!("{value:.2}")
-    } else if value < 99.95 {
-        format!("{value:.1}")
-    } else {
-        format!("{value:.0}")
-    }
-}
+pub const DASH: &str = "–";
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,120 @@
+//! The cluster status for the console and the management API, which never wait for a peer.
+//!
+//! A background task keeps each peer's latest answer. A request combines those with the local state, by the same
+//! functions as `cluster-cli status`.
+
+pub mod at_risk;
+mod demand;
+mod polling;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use domain::NodeId;
+use health::cluster::Cluster;
+use health::verdict::{Verdict, judge};
+use parking_lot::Mutex;
+use runtime::clock::{self, Instant};
+use state::view::{Error as StateError, View};
+use tokio_util::sync::CancellationToken;
+
+use self::at_risk::{Report, Scanner};
+pub use self::polling::Outage;
+use self::polling::Poller;
+use crate::phase::{Phase, Services};
+use crate::status::{fill_quorum, member_status, node_status, replicated_status};
+use crate::types::NodeStatusResponse;
+
+/// Requests at the same revision share an overview for this long.
+const REUSE_MAX: Duration = Duration::from_millis(200);
+
+type LocalStatus = Arc<dyn Fn() -> NodeStatusResponse + Send + Sync>;
+
+#[derive(Default)]
+pub struct Monitor {
+    poller: Poller,
+    scanner: Scanner,
+    local_status: Mutex<Option<LocalStatus>>,
+    latest: Mutex<Option<(Instant, Arc<Overview>)>>,
+}
+
+/// The cluster as this node sees it.
+pub struct Overview {
+    pub cluster: Cluster,
+    pub verdict: Verdict,
+    pub summary: String,
+    /// By node id. A node that has not been checked yet is absent.
+    pub checks: BTreeMap<u64, Check>,
+}
+
+/// The last attempt to get a node's status.
+#[derive(Clone, Copy)]
+pub struct Check {
+    pub at: Instant,
+    pub outage: Option<Outage>,
+}
+
+impl Monitor {
+    /// Returns the background task. `local_status` reports what this node would answer to a peer.
+    pub fn run(
+        self: Arc<Self>,
+        services: Arc<Services>,
+        local_status: impl Fn() -> NodeStatusResponse + Send + Sync + 'static,
+        shutdown: CancellationToken,
+    ) -> impl Future<Output = ()> + Send {
+        *self.local_status.lock() = Some(Arc::new(local_status));
+        async move {
+            tokio::select! {
+                () = shutdown.cancelled() => {}
+                () = self.poller.run(&services) => {}
+                () = self.scanner.run(&services, &self.poller) => {}
+            }
+            // The function may own the server, which owns this monitor.
+            *self.local_status.lock() = None;
+        }
+    }
+
+    pub fn overview(&self, services: &Arc<Services>, view: &View) -> Result<Arc<Overview>, StateError> {
+        self.poller.demand.record();
+        if let Some((at, overview)) = &*self.latest.lock()
+            && at.elapsed() < REUSE_MAX
+            && overview.cluster.revision == view.revision().0
+        {
+            return Ok(Arc::clone(overview));
+        }
+        let overview = Arc::new(self.assemble(services, view)?);
+        *self.latest.lock() = Some((clock::now(), Arc::clone(&overview)));
+        Ok(overview)
+    }
+
+    /// What each region's loss would cost, or `None` until the first scan ends. Asking keeps the scans running.
+    pub async fn at_risk(&self) -> Option<Arc<Report>> {
+        self.scanner.report().await
+    }
+
+    fn assemble(&self, services: &Arc<Services>, view: &View) -> Result<Overview, StateError> {
+        let phase = Phase::Member(Arc::clone(services));
+        let mut response = replicated_status(services, view)?;
+        let mut checks = BTreeMap::new();
+        for node in view.nodes()?.into_iter().filter(|node| !node.removed) {
+            let answer = if node.id == NodeId(response.answered_by) {
+                checks.insert(node.id.0, Check { at: clock::now(), outage: None });
+                let report = self.local_status.lock().clone();
+                Ok(report.map_or_else(|| node_status(&phase, NodeStatusResponse::default()), |report| report()))
+            } else if let Some(poll) = self.poller.latest(node.id) {
+                checks.insert(node.id.0, Check { at: poll.at, outage: poll.outage });
+                poll.answer
+            } else {
+                Err("not checked yet".to_owned())
+            };
+            response.members.push(member_status(node, answer));
+        }
+        fill_quorum(&mut response, services, &phase);
+        let is_complete = !checks.is_empty() && checks.len() == response.members.len();
+        let cluster = health::wire::cluster_from_wire(response);
+        let (verdict, summary) =
+            if is_complete { judge(&cluster) } else { (Verdict::Unknown, "Checking the other regions.".to_owned()) };
+        Ok(Overview { cluster, verdict, summary, checks })
+    }
+}

@@ -1,0 +1,231 @@
+//! Cluster status types. The CLI and the management API print them as JSON, so the field names must stay stable.
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Lifecycle state of a region.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum RegionState {
+    /// The region's node is catching up on metadata.
+    Joining,
+    /// The region is fetching the blobs it lacks.
+    Backfilling,
+    /// In full service.
+    Ready,
+    /// The region is being decommissioned.
+    Leaving,
+    /// A state this release does not know.
+    Unknown,
+}
+
+impl RegionState {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            RegionState::Joining => "joining",
+            RegionState::Backfilling => "backfilling",
+            RegionState::Ready => "ready",
+            RegionState::Leaving => "leaving",
+            RegionState::Unknown => "unknown",
+        }
+    }
+}
+
+/// Lifecycle phase of a node process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    /// Not yet part of a cluster.
+    Unjoined,
+    /// Starting its services.
+    Starting,
+    /// Serving as a cluster member.
+    Member,
+    /// Shutting down gracefully.
+    Draining,
+}
+
+/// Cluster status as reported by one node.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Cluster {
+    pub cluster: String,
+    pub revision: u64,
+    pub answered_by: u64,
+    pub writes_ok: bool,
+    /// Why writes are unavailable, or `None` if they are available.
+    pub no_writes: Option<String>,
+    /// The code of `no_writes`. Older nodes do not send it.
+    #[serde(skip)]
+    pub no_writes_code: Option<String>,
+    pub leader: Option<u64>,
+    pub format_level: u32,
+    pub regions: Vec<Region>,
+}
+
+/// A region's state, replication backlog and nodes.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Region {
+    pub id: u32,
+    pub name: String,
+    pub state: RegionState,
+    pub cordoned: bool,
+    pub registry_url: String,
+    pub backlog_blobs: u64,
+    pub backlog_bytes: u64,
+    pub lag_ms: u64,
+    pub backfill_blobs_total: u64,
+    pub backfill_bytes_total: u64,
+    pub lost_blobs: u64,
+    pub lost_bytes: u64,
+    pub lost: Vec<String>,
+    pub witness: bool,
+    /// Progress of the decommission scan for last replicas, in thousandths.
+    pub leaving_permille: u32,
+    /// Under-replicated blobs: only this region holds them, and other regions have yet to fetch them.
+    pub alone_blobs: u64,
+    pub alone_bytes: u64,
+    /// Whether background replication to this region is paused.
+    pub paused: bool,
+    /// Other regions that store blobs in the same bucket.
+    pub beside: Vec<String>,
+    pub nodes: Vec<Member>,
+}
+
+/// A node's membership record and self-reported status.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct Member {
+    pub node: u64,
+    pub peer_address: String,
+    pub votes: bool,
+    pub status: Option<Node>,
+    pub unreachable: Option<String>,
+}
+
+impl Member {
+    /// True if the node responded, and with the id in its membership record.
+    pub fn is_reachable(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| status.node == self.node)
+    }
+}
+
+/// A node's self-reported status.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct Node {
+    pub phase: Phase,
+    pub node: u64,
+    pub region: String,
+    pub cluster: String,
+    pub version: String,
+    /// The program's source commit, and the highest format level that it supports. Older nodes send neither.
+    pub commit: Option<String>,
+    pub format_level_max: Option<u32>,
+    pub process_id: u64,
+    pub uptime_ms: u64,
+    pub registry_url: String,
+    pub peer_address: String,
+    pub insecure: bool,
+    pub keys_in_clear: bool,
+    pub profile: String,
+    pub leader: Option<u64>,
+    pub is_leader: bool,
+    pub quorum_heard: bool,
+    pub quorum_lost_ms: Option<u64>,
+    pub term: u64,
+    pub applied: u64,
+    pub committed: u64,
+    pub format_level: u32,
+    pub state_hash: String,
+    pub state_hash_index: u64,
+    pub store_open: bool,
+    pub disk_total_bytes: u64,
+    pub disk_free_bytes: u64,
+    pub disk_reserve_bytes: u64,
+    pub fetches: u64,
+    pub fetched_bytes: u64,
+    pub fetched_blobs: u64,
+    pub fetch_failures: u64,
+    pub copies_damaged: u64,
+    pub fetch_bytes_per_second: f64,
+    pub confirm_loss: bool,
+    pub scrub: ScrubProgress,
+    pub last_log_term: u64,
+    pub last_log_index: u64,
+    pub impaired: Vec<String>,
+    pub links: Vec<PeerLink>,
+    pub remarks: Vec<String>,
+    /// The entries of `impaired` and `remarks`, with their codes. Older nodes send only the texts.
+    pub problems: Vec<NodeProblem>,
+    pub warnings: Vec<NodeProblem>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct NodeProblem {
+    pub code: String,
+    pub message: String,
+}
+
+/// Latency and throughput that a node measured to one peer.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct PeerLink {
+    pub node: u64,
+    /// `None` if there was no recent contact with the peer.
+    pub round_trip_us: Option<u64>,
+    pub bytes_per_second: f64,
+    pub bytes: u64,
+}
+
+/// Progress of a node's scrub, which rereads every replica to detect corruption.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, JsonSchema)]
+pub struct ScrubProgress {
+    /// Progress of the current pass in thousandths, or `None` between passes.
+    pub permille: Option<u32>,
+    /// Time since the last complete pass.
+    pub finished_ago_ms: Option<u64>,
+    pub copies: u64,
+    pub damaged: u64,
+}
+
+impl Region {
+    /// The status of the region's first reachable node, if any.
+    pub fn node(&self) -> Option<&Node> {
+        self.nodes.iter().find_map(|member| member.status.as_ref())
+    }
+
+    /// The time until the backlog is fetched at the current rate. `None` if nothing is being fetched.
+    pub fn eta_ms(&self) -> Option<u64> {
+        let rate = self.node()?.fetch_bytes_per_second;
+        let is_fetching = rate >= 1.0 && self.backlog_bytes > 0 && !self.paused;
+        is_fetching.then(|| (self.backlog_bytes as f64 * 1000.0 / rate) as u64)
+    }
+
+    /// True if the region counts towards the Raft quorum.
+    pub fn has_voter(&self) -> bool {
+        self.nodes.iter().any(|member| member.votes)
+    }
+}
+
+impl Cluster {
+    pub fn region(&self, name: &str) -> Option<&Region> {
+        self.regions.iter().find(|region| region.name == name)
+    }
+
+    pub fn region_of(&self, node: u64) -> Option<&Region> {
+        self.regions.iter().find(|region| region.nodes.iter().any(|member| member.node == node))
+    }
+
+    /// The number of regions with a reachable node.
+    pub fn regions_up(&self) -> usize {
+        self.regions.iter().filter(|region| region.node().is_some()).count()
+    }
+
+    /// True if any reachable node accepts unauthenticated connections on its peer port.
+    pub fn has_insecure_node(&self) -> bool {
+        let members = self.regions.iter().flat_map(|region| &region.nodes);
+        members.filter_map(|member| member.status.as_ref()).any(|node| node.insecure)
+    }
+}
+
+/// Abbreviates a cluster id for display.
+pub fn short_cluster_id(id: &str) -> String {
+    format!("c-{}", id.get(..6).unwrap_or(id))
+}

@@ -1,0 +1,18 @@
+//! Layer 7: the status of a cluster, and what it means. Nothing here does I/O.
+//!
+//! `cluster-cli status`, the management API and the console all use this crate, so they agree on what is wrong.
+//!
+//! ```text
+//! verdict, remedies                one sentence about the cluster; the next step for each problem
+//! problems, wire, places           problems and warnings; conversion from gRPC; locations by name
+//! cluster, units, cloud_regions    status types; formatting of figures; locations of cloud regions
+//! ```
+
+pub mod cloud_regions;
+pub mod cluster;
+pub mod places;
+pub mod problems;
+pub mod remedies;
+pub mod units;
+pub mod verdict;
+pub mod wire;

@@ -1,0 +1,88 @@
+//! A title and a next step for each status code. Backticks enclose commands and configuration keys.
+
+/// For a code that this release does not know.
+pub const FALLBACK: (&str, &str) = ("Needs attention", "Run `cluster-cli doctor`, and read the node's log.");
+
+/// The title and the next step.
+pub fn remedy(code: &str) -> (&'static str, &'static str) {
+    membership_remedy(code).or_else(|| service_remedy(code)).unwrap_or(FALLBACK)
+}
+
+fn membership_remedy(code: &str) -> Option<(&'static str, &'static str)> {
+    Some(match code {
+        "no_quorum" | "writes_unavailable" => (
+            "No quorum",
+            "Restore the nodes or the network. If most regions are lost for good, see `cluster-cli recover --help`.",
+        ),
+        "quorum_contact_lost" => ("Permissions may be out of date", "Restore contact with a majority of the regions."),
+        "node_unreachable" => (
+            "Unreachable",
+            "Start the node, or check the network with `cluster-cli doctor`. The region catches up automatically.",
+        ),
+        "region_without_node" | "node_unjoined" => {
+            ("No node has joined", "Join a node to the region: see `cluster-cli join --help`.")
+        }
+        "region_without_voter" => ("Not a voter yet", "Wait for it before you stop another region."),
+        "node_starting" | "store_not_registered" => ("Starting", "Wait. If this lasts, read the node's log."),
+        "node_draining" => ("Shutting down", "Start the node again after it has stopped."),
+        "node_removed" => ("The node was removed", "Stop the node, and use another region."),
+        "region_joining" => ("Joining", "Wait. If its revision does not advance, run `cluster-cli doctor`."),
+        "region_backfilling" => {
+            ("Backfilling", "No action is needed. The region becomes ready when it has fetched the existing blobs.")
+        }
+        "region_cordoned" => ("Cordoned", "Uncordon the region after its maintenance."),
+        "region_leaving" => ("Leaving", "Keep the node running until `cluster-cli leave` returns."),
+        "state_diverged" | "no_state_majority" | "state_hash_mismatch" => (
+            "Metadata has diverged",
+            "Compare the hashes in `cluster-cli status --verbose`, and replace the node that differs.",
+        ),
+        "state_corrupt" => ("Metadata is corrupt", "Check the metadata disk. With a single region, restore a backup."),
+        "mixed_raft_profiles" => ("Raft profiles differ", "Change `raft.profile`, and restart one node at a time."),
+        "insecure_peers" => (
+            "The peer port is not authenticated",
+            "Keep the peer port on a trusted network. Do not set `peer.insecure` in production.",
+        ),
+        "two_regions" => ("Writes need both regions", "Add a third region. A witness is enough, and stores no blobs."),
+        _ => return None,
+    })
+}
+
+fn service_remedy(code: &str) -> Option<(&'static str, &'static str)> {
+    Some(match code {
+        "raft_stopped" => ("The metadata disk failed", "Free space or repair the disk, then restart the node."),
+        "disk_fault" => ("A disk is stalled or full", "Check the disk, or free space. The node resumes automatically."),
+        "storage_full" => {
+            ("Blob storage is full", "Grow the disk, or find images to delete with `cluster-cli usage --unused 90d`.")
+        }
+        "bucket_unreadable" | "bucket_unwritable" => {
+            ("The bucket is failing", "Check the bucket and its credentials with `cluster-cli doctor`.")
+        }
+        "repair_paused" => ("Repair is paused", "Check that the blob disk is mounted before you confirm the loss."),
+        "no_intact_replica" | "blobs_lost" => {
+            ("Blobs are lost", "Find the affected images with `cluster-cli verify`, and push them again.")
+        }
+        "certificate_invalid" | "certificate_expiring" | "certificate_renewal_failing" => (
+            "The TLS certificate needs renewal",
+            "Replace the certificate files, or check a managed certificate with `cluster-cli cert show`.",
+        ),
+        "secret_lost" => ("A secret was not restored", "Replace the secret or key."),
+        "backup_failing" => ("Backups are failing", "Check the free space and permissions of the backup destination."),
+        "under_replicated" => (
+            "Some blobs have only one replica",
+            "Keep this region running. Start or resume the regions that have a backlog.",
+        ),
+        "single_replica" => ("A placement has only one replica", "Add a region to the placement in its policy."),
+        "fenced_node_running" => ("An outdated node is running", "Stop that node and reset it."),
+        "webhook_failing" | "webhook_dead_letters" => (
+            "Webhook deliveries have failed",
+            "Repair the receiver, then redeliver any dead letters. `cluster-cli webhook list` shows the backlog.",
+        ),
+        "webhook_missed_events" => ("A webhook missed events", "Resynchronize the receiver with the registry."),
+        "webhook_stalled" => ("A webhook is stalled", "Start its region, or bind the webhook to another one."),
+        "shared_bucket" => (
+            "Regions share a bucket",
+            "To survive the loss of the bucket, keep a replica in a region with other storage.",
+        ),
+        _ => return None,
+    })
+}

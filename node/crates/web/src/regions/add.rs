@@ -1,0 +1,111 @@
+//! "Add a region": shows the commands, then follows the new region until it is ready.
+//!
+//! The page changes nothing. Only an owner can create a join token, on the peer port.
+
+mod plan;
+
+use api::NoInput;
+use api::resources::status::{self, Region, Status};
+use domain::Role;
+use health::cluster::{Node, RegionState};
+use maud::{Markup, html};
+
+use self::plan::Plan;
+use super::{figures, findings, labels, map};
+use crate::form::Field;
+use crate::page::{Nav, Page};
+use crate::request::PageRequest;
+use crate::ui::{self, Icon, Tone};
+
+pub(super) const PATH: &str = "/console/admin/regions/add";
+
+pub(super) fn button(request: &PageRequest) -> Markup {
+    html! { @if request.can_view() { (ui::primary_button(Icon::Plus, "Add a region", PATH)) } }
+}
+
+pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
+    request.api.require_role(Role::View)?;
+    let (status, name) = (status::get(&request.api, NoInput {}).await?, request.get("name"));
+    if name.is_empty() || request.is_checked("edit") {
+        return Ok(form(&request, &status, None));
+    }
+    let plan = match Plan::parse(name, request.get("node"), request.get("location"), request.is_checked("witness")) {
+        Ok(plan) => plan,
+        Err(error) => return Ok(form(&request, &status, Some(&error))),
+    };
+    let body = match status.region(name) {
+        // The form lists the names that were taken when it was opened.
+        Some(_) if request.get("taken").split(' ').any(|taken| taken == name) => {
+            return Ok(form(
+                &request,
+                &status,
+                Some(&format!("The region `{name}` already exists. Choose another name.")),
+            ));
+        }
+        Some(region) => follow(&status, region),
+        None => html! {
+            @if let Some(member) = status.regions.iter().find_map(Region::node) { (commands(&request, &plan, member)) }
+            (ui::notice(Tone::Busy, &format!("Waiting for {name} to join"), "Its progress will appear here.", ""))
+        },
+    };
+    Ok(Page::new(Nav::RegionSettings, format!("Add {name}"), body))
+}
+
+fn form(request: &PageRequest, status: &Status, error: Option<&str>) -> Page {
+    let text = |name: &str, label: &str| Field::text(name, label).value(request.get(name));
+    let taken: Vec<&str> = status.regions.iter().map(|region| region.name.as_str()).collect();
+    let fields = [
+        text("name", "Name").required().half().placeholder("sydney").help("A region cannot be renamed later."),
+        text("node", "Peer address")
+            .required()
+            .half()
+            .placeholder("10.4.0.4:7000")
+            .help("Where the other regions reach the new node."),
+        text("location", "Location")
+            .placeholder("-33.87,151.21")
+            .help("Latitude and longitude. Not needed if the name is a well-known city or cloud region."),
+        Field::checkbox("witness", "Join as a witness", request.is_checked("witness"))
+            .help("A witness votes but stores no blobs. Use it as a tiebreaker between two regions."),
+        Field::hidden("taken", taken.join(" ")),
+    ];
+    let body = html! {
+        @if let Some(error) = error { (ui::notice(Tone::Bad, error, "", "")) }
+        form.card.action action=(PATH) {
+            div.card-body { div.fields { @for field in &fields { (field) } } }
+            div.card-foot { button.button.primary { "Show the commands" } (ui::button("Cancel", "/console")) }
+        }
+    };
+    let subtitle = "A new region copies the existing images while the cluster keeps serving.";
+    Page::new(Nav::RegionSettings, "Add a region", body).subtitle(subtitle).without_updates()
+}
+
+fn commands(request: &PageRequest, plan: &Plan, member: &Node) -> Markup {
+    let steps = html! {
+        ol.join-steps {
+            @for step in plan.steps(member) {
+                li { h3 { (step.title) } p.muted { (ui::prose(&step.explanation)) } (ui::command(&step.command)) }
+            }
+        }
+    };
+    ui::card_with("Run these commands", "", ui::button("Change the details", &request.url_with("edit", "1")), steps)
+}
+
+fn follow(status: &Status, region: &Region) -> Markup {
+    let service = if region.witness { "It votes, but stores no blobs." } else { "It serves pulls and pushes." };
+    let progress = html! {
+        @if let Some(bar) = figures::progress(region) {
+            (bar)
+            p.muted { "This continues if you close the page." }
+        } @else if region.state == RegionState::Ready && region.reachable == Some(true) && !region.degraded {
+            (ui::notice(Tone::Good, &format!("{} is ready", region.name), service,
+                "If you use a load balancer or an external DNS service, add the region there."))
+        } @else {
+            (labels::badges(region))
+        }
+    };
+    html! {
+        (ui::card_with("Progress", "", ui::button("Open the region", &labels::url(region)), progress))
+        (findings::problems(status, Some(&region.name)))
+        (map::render(status, &region.name))
+    }
+}

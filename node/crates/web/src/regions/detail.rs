@@ -1,0 +1,175 @@
+//! The page of one region: its replication, what its loss would cost, its node and its links.
+
+use admin::overview::at_risk::Loss;
+use api::NoInput;
+use api::resources::regions::{self, AtRisk, GetRegion};
+use api::resources::status::{self, Region, RegionFigures, Status};
+use health::cluster::Node;
+use health::verdict::enumerate;
+use maud::{Markup, html};
+
+use super::{figures, findings, labels, maintenance, map};
+use crate::page::{Nav, Page};
+use crate::request::PageRequest;
+use crate::ui::{self, Tone};
+
+pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
+    let (status, name) = (status::get(&request.api, NoInput {}).await?, request.get("name"));
+    let region = status.region(name).ok_or_else(|| regions::unknown_region(name))?;
+    let content = match &region.figures {
+        Some(figures) => {
+            let risk = regions::at_risk(&request.api, GetRegion { region: name.to_owned() }).await?;
+            html! {
+                (replication(figures))
+                @if let Some(bar) = figures::progress(region) { (ui::panel(bar)) }
+                (risk_card(&status, region, figures, &risk))
+                div.columns { (details(region)) (links(&status, region, figures)) }
+            }
+        }
+        None => details(region),
+    };
+    let body = html! {
+        (findings::problems(&status, Some(name)))
+        (findings::warnings(&status, Some(name)))
+        (content)
+        (map::render(&status, name))
+    };
+    let page = Page::new(Nav::Regions, name, body).subtitle(labels::badges(region));
+    Ok(page.actions(maintenance::buttons(&request, region)))
+}
+
+fn replication(figures: &RegionFigures) -> Markup {
+    ui::stats([
+        ui::stat("Backlog", ui::size(figures.backlog_bytes), figures::blobs(figures.backlog_blobs) + " to fetch"),
+        ui::stat("Lag", figures::lag(figures), "Age of the oldest of them"),
+        ui::stat("Rate", figures::rate(figures.fetch_bytes_per_second), "From all other regions"),
+        ui::stat("ETA", figures::eta(figures), "At the current rate"),
+    ])
+}
+
+fn risk_card(status: &Status, region: &Region, figures: &RegionFigures, risk: &AtRisk) -> Markup {
+    let mut description = risk.scan.as_ref().map_or("Counting its replicas…".to_owned(), |scan| {
+        format!("Counted {}, at revision {}.", labels::age(scan.age_ms), ui::format_count(scan.revision))
+    });
+    if !figures.beside.is_empty() {
+        description += &format!(" This includes the bucket that it shares with {}.", enumerate(&figures.beside));
+    }
+    if region.reachable == Some(false) && !status.writes_ok {
+        description += " The region may have received pushes since then.";
+    }
+    let loss = risk.scan.as_ref().map(|scan| &scan.loss);
+    let body = html! {
+        div.findings {
+            @if let Some(loss) = loss { (blob_outcome(region, loss)) }
+            @if status.regions.len() == 1 {
+                (ui::notice(Tone::Warning, "Tags and settings would be lost", "This is the only region.",
+                    "Add regions, or keep a copy from `cluster-cli backup` elsewhere."))
+            } @else if risk.writes_would_continue {
+                (ui::notice(Tone::Good, "The cluster would keep its quorum", "The other regions are a majority.", ""))
+            } @else {
+                (ui::notice(Tone::Warning, "Pushes would be unavailable",
+                    "The other reachable regions are not a majority.", "Start any stopped region, or add one."))
+            }
+        }
+        @if let Some(loss) = loss.filter(|loss| !loss.images.is_empty()) { (images(loss)) }
+    };
+    ui::card_with(&format!("If {} were destroyed now", region.name), &description, html! {}, body)
+}
+
+fn blob_outcome(region: &Region, loss: &Loss) -> Markup {
+    html! {
+        @if loss.blobs > 0 {
+            (ui::notice(Tone::Warning, &format!("{} would be lost", ui::format_size(loss.bytes)),
+                &format!("There is no other replica of {}.", figures::blobs(loss.blobs)),
+                "Let other regions catch up, or add a region to the placement of these repositories."))
+        }
+        @if loss.unconfirmed_blobs > 0 {
+            (ui::notice(Tone::Warning, &format!("{} could be lost", ui::format_size(loss.unconfirmed_bytes)),
+                &format!("All other replicas of {} are unreachable.", figures::blobs(loss.unconfirmed_blobs)),
+                "Restore the unreachable regions."))
+        } @else if loss.blobs == 0 {
+            @let cause = if region.witness { "A witness passes all blobs on." } else { "No blob is stored only here." };
+            (ui::notice(Tone::Good, "No image would be lost", cause, ""))
+        }
+    }
+}
+
+fn images(loss: &Loss) -> Markup {
+    let rows = html! {
+        @for image in &loss.images {
+            tr {
+                td { a.strong href=(ui::image_url(&image.repository, &image.digest)) { (ui::text(&image.repository)) } }
+                td {
+                    @for tag in &image.tags { (ui::chip(tag)) }
+                    @if image.tags.is_empty() { span.muted { "untagged" } }
+                }
+                td { (ui::digest(&image.digest)) }
+            }
+        }
+    };
+    html! {
+        (ui::table("Images that would be lost", &["Image that would be lost", "Tags", "Digest"], rows))
+        @if loss.images_truncated { p.muted { "More images may be affected. The size above includes them." } }
+    }
+}
+
+fn details(region: &Region) -> Markup {
+    let location = html! {
+        @if let Some(location) = region.location {
+            (format!("{:.2}, {:.2}", location.latitude, location.longitude))
+            @if location.guessed { span.muted { " (guessed from the name)" } }
+        } @else { span.muted { "Not set" } }
+    };
+    let mut facts = vec![("Registry", ui::code(&region.registry_url)), ("Location", location)];
+    for member in region.nodes.iter().flatten() {
+        let role = if member.votes { "voter" } else { "learner" };
+        facts.push(("Node", html! { (member.node) ", " (role) ", at " (ui::code(&member.peer_address)) }));
+        facts.extend(member.status.iter().flat_map(node_facts));
+    }
+    let age = region.checked_ago_ms.map(|ms| format!("Checked {}.", labels::age(ms))).unwrap_or_default();
+    ui::card_with("Details", &age, html! {}, ui::facts(facts))
+}
+
+fn node_facts(node: &Node) -> Vec<(&'static str, Markup)> {
+    let scrub = match (node.scrub.permille, node.scrub.finished_ago_ms) {
+        (Some(permille), _) => format!("{} % done", permille / 10),
+        (None, Some(ago_ms)) => format!("Finished {}", labels::age(ago_ms)),
+        (None, None) => "Not run yet".to_owned(),
+    };
+    let mut facts = vec![
+        ("Version", html! { (ui::text(&node.version)) ", format level " (node.format_level) }),
+        ("Uptime", ui::duration(node.uptime_ms)),
+        ("Revision", ui::count(node.applied)),
+        ("Scrub", ui::text(&scrub)),
+    ];
+    let (free, total) = (node.disk_free_bytes, node.disk_total_bytes);
+    let tone = if free <= node.disk_reserve_bytes { Tone::Bad } else { Tone::Busy };
+    let disk = html! {
+        (ui::format_size(free)) " free of " (ui::format_size(total))
+        (ui::meter(tone, "Disk space used", total.saturating_sub(free), total))
+    };
+    facts.extend((total > 0).then_some(("Disk", disk)));
+    facts
+}
+
+fn links(status: &Status, region: &Region, figures: &RegionFigures) -> Markup {
+    let rows = html! {
+        @for (link, other) in figures.links.iter().filter_map(|link| Some((link, status.region(&link.region)?))) {
+            tr {
+                td {
+                    a.strong href=(labels::url(other)) { (other.name) }
+                    @if other.reachable == Some(false) { span.sub { "unreachable" } }
+                }
+                td { (link.round_trip_us.map_or("No contact".to_owned(), figures::round_trip)) }
+                td { (figures::rate(Some(link.bytes_per_second))) }
+                td { (ui::size(link.bytes)) }
+            }
+        }
+    };
+    let body = html! {
+        @if status.regions.len() == 1 { p.muted { "Links appear when you add a region." } }
+        @else if figures.links.is_empty() { p.muted { "There are no measurements until its node responds." } }
+        @else { (ui::table("Links", &["From", ">Round trip", ">Throughput", ">Fetched"], rows)) }
+    };
+    ui::card_with("Links", &format!("As last measured by {}.", region.name), html! {}, body)
+}

@@ -1,0 +1,46 @@
+//! Problems and warnings, each with its cause and the next step.
+
+use api::resources::status::{Problem, Status};
+use health::verdict::is_join_progress;
+use maud::{Markup, html};
+
+use super::labels;
+use crate::ui::{self, Tone};
+
+/// The problems of one region, or of the whole cluster.
+pub(super) fn problems(status: &Status, region: Option<&str>) -> Markup {
+    let is_lost_quorum = |problem: &Problem| problem.code == "no_quorum";
+    let has_lost_quorum = status.problems.first().is_some_and(|first| is_lost_quorum(first) && first.region.is_none());
+    // Progress bars show a join, and every region repeats a lost quorum.
+    let is_redundant = |problem: &Problem| {
+        matches!(problem.code.as_str(), "region_joining" | "region_backfilling")
+            || region.is_none() && has_lost_quorum && is_lost_quorum(problem) && problem.region.is_some()
+    };
+    list(status, region, Tone::Bad, status.problems.iter().filter(|problem| !is_redundant(problem)))
+}
+
+pub(super) fn warnings(status: &Status, region: Option<&str>) -> Markup {
+    list(status, region, Tone::Warning, status.warnings.iter())
+}
+
+fn list<'a>(status: &Status, region: Option<&str>, tone: Tone, all: impl Iterator<Item = &'a Problem>) -> Markup {
+    let listed: Vec<_> = all.filter(|problem| region.is_none() || problem.region.as_deref() == region).collect();
+    html! {
+        @if !listed.is_empty() {
+            div.findings data-key=(tone.class()) {
+                @for problem in listed {
+                    @let tone = if is_join_progress(&problem.code) { Tone::Busy } else { tone };
+                    (ui::notice(tone, &title(status, problem), &ui::sentence(&problem.message), problem.next_step))
+                }
+            }
+        }
+    }
+}
+
+fn title(status: &Status, problem: &Problem) -> String {
+    let Some(name) = &problem.region else { return problem.title.to_owned() };
+    match status.region(name).and_then(labels::since).filter(|_| problem.code == "node_unreachable") {
+        Some(since) => format!("{name} has been unreachable {since}"),
+        None => format!("{name}: {}", problem.title),
+    }
+}

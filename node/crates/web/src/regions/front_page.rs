@@ -1,0 +1,111 @@
+//! The console's front page: whether all is well, the map, and how far each region is behind.
+
+use api::NoInput;
+use api::resources::regions::{self, AtRisk, GetRegion};
+use api::resources::status::{self, Region, Status};
+use health::verdict::{Verdict, is_join_progress};
+use maud::{Markup, html};
+
+use super::{add, figures, findings, labels, map};
+use crate::page::{Nav, Page};
+use crate::request::PageRequest;
+use crate::ui::{self, Tone};
+
+pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
+    let status = status::get(&request.api, NoInput {}).await?;
+    let mut risks = Vec::new();
+    for region in status.regions.iter().filter(|region| region.figures.is_some()) {
+        risks.push(regions::at_risk(&request.api, GetRegion { region: region.name.clone() }).await?);
+    }
+    let local = request.api.as_of().region;
+    let progress: Vec<Markup> = status.regions.iter().filter_map(figures::progress).collect();
+    let body = html! {
+        (findings::problems(&status, None))
+        (map::render(&status, &local))
+        @if !progress.is_empty() { (ui::panel(html! { @for bar in progress { (bar) } })) }
+        (table(&status, &risks, &local))
+        (findings::warnings(&status, None))
+    };
+    let tone = tone(&status);
+    let heading = html! { span.verdict.(tone.class()) { (tone.icon()) span { (status.summary) } } };
+    let page = Page::new(Nav::Regions, "Regions", body).heading(heading).subtitle(subtitle(&status));
+    Ok(page.actions(add::button(&request)).without_outage_notice())
+}
+
+fn tone(status: &Status) -> Tone {
+    let is_join = !status.problems.is_empty() && status.problems.iter().all(|problem| is_join_progress(&problem.code));
+    match status.verdict {
+        Verdict::Ok => Tone::Good,
+        Verdict::Degraded if is_join => Tone::Busy,
+        Verdict::Degraded => Tone::Warning,
+        Verdict::ReadOnly => Tone::Bad,
+        Verdict::Unknown => Tone::Neutral,
+    }
+}
+
+fn subtitle(status: &Status) -> Markup {
+    let all = || status.regions.iter().filter_map(|region| region.figures.as_ref());
+    html! {
+        @if status.problems.iter().any(|problem| problem.code == "no_quorum" && problem.region.is_none()) {
+            "This region has only the data that it received before it lost quorum. "
+        } @else if status.figures.is_none() {
+            @if status.verdict == Verdict::Ok { "You can push and pull in any region." }
+            @else { "Use a region that is ready. An operator can see the details." }
+        } @else if all().any(|figures| figures.backlog_blobs > 0) {
+            (ui::size(all().map(|figures| figures.backlog_bytes).sum())) " left to replicate. "
+        } @else if status.regions.len() == 1 {
+            "Add two more regions to survive the loss of one. "
+        } @else {
+            "Nothing is waiting to be replicated. "
+        }
+        @if !status.warnings.is_empty() { (ui::plural(status.warnings.len() as u64, "warning", "warnings")) " below." }
+    }
+}
+
+/// `risks` has an entry for each region, or none if the viewer may not see figures.
+fn table(status: &Status, risks: &[AtRisk], local: &str) -> Markup {
+    let checked = status.regions.iter().filter_map(|region| region.checked_ago_ms).max().unwrap_or(0);
+    let mut ages = format!("Checked from {local} {}.", labels::age(checked));
+    if let Some(scan) = risks.iter().find_map(|risk| risk.scan.as_ref()) {
+        ages += &format!(" Replicas counted {}.", labels::age(scan.age_ms));
+    }
+    let rows = html! {
+        @for (index, region) in status.regions.iter().enumerate() {
+            tr id={ "region-" (region.name) } {
+                (labels::name_and_state(region))
+                @if let Some((figures, risk)) = region.figures.as_ref().zip(risks.get(index)) {
+                    td { (figures::backlog(figures)) }
+                    td { (figures::lag(figures)) }
+                    td { (figures::rate(figures.fetch_bytes_per_second)) }
+                    td { (figures::eta(figures)) }
+                    td { (loss(region, risk)) }
+                }
+            }
+        }
+    };
+    let headings = ["Region", "State", ">Backlog", ">Lag", ">Rate", ">ETA", ">Lost if destroyed"];
+    let (title, headings) = if risks.is_empty() { ("Regions", &headings[..2]) } else { ("Replication", &headings[..]) };
+    ui::card_with(title, &ages, html! {}, ui::table("Regions", headings, rows))
+}
+
+fn loss(region: &Region, risk: &AtRisk) -> Markup {
+    let url = labels::url(region);
+    html! {
+        @match risk.scan.as_ref().map(|scan| &scan.loss) {
+            None => span.muted { "Counting…" },
+            Some(loss) if loss.blobs > 0 => {
+                a href=(url) { (ui::size(loss.bytes)) }
+                span.sub {
+                    @if loss.images_truncated { "at least " }
+                    (ui::plural(loss.images.len() as u64, "image", "images"))
+                    @if loss.unconfirmed_blobs > 0 { ", and " (ui::size(loss.unconfirmed_bytes)) " unconfirmed" }
+                }
+            },
+            Some(loss) if loss.unconfirmed_blobs > 0 => {
+                a href=(url) { "Up to " (ui::size(loss.unconfirmed_bytes)) }
+                span.sub { "other replicas unreachable" }
+            },
+            Some(_) => span.muted { "Nothing" },
+        }
+    }
+}
