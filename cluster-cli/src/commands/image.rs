@@ -1,13 +1,19 @@
-//! `image status`: shows how much of an image has been replicated to each region.
+//! `image list` and `image show` describe images. `image status` shows how much of one each region stores.
+
+mod render;
 
 use clap::{Args, Subcommand};
 use domain::{Reference, RepositoryName};
-use proto::admin::{ImageInRegion as WireInRegion, ImageStatusRequest, ImageStatusResponse};
+use proto::admin::{
+    ImageInRegion as WireInRegion, ImageStatusRequest, ImageStatusResponse, ListImagesRequest, ShowImageRequest,
+};
 use serde::Serialize;
 
+use super::delete;
+use super::listing::{ListOptions, QUERY};
 use crate::client::{Client, Endpoints, READ};
 use crate::failure::Failure;
-use crate::options::Output;
+use crate::options::{CommonArgs, Output};
 use crate::output::table::{self, Cell, Style};
 use crate::output::units;
 use crate::value_parsers::repository;
@@ -29,8 +35,39 @@ impl std::fmt::Display for Image {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImageCommand {
+    /// List all manifests of a repository, with or without tags, newest first
+    List(ImageList),
+    /// Show an image's tags, platforms, layers, signatures, pulls and regions
+    Show(ImageShow),
     /// Show how much of an image each region stores
     Status(ImageStatus),
+    /// Delete an image with its tags, platforms and referrers
+    Delete(delete::ImageArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli image list team/api --limit 20")]
+pub(crate) struct ImageList {
+    /// Repository name
+    #[arg(value_name = "REPOSITORY", value_parser = repository)]
+    repository: RepositoryName,
+    #[command(flatten)]
+    list: ListOptions,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli image show team/api:v1.4
+  cluster-cli image show team/api:v1.4 --json")]
+pub(crate) struct ImageShow {
+    /// Image reference, by tag or digest
+    #[arg(value_name = "REPOSITORY:TAG", value_parser = image)]
+    image: Image,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -57,7 +94,24 @@ pub(crate) fn image(text: &str) -> Result<Image, String> {
 }
 
 pub(crate) async fn run(command: ImageCommand) -> Result<(), Failure> {
-    let ImageCommand::Status(ImageStatus { image, endpoints, output }) = command;
+    match command {
+        ImageCommand::Delete(options) => delete::image(options).await,
+        ImageCommand::List(ImageList { repository, list }) => {
+            let request = |after, limit| ListImagesRequest { repository: repository.to_string(), after, limit };
+            list.print(request, Client::list_images, render::list).await
+        }
+        ImageCommand::Show(options) => show(options).await,
+        ImageCommand::Status(options) => status(options).await,
+    }
+}
+
+async fn show(ImageShow { image, common }: ImageShow) -> Result<(), Failure> {
+    let request = ShowImageRequest { repository: image.repository.to_string(), reference: image.reference.clone() };
+    let response = common.endpoints.call(QUERY, &request, Client::show_image).await?;
+    common.output.print(&response, |colour| render::show(&image.to_string(), &response, colour))
+}
+
+async fn status(ImageStatus { image, endpoints, output }: ImageStatus) -> Result<(), Failure> {
     let replication = image_replication(&endpoints, &image).await?;
     output.print(&replication, |colour| render_status(&image.to_string(), &replication, colour))
 }

@@ -1,10 +1,13 @@
 //! `tags history` lists the digests that a tag has pointed to. `tags rollback` restores one of them.
 
+mod list;
+
 use clap::{Args, Subcommand};
 use domain::{RepositoryName, Tag};
 use proto::admin::{RollbackTagRequest, RollbackTagResponse, TagHistoryRequest, TagMove as WireMove};
 use serde::Serialize;
 
+use super::delete;
 use crate::client::wire::non_empty;
 use crate::client::{Client, Endpoints, READ, WRITE};
 use crate::failure::Failure;
@@ -15,10 +18,14 @@ use crate::value_parsers::{repository, tag};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TagsCommand {
+    /// List the tags of a repository
+    List(list::TagsList),
     /// Show the manifests that a tag has pointed to, newest first
     History(TagsHistory),
     /// Point a tag back to an earlier manifest
     Rollback(TagsRollback),
+    /// Delete tags
+    Delete(delete::TagsArgs),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -59,6 +66,9 @@ pub(crate) struct TagsRollback {
     /// Restore the tag as of this revision. Default: restore its previous manifest
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
+    /// Show what would change, without changing anything
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     endpoints: Endpoints,
     #[command(flatten)]
@@ -67,6 +77,8 @@ pub(crate) struct TagsRollback {
 
 pub(crate) async fn run(command: TagsCommand) -> Result<(), Failure> {
     match command {
+        TagsCommand::Delete(options) => delete::tags(options).await,
+        TagsCommand::List(options) => list::list(options).await,
         TagsCommand::History(options) => history(options).await,
         TagsCommand::Rollback(options) => rollback(options).await,
     }
@@ -83,11 +95,26 @@ async fn history(TagsHistory { repository, tag, limit, endpoints, output }: Tags
     output.print_each(&moves, |colour| history_table(&moves, colour))
 }
 
-async fn rollback(TagsRollback { repository, tag, to, endpoints, output }: TagsRollback) -> Result<(), Failure> {
+async fn rollback(
+    TagsRollback { repository, tag, to, dry_run, endpoints, output }: TagsRollback,
+) -> Result<(), Failure> {
     let request = RollbackTagRequest { repository: repository.to_string(), tag: tag.to_string(), to };
-    let RollbackTagResponse { revision, from, to } = endpoints.call(WRITE, &request, Client::rollback_tag).await?;
+    let RollbackTagResponse { revision, from, to } = if dry_run {
+        endpoints.call(READ, &request, Client::preview_rollback).await?
+    } else {
+        endpoints.call(WRITE, &request, Client::rollback_tag).await?
+    };
     let result = RollbackResult { revision, from: non_empty(from), to };
-    output.print(&result, |_| format!("{repository}:{tag}: {}\n", describe_rollback(&result)))
+    let describe = if dry_run { describe_dry_run } else { describe_rollback };
+    output.print(&result, |_| format!("{repository}:{tag}: {}\n", describe(&result)))
+}
+
+fn describe_dry_run(RollbackResult { from, to, .. }: &RollbackResult) -> String {
+    match from {
+        Some(from) if from == to => format!("already points to {to}"),
+        Some(from) => format!("would be rolled back from {from} to {to}"),
+        None => format!("the deleted tag would be restored to {to}"),
+    }
 }
 
 fn describe_rollback(RollbackResult { revision, from, to }: &RollbackResult) -> String {

@@ -38,7 +38,7 @@ fn read_status(view: &View, repository: &RepositoryName, reference: &Reference) 
     };
     let Some(digest) = digest else {
         let message = format!("there is no image `{}` in repository `{repository}`", reference);
-        let hint = "see the tags with `curl REGISTRY/v2/REPOSITORY/tags/list`";
+        let hint = "see the tags with `cluster-cli tags list REPOSITORY`";
         return Err(Error::new(ErrorKind::NotFound, message, hint));
     };
     let Some(tree) = collect_tree(view, repository, digest)? else {

@@ -2,22 +2,45 @@
 
 use std::collections::BTreeMap;
 
-use consensus::Origin;
+use consensus::{Origin, ReadConsistency};
 use domain::limits::TAG_HISTORY_MAX;
-use domain::{RegionId, Revision};
-use registry::history::{HistoryEntry, Rollback};
+use domain::{RegionId, RepositoryName, Revision, Tag};
+use registry::history::{self, HistoryEntry, Rollback};
+use state::View;
 
 use crate::error::Error;
 use crate::parse::{parse_repository, parse_tag};
 use crate::phase::Services;
 use crate::types::{RollbackTagRequest, RollbackTagResponse, TagChange, TagHistoryRequest, TagHistoryResponse};
 
+fn history_limit(requested: u32) -> usize {
+    if requested == 0 { TAG_HISTORY_MAX } else { TAG_HISTORY_MAX.min(requested as usize) }
+}
+
 pub async fn history(services: &Services, request: TagHistoryRequest) -> Result<TagHistoryResponse, Error> {
     let TagHistoryRequest { repository, tag, limit } = request;
     let (repository, tag) = (parse_repository(&repository)?, parse_tag(&tag)?);
-    let limit = if limit == 0 { TAG_HISTORY_MAX } else { limit as usize };
-    let (moves, as_of) = services.registry.tag_history(&repository, &tag, limit).await?;
-    let regions = services.metadata.local_view().and_then(|view| view.regions())?;
+    let (moves, as_of) = services.registry.tag_history(&repository, &tag, history_limit(limit)).await?;
+    Ok(TagHistoryResponse { revision: as_of.revision.0, moves: describe(&services.metadata.local_view()?, moves)? })
+}
+
+/// The history as `view` has it. It is empty for an unknown tag.
+pub fn history_in(
+    view: &View,
+    repository: &RepositoryName,
+    tag: &Tag,
+    limit: u32,
+) -> Result<TagHistoryResponse, Error> {
+    let mut moves = Vec::new();
+    for change in view.tag_history(repository, tag, history_limit(limit))? {
+        let stored = change.digest.map(|digest| view.manifest(repository, &digest)).transpose()?.flatten();
+        moves.push(HistoryEntry { change, is_stored: stored.is_some() });
+    }
+    Ok(TagHistoryResponse { revision: view.revision().0, moves: describe(view, moves)? })
+}
+
+fn describe(view: &View, moves: Vec<HistoryEntry>) -> Result<Vec<TagChange>, Error> {
+    let regions = view.regions()?;
     let names: BTreeMap<RegionId, String> = regions.into_iter().map(|row| (row.id, row.name.to_string())).collect();
     let to_api = |HistoryEntry { change, is_stored }: HistoryEntry| TagChange {
         revision: change.revision.0,
@@ -27,7 +50,7 @@ pub async fn history(services: &Services, request: TagHistoryRequest) -> Result<
         actor: change.actor,
         region: names.get(&change.region).cloned().unwrap_or_else(|| change.region.to_string()),
     };
-    Ok(TagHistoryResponse { revision: as_of.revision.0, moves: moves.into_iter().map(to_api).collect() })
+    Ok(moves.into_iter().map(to_api).collect())
 }
 
 pub async fn rollback(
@@ -36,9 +59,29 @@ pub async fn rollback(
     request: RollbackTagRequest,
 ) -> Result<RollbackTagResponse, Error> {
     let RollbackTagRequest { repository, tag, to } = request;
-    let (repository, tag) = (parse_repository(&repository)?, parse_tag(&tag)?);
+    Ok(restore(services, origin, &parse_repository(&repository)?, &parse_tag(&tag)?, to).await?)
+}
+
+/// A method of its own, because a node of an older release would ignore a dry run flag and move the tag.
+pub async fn preview_rollback(
+    services: &Services,
+    origin: Origin,
+    request: RollbackTagRequest,
+) -> Result<RollbackTagResponse, Error> {
+    services.metadata.view(ReadConsistency::Pull, None).await?;
+    rollback(services, Origin { is_dry_run: true, ..origin }, request).await
+}
+
+/// Like [`rollback`], for a caller that must keep some refusals, such as a quota's usage, from its client.
+pub async fn restore(
+    services: &Services,
+    origin: Origin,
+    repository: &RepositoryName,
+    tag: &Tag,
+    to: Option<u64>,
+) -> Result<RollbackTagResponse, history::Error> {
     let Rollback { from, to, revision } =
-        services.registry.tag_rollback(&repository, &tag, to.map(Revision), origin).await?;
+        services.registry.tag_rollback(repository, tag, to.map(Revision), origin).await?;
     Ok(RollbackTagResponse {
         revision: revision.0,
         from: from.map(|digest| digest.to_string()).unwrap_or_default(),

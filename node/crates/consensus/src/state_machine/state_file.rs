@@ -11,11 +11,11 @@ use domain::injected::{Bug, is_active};
 use domain::{NodeId, RegionId, Revision, StoreId};
 use kv::database::{CommitMode, Database, Snapshot};
 use openraft::EntryPayload;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use runtime::{Tasks, ThreadPool, clock};
 use state::codec::Row;
 use state::view::{self, Freshness, View};
-use state::{Batch, ChangeSummary, Divergence, TABLE};
+use state::{Batch, ChangeSummary, Divergence, Journal, TABLE};
 use tokio::sync::{Notify, watch};
 
 use super::markers::{DIVERGED, DivergenceMarker, REMOVED};
@@ -42,6 +42,7 @@ pub(crate) struct StateFile {
     pub(crate) applied: watch::Sender<u64>,
     /// The index of the last change of each other topic. See [`StateFile::sender`].
     watches: [watch::Sender<u64>; 4],
+    pub(crate) journal: Arc<Mutex<Journal>>,
     pub(super) local_ids: (NodeId, RegionId, StoreId),
     /// Bytes changed since the last durable commit.
     pub(super) dirty: watch::Sender<u64>,
@@ -99,6 +100,7 @@ impl StateFile {
             database: RwLock::new(report_corruption(database, &check_requested)),
             applied: watch::Sender::new(applied),
             watches: std::array::from_fn(|_| watch::Sender::new(applied)),
+            journal: Arc::default(),
             local_ids,
             dirty: watch::Sender::new(0),
             failed: AtomicBool::new(false),
@@ -263,7 +265,8 @@ impl StateFile {
     pub(crate) fn apply(&self, entries: &[Entry]) -> io::Result<Vec<ApplyResponse>> {
         let Some(last) = entries.last() else { return Ok(Vec::new()) };
         let io_guard = self.apply_progress.begin();
-        let (responses, bytes, touched) = apply_to(&self.tracked_database(), entries, &last.log_id)?;
+        let record = |batch: &Batch| self.journal.lock().record(Revision(last.log_id.index), batch);
+        let (responses, bytes, touched) = apply_to(&self.tracked_database(), entries, &last.log_id, record)?;
         drop(io_guard);
         if touched.meta {
             self.refresh_format_level()?;
@@ -424,6 +427,7 @@ pub(super) fn apply_to(
     database: &Database,
     entries: &[Entry],
     last: &LogId,
+    before_commit: impl FnOnce(&Batch),
 ) -> io::Result<(Vec<ApplyResponse>, u64, ChangeSummary)> {
     let mut batch = Batch::begin(database).map_err(storage_error)?;
     let mut responses = Vec::with_capacity(entries.len());
@@ -437,6 +441,7 @@ pub(super) fn apply_to(
         responses.reverse();
     }
     batch.set_last_applied(&wire::encode_log_id(last)).map_err(storage_error)?;
+    before_commit(&batch);
     let bytes = batch.bytes_changed();
     Ok((responses, bytes, batch.commit(CommitMode::Visible).map_err(storage_error)?))
 }

@@ -31,6 +31,9 @@ impl Manifests {
         matches_any: bool,
         wait_policy: &WaitPolicy,
     ) -> Result<Revision, PutError> {
+        if origin.is_dry_run {
+            return self.dry_run_put(origin, command, &repository).await;
+        }
         let deadline = clock::now() + self.durability_wait_max;
         let respond_by = clock::now() + self.metadata.wait_max();
         let mut backoff = Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX);
@@ -78,6 +81,23 @@ impl Manifests {
                 other => return Err(put_error(other, &repository, &self.metadata.unavailable(""))),
             }
         }
+    }
+
+    /// Never waits. A put that would only have to wait for replication passes.
+    async fn dry_run_put(
+        &self,
+        origin: Origin,
+        command: PutManifest,
+        repository: &RepositoryName,
+    ) -> Result<Revision, PutError> {
+        if let Err(error) = self.metadata.writes.propose(origin, Command::PutManifest(Box::new(command))).await {
+            let unavailable = self.metadata.unavailable("");
+            let refusal = fault::extract_refusal(error, &unavailable)?;
+            if !matches!(refusal, Refusal::NotYetDurable { .. }) {
+                return Err(put_error(refusal, repository, &unavailable));
+            }
+        }
+        Ok(self.metadata.revisions().applied)
     }
 
     /// Predicts from local state whether the put would be refused as not yet durable. The state machine still has the

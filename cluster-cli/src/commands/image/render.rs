@@ -1,0 +1,86 @@
+//! The text output of `image list` and `image show`.
+
+use proto::admin::{ImageLayer, ImageManifest, ImageRegion, ListImagesResponse, PushInfo, ShowImageResponse};
+
+use crate::commands::listing::{self, bytes, describe_size, names, number, time};
+use crate::output::table::{self, Cell, Style};
+use crate::output::units::{self, DASH};
+
+pub(super) fn list(response: &ListImagesResponse, colour: bool) -> String {
+    let rows = response.items.iter().map(|image| {
+        let pushed = time(image.pushed.as_ref().map_or(0, |pushed| pushed.at_ms));
+        let tags = names(&image.tags, image.has_more_tags);
+        [vec![image.digest.clone().into(), pushed.into()], listing::image_cells(image), vec![tags.into()]].concat()
+    });
+    let heading = ["DIGEST", "PUSHED", "CONTENT", "SIZE", "PULLS", "REPLICATION", "TAGS"];
+    listing::table_or("No images found.", &heading, rows, colour)
+}
+
+pub(super) fn show(name: &str, response: &ShowImageResponse, colour: bool) -> String {
+    let mut page = format!("{name} · revision {}\n\n{}", units::thousands(response.revision), facts(response));
+    let mut add_table = |heading: &[&str], rows: Vec<Vec<Cell>>| {
+        if !rows.is_empty() {
+            page += &format!("\n{}", table::render(heading, rows, colour));
+        }
+    };
+    add_table(&["REGION", "STATUS", "PULLS", "CHECKS", "LAST USE"], response.regions.iter().map(region_row).collect());
+    add_table(&["CONTENT", "DIGEST", "SIZE", "NOTE"], response.manifests.iter().flat_map(manifest_rows).collect());
+    let attachments = response.attachments.iter().map(|item| {
+        let manifest = response.manifests.iter().find(|manifest| manifest.digest == item.subject);
+        let subject = manifest.map(|manifest| manifest.platform.as_str()).filter(|platform| !platform.is_empty());
+        [&item.kind, &item.digest, subject.unwrap_or("image"), &item.artifact_type].map(Cell::from).into()
+    });
+    add_table(&["ATTACHED", "DIGEST", "TO", "TYPE"], attachments.collect());
+    let annotations = response.annotations.iter().map(|item| vec![Cell::from(&item.name), Cell::from(&item.value)]);
+    add_table(&["ANNOTATION", "VALUE"], annotations.collect());
+    page + if response.truncated {
+        "\nLong lists and values were shortened. The manifest has all of them.\n"
+    } else {
+        ""
+    }
+}
+
+fn facts(response: &ShowImageResponse) -> String {
+    let image = response.image.clone().unwrap_or_default();
+    let push = |push: &PushInfo| format!("{} by {} in {}", time(push.at_ms), push.actor, push.region);
+    let problem = |count, noun, text| if count == 0 { String::new() } else { units::count(count, noun) + text };
+    let tagged = response.tagged.as_ref().filter(|_| response.tagged != image.pushed);
+    listing::facts(&[
+        ("Digest", image.digest),
+        ("Type", format!("{} ({})", image.kind, image.media_type)),
+        ("Tags", names(&image.tags, image.has_more_tags)),
+        ("Pushed", image.pushed.as_ref().map(push).unwrap_or_default()),
+        ("Tagged", tagged.map(push).unwrap_or_default()),
+        ("Size", describe_size(response.size)),
+        ("Part of", response.parents.join(", ")),
+        ("Attached to", response.subject.clone().unwrap_or_default()),
+        ("Missing", problem(response.missing, "reference", " to content that the repository does not have")),
+        ("Lost", problem(response.lost_blobs, "blob", " without a replica in any region; push the image again")),
+    ])
+}
+
+fn region_row(ImageRegion { region, state, summary, pulls, .. }: &ImageRegion) -> Vec<Cell> {
+    let status = match state.as_str() {
+        "complete" => Cell::styled(summary, Style::Good),
+        "not_placed" => Cell::styled(summary, Style::Dim),
+        "lost" => Cell::styled(summary, Style::Bad),
+        "paused" => Cell::styled(format!("{summary} (paused)"), Style::Warn),
+        _ => Cell::styled(summary, Style::Warn),
+    };
+    let pulls = pulls.unwrap_or_default();
+    vec![region.into(), status, number(pulls.pulls), number(pulls.checks), time(pulls.last_used_at_ms).into()]
+}
+
+fn manifest_rows(manifest: &ImageManifest) -> Vec<Vec<Cell>> {
+    let blob_row = |label: &str, blob: &ImageLayer| {
+        let notes = [(!blob.title.is_empty(), blob.title.as_str()), (blob.shared, "shared"), (blob.missing, "missing")];
+        let notes = Vec::from_iter(notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)));
+        vec![label.into(), Cell::from(&blob.digest), bytes(blob.bytes), notes.join(", ").into()]
+    };
+    let label = if manifest.platform.is_empty() { "manifest" } else { &manifest.platform };
+    let (size, note) = if manifest.missing { (Cell::number(DASH), "missing") } else { (bytes(manifest.bytes), "") };
+    let mut rows = vec![vec![label.into(), Cell::from(&manifest.digest), size, note.into()]];
+    rows.extend(manifest.config.iter().map(|config| blob_row("  config", config)));
+    rows.extend(manifest.layers.iter().map(|layer| blob_row("  layer", layer)));
+    rows
+}

@@ -1,0 +1,139 @@
+//! Fetches the pages of inventory listings, and formats the cells that several of them have.
+
+use clap::Args;
+use proto::admin::{self, ContentSize, ImageSummary, QuotaUsage};
+use serde::Serialize;
+use tonic::{Response, Status};
+
+use crate::client::{CallOptions, Client, Endpoints, READ};
+use crate::failure::Failure;
+use crate::options::Output;
+use crate::output::table::{self, Cell, Style};
+use crate::output::units::{self, DASH};
+use crate::value_parsers::repository;
+
+/// A node builds its index for the first query.
+pub(super) const QUERY: CallOptions = CallOptions { deadline: std::time::Duration::from_secs(60), ..READ };
+/// A page of the largest items still fits in one gRPC message.
+const PAGE_ITEMS: u32 = 500;
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct ListOptions {
+    /// Maximum number of entries to show. Default: all
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    limit: Option<u32>,
+    #[command(flatten)]
+    endpoints: Endpoints,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(super) trait Paged: Serialize {
+    fn count(&self) -> usize;
+    fn next(&self) -> Option<String>;
+    fn append(&mut self, page: Self);
+}
+
+macro_rules! impl_paged {
+    ($($response:ident),*) => {$(
+        impl Paged for admin::$response {
+            fn count(&self) -> usize {
+                self.items.len()
+            }
+            fn next(&self) -> Option<String> {
+                self.next.clone()
+            }
+            fn append(&mut self, page: Self) {
+                self.items.extend(page.items);
+                self.next = page.next;
+            }
+        }
+    )*};
+}
+
+impl_paged!(ListRepositoriesResponse, ListTagsResponse, ListImagesResponse);
+impl_paged!(SearchResponse, ShowUsageResponse, ListUnusedResponse);
+
+impl ListOptions {
+    /// Prints all pages as one response. `request` gets the cursor and the page size.
+    pub(super) async fn print<Q: Clone, T: Paged>(
+        &self,
+        request: impl Fn(String, u32) -> Q,
+        rpc: impl AsyncFn(&mut Client, Q) -> Result<Response<T>, Status>,
+        render: impl FnOnce(&T, bool) -> String,
+    ) -> Result<(), Failure> {
+        let page_size = |count| self.limit.unwrap_or(u32::MAX).saturating_sub(count as u32).min(PAGE_ITEMS);
+        let mut all = self.endpoints.call(QUERY, &request(String::new(), page_size(0_usize)), &rpc).await?;
+        while let (Some(after), limit @ 1..) = (all.next(), page_size(all.count())) {
+            all.append(self.endpoints.call(QUERY, &request(after, limit), &rpc).await?);
+        }
+        let note = if all.next().is_some() { "The list stops at --limit.\n" } else { "" };
+        self.output.print(&all, |colour| render(&all, colour) + note)
+    }
+}
+
+/// Parses `team`, `team/` or the empty prefix.
+pub(super) fn prefix(text: &str) -> Result<String, String> {
+    match text.strip_suffix('/').unwrap_or(text) {
+        "" => Ok(String::new()),
+        name => repository(name).map(|name| name.to_string()),
+    }
+}
+
+/// Renders a table, or the sentence `empty` if it has no rows.
+pub(super) fn table_or(empty: &str, heading: &[&str], rows: impl Iterator<Item = Vec<Cell>>, colour: bool) -> String {
+    let rows = Vec::from_iter(rows);
+    if rows.is_empty() { format!("{empty}\n") } else { table::render(heading, rows, colour) }
+}
+
+/// Renders labelled values, without the empty ones.
+pub(super) fn facts(facts: &[(&str, String)]) -> String {
+    let line = |(label, value): &(&str, String)| format!("  {label:<13} {}\n", domain::text::escape(value));
+    facts.iter().filter(|(_, value)| !value.is_empty()).map(line).collect()
+}
+
+pub(super) fn time(at_ms: u64) -> String {
+    if at_ms == 0 { DASH.to_owned() } else { units::timestamp(at_ms) }
+}
+
+pub(super) fn number(count: u64) -> Cell {
+    Cell::number(units::thousands(count))
+}
+
+pub(super) fn bytes(count: u64) -> Cell {
+    Cell::number(units::bytes(count))
+}
+
+pub(super) fn names(names: &[String], has_more: bool) -> String {
+    if names.is_empty() { DASH.to_owned() } else { names.join(", ") + if has_more { ", …" } else { "" } }
+}
+
+pub(super) fn describe_size(size: Option<ContentSize>) -> String {
+    let ContentSize { bytes, shared_bytes, exclusive_bytes } = size.unwrap_or_default();
+    let [bytes, shared, exclusive] = [bytes, shared_bytes, exclusive_bytes].map(units::bytes);
+    format!("{bytes}, of which {shared} is shared; deleting it would free {exclusive}")
+}
+
+pub(super) fn describe_quota(QuotaUsage { resource, used, limit, counting, .. }: &QuotaUsage) -> String {
+    let usage = match resource.as_str() {
+        "bytes" => format!("{} of {}", units::bytes(*used), units::bytes(*limit)),
+        _ => format!("{} of {} {resource}", units::thousands(*used), units::thousands(*limit)),
+    };
+    usage + if *counting { " (still counting)" } else { "" }
+}
+
+/// The CONTENT, SIZE, PULLS and REPLICATION columns.
+pub(super) fn image_cells(image: &ImageSummary) -> Vec<Cell> {
+    let content = match image.platforms.len() {
+        0 => image.kind.clone(),
+        1 | 2 => image.platforms.join(", "),
+        count => format!("{count} platforms"),
+    };
+    let replication = match (image.bytes, &image.incomplete_regions[..]) {
+        (None, _) => DASH.into(),
+        (_, []) => Cell::styled("complete", Style::Good),
+        (_, regions) => Cell::styled(format!("incomplete in {}", regions.join(", ")), Style::Warn),
+    };
+    let size = image.bytes.map_or(Cell::number(DASH), bytes);
+    vec![content.into(), size, number(image.pulls.unwrap_or_default().pulls), replication]
+}

@@ -1,0 +1,36 @@
+//! Lists, measures and searches the repositories, tags and images that a caller may see.
+//!
+//! Queries read the local state and never wait for a peer. Each module depends only on modules listed below it:
+//!
+//! ```text
+//! image, images, unused          one image; listings of tags and manifests; images that nothing pulls
+//! repositories, usage, search    repositories; the prefix tree; search
+//! summary, replicas              an image's row in a listing; its state in each region
+//! attachments                    signatures, SBOMs and attestations
+//! tree, document                 what an image references; the displayed fields of a manifest
+//! query                          runs a query on the index and a view of the same revision
+//! page                           cursors and other arguments
+//! ```
+
+mod attachments;
+mod document;
+mod image;
+mod images;
+mod page;
+mod query;
+mod replicas;
+mod repositories;
+mod search;
+mod summary;
+mod tree;
+mod unused;
+mod usage;
+
+pub use image::image;
+pub use images::{images, tags};
+pub use page::QUERY_CHARS_MAX;
+pub use query::{as_operator, maintain};
+pub use repositories::{repositories, repository};
+pub use search::{SEARCH_KINDS, search};
+pub use unused::unused;
+pub use usage::usage;

@@ -1,0 +1,75 @@
+//! Runs inventory queries, and holds the reads that several of them share.
+
+use std::sync::{Arc, LazyLock};
+
+use consensus::ReadConsistency;
+use domain::RepositoryName;
+use proto::admin::{PullTotals, QuotaUsage};
+use state::View;
+use state::rows::{Pulls, QuotaRow};
+use tokio_util::sync::CancellationToken;
+
+use crate::error::{Error, ErrorKind};
+use crate::inventory_index::cache::IndexGuard;
+use crate::parse::parse_repository;
+use crate::phase::Services;
+use crate::visibility::Visibility;
+
+pub(super) async fn run<T: Send + 'static>(
+    services: &Services,
+    visibility: &Visibility,
+    query: impl FnOnce(&View, IndexGuard, &Visibility) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let visibility = visibility.clone();
+    services.inventory.read(&services.metadata, move |view, index| query(&view, index, &visibility)).await
+}
+
+/// Runs a query over all repositories, once the local state is as current as a pull requires.
+pub async fn as_operator<'a, Q, T, F: Future<Output = Result<T, Error>>>(
+    services: &'a Services,
+    query: impl FnOnce(&'a Services, &'a Visibility, Q) -> F,
+    request: Q,
+) -> Result<T, Error> {
+    static ALL: LazyLock<Visibility> = LazyLock::new(Visibility::all);
+    services.metadata.view(ReadConsistency::Pull, None).await?;
+    query(services, &ALL, request).await
+}
+
+/// Keeps the index current between queries, and drops it when they stop.
+pub async fn maintain(services: Arc<Services>, shutdown: CancellationToken) {
+    shutdown.run_until_cancelled(services.inventory.maintain(&services.metadata)).await;
+}
+
+/// Parses a repository name. A hidden repository gives the same error as a missing one.
+pub(super) fn require_repository(view: &View, visibility: &Visibility, name: &str) -> Result<RepositoryName, Error> {
+    let name = parse_repository(name)?;
+    if visibility.includes(&name) && view.repository(&name)?.is_some() {
+        return Ok(name);
+    }
+    Err(unknown_repository(&name))
+}
+
+pub(super) fn unknown_repository(name: &RepositoryName) -> Error {
+    let message = format!("there is no repository `{name}`");
+    Error::new(ErrorKind::NotFound, message, "check the name, and that you may pull from it")
+}
+
+pub(super) fn pull_totals(pulls: Pulls) -> PullTotals {
+    PullTotals { pulls: pulls.count, checks: pulls.checks, last_used_at_ms: pulls.last_used_ms() }
+}
+
+/// The limits of a quota. Its usage includes everything under the prefix, so the caller must be able to see all of that.
+pub(super) fn quota_usage(visibility: &Visibility, prefix: &str, row: &QuotaRow) -> Vec<QuotaUsage> {
+    let QuotaRow { allowed, used, cursor } = row;
+    let limits = [
+        ("bytes", allowed.bytes, used.bytes),
+        ("manifests", allowed.manifests, used.manifests),
+        ("tags", allowed.tags, used.tags),
+        ("repositories", allowed.repositories, used.repositories),
+    ];
+    let usage = |(resource, limit, used): (&str, Option<u64>, u64)| {
+        let (prefix, resource) = (prefix.to_owned(), resource.to_owned());
+        Some(QuotaUsage { prefix, resource, used, limit: limit?, counting: cursor.is_some() })
+    };
+    if visibility.covers(prefix) { limits.into_iter().filter_map(usage).collect() } else { Vec::new() }
+}

@@ -1,0 +1,61 @@
+//! Reports how much of an image each region stores.
+
+use std::collections::BTreeSet;
+
+use domain::Digest;
+use domain::units::format_size;
+use proto::admin::ImageRegion;
+use state::rows::RegionState;
+use state::view::Error;
+
+use super::query::pull_totals;
+use super::tree::{Reader, Tree};
+use crate::visibility::Visibility;
+
+/// Returns the regions, and the number of blobs that none of them has.
+pub(super) fn by_region(
+    reader: &mut Reader<'_>,
+    visibility: &Visibility,
+    root: Digest,
+    tree: &Tree,
+) -> Result<(Vec<ImageRegion>, u64), Error> {
+    let Reader { view, repository, .. } = *reader;
+    let mut layers = BTreeSet::new();
+    for manifest in tree.manifests.keys() {
+        layers.extend(reader.document(manifest)?.layers.iter().filter_map(|layer| layer.digest()));
+    }
+    let holders = tree.blobs.keys().map(|digest| view.holders(digest)).collect::<Result<Vec<_>, _>>()?;
+    let lost = holders.iter().filter(|holders| holders.is_empty()).count() as u64;
+    let ((_, placement), pulls) = (view.placement(repository)?, view.image_pulls(repository, &root)?);
+    let mut rows = Vec::new();
+    for region in view.regions()?.iter().filter(|region| !region.witness && region.state != RegionState::Leaving) {
+        let (is_placed, mut is_complete, mut row) = (placement.includes(region.id), true, ImageRegion::default());
+        for ((digest, blob), holders) in tree.blobs.iter().zip(&holders) {
+            let layer = u64::from(layers.contains(digest));
+            row.layers += layer;
+            // A replica outside the placement would reveal that another repository has the same blob.
+            if (is_placed || visibility.is_all()) && holders.iter().any(|holder| holder.region == region.id) {
+                row.held_layers += layer;
+                row.held_bytes += blob.bytes;
+            } else if is_placed {
+                row.remaining_bytes += blob.bytes;
+                is_complete = false;
+            }
+        }
+        let held =
+            format!("{} of {} {}", row.held_layers, row.layers, if row.layers == 1 { "layer" } else { "layers" });
+        let remaining = format_size(row.remaining_bytes);
+        let (state, summary) = if !is_placed {
+            ("not_placed", "not placed here; fetched on demand".to_owned())
+        } else if is_complete {
+            ("complete", "complete".to_owned())
+        } else if lost > 0 {
+            ("lost", format!("{held}, {remaining} missing"))
+        } else {
+            (if view.is_paused(region.id)? { "paused" } else { "replicating" }, format!("{held}, {remaining} to go"))
+        };
+        let pulls = Some(pull_totals(pulls.of(region.id)));
+        rows.push(ImageRegion { region: region.name.to_string(), state: state.to_owned(), summary, pulls, ..row });
+    }
+    Ok((rows, lost))
+}

@@ -1,0 +1,14 @@
+//! The node-local data behind the inventory. It is outside the replicated state, and exists only while it is used.
+//!
+//! ```text
+//! cache              builds, updates and drops the index
+//! sizes, platforms   sizes with shared blobs; platforms from config blobs
+//! index              names, sizes and push times in memory
+//! ```
+
+pub(crate) mod cache;
+pub(crate) mod index;
+pub(crate) mod platforms;
+pub(crate) mod sizes;
+
+pub use cache::Cache;

@@ -1,0 +1,217 @@
+//! A compact copy of the names, sizes and push times in the state, which can be scanned in milliseconds.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound;
+
+use domain::{Digest, RepositoryName, Tag};
+use state::ContentKey;
+use state::rows::Link;
+use state::view::{Content, Error, View};
+
+use crate::visibility::Visibility;
+
+/// The first 128 bits of a digest. Only reports depend on them being unique.
+pub(crate) type ShortDigest = [u8; 16];
+
+pub(crate) fn shorten(digest: &Digest) -> ShortDigest {
+    digest.raw().first_chunk().copied().unwrap_or_default()
+}
+
+pub(crate) struct TagEntry {
+    pub(crate) name: Tag,
+    pub(crate) revision: u64,
+    pub(crate) at_ms: u64,
+}
+
+pub(crate) struct ManifestEntry {
+    pub(crate) digest: ShortDigest,
+    pub(crate) bytes: u64,
+    pub(crate) revision: u64,
+    pub(crate) at_ms: u64,
+}
+
+pub(crate) struct LinkEntry {
+    /// The blob's position in [`Blobs`].
+    pub(crate) slot: u32,
+    pub(crate) is_referenced: bool,
+}
+
+/// Each list is sorted by name or digest.
+#[derive(Default)]
+pub(crate) struct Repository {
+    exists: bool,
+    pub(crate) tags: Vec<TagEntry>,
+    pub(crate) manifests: Vec<ManifestEntry>,
+    pub(crate) links: Vec<LinkEntry>,
+}
+
+impl Repository {
+    pub(crate) fn pushed_at_ms(&self) -> u64 {
+        let manifests = self.manifests.iter().map(|manifest| manifest.at_ms);
+        self.tags.iter().map(|tag| tag.at_ms).chain(manifests).max().unwrap_or(0)
+    }
+
+    fn set(&mut self, content: Content, blobs: &mut Blobs) {
+        match content {
+            Content::Repository { exists } => self.exists = exists,
+            Content::Tag(name, row) => {
+                let position = self.tags.binary_search_by(|tag| tag.name.cmp(&name));
+                let entry = row.map(|row| TagEntry { name, revision: row.revision.0, at_ms: row.at_ms });
+                set_entry(&mut self.tags, position, entry);
+            }
+            Content::Manifest(digest, row) => {
+                let digest = shorten(&digest);
+                let position = self.manifests.binary_search_by_key(&digest, |manifest| manifest.digest);
+                let entry = row.map(|row| ManifestEntry {
+                    digest,
+                    bytes: row.size,
+                    revision: row.revision.0,
+                    at_ms: row.pushed_at_ms,
+                });
+                set_entry(&mut self.manifests, position, entry);
+            }
+            Content::Link(digest, row) => {
+                let digest = shorten(&digest);
+                let position = self.links.binary_search_by_key(&digest, |link| blobs.get(link.slot).digest);
+                let to_entry = |row: Link| LinkEntry { slot: blobs.link(digest), is_referenced: row.references > 0 };
+                let entry = row.filter(|row| row.present).map(to_entry);
+                if let Ok(old) = position {
+                    blobs.unlink(self.links[old].slot);
+                }
+                set_entry(&mut self.links, position, entry);
+            }
+        }
+    }
+}
+
+/// Inserts, replaces or removes the entry at the result of a binary search.
+fn set_entry<T>(entries: &mut Vec<T>, position: Result<usize, usize>, entry: Option<T>) {
+    match (position, entry) {
+        (Ok(at), Some(entry)) => entries[at] = entry,
+        (Ok(at), None) => drop(entries.remove(at)),
+        (Err(at), Some(entry)) => {
+            // Most repositories are small, and the default growth starts with four entries.
+            if entries.len() == entries.capacity() {
+                entries.reserve_exact(entries.len() / 4 + 1);
+            }
+            entries.insert(at, entry);
+        }
+        (Err(_), None) => {}
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct BlobEntry {
+    pub(crate) digest: ShortDigest,
+    pub(crate) bytes: u64,
+    /// The number of repositories that have the blob.
+    pub(crate) links: u32,
+}
+
+/// The linked blobs, numbered densely so that a query can count them in an array.
+#[derive(Default)]
+pub(crate) struct Blobs {
+    entries: Vec<BlobEntry>,
+    slots: HashMap<ShortDigest, u32>,
+    free: Vec<u32>,
+}
+
+impl Blobs {
+    pub(crate) fn get(&self, slot: u32) -> &BlobEntry {
+        &self.entries[slot as usize]
+    }
+
+    pub(crate) fn slot(&self, digest: &Digest) -> Option<u32> {
+        self.slots.get(&shorten(digest)).copied()
+    }
+
+    pub(crate) fn slot_count(&self) -> usize {
+        self.entries.len()
+    }
+
+    fn link(&mut self, digest: ShortDigest) -> u32 {
+        let slot = *self.slots.entry(digest).or_insert_with(|| self.free.pop().unwrap_or(self.entries.len() as u32));
+        if slot as usize == self.entries.len() {
+            self.entries.push(BlobEntry::default());
+        }
+        let entry = &mut self.entries[slot as usize];
+        entry.digest = digest;
+        entry.links += 1;
+        slot
+    }
+
+    fn unlink(&mut self, slot: u32) {
+        let entry = &mut self.entries[slot as usize];
+        entry.links -= 1;
+        if entry.links == 0 {
+            self.slots.remove(&std::mem::take(entry).digest);
+            self.free.push(slot);
+        }
+    }
+
+    pub(crate) fn set_size(&mut self, digest: &Digest, bytes: u64) {
+        if let Some(slot) = self.slot(digest) {
+            self.entries[slot as usize].bytes = bytes;
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Index {
+    repositories: BTreeMap<Box<str>, Box<Repository>>,
+    pub(crate) blobs: Blobs,
+}
+
+impl Index {
+    pub(crate) fn build(view: &View) -> Result<Index, Error> {
+        let mut index = Index::default();
+        view.scan_content(|repository, content| index.set(&repository, content))?;
+        view.scan_blobs(|digest, blob| index.blobs.set_size(&digest, blob.size))?;
+        Ok(index)
+    }
+
+    /// Reads the changed rows again. Their order does not matter.
+    pub(crate) fn update(&mut self, view: &View, changed: &[ContentKey]) -> Result<(), Error> {
+        for key in changed {
+            let (repository, content) = view.content(key)?;
+            let blob = match &content {
+                Content::Link(digest, Some(_)) => view.blob(digest)?.map(|blob| (*digest, blob.size)),
+                _ => None,
+            };
+            self.set(&repository, content);
+            if let Some((digest, bytes)) = blob {
+                self.blobs.set_size(&digest, bytes);
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn set(&mut self, name: &RepositoryName, content: Content) {
+        let entry = self.repositories.entry(name.as_str().into()).or_default();
+        entry.set(content, &mut self.blobs);
+        if !entry.exists && entry.tags.is_empty() && entry.manifests.is_empty() && entry.links.is_empty() {
+            self.repositories.remove(name.as_str());
+        }
+    }
+
+    pub(crate) fn repository(&self, name: &RepositoryName) -> Option<&Repository> {
+        self.repositories.get(name.as_str()).map(Box::as_ref).filter(|entry| entry.exists)
+    }
+
+    /// The visible repositories that equal `prefix` or are under it. They are not always in the order of their names.
+    pub(crate) fn repositories<'a>(
+        &'a self,
+        visibility: &'a Visibility,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = (&'a str, &'a Repository)> {
+        let under = |prefix: &str| {
+            // `0` is the character after `/`.
+            let (first, end) = (format!("{prefix}/"), format!("{prefix}0"));
+            let end = if prefix.is_empty() { Bound::Unbounded } else { Bound::Excluded(end.as_str()) };
+            let below = self.repositories.range::<str, _>((Bound::Included(first.as_str()), end));
+            self.repositories.get_key_value(prefix).into_iter().chain(below)
+        };
+        let entries = visibility.prefixes_within(prefix).into_iter().flat_map(under);
+        entries.filter(|(_, entry)| entry.exists).map(|(name, entry)| (&**name, &**entry))
+    }
+}

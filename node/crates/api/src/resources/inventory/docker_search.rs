@@ -1,0 +1,54 @@
+//! The search endpoint of Docker's first registry API, which `docker search` and `podman search` still use.
+
+use admin::inventory::QUERY_CHARS_MAX;
+use admin::types::SearchRequest;
+use domain::calendar::format_utc;
+use domain::limits::PAGE_ROWS_MAX;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::context::Context;
+use crate::error::Error;
+
+const RESULTS_DEFAULT: u32 = 25;
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct Query {
+    /// Part of a repository name.
+    #[serde(default)]
+    #[schemars(length(max = QUERY_CHARS_MAX))]
+    q: String,
+    /// The number of results. The default is 25, and no more than 1000 are returned.
+    #[serde(default)]
+    n: u32,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct DockerSearchResults {
+    query: String,
+    num_results: usize,
+    results: Vec<DockerSearchResult>,
+}
+
+#[derive(Default, Serialize, JsonSchema)]
+struct DockerSearchResult {
+    name: String,
+    description: String,
+    star_count: u32,
+    is_official: bool,
+    is_automated: bool,
+}
+
+pub(super) async fn search(context: &Context, Query { q, n }: Query) -> Result<DockerSearchResults, Error> {
+    let limit = if n == 0 { RESULTS_DEFAULT } else { n.min(PAGE_ROWS_MAX as u32) };
+    let request = SearchRequest { q: q.clone(), kind: "repository".to_owned(), limit, ..SearchRequest::default() };
+    let results = Vec::from_iter(super::search(context, request).await?.items.into_iter().map(|item| {
+        let description = match (item.repository_tags, format_utc(item.pushed_at_ms)) {
+            (0, _) => "no tags".to_owned(),
+            (1, pushed) => format!("1 tag, pushed {pushed:.10}"),
+            (tags, pushed) => format!("{tags} tags, last pushed {pushed:.10}"),
+        };
+        DockerSearchResult { name: item.repository, description, ..DockerSearchResult::default() }
+    }));
+    Ok(DockerSearchResults { query: q, num_results: results.len(), results })
+}

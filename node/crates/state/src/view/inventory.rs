@@ -1,0 +1,123 @@
+//! Reads the rows that the inventory indexes, and the relations between manifests.
+
+use domain::{Algorithm, Digest, RepositoryName, Revision, Tag};
+
+use super::{Error, View};
+use crate::apply::glob;
+use crate::apply::retention::companion_subject;
+use crate::rows::{Blob, Link, Manifest, Policy, TagRow};
+use crate::table::TABLE;
+use crate::table::journal::{CONTENT_SPACES, ContentKey};
+use crate::table::read::{ReadState, decode, parse_key};
+use crate::table::retention::RenewalRow;
+use crate::table::space::{self, KeyBuilder, Space};
+
+/// A row of a repository. `None` means that the row does not exist.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Content {
+    Repository { exists: bool },
+    Manifest(Digest, Option<Manifest>),
+    Link(Digest, Option<Link>),
+    Tag(Tag, Option<TagRow>),
+}
+
+fn decode_content(key: &[u8], value: Option<&[u8]>) -> Result<(RepositoryName, Content), Error> {
+    let repository: RepositoryName = parse_key(key, 1)?;
+    let skip = repository.as_str().len() + 2;
+    let content = if key[0] == Space::Manifests as u8 {
+        Content::Manifest(parse_key(key, skip)?, value.map(|value| decode(key, value)).transpose()?)
+    } else if key[0] == Space::Links as u8 {
+        Content::Link(parse_key(key, skip)?, value.map(|value| decode(key, value)).transpose()?)
+    } else if key[0] == Space::Tags as u8 {
+        Content::Tag(parse_key(key, skip)?, value.map(|value| decode(key, value)).transpose()?)
+    } else {
+        Content::Repository { exists: value.is_some() }
+    };
+    Ok((repository, content))
+}
+
+/// The manifest that a tag such as `sha256-….sig` is attached to.
+pub fn tag_subject(tag: &Tag) -> Option<Digest> {
+    companion_subject(tag)
+}
+
+pub fn is_immutable(policy: &Policy, tag: &Tag) -> bool {
+    glob::selects(&policy.immutable_tags, tag.as_str())
+}
+
+impl View {
+    pub fn content(&self, ContentKey(key): &ContentKey) -> Result<(RepositoryName, Content), Error> {
+        decode_content(key, self.rows.value(key)?.as_deref())
+    }
+    /// Visits all repositories, and then all of their content. This is slow, so use `spawn_blocking`.
+    pub fn scan_content(&self, mut visit: impl FnMut(RepositoryName, Content)) -> Result<(), Error> {
+        for space in CONTENT_SPACES {
+            for entry in self.rows.scan_prefix(TABLE, &space::root(space))? {
+                let (key, value) = entry?;
+                let (repository, content) = decode_content(&key, Some(&value))?;
+                visit(repository, content);
+            }
+        }
+        Ok(())
+    }
+    /// Visits all blobs. This is slow, so use `spawn_blocking`.
+    pub fn scan_blobs(&self, mut visit: impl FnMut(Digest, Blob)) -> Result<(), Error> {
+        for entry in self.rows.scan_prefix(TABLE, &space::root(Space::Blobs))? {
+            let (key, value) = entry?;
+            visit(parse_key(&key, 1)?, decode(&key, &value)?);
+        }
+        Ok(())
+    }
+    /// Returns the first manifest of a repository whose raw digest starts with `first`.
+    pub fn manifest_with_digest_prefix(
+        &self,
+        repository: &RepositoryName,
+        first: &[u8],
+    ) -> Result<Option<Digest>, Error> {
+        let manifests = KeyBuilder::new(Space::Manifests).repository(repository).build();
+        for algorithm in [Algorithm::Sha256, Algorithm::Sha512] {
+            let prefix = [&manifests[..], &[algorithm as u8], first].concat();
+            if let Some((key, _)) = self.rows.entries_with_prefix(&prefix, None, 1)?.pop() {
+                return Ok(Some(parse_key(&key, manifests.len())?));
+            }
+        }
+        Ok(None)
+    }
+    /// Lists up to `limit` of a subject's referrers.
+    pub fn referrer_digests(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+        limit: usize,
+    ) -> Result<Vec<Digest>, Error> {
+        Ok(self.rows.keys(&space::referrers_prefix(repository, subject), None, limit)?)
+    }
+    /// Lists up to `limit` tags whose [`tag_subject`] is `subject`, with their targets.
+    pub fn attached_tags(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+        limit: usize,
+    ) -> Result<Vec<(Tag, Digest)>, Error> {
+        let tags = KeyBuilder::new(Space::Tags).repository(repository).build();
+        let prefix = [&tags, subject.algorithm().name().as_bytes(), b"-", subject.hex().as_bytes()].concat();
+        let mut attached = Vec::new();
+        for (key, value) in self.rows.entries_with_prefix(&prefix, None, limit)? {
+            let tag = parse_key(&key, tags.len())?;
+            if tag_subject(&tag) == Some(*subject) {
+                attached.push((tag, decode::<TagRow>(&key, &value)?.digest));
+            }
+        }
+        Ok(attached)
+    }
+    /// Returns the revision at which a manifest that already existed was last pushed.
+    pub fn pushed_again_at(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Revision>, Error> {
+        let row: Option<RenewalRow> = self.rows.row(&space::manifest_renewal(repository, digest))?;
+        Ok(row.map(|row| row.pushed))
+    }
+    /// Returns the newest revision that is known to be at least `age_ms` old, in cluster time.
+    pub fn revision_older_than(&self, age_ms: u64) -> Result<Revision, Error> {
+        let now_ms = self.meta()?.map_or(0, |meta| meta.cluster_time_ms);
+        Ok(self.rows.revision_older_than(now_ms, age_ms)?)
+    }
+}

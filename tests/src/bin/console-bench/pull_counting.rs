@@ -1,0 +1,56 @@
+//! The CPU time that counting pulls adds to a tag GET.
+//!
+//! One node counts and another does not. Both get the same requests at the same time, so noise affects them equally.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tests::cluster::{Cluster, Options};
+use tokio::time::Instant;
+
+use crate::seed::{self, LARGE};
+use crate::verdict;
+
+const PERCENT_MAX: f64 = 3.0;
+const TAGS: u64 = 1000;
+const CONNECTIONS: u64 = 8;
+/// The default interval between reports, so that the measurement includes one.
+const DURATION: Duration = Duration::from_secs(60);
+
+/// User and system time: fields 14 and 15 in proc_pid_stat(5), in hundredths of a second.
+fn cpu_seconds(cluster: &Cluster) -> f64 {
+    let stat = std::fs::read_to_string(format!("/proc/{}/stat", cluster.regions[0].process().id())).expect("a node");
+    let (_, fields) = stat.rsplit_once(") ").expect("a process name");
+    fields.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<f64>().expect("a number") / 100.0).sum()
+}
+
+async fn start(settings: Vec<(&'static str, String)>) -> Cluster {
+    let cluster = Cluster::start(1, Options { settings, ..Options::default() }).await;
+    seed::tags(&cluster.at(0), TAGS).await;
+    cluster
+}
+
+pub(crate) async fn measure() -> bool {
+    let clusters = [start(Vec::new()).await, start(vec![("reads.pull_count_interval", "\"off\"".to_owned())]).await];
+    let (before, end) = (clusters.each_ref().map(cpu_seconds), Instant::now() + DURATION);
+    let pull = async |connection| {
+        let (clients, mut requests) = (clusters.each_ref().map(|cluster| cluster.at(0)), 0);
+        while Instant::now() < end {
+            let tag = format!("build-{}", (requests * CONNECTIONS + connection) % TAGS);
+            for client in &clients {
+                client.manifest(LARGE, &tag).await.expect("a tag GET");
+            }
+            requests += 1;
+        }
+        requests
+    };
+    let requests: u64 = join_all((0..CONNECTIONS).map(pull)).await.into_iter().sum();
+    let [on, off] = [0, 1].map(|node| (cpu_seconds(&clusters[node]) - before[node]) * 1e6 / requests as f64);
+    let percent = (on / off - 1.0) * 100.0;
+    let is_met = percent < PERCENT_MAX;
+    println!(
+        "Counting pulls: {percent:+.1} % ({on:.1} against {off:.1} µs of CPU per GET, {requests} GETs each)  {}",
+        verdict(is_met)
+    );
+    is_met
+}
