@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.request import Request, urlopen
 
-from local_cluster import DEADLINE_S, ROOT, Check, add_region, cli, main, run, until
+from local_cluster import DEADLINE_S, ROOT, Check, add_region, cli, main, processes, run, stop, until
 
 ORIGIN = "http://127.0.0.1:5000"
 PASSWORD = "only-for-this-test"
@@ -56,7 +56,13 @@ def push_images(repository: str) -> None:
     send("DELETE", f"/v2/{repository}/manifests/{old['digest']}")
 
 
-def start_with_data() -> None:
+def start_with_data(folder: Path) -> None:
+    """Starts a new node, because each run deletes much of the data."""
+    if "paris" in processes:
+        stop("paris")
+    folder.mkdir()
+    os.chdir(folder)
+    os.environ["HOME"] = str(folder)
     add_region(1, "paris", "")
     for user in filter(None, ACCOUNTS.values()):
         run("cluster-cli", "user", "add", user, "--group", "developers", "--password-stdin", stdin=PASSWORD)
@@ -78,16 +84,17 @@ def start_with_data() -> None:
         push_images(repository)
 
 
-def as_caller(account: str | None, options: argparse.Namespace) -> Check:
+def as_caller(account: str | None, phase: str, folder: Path, options: argparse.Namespace) -> Check:
     def schemathesis_finds_nothing() -> None:
-        phases, examples = ("coverage,fuzzing,stateful", 30) if options.full else ("fuzzing", 3)
+        start_with_data(folder)
+        examples = 50 if options.full else 4
         command = [sys.executable, "-B", "-m", "schemathesis.cli", f"--config-file={ROOT}/tests/api/schemathesis.toml"]
-        command += ["run", f"{ORIGIN}/api/v1/openapi.json", f"--phases={phases}", f"--max-examples={examples}"]
+        command += ["run", f"{ORIGIN}/api/v1/openapi.json", f"--phases={phase}", f"--max-examples={examples}"]
         command += [f"--seed={options.seed}", *([f"--auth={account}:{PASSWORD}"] if account else [])]
         environment = os.environ | {"SCHEMATHESIS_HOOKS": "hooks", "PYTHONPATH": str(ROOT / "tests/api")}
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
-        print(*(line for line in done.stdout.splitlines() if " generated" in line))
+        print(*(line for line in done.stdout.splitlines() if " generated, " in line))
         assert "panicked" not in Path("paris.log").read_text()
         # Had the run locked itself out, every later request would have passed with a 401.
         assert send("GET", "/api/v1/users") == 200
@@ -96,9 +103,10 @@ def as_caller(account: str | None, options: argparse.Namespace) -> Check:
 
 
 def checks(options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
-    yield "node", start_with_data
+    folder = Path.cwd()
     for caller in options.callers or ACCOUNTS:
-        yield caller, as_caller(ACCOUNTS[caller], options)
+        for phase in ["coverage", "fuzzing", "stateful"] if options.full else ["fuzzing"]:
+            yield f"{caller}, {phase}", as_caller(ACCOUNTS[caller], phase, folder / f"{caller}-{phase}", options)
 
 
 parser = argparse.ArgumentParser(prog="tests/api/run")

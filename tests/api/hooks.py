@@ -1,6 +1,13 @@
-"""Keeps every URL that Schemathesis gives the node on loopback."""
+"""Keeps every URL that Schemathesis gives the node on loopback, and lets most changes get past their preconditions."""
 
 import schemathesis
+
+
+@schemathesis.hook
+def map_headers(context: schemathesis.HookContext, headers: dict[str, object] | None) -> dict[str, object] | None:
+    if isinstance(headers, dict) and headers.get("If-Match") != "*":
+        headers.pop("If-Match", None)
+    return headers
 
 
 @schemathesis.hook

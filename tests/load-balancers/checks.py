@@ -75,6 +75,13 @@ def skopeo_logs_in_pushes_and_pulls() -> None:
     push_and_pull("team/app")
 
 
+def api_paths_keep_their_encoded_slashes() -> None:
+    push_and_pull("team/app/tags")
+    for path, name in [("team/app", "team/app"), ("team%2Fapp%2Ftags", "team/app/tags")]:
+        response = send("GET", f"/api/v1/repositories/{path}", login() | {"Origin": f"https://{NAME}"})
+        assert json.load(response)["repository"]["name"] == name
+
+
 def chunked_blob_of_256_mib_round_trips() -> None:
     blocks = [os.urandom(MIB)] * 256
     digest = hashlib.sha256(b"".join(blocks)).hexdigest()
@@ -235,6 +242,7 @@ def check_proxy(proxy: str) -> Iterator[Check]:
     start("proxy", *PROXIES[proxy])
     until(proxy, lambda: send("GET", "/readyz?for=push").status == 200)
     yield skopeo_logs_in_pushes_and_pulls
+    yield api_paths_keep_their_encoded_slashes
     yield chunked_blob_of_256_mib_round_trips
     yield push_with_100_long_tags_fits_the_header_buffers
     yield token_realm_keeps_the_clients_host_and_port

@@ -16,7 +16,7 @@ use crate::access_control::{self, PASSWORD};
 /// The path and body of one resource of every kind.
 fn resources(fixture: &Fixture) -> [(&'static str, Value); 7] {
     let policy = json!({
-        "durability": "all", "immutable_tags": ["v*", "!v0"], "placement": ["paris"], "trash_ms": 90_000,
+        "durability": "all", "immutable_tags": ["v*", "!v0"], "placement": ["paris"], "trash_ms": 9e4,
         "quota": { "bytes": 1_000_001, "tags": 5 }, "retention": { "last": 3, "matching": ["rc-?"] },
     });
     let federation =
@@ -132,14 +132,14 @@ async fn exactly_one_of_concurrent_puts_in_different_regions_wins() {
 #[tokio::test]
 async fn region_without_quorum_answers_reads_and_refuses_changes() {
     let mut fixture = Fixture::start(3).await;
-    let (_, deletion) = fixture.add_tenant("payments").await;
+    fixture.add_tenant("payments").await;
     fixture.cluster.kill(1);
     fixture.cluster.kill(2);
     let is_stale =
         async || (fixture.operator.get("/whoami").await["as_of"]["stale"] == true).then_some(()).ok_or(String::new());
     wait::until("the lease to end", WAIT_TIMEOUT, is_stale).await;
-    for operation in fixture.operations("payments", deletion).await {
-        if operation.request.method.is_safe() {
+    for operation in fixture.operations("payments").await {
+        if operation.request.method.is_safe() && operation.id != "getTrashOperation" {
             fixture.operator.expect(200, operation.request).await;
         }
     }

@@ -14,7 +14,8 @@ const CALLERS: [&str; 6] = ["anonymous", "other tenant", "pull only", "prefix ad
 const EXPECTED: &[(&str, [u16; 6], &str)] = &[
     ("anyone", [200; 6], "whoami listRepositories search dockerSearch getUsage listUnusedImages listTrash listEvents"),
     ("anyone", [404, 404, 200, 200, 200, 200], "getRepository listTags getTag getTagHistory listImages getImage"),
-    ("anyone", [404, 404, 200, 200, 200, 200], "getTrashOperation"),
+    // Only a deletion that is too large for one log entry has a record.
+    ("anyone", [404; 6], "getTrashOperation"),
     ("anyone", [404, 404, 403, 200, 403, 200], "deleteRepository deleteImage deleteTag rollBackTag"),
     ("anyone", [404, 404, 403, 200, 403, 200], "restoreTrash purgeTrash"),
     ("account", [401, 200, 200, 200, 200, 200], "getStatus listRegions getRegion listRobots listGrants"),
@@ -32,14 +33,14 @@ const EXPECTED: &[(&str, [u16; 6], &str)] = &[
 #[tokio::test]
 async fn every_route_admits_only_the_expected_callers() {
     let fixture = Fixture::start(1).await;
-    let ((admin, deletion), (other, _)) = (fixture.add_tenant("payments").await, fixture.add_tenant("web").await);
+    let (admin, other) = (fixture.add_tenant("payments").await, fixture.add_tenant("web").await);
     let (reader, auditor, operator) =
         (fixture.add_robot("reader").await, fixture.add_robot("auditor").await, fixture.add_robot("ops").await);
     for command in ["grant reader pull payments", "role set auditor view", "role set ops operate"] {
         fixture.cli.run(command).await;
     }
     let callers = [fixture.anonymous(), other, reader, admin, auditor, operator];
-    let operations = fixture.operations("payments", deletion).await;
+    let operations = fixture.operations("payments").await;
     let listed: BTreeSet<_> = EXPECTED.iter().flat_map(|(_, _, ids)| ids.split(' ')).collect();
     assert_eq!(BTreeSet::from_iter(operations.iter().map(|operation| &*operation.id)), listed, "update EXPECTED");
     let (audited, mut wrong) = (fixture.operator.get("/audit").await, Vec::new());
@@ -70,7 +71,7 @@ async fn answers(caller: &Api, requests: &[HttpRequest]) -> Vec<String> {
     let mut answers = Vec::new();
     for request in requests {
         let response = caller.send(request.clone()).await;
-        let body = without(json_of(&response), &["revision", "checked_ago_ms", "expires_in_ms"]);
+        let body = without(json_of(&response), &["revision", "checked_ago_ms", "expires_in_ms", "window_start_ms"]);
         let headers = [response.header("etag"), response.header("link")];
         answers.push(format!("{} {}: {} {headers:?} {body}", request.method, request.path, response.status));
     }
@@ -81,10 +82,10 @@ async fn answers(caller: &Api, requests: &[HttpRequest]) -> Vec<String> {
 async fn answers_do_not_change_with_the_data_of_other_tenants() {
     let fixture = Fixture::start(1).await;
     fixture.operator.call(200, "PUT /policies/_", json!({ "quota": { "tags": 1000 } })).await;
-    let (tenant, deletion) = fixture.add_tenant("payments").await;
+    let tenant = fixture.add_tenant("payments").await;
     let mut requests = Vec::new();
     for team in ["payments", "payments-eu"] {
-        for operation in fixture.operations(team, deletion).await {
+        for operation in fixture.operations(team).await {
             requests.extend([operation.dry_run(), operation.dry_run().header("if-match", "*")]);
         }
     }
@@ -119,7 +120,7 @@ async fn answers_do_not_change_with_the_data_of_other_tenants() {
 #[tokio::test]
 async fn tenant_cannot_widen_their_own_rights() {
     let fixture = Fixture::start(1).await;
-    let (tenant, _) = fixture.add_tenant("payments").await;
+    let tenant = fixture.add_tenant("payments").await;
     for (line, body) in [
         ("PUT /robots/payments-dev+ci", json!({ "groups": ["operators"] })),
         ("PUT /robots/payments-dev+new", json!({ "groups": ["operators"] })),

@@ -51,6 +51,19 @@ pub(crate) fn parse(route: &Route, path: Vec<(&str, String)>, parts: &Parts, bod
     Ok(Input { fields, is_dry_run })
 }
 
+/// JSON Schema counts `5.0` and `1e9` as integers, but serde does not. The JSON parser has limited the depth.
+fn restore_integers(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(restore_integers),
+        Value::Object(fields) => fields.values_mut().for_each(restore_integers),
+        _ => {
+            if let Some(number) = value.as_f64().filter(|number| value.is_f64() && number.fract() == 0.0) {
+                *value = (number as i64).into();
+            }
+        }
+    }
+}
+
 /// Text that does not fit the schema's type stays a string, for validation to report.
 fn typed(schema: &Value, text: &str) -> Value {
     let number = text.parse().ok().map(Value::Number);
@@ -78,6 +91,7 @@ fn parse_body(route: &Route, parts: &Parts, body: &[u8]) -> Result<Map<String, V
     let parsed = serde_json::from_slice(body).map_err(|error| invalid(format!("the body is not JSON: {error}")))?;
     let Value::Object(mut fields) = parsed else { return Err(invalid("the body must be a JSON object")) };
     fields.retain(|name, _| !route.read_only.contains(name));
+    fields.values_mut().for_each(restore_integers);
     match fields.keys().find(|name| route.is_in_path(name) || *name == "dry_run") {
         Some(name) => Err(invalid(format!("`{name}` belongs in the URL, not in the body"))),
         None => Ok(fields),

@@ -9,19 +9,25 @@ use super::fixture::{Fixture, without};
 /// A path and a JSON pointer into its response; a command and a pointer into the list of its output lines; and the
 /// fields to compare, or nothing for all.
 const FIGURES: &[(&str, &str, &str, &str, &str)] = &[
-    ("/repositories", "/items", "repo list", "", ""),
+    ("/repositories", "", "repo list", "/0", ""),
     ("/repositories/web/api", "", "repo show web/api", "/0", ""),
-    ("/repositories/web/api/tags", "/items", "tags list web/api", "", ""),
-    ("/repositories/web/api/images", "/items", "image list web/api", "", ""),
+    ("/repositories/web/api/tags", "", "tags list web/api", "/0", ""),
+    ("/repositories/web/api/images", "", "image list web/api", "/0", ""),
     ("/repositories/web/api/images/v1", "", "image show web/api:v1", "/0", ""),
-    ("/search?q=api", "/items", "search api", "", ""),
+    ("/search?q=api", "", "search api", "/0", ""),
     ("/usage", "", "usage", "/0", "summary items"),
     ("/trash", "/items", "trash list", "", ""),
     ("/events", "/items", "events", "", ""),
     ("/policies/web", "", "policy show web/api", "/0", "prefix durability immutable_tags trash_ms"),
     ("/policies/web", "/usage", "policy show web/api", "/0/quotas/0/used", "bytes manifests tags repositories"),
     ("/webhooks/web", "", "webhook list", "/1", "name receiver state behind delivered failed gaps"),
-    ("/audit?action=trash", "/items/0", "audit --action trash", "/1", "revision at_ms actor action target link"),
+    (
+        "/audit?target=web/api:old",
+        "/items/0",
+        "audit --target web/api:old",
+        "/0",
+        "revision at_ms actor action target link",
+    ),
     ("/status", "", "status", "/0", "cluster revision leader format_level writes_ok"),
     ("/status", "/regions/1", "status", "/0/regions/1", "name state paused backlog_blobs backlog_bytes"),
 ];

@@ -83,8 +83,8 @@ impl Fixture {
     }
 
     /// Creates one resource of every kind, named after `team`. All tenants push the same images. Returns the admin of
-    /// the prefix, and the revision at which the tag `old` went to the trash.
-    pub(crate) async fn add_tenant(&self, team: &str) -> (Api, u64) {
+    /// the prefix.
+    pub(crate) async fn add_tenant(&self, team: &str) -> Api {
         for (path, body) in [
             ("/users/TEAM-dev", json!({ "password": PASSWORD, "groups": [team] })),
             ("/robots/TEAM-dev+ci", json!({})),
@@ -97,9 +97,9 @@ impl Fixture {
         for (seed, tag) in [(1, "v1"), (2, "v1"), (3, "old")] {
             self.operator.0.push_image(&format!("{team}/api"), tag, &Image::new(seed, &[100])).await.expect("a push");
         }
-        let deleted =
-            self.operator.call(200, &format!("DELETE /repositories/{team}/api/images/old"), Value::Null).await;
-        (self.login(&format!("{team}-dev"), PASSWORD), deleted["revision"].as_u64().expect("a revision"))
+
+        self.operator.call(200, &format!("DELETE /repositories/{team}/api/images/old"), Value::Null).await;
+        self.login(&format!("{team}-dev"), PASSWORD)
     }
 
     pub(crate) async fn await_delivered(&self) {
@@ -107,7 +107,7 @@ impl Fixture {
     }
 
     /// A valid request for every operation of the OpenAPI document, aimed at the resources of `team`.
-    pub(crate) async fn operations(&self, team: &str, deletion: u64) -> Vec<Operation> {
+    pub(crate) async fn operations(&self, team: &str) -> Vec<Operation> {
         let values = [
             ("{repository}", "TEAM%2Fapi"),
             ("{prefix}", "TEAM"),
@@ -119,7 +119,7 @@ impl Fixture {
             ("{tag}", "v1"),
             ("{reference}", "v1"),
             ("{region}", "paris"),
-            ("{revision}", &deletion.to_string()),
+            ("{revision}", "1"),
             ("/search", "/search?q=api"),
             ("TEAM", team),
         ];
