@@ -34,7 +34,7 @@ const STALE_MAX: Duration = Duration::from_hours(24);
 const REFETCH_INTERVAL: Duration = Duration::from_secs(30);
 /// A shorter minimum while no keys are cached.
 const INITIAL_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// Single sign-on logins that may wait for issuers at once.
+/// Single sign-on logins that may wait for issuers concurrently.
 const SSO_LOGINS_MAX: usize = 64;
 /// The cache of clients with a private CA is cleared at this size.
 const PRIVATE_CLIENTS_MAX: usize = 32;

@@ -157,7 +157,7 @@ impl Sessions {
         Err(Error::invalid_credentials(format!("your login {reason}; run `docker-credential-longshore login {host}`")))
     }
 
-    /// Ends a session here at once, and in other regions as soon as there is a quorum. Returns false if it is known to
+    /// Ends a session here immediately, and in other regions when there is a quorum. Returns false if it is known to
     /// have ended before.
     pub(crate) async fn end(&self, session: &Session) -> bool {
         let Ok(access) = self.registry.access() else { return false };

@@ -18,11 +18,11 @@ pub(crate) fn routes() -> Vec<Route> {
 pub async fn roles(context: &Context, input: Listing) -> Result<Page<RoleAssignment>, Error> {
     context.require_role(Role::View)?;
     let roles = admin::roles::list(context.viewer().access()).roles;
-    Ok(Page::of(roles, input.after.as_deref(), input.limit, |role| role.grantee.clone()))
+    Ok(input.page(roles, |role| role.grantee.clone()))
 }
 
 pub async fn issuers(context: &Context, input: Listing) -> Result<Page<SsoIssuer>, Error> {
     context.require_role(Role::View)?;
     let issuers = admin::sso::list(context.viewer().access()).issuers;
-    Ok(Page::of(issuers, input.after.as_deref(), input.limit, |issuer| issuer.name.clone()))
+    Ok(input.page(issuers, |issuer| issuer.name.clone()))
 }

@@ -55,7 +55,7 @@ impl Issuer {
             .ok_or_else(|| SsoError::refused("this issuer is not configured; choose another way to log in"))
     }
 
-    /// True if asking the issuer for more claims cannot change the outcome.
+    /// True if fetching more claims cannot change the outcome.
     pub(super) fn has_all_claims(&self, claims: &Claims) -> bool {
         let Settings { username_claim, groups_claim, required_claims, .. } = &self.settings;
         let groups = Some(groups_claim).filter(|_| !self.row.group_mappings.is_empty());

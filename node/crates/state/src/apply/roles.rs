@@ -77,7 +77,7 @@ impl<'a> ApplyContext<'a> {
         if role == Some(Role::Own) {
             return Err(Refusal::Denied.into());
         }
-        // A role must not wait for whoever gets the name next.
+        // A role must not pass to a later account of that name.
         if group.is_none() && !self.state.contains_key(&space::principal(grantee))? {
             return Err(InvalidCommand::UnknownPrincipal.into());
         }

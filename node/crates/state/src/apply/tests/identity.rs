@@ -200,7 +200,7 @@ fn renewal_revives_no_user() {
 }
 
 #[test]
-fn removed_mapping_stops_counting_at_once() {
+fn removed_mapping_stops_counting_immediately() {
     let mut fixture = setup();
     change_issuer(&mut fixture, |issuer| issuer.group_mappings[0].0.push_str("-leads"));
     assert!(groups(&fixture, "web-dev").is_empty());
