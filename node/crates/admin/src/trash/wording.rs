@@ -124,7 +124,7 @@ impl Target {
             ),
             // The quota's usage may include repositories that the caller cannot see.
             Refusal::QuotaExceeded { prefix, resource, requested, .. } => conflict(
-                format!("the quota of `{prefix}` has no room for {requested} more {resource}"),
+                format!("{requested} more {resource} would exceed the quota of `{prefix}`"),
                 "delete other images or raise the quota, and retry",
             ),
             Refusal::Referenced => conflict("it is part of an index".to_owned(), "delete the index instead"),

@@ -55,7 +55,7 @@ async fn run_round(metadata: &Metadata) -> Result<bool, BoxError> {
 }
 
 fn next_steps(view: &View) -> Result<Vec<(Origin, TrashChange)>, Error> {
-    // Events and tag histories name whoever started the job.
+    // Events and tag histories name the actor who started the job.
     let jobs = view.trash_jobs()?.into_iter();
     let mut steps: Vec<_> =
         jobs.map(|job| (Origin::new(job.start.actor), TrashChange::Advance(job.repository))).collect();

@@ -230,8 +230,8 @@ impl ApplyContext<'_> {
         self.set_target_regions(BlobInfo { digest, size: blob.size, is_counted: true }, &row)
     }
 
-    /// Returns the next linked blobs under the moving prefix, in key order, with their number of links. A repository can
-    /// have both a link and a trash link to a blob.
+    /// Returns the next linked blobs under the moving prefix, in key order, with their number of links. A repository
+    /// can have both a link and a trash link to a blob.
     fn next_links_to_move(
         &self,
         placement_move: &PlacementMove,

@@ -35,7 +35,7 @@ const TAGS_MAX: usize = 100;
 
 type ReportResult = Result<TrashReport, ApplyError>;
 
-/// The oldest expired items among those with a trash period. Ends at a repository with a job, which may be restoring them.
+/// The oldest expired items with this period. Ends at a repository with a job, which may be restoring them.
 pub(crate) fn expired_items(
     state: &impl ReadState,
     period_ms: u64,

@@ -39,7 +39,7 @@ const RECORDINGS: [Recording; 9] = [
     recording!(7..=7, "level-7"),
     recording!(8..=8, "level-8"),
     recording!(9..=9, "level-9"),
-    recording!(10..=FORMAT_LEVEL, "level-10"),
+    recording!(10..=10, "level-10"),
 ];
 
 /// The highest level of any release.

@@ -78,7 +78,7 @@ impl ApplyContext<'_> {
             usage.bytes += bytes;
         })?;
         self.remove_manifest(repository, digest, row, untagged_since_ms)?;
-        // Hide the layers at once. A push that has already seen them links them again with its manifest.
+        // Hide the layers immediately. A push that has already seen them links them again with its manifest.
         for blob in &trashed.blobs {
             if let Some(link) = self.state.link(repository, blob)?.filter(|link| link.references == 0) {
                 self.write_link(repository, blob, Some(&link), None)?;

@@ -1,7 +1,7 @@
 //! Deletes, restores and purges whole repositories in bounded steps.
 //!
-//! The cursor is part of the state, so any leader can continue a job. Pushes are accepted throughout: a deletion removes
-//! only what was pushed before its first step, and a restore never overwrites a tag.
+//! The cursor is part of the state, so any leader can continue a job. Pushes are accepted throughout: a deletion
+//! removes only what was pushed before its first step, and a restore never overwrites a tag.
 
 use domain::{Digest, RepositoryName, Revision, Tag};
 

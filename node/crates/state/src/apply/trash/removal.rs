@@ -1,8 +1,8 @@
 //! Plans and performs the deletion or purge of whole images.
 //!
-//! The *parts* of an image are its children, its referrers and the targets of its companion tags. A part is removed with
-//! the image only if no other tag, index or subject needs it. A purge also removes live parts, because a client that
-//! deletes an index through `/v2` leaves the platform manifests, and with them every layer, in the repository.
+//! The *parts* of an image are its children, its referrers and the targets of its companion tags. A part is removed
+//! with the image only if no other tag, index or subject needs it. A purge also removes live parts, because a client
+//! that deletes an index through `/v2` leaves the platform manifests, and with them every layer, in the repository.
 
 use std::collections::{BTreeMap, BTreeSet};
 

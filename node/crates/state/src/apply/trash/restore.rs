@@ -74,7 +74,7 @@ impl RestorePlan {
         item.tag.map_or(Ok(()), |tag| self.add_tag(graph, tag, item.digest))
     }
 
-    /// Adds a trashed tag, unless its name is taken or its manifest has no room for it.
+    /// Adds a trashed tag, unless its name is taken or its manifest has too many tags.
     pub(super) fn add_tag(&mut self, graph: &Graph<'_, impl ReadState>, tag: Tag, digest: Digest) -> Result<(), Error> {
         if self.tags.get(&tag) == Some(&digest) {
             return Ok(());
@@ -140,7 +140,7 @@ impl RestorePlan {
 /// How retention treats restored tags.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum TagAge {
-    /// As newly pushed, so that retention does not delete them again at once.
+    /// As newly pushed, so that retention does not delete them again immediately.
     Reset,
     /// As before their deletion, so that many old tags do not displace the newest ones.
     Keep,
