@@ -111,7 +111,7 @@ pub(super) fn names(names: &[String], has_more: bool) -> String {
 pub(super) fn describe_size(size: Option<ContentSize>) -> String {
     let ContentSize { bytes, shared_bytes, exclusive_bytes } = size.unwrap_or_default();
     let [bytes, shared, exclusive] = [bytes, shared_bytes, exclusive_bytes].map(units::bytes);
-    format!("{bytes}, of which {shared} is shared; deleting it would free {exclusive}")
+    format!("{bytes}, of which {shared} is shared; a deletion would free {exclusive}")
 }
 
 pub(super) fn describe_quota(QuotaUsage { resource, used, limit, counting, .. }: &QuotaUsage) -> String {

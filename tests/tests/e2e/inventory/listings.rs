@@ -2,6 +2,7 @@
 
 use http::Method;
 use serde_json::{Value, json};
+use tests::client::HttpRequest;
 use tests::registry::Registry;
 
 use super::{BASE_BYTES, Fixture, columns, get, own_bytes, send, size, timeless};
@@ -129,5 +130,19 @@ async fn search_finds_names_tags_and_digests() {
     }
     let docker = timeless(&send(&test.registry, Method::GET, "/v1/search?q=api&n=25").await.body);
     assert_eq!(columns(&docker["results"], &["name"]), ["team/api", "api-docs"]);
+    test.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn anonymous_search_answers_docker_and_sends_podman_to_the_catalog() {
+    let test = Fixture::with_login().await;
+    test.cli.run("grant * pull public").await;
+    test.push("public/app:v1", 1).await;
+    test.push("private/app:v1", 2).await;
+    let anonymous = Registry::at(test.cluster.regions[0].http.to_string());
+    let search = |name, value| anonymous.send(HttpRequest::new(Method::GET, "/v1/search?q=app").header(name, value));
+    let docker = timeless(&search("x-docker-token", "true").await.unwrap().body);
+    assert_eq!(columns(&docker["results"], &["name"]), ["public/app"]);
+    assert_eq!(search("docker-distribution-api-version", "registry/2.0").await.unwrap().status, 401);
     test.cluster.finish().await;
 }

@@ -10,7 +10,7 @@ use state::rows::{Pulls, QuotaRow};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{Error, ErrorKind};
-use crate::inventory_index::cache::IndexGuard;
+use crate::inventory_index::cache::{IndexGuard, empty_index};
 use crate::parse::parse_repository;
 use crate::phase::Services;
 use crate::visibility::Visibility;
@@ -20,6 +20,10 @@ pub(super) async fn run<T: Send + 'static>(
     visibility: &Visibility,
     query: impl FnOnce(&View, IndexGuard, &Visibility) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
+    // A client that may pull nothing must not be able to make the node build or keep the index.
+    if visibility.prefixes_within("").is_empty() {
+        return query(&services.metadata.local_view()?, empty_index().await, visibility);
+    }
     let visibility = visibility.clone();
     services.inventory.read(&services.metadata, move |view, index| query(&view, index, &visibility)).await
 }

@@ -21,6 +21,10 @@ const UPDATE_KEYS_MAX: usize = 20_000;
 /// Other queries wait while this exists.
 pub(crate) type IndexGuard = OwnedMappedMutexGuard<Option<Index>, Index>;
 
+pub(crate) async fn empty_index() -> IndexGuard {
+    OwnedMutexGuard::map(Arc::new(Mutex::new(None)).lock_owned().await, Option::get_or_insert_default)
+}
+
 /// The node-local data of the inventory. It holds nothing that the state and the blob store cannot provide again.
 #[derive(Default)]
 pub struct Cache {

@@ -7,6 +7,7 @@ use admin::inventory::{self, QUERY_CHARS_MAX, SEARCH_KINDS};
 use admin::types;
 use serde_json::{Value, json};
 
+pub(crate) use docker_search::refuse_anonymous_podman;
 pub use history::{TagInput, TagTarget, history, rollback, tag};
 
 use crate::context::Context;
@@ -38,7 +39,7 @@ pub(crate) fn routes() -> Vec<Route> {
             Route::get("/usage/unused", "listUnusedImages", "List unused images", unused),
             [("window", "pattern", json!(syntax::WINDOW.pattern))],
         ),
-        Route::get("/v1/search", "dockerSearch", "Answer `docker search`", docker_search::search).unversioned(),
+        Route::get(docker_search::PATH, "dockerSearch", "Answer `docker search`", docker_search::search).unversioned(),
     ]
 }
 

@@ -2,14 +2,17 @@
 
 use admin::inventory::QUERY_CHARS_MAX;
 use admin::types::SearchRequest;
+use auth::Viewer;
 use domain::calendar::format_utc;
 use domain::limits::PAGE_ROWS_MAX;
+use http::request::Parts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::context::Context;
-use crate::error::Error;
+use crate::error::{Code, Error, LOGIN_HINT};
 
+pub(super) const PATH: &str = "/v1/search";
 const RESULTS_DEFAULT: u32 = 25;
 
 #[derive(Deserialize, JsonSchema)]
@@ -37,6 +40,16 @@ struct DockerSearchResult {
     star_count: u32,
     is_official: bool,
     is_automated: bool,
+}
+
+/// Podman never sends its credentials here, so it would find only public repositories. After a refusal, it logs in and
+/// searches `/v2/_catalog`. Docker has no such fallback, and does not send this header.
+pub(crate) fn refuse_anonymous_podman(parts: &Parts, viewer: &Viewer) -> Result<(), Error> {
+    let is_podman = parts.uri.path() == PATH && parts.headers.contains_key("docker-distribution-api-version");
+    if is_podman && viewer.name().is_none() && !viewer.is_registry_open() {
+        return Err(Error::new(Code::Unauthenticated, "search with credentials, or in /v2/_catalog", LOGIN_HINT));
+    }
+    Ok(())
 }
 
 pub(super) async fn search(context: &Context, Query { q, n }: Query) -> Result<DockerSearchResults, Error> {
