@@ -31,14 +31,20 @@ pub(super) enum Value {
 /// Errors never quote the line, which could hold a secret that was pasted by mistake.
 pub(super) fn parse(text: &str) -> Result<Node, Problem> {
     let source = Source { text, line_feeds: text.match_indices('\n').map(|(offset, _)| offset).collect() };
+    let invalid = |line: usize, cause: String| {
+        let note = match text.lines().nth(line - 1).unwrap_or_default() {
+            content if content.contains('\u{a0}') => "replace the no-break space on this line",
+            content if content.trim_start().starts_with("//") => "JSON has no comments, and those of TOML start with #",
+            _ => "the file must be TOML or a JSON object",
+        };
+        Problem { line, message: format!("{cause}; {note}") }
+    };
     if text.trim_start().starts_with('{') {
-        return serde_json::from_str(text)
-            .and_then(|root| source.convert_json(root, 0))
-            .map_err(|error| Problem { line: error.line().max(1), message: format!("invalid JSON: {error}") });
+        let root = serde_json::from_str(text).and_then(|root| source.convert_json(root, 0));
+        return root.map_err(|error| invalid(error.line().max(1), format!("invalid JSON: {error}")));
     }
-    let root = DeTable::parse(text).map_err(|error| Problem {
-        line: source.line(error.span().map_or(0, |span| span.start)),
-        message: format!("invalid TOML: {} (the file must be TOML or a JSON object)", error.message()),
+    let root = DeTable::parse(text).map_err(|error| {
+        invalid(source.line(error.span().map_or(0, |span| span.start)), format!("invalid TOML: {}", error.message()))
     })?;
     Ok(source.convert_toml(0, &DeValue::Table(root.into_inner())))
 }

@@ -269,7 +269,9 @@ fn grantee(text: &str) -> Result<String, String> {
 }
 
 fn number<T: FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| format!("`{text:.64}` is negative, too large or not a whole number"))
+    // Some generators of JSON write every number with a fraction.
+    let whole = text.strip_suffix(".0").unwrap_or(text);
+    whole.parse().map_err(|_| format!("`{text:.64}` is negative, too large or not a whole number"))
 }
 
 fn switch(text: &str, on: &str, off: &str) -> Result<bool, String> {

@@ -55,7 +55,7 @@ fn exports_plan_no_change() {
 #[test]
 fn spelling_and_order_are_not_changes() {
     let before = "policy = [{ prefix = 'a', quota = '1GB,tags=1000', trash = '1d', immutable_tags = ['a', 'b'] }]";
-    let after = "[[policy]]\r\nprefix = 'a'\r\nquota = { tags = 1_000, size = '1000 MB' }\r\ntrash = '24h'\r\n\
+    let after = "[[policy]]\r\nprefix = 'a'\r\nquota = { tags = 1_000.0, size = '1000 MB' }\r\ntrash = '24h'\r\n\
                  immutable_tags = ['b', 'a']";
     assert!(plan_between(before, after, true).changes.is_empty());
 }
@@ -67,6 +67,13 @@ fn every_problem_names_its_line() {
     let json = "{\"policy\": [\n{\"prefix\": \"a\",\n\"placement\": [],\n\"prefix\": \"b\"}]}";
     assert_eq!(problem_lines(json), [3, 4]);
     assert_eq!([problem_lines("\n[[policy]\n"), problem_lines("{\n,}")], [[2], [2]]);
+}
+
+#[test]
+fn syntax_error_names_a_cause_that_is_hard_to_see() {
+    for (text, cause) in [("policy\u{a0}= []", "no-break space"), ("// settings\n{}", "JSON has no comments")] {
+        assert!(parse(text).err().unwrap()[0].message.contains(cause), "{text}");
+    }
 }
 
 #[test]
