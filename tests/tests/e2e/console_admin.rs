@@ -70,14 +70,16 @@ impl Site {
         let log: Value = serde_json::from_str(&self.admin.api("audit?limit=1000").await).expect("JSON");
         let records = log["items"].as_array().expect("records").iter().take_while(|item| item["action"] != "role.set");
         let describe = |item: &Value| format!("{} {} {}", item["action"], item["target"], item["details"]);
-        records.map(|item| describe(item).replace(&self.receiver.url, "RECEIVER")).collect()
+        // For a new robot without groups, the CLI sends an empty list and the console sends none.
+        let normalize = |text: String| text.replace(&self.receiver.url, "RECEIVER").replace(r#""groups":"","#, "");
+        records.map(describe).map(normalize).collect()
     }
 }
 
 /// The path of each action, what is entered, and the name that a destructive one asks for.
 #[rustfmt::skip]
 const ACTIONS: &[(&str, &str, &str)] = &[
-    ("admin/policies/new", "prefix=team/&size=1.5GB&tags=9&immutable_tags=* !latest&trash=36h&durability=all", ""),
+    ("admin/policies/new", "prefix=team/&size=1.5GB&tags=9&immutable_tags=!latest *&trash=36h&durability=all", ""),
     ("admin/policies/edit?prefix=team", "retention=rules&keep_last=5&keep_matching=v*&keep_untagged=7d", "team"),
     ("admin/policies/edit?prefix=team", "placement=selected&regions=paris&sparse=true", "team"),
     ("admin/policies/edit?prefix=team", "placement=&retention=&trash=&size=&tags=&immutable_tags=", ""),
@@ -227,5 +229,14 @@ async fn audit_log_lists_matching_records_newest_first() {
     let page = site.admin.open("admin/audit?action=policy&target=team").await;
     assert!(page.find("team/second").expect(&page) < page.find("team/first").expect(&page));
     assert!(!page.contains("elsewhere"), "{page}");
+    site.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dry_run_names_the_policies_that_override_a_change() {
+    let site = Site::start().await;
+    site.operator.run("policy set team/app --quota 1GB").await;
+    let preview = site.admin.preview("admin/policies/new", "prefix=team&immutable_tags=v*").await;
+    assert_eq!(code_after(&preview, "keep their own immutable tags"), "team/app");
     site.cluster.finish().await;
 }

@@ -22,12 +22,13 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     };
     let body = html! {
         (parts::open_registry_notice(&request))
-        (ui::panel(ui::facts([
-            ("Name", ui::text(name)),
-            ("Groups", parts::chips(&identity.groups)),
-            ("Role", parts::role(identity.role.as_deref())),
-            ("Command line", ui::command(&login)),
-        ])))
+        div.columns {
+            (ui::card(name, ui::facts([
+                ("Groups", parts::chips(&identity.groups)),
+                ("Role", parts::role(identity.role.as_deref())),
+            ])))
+            (ui::card("Log in from a terminal", ui::command(&login)))
+        }
         (access)
         @if request.viewer.is_user() {
             @let create = ui::primary_button(Icon::Plus, "New robot", robot_actions::NEW_OWN);

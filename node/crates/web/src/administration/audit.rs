@@ -10,9 +10,24 @@ use crate::page::{Nav, Page};
 use crate::request::PageRequest;
 use crate::ui::{self, Icon};
 
+/// A longer list of tags appears only in the details of its record.
+const TAGS_BYTES_MAX: usize = 60;
 const FILTERS: [&str; 3] = ["actor", "action", "target"];
-const CATEGORIES: [&str; 10] =
-    ["grant", "group", "login", "manifest", "policy", "region", "tag", "trash", "user", "webhook"];
+const CATEGORIES: [&str; 13] = [
+    "grant",
+    "group",
+    "image",
+    "login",
+    "manifest",
+    "policy",
+    "region",
+    "repository",
+    "role",
+    "tag",
+    "trash",
+    "user",
+    "webhook",
+];
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let [actor, action, target] = FILTERS.map(|name| request.optional(name));
@@ -52,28 +67,32 @@ fn filter_url(request: &PageRequest, name: &str, value: &str) -> String {
 }
 
 fn row(request: &PageRequest, record: &AuditRecord) -> Markup {
-    let source = [("address", &record.address), ("request", &record.request)];
+    let source = [("actor", &record.actor), ("address", &record.address), ("request", &record.request)];
     let details = record.details.iter().map(|(name, value)| (name.as_str(), value)).chain(source);
     let facts = details.filter(|(_, value)| !value.is_empty()).map(|(name, value)| (name, ui::text(value)));
     let facts = facts.chain([("time", ui::timestamp(record.at_ms)), ("revision", ui::count(record.revision))]);
-    let target = record.target.split_once("@sha").map(|(name, digest)| (name, ui::short_digest(digest)));
+    let image = record.target.split_once('@').filter(|(_, digest)| domain::Digest::parse(digest).is_ok());
+    let image = image.map(|(name, digest)| (name, ui::short_digest(digest)));
+    let tags = image.and(record.details.get("tags")).filter(|tags| (1..TAGS_BYTES_MAX).contains(&tags.len()));
+    // An account may have the same name as an operator.
+    let kind = if record.actor.starts_with("user:") { Icon::User } else { Icon::Shield };
     html! {
         tr.record id={ "record-" (record.revision) } {
             td.nowrap { a.strong href=(filter_url(request, "action", &record.action)) { (record.action) } }
-            td { details {
+            td.full-width { details {
                 summary {
-                    @match target.filter(|_| record.target.contains(':')) {
+                    @match image {
                         Some((name, digest)) => { (ui::text(name)) span.muted title=(record.target) { "@" (digest) } }
                         None if record.target.is_empty() => span.muted { "Whole registry" },
                         None => (ui::text(&record.target)),
                     }
-                    @if let Some(tags) = record.details.get("tags").filter(|tags| (1..60).contains(&tags.len())) {
-                        " " (ui::chip(tags))
-                    }
+                    @if let Some(tags) = tags { " " (ui::chip(tags)) }
                 }
                 (ui::facts(facts))
             } }
-            td { a href=(filter_url(request, "actor", &record.actor)) { (parts::actor(&record.actor)) } }
+            td { a.named href=(filter_url(request, "actor", &record.actor)) {
+                (ui::icon(kind)) (parts::actor(&record.actor))
+            } }
             td { (ui::text(&record.region)) }
             td.nowrap { (ui::ago(record.at_ms)) }
         }

@@ -109,7 +109,7 @@ pub(super) fn outcome<T>(change: &Change<T>) -> Outcome {
 
 /// `extra` comes before the change's details.
 pub(super) fn outcome_with<T>(change: &Change<T>, extra: Markup) -> Outcome {
-    let summary = if change.dry_run { change.summary.clone() } else { format!("Done: {}", change.summary) };
+    let summary = if change.dry_run { change.summary.clone() } else { past_tense(&change.summary) };
     Outcome::new(summary, &change.command).details(html! {
         (extra)
         @if !change.details.is_empty() { ul.changes { @for line in &change.details { li { (detail(line)) } } } }
@@ -117,9 +117,20 @@ pub(super) fn outcome_with<T>(change: &Change<T>, extra: Markup) -> Outcome {
     })
 }
 
+/// The API's summaries start with an imperative.
+fn past_tense(summary: &str) -> String {
+    match summary.split_once(' ').unwrap_or((summary, "")) {
+        ("Leave", rest) => format!("Left {rest}"),
+        ("Send" | "Redeliver", _) => format!("Requested: {summary}"),
+        (verb, rest) => format!("{}ed {rest}", verb.trim_end_matches('e')),
+    }
+}
+
 /// Lays out the lines `SETTING: VALUE` and `SETTING: OLD -> NEW`.
 fn detail(line: &str) -> Markup {
-    let Some((setting, value)) = line.split_once(": ") else { return ui::text(line) };
+    let Some((setting, value)) = line.split_once(": ").filter(|(setting, _)| !setting.contains(' ')) else {
+        return ui::text(line);
+    };
     html! {
         span.muted { (setting) }
         @if let Some((old, new)) = value.split_once(" -> ") {

@@ -29,8 +29,10 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     };
     let body = html! {
         (parts::open_registry_notice(&request))
-        (ui::tabs("Lists", TABS.map(|(tab, label)| (label, parts::people_url(tab), tab == current))))
-        @if current != "roles" { (ui::search(&request, "q", &format!("Filter {current}"))) }
+        div.list-controls {
+            (ui::tabs("Lists", TABS.map(|(tab, label)| (label, parts::people_url(tab), tab == current))))
+            @if current != "roles" { (ui::search(&request, "q", &format!("Filter {current}"))) }
+        }
         (ui::panel(list))
         @if current == "roles" {
             @let description = "Only an owner of the cluster assigns roles, and only on the peer port. \

@@ -10,13 +10,13 @@ use crate::page::{Nav, Page};
 use crate::request::PageRequest;
 use crate::ui::{self, Icon, Tone};
 
-const HEADINGS: &[&str] = &["Namespace", "Replicated to", "Quota", "Retention", "Immutable tags", "Trash", ""];
+const HEADINGS: &[&str] = &["Namespace", "Replication locations", "Quota", "Retention", "Immutable tags", "Trash", ""];
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let page = policies::list(&request.api, input::listing(&request)).await?;
     let regions = parts::storage_regions(&request).await?;
     let rows = html! { @for policy in &page.items { (row(&request, policy, &regions)) } };
-    let has_only_default = matches!(&page.items[..], [only] if only.prefix.is_empty());
+    let has_only_default = matches!(&page.items[..], [only] if only.prefix.is_empty() && request.get("q").is_empty());
     let explanation = "Give a namespace its own policy to keep its images in certain regions, limit its size, \
                        delete old tags or protect releases.";
     let body = html! {
@@ -42,7 +42,7 @@ fn row(request: &PageRequest, policy: &Policy, regions: &[String]) -> Markup {
                 @if let Some(ms) = settings.gc_grace_ms { span.sub { "GC grace period " (ui::duration(ms)) } }
                 @if settings.sparse == Some(true) { span.sub { "Accepts sparse manifests" } }
             }
-            td { (locations(policy, regions)) }
+            td.full-width { (locations(policy, regions)) }
             td { (quota(policy)) }
             td {
                 (retention(&effective.retention))
@@ -67,7 +67,7 @@ fn locations(policy: &Policy, regions: &[String]) -> Markup {
         div.row.chips {
             @for region in regions {
                 @if placement.is_empty() || placement.contains(region) {
-                    span.location { (ui::icon(Icon::Check)) (region) }
+                    span.location { (ui::icon(Icon::Server)) (region) }
                 } @else {
                     s.location title="Fetches these images on demand" { span.sr-only { "not " } (region) }
                 }

@@ -142,7 +142,7 @@ fn protection_fields(settings: &PolicySettings, has_parent: bool) -> Vec<Field> 
         Field::text("immutable_tags", "Immutable tags")
             .values(settings.immutable_tags.as_ref().map(|globs| globs.join(" ")))
             .placeholder(if settings.immutable_tags.is_none() { INHERIT.1 } else { "None" })
-            .help("Tags that cannot be moved or deleted, such as `v*`, or `* !latest`.")
+            .help("Tags that cannot be moved or deleted, such as `v*`. `!latest` excludes one.")
             .half(),
         Field::text("trash", "Trash")
             .values(settings.trash_ms.map(|ms| if ms == 0 { "off".to_owned() } else { exact_duration(ms) }))
@@ -213,7 +213,36 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
     if request.path == NEW {
         input::require_unused(request.get("prefix"), get(&request, &prefix).await)?;
     }
-    Ok(parts::outcome(&policies::put(&request.api, PutPolicy { prefix, settings }).await?))
+    let warnings = override_warnings(&request, &prefix, &settings).await?;
+    let mut change = policies::put(&request.api, PutPolicy { prefix, settings }).await?;
+    change.warnings.extend(warnings);
+    Ok(parts::outcome(&change))
+}
+
+/// Names the longer prefixes that keep their own value of a setting that changes.
+async fn override_warnings(request: &PageRequest, prefix: &str, new: &PolicySettings) -> Result<Vec<String>, Error> {
+    fn differs<T: PartialEq>(old: &Option<T>, new: &Option<T>, own: &Option<T>) -> bool {
+        new.is_some() && own.is_some() && new != old && new != own
+    }
+    let old = nearest(request, prefix).await?.settings;
+    let start = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
+    let listing = api::Listing { q: Some(start.clone()), after: None, limit: Some(u32::MAX) };
+    let mut below = policies::list(&request.api, listing).await?.items;
+    below.retain(|policy| policy.prefix != prefix && policy.prefix.starts_with(&start));
+    let warning = |setting: &str, is_override: &dyn Fn(&PolicySettings) -> bool| {
+        let found = below.iter().filter(|policy| is_override(&policy.settings));
+        let names = found.map(|policy| format!("`{}`", policy.prefix)).join(", ");
+        (!names.is_empty()).then(|| format!("these policies keep their own {setting} until you edit them: {names}"))
+    };
+    let warnings = [
+        warning("durability", &|own| differs(&old.durability, &new.durability, &own.durability)),
+        warning("regions", &|own| differs(&old.placement, &new.placement, &own.placement)),
+        warning("retention rules", &|own| differs(&old.retention, &new.retention, &own.retention)),
+        warning("immutable tags", &|own| differs(&old.immutable_tags, &new.immutable_tags, &own.immutable_tags)),
+        warning("trash period", &|own| differs(&old.trash_ms, &new.trash_ms, &own.trash_ms)),
+        warning("rule for sparse manifests", &|own| differs(&old.sparse, &new.sparse, &own.sparse)),
+    ];
+    Ok(warnings.into_iter().flatten().collect())
 }
 
 async fn remove_form(request: PageRequest) -> Result<Form, Error> {

@@ -1,6 +1,7 @@
 //! Lists and shows robots.
 
 use api::Error;
+use api::resources::grants::{Grant, ListGrants};
 use api::resources::robots::{self, ListRobots, Robot};
 use maud::{Markup, html};
 
@@ -10,6 +11,9 @@ use crate::page::Page;
 use crate::request::PageRequest;
 use crate::ui::{self, Icon, Tone};
 
+/// A list reads one page of grants for all of its robots, and shows a few for each.
+const GRANTS_READ_MAX: u32 = 1000;
+const GRANTS_SHOWN_MAX: usize = 3;
 const EXPIRES_SOON_MS: u64 = 14 * 86_400_000;
 
 fn expiry(robot: &Robot) -> Markup {
@@ -25,6 +29,22 @@ fn login_method(robot: &Robot) -> Markup {
     html! { @if let Some(login) = &robot.federation { "OIDC: " (ui::text(&login.issuer)) } @else { "Secret" } }
 }
 
+fn access_summary(robot: &Robot, granted: &api::Page<Grant>) -> Markup {
+    let own: Vec<_> = granted.items.iter().filter(|grant| grant.grantee == robot.name).collect();
+    html! {
+        @for grant in own.iter().take(GRANTS_SHOWN_MAX) {
+            div { (parts::namespace(&grant.prefix)) " " span.muted { (grant.permissions.join(", ")) } }
+        }
+        @if granted.next.is_some() || own.len() > GRANTS_SHOWN_MAX {
+            a href=(parts::named(parts::ROBOT, &robot.name)) { "All grants" }
+        } @else if own.is_empty() && robot.groups.is_empty() {
+            span.muted { "No grants" }
+        }
+        @if !robot.groups.is_empty() { span.sub { "Member of " (robot.groups.join(", ")) } }
+        @if let Some(role) = &robot.role { span.sub { "Role " (role) } }
+    }
+}
+
 fn is_editable(request: &PageRequest, robot: &Robot) -> bool {
     request.can_operate() || robot.owner.as_deref() == request.viewer.name()
 }
@@ -33,13 +53,18 @@ fn is_editable(request: &PageRequest, robot: &Robot) -> bool {
 pub(super) async fn list(request: &PageRequest, owner: Option<&str>) -> Result<Markup, Error> {
     let listing = if owner.is_some() { api::Listing::default() } else { input::listing(request) };
     let page = robots::list(&request.api, ListRobots { owner: owner.map(str::to_owned), listing }).await?;
+    let listing = api::Listing {
+        q: owner.map(str::to_owned).or(request.optional("q")),
+        after: None,
+        limit: Some(GRANTS_READ_MAX),
+    };
+    let granted = api::resources::grants::list(&request.api, ListGrants { listing, ..ListGrants::default() }).await?;
     let rows = html! {
         @for robot in &page.items {
             tr id={ "robot-" (robot.name) } {
                 td { (parts::name_link(Icon::Robot, &robot.name, &parts::named(parts::ROBOT, &robot.name))) }
+                td { (access_summary(robot, &granted)) }
                 td { (login_method(robot)) }
-                td { (parts::chips(&robot.groups)) }
-                td { (parts::role(robot.role.as_deref())) }
                 td { (expiry(robot)) }
                 td { @if is_editable(request, robot) { div.row.buttons {
                     (parts::row_button("Delete", &robot.name, &parts::named(DELETE, &robot.name)))
@@ -48,7 +73,7 @@ pub(super) async fn list(request: &PageRequest, owner: Option<&str>) -> Result<M
             }
         }
     };
-    let table = ui::table("Robots", &["Robot", "~Logs in with", "~Groups", "~Role", "Expires", ""], rows);
+    let table = ui::table("Robots", &["Robot", "Access", "~Logs in with", "Expires", ""], rows);
     let explanation = "A robot gives a pipeline or a cluster its own login, with only the access that it needs.";
     let empty = ui::empty(Icon::Robot, "No robots yet", explanation, html! {});
     Ok(match owner {

@@ -33,15 +33,15 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         } @else {
             (ui::table("Trash", &["Name", "Tags", ">Size", "Deleted", "Expires", ""], rows))
         }
-        (ui::pager(&request, "after", Some(&found.next)))
+        (ui::pager(&request, "after", found.next.as_deref()))
     };
     let body = html! {
         @for operation in &found.running { (ui::notice(Tone::Busy, &operation.summary, "", "")) }
         @if !found.items.is_empty() {
             (ui::stats([
-                ui::stat("Size", ui::size(found.total_bytes), "including shared layers"),
-                ui::stat("Manifests", ui::count(found.total_manifests), "with platforms and signatures"),
-                ui::stat("Tags", ui::count(found.total_tags), "restored with their images"),
+                ui::stat("Size", ui::size(found.total_bytes), "Including shared layers"),
+                ui::stat("Manifests", ui::count(found.total_manifests), "With platforms and signatures"),
+                ui::stat("Tags", ui::count(found.total_tags), "Restored with their images"),
             ]))
         }
         @if !found.items.is_empty() || !prefix.is_empty() {

@@ -6,7 +6,6 @@ use api::{Change, Error, NoInput, Secret};
 use domain::Role;
 use domain::event::{Format, Kind};
 use domain::units::exact_duration;
-use maud::html;
 use state::Resource;
 
 use super::{input, parts};
@@ -70,8 +69,9 @@ async fn settings_form(request: PageRequest) -> Result<Form, Error> {
         Field::select("format", "Format", Format::ALL.iter().map(|format| (format.name(), format.name())))
             .value(&settings.format)
             .half(),
-        Field::select("region", "Send from and about", [("", "Any region")].into_iter().chain(regions))
+        Field::select("region", "Region", [("", "Any region")].into_iter().chain(regions))
             .values(&settings.region)
+            .help("Sends from there, and reports only arrivals there.")
             .half(),
         Field::text("timeout", "Timeout").value(exact_duration(settings.timeout_ms)).half(),
         Field::text("backoff", "First retry delay").value(exact_duration(settings.backoff_ms)).half(),
@@ -156,9 +156,7 @@ async fn control(request: PageRequest) -> Result<Outcome, Error> {
         ROTATE => with_secret(&webhooks::rotate(api, Rotate { webhook, finish: request.is_checked("finish") }).await?),
         _ => match webhooks::test(api, name).await? {
             test if test.dry_run => parts::outcome(&test),
-            test if test.result.delivered => {
-                parts::outcome_with(&test, html! { p { (ui::text(&test.result.message)) } })
-            }
+            test if test.result.delivered => Outcome::new(ui::sentence(&test.result.message), test.command),
             test => return Err(Error::conflict(test.result.message, "repair the receiver, or correct the URL")),
         },
     })

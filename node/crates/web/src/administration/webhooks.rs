@@ -70,10 +70,10 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let body = html! {
         (warnings(&hook))
         (ui::stats([
-            ui::stat("Delivered", ui::count(hook.delivered), "accepted by the receiver"),
-            ui::stat("Pending", ui::count(hook.behind), "events, before filtering"),
-            ui::stat("Failed attempts", ui::count(hook.failed), "since it was created"),
-            ui::stat("Dead-lettered", ui::count(hook.dead_lettered.len() as u64), "waiting for redelivery"),
+            ui::stat("Delivered", ui::count(hook.delivered), "Accepted by the receiver"),
+            ui::stat("Pending", ui::count(hook.behind), "Events, before filtering"),
+            ui::stat("Failed attempts", ui::count(hook.failed), "Since it was created"),
+            ui::stat("Dead-lettered", ui::count(hook.dead_lettered.len() as u64), "Waiting for redelivery"),
         ]))
         (ui::card_with("Settings", "", edits, settings(&hook)))
         (ui::card_with("Deliveries", "The last 100 attempts, newest first.", repairs, deliveries(&request, &attempts)))
@@ -133,17 +133,22 @@ fn settings(Webhook { settings, owner, .. }: &Webhook) -> Markup {
     ])
 }
 
+fn is_retry(later: &Delivery, earlier: &Delivery) -> bool {
+    !later.delivered && later.event == earlier.event && later.result == earlier.result
+}
+
 fn deliveries(request: &PageRequest, attempts: &[Delivery]) -> Markup {
     if attempts.is_empty() {
         return ui::empty(Icon::Clock, "Nothing was sent yet", "The next matching event will appear here.", html! {});
     }
     let rows = html! {
-        @for Delivery { event, at_ms, took_ms, delivered, result } in attempts {
+        @for retries in attempts.chunk_by(is_retry) {
+            @let Delivery { event, at_ms, took_ms, delivered, result } = &retries[0];
             @let url = ui::url(actions::REDELIVER, &[("name", request.get("name")), ("event", event)]);
-            tr id={ "attempt-" (event) "-" (at_ms) } {
+            tr id={ "attempt-" (event) "-" (retries[retries.len() - 1].at_ms) } {
                 td { (if *delivered { ui::badge(Tone::Good, "Delivered") } else { ui::badge(Tone::Bad, "Failed") }) }
                 td { (ui::code(event)) }
-                td { (ui::text(result)) }
+                td { (ui::text(result)) @if retries.len() > 1 { span.sub { (retries.len()) " attempts in a row" } } }
                 td { (ui::ago(*at_ms)) }
                 td { (ui::duration(u64::from(*took_ms))) }
                 td { @if request.can_operate() { div.row.buttons { (parts::row_button("Redeliver", event, &url)) } } }
