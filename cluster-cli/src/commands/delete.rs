@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::client::{Client, Endpoints, READ, WRITE};
 use crate::failure::Failure;
 use crate::options::Output;
-use crate::output::errln;
+use crate::output::{errln, units};
 use crate::value_parsers;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -184,7 +184,7 @@ pub(crate) fn tag_list(names: &[String], count: u64, shown_max: usize) -> String
     let shown = &names[..names.len().min(shown_max)];
     match count.saturating_sub(shown.len() as u64) {
         0 => shown.join(", "),
-        more => format!("{} and {more} more", shown.join(", ")),
+        more => format!("{} and {} more", shown.join(", "), units::thousands(more)),
     }
 }
 

@@ -126,7 +126,7 @@ fn describe_trash(period_ms: u64) -> String {
     if period_ms == 0 {
         "trash off".to_owned()
     } else {
-        format!("keep deleted images for {}", units::duration_ms(period_ms))
+        format!("deleted images kept for {}", units::duration_ms(period_ms))
     }
 }
 

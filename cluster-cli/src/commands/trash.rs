@@ -97,10 +97,8 @@ async fn fetch(endpoints: &Endpoints, request: ListTrashRequest) -> Result<ListT
     loop {
         let mut page = endpoints.call(READ, &request, Client::list_trash).await?;
         items.append(&mut page.items);
-        if page.next.is_empty() {
-            return Ok(ListTrashResponse { items, ..page });
-        }
-        request.after = page.next;
+        let Some(next) = page.next else { return Ok(ListTrashResponse { items, ..page }) };
+        request.after = next;
     }
 }
 

@@ -44,7 +44,7 @@ pub fn page(view: &View, visibility: &Visibility, request: &ListTrashRequest) ->
         if request.by_repository || (name.as_str() != prefix && view.repository(name)?.is_none()) {
             let Some(deletion) = view.last_deletion(name)?.filter(|last| last.revision >= since) else { continue };
             if response.items.len() == limit {
-                return Ok(ListTrashResponse { next: format!("{name}:"), ..response });
+                return Ok(ListTrashResponse { next: Some(format!("{name}:")), ..response });
             }
             let (tags, manifests, bytes) = (usage.tags, usage.manifests, usage.bytes);
             response.items.push(TrashItem { tags, manifests, bytes, ..item("repository", name, deletion) });
@@ -53,7 +53,7 @@ pub fn page(view: &View, visibility: &Visibility, request: &ListTrashRequest) ->
         let mut position = if name.as_str() == first { decode_position(start) } else { Vec::new() };
         while let Some(step) = view.scan_trash(name, since, &position)? {
             if cost >= COST_MAX || (step.image.is_some() && response.items.len() == limit) {
-                return Ok(ListTrashResponse { next: format!("{name}:{}", encode_hex(&position)), ..response });
+                return Ok(ListTrashResponse { next: Some(format!("{name}:{}", encode_hex(&position))), ..response });
             }
             response.items.extend(step.image.map(|image| image_item(view, name, image)).transpose()?);
             (position, cost) = (step.position, cost + step.cost);

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use domain::units::format_duration_ms;
 use domain::{Reference, RepositoryName, Revision, Tag};
+use health::units::{count, duration_ms};
 use proto::admin::TrashOperation;
 use state::View;
 use state::command::TrashChange;
@@ -30,10 +30,6 @@ impl fmt::Display for Target {
             (None, _) => write!(formatter, "tags of {}", self.repository),
         }
     }
-}
-
-fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 fn content(report: &TrashReport) -> String {
@@ -88,6 +84,9 @@ impl Target {
         };
         let what = if self.action == TrashAction::Purge { format!("{self} from the trash") } else { self.to_string() };
         let mut text = match (is_dry_run, report.job) {
+            (_, None) if self.action == TrashAction::Restore && report.manifests + report.tags.count == 0 => {
+                format!("Nothing of {what} can be restored.")
+            }
             (true, _) => format!("Would {} {what}: {}.", self.action, content(report)),
             (false, Some(_)) => format!("{running} {what} in the background: {} so far.", content(report)),
             (false, None) => format!("{done} {what}: {}.", content(report)),
@@ -97,11 +96,11 @@ impl Target {
             (TrashAction::Delete | TrashAction::Restore, 0) => {}
             (TrashAction::Purge, _) if report.manifests == 0 => text += " The images themselves still exist.",
             (TrashAction::Purge, _) => text += " This cannot be undone.",
-            (_, period_ms) => text += &format!(" Restorable from the trash for {}.", format_duration_ms(period_ms)),
+            (_, period_ms) => text += &format!(" Restorable from the trash for {}.", duration_ms(period_ms)),
         }
         if report.skipped.count > 0 {
             let (tags, names) = (count(report.skipped.count, "tag"), report.skipped.names.join(", "));
-            text += &format!(" This leaves out {tags} now used by another image: {names}.");
+            text += &format!(" Skipped {tags} that another image now uses: {names}.");
         }
         if report.missing > 0 {
             let missing = count(report.missing, "child manifest");
@@ -162,6 +161,10 @@ impl Target {
         if self.reference.is_none() && matches!(view.last_deletion(repository), Ok(Some(_))) {
             let hint = format!("restore them with `cluster-cli trash restore {repository} --since 0`");
             return ("its trash holds only older deletions".to_owned(), hint);
+        }
+        if self.reference.is_none() {
+            let hint = format!("run `cluster-cli trash list {repository}`; for a prefix, add --recursive");
+            return ("it has nothing in the trash".to_owned(), hint);
         }
         ("it is not in the trash".to_owned(), format!("run `cluster-cli trash list {repository}`"))
     }

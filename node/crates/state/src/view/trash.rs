@@ -123,11 +123,12 @@ impl View {
             return Ok(Some(TrashScanStep { image: None, position, cost: 1 + tags.len() }));
         }
         let (mut plan, mut report) = (RestorePlan::new(self.trash_rules()?, IMAGE_COST_MAX), TrashReport::default());
+        plan.is_measuring = true;
         plan.add_image(&graph, digest)?;
         plan.add_to(&mut report);
         image.tags.add(&tags);
         (image.manifests, image.bytes) = (report.manifests, plan.bytes);
-        Ok(Some(TrashScanStep { image: Some(image), position, cost: plan.cost }))
+        Ok(Some(TrashScanStep { image: Some(image), position, cost: plan.cost + tags.len() }))
     }
 
     /// What deleting, restoring or purging a whole repository would do. This is slow, so use `spawn_blocking`.

@@ -37,6 +37,8 @@ pub(crate) struct RestorePlan {
     pub(crate) cost: usize,
     /// Planning stops following references above this cost.
     cost_max: usize,
+    /// The plan only measures an image, so it follows no tags except companion tags.
+    pub(crate) is_measuring: bool,
 }
 
 impl RestorePlan {
@@ -49,7 +51,7 @@ impl RestorePlan {
         let mut pending = vec![image];
         while let Some(digest) = pending.pop().filter(|_| self.cost <= self.cost_max) {
             let Some(node) = self.visit(graph, digest)? else { continue };
-            if node.trashed_blobs.is_some() {
+            if node.trashed_blobs.is_some() && !self.is_measuring {
                 graph.trashed_tags(&digest)?.into_iter().try_for_each(|tag| self.add_tag(graph, tag, digest))?;
             }
             pending.extend(node.body.manifests().chain(graph.referrers(&digest)?));
