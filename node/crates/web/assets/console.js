@@ -261,7 +261,7 @@ class LiveView {
    * @param {HTMLFormElement} form
    */
   search(form) {
-    if (!this.page || this.state !== "Live") return;
+    if (!this.page || this.state === "Paused") return;
     const url = new URL(form.getAttribute("action") ?? "", location.href);
     for (const [name, value] of new FormData(form)) if (value) url.searchParams.append(name, String(value));
     this.page = url.pathname + url.search;
@@ -300,15 +300,16 @@ document.addEventListener("click", ({ target }) => {
   const source = target.closest("[data-copy]")?.previousElementSibling;
   if (source) void copy(source);
   if (target.closest("[data-switch-theme]")) switchTheme();
+  // This link may stay within the page, where the open menu of a phone would cover the search box.
+  if (target.closest("#find")) document.getElementById("menu")?.togglePopover(false);
 });
 
 document.addEventListener("keydown", (event) => {
-  const search = document.querySelector("input[type=search]");
-  if (event.key === "k" && (event.ctrlKey || event.metaKey) && search instanceof HTMLInputElement) {
-    event.preventDefault();
-    search.focus();
-    search.select();
-  }
+  if (event.key !== "k" || !(event.ctrlKey || event.metaKey)) return;
+  // In a form, the shortcut would discard what was entered, and on macOS it edits text.
+  if (event.target instanceof Element && event.target.closest("form")) return;
+  event.preventDefault();
+  document.getElementById("find")?.click();
 });
 
 // A double click must not send a change twice: the second answer would replace a secret that is shown once.

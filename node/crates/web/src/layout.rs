@@ -97,11 +97,14 @@ pub(crate) fn shell(request: &PageRequest, page: &Page, age: Markup) -> Markup {
                     span {
                         "Seen from " strong { (as_of.region) }
                         // The revision would show a tenant when others push.
-                        @if request.api.visibility().is_all() { " at revision " (ui::count(as_of.revision)) }
+                        @if request.api.visibility().is_all() {
+                            span.revision { " at revision " (ui::count(as_of.revision)) }
+                        }
                         " · " span #age data-client { (age) }
                     }
                     @if as_of.stale {
-                        (ui::badge(Tone::Warning, &format!("{} old", ui::format_duration(as_of.age_ms))))
+                        @let behind = ui::format_duration(as_of.age_ms.max(1000));
+                        (ui::badge(Tone::Warning, &format!("Up to {behind} behind")))
                     }
                     @if page.is_live {
                         button.live.needs-script #live data-client title="Pause or resume live updates" { "Connecting" }
@@ -164,6 +167,9 @@ fn sidebar(request: &PageRequest, current: Nav) -> Markup {
             button.button.menu-toggle popovertarget="menu" { (ui::icon(Icon::Menu)) "Menu" }
             div.menu #menu popover {
                 nav aria-label="Main" {
+                    a.menu-item #find href="/console/repositories#search-q" aria-keyshortcuts="Control+K Meta+K" {
+                        (ui::icon(Icon::Search)) "Find an image"
+                    }
                     (links(&[Nav::Regions, Nav::Repositories, Nav::Trash]))
                     @if request.viewer.name().is_some() { (links(&[Nav::Account])) }
                     @if request.can_view() {

@@ -127,10 +127,11 @@ impl LiveViews {
         handler: Option<PageHandler>,
     ) {
         loop {
-            let slots = (account_slot.acquire().await, self.render_slots.acquire().await);
-            if self.remove_if_unused(&key) {
-                return;
-            }
+            let slots = tokio::select! {
+                biased;
+                () = self.remove_once_unused(&key) => return,
+                slots = async { (account_slot.acquire().await, self.render_slots.acquire().await) } => slots,
+            };
             let started = clock::now();
             let rendering = AssertUnwindSafe(Box::pin(render(&mut target, handler.as_ref()))).catch_unwind();
             match timeout(RENDER_TIMEOUT, rendering).await {
@@ -145,6 +146,13 @@ impl LiveViews {
             sleep(((clock::now() - started) * REST_FACTOR).min(RENDER_INTERVAL)).await;
             drop(slots);
             sleep_until(started + RENDER_INTERVAL).await;
+        }
+    }
+
+    /// Keeps closed views from piling up in the queue for a render slot.
+    async fn remove_once_unused(&self, key: &ViewKey) {
+        while !self.remove_if_unused(key) {
+            sleep(RENDER_INTERVAL).await;
         }
     }
 

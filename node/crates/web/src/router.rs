@@ -63,8 +63,10 @@ impl Console {
                 return Ok(asset);
             } else if path == LIVE_PATH {
                 return self.stream(&request);
-            } else if path == "/" || path == "/console/" {
+            } else if path == "/" {
                 return Ok(response::redirect("/console"));
+            } else if let Some(page) = path.strip_suffix('/').filter(|page| self.find(method, page).is_some()) {
+                return Ok(response::redirect(&path_and_query(uri).replacen(path, page, 1)));
             }
         }
         let handler = self.find(method, path);

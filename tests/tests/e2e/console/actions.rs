@@ -1,6 +1,8 @@
 //! Previews and confirmations.
 
-use super::fixture::{Site, between, confirmation};
+use tests::cluster::HttpTransport;
+
+use super::fixture::{Site, between, confirmation, form};
 
 #[tokio::test]
 async fn deletion_happens_only_after_the_name_is_typed() {
@@ -47,5 +49,30 @@ async fn push_after_the_preview_needs_a_new_confirmation() {
     assert_eq!((refusal.status.as_u16(), tagged().await), (412, third.body));
     assert_eq!(visitor.status(confirmation(url, &refusal, "")).await, 200);
     assert_eq!(tagged().await, second.body);
+    site.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn entered_values_survive_an_error_and_a_step_back() {
+    let site = Site::with_login(HttpTransport::Plain).await;
+    let user = site.user("web-dev").await;
+    for (fields, status) in
+        [([("name", "not valid"), ("_step", "")], 400), ([("_values", "name=not+valid"), ("_step", "edit")], 200)]
+    {
+        let page = user.send(form("/console/account/robot/new", &fields)).await;
+        assert_eq!(page.status, status);
+        assert!(between(&page.text(), "id=\"field-name\"", ">").contains("value=\"not valid\""));
+    }
+    site.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn image_that_was_tagged_after_the_preview_is_not_deleted() {
+    let site = Site::open().await;
+    let url = format!("/console/image/delete?repository=web/app&digest={}", site.push("web/app", "1", 1).await.digest);
+    let preview = site.anonymous().get(&url).await;
+    site.push("web/app", "live", 1).await;
+    assert_eq!(site.anonymous().status(confirmation(&url, &preview, "web/app")).await, 412);
+    assert_eq!(site.tags("web/app").await, ["1", "live"]);
     site.cluster.finish().await;
 }

@@ -27,7 +27,7 @@ const ROUTES: &[(Needs, &str, &str)] = &[
     (Needs::View, "/repository", "name=payments/api"),
     (Needs::View, "/image /tag/history", "repository=payments/api&reference=1&tag=1"),
     (Needs::View, "/admin/policies /admin/people /admin/webhooks /admin/audit /admin/regions /admin/regions/add", ""),
-    (Needs::View, "/region", "name=paris"),
+    (Needs::Login, "/region", "name=paris"),
     (Needs::View, "/admin/user", "name=payments-dev"),
     (Needs::View, "/robot /admin/webhook", "name=payments-ci"),
     (Needs::Operate, "/tag/rollback /tag/delete /repository/delete", "repository=payments/api&tag=1"),
@@ -58,7 +58,7 @@ fn paths_in(source: &Path) -> BTreeSet<String> {
     let text = std::fs::read_to_string(source).expect("sources are readable");
     let literals = text.split("#[cfg(test)]").take(1).flat_map(|code| code.split("\"/console").skip(1));
     literals
-        .filter_map(|rest| rest.split(['"', '?']).next())
+        .filter_map(|rest| rest.split(['"', '?', '#']).next())
         .filter(|path| !path.contains('{'))
         .map(str::to_owned)
         .collect()

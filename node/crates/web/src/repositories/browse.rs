@@ -3,6 +3,7 @@
 use admin::types::{ContentSize, ListRepositoriesRequest, PrefixUsage, ShowUsageRequest, ShowUsageResponse};
 use api::resources::inventory;
 use maud::{Markup, html};
+use state::rows::Actions;
 
 use super::parts::{self, PAGE_SIZE};
 use super::search;
@@ -31,7 +32,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     } else {
         list(&request, prefix).await?
     };
-    let tabs = [("By prefix", ""), ("Largest first", "size"), ("All repositories", "list")].map(|(label, value)| {
+    let tabs = [("Namespaces", ""), ("Largest first", "size"), ("All repositories", "list")].map(|(label, value)| {
         (label, ui::url(&request.path, &[("prefix", prefix), ("view", value)]), view == value && !is_search)
     });
     let body = html! {
@@ -44,9 +45,9 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     };
     Ok(match prefix {
         "" => Page::new(Nav::Repositories, "Repositories", body)
-            .subtitle("Images, charts and artifacts that you have access to."),
+            .subtitle("Container images, Helm charts and other artifacts."),
         _ => parts::with_path(Page::new(Nav::Repositories, format!("{prefix}/"), body), prefix)
-            .subtitle("The repositories under this prefix."),
+            .subtitle("The repositories in this namespace."),
     })
 }
 
@@ -58,7 +59,7 @@ fn figures(summary: &PrefixUsage) -> Markup {
             html! { "Last push " (ui::ago(summary.pushed_at_ms)) },
         ),
         ui::stat("Tags", ui::count(summary.tags), ui::plural(summary.manifests, "manifest", "manifests")),
-        parts::size_stat(summary.size, "other prefixes"),
+        parts::size_stat(summary.size, "other namespaces"),
         ui::stat(
             "Quota usage",
             ui::size(summary.quota_bytes),
@@ -72,7 +73,10 @@ fn figures(summary: &PrefixUsage) -> Markup {
 }
 
 fn no_repositories(request: &PageRequest, prefix: &str) -> Markup {
-    let example = format!("{}/app", if prefix.is_empty() { "team" } else { prefix });
+    let granted = request.viewer.access().readable_prefixes(request.viewer.name());
+    let writable = granted.iter().map(String::as_str).filter(|name| parts::is_allowed(request, name, Actions::PUSH));
+    let example =
+        format!("{}/app", [prefix].into_iter().chain(writable).find(|name| !name.is_empty()).unwrap_or("team"));
     let explanation = if request.api.visibility().is_all() {
         "A repository appears here as soon as you push to it."
     } else {
@@ -89,7 +93,7 @@ fn size_cell(size: Option<ContentSize>) -> Markup {
 fn tree(request: &PageRequest, summary: &PrefixUsage, usage: &ShowUsageResponse) -> Markup {
     let rows = html! {
         @if summary.is_repository {
-            @let note = html! { "The repository with the same name as this prefix" };
+            @let note = html! { "The repository with the same name as this namespace" };
             tr {
                 td colspan="5" { (parts::entry(Icon::Box, &summary.prefix, &ui::repository_url(&summary.prefix), note)) }
             }

@@ -50,7 +50,7 @@ pub(crate) fn digest(digest: &str) -> Markup {
 }
 
 pub(crate) fn none() -> Markup {
-    html! { span.muted { "–" } }
+    html! { span.muted.none { "–" } }
 }
 
 pub(crate) fn size(bytes: u64) -> Markup {

@@ -38,13 +38,13 @@ fn tile(region: &ImageRegion, outage: Option<&Outage>) -> Markup {
             (ui::meter(tone, &format!("Stored in {}", region.region), held, total))
             p.small {
                 @if tone == Tone::Good {
-                    (ui::plural(region.layers, "layer", "layers")) ", " (ui::size(region.held_bytes))
+                    (region.held_layers) " of " (ui::plural(region.layers, "layer", "layers"))
                 } @else if tone != Tone::Neutral {
                     (region.summary)
                 }
             }
             @if let Some(outage) = outage {
-                p.small { (Tone::Warning.icon()) " Last known state. Unreachable " (outage::since(outage)) "." }
+                p.small.warning { "Last known state. Unreachable " (outage::since(outage)) "." }
             }
             p.sub { (explanation) }
             p.sub {
