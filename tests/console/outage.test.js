@@ -46,7 +46,7 @@ test("an open page names two killed regions without a reload", async () => {
   await page.goto(`${paris.url}/console`);
   await heading("All 3 regions are healthy.");
   await Promise.all(cluster.regions.slice(1).map((region) => region.kill()));
-  await heading("Pushes are unavailable: virginia and tokyo are unreachable.");
+  await heading("Pushes are unavailable here: virginia and tokyo are unreachable.");
   assert.deepEqual(await accessibilityViolations(page), []);
 });
 

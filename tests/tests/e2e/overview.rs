@@ -73,7 +73,7 @@ async fn status_has_every_field_and_value_of_the_cli() {
     })
     .await;
     assert_eq!(status["regions"][2]["backlog_blobs"], 2);
-    assert_eq!(status["summary"], "The cluster accepts pushes, but tokyo is unreachable.");
+    assert_eq!(status["summary"], "The cluster has quorum, but tokyo is unreachable.");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,7 +86,7 @@ async fn node_that_restarts_without_quorum_does_not_claim_to_know_when_the_outag
     cluster.kill(0);
     cluster.restart(0);
     let first = get_when(&paris, "/status", |status| status["verdict"] != "unknown").await;
-    assert_eq!(first["summary"], "Pushes are unavailable: virginia is unreachable.");
+    assert_eq!(first["summary"], "Pushes are unavailable here: virginia is unreachable.");
     assert_eq!(first["regions"][1]["outage_start_unknown"], true);
 }
 

@@ -25,7 +25,7 @@ pub fn judge(cluster: &Cluster) -> (Verdict, String) {
     let unreachable = clause(cluster, "unreachable", |region| region.node().is_none());
     if !cluster.writes_ok {
         let cause = unreachable.map(|clause| format!(": {clause}")).unwrap_or_default();
-        return (Verdict::ReadOnly, format!("Pushes are unavailable{cause}."));
+        return (Verdict::ReadOnly, format!("Pushes are unavailable here{cause}."));
     }
     if problems.is_empty() {
         return (Verdict::Ok, describe_healthy(cluster));
@@ -40,7 +40,7 @@ pub fn judge(cluster: &Cluster) -> (Verdict, String) {
         clause(cluster, "still joining", |region| is_joining(region) && !has_fault(Some(&region.name))),
         has_fault(None).then(|| "some of its data needs repair".to_owned()),
     ];
-    (Verdict::Degraded, format!("The cluster accepts pushes, but {}.", enumerate(clauses.iter().flatten())))
+    (Verdict::Degraded, format!("The cluster has quorum, but {}.", enumerate(clauses.iter().flatten())))
 }
 
 /// True for the problems that every new region has for a while.
@@ -126,7 +126,7 @@ mod tests {
     fn lost_blobs_degrade_a_cluster_whose_regions_are_all_up() {
         let mut cluster = cluster(&[]);
         cluster.regions[0].lost_blobs = 1;
-        let expected = "The cluster accepts pushes, but some of its data needs repair.";
+        let expected = "The cluster has quorum, but some of its data needs repair.";
         assert_eq!(judge(&cluster), (Verdict::Degraded, expected.into()));
     }
 }

@@ -41,7 +41,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
 fn replication(figures: &RegionFigures) -> Markup {
     ui::stats([
         ui::stat("Backlog", ui::size(figures.backlog_bytes), figures::blobs(figures.backlog_blobs) + " to fetch"),
-        ui::stat("Lag", figures::lag(figures), "Age of the oldest of them"),
+        ui::stat("Lag", figures::lag(figures), "Age of the oldest blob"),
         ui::stat("Rate", figures::rate(figures.fetch_bytes_per_second), "From all other regions"),
         ui::stat("ETA", figures::eta(figures), "At the current rate"),
     ])

@@ -19,7 +19,12 @@ pub(super) fn backlog(figures: &RegionFigures) -> Markup {
 }
 
 pub(super) fn lag(figures: &RegionFigures) -> Markup {
-    if figures.lag_ms == 0 { ui::none() } else { ui::duration(figures.lag_ms) }
+    match figures.lag_ms {
+        0 => ui::none(),
+        // Lag is in cluster time, which advances in steps of seconds.
+        ms @ 1..1000 => html! { data value=(ms) { "seconds" } },
+        ms => ui::duration(ms),
+    }
 }
 
 pub(super) fn rate(bytes_per_second: Option<f64>) -> Markup {

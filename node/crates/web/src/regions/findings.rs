@@ -30,7 +30,8 @@ fn list<'a>(status: &Status, region: Option<&str>, tone: Tone, all: impl Iterato
             div.findings data-key=(tone.class()) {
                 @for problem in listed {
                     @let tone = if is_join_progress(&problem.code) { Tone::Busy } else { tone };
-                    (ui::notice(tone, &title(status, problem), &ui::sentence(&problem.message), problem.next_step))
+                    @let cause = ui::sentence(problem.message.trim_start_matches("no writes: no quorum: "));
+                    (ui::notice(tone, &title(status, problem), &cause, problem.next_step))
                 }
             }
         }

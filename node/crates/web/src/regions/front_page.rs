@@ -78,7 +78,7 @@ fn table(status: &Status, risks: &[AtRisk], local: &str) -> Markup {
                     td { (figures::lag(figures)) }
                     td { (figures::rate(figures.fetch_bytes_per_second)) }
                     td { (figures::eta(figures)) }
-                    td { (loss(region, risk)) }
+                    td { (loss(status, region, risk)) }
                 }
             }
         }
@@ -88,7 +88,7 @@ fn table(status: &Status, risks: &[AtRisk], local: &str) -> Markup {
     ui::card_with(title, &ages, html! {}, ui::table("Regions", headings, rows))
 }
 
-fn loss(region: &Region, risk: &AtRisk) -> Markup {
+fn loss(status: &Status, region: &Region, risk: &AtRisk) -> Markup {
     let url = labels::url(region);
     html! {
         @match risk.scan.as_ref().map(|scan| &scan.loss) {
@@ -105,6 +105,7 @@ fn loss(region: &Region, risk: &AtRisk) -> Markup {
                 a href=(url) { "Up to " (ui::size(loss.unconfirmed_bytes)) }
                 span.sub { "other replicas unreachable" }
             },
+            Some(_) if !status.writes_ok && region.reachable != Some(true) => span.muted { "Nothing known" },
             Some(_) => span.muted { "Nothing" },
         }
     }

@@ -49,8 +49,8 @@ pub(super) fn since(region: &Region) -> Option<String> {
 pub(super) fn name_and_state(region: &Region) -> Markup {
     let host = region.registry_url.split_once("://").map_or("", |(_, host)| host);
     html! {
-        td { a.strong href=(url(region)) { (region.name) } span.sub { (ui::text(host)) } }
-        td { (badges(region)) @if let Some(since) = since(region) { span.sub { (since) } } }
+        td.region-name { a.strong href=(url(region)) { (region.name) } span.sub { (ui::text(host)) } }
+        td.region-state { (badges(region)) @if let Some(since) = since(region) { span.sub { (since) } } }
     }
 }
 

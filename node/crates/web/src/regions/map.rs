@@ -16,6 +16,8 @@ const LAYOUTS: [(&str, Point); 3] =
     [("map-wide", Point(1060.0, 380.0)), ("map-medium", Point(660.0, 330.0)), ("map-narrow", Point(350.0, 250.0))];
 /// With more regions, only the links of one region are drawn.
 const MESH_REGIONS_MAX: usize = 4;
+/// With less width per region, labels have only the name. The marker's symbol still shows the state.
+const CAPTION_ROOM_MIN: f64 = 80.0;
 
 /// `focus` is the region whose links are always drawn.
 pub(super) fn render(status: &Status, focus: &str) -> Markup {
@@ -69,7 +71,9 @@ fn draw(size: Point, regions: &[&Region], focus: Option<&str>, has_land: bool) -
         .filter(|[one, other]| focus.is_none_or(|name| one.0.name == name || other.0.name == name))
         .map(|[one, other]| (canvas.add_link(one.1, other.1), Link::between(one.0, other.0)))
         .collect_vec();
-    let boxes = markers.iter().map(|(region, at)| canvas.add_label(*at, label_size(region))).collect_vec();
+    let has_captions = size.0 / regions.len() as f64 >= CAPTION_ROOM_MIN;
+    let boxes =
+        markers.iter().map(|(region, at)| canvas.add_label(*at, label_size(region, has_captions))).collect_vec();
     let land = canvas.land();
     html! {
         @if has_land {
@@ -89,7 +93,7 @@ fn draw(size: Point, regions: &[&Region], focus: Option<&str>, has_land: bool) -
                 }
             }
         }
-        @for ((region, at), label) in markers.iter().zip(boxes) { (marker(region, *at, label)) }
+        @for ((region, at), label) in markers.iter().zip(boxes) { (marker(region, *at, label, has_captions)) }
     }
 }
 
@@ -114,17 +118,20 @@ fn caption(region: &Region) -> String {
 }
 
 /// An estimate, because the server does not know the browser's font.
-fn label_size(region: &Region) -> Point {
+fn label_size(region: &Region, has_caption: bool) -> Point {
     let width = |char| match char {
         'm' | 'w' => 1.0,
         'i' | 'j' | 'l' | ' ' | '·' => 0.3,
         _ => 0.6,
     };
     let ems = |text: &str| text.chars().map(width).sum::<f64>();
+    if !has_caption {
+        return Point((13.0 * ems(&region.name)).round() + 14.0, 24.0);
+    }
     Point((13.0 * ems(&region.name)).max(11.0 * ems(&caption(region))).round() + 20.0, 40.0)
 }
 
-fn marker(region: &Region, at: Point, label: Option<Rect>) -> Markup {
+fn marker(region: &Region, at: Point, label: Option<Rect>, has_caption: bool) -> Markup {
     let tone = labels::states(region)[0].0;
     let glyph = match tone {
         Tone::Good => "M-3.5 0l2.5 2.5 4.5-5",
@@ -144,8 +151,8 @@ fn marker(region: &Region, at: Point, label: Option<Rect>) -> Markup {
             @if let Some(label) = label {
                 g transform=(translate(label.center)) {
                     (frame(label.size))
-                    text.map-name y="-3" { (region.name) } " "
-                    text.map-state y="12" { (caption(region)) }
+                    text.map-name y=(if has_caption { -3 } else { 4 }) { (region.name) } " "
+                    @if has_caption { text.map-state y="12" { (caption(region)) } }
                 }
             }
         }

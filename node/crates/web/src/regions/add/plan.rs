@@ -63,8 +63,8 @@ impl Plan {
             .options("--location", self.location.map(|(latitude, longitude)| format!("{latitude},{longitude}")))
             .flag_if(self.is_witness, "--witness")
             .options("--token-file", &token_file);
-        let copy = token_file.map(|file| format!(", with `{file}` in the current directory")).unwrap_or_default();
-        let explanation = format!("Run this on the new node's machine{copy}.");
+        let token = token_file.map(|file| format!(" Copy `{file}` there first. It is sent to `{}`.", self.address));
+        let explanation = format!("Run this on the new node's machine.{}", token.unwrap_or_default());
         steps.push(Step { title: "Join the cluster", explanation, command: join.to_string() });
         steps
     }
@@ -74,7 +74,7 @@ impl Plan {
         let Some(local) = address.parse::<SocketAddr>().ok().filter(|address| address.ip().is_loopback()) else {
             let explanation = format!(
                 "Install Longshore on the new machine, and copy the `node.toml` of {}. Adapt its addresses, \
-                 certificate and storage, so that peers reach the node at `{address}`.",
+                 location, certificate and storage, so that peers reach the node at `{address}`.",
                 member.region
             );
             return Step { title, explanation, command: "longshore-node --config node.toml".to_owned() };

@@ -77,8 +77,9 @@ impl Canvas {
         let ((left, right), (top, bottom)) = (range(|point| point.0), range(|point| point.1));
         let zoom = (0.7 * size.0 / (right - left)).min(0.62 * size.1 / (bottom - top));
         let zoom = if zoom.is_finite() { zoom.min(ZOOM_MAX) } else { ZOOM_MAX / 2.0 };
-        // Show land rather than the empty space above the Arctic.
-        let middle = top.midpoint(bottom).max((size.1 / zoom - LAND_SIZE.1) / 2.0 - 40.0);
+        // Show land rather than the empty space above the Arctic, but keep a world that fits in the middle.
+        let northernmost = ((size.1 / zoom - LAND_SIZE.1) / 2.0 - 40.0).min(-250.0);
+        let middle = top.midpoint(bottom).max(northernmost);
         let focus = Point(left.midpoint(right), middle.min(top + 0.33 * size.1 / zoom));
         Canvas { size, focus, zoom, occupied: Vec::new(), markers: Vec::new(), link_points: Vec::new() }
     }
