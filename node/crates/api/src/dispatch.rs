@@ -62,6 +62,7 @@ async fn respond(backend: &Arc<Backend>, request: &Request) -> Result<Response<B
         return Ok(method_not_allowed(&candidates().map(|route| &route.method).join(", ")));
     };
     let viewer = request.viewer.clone()?;
+    crate::resources::inventory::refuse_anonymous_podman(parts, &viewer)?;
     let input = input::parse(route, found.parameters, parts, &request.body)?;
     wait_for_consistency(backend, &parts.headers).await?;
     let context = Context::new(backend, viewer, &request.address)?.with_dry_run(input.is_dry_run);
