@@ -94,7 +94,7 @@ pub(super) fn helper_confirmation(request: &Request, helper: &HelperRequest, iss
     hidden.extend(helper.port.map(|port| Field::hidden("port", port)));
     let body = html! {
         p { "Docker, podman and Helm will use " strong { (host(request)) } " with all of your permissions." }
-        p.muted { "Continue only if you just ran " code { "docker-credential-longshore login" } " yourself." }
+        p.muted { "Continue only if you just ran " code.nowrap { "docker-credential-longshore login" } " yourself." }
         (issuer_buttons(issuers, &hidden))
     };
     layout::standalone("Log in from the command line", body)
@@ -112,7 +112,7 @@ pub(super) fn helper_code(code: &str) -> Markup {
 pub(super) fn helper_failure(status: StatusCode, message: &str) -> Response<Body> {
     let body = html! {
         (alert(message))
-        p.muted { "To start again, run " code { "docker-credential-longshore login" } "." }
+        p.muted { "To start again, run " code.nowrap { "docker-credential-longshore login" } "." }
     };
     response::html(status, layout::standalone("Login failed", body))
 }
