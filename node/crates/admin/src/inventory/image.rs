@@ -136,8 +136,8 @@ impl Details<'_> {
     }
 
     fn add_manifest(&mut self, digest: Digest, descriptor: &Descriptor) -> Result<(), Error> {
-        let has_room = self.response.manifests.len() < ITEMS_MAX;
-        let Some(tree) = (if has_room { self.summarizer.reader.tree(digest)? } else { None }) else {
+        let is_shown = self.response.manifests.len() < ITEMS_MAX;
+        let Some(tree) = (if is_shown { self.summarizer.reader.tree(digest)? } else { None }) else {
             self.response.truncated = true;
             return Ok(());
         };

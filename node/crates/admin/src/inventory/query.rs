@@ -62,7 +62,7 @@ pub(super) fn pull_totals(pulls: Pulls) -> PullTotals {
     PullTotals { pulls: pulls.count, checks: pulls.checks, last_used_at_ms: pulls.last_used_ms() }
 }
 
-/// The limits of a quota. Its usage includes everything under the prefix, so the caller must be able to see all of that.
+/// The limits of a quota. Its usage includes everything under the prefix, so all of that must be visible.
 pub(super) fn quota_usage(visibility: &Visibility, prefix: &str, row: &QuotaRow) -> Vec<QuotaUsage> {
     let QuotaRow { allowed, used, cursor } = row;
     let limits = [

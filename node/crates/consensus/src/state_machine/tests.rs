@@ -75,3 +75,15 @@ async fn spool_in_use_stays_readable_after_a_newer_one_is_written() {
     machine.spools.acquire(&meta(6)).unwrap();
     assert_eq!(blake3::hash(&older.file.read_chunk(0).unwrap()), older.file.blake3);
 }
+
+/// A snapshot changes rows without any batch, so an index that follows the journal must be built again.
+#[tokio::test]
+async fn installing_a_snapshot_invalidates_the_journal() {
+    let [dir, peer] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    drop(machine(peer.path(), 9));
+    let file = machine(dir.path(), 5).file.clone();
+    file.journal.lock().subscribe();
+    assert_eq!(file.journal.lock().take(Revision(5)), Some(Vec::new()));
+    file.replace(file.stage(&peer.path().join("state.redb")).unwrap()).unwrap();
+    assert_eq!(file.journal.lock().take(Revision(9)), None);
+}
