@@ -8,12 +8,12 @@ use crate::output::table::Style;
 pub(super) fn render_changes(plan: &Plan, colour: bool) -> String {
     let mut text = String::new();
     for change in &plan.changes {
-        let (verb, style) = match change.action {
+        let (label, style) = match change.action {
             Action::Create => ("+ create", Style::Good),
             Action::Update => ("~ update", Style::Warn),
             Action::Delete => ("- delete", Style::Bad),
         };
-        text += &format!("{} {}\n", style.paint(verb, colour), change.id);
+        text += &format!("{} {}\n", style.paint(label, colour), change.id);
         for (style, line) in change.fields.iter().flat_map(field_lines) {
             text += &format!("    {}\n", style.paint(&line, colour));
         }
