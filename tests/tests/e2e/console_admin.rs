@@ -132,7 +132,7 @@ async fn printed_commands_have_the_same_effect_as_the_actions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn user_creates_a_robot_that_can_push_at_once() {
+async fn user_creates_a_robot_that_can_push() {
     let site = Site::start().await;
     let user = site.add_user("web-dev").await;
     site.operator.run("grant web-dev push web").await;

@@ -22,7 +22,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     };
     let body = html! {
         (parts::open_registry_notice(&request))
-        div.columns {
+        div.columns.equal-height {
             (ui::card(name, ui::facts([
                 ("Groups", parts::chips(&identity.groups)),
                 ("Role", parts::role(identity.role.as_deref())),

@@ -122,7 +122,7 @@ fn past_tense(summary: &str) -> String {
     match summary.split_once(' ').unwrap_or((summary, "")) {
         ("Leave", rest) => format!("Left {rest}"),
         ("Send" | "Redeliver", _) => format!("Requested: {summary}"),
-        (verb, rest) => format!("{}ed {rest}", verb.trim_end_matches('e')),
+        (word, rest) => format!("{}ed {rest}", word.trim_end_matches('e')),
     }
 }
 

@@ -117,13 +117,13 @@ fn tags(names: &[String], total: u64) -> Markup {
     }
 }
 
-fn form(request: &PageRequest, verb: &str) -> Result<Form, Error> {
+fn form(request: &PageRequest, label: &str) -> Result<Form, Error> {
     let repository = request.api.visible_repository(request.get("repository"))?;
     let name = match request.get("reference") {
         digest if digest.contains(':') => format!("{repository}@{}", ui::short_digest(digest)),
         tag => full_name(repository.as_str(), tag),
     };
-    Ok(Form::new(Nav::Trash, format!("{verb} {name}"), verb, parts::TRASH))
+    Ok(Form::new(Nav::Trash, format!("{label} {name}"), label, parts::TRASH))
 }
 
 async fn restore_form(request: PageRequest) -> Result<Form, Error> {

@@ -120,7 +120,7 @@ async fn control_form(request: PageRequest) -> Result<Form, Error> {
         DELETE => form("Delete webhook", "Its pending events are never delivered.")
             .guard(Resource::Webhook(name.clone()))
             .destructive(&name),
-        DISCARD => form("Discard events", "Gives up on the dead-lettered events.").destructive(&name),
+        DISCARD => form("Discard events", "The dead-lettered events are never delivered.").destructive(&name),
         PAUSE => form("Pause", "Events wait until you resume the webhook, or until they expire."),
         RESUME => form("Resume", "Delivery continues where it stopped."),
         REDELIVER => form("Redeliver", "The receiver gets the same event id again."),
