@@ -66,7 +66,7 @@ pub(crate) fn standalone(title: &str, body: Markup) -> Markup {
     html_document(title, html! {}, centered(title, body))
 }
 
-/// A page that continues to `url` at once. Unlike a redirect, it starts a new navigation from this origin.
+/// A page that forwards to `url`. Unlike a redirect, it starts a new navigation from this origin.
 pub(crate) fn forward(url: &str) -> Markup {
     let refresh = html! { meta http-equiv="refresh" content={ "0; url=" (url) }; };
     html_document("Logging in", refresh, centered("Logging in", ui::button("Continue", url)))

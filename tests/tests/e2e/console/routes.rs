@@ -8,7 +8,7 @@ use tests::cluster::HttpTransport;
 
 use super::fixture::{Site, Visitor, confirmation, form};
 
-/// Who gets the page. Nobody but `operate` has a grant for anything that the URLs name.
+/// Who gets the page. No visitor has a grant for anything that the URLs name.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 enum Needs {
     Nothing,

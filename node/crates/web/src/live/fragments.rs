@@ -17,7 +17,7 @@ const BOUNDARIES: [&str; 9] = ["<main", "<h1", "<section", "</section", "<tr", "
 /// A longer tag, such as the outline of the map, is a fragment of its own.
 const TAG_BYTES_MAX: usize = 1024;
 
-/// Randomly keyed, so that nobody can push content that collides with what it replaces.
+/// Randomly keyed, so that a client cannot push content that collides with what it replaces.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// `data` must not contain a line break.

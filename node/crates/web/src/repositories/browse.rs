@@ -32,7 +32,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     } else {
         list(&request, prefix).await?
     };
-    let tabs = [("Namespaces", ""), ("Largest first", "size"), ("All repositories", "list")].map(|(label, value)| {
+    let tabs = [("Browse", ""), ("Largest first", "size"), ("All repositories", "list")].map(|(label, value)| {
         (label, ui::url(&request.path, &[("prefix", prefix), ("view", value)]), view == value && !is_search)
     });
     let body = html! {
@@ -94,8 +94,9 @@ fn tree(request: &PageRequest, summary: &PrefixUsage, usage: &ShowUsageResponse)
     let rows = html! {
         @if summary.is_repository {
             @let note = html! { "The repository with the same name as this namespace" };
+            @let href = ui::repository_url(&summary.prefix);
             tr {
-                td colspan="5" { (parts::entry(Icon::Box, &summary.prefix, &ui::repository_url(&summary.prefix), note)) }
+                td colspan="5" { (parts::entry(Icon::Box, &summary.prefix, &href, note)) }
             }
         }
         @for item in &usage.items {

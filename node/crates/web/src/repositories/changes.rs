@@ -25,11 +25,11 @@ pub(super) fn routes() -> [Route; 4] {
     ]
 }
 
-fn tag_form(request: &PageRequest, verb: &str) -> Result<Form, api::Error> {
+fn tag_form(request: &PageRequest, action: &str) -> Result<Form, api::Error> {
     let repository = request.api.visible_repository(request.get("repository"))?;
     let tag = domain::Tag::parse(request.get("tag")).map_err(|error| api::Error::invalid(error, LINK_HINT))?;
     let back_url = ui::image_url(repository.as_str(), tag.as_str());
-    let form = Form::new(Nav::Repositories, format!("{verb} {repository}:{tag}"), verb, back_url);
+    let form = Form::new(Nav::Repositories, format!("{action} {repository}:{tag}"), action, back_url);
     Ok(form.guard(Resource::Tag(repository, tag)))
 }
 
@@ -47,8 +47,8 @@ async fn rollback(request: PageRequest) -> Result<Outcome, api::Error> {
         (comparison_row(&request, "Before", &change.result.from).await)
         (comparison_row(&request, "After", &change.result.to).await)
     };
-    let verb = request.tense("will point", "now points");
-    let summary = format!("`{repository}:{tag}` {verb} to `{}`.", ui::short_digest(&change.result.to));
+    let action = request.tense("will point", "now points");
+    let summary = format!("`{repository}:{tag}` {action} to `{}`.", ui::short_digest(&change.result.to));
     let comparison = ui::table("Comparison", &["Target", "Image", "Platforms", ">Size", ">Pushed"], rows);
     Ok(Outcome::new(summary, change.command).details(comparison))
 }
