@@ -11,7 +11,18 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.request import Request, urlopen
 
-from local_cluster import DEADLINE_S, ROOT, Check, add_region, cli, main, processes, run, stop, until
+from local_cluster import (
+    DEADLINE_S,
+    ROOT,
+    Check,
+    add_region,
+    cli,
+    main,
+    processes,
+    run,
+    stop,
+    until,
+)
 
 ORIGIN = "http://127.0.0.1:5000"
 PASSWORD = "only-for-this-test"
