@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use domain::NodeId;
 use health::cluster::Cluster;
-use health::verdict::{Verdict, judge};
+use health::verdict::{Verdict, assess};
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use state::view::{Error as StateError, View};
@@ -114,7 +114,7 @@ impl Monitor {
         let is_complete = !checks.is_empty() && checks.len() == response.members.len();
         let cluster = health::wire::cluster_from_wire(response);
         let (verdict, summary) =
-            if is_complete { judge(&cluster) } else { (Verdict::Unknown, "Checking the other regions.".to_owned()) };
+            if is_complete { assess(&cluster) } else { (Verdict::Unknown, "Checking the other regions.".to_owned()) };
         Ok(Overview { cluster, verdict, summary, checks })
     }
 }

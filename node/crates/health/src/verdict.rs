@@ -20,7 +20,7 @@ pub enum Verdict {
     Unknown,
 }
 
-pub fn judge(cluster: &Cluster) -> (Verdict, String) {
+pub fn assess(cluster: &Cluster) -> (Verdict, String) {
     let problems = health_problems(cluster);
     let unreachable = clause(cluster, "unreachable", |region| region.node().is_none());
     if !cluster.writes_ok {
@@ -110,16 +110,16 @@ mod tests {
     #[test]
     fn maintenance_is_named_but_is_no_problem() {
         let mut cluster = cluster(&[]);
-        assert_eq!(judge(&cluster), (Verdict::Ok, "All 3 regions are healthy.".into()));
+        assert_eq!(assess(&cluster), (Verdict::Ok, "All 3 regions are healthy.".into()));
         (cluster.regions[0].cordoned, cluster.regions[2].paused) = (true, true);
         let expected = "All 3 regions are up; paris is cordoned and tokyo is paused.";
-        assert_eq!(judge(&cluster), (Verdict::Ok, expected.into()));
+        assert_eq!(assess(&cluster), (Verdict::Ok, expected.into()));
     }
 
     #[test]
     fn backfill_does_not_hide_a_fault() {
-        assert!(judge(&cluster(&["region_backfilling"])).1.ends_with("but tokyo is still joining."));
-        assert!(judge(&cluster(&["region_backfilling", "storage_full"])).1.ends_with("but tokyo is degraded."));
+        assert!(assess(&cluster(&["region_backfilling"])).1.ends_with("but tokyo is still joining."));
+        assert!(assess(&cluster(&["region_backfilling", "storage_full"])).1.ends_with("but tokyo is degraded."));
     }
 
     #[test]
@@ -127,6 +127,6 @@ mod tests {
         let mut cluster = cluster(&[]);
         cluster.regions[0].lost_blobs = 1;
         let expected = "The cluster has quorum, but some of its data needs repair.";
-        assert_eq!(judge(&cluster), (Verdict::Degraded, expected.into()));
+        assert_eq!(assess(&cluster), (Verdict::Degraded, expected.into()));
     }
 }

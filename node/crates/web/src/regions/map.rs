@@ -17,7 +17,7 @@ const LAYOUTS: [(&str, Point); 3] =
 /// With more regions, only the links of one region are drawn.
 const MESH_REGIONS_MAX: usize = 4;
 /// With less width per region, labels have only the name. The marker's symbol still shows the state.
-const CAPTION_ROOM_MIN: f64 = 80.0;
+const CAPTION_WIDTH_MIN: f64 = 80.0;
 
 /// `focus` is the region whose links are always drawn.
 pub(super) fn render(status: &Status, focus: &str) -> Markup {
@@ -71,7 +71,7 @@ fn draw(size: Point, regions: &[&Region], focus: Option<&str>, has_land: bool) -
         .filter(|[one, other]| focus.is_none_or(|name| one.0.name == name || other.0.name == name))
         .map(|[one, other]| (canvas.add_link(one.1, other.1), Link::between(one.0, other.0)))
         .collect_vec();
-    let has_captions = size.0 / regions.len() as f64 >= CAPTION_ROOM_MIN;
+    let has_captions = size.0 / regions.len() as f64 >= CAPTION_WIDTH_MIN;
     let boxes =
         markers.iter().map(|(region, at)| canvas.add_label(*at, label_size(region, has_captions))).collect_vec();
     let land = canvas.land();

@@ -1,4 +1,4 @@
-//! Projects regions onto a canvas, and finds room for their markers and labels.
+//! Projects regions onto a canvas, and finds space for their markers and labels.
 
 use std::f64::consts::TAU;
 
@@ -103,7 +103,7 @@ impl Canvas {
         found
     }
 
-    /// Moves a marker aside if its place is taken.
+    /// Shifts a marker if its place is taken.
     pub(super) fn add_marker(&mut self, projected: Point) -> Point {
         let exact = self.locate(projected);
         let nearby = (0..16).map(|step| 7.0 * f64::from(step)).flat_map(|reach| around(exact, Point(reach, reach)));
@@ -163,7 +163,7 @@ mod tests {
         let mut canvas = Canvas::fit(size, points);
         let markers = points.iter().map(|point| canvas.add_marker(*point)).collect_vec();
         let mut shapes = markers.iter().map(|center| Rect { center: *center, size: MARKER_SIZE }).collect_vec();
-        shapes.extend(markers.iter().map(|marker| canvas.add_label(*marker, Point(80.0, 38.0)).expect("has room")));
+        shapes.extend(markers.iter().map(|marker| canvas.add_label(*marker, Point(80.0, 38.0)).expect("has space")));
         assert!(shapes.iter().array_combinations().all(|[one, other]| !one.is_near(other)), "{shapes:?}");
     }
 
