@@ -10,7 +10,7 @@ import { Workstation } from "./support/workstation.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>\u202eved";
 const SECRET = "a client secret: 100% for tests";
-let cluster, browser, staff, partners, laptop, caFile, paris, virginia, tokyo;
+let cluster, browser, page, staff, partners, laptop, caFile, paris, virginia, tokyo;
 
 /** Adds a region that serves HTTPS with a private CA. */
 async function addTlsRegion(name, keyFile) {
@@ -30,22 +30,16 @@ async function addIssuer(name, issuer, ...options) {
   await cluster.cli("sso", "add", name, "--issuer", issuer.url, "--client-id", CLIENT_ID, "--ca-file", caFile, ...options);
 }
 
-/** Opens `url` in a new browser profile, logs in at the issuer, and returns the page where that ends. */
+/** Opens `url` without cookies, logs in at the issuer, and returns the text of the page where that ends. */
 async function signIn(url, issuer, account) {
-  const page = await browser.newPage({ ignoreHTTPSErrors: true });
+  await page.goto("about:blank");
+  await page.context().clearCookies();
   await page.goto(url);
   await page.getByRole("button", { name: `Continue with ${issuer}` }).click();
   await page.getByLabel("Account", { exact: true }).fill(account);
   await page.keyboard.press("Enter");
   await page.locator("html:not(:has(meta[http-equiv=refresh])) h1").waitFor();
-  return page;
-}
-
-async function textAfterSignIn(url, issuer, account) {
-  const page = await signIn(url, issuer, account);
-  const text = await page.locator("body").innerText();
-  await page.close();
-  return text;
+  return page.locator("body").innerText();
 }
 
 const repositories = (region) => `${region.url}/console/repositories`;
@@ -65,7 +59,7 @@ before(async () => {
   caFile = `${cluster.directory}/registry.crt`;
   const keyFile = `${cluster.directory}/registry.key`;
   laptop = new Workstation(cluster, caFile);
-  [tokyo] = await Promise.all([addTlsRegion("tokyo", keyFile), laptop.startDocker()]);
+  [tokyo, page] = await Promise.all([addTlsRegion("tokyo", keyFile), browser.newPage({ ignoreHTTPSErrors: true }), laptop.startDocker()]);
 
   const common = { certificate: { cert: fs.readFileSync(caFile), key: fs.readFileSync(keyFile) }, regions: cluster.regions };
   staff = new Issuer({ port: 9001, secret: SECRET, ...common });
@@ -89,34 +83,32 @@ after(async () => {
 });
 
 test("a console login returns to its page with only the mapped groups", async () => {
-  const text = await textAfterSignIn(repositories(tokyo), "staff", "1");
+  const text = await signIn(repositories(tokyo), "staff", "1");
   assert.match(text, /payments-dev/);
-  assert.match(text, /ledger/);
-  assert.doesNotMatch(text, /storefront/);
+  assert.match(text, /payments\//);
+  assert.doesNotMatch(text, /web\//);
 });
 
 test("the same subject at a second issuer is another user with other groups", async () => {
-  const text = await textAfterSignIn(repositories(virginia), "partners", "1");
+  const text = await signIn(repositories(virginia), "partners", "1");
   assert.match(text, /agency-dev/);
-  assert.match(text, /storefront/);
-  assert.doesNotMatch(text, /ledger/);
+  assert.match(text, /web\//);
+  assert.doesNotMatch(text, /payments\//);
 });
 
 test("a claimed name does not take over an account with a password", async () => {
-  assert.doesNotMatch(await textAfterSignIn(repositories(paris), "staff", "3"), /ledger/);
-  const page = await browser.logIn(paris);
-  await page.goto(repositories(paris));
-  assert.match(await page.locator("main").innerText(), /ledger/);
-  await page.close();
+  assert.doesNotMatch(await signIn(repositories(paris), "staff", "3"), /payments\//);
+  const admin = await browser.logIn(paris);
+  await admin.goto(repositories(paris));
+  assert.match(await admin.locator("main").innerText(), /payments\//);
+  await admin.close();
 });
 
 test("markup and right-to-left marks in claims stay text", async () => {
-  const page = await signIn(`${paris.url}/console/account`, "staff", "2");
-  const text = await page.locator("body").innerText();
+  const text = await signIn(`${paris.url}/console/account`, "staff", "2");
   assert.match(text, /onerror/);
   assert.equal(await page.locator("[onerror]").count(), 0);
   assert.doesNotMatch(text + (await cluster.cli("user", "list")), /\u202e/);
-  await page.close();
 });
 
 test("the helper refuses a certificate from an unknown CA", async () => {
@@ -125,7 +117,7 @@ test("the helper refuses a certificate from an unknown CA", async () => {
 
 test("after one browser login, docker, podman and Helm work in every region", async () => {
   const output = await laptop.logIn([tokyo.host, "--ca-file", caFile], async (url) => {
-    assert.match(await textAfterSignIn(url, "staff", "1"), /Login approved/);
+    assert.match(await signIn(url, "staff", "1"), /Login approved/);
   });
   assert.match(output, /Logged in to .* as payments-dev/);
   await laptop.helm("create", "app");
@@ -162,7 +154,7 @@ test("a machine without a browser logs in with a pasted code", async () => {
   partners.stop();
   await addIssuer("partners", partners, "--replace", "--allow-anyone", "--map-group=agency=payments", "--login-ttl=3s");
   await laptop.logIn([paris.host, "--no-browser", "--issuer=partners"], async (url) => {
-    const page = await signIn(url, "partners", "1");
+    await signIn(url, "partners", "1");
     assert.deepEqual(await accessibilityViolations(page), []);
     return page.locator("#login-code").textContent();
   });

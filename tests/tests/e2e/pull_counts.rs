@@ -12,7 +12,8 @@ use tests::wait;
 const INTERVAL: &str = "reads.pull_count_interval";
 
 async fn start(regions: usize, interval: &str) -> Cluster {
-    let options = Options { settings: vec![(INTERVAL, quoted(interval))], ..Options::default() };
+    let settings = vec![(INTERVAL, quoted(interval)), ("log.level", quoted("info,registry::pull_counts=debug"))];
+    let options = Options { settings, ..Options::default() };
     let cluster = Cluster::start(regions, options).await;
     cluster.at(0).push_image("app", "v1", &Image::new(1, &[100])).await.expect("the push succeeds");
     cluster
@@ -54,9 +55,16 @@ async fn counts_per_region_stay_exact_through_a_loss_of_quorum() {
     await_counts(&cluster, json!({"paris": [100, 0], "virginia": [70, 0], "tokyo": [30, 0]})).await;
     cluster.kill(1);
     cluster.kill(2);
+    wait::until("the quorum to be lost", WAIT_TIMEOUT, || async {
+        if cluster.regions[0].status().await?.has_quorum { Err("it has a quorum".to_owned()) } else { Ok(()) }
+    })
+    .await;
     pull(&cluster, 0, 2).await;
-    let write = cluster.at(0).push_image("other", "v1", &Image::new(2, &[100])).await;
-    assert!(write.is_err(), "there is no quorum");
+    wait::until("a report to fail", WAIT_TIMEOUT, || async {
+        let log = std::fs::read_to_string(cluster.regions[0].log()).map_err(|error| error.to_string())?;
+        if log.contains("could not report pull counts") { Ok(()) } else { Err("none has failed".to_owned()) }
+    })
+    .await;
     pull(&cluster, 0, 3).await;
     cluster.restart(1);
     cluster.restart(2);
@@ -100,5 +108,21 @@ async fn region_with_counting_off_reports_no_pulls() {
     await_counts(&cluster, json!({"paris": [0, 0]})).await;
     let unused = cli(&cluster, "usage --unused 1s").await.expect("the report succeeds");
     assert!(unused["warning"].to_string().contains("paris"), "{unused}");
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pulls_reported_after_a_deletion_are_restored_with_the_image() {
+    let mut cluster = start(1, "1h").await;
+    let operator = Operator(cluster.regions[0].endpoint());
+    operator.run("policy set app --trash 7d").await;
+    pull(&cluster, 0, 3).await;
+    let path = format!("/v2/app/manifests/{}", Image::new(1, &[100]).manifest.digest);
+    cluster.at(0).expect(HttpRequest::new(Method::DELETE, path), StatusCode::ACCEPTED).await.expect("it is deleted");
+    cluster.stop(0).await;
+    cluster.restart(0);
+    cluster.await_ready().await;
+    operator.run("trash restore app:v1").await;
+    await_counts(&cluster, json!({"paris": [3, 0]})).await;
     cluster.finish().await;
 }
