@@ -9,6 +9,8 @@ use protox::prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
 use tonic_prost_build::Builder;
 
 const ADMIN_PACKAGE: &str = "longshore.admin.v1";
+/// The files whose messages also appear in the OpenAPI document.
+const OPENAPI_FILES: [&str; 4] = ["identity.proto", "inventory.proto", "overview.proto", "trash.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let root = Path::new("proto");
@@ -37,12 +39,18 @@ fn derive_serde(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builde
         messages.map(|message| (format!(".{ADMIN_PACKAGE}.{}", message.name()), message)).collect();
     let methods = files().flat_map(|file| &file.service).flat_map(|service| &service.method);
     let mut pending: Vec<_> = methods
-        .flat_map(|method| [(method.input_type(), "Deserialize"), (method.output_type(), "Serialize")])
+        .flat_map(|method| [(method.input_type(), "serde::Deserialize"), (method.output_type(), "serde::Serialize")])
         .collect();
+    let documented = files().filter(|file| OPENAPI_FILES.contains(&file.name())).flat_map(|file| &file.message_type);
+    let documented: Vec<_> = documented.map(|message| format!(".{ADMIN_PACKAGE}.{}", message.name())).collect();
+    for name in &documented {
+        let serde = if name.ends_with("Request") { "serde::Deserialize" } else { "serde::Serialize" };
+        pending.extend([(name.as_str(), serde), (name.as_str(), "schemars::JsonSchema")]);
+    }
     let mut derives = BTreeMap::<&str, BTreeSet<String>>::new();
     while let Some((name, derive)) = pending.pop() {
         if let Some(message) = messages.get(name)
-            && derives.entry(name).or_default().insert(format!("serde::{derive},"))
+            && derives.entry(name).or_default().insert(format!("{derive},"))
         {
             pending.extend(message.field.iter().map(|field| (field.type_name(), derive)));
         }

@@ -204,6 +204,11 @@ impl Handle {
         *self.member().state_file.corrupt.borrow()
     }
 
+    /// The journal of changed content. Applying entries needs its lock, so hold it only briefly.
+    pub fn journal(&self) -> Arc<parking_lot::Mutex<state::Journal>> {
+        Arc::clone(&self.member().state_file.journal)
+    }
+
     /// Number of corrupt Raft log entries found since startup.
     pub fn corrupt_log_entries(&self) -> u64 {
         self.member().log.repair.corrupt_count()

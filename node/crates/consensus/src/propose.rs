@@ -13,6 +13,7 @@ use runtime::trace::{Span, SpanKind};
 use runtime::{DurationHistogram, correlation, random};
 use state::command::{Command, Proposal, ProposalSource};
 use state::outcome::{Outcome, Refusal};
+use state::view::Freshness;
 use state::wire;
 use tokio::sync::Semaphore;
 
@@ -58,6 +59,8 @@ impl Proposer {
             source: ProposalSource {
                 address: origin.address,
                 request: correlation::current().map(|id| id.to_string()).unwrap_or_default(),
+                condition: origin.condition,
+                uses_role: origin.uses_role,
             },
             command,
         }
@@ -65,13 +68,16 @@ impl Proposer {
 
     /// Retries until the outcome is known or `PROPOSAL_TIMEOUT` expires. See [`crate::Writes::propose`].
     pub(crate) async fn propose(&self, origin: Origin, command: Command) -> Result<AppliedProposal, ProposeError> {
-        let (needed, active) = (command.level(), self.member.state_file.format_level());
+        let (is_maintenance, generation, is_dry_run) = (command.is_maintenance(), origin.generation, origin.is_dry_run);
+        let proposal = self.proposal(origin, command);
+        let (needed, active) = (proposal.level(), self.member.state_file.format_level());
         if needed > active && active > 0 {
             // Nodes on an older release could not decode the command.
             return Err(Refusal::LevelNotActive { needed, active }.into());
         }
-        let (is_maintenance, generation) = (command.is_maintenance(), origin.generation);
-        let proposal = self.proposal(origin, command);
+        if is_dry_run {
+            return self.dry_run(&proposal);
+        }
         // All attempts share one request id, so that the state machine deduplicates them.
         let encoded = wire::encode_proposal(&proposal);
         let bytes = u32::try_from(encoded.len()).unwrap_or(u32::MAX);
@@ -113,6 +119,14 @@ impl Proposer {
                     return Err(if may_be_applied { ProposeError::Unknown } else { unavailable });
                 }
             }
+        }
+    }
+
+    fn dry_run(&self, proposal: &Proposal) -> Result<AppliedProposal, ProposeError> {
+        match self.member.state_file.view(Freshness::Local).and_then(|view| view.dry_run(proposal)) {
+            Ok(Outcome::Refused(refusal)) => Err(refusal.into()),
+            Ok(outcome) => Ok(AppliedProposal { revision: proposal.as_of, outcome }),
+            Err(error) => Err(ProposeError::Unavailable { detail: error.to_string() }),
         }
     }
 

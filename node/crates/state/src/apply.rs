@@ -16,18 +16,22 @@ mod dns;
 mod events;
 mod gc;
 pub(crate) mod glob;
+mod identity;
 mod legacy;
 mod links;
 mod manifests;
 mod names;
 mod placement;
+mod pulls;
 mod quota;
 mod regions;
 mod replicas;
 pub(crate) mod retention;
+mod roles;
 mod stores;
 mod tags;
 mod takeover;
+pub(crate) mod trash;
 mod validate_put;
 mod webhooks;
 
@@ -41,6 +45,7 @@ use crate::rows::{EventData, Meta};
 use crate::table::cluster::Marker;
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
+use crate::table::version::resource_version;
 use crate::table::{Batch, Error};
 
 /// The result of applying a log entry.
@@ -116,6 +121,7 @@ fn apply_uninitialized(
         meta.incarnation = MIGRATED_INCARNATION;
     }
     cluster::genesis(state, revision, &meta, node, *durability)?;
+    pulls::start_counting(state, *format_level, proposal.wall_ms)?;
     // Releases before `AUDIT_LEVEL` ignore the `login` field.
     if *login && *format_level >= AUDIT_LEVEL {
         state.put(space::root(Space::LoginRequired), &Marker)?;
@@ -189,11 +195,20 @@ impl ApplyContext<'_> {
     }
 
     fn execute(&mut self, command: &Command) -> ApplyResult {
-        let (needed, active) = (command.level(), self.meta.format_level);
+        let (needed, active) = (self.proposal.level(), self.meta.format_level);
         if needed > active && self.legacy.is_none() {
             return Err(Refusal::LevelNotActive { needed, active }.into());
         }
         self.authorize(command)?;
+        if let Some(condition) = &self.proposal.source.condition
+            && resource_version(self.state, &condition.resource)? != condition.version
+        {
+            return Err(Refusal::Precondition { current: None }.into());
+        }
+        self.dispatch(command)
+    }
+
+    fn dispatch(&mut self, command: &Command) -> ApplyResult {
         match command {
             Command::Genesis { .. } => Err(Refusal::AlreadyInitialized.into()),
             Command::Tick { elapsed_ms, hash_index, hash } => self.tick(*elapsed_ms, *hash_index, *hash),
@@ -240,8 +255,10 @@ impl ApplyContext<'_> {
             }
             Command::CountUsage { prefix } => self.count_usage(prefix),
             Command::Expire(expire) => self.expire(expire),
+            Command::CountPulls(report) => self.count_pulls(report),
             Command::RecordPulls { manifests } => self.record_pulls(manifests),
             Command::Auth(change) => self.change_auth(change),
+            Command::Trash(change) => self.change_trash(change),
             Command::Dns(change) => self.change_dns(change),
             Command::SetCertificate(row) => self.set_certificate(row),
             Command::Events(change) => self.change_events(change),

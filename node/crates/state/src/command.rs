@@ -5,9 +5,12 @@
 mod auth;
 mod dns;
 mod events;
+mod identity;
 mod level;
 mod proposal;
+mod pulls;
 mod summary;
+mod trash;
 
 use std::ops::Range;
 
@@ -21,8 +24,11 @@ use domain::{
 pub use self::auth::{AuthChange, LoginFailures, SetPrincipal};
 pub use self::dns::{DnsChange, DnsKey, ZoneSettings};
 pub use self::events::{Arrival, DeliveryReport, EventsChange, WebhookChange};
+pub use self::identity::{IdentityChange, NO_EXPIRY, SsoLink};
 pub use self::proposal::{LegacyInput, Proposal, ProposalSource};
+pub use self::pulls::PullReport;
 pub use self::summary::CommandSummary;
+pub use self::trash::TrashChange;
 use crate::rows::{Certificate, Placement, Quota, Retention};
 
 /// Identifies the process that reports on a store. Only the process that last opened the store may do so.
@@ -125,6 +131,17 @@ pub struct SetPolicy {
     pub retention: Option<Retention>,
     /// Removes all settings of the prefix. The other fields are ignored.
     pub remove: bool,
+    /// How long deleted content can be restored, in cluster time. 0 turns the trash off.
+    pub trash_ms: Option<u64>,
+    pub inherit: Inherit,
+}
+
+/// The settings that a prefix takes from its parent again. Each takes precedence over a new value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Inherit {
+    pub placement: bool,
+    pub retention: bool,
+    pub trash: bool,
 }
 
 /// Retention candidates in one repository. `apply` rechecks each of them.
@@ -314,6 +331,8 @@ pub enum Command {
         /// At most `limits::REPORT_DIGESTS_MAX`.
         manifests: Vec<(RepositoryName, Digest)>,
     },
+    /// Adds to the pull statistics.
+    CountPulls(PullReport),
     /// Starts a new incarnation of the cluster with `node` as its only member. Other regions' replicas count again when
     /// they rejoin. Idempotent.
     Recover {
@@ -327,6 +346,8 @@ pub enum Command {
     Dns(DnsChange),
     /// Changes the event log or a webhook.
     Events(EventsChange),
+    /// Deletes, restores or purges images or a repository.
+    Trash(TrashChange),
     /// Replaces the TLS certificate that all regions serve. Compare-and-set on its `changed` field.
     SetCertificate(Box<Certificate>),
     /// Activates a format level. Refused unless every node supports it. Does nothing if the level is already active.

@@ -11,6 +11,7 @@
 //! table                  storage layout: key spaces, write batches, the state hash
 //! wire                   protobuf encoding of log entries and outcomes
 //! command                the commands of the Raft log
+//! condition              compare-and-set on a resource
 //! outcome                results and refusals of commands
 //! access                 effective permissions of registry clients
 //! rows, codec, level     row types; binary value encoding; format levels and their limits
@@ -20,6 +21,7 @@ pub mod access;
 pub mod apply;
 pub mod codec;
 pub mod command;
+mod condition;
 pub mod level;
 pub mod migrate;
 pub mod outcome;
@@ -29,10 +31,12 @@ pub mod view;
 pub mod wire;
 
 pub use command::Command;
+pub use condition::{Condition, Resource, Version};
 pub use level::{
-    AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, FORMAT_LEVEL, IDENTITY_LEVEL, PULL_REPORTS_PER_WINDOW,
-    SAFEGUARDS_LEVEL, WEBHOOK_GAPS_LEVEL,
+    AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, FORMAT_LEVEL, IDENTITY_LEVEL, MANAGEMENT_LEVEL,
+    PULL_REPORTS_PER_WINDOW, SAFEGUARDS_LEVEL, WEBHOOK_GAPS_LEVEL,
 };
 pub use outcome::Outcome;
+pub use table::journal::{ContentKey, Journal};
 pub use table::{Batch, ChangeSummary, Divergence, Error, StateHasher, TABLE};
 pub use view::View;

@@ -28,6 +28,8 @@ pub enum Outcome {
     Refused(Refusal),
     /// The decommission was aborted for this reason, and the region remains a member.
     DecommissionAborted(Refusal),
+    /// What a deletion, restore or purge did.
+    Trash(Box<crate::rows::TrashReport>),
 }
 
 /// Why a command was refused.
@@ -203,6 +205,10 @@ pub enum InvalidCommand {
     Grantee,
     #[error("user or robot not found")]
     UnknownPrincipal,
+    #[error("the issuer does not exist, or was changed at the same time")]
+    UnknownIssuer,
+    #[error("the name or the subject already belongs to another account")]
+    AccountConflict,
     #[error("invalid DNS name: use letters, digits, `-` and `_`, at most 63 per label and 253 in total")]
     DnsName,
     /// The compare-and-set on the certificate failed.
@@ -217,6 +223,8 @@ pub enum InvalidCommand {
     WebhookName,
     #[error("no region would be left to store the blobs of `{prefix}`; change its placement first")]
     EmptyPlacement { prefix: String },
+    #[error("the repository is being deleted, restored or purged")]
+    RepositoryBusy,
 }
 
 /// Identifies a limit of the format level.
@@ -256,6 +264,10 @@ pub enum LimitKind {
     GrantsPerAuthor,
     #[display("comparisons between tags and the globs in your grants")]
     GlobMatches,
+    #[display("role assignments")]
+    Roles,
+    #[display("issuers")]
+    Issuers,
     #[display("bytes of certificates and keys")]
     CertificateBytes,
     #[display("events in one request")]

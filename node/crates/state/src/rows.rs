@@ -6,9 +6,12 @@ mod auth;
 mod certificate;
 mod dns;
 mod events;
+mod identity;
+mod pulls;
 mod quota;
 mod retention;
 mod shared_bucket;
+mod trash;
 
 use std::collections::BTreeSet;
 
@@ -25,9 +28,12 @@ pub use dns::{DnsKey, DnsRegion, DnsZone, ZoneSettings};
 pub use events::{
     Attempt, Deliveries, DeliveryProgress, Egress, Event, EventData, EventLog, EventOrigin, Subscription, Webhook,
 };
+pub use identity::{EndedSessions, SsoIssuer, SsoUser};
+pub use pulls::{Pulls, RegionPulls, RepositoryPulls};
 pub use quota::{Quota, QuotaRow, Usage, UsageCursor};
 pub use retention::{Removal, RemovedItem, Retention, RetentionRow};
 pub use shared_bucket::{FailureDomains, ReplicaAccess};
+pub use trash::{Deletion, TagSample, TrashAction, TrashReport, TrashUsage};
 
 /// Cluster-wide metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -160,7 +166,7 @@ pub struct Blob {
     pub size: u64,
     /// Root of the blob's BLAKE3 tree.
     pub root: Blake3Root,
-    /// Number of links with `present` set.
+    /// Number of links with `present` set, plus trash links.
     pub references: u64,
     /// Cluster time at which the last link was removed. `None` while the blob is linked.
     pub unreferenced_since_ms: Option<u64>,

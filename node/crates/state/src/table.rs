@@ -13,11 +13,16 @@ pub(crate) mod content;
 pub(crate) mod dns;
 pub(crate) mod events;
 pub(crate) mod hash;
+pub(crate) mod identity;
+pub(crate) mod journal;
 pub(crate) mod placement;
+pub(crate) mod pulls;
 pub(crate) mod read;
 pub(crate) mod retention;
 pub(crate) mod shared_bucket;
 pub(crate) mod space;
+pub(crate) mod trash;
+pub(crate) mod version;
 
 pub use batch::{Batch, ChangeSummary, Divergence};
 pub use hash::StateHasher;

@@ -11,7 +11,10 @@ mod events;
 #[cfg(any(test, feature = "simulated"))]
 #[allow(clippy::unwrap_used, reason = "the checker panics on the first violated invariant")]
 pub(crate) mod invariants;
+mod inventory;
+mod pulls;
 mod retention;
+mod trash;
 
 use std::ops::Bound;
 
@@ -20,11 +23,14 @@ use domain::{Algorithm, Digest, RegionId, RepositoryName, Revision, StoreId, Tag
 use kv::database::{Entry, Snapshot, prefix_end};
 
 pub use events::ImagePresence;
+pub use inventory::{Content, is_immutable, tag_subject};
 pub use retention::{RetentionCandidates, UntaggedManifest, scan_retention};
+pub use trash::{TrashScanStep, TrashedImage};
 
 use crate::apply;
-use crate::command::PutManifest;
-use crate::outcome::Refusal;
+use crate::command::{Proposal, PutManifest};
+use crate::condition::{Resource, Version};
+use crate::outcome::{Outcome, Refusal};
 use crate::rows::{self, BacklogEntry, TagMove};
 use crate::table;
 use crate::table::cluster::HashRow;
@@ -32,6 +38,7 @@ use crate::table::content::{ChildKind, CondemnedRow, HeldRow, ReferrerRow, TagMo
 use crate::table::hash::StateHasher;
 use crate::table::read::{Direction, ReadState, decode, parse_key};
 use crate::table::space::{self, KeyBuilder, KeyPart, Space};
+pub use crate::table::trash::TrashJob;
 
 /// The consistency guarantee of a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +82,16 @@ impl View {
     /// Wraps a snapshot. The caller decodes `revision` from [`View::last_applied`] of the same snapshot.
     pub fn new(rows: Snapshot, revision: Revision, freshness: Freshness) -> Self {
         View { rows, revision, freshness }
+    }
+
+    /// Returns the outcome that the proposal would have as the next log entry. Changes nothing.
+    pub fn dry_run(self, proposal: &Proposal) -> Result<Outcome, Error> {
+        Ok(apply::apply(&mut table::Batch::dry_run(self.rows)?, self.revision.0 + 1, proposal)?.outcome)
+    }
+
+    /// Returns `None` if the resource does not exist.
+    pub fn resource_version(&self, resource: &Resource) -> Result<Option<Version>, Error> {
+        Ok(table::version::resource_version(&self.rows, resource)?)
     }
 
     /// Returns the last applied log id in the caller's encoding, or `None` for an empty state.

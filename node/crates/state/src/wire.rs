@@ -5,13 +5,17 @@
 
 mod auth;
 mod command;
+mod condition;
 mod dns;
 mod events;
 mod fields;
+mod identity;
 mod invalid;
 mod legacy;
 mod outcome;
+mod pulls;
 mod retention;
+mod trash;
 
 use bytes::Bytes;
 use prost::Message;

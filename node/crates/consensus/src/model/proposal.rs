@@ -13,12 +13,25 @@ pub struct Origin {
     /// For a registry client, the revision at which its credential was set. The node refuses the proposal if it knows
     /// that the credential has changed. Not written to the log.
     pub generation: Option<Revision>,
+    /// The version that a resource must have when the command is applied.
+    pub condition: Option<state::Condition>,
+    /// Returns the outcome that the command would have on this node's state, and changes nothing.
+    pub is_dry_run: bool,
+    /// `apply` checks the client's role instead of its grants.
+    pub uses_role: bool,
 }
 
 impl Origin {
     /// An origin without an address.
     pub fn new(actor: impl Into<String>) -> Self {
-        Origin { actor: actor.into(), address: String::new(), generation: None }
+        Origin {
+            actor: actor.into(),
+            address: String::new(),
+            generation: None,
+            condition: None,
+            is_dry_run: false,
+            uses_role: false,
+        }
     }
 
     /// The origin of commands that the cluster issues itself.

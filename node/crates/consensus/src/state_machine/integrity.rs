@@ -31,7 +31,7 @@ impl StagedState {
     /// Applies entries without notifying watchers. Blocking.
     pub(crate) fn apply(&self, entries: &[Entry]) -> io::Result<()> {
         let Some(last) = entries.last() else { return Ok(()) };
-        apply_to(&self.database, entries, &last.log_id).map(drop)
+        apply_to(&self.database, entries, &last.log_id, |_| ()).map(drop)
     }
 }
 
@@ -145,6 +145,7 @@ impl StateFile {
             let mut current = self.database.write();
             // Divergence and corruption applied only to the old file.
             self.divergence_status.send_replace(DivergenceStatus::InSync);
+            self.journal.lock().unsubscribe();
             self.install_count.fetch_add(1, Ordering::Relaxed);
             self.corrupt.send_replace(false);
             std::mem::replace(&mut *current, report_corruption(database, &self.check_requested))

@@ -11,7 +11,8 @@ use domain::token::OIDC_PREFIX;
 
 use super::{ApplyContext, ApplyError, ApplyResult};
 use crate::command::{
-    AuthChange, Command, DnsChange, EventsChange, LoginFailures, ProposalSource, SetPolicy, SetPrincipal, WebhookChange,
+    AuthChange, Command, DnsChange, EventsChange, IdentityChange, LoginFailures, ProposalSource, SetPolicy,
+    SetPrincipal, TrashChange, WebhookChange,
 };
 use crate::level::AUDIT_LEVEL;
 use crate::outcome::Outcome;
@@ -99,7 +100,7 @@ impl ApplyContext<'_> {
             return Ok(());
         };
         let region = self.state.region(self.proposal.region)?;
-        let ProposalSource { address, request } = &self.proposal.source;
+        let ProposalSource { address, request, .. } = &self.proposal.source;
         let record = Record {
             revision: self.index,
             at_ms: self.proposal.wall_ms,
@@ -186,6 +187,7 @@ impl ApplyContext<'_> {
             }
             Command::RaiseFormat { level } => AuditRecord::new("format.raise", level),
             Command::SetCertificate(row) => describe_certificate(row),
+            Command::Trash(change) => return Ok(describe_trash(change, outcome)),
             Command::Events(change) => return Ok(describe_events(change)),
             Command::Auth(change) => return self.describe_auth(change),
             Command::Dns(change) => return describe_dns(change, region),
@@ -206,6 +208,7 @@ impl ApplyContext<'_> {
             | Command::AdvancePlacementMove { .. }
             | Command::CountUsage { .. }
             | Command::Expire(_)
+            | Command::CountPulls(_)
             | Command::RecordPulls { .. } => return Ok(None),
         }))
     }
@@ -218,6 +221,7 @@ impl ApplyContext<'_> {
                 let truncate = |text: &String| text.chars().take(self.rules.audit_chars_max).collect::<String>();
                 AuditRecord::new(truncate(action), truncate(target))
             }
+            AuthChange::Identity(change) => return Ok(describe_identity(change)),
             AuthChange::RotateSecrets => AuditRecord::new("secrets.renew", "*"),
             AuthChange::RotateCa { .. } => AuditRecord::new("authority.replace", "*"),
             AuthChange::CreateToken { token: id, purpose, ttl_ms } => {
@@ -313,6 +317,25 @@ impl ApplyContext<'_> {
     }
 }
 
+fn describe_identity(change: &IdentityChange) -> Option<AuditRecord> {
+    let (action, target, details) = change.describe();
+    change.is_audited().then(|| AuditRecord { details, ..AuditRecord::new(action, target) })
+}
+
+fn describe_trash(change: &TrashChange, outcome: &Outcome) -> Option<AuditRecord> {
+    let (Outcome::Trash(report), (action, target)) = (outcome, change.describe()?) else { return None };
+    let since = if let TrashChange::Repository { since, .. } = change { *since } else { None };
+    let record = AuditRecord::new(action, target)
+        .with_optional("digest", report.digest)
+        .with_optional("since", since)
+        .with_optional("trash-ms", (report.period_ms > 0).then_some(report.period_ms));
+    // A job's totals are not known yet.
+    Some(match report.job {
+        Some(job) => record.with("job", job),
+        None => record.with("manifests", report.manifests).with("tag-count", report.tags.count),
+    })
+}
+
 fn describe_certificate(row: &Certificate) -> AuditRecord {
     let action = match (row.failures, row.is_due) {
         (0, false) => "certificate.set",
@@ -354,9 +377,8 @@ fn describe_events(change: &EventsChange) -> Option<AuditRecord> {
 }
 
 fn describe_policy(change: &SetPolicy) -> AuditRecord {
-    let SetPolicy { prefix, durability, sparse, immutable_tags, gc_grace_ms, placement, quota, retention, remove } =
-        change;
-    if *remove {
+    let SetPolicy { prefix, durability, sparse, immutable_tags, gc_grace_ms, placement, quota, retention, .. } = change;
+    if change.remove {
         return AuditRecord::new("policy.remove", prefix_or_all(prefix));
     }
     let durability = durability.map(|durability| match durability {
@@ -369,7 +391,11 @@ fn describe_policy(change: &SetPolicy) -> AuditRecord {
         .with_optional("durability", durability)
         .with_optional("sparse", *sparse)
         .with_optional("immutable-tags", immutable_tags.as_ref().map(|globs| globs.join(" ")))
-        .with_optional("gc-grace-ms", *gc_grace_ms);
+        .with_optional("gc-grace-ms", *gc_grace_ms)
+        .with_optional("trash-ms", change.trash_ms)
+        .with_optional("inherit-placement", change.inherit.placement.then_some(true))
+        .with_optional("inherit-retention", change.inherit.retention.then_some(true))
+        .with_optional("inherit-trash", change.inherit.trash.then_some(true));
     if let Some(placement) = placement {
         let regions = match placement {
             Placement::Everywhere => "*".to_owned(),

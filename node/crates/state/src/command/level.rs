@@ -2,8 +2,8 @@
 
 use super::{AuthChange, Command, EventsChange, SetPolicy, WebhookChange};
 use crate::level::{
-    AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, IDENTITY_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SAFEGUARDS_LEVEL,
-    SHARED_BUCKET_LEVEL, WEBHOOK_GAPS_LEVEL,
+    AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, IDENTITY_LEVEL, MANAGEMENT_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL,
+    SAFEGUARDS_LEVEL, SHARED_BUCKET_LEVEL, WEBHOOK_GAPS_LEVEL,
 };
 use crate::rows::Grant;
 
@@ -17,10 +17,24 @@ impl SetPolicy {
 }
 
 impl Command {
+    /// True if an older command uses a setting or an event kind that was added with the trash.
+    fn needs_trash(&self) -> bool {
+        let kinds = match self {
+            Command::SetPolicy(change) => {
+                return change.trash_ms.is_some() || change.inherit != super::Inherit::default();
+            }
+            Command::Events(EventsChange::SetRetention { kinds: Some(kinds), .. }) => *kinds,
+            Command::Events(EventsChange::Webhook(_, WebhookChange::Set { subscription, .. })) => subscription.kinds,
+            _ => return false,
+        };
+        kinds.contains(domain::event::Kind::RepositoryDeleted)
+    }
+
     /// Returns the format level that introduced this command. Below that level, `apply` refuses it and no node proposes
     /// it, because older releases cannot decode it.
     pub fn level(&self) -> u32 {
         match self {
+            _ if self.needs_trash() => MANAGEMENT_LEVEL,
             Command::RecordBlob { is_repair: true, .. } => SAFEGUARDS_LEVEL,
             Command::SetPolicy(change) if change.needs_safeguards() => SAFEGUARDS_LEVEL,
             Command::Events(EventsChange::Webhook(_, WebhookChange::Set { subscription, .. }))
@@ -43,6 +57,8 @@ impl Command {
                 WEBHOOK_GAPS_LEVEL
             }
             Command::Events(_) => EVENTS_LEVEL,
+            Command::CountPulls(_) | Command::Trash(_) => MANAGEMENT_LEVEL,
+            Command::Auth(AuthChange::Identity(_)) => MANAGEMENT_LEVEL,
             Command::Auth(AuthChange::BindOidc { .. } | AuthChange::LogIn { .. }) => IDENTITY_LEVEL,
             // Older releases would ignore `admin` and grant only the other actions.
             Command::Auth(AuthChange::Grant { grant: Some(Grant { actions, .. }), .. }) if actions.admin => {
@@ -131,6 +147,8 @@ impl Command {
             | Command::Dns(_)
             | Command::Events(_)
             | Command::SetCertificate(_)
+            | Command::CountPulls(_)
+            | Command::Trash(_)
             | Command::SetPolicy(_) => false,
         }
     }

@@ -3,6 +3,8 @@
 use domain::{RegionId, RequestId, Revision};
 
 use super::Command;
+use crate::condition::Condition;
+use crate::level::MANAGEMENT_LEVEL;
 
 /// A command with its request metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,13 +23,28 @@ pub struct Proposal {
     pub command: Command,
 }
 
-/// The origin of a request, for audit records and events. Unknown fields are empty.
+impl Proposal {
+    /// The lowest format level at which every node understands the proposal.
+    pub fn level(&self) -> u32 {
+        self.command.level().max(if self.source.condition.is_some() || self.source.uses_role {
+            MANAGEMENT_LEVEL
+        } else {
+            0
+        })
+    }
+}
+
+/// The client's request that caused a proposal. Unknown fields are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProposalSource {
     /// Address of the client.
     pub address: String,
     /// Id of the client's request.
     pub request: String,
+    /// From the request's `If-Match` or `If-None-Match` header.
+    pub condition: Option<Condition>,
+    /// The request came through the management API, and relies on the actor's role instead of their grants.
+    pub uses_role: bool,
 }
 
 /// The extra fields of a log entry from the first release (cc11a46).

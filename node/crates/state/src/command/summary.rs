@@ -81,6 +81,7 @@ fn policy(policy: &SetPolicy) -> Fields {
         sparse: list(policy.sparse),
         immutable_tags: list(policy.immutable_tags.iter().flatten()),
         gc_grace_ms: list(policy.gc_grace_ms),
+        trash_ms: list(policy.trash_ms),
         placement: list(policy.placement.iter().flat_map(format_placement)),
         quota: list(policy.quota.iter().flat_map(quota)),
         retention: list(policy.retention.iter().flat_map(retention)),
@@ -177,6 +178,10 @@ fn auth(change: &AuthChange) -> (&'static str, Fields) {
             ("invite", [fields![invitation: token, ttl_ms: ttl_ms], recipient].concat())
         }
         AuthChange::AuditOnly { action, target } => ("note", fields![action: action, target: target]),
+        AuthChange::Identity(change) => {
+            let (action, name, details) = change.describe();
+            ("identity", [fields![action: action, name: name], details].concat())
+        }
         AuthChange::RotateSecrets => ("renew_secrets", Fields::new()),
         AuthChange::RotateCa { .. } => ("replace_authority", Fields::new()),
         AuthChange::RevokeToken { token } => ("uninvite", fields![invitation: token]),
@@ -211,7 +216,13 @@ fn auth(change: &AuthChange) -> (&'static str, Fields) {
 
 impl Command {
     pub fn summary(&self) -> CommandSummary {
-        let (name, mut fields) = match self {
+        let (name, mut fields) = self.name_and_fields();
+        fields.retain(|(_, text)| !text.is_empty());
+        CommandSummary { name, fields }
+    }
+
+    fn name_and_fields(&self) -> (&'static str, Fields) {
+        match self {
             Command::Genesis { node: first, cluster, durability, .. } => {
                 ("genesis", [node(first), fields![cluster: cluster, durability: durability]].concat())
             }
@@ -271,16 +282,16 @@ impl Command {
             Command::AdvancePlacementMove { from } => ("advance_move", fields![from: digest_references(from)]),
             Command::CountUsage { prefix } => ("count_usage", fields![prefix: prefix]),
             Command::Expire(request) => ("expire", expire(request)),
+            Command::CountPulls(report) => ("count_pulls", fields![images: report.images.len()]),
             Command::RecordPulls { manifests } => ("pulled", fields![manifests: digest_references(manifests)]),
             Command::Recover { node, incarnation } => ("recover", fields![node: node, incarnation: incarnation]),
             Command::Auth(change) => auth(change),
             Command::Dns(change) => dns(change),
             Command::SetCertificate(row) => ("set_certificate", fields![acme: row.directory, failures: row.failures]),
+            Command::Trash(change) => change.summary(),
             Command::Events(change) => events(change),
             Command::RaiseFormat { level } => ("raise_format", fields![level: level]),
-        };
-        fields.retain(|(_, text)| !text.is_empty());
-        CommandSummary { name, fields }
+        }
     }
 }
 

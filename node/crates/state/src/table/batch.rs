@@ -41,10 +41,15 @@ const CLUSTER_SPACES: &[Space] = &[
     Space::Policies,
     Space::Placements,
     Space::Retentions,
+    Space::TrashPeriods,
     Space::Ca,
     Space::Operators,
     Space::Principals,
     Space::Grants,
+    Space::Roles,
+    Space::SsoIssuers,
+    Space::SsoUsers,
+    Space::EndedSessions,
     Space::LoginRequired,
     Space::SigningKey,
     Space::DnsZone,
@@ -96,7 +101,8 @@ struct BufferedRow {
 
 /// A write transaction. Dropping it without [`Batch::commit`] discards its changes.
 pub struct Batch {
-    writer: Writer,
+    /// `None` in a dry run.
+    writer: Option<Writer>,
     base: Snapshot,
     buffered: BTreeMap<Vec<u8>, BufferedRow>,
     /// Caches small key spaces in full, because each entry lists the regions and stores several times.
@@ -119,10 +125,14 @@ impl Batch {
     pub fn begin(database: &Database) -> Result<Self, Error> {
         // Acquire the writer first, so that no commit can follow the snapshot.
         let writer = database.writer();
-        let base = database.read()?;
+        Ok(Batch { writer: Some(writer), ..Batch::dry_run(database.read()?)? })
+    }
+
+    /// Starts a batch that never writes, and so does not need the writer.
+    pub(crate) fn dry_run(base: Snapshot) -> Result<Self, Error> {
         let row: HashRow = base.row(&space::root(Space::Hash))?.unwrap_or_default();
         Ok(Batch {
-            writer,
+            writer: None,
             base,
             buffered: BTreeMap::new(),
             space_cache: RefCell::default(),
@@ -159,13 +169,19 @@ impl Batch {
         self.buffered
             .insert(space::root(Space::Hash), BufferedRow { value: Some(row.encode()), row_hash: None, dirty: false });
         let changes = self.buffered.into_iter().map(|(key, entry)| (key, entry.value));
-        self.writer.commit(TABLE, changes.collect(), sync)?;
+        if let Some(writer) = self.writer {
+            writer.commit(TABLE, changes.collect(), sync)?;
+        }
         Ok(self.summary)
     }
 
     /// Returns the number of row changes so far, including repeated changes to one row.
     pub(crate) fn changes(&self) -> u64 {
         self.changes
+    }
+
+    pub(crate) fn changed_keys(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.buffered.keys()
     }
 
     pub(crate) fn put<R: Row>(&mut self, key: Vec<u8>, row: &R) -> Result<(), Error> {

@@ -16,6 +16,7 @@ use super::content::{
     BodyRow, ChildKind, CondemnedRow, DeletedTagRow, HeldRow, HolderRow, ReferrerRow, TagMoveRow, WantedRow,
 };
 use super::dns::{KeysRow, NetworkRow, TxtRow};
+use super::identity::{RoleRow, named};
 use super::placement::BlobPlacementRow;
 use super::retention::{AgeRow, RemovalRow, TimestampRow};
 use super::shared_bucket::SharedBucketRow;
@@ -24,9 +25,9 @@ use crate::codec::{DecodeError, Row};
 use crate::command::ZoneSettings;
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{
-    Actions, AuditChain, AuditRetention, Blob, CaRow, Decommission, DnsRegion, DnsZone, Grant, Link, Manifest, Meta,
-    Placement, PlacementMove, Policy, Quota, QuotaRow, RegionState, RemovedItem, Repository, Retention, RetentionRow,
-    TagRow, TokenPurpose, Usage, UsageCursor,
+    Actions, AuditChain, AuditRetention, Blob, CaRow, Decommission, DnsRegion, DnsZone, EndedSessions, Grant, Link,
+    Manifest, Meta, Placement, PlacementMove, Policy, Pulls, Quota, QuotaRow, RegionState, RemovedItem, Repository,
+    RepositoryPulls, Retention, RetentionRow, SsoIssuer, SsoUser, TagRow, TokenPurpose, Usage, UsageCursor,
 };
 
 const DIGEST: Digest = Digest::Sha256([0x11; 32]);
@@ -203,6 +204,30 @@ fn auth_rows(lines: &mut GoldenLines) {
     lines.row("signing", &space::root(Space::SigningKey), &SealedSecret(vec![1, 2, 3]));
 }
 
+/// Since format level 11.
+fn single_sign_on_rows(lines: &mut GoldenLines) {
+    lines.row("role", &named(Space::Roles, "@dev"), &RoleRow(Role::View));
+    let issuer = SsoIssuer {
+        url: "https://id.example.com".to_owned(),
+        settings: "{}".to_owned(),
+        sealed_secret: vec![1, 2],
+        group_mappings: vec![("eng".to_owned(), "dev".to_owned())],
+        robot_grace_ms: 60_000,
+        changed: Revision(7),
+    };
+    lines.row("sso-issuer", &named(Space::SsoIssuers, "corp"), &issuer);
+    let user = SsoUser {
+        issuer: "corp".to_owned(),
+        url: issuer.url,
+        subject: "7".to_owned(),
+        groups: vec!["dev".to_owned()],
+        last_login_ms: 1_700_000_000_000,
+        robots_until_ms: 60_000,
+    };
+    lines.row("sso-user", &named(Space::SsoUsers, "admin"), &user);
+    lines.row("ended-sessions", &named(Space::EndedSessions, "admin"), &EndedSessions { through: 3, ids: vec![5, 9] });
+}
+
 /// Since format level 6.
 fn identity_rows(lines: &mut GoldenLines) {
     let (name, oidc_config, at_ms) = ("ada".to_owned(), "oidc:{}".to_owned(), 1_700_000_000_000);
@@ -259,6 +284,7 @@ fn retention_rows(lines: &mut GoldenLines) {
     lines.row("authority-known", &space::root(Space::SecretsExposed), &ExposureRow(Revision(9)));
     lines.row("audit-chain", &space::root(Space::AuditChain), &chain);
     identity_rows(lines);
+    single_sign_on_rows(lines);
     // Since format level 7.
     lines.row("shared", &space::shared_bucket(STORE), &SharedBucketRow(StoreId([0x34; 16])));
     dns_rows(lines);
@@ -278,14 +304,53 @@ fn dns_rows(lines: &mut GoldenLines) {
     lines.row("dns-text", &space::dns_txt("_acme-challenge"), &TxtRow(vec!["token".to_owned()]));
 }
 
+/// Since format level 11.
+fn pull_rows(lines: &mut GoldenLines) {
+    use super::pulls::{ReporterRow, image_key, reporter_key, repository_key};
+    let (name, mut row) = (RepositoryName::parse("team/api").unwrap(), RepositoryPulls::default());
+    row.record(RegionId(3), Pulls { count: 1, checks: 2, last_pull_ms: 3, last_check_ms: 4 });
+    lines.row("image-pulls", &image_key(&name, &DIGEST), &row.regions);
+    lines.row("repository-pulls", &repository_key(&name), &row);
+    lines.row("pull-reporter", &reporter_key(RegionId(3)), &ReporterRow { is_off: true, sessions: vec![(7, 9)] });
+    lines.row("pulls-counted-since", &space::root(Space::PullsCountedSince), &TimestampRow(5));
+}
+
+/// Since format level 11.
+fn trash_rows(lines: &mut GoldenLines) {
+    use super::trash::{self, CountRow, EntryRow, Item, PeriodRow, TrashJob};
+    use crate::rows::{Deletion, TrashAction, TrashReport, TrashUsage};
+    let (name, item) = (RepositoryName::parse("team/api").unwrap(), Item::tag(&DIGEST, &Tag::parse("v1").unwrap()));
+    let start = Deletion { revision: Revision(9), at_ms: 2, actor: "ci".to_owned(), period_ms: 3 };
+    lines.row("trash-period", &trash::period_key("team"), &PeriodRow(3));
+    lines.row("trash-entry", &item.key(&name), &EntryRow { deletion: start.clone(), pushed: Revision(4) });
+    item.index_keys(&name, &start).iter().for_each(|key| lines.row("trash-index", key, &Marker));
+    lines.row("trash-link", &trash::link_key(&name, &DIGEST), &CountRow(2));
+    let usage = TrashUsage { manifests: 1, tags: 2, bytes: 3, repository_deleted: Some(Revision(9)) };
+    lines.row("trash-usage", &trash::usage_key(&name), &usage);
+    let job = TrashJob {
+        action: TrashAction::Restore,
+        repository: name.clone(),
+        start,
+        since: Revision(5),
+        cursor: Some(vec![6]),
+        has_uploads: true,
+        report: TrashReport { manifests: 7, missing: 8, ..TrashReport::default() },
+        is_running: false,
+        failure: Some(Refusal::Denied),
+    };
+    lines.row("trash-job", &trash::job_key(&name), &job);
+}
+
 /// A line of `golden.txt` (name, key, value) never changes; new lines may be added.
 #[test]
 fn rows_match_golden_bytes() {
     let mut lines = GoldenLines(String::new());
+    pull_rows(&mut lines);
     cluster_rows(&mut lines);
     repository_rows(&mut lines);
     blob_rows(&mut lines);
     later_rows(&mut lines);
+    trash_rows(&mut lines);
     assert_eq!(lines.0, include_str!("golden.txt"), "\n{}", lines.0);
 }
 

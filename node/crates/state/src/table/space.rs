@@ -155,6 +155,38 @@ pub(crate) enum Space {
     Egress = 0x65,
     /// `{}` → the registry's TLS certificate.
     Certificate = 0x66,
+    /// `prefix` → trash period.
+    TrashPeriods = 0x70,
+    /// `repository ‖ digest ‖ tag` → deletion. A manifest's own entry has an empty tag.
+    TrashEntries = 0x71,
+    /// `repository ‖ digest` → metadata and body of a trashed manifest.
+    TrashManifests = 0x72,
+    /// See [`super::trash::Index`].
+    TrashIndexes = 0x73,
+    /// `repository ‖ digest` → number of trashed manifests that reference the blob.
+    TrashLinks = 0x74,
+    /// `repository` → totals of its trash.
+    TrashUsage = 0x75,
+    /// `repository` → running deletion, restore or purge.
+    TrashJobs = 0x76,
+    /// `{}` → empty. Present if the moving prefix inherits its placement once the move ends.
+    InheritedPlacement = 0x77,
+    /// `repository ‖ digest` → pull counts and times per region.
+    ImagePulls = 0x78,
+    /// `repository` → pull totals per region and day.
+    RepositoryPulls = 0x79,
+    /// `region` → whether it counts pulls, and its last reports.
+    PullReporters = 0x7a,
+    /// `{}` → Unix time since which pulls are counted.
+    PullsCountedSince = 0x7b,
+    /// `account or @group` → role.
+    Roles = 0x80,
+    /// `name` → single sign-on issuer.
+    SsoIssuers = 0x81,
+    /// `user` → their account at an issuer.
+    SsoUsers = 0x82,
+    /// `account` → sessions that ended before they expired.
+    EndedSessions = 0x83,
 }
 
 pub(crate) struct KeyBuilder(Vec<u8>);

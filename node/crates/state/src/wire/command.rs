@@ -19,7 +19,7 @@ use super::fields::{
     read_tag, region_state, report, required,
 };
 use super::retention::{expire, quota, read_expire, read_quota, read_retention, retention};
-use crate::command::{Command, ManifestChild, Precondition, Proposal, ProposalSource, PutManifest, SetPolicy};
+use crate::command::{Command, Inherit, ManifestChild, Precondition, Proposal, ProposalSource, PutManifest, SetPolicy};
 
 pub(super) fn proposal(value: &Proposal) -> log::Proposal {
     let Proposal { request, as_of, wall_ms, actor, region, source, command } = value;
@@ -30,20 +30,28 @@ pub(super) fn proposal(value: &Proposal) -> log::Proposal {
         actor: actor.clone(),
         region: region.0,
         address: source.address.clone(),
+        uses_role: source.uses_role,
         request_id: source.request.clone(),
+        condition: source.condition.as_ref().map(super::condition::condition),
         command: Some(encode_command(command)),
     }
 }
 
 pub(super) fn read_proposal(message: log::Proposal) -> Result<Proposal, Error> {
-    let log::Proposal { request, as_of, wall_ms, actor, region, address, request_id, command } = message;
+    let log::Proposal { request, as_of, wall_ms, actor, region, address, request_id, condition, uses_role, command } =
+        message;
     Ok(Proposal {
         request: RequestId(array(&request, "request")?),
         as_of: Revision(as_of),
         wall_ms,
         actor,
         region: RegionId(region),
-        source: ProposalSource { address, request: request_id },
+        source: ProposalSource {
+            address,
+            request: request_id,
+            uses_role,
+            condition: condition.map(super::condition::read_condition).transpose()?,
+        },
         // Protobuf skips unknown fields, so a command from a newer release decodes as `None`.
         command: read_command(command.ok_or(Error::NewerRelease)?)?,
     })
@@ -103,13 +111,6 @@ fn encode_command(command: &Command) -> Kind {
         Command::UnlinkBlob { repository, digest } => Kind::UnlinkBlob(named_digest(repository, digest)),
         Command::PutManifest(put) => Kind::PutManifest(put_manifest(put)),
         Command::DeleteManifest { repository, digest } => Kind::DeleteManifest(named_digest(repository, digest)),
-        other => encode_other_command(other),
-    }
-}
-
-/// Encodes the commands that `encode_command` does not handle.
-fn encode_other_command(command: &Command) -> Kind {
-    match command {
         Command::DeleteTag { repository, tag, precondition } => {
             let (repository, tag) = (repository.to_string(), tag.to_string());
             match precondition.as_ref().map(condition) {
@@ -117,6 +118,13 @@ fn encode_other_command(command: &Command) -> Kind {
                 precondition => Kind::DeleteTagIf(log::DeleteTagIf { repository, tag, precondition }),
             }
         }
+        other => encode_other_command(other),
+    }
+}
+
+/// Encodes the commands that `encode_command` does not handle.
+fn encode_other_command(command: &Command) -> Kind {
+    match command {
         Command::CollectGarbage { links, blobs } => Kind::Collect(log::Collect {
             links: links.iter().map(|(repository, digest)| named_digest(repository, digest)).collect(),
             blobs: digests(blobs),
@@ -151,6 +159,7 @@ fn encode_other_command(command: &Command) -> Kind {
         Command::Auth(change) => Kind::Trust(auth_change(change)),
         Command::SetCertificate(row) => Kind::SetCertificate(certificate(row)),
         Command::Events(change) => Kind::Events(events(change)),
+        Command::Trash(change) => Kind::Trash(super::trash::change(change)),
         Command::Dns(change) => Kind::Dns(dns(change)),
         Command::Recover { node, incarnation } => {
             Kind::Recover(log::Recover { node: node.0, incarnation: *incarnation })
@@ -163,6 +172,7 @@ fn encode_other_command(command: &Command) -> Kind {
         Command::ReplicasRecovered { claim, replicas } => Kind::HeldAgain(report(claim, replicas)),
         Command::CountUsage { prefix } => Kind::CountUsage(prefix.clone()),
         Command::Expire(requested) => Kind::Expire(expire(requested)),
+        Command::CountPulls(report) => Kind::CountPulls(super::pulls::report(report)),
         Command::RecordPulls { manifests } => Kind::Pulled(log::Pulled {
             manifests: manifests.iter().map(|(repository, digest)| named_digest(repository, digest)).collect(),
         }),
@@ -177,6 +187,7 @@ fn encode_other_command(command: &Command) -> Kind {
         | Command::MountBlob { .. }
         | Command::UnlinkBlob { .. }
         | Command::PutManifest(_)
+        | Command::DeleteTag { .. }
         | Command::DeleteManifest { .. } => unreachable!("`encode_command` handles these variants"),
     }
 }
@@ -192,6 +203,8 @@ fn set_policy(set: &SetPolicy) -> log::SetPolicy {
         quota: new_quota,
         retention: new_retention,
         remove,
+        trash_ms,
+        inherit,
     } = set;
     log::SetPolicy {
         prefix: prefix.clone(),
@@ -203,11 +216,15 @@ fn set_policy(set: &SetPolicy) -> log::SetPolicy {
         quota: new_quota.as_ref().map(quota),
         retention: new_retention.as_ref().map(retention),
         remove: *remove,
+        trash_ms: *trash_ms,
+        inherit_placement: inherit.placement,
+        inherit_retention: inherit.retention,
+        inherit_trash: inherit.trash,
     }
 }
 
 fn read_set_policy(message: log::SetPolicy) -> Result<SetPolicy, Error> {
-    let log::SetPolicy { prefix, durability, sparse, immutable_tags, gc_grace_ms, placement, quota, retention, remove } =
+    let log::SetPolicy { prefix, durability, sparse, immutable_tags, gc_grace_ms, placement, quota, retention, .. } =
         message;
     Ok(SetPolicy {
         prefix,
@@ -218,7 +235,13 @@ fn read_set_policy(message: log::SetPolicy) -> Result<SetPolicy, Error> {
         placement: placement.map(read_placement),
         quota: quota.map(read_quota),
         retention: retention.map(read_retention),
-        remove,
+        remove: message.remove,
+        trash_ms: message.trash_ms,
+        inherit: Inherit {
+            placement: message.inherit_placement,
+            retention: message.inherit_retention,
+            trash: message.inherit_trash,
+        },
     })
 }
 
@@ -380,6 +403,7 @@ fn read_other_command(kind: Kind) -> Result<Command, Error> {
         Kind::RaiseFormat(level) => Command::RaiseFormat { level },
         Kind::SetCertificate(row) => Command::SetCertificate(Box::new(read_certificate(row))),
         Kind::Events(change) => Command::Events(read_events(change)?),
+        Kind::Trash(change) => Command::Trash(super::trash::read_change(change)?),
         Kind::Dns(change) => Command::Dns(read_dns(change)?),
         Kind::Trust(change) => Command::Auth(read_auth_change(change)?),
         Kind::Recover(log::Recover { node, incarnation }) => Command::Recover { node: NodeId(node), incarnation },
@@ -392,6 +416,7 @@ fn read_other_command(kind: Kind) -> Result<Command, Error> {
         }
         Kind::CountUsage(prefix) => Command::CountUsage { prefix },
         Kind::Expire(requested) => Command::Expire(read_expire(requested)?),
+        Kind::CountPulls(report) => Command::CountPulls(super::pulls::read_report(report)?),
         Kind::Pulled(log::Pulled { manifests }) => {
             Command::RecordPulls { manifests: manifests.iter().map(read_named_digest).collect::<Result<_, Error>>()? }
         }

@@ -8,7 +8,11 @@ use super::fields::{array, digest, id, invalid_field, read_digest, read_region_s
 use crate::outcome::{InvalidCommand, LimitKind};
 
 pub(super) fn invalid(value: &InvalidCommand) -> log::Invalid {
-    let kind = match value {
+    log::Invalid { kind: Some(invalid_kind(value)) }
+}
+
+fn invalid_kind(value: &InvalidCommand) -> Kind {
+    match value {
         InvalidCommand::TooMany { kind: limit, given, allowed } => {
             Kind::TooMany(log::TooMany { what: limit_kind(*limit).into(), given: *given, allowed: *allowed })
         }
@@ -72,10 +76,12 @@ pub(super) fn invalid(value: &InvalidCommand) -> log::Invalid {
         InvalidCommand::WebhookName => Kind::WebhookName(log::Nothing {}),
         InvalidCommand::CertificateConflict => Kind::OtherCertificate(log::Nothing {}),
         InvalidCommand::Grantee => Kind::Grantee(log::Nothing {}),
+        InvalidCommand::UnknownIssuer => Kind::UnknownIssuer(log::Nothing {}),
+        InvalidCommand::AccountConflict => Kind::AccountConflict(log::Nothing {}),
         InvalidCommand::UnknownPrincipal => Kind::UnknownPrincipal(log::Nothing {}),
+        InvalidCommand::RepositoryBusy => Kind::RepositoryBusy(log::Nothing {}),
         InvalidCommand::DnsName => Kind::DnsName(log::Nothing {}),
-    };
-    log::Invalid { kind: Some(kind) }
+    }
 }
 
 pub(super) fn read_invalid(log::Invalid { kind }: log::Invalid) -> Result<InvalidCommand, Error> {
@@ -83,6 +89,7 @@ pub(super) fn read_invalid(log::Invalid { kind }: log::Invalid) -> Result<Invali
         Kind::TooMany(log::TooMany { what: limit, given, allowed }) => {
             InvalidCommand::TooMany { kind: read_limit_kind(limit)?, given, allowed }
         }
+        Kind::RepositoryBusy(log::Nothing {}) => InvalidCommand::RepositoryBusy,
         Kind::UnknownRegion(region) => InvalidCommand::UnknownRegion(RegionId(region)),
         Kind::UnknownNode(node) => InvalidCommand::UnknownNode(NodeId(node)),
         Kind::ForeignNode(node) => InvalidCommand::NodeNotInRegion { node: NodeId(node) },
@@ -142,6 +149,8 @@ pub(super) fn read_invalid(log::Invalid { kind }: log::Invalid) -> Result<Invali
         Kind::WebhookName(log::Nothing {}) => InvalidCommand::WebhookName,
         Kind::OtherCertificate(log::Nothing {}) => InvalidCommand::CertificateConflict,
         Kind::Grantee(log::Nothing {}) => InvalidCommand::Grantee,
+        Kind::UnknownIssuer(log::Nothing {}) => InvalidCommand::UnknownIssuer,
+        Kind::AccountConflict(log::Nothing {}) => InvalidCommand::AccountConflict,
         Kind::UnknownPrincipal(log::Nothing {}) => InvalidCommand::UnknownPrincipal,
         Kind::DnsName(log::Nothing {}) => InvalidCommand::DnsName,
     })
@@ -165,6 +174,8 @@ fn limit_kind(value: LimitKind) -> log::Counted {
         LimitKind::RobotsPerUser => log::Counted::RobotsOfOne,
         LimitKind::RobotGrantsPerUser => log::Counted::GrantsOfOne,
         LimitKind::GrantsPerAuthor => log::Counted::GrantsByOne,
+        LimitKind::Roles => log::Counted::Roles,
+        LimitKind::Issuers => log::Counted::Issuers,
         LimitKind::GlobMatches => log::Counted::GlobMatches,
         LimitKind::CertificateBytes => log::Counted::CertificateBytes,
         LimitKind::Events => log::Counted::Events,
@@ -197,6 +208,8 @@ fn read_limit_kind(value: i32) -> Result<LimitKind, Error> {
         Ok(log::Counted::RobotsOfOne) => Ok(LimitKind::RobotsPerUser),
         Ok(log::Counted::GrantsOfOne) => Ok(LimitKind::RobotGrantsPerUser),
         Ok(log::Counted::GrantsByOne) => Ok(LimitKind::GrantsPerAuthor),
+        Ok(log::Counted::Roles) => Ok(LimitKind::Roles),
+        Ok(log::Counted::Issuers) => Ok(LimitKind::Issuers),
         Ok(log::Counted::GlobMatches) => Ok(LimitKind::GlobMatches),
         Ok(log::Counted::CertificateBytes) => Ok(LimitKind::CertificateBytes),
         Ok(log::Counted::Events) => Ok(LimitKind::Events),

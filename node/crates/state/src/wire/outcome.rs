@@ -15,6 +15,7 @@ pub(super) fn outcome(value: &Outcome) -> log::Outcome {
         Outcome::StoreOpened { boot } => Kind::StoreOpened(boot.0),
         Outcome::ManifestPut { revision } => Kind::ManifestPut(revision.0),
         Outcome::StoreForgotten { done } => Kind::StoreForgotten(*done),
+        Outcome::Trash(report) => Kind::Trash(super::trash::report(report)),
         Outcome::Refused(refusal) => Kind::Refused(encode_refusal(refusal)),
         Outcome::DecommissionAborted(reason) => Kind::Stays(encode_refusal(reason)),
     };
@@ -91,6 +92,7 @@ pub(super) fn read_outcome(log::Outcome { kind }: log::Outcome) -> Result<Outcom
         Kind::StoreOpened(boot) => Outcome::StoreOpened { boot: Boot(boot) },
         Kind::ManifestPut(revision) => Outcome::ManifestPut { revision: Revision(revision) },
         Kind::StoreForgotten(done) => Outcome::StoreForgotten { done },
+        Kind::Trash(report) => Outcome::Trash(Box::new(super::trash::read_report(report)?)),
         Kind::Refused(refusal) => Outcome::Refused(read_refusal(refusal)?),
         Kind::Stays(reason) => Outcome::DecommissionAborted(read_refusal(reason)?),
     })

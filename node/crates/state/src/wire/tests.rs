@@ -381,7 +381,7 @@ fn any_proposal() -> impl Strategy<Value = Proposal> {
             wall_ms,
             actor,
             region: RegionId(region),
-            source: ProposalSource { address, request: request_id },
+            source: ProposalSource { address, request: request_id, ..ProposalSource::default() },
             command,
         },
     )

@@ -39,7 +39,8 @@ fn successful_commands_are_audited_with_actor() {
     let before = verified_records(&fixture).len();
     let run_as = |fixture: &mut Fixture, actor: &str, command| {
         let proposal = fixture.proposal(command);
-        let source = ProposalSource { address: "192.0.2.1".to_owned(), request: "r-1".to_owned() };
+        let source =
+            ProposalSource { address: "192.0.2.1".to_owned(), request: "r-1".to_owned(), ..ProposalSource::default() };
         fixture.propose(&Proposal { actor: actor.to_owned(), source, ..proposal })
     };
     let push = put("team/api", 100, &[1], &["v1", "latest"]);

@@ -7,11 +7,14 @@ use domain::{
 };
 
 use crate::command::{
-    AuthChange, Command, DnsChange, ExpireRequest, LoginFailures, ManifestChild, NewNode, Precondition, Proposal,
-    ProposalSource, PutManifest, ReplicaRef, SetPolicy, SetPrincipal, StoreClaim, ZoneSettings,
+    AuthChange, Command, DnsChange, ExpireRequest, IdentityChange, LoginFailures, ManifestChild, NewNode, Precondition,
+    Proposal, ProposalSource, PullReport, PutManifest, ReplicaRef, SetPolicy, SetPrincipal, SsoLink, StoreClaim,
+    ZoneSettings,
 };
 use crate::outcome::{InvalidCommand, LimitKind, Outcome, QuotaResource, Refusal};
-use crate::rows::{Actions, AuditRetention, Grant, Placement, Quota, RegionState, Retention, TokenPurpose};
+use crate::rows::{
+    Actions, AuditRetention, Grant, Placement, Pulls, Quota, RegionState, Retention, SsoIssuer, TokenPurpose,
+};
 
 const DIGEST: Digest = Digest::Sha256([0x11; 32]);
 const SHA512_DIGEST: Digest = Digest::Sha512([0x22; 64]);
@@ -124,6 +127,8 @@ fn cluster() -> Vec<(&'static str, Command)> {
             "set-policy",
             Command::SetPolicy(SetPolicy {
                 remove: false,
+                trash_ms: None,
+                inherit: Default::default(),
                 prefix: "team".to_owned(),
                 durability: Some(Durability::All),
                 sparse: Some(false),
@@ -238,6 +243,35 @@ fn dns() -> Vec<(&'static str, Command)> {
     changes.into_iter().map(|(name, change)| (name, Command::Dns(change))).collect()
 }
 
+/// Since format level 11.
+fn single_sign_on() -> Vec<(&'static str, Command)> {
+    let (name, corp) = (|| "admin".to_owned(), || "corp".to_owned());
+    let link = || SsoLink { name: name(), issuer: corp(), subject: "7".to_owned() };
+    let issuer = SsoIssuer {
+        url: "https://id.example.com".to_owned(),
+        settings: "{}".to_owned(),
+        sealed_secret: vec![1, 2],
+        group_mappings: vec![("eng".to_owned(), "dev".to_owned())],
+        robot_grace_ms: 60_000,
+        changed: Revision(7),
+    };
+    let [add, remove, groups] = ["admin", "ci", "dev"].map(|name| [name.to_owned()].into());
+    let (issuer_revision, renews) = (Revision(7), Some(Revision(8)));
+    let changes = [
+        ("set-role", IdentityChange::SetRole { grantee: name(), role: Some(Role::View) }),
+        ("set-group", IdentityChange::SetGroup { group: "dev".to_owned(), replace: true, add, remove }),
+        ("end-session", IdentityChange::EndSession { name: name(), session: 9 }),
+        ("set-issuer", IdentityChange::SetIssuer { name: corp(), issuer }),
+        ("remove-issuer", IdentityChange::RemoveIssuer { name: corp() }),
+        ("reseal-issuer", IdentityChange::ResealIssuer { name: corp(), changed: Revision(7), sealed_secret: vec![3] }),
+        ("sso-log-in", IdentityChange::LogIn { link: link(), issuer_revision, groups, renews }),
+        ("sso-link", IdentityChange::Link(link())),
+        ("sso-unlink", IdentityChange::Unlink { name: name() }),
+        ("sso-log-out", IdentityChange::LogOut { name: name() }),
+    ];
+    changes.into_iter().map(|(name, change)| (name, Command::Auth(AuthChange::Identity(change)))).collect()
+}
+
 fn expire() -> ExpireRequest {
     let tag = |name| Tag::parse(name).unwrap();
     let tags = vec![(tag("v1"), Revision(7))];
@@ -272,6 +306,7 @@ fn later() -> Vec<(&'static str, Command)> {
         ("count-usage", Command::CountUsage { prefix: "team".to_owned() }),
         ("expire", Command::Expire(expire())),
         ("set-paused", Command::SetPaused { region: RegionId(2), paused: true }),
+        ("count-pulls", count_pulls()),
         ("pulled", Command::RecordPulls { manifests: vec![(repository(), DIGEST)] }),
         ("set-quota-and-retention", Command::SetPolicy(quota_and_retention())),
         (
@@ -325,10 +360,18 @@ pub(super) fn proposals() -> Vec<(&'static str, Proposal)> {
     let mut all: Vec<_> =
         cluster().into_iter().chain(content()).chain(later()).chain(auth()).map(to_proposal).collect();
     // The following samples also set the request source.
-    let source = ProposalSource { address: "192.0.2.1".to_owned(), request: "r-1".to_owned() };
+    let source =
+        ProposalSource { address: "192.0.2.1".to_owned(), request: "r-1".to_owned(), ..ProposalSource::default() };
     let with_source = |(name, proposal)| (name, Proposal { source: source.clone(), ..proposal });
     all.extend(
-        audit().into_iter().chain(identity()).chain(shared_bucket()).chain(dns()).map(to_proposal).map(with_source),
+        audit()
+            .into_iter()
+            .chain(identity())
+            .chain(shared_bucket())
+            .chain(dns())
+            .chain(single_sign_on())
+            .map(to_proposal)
+            .map(with_source),
     );
     all
 }
@@ -341,6 +384,15 @@ pub(super) fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("manifest-put", Outcome::ManifestPut { revision: Revision(1001) }),
         ("store-forgotten", Outcome::StoreForgotten { done: true }),
     ];
+    let report = crate::rows::TrashReport {
+        digest: Some(DIGEST),
+        manifests: 2,
+        missing: 3,
+        period_ms: 4,
+        job: Some(Revision(5)),
+        ..Default::default()
+    };
+    outcomes.push(("trash-report", Outcome::Trash(Box::new(report))));
     let mut next = Some(("unborn", Refusal::Uninitialized));
     while let Some((name, refusal)) = next {
         next = next_refusal(&refusal);
@@ -451,11 +503,19 @@ fn next_invalid(invalid: &InvalidCommand) -> Option<(&'static str, InvalidComman
         InvalidCommand::UnknownOperator => ("invalid-lifetime", InvalidCommand::Lifetime { at_most_ms: 1_000 }),
         InvalidCommand::Lifetime { .. } => ("invalid-grantee", InvalidCommand::Grantee),
         InvalidCommand::Grantee => ("invalid-unknown-principal", InvalidCommand::UnknownPrincipal),
-        InvalidCommand::UnknownPrincipal => ("invalid-unknown-webhook", InvalidCommand::UnknownWebhook),
+        InvalidCommand::UnknownPrincipal => ("invalid-unknown-issuer", InvalidCommand::UnknownIssuer),
+        InvalidCommand::UnknownIssuer => ("invalid-account-conflict", InvalidCommand::AccountConflict),
+        InvalidCommand::AccountConflict => ("invalid-unknown-webhook", InvalidCommand::UnknownWebhook),
         InvalidCommand::UnknownWebhook => ("invalid-other-webhook", InvalidCommand::WebhookConflict),
         InvalidCommand::WebhookConflict => ("invalid-webhook-name", InvalidCommand::WebhookName),
         InvalidCommand::WebhookName => ("invalid-other-certificate", InvalidCommand::CertificateConflict),
         InvalidCommand::CertificateConflict => ("invalid-dns-name", InvalidCommand::DnsName),
-        InvalidCommand::DnsName => return None,
+        InvalidCommand::DnsName => ("invalid-repository-busy", InvalidCommand::RepositoryBusy),
+        InvalidCommand::RepositoryBusy => return None,
     })
+}
+
+fn count_pulls() -> Command {
+    let images = vec![(repository(), DIGEST, Pulls { count: 1, checks: 2, last_pull_ms: 3, last_check_ms: 4 })];
+    Command::CountPulls(PullReport { session: 7, sequence: 9, is_counting: true, images })
 }

@@ -1,0 +1,50 @@
+//! Conditions that make a command a compare-and-set on one resource.
+
+use std::fmt;
+
+use domain::{RegionId, RepositoryName, Tag};
+
+/// Something that operators read and change as a whole.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Resource {
+    /// All settings of a prefix, without those that it inherits.
+    Policy(String),
+    Principal(String),
+    /// The members of a group. The name has no `@`.
+    Group(String),
+    Grant {
+        prefix: String,
+        grantee: String,
+    },
+    Webhook(String),
+    /// Whether a region is cordoned or paused.
+    Region(RegionId),
+    Repository(RepositoryName),
+    Tag(RepositoryName, Tag),
+}
+
+/// A hash of a resource's settings. It is equal on all nodes, and does not change with usage or progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Version(pub [u8; 16]);
+
+impl Version {
+    /// The inverse of `to_string`.
+    pub fn parse(text: &str) -> Option<Version> {
+        let version = Version(u128::from_str_radix(text, 16).ok()?.to_be_bytes());
+        (version.to_string() == text).then_some(version)
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:032x}", u128::from_be_bytes(self.0))
+    }
+}
+
+/// `apply` refuses the command unless the resource has this version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Condition {
+    pub resource: Resource,
+    /// `None` requires that the resource does not exist.
+    pub version: Option<Version>,
+}

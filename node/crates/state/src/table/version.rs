@@ -1,0 +1,64 @@
+//! Computes the version of a resource. `apply` compares versions, so their inputs are part of the format level.
+
+use super::access::PrincipalRow;
+use super::cluster::RegionRow;
+use super::read::ReadState;
+use super::space::{self, Space};
+use super::{Error, events};
+use crate::codec::Row as _;
+use crate::condition::{Resource, Version};
+use crate::rows::{QuotaRow, RetentionRow, Usage, Webhook};
+
+/// The encoded settings of a resource. It exists if any of them does.
+type Parts = Vec<Option<Vec<u8>>>;
+
+/// Returns `None` if the resource does not exist.
+pub(crate) fn resource_version(state: &impl ReadState, resource: &Resource) -> Result<Option<Version>, Error> {
+    let parts = parts(state, resource)?;
+    let mut hasher = blake3::Hasher::new();
+    for part in &parts {
+        let part = part.as_deref().unwrap_or_default();
+        hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
+    }
+    let mut version = [0; 16];
+    hasher.finalize_xof().fill(&mut version);
+    Ok(parts.iter().any(Option::is_some).then_some(Version(version)))
+}
+
+fn parts(state: &impl ReadState, resource: &Resource) -> Result<Parts, Error> {
+    Ok(match resource {
+        Resource::Policy(prefix) => policy_parts(state, prefix)?,
+        // The row includes a hash of the secret, which is random or salted, so the version reveals nothing about it.
+        Resource::Principal(name) => vec![state.value(&space::principal(name))?],
+        Resource::Group(group) => {
+            let accounts = state.all::<String, PrincipalRow>(Space::Principals)?.into_iter();
+            let accounts = accounts.map(|(name, row)| row.into_principal(&name));
+            accounts.filter(|account| account.groups.contains(group)).map(|account| Some(account.name.into())).collect()
+        }
+        Resource::Grant { prefix, grantee } => vec![state.value(&space::grant(prefix, grantee))?],
+        Resource::Webhook(name) => {
+            // Which node delivers the events is not a setting.
+            let webhook = state.row::<Webhook>(&events::webhook_key(name))?;
+            vec![webhook.map(|row| [&row.changed.0.to_be_bytes()[..], &[row.is_paused.into()]].concat())]
+        }
+        Resource::Region(region) => {
+            let row = state.row::<RegionRow>(&space::region(*region))?;
+            vec![row.map(|row| vec![row.cordoned.into()]), state.value(&space::paused(*region))?]
+        }
+        Resource::Repository(name) => vec![state.value(&space::repository(name))?],
+        Resource::Tag(repository, tag) => vec![state.value(&space::tag(repository, tag))?],
+    })
+}
+
+fn policy_parts(state: &impl ReadState, prefix: &str) -> Result<Parts, Error> {
+    let quota = state.row::<QuotaRow>(&space::quota(prefix))?;
+    let retention = state.row::<RetentionRow>(&space::retention(prefix))?;
+    Ok(vec![
+        state.value(&space::policy(prefix))?,
+        state.value(&space::placement(prefix))?,
+        quota.map(|row| QuotaRow { used: Usage::default(), cursor: None, ..row }.encode()),
+        retention.map(|row| row.retention.encode()),
+        state.value(&super::trash::period_key(prefix))?,
+        state.meta()?.filter(|_| prefix.is_empty()).map(|meta| meta.gc_grace_ms.to_be_bytes().to_vec()),
+    ])
+}

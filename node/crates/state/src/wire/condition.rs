@@ -1,0 +1,64 @@
+//! Converts the condition of a proposal to and from protobuf.
+
+use domain::RegionId;
+use proto::log::{self, resource_condition::Resource as Kind};
+
+use super::Error;
+use super::fields::{array, id, read_repository, read_tag, required};
+use crate::condition::{Condition, Resource, Version};
+
+pub(super) fn condition(value: &Condition) -> log::ResourceCondition {
+    let (resource, item) = match value.resource.clone() {
+        Resource::Policy(prefix) => (Kind::Policy(prefix), String::new()),
+        Resource::Principal(name) => (Kind::Principal(name), String::new()),
+        Resource::Group(name) => (Kind::Group(name), String::new()),
+        Resource::Grant { prefix, grantee } => (Kind::GrantOn(prefix), grantee),
+        Resource::Webhook(name) => (Kind::Webhook(name), String::new()),
+        Resource::Region(region) => (Kind::Region(region.0), String::new()),
+        Resource::Repository(name) => (Kind::Repository(name.to_string()), String::new()),
+        Resource::Tag(repository, tag) => (Kind::TagIn(repository.to_string()), tag.to_string()),
+    };
+    log::ResourceCondition { resource: Some(resource), item, version: value.version.map(|version| id(&version.0)) }
+}
+
+pub(super) fn read_condition(message: log::ResourceCondition) -> Result<Condition, Error> {
+    let log::ResourceCondition { resource, item, version } = message;
+    let resource = match required(resource, "resource")? {
+        Kind::Policy(prefix) => Resource::Policy(prefix),
+        Kind::Principal(name) => Resource::Principal(name),
+        Kind::Group(name) => Resource::Group(name),
+        Kind::GrantOn(prefix) => Resource::Grant { prefix, grantee: item },
+        Kind::Webhook(name) => Resource::Webhook(name),
+        Kind::Region(region) => Resource::Region(RegionId(region)),
+        Kind::Repository(name) => Resource::Repository(read_repository(&name)?),
+        Kind::TagIn(repository) => Resource::Tag(read_repository(&repository)?, read_tag(&item)?),
+    };
+    Ok(Condition { resource, version: version.map(|version| array(&version, "version").map(Version)).transpose()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use domain::{RepositoryName, Tag};
+
+    use super::*;
+
+    #[test]
+    fn every_condition_survives_encoding() {
+        let (name, repository) = (|| "a".to_owned(), || RepositoryName::parse("a/b").unwrap());
+        for resource in [
+            Resource::Policy(String::new()),
+            Resource::Principal(name()),
+            Resource::Group(name()),
+            Resource::Grant { prefix: String::new(), grantee: name() },
+            Resource::Webhook(name()),
+            Resource::Region(RegionId(2)),
+            Resource::Repository(repository()),
+            Resource::Tag(repository(), Tag::parse("t").unwrap()),
+        ] {
+            for version in [None, Some(Version([7; 16]))] {
+                let value = Condition { resource: resource.clone(), version };
+                assert_eq!(read_condition(condition(&value)).unwrap(), value);
+            }
+        }
+    }
+}
