@@ -1,0 +1,102 @@
+// What must hold on every page, and what a browser must not do with content that clients chose.
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import http from "node:http";
+import { after, before, test } from "node:test";
+import { accessibilityViolations, Browser, DESKTOP, PHONE } from "./support/browser.js";
+import { Cluster } from "./support/cluster.js";
+import { fill, PAGES } from "./support/demo.js";
+
+const PAGES_MAX = 120;
+const MARKUP = `"><img id=injected src=x onerror=alert(1)><script>alert(2)</script>`;
+let cluster, browser, page, paris, registry;
+
+before(async () => {
+  [cluster, browser] = await Promise.all([Cluster.start(), Browser.launch()]);
+  [paris] = cluster.regions;
+  registry = await fill(cluster);
+  page = await browser.logIn(paris);
+});
+
+after(() => Promise.all([cluster.stop(), browser.close()]));
+
+/** Equal for two URLs that show the same kind of page. */
+function kindOf(address) {
+  const { pathname, searchParams } = new URL(address, paris.url);
+  return [pathname, searchParams.get("tab"), searchParams.get("view")].join();
+}
+
+async function findProblems() {
+  const problems = await accessibilityViolations(page);
+  const isColourOnly = (badges) => badges.some((badge) => !badge.textContent.trim() || !badge.querySelector("svg"));
+  if (await page.locator(".badge").evaluateAll(isColourOnly)) problems.push("a state has no word or no shape");
+  await page.setViewportSize(PHONE);
+  if (await page.evaluate(() => document.documentElement.scrollWidth > innerWidth)) problems.push("too wide for a phone");
+  await page.setViewportSize(DESKTOP);
+  return problems;
+}
+
+test("every kind of page that a link leads to is accessible, light and dark, and fits a phone", async (context) => {
+  const queue = [...Object.values(PAGES), "/console/no-such-page"];
+  const seen = new Set(queue.map(kindOf));
+  const problems = [];
+  for (const address of queue) {
+    assert.ok(queue.length < PAGES_MAX);
+    const response = await page.goto(paris.url + address);
+    assert.ok(response.status() < 500 && (response.status() === 404) === address.includes("no-such"), address);
+    assert.match(response.headers()["content-security-policy"], /^default-src 'none';(?!.*unsafe)/);
+    problems.push(...(await findProblems()).map((problem) => `${address}: ${problem}`));
+    const links = await page.locator("a[href^='/console']").evaluateAll((all) => all.map((link) => link.getAttribute("href")));
+    queue.push(...links.filter((link) => !seen.has(kindOf(link)) && seen.add(kindOf(link))));
+  }
+  context.diagnostic(`${queue.length} pages`);
+  assert.deepEqual(problems, []);
+  assert.ok(seen.has(kindOf("/console/tag/rollback")), "the links to actions were followed");
+});
+
+test("markup and right-to-left marks stay text, also in a live update", async () => {
+  const hostile = `${MARKUP}\u202egpj.exe`;
+  await registry.image("text/app", "v1");
+  await page.goto(`${paris.url}/console/image?repository=text/app&reference=v1`);
+  const annotations = { [hostile]: hostile, "org.opencontainers.image.source": "javascript:alert(3)" };
+  await registry.image("text/app", "v1", { annotations, architecture: hostile });
+  const search = () => page.goto(`${paris.url}/console/repositories?q=${encodeURIComponent(hostile)}`);
+  for (const show of [() => {}, () => page.reload(), search]) {
+    await show();
+    await page.getByText(MARKUP).first().waitFor({ state: "attached" });
+    assert.equal(await page.locator("#injected, [href^=javascript]").count(), 0);
+    assert.ok(!(await page.locator("body").textContent()).includes("\u202e"));
+  }
+});
+
+test("a stored blob or manifest is downloaded, not rendered", async () => {
+  await cluster.cli("grant", "*", "pull", "public");
+  const config = await registry.blob("public/page", "text/html", Buffer.from(`<!doctype html>${MARKUP}`));
+  await registry.manifest("public/page", "html", { mediaType: "text/html", config, layers: [], annotations: { MARKUP } });
+  for (const path of [`blobs/${config.digest}`, "manifests/html"]) {
+    const url = `${paris.url}/v2/public/page/${path}`;
+    await assert.rejects(page.goto(url), /Download is starting|ERR_ABORTED/);
+    const { headers } = await fetch(url, { method: "HEAD" });
+    assert.match(headers.get("content-security-policy"), /^sandbox;/);
+    assert.equal(headers.get("x-content-type-options"), "nosniff");
+  }
+});
+
+test("a form on another origin of the same site changes nothing", async () => {
+  const action = `${paris.url}/console/admin/regions/pause?name=tokyo`;
+  await page.goto(action);
+  const fields = await page.locator("form.action").innerHTML();
+  const form = `<form method=post action="${action}">${fields}</form>`;
+  const other = http.createServer((_, response) => response.writeHead(200, { "content-type": "text/html" }).end(form));
+  await once(other.listen(0, "127.0.0.1").unref(), "listening");
+  await page.goto(`http://127.0.0.1:${other.address().port}`);
+  const [response] = await Promise.all([page.waitForResponse(action), page.locator("button[value=apply]").click()]);
+  assert.equal(response.status(), 403);
+  assert.deepEqual((await cluster.json("status")).regions.map((region) => region.paused), [false, false, false]);
+});
+
+test("pages can be read without JavaScript", async () => {
+  const plain = await browser.logIn(paris, "payments-dev", { javaScriptEnabled: false });
+  await plain.goto(paris.url + PAGES.image);
+  assert.match(await plain.locator("main").innerText(), /linux\/arm64/);
+});

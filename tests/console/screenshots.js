@@ -1,0 +1,37 @@
+// Takes the pictures in docs/images, of three real regions with example content.
+import { Browser, PHONE } from "./support/browser.js";
+import { Cluster, ROOT } from "./support/cluster.js";
+import { fill, PAGES, pushRelease } from "./support/demo.js";
+
+const MEGABYTE = 1_000_000;
+const cluster = await Cluster.start({ env: { LONGSHORE_READS_PULL_COUNT_INTERVAL: "1s" } });
+const browser = await Browser.launch();
+try {
+  const [paris] = cluster.regions;
+  const registry = await fill(cluster, MEGABYTE);
+  const page = await browser.logIn(paris);
+  const take = async (name, address, colorScheme) => {
+    await page.emulateMedia({ colorScheme });
+    await page.goto(paris.url + address);
+    await page.locator("#live[data-state=Live]").waitFor({ state: "attached" });
+    await page.screenshot({ path: `${ROOT}/docs/images/${name}.png`, caret: "initial" });
+  };
+  await take("webhooks", "/console/admin/webhook?name=chat", "light");
+  await cluster.cli("webhook", "remove", "chat");
+  await cluster.cli("sync");
+  await take("repositories", PAGES.repositories, "light");
+  await take("dry-run", "/console/tag/rollback?repository=payments/api&tag=latest", "light");
+  await take("regions", PAGES.regions, "dark");
+  await cluster.cli("policy", "set", "payments", "--durability", "local");
+  await cluster.cli("pause", "tokyo");
+  await pushRelease(registry, "v2.15.0", MEGABYTE);
+  await take("image", PAGES.image, "light");
+  await cluster.cli("resume", "tokyo");
+  await Promise.all(cluster.regions.slice(1).map((region) => region.kill()));
+  await page.goto(paris.url + PAGES.regions);
+  await page.getByRole("heading", { level: 1, name: /read-only|pushes/i }).waitFor();
+  await page.setViewportSize(PHONE);
+  await take("outage-phone", PAGES.regions, "dark");
+} finally {
+  await Promise.all([cluster.stop(), browser.close()]);
+}

@@ -1,0 +1,70 @@
+// Drives Chromium, and collects what no page may do: script errors, policy violations and requests to other hosts.
+import assert from "node:assert/strict";
+import axe from "axe-core";
+import { chromium } from "playwright-core";
+import { PASSWORD } from "./cluster.js";
+
+export const DESKTOP = { width: 1360, height: 900 };
+export const PHONE = { width: 375, height: 740 };
+
+export class Browser {
+  problems = [];
+
+  static async launch() {
+    const browser = new Browser();
+    browser.chromium = await chromium.launch({ executablePath: process.env.LONGSHORE_TEST_CHROMIUM ?? "/usr/bin/chromium" });
+    return browser;
+  }
+
+  /** A page without cookies. */
+  async newPage(options = {}) {
+    const context = await this.chromium.newContext({ viewport: DESKTOP, reducedMotion: "reduce", ...options });
+    const page = await context.newPage();
+    const isConsole = () => page.url().includes("/console");
+    const report = (problem) => isConsole() && this.problems.push(`${page.url()}: ${problem}`);
+    page.setDefaultTimeout(20_000);
+    page.on("pageerror", report);
+    page.on("dialog", (dialog) => {
+      report(`dialog: ${dialog.message()}`);
+      return dialog.dismiss();
+    });
+    // Chromium logs policy violations as errors. Error statuses and stopped nodes are expected.
+    page.on("console", (message) => {
+      if (message.type() === "error" && !message.text().startsWith("Failed to load resource")) report(message.text());
+    });
+    page.on("request", (request) => {
+      const isForeign = new URL(request.url()).origin !== new URL(page.url()).origin;
+      if (isForeign && !request.isNavigationRequest()) report(`request to ${request.url()}`);
+    });
+    return page;
+  }
+
+  async logIn(region, name = "admin", options = {}) {
+    const page = await this.newPage(options);
+    await page.goto(`${region.url}/console/login`);
+    await page.locator("input[autocomplete=username]").fill(name);
+    await page.locator("input[type=password]").fill(PASSWORD);
+    await page.keyboard.press("Enter");
+    await page.waitForURL((url) => url.pathname !== "/console/login");
+    return page;
+  }
+
+  /** Fails if any page had a problem. */
+  async close() {
+    await this.chromium.close();
+    assert.deepEqual(this.problems, []);
+  }
+}
+
+/** The findings of all of axe's default rules and its WCAG 2.2 rule, in the light and the dark theme. */
+export async function accessibilityViolations(page) {
+  await page.evaluate(axe.source);
+  const found = [];
+  for (const colorScheme of ["dark", "light"]) {
+    await page.emulateMedia({ colorScheme });
+    const options = { resultTypes: ["violations"], preload: false, rules: { "target-size": { enabled: true } } };
+    const violations = await page.evaluate(async (options) => (await window.axe.run(options)).violations, options);
+    for (const { id, nodes } of violations) found.push(`${colorScheme} ${id}: ${nodes[0].html} ${nodes[0].failureSummary}`);
+  }
+  return found;
+}
