@@ -1,12 +1,14 @@
 //! The list of commands. Each module holds the arguments, admin API calls and output of one command group.
 
 mod access;
+mod apply;
 mod audit;
 mod backup;
 mod bench;
 mod cert;
 mod cordon;
 mod debug;
+mod delete;
 mod dev;
 mod dns;
 mod doctor;
@@ -18,6 +20,7 @@ mod image;
 mod init;
 mod join;
 mod leave;
+mod listing;
 mod login;
 mod manual;
 mod node;
@@ -26,14 +29,20 @@ mod pause;
 mod policy;
 mod recover;
 mod regions;
+mod repo;
 mod robot;
+mod role;
 mod rotate_keys;
+mod search;
+mod sso;
 pub(crate) mod status;
 mod sync;
 mod tags;
 mod token;
 mod transfer_leader;
+mod trash;
 mod uploads;
+mod usage;
 mod user;
 mod verify;
 mod wait;
@@ -50,8 +59,11 @@ use crate::options::CommonArgs;
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Cluster setup", &["dev", "init", "token", "join", "leave"]),
     ("Monitoring", &["status", "regions", "events", "audit", "webhook", "bench"]),
-    ("Images and policies", &["image", "wait", "tags", "policy", "gc", "uploads"]),
-    ("Registry access", &["user", "robot", "group", "grant", "revoke", "access", "can-i", "explain"]),
+    (
+        "Images and policies",
+        &["repo", "tags", "image", "search", "usage", "wait", "trash", "policy", "apply", "gc", "uploads"],
+    ),
+    ("Registry access", &["user", "robot", "group", "grant", "revoke", "role", "sso", "access", "can-i", "explain"]),
     ("Operator access", &["login", "whoami", "operator", "rotate-keys"]),
     ("TLS and DNS", &["cert", "dns"]),
     ("Maintenance", &["cordon", "uncordon", "pause", "resume", "transfer-leader", "node"]),
@@ -86,6 +98,12 @@ pub(crate) enum CliCommand {
     /// Manage groups of users and robots
     #[command(subcommand)]
     Group(group::GroupCommand),
+    /// Give registry accounts a role in the web console and the management API
+    #[command(subcommand)]
+    Role(role::RoleCommand),
+    /// Configure single sign-on (OIDC) for registry users
+    #[command(subcommand)]
+    Sso(sso::SsoCommand),
     /// Grant repository permissions to a user, a robot, a group or all clients
     Grant(grant::GrantSet),
     /// Revoke repository permissions
@@ -136,15 +154,27 @@ pub(crate) enum CliCommand {
     /// Manage repository policies: durability, placement, quotas, retention and immutable tags
     #[command(subcommand)]
     Policy(policy::args::PolicyCommand),
+    /// Apply policies, groups, grants and webhooks from a file, or export them
+    Apply(apply::Apply),
     /// Run or inspect retention and garbage collection
     #[command(subcommand)]
     Gc(gc::GcCommand),
-    /// Show the replication status of an image
+    /// List, restore or purge deleted images and repositories
+    #[command(subcommand)]
+    Trash(trash::TrashCommand),
+    /// List, inspect and delete repositories
+    #[command(subcommand)]
+    Repo(repo::RepoCommand),
+    /// Search repository names, tags and digests
+    Search(search::Search),
+    /// Show storage use by prefix, or list unused images
+    Usage(usage::Usage),
+    /// List, inspect and delete images, and show their replication status
     #[command(subcommand)]
     Image(image::ImageCommand),
     /// Wait until an image is replicated, or a region is ready or in sync
     Wait(wait::Wait),
-    /// Show tag history and roll back tags
+    /// List, delete and roll back tags, and show their history
     #[command(subcommand)]
     Tags(tags::TagsCommand),
     /// List or cancel a node's upload sessions
@@ -184,6 +214,7 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
             ConfigDirectory::find()?.select_cluster(None)?;
             dev::run(options).await
         }
+        CliCommand::Apply(options) => apply::run(options).await,
         CliCommand::Init(options) => init::init(options).await,
         CliCommand::Join(options) => join::join(options).await,
         CliCommand::Token(command) => token::run(command).await,
@@ -191,6 +222,8 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
         CliCommand::Access(command) => access::run(command).await,
         CliCommand::User(command) => user::run(command).await,
         CliCommand::Robot(command) => robot::run(command).await,
+        CliCommand::Role(command) => role::run(command).await,
+        CliCommand::Sso(command) => sso::run(command).await,
         CliCommand::Group(command) => group::run(command).await,
         CliCommand::Explain(options) => access::explain(options).await,
         CliCommand::RecoverAdmin(options) => operator::recover_admin(options).await,
@@ -214,7 +247,11 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
         CliCommand::Regions(options) => regions::regions(options).await,
         CliCommand::Status(options) => status::status(options).await,
         CliCommand::Policy(command) => policy::run(command).await,
+        CliCommand::Trash(command) => trash::run(command).await,
         CliCommand::Gc(command) => gc::run(command).await,
+        CliCommand::Repo(command) => repo::run(command).await,
+        CliCommand::Search(options) => search::search(options).await,
+        CliCommand::Usage(options) => usage::usage(options).await,
         CliCommand::Image(command) => image::run(command).await,
         CliCommand::Wait(options) => wait::wait(options).await,
         CliCommand::Tags(command) => tags::run(command).await,

@@ -1,6 +1,6 @@
 //! `cluster-cli`: administers Longshore clusters, runs a local development cluster, and benchmarks registries.
 //!
-//! It uses the wire types of `proto` and the shared types of `domain`, and does not depend on node internals.
+//! It uses the wire types of `proto` and the shared types of `domain` and `health`, but no node internals.
 //!
 //! A module uses only the lines below it:
 //!

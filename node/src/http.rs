@@ -11,6 +11,7 @@ mod base;
 mod blobs;
 mod body;
 mod byteranges;
+mod compression;
 mod connection_limit;
 mod deadline;
 mod endpoint;
@@ -25,6 +26,7 @@ mod limits;
 pub mod listener;
 mod listings;
 mod log_path;
+mod management;
 mod manifests;
 mod paging;
 mod pools;
@@ -32,6 +34,7 @@ mod referrers;
 mod request_source;
 mod routes;
 mod settings;
+mod surface;
 mod token;
 mod unauthenticated;
 mod uploads;
@@ -42,7 +45,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use auth::oidc::OidcVerifier;
 use axum::body::Body;
 use axum::response::IntoResponse as _;
 use consensus::Origin;
@@ -60,10 +62,12 @@ pub use listener::serve;
 #[cfg(test)]
 pub(crate) use log_path::log_context;
 pub(crate) use log_path::redacted_path;
+pub(crate) use management::with_management;
 pub(crate) use request_source::RequestSource;
 pub use request_source::propagate_request_id;
 pub use routes::Routes;
 pub use settings::Settings;
+pub(crate) use surface::Surface;
 
 use body::RequestBody;
 pub(crate) use body::{BodyObserver, ObservedBody};
@@ -83,7 +87,7 @@ struct HttpState {
     feed: events::Feed,
     limits: Limits,
     tasks: Tasks,
-    authorizer: auth::Authorizer,
+    authorizer: Arc<auth::Authorizer>,
     /// The region and node headers added to every response.
     identity_headers: Vec<(HeaderName, HeaderValue)>,
 }
@@ -125,17 +129,22 @@ impl RequestContext {
     /// The actor of a write, for the audit log and for the final permission check in `apply`.
     fn origin(&self) -> Origin {
         let address = self.address.map(|address| address.to_string()).unwrap_or_default();
-        Origin { actor: self.client.actor(), address, generation: self.client.generation() }
+        Origin { address, generation: self.client.generation(), ..Origin::new(self.client.actor()) }
     }
 }
 
 /// The registry's routes: everything under `/v2`, plus the token and account endpoints.
-pub fn routes(registry: Handle, feed: events::Feed, oidc: Arc<OidcVerifier>, limits: Limits, tasks: Tasks) -> Routes {
+pub fn routes(
+    registry: Handle,
+    feed: events::Feed,
+    authorizer: Arc<auth::Authorizer>,
+    limits: Limits,
+    tasks: Tasks,
+) -> Routes {
     let (region, node) = (registry.region().as_str(), registry.node().to_string());
     let identity_headers = [(header_names::REGION, region), (header_names::NODE, node.as_str())];
     let parse = |(name, value)| Some((name, HeaderValue::from_str(value).ok()?));
     let identity_headers = identity_headers.into_iter().filter_map(parse).collect();
-    let authorizer = auth::Authorizer::new(&registry, oidc, limits.settings().stale_permissions_max);
     let shared = Arc::new(HttpState { registry, feed, limits, tasks, authorizer, identity_headers });
     Routes::new(move |request| respond(shared.clone(), request))
 }
@@ -149,15 +158,16 @@ fn reject_all(limits: Limits, tasks: Tasks, refusal: impl Fn(&str) -> ApiError +
         let (parts, body) = request.into_parts();
         // Dropping the body drains it, so that a client that is still sending receives the response.
         let _body = RequestBody::new(body, &parts.headers, limits.settings().body_idle_max, tasks.clone());
-        std::future::ready(refusal(parts.uri.path()).into_response())
+        let (is_management, error) = (Surface::of(parts.uri.path()).is_some(), refusal(parts.uri.path()));
+        std::future::ready(if is_management { management::error_response(error) } else { error.into_response() })
     })
 }
 
-/// Routes for a node that is not serving: 503 with `reason` under `/v2`, and 404 elsewhere.
+/// Routes for a node that is not serving: 503 with `reason` for `/v2`, the API and the console, and 404 elsewhere.
 pub fn unavailable_routes(limits: Limits, tasks: Tasks, reason: &str) -> Routes {
     let reason = reason.to_owned();
     reject_all(limits, tasks, move |path| {
-        if path == "/v2" || path.starts_with("/v2/") {
+        if path == "/v2" || path.starts_with("/v2/") || Surface::of(path).is_some() {
             ApiError::unavailable(reason.as_str())
         } else {
             ApiError::unknown_path(path)
@@ -187,6 +197,7 @@ async fn respond(shared: Arc<HttpState>, request: Request<Body>) -> Response<Bod
     let abandoned = body.abandoned.clone();
     let mut response = handle_request(&shared, parts, body).await.unwrap_or_else(ApiError::into_response);
     response.headers_mut().insert(header_names::API_VERSION, header_names::API_VERSION_VALUE);
+    headers::forbid_rendering(response.headers_mut());
     if abandoned.load(Ordering::Relaxed) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }

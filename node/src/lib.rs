@@ -1,5 +1,5 @@
-//! Layer 9: the `longshore-node` server. It has the HTTP and gRPC listeners, configuration and telemetry, and wires the
-//! lower crates together.
+//! Layer 11: the `longshore-node` server. It has the HTTP and gRPC listeners, configuration and telemetry, and wires
+//! the lower crates together.
 //!
 //! Registry semantics live in those crates. This one starts them in order, routes requests to them and shuts them down
 //! gracefully.
@@ -21,7 +21,7 @@
 //! blob_disk                        detects a stalled blob disk
 //! fd_limit                         file descriptor budget
 //! certificate, seal                the registry's TLS certificate; the key for encryption at rest
-//! http                             the OCI distribution API, one module per resource
+//! http                             the OCI distribution API, and the adapter of the management API and console
 //! lost_secrets                     warnings after a restore without keys
 //! peer_probe                       asks another node whether it has a cluster
 //! file_modes                       permissions of stored files

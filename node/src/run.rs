@@ -23,6 +23,7 @@ use crate::dns::Sockets;
 use crate::grpc::AdminService;
 use crate::grpc::auth::{self, with_authorization};
 use crate::grpc::connections::{self, Acceptor, Connections};
+use crate::node_admin::status::monitor_cluster;
 use crate::output::{CommandResult, fail};
 use crate::server::Server;
 use crate::telemetry::{self, Logs};
@@ -82,6 +83,7 @@ async fn serve(config: Config, source: Source, seals: SealKeys, options: &RunOpt
     let server = Server::new(config, source, certificate, tasks, logs, seals);
     start_listeners(&server, &groups, listeners);
     groups.services.spawn(TaskKind::Worker, "memory", release_free_memory(groups.services.token()));
+    groups.services.spawn(TaskKind::Worker, "cluster monitor", monitor_cluster(server.clone()));
     reload_on_hangup(&server, &groups);
     let parent = watch_parent(options.stop_when_stdin_closes);
     systemd::start(server.phase.clone(), &groups.services);
@@ -324,7 +326,7 @@ fn report_task_failure() -> ExitCode {
 /// 1. Report not ready, but keep serving until load balancers and resolvers stop sending clients.
 /// 2. Wait for other regions to fetch the blobs that only this one holds.
 /// 3. Close the registry listener and let running requests finish.
-/// 4. Move open uploads to other nodes, and wait for the last pushed blobs to replicate.
+/// 4. Report pull counts, move open uploads to other nodes, and wait for the last pushed blobs to replicate.
 /// 5. Transfer leadership, stop the services, and stop Raft after a durable commit.
 async fn drain(server: &Server, groups: &TaskGroups) {
     let limit = server.config().shutdown.drain_max.0;
@@ -352,6 +354,9 @@ async fn drain(server: &Server, groups: &TaskGroups) {
         );
     }
     let handover = async {
+        if let Some(services) = server.phase.get().services() {
+            services.registry.flush_pull_counts().await;
+        }
         server.hand_over_uploads(limit).await;
         let _left = server.wait_for_blob_handover(handover_left).await;
     };

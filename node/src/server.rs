@@ -51,6 +51,7 @@ pub struct Server {
     pub(crate) logs: Logs,
     pub(crate) metrics: Metrics,
     pub(crate) backups: Arc<backup::Status>,
+    pub(crate) monitor: Arc<admin::overview::Monitor>,
     /// Concurrency limits of the registry listener.
     pub(crate) limits: http::Limits,
     /// The registry's TLS certificate. `None` if it serves only plain HTTP.
@@ -60,7 +61,7 @@ pub struct Server {
     /// The node's mTLS credentials, once issued.
     keys: Swappable<Option<Keys>>,
     pub(crate) dns_server: DnsServer,
-    oidc: Arc<OidcVerifier>,
+    pub(crate) oidc: Arc<OidcVerifier>,
     /// Routes of the peer listener, excluding the admin API.
     pub peer_routes: Swappable<Router>,
     /// Routes of the registry listener, excluding health checks and metrics.
@@ -109,6 +110,7 @@ impl Server {
             requests,
             metrics,
             backups,
+            monitor: Arc::default(),
             dns_server,
             certificate,
             seals,
@@ -353,25 +355,29 @@ impl Server {
             self.requests.clone(),
         );
         let events = events::Handle::start(events::Metadata::from(&metadata), &self.tasks);
-        let oidc = &self.oidc;
         let mut routes = tonic::service::Routes::builder();
         metadata.add_services(&mut routes);
         replication.add_services(&mut routes);
         registry.add_services(&mut routes);
         self.peer_routes.set(routes.routes().into_axum_router());
-        // A node with a persisted removal marker must not serve even briefly, so do not wait for the removal task.
-        self.registry_routes.set(match metadata.removal() {
-            Some(removal) => self.unavailable_routes(&removal.describe(identity.node)),
-            None => {
-                http::routes(registry.clone(), events.feed(), oidc.clone(), self.limits.clone(), self.requests.clone())
-            }
-        });
         let disk_monitor = blob_disk::watch(blobs.clone(), metadata.clone(), self.tasks.token());
         self.tasks.spawn(TaskKind::Worker, "blob-disk", disk_monitor);
         self.tasks.spawn(TaskKind::Worker, "bandwidth hours", Arc::clone(self).follow_bandwidth_schedule());
-        self.tasks.spawn(TaskKind::Worker, "removal", Arc::clone(self).close_when_removed(metadata.clone()));
         self.tasks.spawn(TaskKind::Worker, "fencing", metadata.clone().watch_for_recovery());
-        let services = Arc::new(Services { metadata, blobs, replication, registry, events });
+        let services =
+            Arc::new(Services { metadata, blobs, replication, registry, events, inventory: Default::default() });
+        self.tasks.spawn(
+            TaskKind::Worker,
+            "inventory",
+            admin::inventory::maintain(services.clone(), self.tasks.token()),
+        );
+        self.tasks.spawn(TaskKind::Worker, "sso", admin::sso::reseal_secrets(services.clone(), self.tasks.token()));
+        // A node with a persisted removal marker must not serve even briefly, so do not wait for the removal task.
+        self.registry_routes.set(match services.metadata.removal() {
+            Some(removal) => self.unavailable_routes(&removal.describe(identity.node)),
+            None => self.client_routes(&services),
+        });
+        self.tasks.spawn(TaskKind::Worker, "removal", Arc::clone(self).close_when_removed(services.metadata.clone()));
         self.phase.set(Phase::Member(Arc::clone(&services)));
         self.dns_server.start(&services, &self.tasks);
         backup::start(self.config(), self.phase.clone(), Arc::clone(&self.backups), &self.tasks);
@@ -381,6 +387,30 @@ impl Server {
         let url = self.config().public_url();
         tracing::info!(cluster = %identity.cluster, url, "node started as a cluster member");
         Ok(())
+    }
+
+    /// The registry, the management API and the console. They share one authorizer, and so its limits on logins.
+    fn client_routes(&self, services: &Arc<Services>) -> http::Routes {
+        let (registry, limits, requests) = (&services.registry, &self.limits, &self.requests);
+        let stale_max = limits.settings().stale_permissions_max;
+        let authorizer = Arc::new(auth::Authorizer::new(registry, self.oidc.clone(), stale_max));
+        let routes = http::routes(
+            registry.clone(),
+            services.events.feed(),
+            authorizer.clone(),
+            limits.clone(),
+            requests.clone(),
+        );
+        if !self.config().http.management {
+            return routes;
+        }
+        let backend = api::Backend {
+            services: services.clone(),
+            authorizer,
+            monitor: self.monitor.clone(),
+            shutdown: requests.token(),
+        };
+        http::with_management(routes, Arc::new(backend), limits.clone(), requests.clone())
     }
 
     async fn follow_bandwidth_schedule(self: Arc<Self>) {

@@ -49,7 +49,7 @@ struct Session {
     binary: PathBuf,
     regions: Vec<RegionProcess>,
     screen: Screen,
-    /// The file with the registry password, or `None` if no login is required.
+    /// The file with the registry password, or `None` if the cluster has no accounts.
     password_file: Option<PathBuf>,
     _lock: File,
 }
@@ -124,7 +124,7 @@ impl Session {
         if !self.regions.iter().any(|region| region.plan.is_insecure) {
             let peers = self.regions.iter().map(|region| region.plan.peer_address()).collect();
             self.password_file =
-                login::configure(&Endpoints::new(peers).quiet(), &self.data, self.options.open).await?;
+                Some(login::configure(&Endpoints::new(peers).quiet(), &self.data, self.options.open).await?);
         }
         self.await_ready().await?;
         self.supervise().await
@@ -159,6 +159,7 @@ impl Session {
             first_registry: registry(up.first()),
             last_registry: registry(up.last()),
             password_file: password_file.map(|file| format!("{data}/{}", file.display())),
+            is_open: self.options.open,
             certificate: format!("{data}/{CERTIFICATE_FILE}"),
             status_command: format!("cluster-cli status --watch{endpoints}"),
             logs: format!("{data}/*/node.log"),

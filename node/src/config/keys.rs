@@ -13,8 +13,8 @@ use super::reload::{ConfigChanges, RELOADABLE_KEYS};
 use super::schema::Preset::{Set, Unset};
 use super::schema::{Key, KeyNames, Section, WrittenValues};
 use super::value::{
-    Addresses, Bandwidth, BootstrapMode, ByteSize, Count, Endpoint, HostPort, HostPorts, LogFormat, LogLevel, Networks,
-    OtlpProtocol, Ratio, ReadLease, Span, StaleHead, UnixMillis, Url, Value, Via,
+    Addresses, Bandwidth, BootstrapMode, ByteSize, Count, Endpoint, HostPort, HostPorts, Interval, LogFormat, LogLevel,
+    Networks, OtlpProtocol, Ratio, ReadLease, Span, StaleHead, UnixMillis, Url, Value, Via,
 };
 
 macro_rules! sections {
@@ -108,6 +108,8 @@ sections! {
         /// Allow plain HTTP on a non-loopback address, for use behind a TLS proxy or on a trusted network. Without this
         /// or a certificate, the node only starts on a loopback address. With both, the port accepts HTTP and HTTPS.
         plain: bool = Set("false");
+        /// Serve the web console at /console, the management API at /api/v1, single sign-on and `docker search`.
+        management: bool = Set("true");
         /// URL at which clients reach this region. Unset: `http.listen`, with https:// if a certificate is configured.
         public_url: Option<Url> = Unset("\"https://paris.registry.example.com\"");
         /// Maximum number of open connections. At the limit, a new connection evicts the one that has been idle
@@ -342,6 +344,9 @@ sections! {
         /// Response to a manifest HEAD when a linearizable read is unavailable: "serve" (marked stale) or "refuse"
         /// (503).
         stale_head: StaleHead = Set("\"serve\"");
+        /// How often this node adds its pull counts to the cluster's statistics, or "off" to count nothing. A crash
+        /// loses the counts of one interval. Retention by pull time works with either setting.
+        pull_count_interval: Interval = Set("\"1min\"");
     }
 
     /// Pushes.

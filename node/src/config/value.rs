@@ -170,6 +170,23 @@ impl Value for Span {
     }
 }
 
+/// The period of a background task, or `None` if it is off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Interval(pub Option<Duration>);
+
+impl Value for Interval {
+    const NAME: &'static str = "duration or \"off\"";
+    const ACCEPTS: &'static str = "a duration from \"100ms\" to \"1h\", or \"off\"";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        if raw.text()?.trim().eq_ignore_ascii_case("off") {
+            return Some(Interval(None));
+        }
+        let Span(period) = Span::read(raw)?;
+        (Duration::from_millis(100)..=Duration::from_hours(1)).contains(&period).then_some(Interval(Some(period)))
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnixMillis(pub u64);
 

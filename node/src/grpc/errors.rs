@@ -20,7 +20,7 @@ pub(super) fn to_status(error: Error) -> Status {
         ErrorKind::InvalidArgument => Code::InvalidArgument,
         ErrorKind::NotFound => Code::NotFound,
         ErrorKind::OutOfRange => Code::OutOfRange,
-        ErrorKind::FailedPrecondition => Code::FailedPrecondition,
+        ErrorKind::FailedPrecondition | ErrorKind::PreconditionFailed => Code::FailedPrecondition,
         ErrorKind::Unauthenticated => Code::Unauthenticated,
         ErrorKind::PermissionDenied => Code::PermissionDenied,
         ErrorKind::ResourceExhausted => Code::ResourceExhausted,

@@ -50,8 +50,11 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
     }
     Some(match method_of(ADMIN)? {
         "Events" | "ShowCert" | "ShowWebhooks" => RequiredAccess::Operator(Role::View),
-        "ChangeWebhook" => RequiredAccess::Operator(Role::Operate),
+        "ChangeWebhook" | "CheckSetting" => RequiredAccess::Operator(Role::Operate),
         "SetEvents" | "SetCert" => RequiredAccess::Operator(Role::Own),
+        "ListRoles" | "ListSsoIssuers" => RequiredAccess::Operator(Role::View),
+        "SetGroup" => RequiredAccess::Operator(Role::Operate),
+        "SetRole" | "ChangeSso" => RequiredAccess::Operator(Role::Own),
         "Init" | "Join" | "CheckJoin" => RequiredAccess::Local,
         "Enrol" | "ProbeJoin" => RequiredAccess::Public,
         "Hello" => RequiredAccess::Anonymous,
@@ -62,6 +65,12 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
         | "TagHistory" | "Comparison" | "ShowTrust" | "ShowAccess" | "Audit" | "ShowDns" => {
             RequiredAccess::Operator(Role::View)
         }
+        "ListTrash" | "ShowTrashOperation" => RequiredAccess::Operator(Role::View),
+        "DeleteRepository" | "DeleteImage" | "DeleteTags" | "RestoreTrash" | "PurgeTrash" => {
+            RequiredAccess::Operator(Role::Operate)
+        }
+        "ListRepositories" | "ShowRepository" | "ListTags" | "ListImages" | "ShowImage" | "Search" | "ShowUsage"
+        | "ListUnused" | "PreviewRollback" => RequiredAccess::Operator(Role::View),
         // Followers forward this request to the leader.
         "TransferLeader" => RequiredAccess::NodeOr(Role::Operate),
         "CallOffLeave" | "Cordon" | "Pause" | "SetPolicy" | "RollbackTag" | "Sync" | "Verify" | "ListUploads"

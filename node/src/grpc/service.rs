@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use admin::error::Error;
 use admin::{
-    access, audit, backup, events, image, leader, policy, regions, retention, status, sync, tags, trust, types,
-    uploads, verify,
+    access, audit, backup, events, image, inventory, leader, policy, regions, retention, status, sync, tags, trust,
+    types, uploads, verify,
 };
 use consensus::{CallerIdentity, Origin};
 use domain::Role;
@@ -114,8 +114,40 @@ admin_methods! {
     removals(RemovalsRequest) -> RemovalsResponse = retention::removals(services?, request).await;
     run_gc(RunGcRequest) -> RunGcResponse = retention::run(services?, caller.origin).await;
     image_status(ImageStatusRequest) -> ImageStatusResponse = image::status(services?, request).await;
+    list_repositories(ListRepositoriesRequest) -> ListRepositoriesResponse =
+        inventory::as_operator(services?, inventory::repositories, request).await;
+    show_repository(ShowRepositoryRequest) -> ShowRepositoryResponse =
+        inventory::as_operator(services?, inventory::repository, request).await;
+    list_tags(ListTagsRequest) -> ListTagsResponse =
+        inventory::as_operator(services?, inventory::tags, request).await;
+    list_images(ListImagesRequest) -> ListImagesResponse =
+        inventory::as_operator(services?, inventory::images, request).await;
+    show_image(ShowImageRequest) -> ShowImageResponse =
+        inventory::as_operator(services?, inventory::image, request).await;
+    search(SearchRequest) -> SearchResponse =
+        inventory::as_operator(services?, inventory::search, request).await;
+    show_usage(ShowUsageRequest) -> ShowUsageResponse =
+        inventory::as_operator(services?, inventory::usage, request).await;
+    list_unused(ListUnusedRequest) -> ListUnusedResponse =
+        inventory::as_operator(services?, inventory::unused, request).await;
+    preview_rollback(RollbackTagRequest) -> RollbackTagResponse =
+        tags::preview_rollback(services?, caller.origin, request).await;
     tag_history(TagHistoryRequest) -> TagHistoryResponse = tags::history(services?, request).await;
     rollback_tag(RollbackTagRequest) -> RollbackTagResponse = tags::rollback(services?, caller.origin, request).await;
+    delete_repository(DeleteRepositoryRequest) -> TrashOperation =
+        admin::trash::delete_repository(services?, caller.origin, request).await;
+    delete_image(DeleteImageRequest) -> TrashOperation =
+        admin::trash::delete_image(services?, caller.origin, request).await;
+    delete_tags(DeleteTagsRequest) -> TrashOperation =
+        admin::trash::delete_tags(services?, caller.origin, request).await;
+    restore_trash(RestoreTrashRequest) -> TrashOperation =
+        admin::trash::restore(services?, caller.origin, request).await;
+    purge_trash(PurgeTrashRequest) -> TrashOperation =
+        admin::trash::purge(services?, caller.origin, request).await;
+    show_trash_operation(ShowTrashOperationRequest) -> TrashOperation =
+        admin::trash::show_operation(services?, request).await;
+    list_trash(ListTrashRequest) -> ListTrashResponse =
+        admin::trash::list(services?, request).await;
     sync(SyncRequest) -> SyncResponse = Ok(sync::start(services?, caller.origin, request).await);
     comparison(ComparisonRequest) -> ComparisonResponse = sync::last_result(services?);
     verify(VerifyRequest) -> VerifyResponse = verify::verify(services?, request).await;
@@ -139,6 +171,12 @@ admin_methods! {
         access::remove_principal(services?, caller.origin, request).await;
     set_grant(SetGrantRequest) -> SetGrantResponse =
         access::set_grant(services?, caller.origin, caller.is_owner, request).await;
+    set_group(SetGroupRequest) -> SetGroupResponse = access::set_group(services?, caller.origin, request).await;
+    set_role(SetRoleRequest) -> SetRoleResponse = admin::roles::set(services?, caller.origin, request).await;
+    list_roles(ListRolesRequest) -> ListRolesResponse = admin::roles::show(services?);
+    change_sso(ChangeSsoRequest) -> ChangeSsoResponse =
+        admin::sso::change(services?, &server.oidc, caller.origin, request).await;
+    list_sso_issuers(ListSsoIssuersRequest) -> ListSsoIssuersResponse = admin::sso::show(services?);
     show_access(ShowAccessRequest) -> ShowAccessResponse = access::show(services?, request);
     audit(AuditRequest) -> AuditResponse = audit::show(services?, request).await;
     keep_audit(SetAuditRetentionRequest) -> SetAuditRetentionResponse =
@@ -147,6 +185,8 @@ admin_methods! {
     set_events(SetEventsRequest) -> SetEventsResponse = events::set(services?, caller.origin, request).await;
     change_webhook(ChangeWebhookRequest) -> ChangeWebhookResponse =
         events::change(services?, caller.origin, request).await;
+    check_setting(CheckSettingRequest) -> CheckSettingResponse =
+        admin::check_setting::check(services?, caller.origin, caller.is_owner, request).await;
     show_webhooks(ShowWebhooksRequest) -> ShowWebhooksResponse = events::show(services?).await;
     set_cert(SetCertRequest) -> SetCertResponse = cert::set(services?, caller.origin, request).await;
     show_cert(ShowCertRequest) -> ShowCertResponse = cert::show(services?, server.certificate.as_ref()).await;

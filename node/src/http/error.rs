@@ -173,6 +173,10 @@ impl ApiError {
         }
     }
 
+    pub(super) fn message(&self) -> &str {
+        self.entries.first().map_or("", |entry| &entry.message)
+    }
+
     /// Sets or replaces a header. An invalid value is ignored.
     pub(super) fn with_header(mut self, name: HeaderName, value: &str) -> Self {
         if let Ok(value) = HeaderValue::from_str(value) {

@@ -143,6 +143,16 @@ pub(super) fn if_match(headers: &HeaderMap, current: &Digest) -> Result<(), ApiE
     }
 }
 
+/// Clients choose the bytes and the media type of what they push, and the console shares this origin. A browser must
+/// therefore download stored content, and never render or run it.
+pub(super) fn forbid_rendering(headers: &mut HeaderMap) {
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
+    if headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind != "application/json") {
+        headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -29,7 +29,9 @@ impl RequestDetails for RequestLine {
 /// The path and query for logging. An upload id grants access to the upload, so it is reduced to the UUID that
 /// `cluster-cli uploads` shows.
 pub(crate) fn redacted_path(uri: &Uri) -> String {
-    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    // The console's queries include the codes of single sign-on.
+    let query = uri.query().filter(|_| !uri.path().starts_with("/console/"));
+    let query = query.map(|query| format!("?{query}")).unwrap_or_default();
     let path = match path::parse(uri.path()) {
         Some(Path { name: Some(name), resource: Resource::Upload(id) }) => {
             // Security control: upload-id-redacted
@@ -48,6 +50,11 @@ fn truncate(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn authorization_code_is_redacted() {
+        assert_eq!(redacted_path(&Uri::from_static("/console/sso/callback?code=secret")), "/console/sso/callback");
+    }
 
     #[test]
     fn upload_id_is_redacted() {

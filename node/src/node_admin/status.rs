@@ -1,5 +1,7 @@
 //! The part of a node's status that comes from its configuration, certificate and secrets.
 
+use std::sync::Arc;
+
 use admin::phase::Services;
 use admin::problem::ProblemCode;
 use admin::types::NodeStatusResponse;
@@ -40,6 +42,16 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         status.problems.extend(lost.into_iter().map(|text| ProblemCode::SecretLost.with(text)));
     }
     admin::status::node_status(&phase, status)
+}
+
+/// Keeps the status of the other nodes at hand for the console, until shutdown.
+pub(crate) async fn monitor_cluster(server: Arc<Server>) {
+    let token = server.tasks.token();
+    if server.config().http.management
+        && let Some(services) = token.run_until_cancelled(server.phase.wait_for_services()).await.flatten()
+    {
+        Arc::clone(&server.monitor).run(services, move || node_status(&server), token).await;
+    }
 }
 
 /// One warning for each sealed secret that the cluster's keys cannot decrypt. Only the leader reports them.

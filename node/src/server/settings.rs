@@ -73,6 +73,7 @@ pub(super) fn registry_config(node_config: &Config) -> registry::Config {
         durability_wait_max: writes.durability_wait_max.0,
         response_max: writes.response_max.0,
         serve_stale_head: reads.stale_head == StaleHead::Serve,
+        pull_count_interval: reads.pull_count_interval.0,
         ..registry::Config::default()
     }
 }

@@ -19,7 +19,7 @@ use super::access_log::{AccessLogEntry, RequestObserver, ResponseObserver};
 use super::logs::Logs;
 use super::metrics::Metrics;
 use super::names::{HTTP_RECEIVED, HTTP_REFUSED, HTTP_REQUEST_SECONDS, HTTP_REQUESTS, HTTP_SENT};
-use crate::http::{ObservedBody, Overload, Routes};
+use crate::http::{ObservedBody, Overload, Routes, Surface};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct StatusLabels {
@@ -161,6 +161,9 @@ fn method_label(method: &http::Method) -> &'static str {
 }
 
 fn route_label(path: &str) -> &'static str {
+    if let Some(surface) = Surface::of(path) {
+        return surface.label();
+    }
     let path = path.trim_matches('/');
     let mut parts = path.rsplit('/');
     match (parts.next(), parts.next(), parts.next()) {

@@ -30,9 +30,12 @@ const LAYERS: &[(&str, u8)] = &[
     ("events", 5),
     ("registry", 6),
     ("auth", 7),
+    ("health", 7),
     ("admin", 8),
     ("version", 8),
-    ("node", 9),
+    ("api", 9),
+    ("web", 10),
+    ("node", 11),
 ];
 
 /// The lowest layer that may use a wire protocol.
@@ -48,7 +51,7 @@ const IMPURE_DEPENDENCIES: &[&str] =
 /// Crates outside the layers, and the workspace crates that each may import.
 const UNLAYERED_CRATES: &[(&str, &[&str])] = &[
     ("proto", &[]),
-    ("cluster-cli", &["proto", "domain", "tls", "credentials", "version"]),
+    ("cluster-cli", &["proto", "health", "domain", "tls", "credentials", "version"]),
     ("tests", &["proto", "domain", "dns", "tls", TEST_SUPPORT]),
     ("jepsen", &["proto", "domain", "tests", TEST_SUPPORT]),
     (TEST_SUPPORT, &[]),
@@ -83,21 +86,36 @@ const COMMON_LIBRARIES: &[&str] = &[
 const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("anstyle", &["cluster-cli"]),
     ("argon2", &["credentials"]),
-    ("axum", &["node"]),
+    ("axum", &["api", "web", "node"]),
     ("base64", &["blobs", "credentials", "tests", "proto"]),
     (
         "blake3",
-        &["domain", "dns", "kv", "blobs", "state", "consensus", "events", "cluster-cli", "tests", "identity", "node"],
+        &[
+            "domain",
+            "dns",
+            "kv",
+            "blobs",
+            "state",
+            "consensus",
+            "events",
+            "cluster-cli",
+            "tests",
+            "identity",
+            "node",
+            "api",
+            "web",
+        ],
     ),
-    ("bytesize", &["domain"]),
+    ("bytesize", &["domain", "api"]),
     ("cargo_metadata", &["tests"]),
     ("clap", &["node", "cluster-cli", "jepsen"]),
     ("clap_complete", &["node", "cluster-cli"]),
     ("clap_mangen", &["node", "cluster-cli"]),
     ("comfy-table", &["cluster-cli"]),
+    ("cookie", &["api", "web"]),
     ("data-encoding", &["domain"]),
     ("dns-wire", &["dns", "cluster-cli", "tests"]),
-    ("flate2", &["cluster-cli", "tests"]),
+    ("flate2", &["node", "cluster-cli", "tests"]),
     ("getrandom", &["runtime"]),
     ("httpdate", &["tls"]),
     ("humantime", &["domain", "node"]),
@@ -109,6 +127,7 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("libmimalloc-sys", &["allocator"]),
     ("libtest-mimic", &["tests"]),
     ("lz4_flex", &["consensus"]),
+    ("maud", &["web"]),
     ("maxminddb", &["dns"]),
     ("md-5", &["blobs"]),
     ("mimalloc", &["allocator"]),
@@ -117,7 +136,7 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("opentelemetry", &["runtime", "node"]),
     ("opentelemetry-proto", &["node", "tests"]),
     ("opentelemetry_sdk", &["node"]),
-    ("percent-encoding", &["domain"]),
+    ("percent-encoding", &["domain", "api"]),
     ("prometheus-client", &["node"]),
     ("prost", &["proto", "state", "consensus", "replication", "node", "tests"]),
     ("protox", &["proto"]),
@@ -129,13 +148,16 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("rpassword", &["cluster-cli"]),
     ("rustls", &["tls"]),
     ("rustls-native-certs", &["tls"]),
+    ("schemars", &["proto", "health", "auth", "admin", "api"]),
     ("sd-notify", &["node"]),
+    ("serde_urlencoded", &["web"]),
+    ("shlex", &["api", "web"]),
     ("sled", &["kv"]),
     ("tappers", &["jepsen"]),
     ("tar", &["cluster-cli", "tests"]),
     ("thread-priority", &["runtime"]),
     ("tokio-rustls", &["tls"]),
-    ("toml", &["node", "tests"]),
+    ("toml", &["cluster-cli", "node", "tests"]),
     ("tonic", &["proto", "consensus", "replication", "registry", "node", "cluster-cli", "tests", "admin"]),
     ("tonic-prost", &["proto"]),
     ("tonic-prost-build", &["proto"]),
@@ -153,10 +175,18 @@ const RESTRICTED_PATHS: &[(&str, &[&str])] = &[
     ("redb::", &["node/crates/kv/src/database"]),
     ("sled::", &["node/crates/kv/src/cache"]),
     ("object_store::", &["node/crates/blobs/"]),
-    ("axum::", &["node/src/", "node/tests/"]),
+    ("axum::", &["node/crates/api/", "node/crates/web/", "node/src/", "node/tests/"]),
     (
         "hyper::server",
-        &["node/src/", "tests/src/balancer", "tests/src/bucket/", "tests/src/receiver", "tests/tests/e2e/traces/"],
+        &[
+            "node/src/",
+            "tests/tests/e2e/credential_helper/",
+            "tests/src/balancer",
+            "tests/src/bucket/",
+            "tests/src/receiver",
+            "tests/tests/e2e/credential_helper/",
+            "tests/tests/e2e/traces/",
+        ],
     ),
     ("hyper_util::server", &["node/src/"]),
     ("instant_acme::", &["node/src/cluster_cert/acme.rs"]),
@@ -317,7 +347,7 @@ fn sources() -> Vec<(String, PathBuf)> {
         for entry in fs::read_dir(&folder).expect("folders of the repository are readable") {
             let path = entry.expect("entries of the repository are readable").path();
             let name = path.file_name().expect("an entry has a name").to_string_lossy().into_owned();
-            if name == ".git" || IGNORED_DIRECTORIES.contains(&name.as_str()) {
+            if name == ".git" || name == "node_modules" || IGNORED_DIRECTORIES.contains(&name.as_str()) {
                 continue;
             }
             if path.is_dir() {

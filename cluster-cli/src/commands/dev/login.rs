@@ -4,30 +4,32 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use credentials::new_robot_secret;
+use domain::Role;
 
 use super::DATA_HINT;
 use crate::client::Endpoints;
 use crate::commands::access::permissions::Permissions;
 use crate::commands::access::rpc::{PrincipalChange, fetch_access, send_require_login, set_principal};
 use crate::commands::grant::set_grant;
-use crate::failure::Failure;
+use crate::commands::role::set_role;
+use crate::failure::{Exit, Failure};
+use crate::output::errln;
 
 pub(crate) const USERNAME: &str = "dev";
 /// Relative to the data directory.
 const PASSWORD_FILE: &str = "login";
 
-/// Requires login and creates the account if needed, or allows anonymous access if `open` is set. Returns the path of
-/// the password file, or `None` for an open registry.
-pub(crate) async fn configure(endpoints: &Endpoints, data: &Path, open: bool) -> Result<Option<PathBuf>, Failure> {
+/// On the data of an earlier release, roles work only once the leader has raised the format level.
+const ROLE_ATTEMPTS: u32 = 60;
+const ROLE_RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// Creates the account if needed, and requires login unless `open` is set. The console needs the account in both cases.
+/// Returns the path of the password file.
+pub(crate) async fn configure(endpoints: &Endpoints, data: &Path, open: bool) -> Result<PathBuf, Failure> {
     let access = fetch_access(endpoints, None).await?;
-    if open {
-        if access.login_required {
-            send_require_login(endpoints, false).await?;
-        }
-        return Ok(None);
-    }
     let path = data.join(PASSWORD_FILE);
     let account_exists = access.principals.iter().any(|principal| principal.name == USERNAME);
     if !account_exists || !path.exists() {
@@ -39,10 +41,24 @@ pub(crate) async fn configure(endpoints: &Endpoints, data: &Path, open: bool) ->
         let permissions = Permissions { pull: true, push: true, delete: true, admin: false };
         set_grant(endpoints, USERNAME, "", permissions, Vec::new()).await?;
     }
-    if !access.login_required {
-        send_require_login(endpoints, true).await?;
+    if access.login_required == open {
+        send_require_login(endpoints, !open).await?;
     }
-    Ok(Some(path))
+    if let Err(failure) = assign_role(endpoints).await {
+        errln!("warning: {USERNAME} cannot change settings in the console: {}", failure.message);
+    }
+    Ok(path)
+}
+
+async fn assign_role(endpoints: &Endpoints) -> Result<u64, Failure> {
+    let assign = || set_role(endpoints, USERNAME, Role::Operate.name());
+    for _ in 1..ROLE_ATTEMPTS {
+        match assign().await {
+            Err(failure) if failure.exit == Exit::Refused => tokio::time::sleep(ROLE_RETRY_DELAY).await,
+            result => return result,
+        }
+    }
+    assign().await
 }
 
 /// Writes `secret` to a new file that only its owner can read.

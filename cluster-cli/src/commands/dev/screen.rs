@@ -1,9 +1,10 @@
 //! The live dashboard of `dev`. If stdout is not a terminal, prints one line per role change instead.
 
+use health::problems::no_writes_reason;
+
 use super::login::USERNAME;
 use crate::cluster::{Cluster, RegionState};
 use crate::commands::status::page::{format_backlog, format_lag};
-use crate::commands::status::problems::no_writes_reason;
 use crate::output::progress::Progress;
 use crate::output::table::{Cell, Style, render};
 use crate::output::units::{self, DASH};
@@ -23,8 +24,10 @@ pub(crate) struct RegionRow {
 pub(crate) struct Hints {
     pub(crate) first_registry: String,
     pub(crate) last_registry: String,
-    /// `None` if no login is required.
+    /// `None` if the cluster has no accounts.
     pub(crate) password_file: Option<String>,
+    /// Pushes and pulls need no login.
+    pub(crate) is_open: bool,
     /// Path of the registry's TLS certificate.
     pub(crate) certificate: String,
     pub(crate) status_command: String,
@@ -74,7 +77,11 @@ fn render_table(lines: &[RegionRow], cluster: Option<&Cluster>, colour: bool) ->
 
 /// Renders the example commands.
 pub(crate) fn render_hints(hints: &Hints) -> String {
-    let Hints { first_registry: first, last_registry: last, password_file, certificate, status_command, logs } = hints;
+    let Hints { first_registry: first, last_registry: last, password_file, certificate, status_command, logs, is_open } =
+        hints;
+    let console_login =
+        password_file.as_ref().map(|file| format!("\n            log in as {USERNAME}, with the password in {file}"));
+    let password_file = password_file.as_ref().filter(|_| !is_open);
     let mut text = String::new();
     if let Some(file) = password_file {
         text.push_str("Log in first:\n");
@@ -86,8 +93,9 @@ pub(crate) fn render_hints(hints: &Hints) -> String {
         "Push to one region, pull from another:\n  docker pull alpine\n  \
          docker tag alpine {first}/alpine && docker push {first}/alpine\n  docker pull {last}/alpine\n"
     ));
-    let user = password_file.as_ref().map(|file| format!(" -u \"{USERNAME}:$(cat {file})\"")).unwrap_or_default();
+    let user = password_file.map(|file| format!(" -u \"{USERNAME}:$(cat {file})\"")).unwrap_or_default();
     text.push_str(&format!("  curl --cacert {certificate}{user} https://{last}/v2/_catalog\n"));
+    text.push_str(&format!("Console:    http://{first}/console{}\n", console_login.unwrap_or_default()));
     text.push_str(&format!("Status:     {status_command}\nLogs:       {logs}\n"));
     text
 }
@@ -187,6 +195,7 @@ mod tests {
             first_registry: "127.0.0.1:5001".to_owned(),
             last_registry: "127.0.0.1:5003".to_owned(),
             password_file: Some("longshore-dev/login".to_owned()),
+            is_open: false,
             certificate: "longshore-dev/registry.crt".to_owned(),
             status_command: "cluster-cli status --watch".to_owned(),
             logs: "longshore-dev/*/node.log".to_owned(),
@@ -214,6 +223,8 @@ Push to one region, pull from another:
   docker tag alpine 127.0.0.1:5001/alpine && docker push 127.0.0.1:5001/alpine
   docker pull 127.0.0.1:5003/alpine
   curl --cacert longshore-dev/registry.crt -u \"dev:$(cat longshore-dev/login)\" https://127.0.0.1:5003/v2/_catalog
+Console:    http://127.0.0.1:5001/console
+            log in as dev, with the password in longshore-dev/login
 Status:     cluster-cli status --watch
 Logs:       longshore-dev/*/node.log
 ";

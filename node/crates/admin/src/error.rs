@@ -23,6 +23,8 @@ pub enum ErrorKind {
     OutOfRange,
     /// The cluster's state does not allow the request, or it would break a guarantee.
     FailedPrecondition,
+    /// The resource does not have the version that the request expects.
+    PreconditionFailed,
     Unauthenticated,
     PermissionDenied,
     /// A rate or concurrency limit was reached. A retry may help.
@@ -110,6 +112,11 @@ impl From<Refusal> for Error {
                 "see the versions with `cluster-cli status --verbose`, and upgrade the older nodes",
             ),
             Refusal::TooOld | Refusal::NotYetDurable { .. } => (ErrorKind::Unavailable, "retry"),
+            Refusal::Precondition { .. } => {
+                let message = "the resource has changed since it was read";
+                return Error::new(ErrorKind::PreconditionFailed, message, "read it again, then repeat the change");
+            }
+            Refusal::Denied => (ErrorKind::PermissionDenied, "ask an operator for the permission"),
             _ => (ErrorKind::Aborted, ""),
         };
         Error::new(kind, refusal, hint)
@@ -162,7 +169,10 @@ fn invalid_command_hint(reason: &InvalidCommand) -> &'static str {
         InvalidCommand::Lifetime { .. } => "choose a lifetime within that range",
         InvalidCommand::OperatorName => "use letters, digits and . _ - @",
         InvalidCommand::UnknownOperator => "run `cluster-cli operator list` to list the operators",
-        InvalidCommand::UnknownPrincipal => "run `cluster-cli access show` to list users and robots",
+        InvalidCommand::UnknownIssuer => "run `cluster-cli sso list` to list the issuers",
+        InvalidCommand::UnknownPrincipal | InvalidCommand::AccountConflict => {
+            "run `cluster-cli access show` to list users and robots"
+        }
         InvalidCommand::Grantee => "use a user or robot name, `@GROUP`, or `*` for all clients",
         InvalidCommand::DnsName => "use a name such as registry.example.com",
         InvalidCommand::CertificateConflict => "retry",
@@ -242,9 +252,10 @@ impl From<history::Error> for Error {
         match error {
             history::Error::Unknown { .. } => Error::invalid(message, "check the repository and tag names"),
             history::Error::NoTarget(_) => Error::invalid(message, history_hint),
-            history::Error::ManifestDeleted { .. } => {
-                Error::precondition(message, "push the image again, or choose another revision")
-            }
+            history::Error::ManifestDeleted { .. } => Error::precondition(
+                message,
+                "restore the image with `cluster-cli trash restore`, push it again, or choose another revision",
+            ),
             history::Error::Put(PutError::Precondition { .. }) => {
                 Error::unavailable("the tag was changed concurrently", history_hint)
             }

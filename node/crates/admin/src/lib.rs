@@ -8,28 +8,39 @@
 //! Each module depends only on modules listed below it:
 //!
 //! ```text
+//! check_setting                  dry runs for `cluster-cli apply`
+//! overview                       cluster status that never waits for a peer
 //! sync                           anti-entropy runs
 //! status                         node and cluster status
+//! trash                          deletions, restores and purges
 //! policy                         repository policies
 //! regions, join, leader          cordon, pause and decommission; repeated joins; leadership transfer
+//! roles, sso                     roles of registry accounts; single sign-on issuers
 //! access, trust                  users, robots and grants; operators and tokens
+//! inventory                      repositories, images, sizes and search
 //! image, tags, uploads, verify   replicas of an image; tag history; upload sessions; integrity checks
 //! retention, events, backup      retention and garbage collection; events and webhooks; metadata backups
 //! audit, readiness, peers        the audit log; the readiness decision; calls to other nodes
 //! parse, paging, replica_scan    arguments; paged listings; the search for sole replicas
 //! phase                          the node's lifecycle phase and running services
+//! inventory_index                the in-memory index behind the inventory
 //! error, problem                 errors with hints; codes of status problems
+//! visibility                     the repositories that a caller may see
 //! types                          requests and responses
 //! ```
 
 pub mod access;
 pub mod audit;
 pub mod backup;
+pub mod check_setting;
 pub mod error;
 pub mod events;
 pub mod image;
+pub mod inventory;
+pub mod inventory_index;
 pub mod join;
 pub mod leader;
+pub mod overview;
 mod paging;
 pub mod parse;
 mod peers;
@@ -40,10 +51,14 @@ pub mod readiness;
 pub mod regions;
 mod replica_scan;
 pub mod retention;
+pub mod roles;
+pub mod sso;
 pub mod status;
 pub mod sync;
 pub mod tags;
+pub mod trash;
 pub mod trust;
 pub mod types;
 pub mod uploads;
 pub mod verify;
+pub mod visibility;

@@ -20,6 +20,8 @@ pub struct Services {
     pub registry: registry::Handle,
     /// Events and webhooks.
     pub events: events::Handle,
+    /// The index for listings and search.
+    pub inventory: crate::inventory_index::Cache,
 }
 
 impl Services {
@@ -74,6 +76,11 @@ pub struct PhaseCell(watch::Sender<Phase>);
 impl PhaseCell {
     pub fn get(&self) -> Phase {
         self.0.borrow().clone()
+    }
+
+    /// Waits until the node is a member.
+    pub async fn wait_for_services(&self) -> Option<Arc<Services>> {
+        self.0.subscribe().wait_for(|phase| phase.services().is_some()).await.ok()?.services()
     }
 
     pub fn is_draining(&self) -> bool {

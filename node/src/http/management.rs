@@ -1,0 +1,125 @@
+//! Connects the management API and the web console to the registry's listener, under the listener's limits.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures_util::future::Either;
+use http::request::Parts;
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use runtime::Tasks;
+
+use super::body::{CollectError, RequestBody};
+use super::error::{ApiError, Code, HttpResult, Overload};
+use super::fair_share::{Account, Holder};
+use super::limits::Limits;
+use super::pools::Pool;
+use super::request_source::{self, RequestSource};
+use super::routes::Routes;
+use super::surface::Surface;
+use super::{access, compression, framing, hold_permit, timed_out};
+
+const BODY_BYTES_MAX: usize = 256 * 1024;
+const BODY_TIME_MAX: Duration = Duration::from_secs(10);
+
+struct Management {
+    backend: Arc<api::Backend>,
+    console: web::Console,
+    limits: Limits,
+    tasks: Tasks,
+}
+
+/// Adds the API and the console to the registry's routes.
+pub(crate) fn with_management(registry: Routes, backend: Arc<api::Backend>, limits: Limits, tasks: Tasks) -> Routes {
+    let management = Arc::new(Management { console: web::Console::new(backend.clone()), backend, limits, tasks });
+    Routes::new(move |request| match Surface::of(request.uri().path()) {
+        Some(surface) => Either::Left(Box::pin(management.clone().respond(surface, request))),
+        None => Either::Right(registry.handle(request)),
+    })
+}
+
+impl Management {
+    async fn respond(self: Arc<Self>, surface: Surface, request: Request<Body>) -> Response<Body> {
+        let (parts, body) = request.into_parts();
+        let body = RequestBody::new(body, &parts.headers, self.limits.settings().body_idle_max, self.tasks.clone());
+        let mut response = self.handle(surface, parts, body).await.unwrap_or_else(error_response);
+        response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        response
+    }
+
+    async fn handle(&self, surface: Surface, parts: Parts, body: RequestBody) -> HttpResult {
+        framing::check(&parts)?;
+        let (method, may_compress) = (parts.method.clone(), compression::is_wanted(&parts.method, &parts.headers));
+        let request = self.authenticate(parts, body).await?;
+        let holder = match &request.viewer {
+            Ok(viewer) => Holder::new(viewer.client(), request.client.clone()),
+            Err(_) => Holder { account: Account::Anonymous, address: request.client.clone() },
+        };
+        let permit = self.limits.pools().acquire(Pool::for_method(&method), holder.clone()).await?;
+        let serving = async {
+            match surface {
+                Surface::Api => Box::pin(api::serve(&self.backend, request)).await,
+                Surface::Console => Box::pin(self.console.serve(request)).await,
+            }
+        };
+        let deadline = self.backend.services.registry.response_max();
+        let response = tokio::time::timeout(deadline, serving).await.map_err(|_| timed_out(&method))?;
+        if is_event_stream(&response) {
+            // An open page must not hold a permit that a pull needs.
+            let pool = if holder.account == Account::Anonymous { Pool::AnonymousEvents } else { Pool::Events };
+            let busy = || ApiError::too_many(Overload::Waiters, "too many live views are open in this region");
+            return Ok(hold_permit(self.limits.pools().try_acquire(pool, holder).ok_or_else(busy)?, response));
+        }
+        Ok(hold_permit(permit, compression::encode(response, may_compress).await?))
+    }
+
+    /// Reads the body first, so that a slow body cannot outlast the credentials.
+    async fn authenticate(&self, parts: Parts, body: RequestBody) -> Result<api::Request, ApiError> {
+        let (client, origin) = (request_source::client(&parts.extensions), access::origin(&parts));
+        let authenticating = async {
+            let body = read_body(body).await?;
+            let session = api::session_cookie(&parts.headers, &origin);
+            Ok((body, self.backend.authorizer.viewer(&access::caller(&parts, &client), session.as_deref()).await))
+        };
+        let (body, viewer) = self.limits.unauthenticated().run(&client, authenticating).await?;
+        let source = parts.extensions.get::<RequestSource>();
+        let address = source.map(|source| source.address.to_string()).unwrap_or_default();
+        Ok(api::Request { parts, body, address, client, origin, viewer })
+    }
+}
+
+fn is_event_stream(response: &Response<Body>) -> bool {
+    response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"))
+}
+
+async fn read_body(body: RequestBody) -> Result<Bytes, ApiError> {
+    let collected = tokio::time::timeout(BODY_TIME_MAX, body.collect(BODY_BYTES_MAX, &[], Duration::ZERO)).await;
+    let (status, problem) = match collected {
+        Ok(Ok((bytes, _))) => return Ok(bytes),
+        Ok(Err(CollectError::TooLarge { .. })) => {
+            (StatusCode::PAYLOAD_TOO_LARGE, format!("is larger than {BODY_BYTES_MAX} bytes"))
+        }
+        Ok(Err(_)) => (StatusCode::BAD_REQUEST, "is incomplete; send it again".to_owned()),
+        Err(_) => (StatusCode::REQUEST_TIMEOUT, format!("did not arrive within {} s", BODY_TIME_MAX.as_secs())),
+    };
+    Err(ApiError::new(status, Code::Unsupported, format!("the request body {problem}")))
+}
+
+/// Gives one of the listener's own errors the format of the management API.
+pub(super) fn error_response(error: ApiError) -> Response<Body> {
+    let message = error.message().to_owned();
+    let (mut parts, _) = error.into_response().into_parts();
+    let code = match parts.status {
+        StatusCode::PAYLOAD_TOO_LARGE => "too_large",
+        StatusCode::TOO_MANY_REQUESTS => "resource_exhausted",
+        StatusCode::INTERNAL_SERVER_ERROR => "internal",
+        StatusCode::SERVICE_UNAVAILABLE => "unavailable",
+        StatusCode::GATEWAY_TIMEOUT => "outcome_unknown",
+        _ => "invalid_argument",
+    };
+    let (formatted, body) = api::error_response(parts.status, code, &message).into_parts();
+    parts.headers.remove(header::CONTENT_LENGTH);
+    parts.headers.extend(formatted.headers);
+    Response::from_parts(parts, body)
+}
