@@ -37,6 +37,7 @@ done
 [ -s password ] || ./busybox head -c 24 /dev/urandom | ./busybox base64 >password
 retry create_user
 retry /usr/bin/cluster-cli grant dev all ""
+retry /usr/bin/cluster-cli role set dev operate
 
 : >complete
 echo "The cluster is ready. To print the password of the user dev, run: docker compose run --rm -T password"

@@ -75,6 +75,9 @@ class Services(unittest.TestCase):
     def test_anonymous_client_is_refused(self) -> None:
         self.assertEqual(http_get(f"http://{address('tokyo')}/v2/")[0], 401)
 
+    def test_dev_has_the_role_operate(self) -> None:
+        self.assertRegex(self.cli("paris", "role", "list"), r"dev\b.*\boperate")
+
     def test_doctor_finds_no_problem(self) -> None:
         self.wait_until_healthy()
         self.assertIn("tokyo", self.cli("paris", "doctor"))
