@@ -1,6 +1,6 @@
 // Takes the pictures in docs/images, of three real regions with example content.
 import { Browser, PHONE } from "./support/browser.js";
-import { Cluster, ROOT } from "./support/cluster.js";
+import { Cluster, eventually, ROOT } from "./support/cluster.js";
 import { fill, PAGES, pushRelease } from "./support/demo.js";
 
 const MEGABYTE = 1_000_000;
@@ -13,12 +13,13 @@ try {
   const take = async (name, address, colorScheme) => {
     await page.emulateMedia({ colorScheme });
     await page.goto(paris.url + address);
-    await page.locator("#live[data-state=Live]").waitFor({ state: "attached" });
+    // Lets the first live updates arrive.
+    await page.waitForTimeout(2500);
     await page.screenshot({ path: `${ROOT}/docs/images/${name}.png`, caret: "initial" });
   };
   await take("webhooks", "/console/admin/webhook?name=chat", "light");
   await cluster.cli("webhook", "remove", "chat");
-  await cluster.cli("sync");
+  await eventually("the cluster is healthy", () => cluster.cli("status", "--check"));
   await take("repositories", PAGES.repositories, "light");
   await take("dry-run", "/console/tag/rollback?repository=payments/api&tag=latest", "light");
   await take("regions", PAGES.regions, "dark");

@@ -1,9 +1,10 @@
 // Drives Chromium, and collects what no page may do: script errors, policy violations and requests to other hosts.
 import assert from "node:assert/strict";
-import axe from "axe-core";
+import fs from "node:fs";
 import { chromium } from "playwright-core";
 import { PASSWORD } from "./cluster.js";
 
+const AXE = fs.readFileSync(new URL(import.meta.resolve("axe-core/axe.min.js")), "utf8");
 export const DESKTOP = { width: 1360, height: 900 };
 export const PHONE = { width: 375, height: 740 };
 
@@ -12,7 +13,7 @@ export class Browser {
 
   static async launch() {
     const browser = new Browser();
-    browser.chromium = await chromium.launch({ executablePath: process.env.LONGSHORE_TEST_CHROMIUM ?? "/usr/bin/chromium" });
+    browser.chromium = await chromium.launch({ executablePath: process.env.LONGSHORE_TEST_CHROMIUM ?? "/usr/bin/chromium-headless-shell" });
     return browser;
   }
 
@@ -56,13 +57,18 @@ export class Browser {
   }
 }
 
-/** The findings of all of axe's default rules and its WCAG 2.2 rule, in the light and the dark theme. */
+/** axe's default rules and its WCAG 2.2 rule. The themes differ only in colour, so one of them needs only those rules. */
+const AXE_RULES = {
+  dark: { runOnly: ["color-contrast", "link-in-text-block"] },
+  light: { rules: { "target-size": { enabled: true } } },
+};
+
 export async function accessibilityViolations(page) {
-  await page.evaluate(axe.source);
+  await page.evaluate(AXE);
   const found = [];
-  for (const colorScheme of ["dark", "light"]) {
+  for (const [colorScheme, rules] of Object.entries(AXE_RULES)) {
     await page.emulateMedia({ colorScheme });
-    const options = { resultTypes: ["violations"], preload: false, rules: { "target-size": { enabled: true } } };
+    const options = { resultTypes: ["violations"], preload: false, ...rules };
     const violations = await page.evaluate(async (options) => (await window.axe.run(options)).violations, options);
     for (const { id, nodes } of violations) found.push(`${colorScheme} ${id}: ${nodes[0].html} ${nodes[0].failureSummary}`);
   }
