@@ -147,6 +147,28 @@ async fn region_without_quorum_answers_reads_and_refuses_changes() {
 }
 
 #[tokio::test]
+async fn dry_runs_work_from_the_moment_that_the_leader_fails() {
+    let mut fixture = Fixture::start(2).await;
+    fixture.add_tenant("payments").await;
+    let (operations, leader) = (fixture.operations("payments").await, fixture.cluster.leader().await);
+    let survivor = Api(fixture.cluster.at(1 - leader));
+    survivor.expect(200, request("GET /whoami", &Null).header("longshore-consistency", "strict")).await;
+    fixture.cluster.kill(leader);
+    let changes = operations.iter().filter(|operation| !operation.request.method.is_safe());
+    let answers =
+        join_all(changes.map(async |change| (&change.id, survivor.send(change.dry_run()).await.status))).await;
+    assert_eq!(Vec::from_iter(answers.into_iter().filter(|(_, status)| *status != 200)), []);
+}
+
+#[tokio::test]
+async fn feed_is_not_read_for_a_caller_who_may_pull_nothing() {
+    let fixture = Fixture::start(1).await;
+    // Only a read of the feed finds out that the cursor is unknown.
+    fixture.operator.call(404, "GET /events?after=unknown", Null).await;
+    assert_eq!(fixture.anonymous().get("/events?after=unknown").await["items"], json!([]));
+}
+
+#[tokio::test]
 async fn links_lead_through_every_item_once() {
     let fixture = Fixture::start(1).await;
     for team in ["a", "a-b", "a.b"] {

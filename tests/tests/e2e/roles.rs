@@ -5,6 +5,7 @@ use http::Method;
 use serde_json::{Value, json};
 use tests::client::{Client, HttpRequest, HttpResponse, Payload, basic};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::issuer::Issuer;
 use tests::operator::Operator;
 use tests::wait;
 
@@ -130,5 +131,38 @@ async fn concurrent_group_edits_are_all_applied() {
     )
     .await;
     assert_eq!(whoami(&cluster, 0, &robot).await["groups"], json!(groups));
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn ci_identity_has_its_role_only_with_a_valid_id_token() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (issuer, ca) = Issuer::start(folder.path()).await;
+    let settings = vec![("http.issuer_ca_file", format!("{:?}", ca.display().to_string()))];
+    let cluster = Cluster::start(1, Options { settings, ..Options::default() }).await;
+    owner(&cluster).run("access require-login").await;
+    let create = format!("robot create ci --issuer {} --audience registry --claim ref=refs/heads/main", issuer.url);
+    owner(&cluster).run(&create).await;
+    let token_with = |claim: &str, value: Value| {
+        let mut claims = issuer.claims("registry");
+        claims[claim] = value;
+        issuer.sign(&claims, "one")
+    };
+    let statuses = async |token: &str| {
+        let login = password("ci", token);
+        let change = put("/api/v1/policies/team", &login, &json!({ "trash_ms": 3_600_000 }));
+        [send(&cluster, 0, get("/api/v1/policies", &login)).await.status, send(&cluster, 0, change).await.status]
+    };
+    let valid = issuer.sign(&issuer.claims("registry"), "one");
+    assert_eq!(statuses(&valid).await, [403, 403]);
+    for (role, expected) in [("view", [200, 403]), ("operate", [200, 201])] {
+        owner(&cluster).run(&format!("role set ci {role}")).await;
+        assert_eq!(statuses(&valid).await, expected, "{role}");
+    }
+    for invalid in [token_with("ref", json!("refs/heads/other")), token_with("exp", json!(1))] {
+        assert_eq!(statuses(&invalid).await, [401, 401]);
+    }
+    let exchange = form("/console/login", &[("username", "ci"), ("password", &valid)]);
+    assert_eq!(send(&cluster, 0, exchange).await.status, 401, "a console session would outlive the token");
     cluster.finish().await;
 }

@@ -269,3 +269,28 @@ async fn key_rotation_ends_logins_and_keeps_the_client_secret_sealed() {
     }
     setup.cluster.finish().await;
 }
+
+#[tokio::test]
+async fn client_secret_outlives_the_key_that_sealed_it() {
+    // A node keeps its first cluster key, and this many later ones.
+    const KEYS_KEPT: usize = 32;
+    let setup = Setup::new(1, "").await;
+    let robot = password("ci", &create_robot(&setup.cluster, "view").await);
+    let rotate = async || {
+        let token = parse(&setup.get("/token", &robot).await);
+        let bearer = ("authorization", format!("Bearer {}", text(&token, "token")));
+        owner(&setup.cluster).run("rotate-keys").await;
+        wait::until("the keys are rotated", WAIT_TIMEOUT, || async {
+            let status = setup.get("/v2/", &bearer).await.status;
+            if status == 401 { Ok(()) } else { Err(status.to_string()) }
+        })
+        .await;
+    };
+    rotate().await;
+    owner(&setup.cluster).run(&format!("{} --replace", setup.add)).await;
+    for _ in 0..=KEYS_KEPT {
+        rotate().await;
+    }
+    assert_eq!(setup.log_in(&[]).await.status, 303);
+    setup.cluster.finish().await;
+}

@@ -106,7 +106,9 @@ fn parse_target(action: TrashAction, repository: &str, reference: Option<&str>) 
 async fn run(services: &Services, origin: Origin, target: &Target, change: TrashChange) -> OperationResult {
     let is_dry_run = origin.is_dry_run;
     // Dry runs and previews use the local state, so bring it up to date. Only a dry run can do without a quorum.
-    if !is_dry_run || services.metadata.quorum().has_quorum {
+    // The management API has already tried to, and its pages must not wait for a leader that has just failed.
+    let is_from_api = state::access::client_name(&origin.actor).is_some();
+    if !is_dry_run || (!is_from_api && services.metadata.quorum().has_quorum) {
         services.metadata.view(ReadConsistency::Linearizable, None).await?;
     }
     if let TrashChange::Repository { action, repository, since } = change.clone() {

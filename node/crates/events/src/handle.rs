@@ -140,7 +140,7 @@ impl Handle {
         let NewWebhook { url, headers, ca_bundle, subscription, replace } = new;
         validate(&subscription).map_err(Error::InvalidRequest)?;
         let Metadata { reads, security, .. } = &self.metadata;
-        let existing = reads.view(ReadConsistency::Linearizable, None).await?.webhook(name)?.filter(|_| replace);
+        let existing = reads.view(consistency_for(&origin), None).await?.webhook(name)?.filter(|_| replace);
         let old_secrets = existing.as_ref().and_then(|hook| Secrets::unseal(security, name, &hook.subscription.sealed));
         let secret = old_secrets.is_none().then(|| WebhookKey::encode_secret(&random::bytes()));
         let secrets = match old_secrets {
@@ -187,7 +187,7 @@ impl Handle {
     /// Generates and returns a signing secret. Requests are signed with both the old and the new secret until a call
     /// with `finish` removes the old one.
     pub async fn rotate(&self, origin: Origin, name: &str, finish: bool) -> Result<(Revision, Option<String>), Error> {
-        let (Webhook { subscription, changed, .. }, _) = self.find(name, ReadConsistency::Linearizable).await?;
+        let (Webhook { subscription, changed, .. }, _) = self.find(name, consistency_for(&origin)).await?;
         let secrets = Secrets::unseal(&self.metadata.security, name, &subscription.sealed);
         let mut secrets = secrets.ok_or_else(|| Error::InvalidRequest(MISSING_KEY.to_owned()))?;
         let secret = (!finish).then(|| WebhookKey::encode_secret(&random::bytes()));
@@ -217,7 +217,7 @@ impl Handle {
     /// events.
     pub async fn redeliver(&self, origin: Origin, name: &str, events: Vec<Position>) -> Result<Revision, Error> {
         let ((Webhook { subscription, .. }, view), positions) =
-            (self.find(name, ReadConsistency::Linearizable).await?, events.clone());
+            (self.find(name, consistency_for(&origin)).await?, events.clone());
         let first_invalid = rows::read(view, move |view| {
             let bound_region = subscription.region.map(|region| view.region(region)).transpose()?.flatten();
             let should_deliver = |notice: &Notice| {
@@ -260,4 +260,9 @@ impl Handle {
         let unknown = || ProposeError::from(Refusal::from(InvalidCommand::UnknownWebhook));
         Ok((view.webhook(name)?.ok_or_else(unknown)?, view))
     }
+}
+
+/// A dry run is decided on the local state, so it needs no leader.
+fn consistency_for(origin: &Origin) -> ReadConsistency {
+    if origin.is_dry_run { ReadConsistency::Local } else { ReadConsistency::Linearizable }
 }

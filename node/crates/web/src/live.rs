@@ -140,6 +140,10 @@ impl LiveViews {
                     let view = self.views.lock().remove(&key);
                     return view.into_iter().flat_map(|view| view.subscribers).for_each(Subscriber::log_out);
                 }
+                // The permissions are too stale to use. The browser reconnects until they are current again.
+                Ok(Ok(Err(error))) if error.code == api::Code::Unavailable => {
+                    return drop(self.views.lock().remove(&key));
+                }
                 // The page shows its growing age until a render succeeds.
                 _ => {}
             }
@@ -174,9 +178,9 @@ impl LiveViews {
 }
 
 async fn render(target: &mut PageTarget, handler: Option<&PageHandler>) -> Result<Option<String>, api::Error> {
-    let request = target.open()?;
     // The previous viewer would keep an old copy of all grants in memory.
-    target.viewer = request.viewer.clone();
+    target.viewer = target.backend.authorizer.refresh_viewer(&target.viewer).await?;
+    let request = target.open()?;
     let Some(handler) = handler else { return Ok(None) };
     let page = handler(request.clone()).await.or_else(error_page::recover)?;
     Ok(Some(response::printable(&layout::shell(&request, &page, maud::html! {}))))

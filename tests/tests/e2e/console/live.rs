@@ -1,6 +1,6 @@
 //! Live updates.
 
-use tests::cluster::HttpTransport;
+use tests::cluster::{Cluster, HttpTransport, Options};
 
 use super::fixture::{Site, form};
 
@@ -60,4 +60,18 @@ async fn heartbeats_continue_until_shutdown_ends_the_stream() {
     while let Some(event) = view.next().await {
         assert_eq!(event, ":\n\n");
     }
+}
+
+#[tokio::test]
+async fn stream_ends_once_the_permissions_are_too_stale() {
+    let settings = vec![("http.stale_permissions_max", "\"1s\"".to_owned())];
+    let mut site = Site { cluster: Cluster::start(2, Options { login: true, settings, ..Options::default() }).await };
+    let visitor = site.user("web-dev").await;
+    let mut view = visitor.watch(LIST).await;
+    view.next_update().await;
+    site.cluster.kill(1);
+    while let Some(event) = view.next().await {
+        assert!(!event.starts_with("event: logged-out"), "the page would stop reconnecting");
+    }
+    assert_eq!(visitor.get(LIST).await.status, 503);
 }

@@ -60,6 +60,10 @@ fn describe(context: &Context, notice: &Notice, cluster: ClusterId) -> Result<Ev
 /// work.
 pub async fn list(context: &Context, input: ListEvents) -> Result<Page<Event>, Error> {
     let (feed, visibility) = (context.services().events.feed(), context.visibility());
+    // A client that may pull nothing must not be able to make the node read the whole feed.
+    if visibility.prefixes_within("").is_empty() {
+        return Ok(Page { items: Vec::new(), next: None });
+    }
     let is_wanted = |event: &EventData| {
         event.repository.as_ref().map_or(visibility.is_all(), |name| visibility.includes(name))
             && event.is_under(input.prefix.as_deref().unwrap_or_default())
