@@ -105,3 +105,10 @@ async fn next_page_continues_a_filtered_list() {
     assert!(second.contains("reference=build-50") && !second.contains("rel=\"next\""));
     site.cluster.finish().await;
 }
+
+#[tokio::test]
+async fn administration_opens_its_first_page() {
+    let site = Site::open().await;
+    assert_eq!(site.anonymous().get("/console/admin").await.header("location"), "/console/admin/policies");
+    site.cluster.finish().await;
+}

@@ -249,7 +249,8 @@ async fn new_secret_or_password_replaces_the_old_one() {
 async fn edited_webhook_redelivers_with_its_hidden_url_and_secret() {
     let fixture = Fixture::start(1).await;
     let api = &fixture.operator;
-    let body = json!({ "url": format!("{}/hidden", fixture.receiver.url), "headers": { "X-Token": "hidden" }, "kinds": ["tag-moved"] });
+    let url = format!("{}/hidden", fixture.receiver.url);
+    let body = json!({ "url": url, "headers": { "X-Token": "hidden" }, "kinds": ["tag-moved"] });
     let created = api.create("/webhooks/deploy", body).await;
     api.0.push_image("app", "v1", &Image::new(1, &[10])).await.unwrap();
     fixture.await_delivered().await;

@@ -36,4 +36,4 @@ mod route;
 mod router;
 mod ui;
 
-pub use router::Console;
+pub use router::{Console, failure_page};

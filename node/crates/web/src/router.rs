@@ -65,6 +65,8 @@ impl Console {
                 return self.stream(&request);
             } else if path == "/" {
                 return Ok(response::redirect("/console"));
+            } else if path.trim_end_matches('/') == "/console/admin" {
+                return Ok(response::redirect("/console/admin/policies"));
             } else if let Some(page) = path.strip_suffix('/').filter(|page| self.find(method, page).is_some()) {
                 return Ok(response::redirect(&path_and_query(uri).replacen(path, page, 1)));
             }
@@ -133,6 +135,13 @@ fn path_and_query(uri: &http::Uri) -> &str {
 
 fn unknown_page() -> api::Error {
     api::Error::not_found("the console has no page at this address", "check the link, or use the menu")
+}
+
+/// The answer to a request that cannot reach a [`Console`]. The page's own stylesheet and images are still served.
+pub fn failure_page(uri: &http::Uri, error: &api::Error) -> Response<Body> {
+    let mut response = assets::serve(uri).unwrap_or_else(|| refusal(error));
+    response::add_security_headers(&mut response, false);
+    response
 }
 
 /// An error page for a request whose viewer is unknown.

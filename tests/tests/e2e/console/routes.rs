@@ -19,7 +19,7 @@ enum Needs {
 
 /// Paths below `/console`, and the parameters to request them with.
 const ROUTES: &[(Needs, &str, &str)] = &[
-    (Needs::Nothing, "/ /login /logout /sso/start /sso/callback /sso/cli /sso/info /sso/token /sso/revoke", ""),
+    (Needs::Nothing, "/ /admin /login /logout /sso/start /sso/callback /sso/cli /sso/info /sso/token /sso/revoke", ""),
     (Needs::Nothing, "/assets/ /live", "page=/unknown"),
     (Needs::Login, "", ""),
     (Needs::Login, "/repositories /trash /account /account/robot/new", ""),

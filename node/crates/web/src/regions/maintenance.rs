@@ -27,8 +27,10 @@ pub(super) fn routes() -> Vec<Route> {
 
 pub(super) fn buttons(request: &PageRequest, region: &Region) -> Markup {
     let verbs = [if region.cordoned { "Uncordon" } else { "Cordon" }, if region.paused { "Resume" } else { "Pause" }];
+    // A witness fetches no blobs, so there is nothing to pause.
+    let verbs = verbs.into_iter().filter(|verb| !region.witness || *verb != "Pause");
     html! {
-        @for verb in verbs.into_iter().filter(|_| request.can_operate()) {
+        @for verb in verbs.filter(|_| request.can_operate()) {
             @let url = ui::url(&format!("{PATH}/{}", verb.to_lowercase()), &[("name", &region.name)]);
             a.button href=(url) aria-label={ (verb) " " (region.name) } { (verb) }
         }
