@@ -204,3 +204,25 @@ async fn leader_removes_expired_entries() {
     .await;
     cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn verify_covers_the_layers_in_the_trash() {
+    let (cluster, cli) = start(1, Options::default()).await;
+    let client = cluster.at(0);
+    // Live and trashed blobs together fill several pages of a deep check.
+    for seed in 1..=12 {
+        push(&client, "team/app", Some(&format!("v{seed}")), seed).await;
+        if seed % 2 == 0 {
+            cli.run(&format!("image delete team/app:v{seed}")).await;
+        }
+    }
+    let deleted = push(&client, "team/app-b", Some("v1"), 13).await;
+    cli.run("repo delete team/app-b --yes").await;
+    for (prefix, blobs) in [("team", 26), ("team/app", 24), ("team/app-b", 2)] {
+        assert_eq!(cli.json(&format!("verify --deep --repo {prefix}")).await.unwrap()[0]["blobs"], blobs, "{prefix}");
+    }
+    let layer = deleted.blobs[1].digest().to_string();
+    std::fs::remove_file(&cluster.regions[0].files(&layer[layer.len() - 40..])[0]).unwrap();
+    assert!(cli.try_run("verify").await.unwrap_err().contains("found 1 problem"));
+    cluster.finish().await;
+}

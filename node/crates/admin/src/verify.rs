@@ -1,7 +1,7 @@
 //! Admin operation for `cluster-cli verify`. It checks manifests, blobs and the replicas in every region, in
 //! time-limited batches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,6 +64,8 @@ struct BlobPage {
     count: u64,
     /// Blobs that no open store holds.
     lost: Vec<Digest>,
+    /// Blobs that the repository has only in its trash.
+    trashed: Vec<Digest>,
     /// Region name and blobs, by the node that holds them.
     replicas: BTreeMap<NodeId, (String, Vec<Digest>)>,
 }
@@ -119,21 +121,41 @@ fn read_page(view: &View, prefix: &str, cursor: &Cursor, deep: bool) -> Result<O
     let resumed = cursor.repository.as_deref().filter(|_| cursor.after.is_some());
     let resumed = resumed.and_then(|resumed| RepositoryName::parse(resumed).ok());
     let is_first_page = resumed.is_none();
-    let next = if is_first_page { view.next_repository_under(prefix, cursor.repository.as_deref())? } else { resumed };
+    let next = if is_first_page { next_repository(view, prefix, cursor.repository.as_deref())? } else { resumed };
     let Some(repository) = next else { return Ok(None) };
     let after = cursor.after.as_deref().filter(|_| !is_first_page).and_then(|after| Digest::parse(after).ok());
     let (rows, last) = if cursor.blobs && !is_first_page {
         let size = if deep { DEEP_PAGE_SIZE } else { PAGE_SIZE };
-        let links = view.links(&repository, after.as_ref(), size)?;
-        let last = links.last().filter(|_| links.len() == size).map(|(digest, _)| *digest);
-        let present = links.iter().filter(|(_, link)| link.present).map(|(digest, _)| digest);
-        (PageContent::Blobs(read_blobs(view, present)?), last)
+        let (page, last) = read_links(view, &repository, after.as_ref(), size)?;
+        (PageContent::Blobs(page), last)
     } else {
         let digests = view.manifests(&repository, after.as_ref(), PAGE_SIZE)?;
         let last = digests.last().copied().filter(|_| digests.len() == PAGE_SIZE);
         (PageContent::Manifests(read_manifests(view, &repository, digests)?), last)
     };
     Ok(Some(Page { repository, is_first_page, last, rows }))
+}
+
+/// Includes deleted repositories that can still be restored.
+fn next_repository(view: &View, prefix: &str, last: Option<&str>) -> Result<Option<RepositoryName>, StateError> {
+    Ok(view.next_repository_under(prefix, last)?.into_iter().chain(view.next_trash_under(prefix, last)?).min())
+}
+
+/// Reads the next live or trashed blobs. Also returns the last digest of a full page.
+fn read_links(
+    view: &View,
+    repository: &RepositoryName,
+    after: Option<&Digest>,
+    size: usize,
+) -> Result<(BlobPage, Option<Digest>), StateError> {
+    let links = BTreeMap::from_iter(view.links(repository, after, size)?);
+    let is_live = |digest: &Digest| links.get(digest).is_some_and(|link| link.present);
+    let mut trashed = view.trashed_blobs(repository, after, size)?;
+    trashed.retain(|digest| !is_live(digest));
+    let digests: BTreeSet<Digest> = links.keys().chain(&trashed).copied().collect();
+    let page =
+        read_blobs(view, digests.iter().take(size).filter(|digest| is_live(digest) || trashed.contains(digest)))?;
+    Ok((BlobPage { trashed, ..page }, digests.into_iter().nth(size - 1)))
 }
 
 fn read_manifests(view: &View, repository: &RepositoryName, digests: Vec<Digest>) -> Result<ManifestPage, StateError> {
@@ -202,8 +224,11 @@ impl Batch<'_> {
     /// Checks that every replica in the metadata exists in its store.
     async fn check_blobs(&mut self, repository: &RepositoryName, rows: BlobPage) {
         self.response.blobs += rows.count;
+        let describe = |digest: &Digest, problem: &str| {
+            if rows.trashed.contains(digest) { format!("{problem} (in the trash)") } else { problem.to_owned() }
+        };
         for digest in &rows.lost {
-            self.report_problem(repository, digest, "", "no active region holds a replica");
+            self.report_problem(repository, digest, "", &describe(digest, "no active region holds a replica"));
         }
         // Check all regions concurrently.
         let (services, options) = (self.services, self.options);
@@ -230,7 +255,7 @@ impl Batch<'_> {
                     ReplicaCondition::Missing => "replica is missing from the store",
                     ReplicaCondition::Corrupt => "replica is corrupt",
                 };
-                self.report_problem(repository, digest, &region, message);
+                self.report_problem(repository, digest, &region, &describe(digest, message));
             }
         }
     }

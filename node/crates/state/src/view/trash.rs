@@ -76,6 +76,29 @@ impl View {
         Ok(repositories)
     }
 
+    /// Like [`View::next_repository_under`], for the repositories that have trash.
+    pub fn next_trash_under(&self, prefix: &str, last: Option<&str>) -> Result<Option<RepositoryName>, Error> {
+        let key = |name: &str| KeyBuilder::new(Space::TrashUsage).raw(name.as_bytes()).raw(&[0]).build();
+        if last.is_none() && self.rows.contains_key(&key(prefix))? {
+            return Ok(RepositoryName::parse(prefix).ok());
+        }
+        let below = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
+        let after = key(last.unwrap_or_default().max(below.as_str()));
+        let next = self.rows.keys::<RepositoryName>(&KeyBuilder::new(Space::TrashUsage).build(), Some(after), 1)?.pop();
+        Ok(next.filter(|next| next.as_str().starts_with(&below)))
+    }
+
+    /// A page of the blobs that a repository's trash keeps.
+    pub fn trashed_blobs(
+        &self,
+        repository: &RepositoryName,
+        last: Option<&Digest>,
+        limit: usize,
+    ) -> Result<Vec<Digest>, Error> {
+        let prefix = KeyBuilder::new(Space::TrashLinks).repository(repository).build();
+        Ok(self.rows.keys(&prefix, last.map(|last| trash::link_key(repository, last)), limit)?)
+    }
+
     /// The part of a blob's `references` that comes from the trash.
     pub fn trash_links(&self, digest: &Digest) -> Result<u64, Error> {
         Ok(self.rows.row::<CountRow>(&trash::blob_key(digest))?.unwrap_or_default().0)

@@ -124,7 +124,9 @@ impl ApplyContext<'_> {
         let graph = self.graph(repository);
         let since = oldest_deletion(&graph, action, since)?;
         if let Some(job) = self.running_job(repository)? {
-            let is_same = (job.action, job.since) == (action, since);
+            // A running restore or purge does not reach what was deleted after its start.
+            let is_outdated = action != TrashAction::Delete && !graph.timeline(job.start.revision, None, 1)?.is_empty();
+            let is_same = (job.action, job.since) == (action, since) && !is_outdated;
             return if is_same { Ok(job.report) } else { Err(InvalidCommand::RepositoryBusy.into()) };
         }
         let (start, mut report) = (self.deletion(repository)?, TrashReport::default());
@@ -177,7 +179,12 @@ impl ApplyContext<'_> {
         match job.action {
             TrashAction::Delete => {
                 let has_more = self.delete_page(job)?;
-                self.change_trash_usage(repository, |usage| usage.repository_deleted = Some(job.start.revision))?;
+                // A repeated deletion that finds nothing must not hide the first one from a restore.
+                let is_empty = job.report.manifests + job.report.tags.count == 0;
+                self.change_trash_usage(repository, |usage| {
+                    usage.repository_deleted =
+                        usage.repository_deleted.filter(|_| is_empty).or(Some(job.start.revision));
+                })?;
                 Ok(has_more)
             }
             TrashAction::Restore => {

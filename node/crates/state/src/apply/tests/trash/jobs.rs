@@ -117,3 +117,26 @@ fn restored_repository_keeps_the_push_order_of_its_tags() {
     let row = fixture.view().tag(&repo("r"), &tag("v2")).unwrap().unwrap();
     assert_eq!(last_push(&fixture.database.read().unwrap(), &repo("r"), &tag("v2"), &row).unwrap(), pushed);
 }
+
+#[test]
+fn request_does_not_join_a_job_that_misses_a_later_deletion() {
+    for action in [Purge, Restore] {
+        let mut fixture = large_repository();
+        fixture.trash_report(whole(Delete));
+        finish(&mut fixture);
+        assert_eq!(fixture.trash_report(whole(action)), fixture.trash_report(whole(action)));
+        fixture.put_ok(put("r", 140, &[], &["leak"]));
+        fixture.trash_report(image(Delete, "leak"));
+        assert_eq!(fixture.run_refused(whole(action)), InvalidCommand::RepositoryBusy.into());
+    }
+}
+
+#[test]
+fn restore_undoes_a_deletion_that_was_repeated_after_an_upload() {
+    let mut fixture = signed_image();
+    fixture.trash_report(whole(Delete));
+    fixture.record("r", 9, 1);
+    fixture.trash_report(whole(Delete));
+    fixture.trash_report(whole(Restore));
+    assert_eq!(fixture.live_manifests(), SIGNED);
+}
