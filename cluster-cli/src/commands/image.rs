@@ -10,7 +10,7 @@ use proto::admin::{
 use serde::Serialize;
 
 use super::delete;
-use super::listing::{ListOptions, QUERY};
+use super::listing::{ListOptions, QUERY, warn_if_stale};
 use crate::client::{Client, Endpoints, READ};
 use crate::failure::Failure;
 use crate::options::{CommonArgs, Output};
@@ -108,6 +108,7 @@ pub(crate) async fn run(command: ImageCommand) -> Result<(), Failure> {
 async fn show(ImageShow { image, common }: ImageShow) -> Result<(), Failure> {
     let request = ShowImageRequest { repository: image.repository.to_string(), reference: image.reference.clone() };
     let response = common.endpoints.call(QUERY, &request, Client::show_image).await?;
+    warn_if_stale(&common.endpoints).await;
     common.output.print(&response, |colour| render::show(&image.to_string(), &response, colour))
 }
 

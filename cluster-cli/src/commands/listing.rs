@@ -8,6 +8,7 @@ use tonic::{Response, Status};
 use crate::client::{CallOptions, Client, Endpoints, READ};
 use crate::failure::Failure;
 use crate::options::Output;
+use crate::output::errln;
 use crate::output::table::{self, Cell, Style};
 use crate::output::units::{self, DASH};
 use crate::value_parsers::repository;
@@ -67,8 +68,17 @@ impl ListOptions {
         while let (Some(after), limit @ 1..) = (all.next(), page_size(all.count())) {
             all.append(self.endpoints.call(QUERY, &request(after, limit), &rpc).await?);
         }
+        warn_if_stale(&self.endpoints).await;
         let note = if all.next().is_some() { "The list stops at --limit.\n" } else { "" };
         self.output.print(&all, |colour| render(&all, colour) + note)
+    }
+}
+
+/// A node without quorum answers from its local state.
+pub(super) async fn warn_if_stale(endpoints: &Endpoints) {
+    let status = endpoints.call(READ, &admin::NodeStatusRequest {}, Client::node_status).await;
+    if let Ok(admin::NodeStatusResponse { region, quorum_heard: false, .. }) = status {
+        errln!("warning: this may be out of date, because {region} has no quorum; run `cluster-cli status`");
     }
 }
 

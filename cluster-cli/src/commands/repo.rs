@@ -65,6 +65,7 @@ pub(crate) async fn run(command: RepoCommand) -> Result<(), Failure> {
         RepoCommand::Show(RepoShow { repository, common }) => {
             let request = ShowRepositoryRequest { repository: repository.to_string() };
             let response = common.endpoints.call(QUERY, &request, Client::show_repository).await?;
+            listing::warn_if_stale(&common.endpoints).await;
             common.output.print(&response, |_| render(&response))
         }
     }

@@ -105,6 +105,7 @@ async fn fetch(endpoints: &Endpoints, request: ListTrashRequest) -> Result<ListT
 async fn list(TrashList { prefix, since, endpoints, output }: TrashList) -> Result<(), Failure> {
     let (prefix, since) = (prefix.unwrap_or_default(), since.unwrap_or(0));
     let trash = fetch(&endpoints, ListTrashRequest { prefix, since, ..Default::default() }).await?;
+    super::listing::warn_if_stale(&endpoints).await;
     output.print_each(&trash.items, |colour| render(&trash, colour))
 }
 

@@ -52,6 +52,7 @@ fn facts(response: &ShowImageResponse) -> String {
         ("Pushed", image.pushed.as_ref().map(push).unwrap_or_default()),
         ("Tagged", tagged.map(push).unwrap_or_default()),
         ("Size", describe_size(response.size)),
+        ("Pulls", units::thousands(image.pulls.unwrap_or_default().pulls)),
         ("Part of", response.parents.join(", ")),
         ("Attached to", response.subject.clone().unwrap_or_default()),
         ("Missing", problem(response.missing, "reference", " to content that the repository does not have")),

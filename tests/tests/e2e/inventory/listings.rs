@@ -3,6 +3,7 @@
 use http::Method;
 use serde_json::{Value, json};
 use tests::client::HttpRequest;
+use tests::image::Manifest;
 use tests::registry::Registry;
 
 use super::{BASE_BYTES, Fixture, columns, get, own_bytes, send, size, timeless};
@@ -115,9 +116,13 @@ async fn search_finds_names_tags_and_digests() {
     let image = test.push("api-docs:v1", 1).await;
     test.push("team/api:v1", 2).await;
     test.push("web:new-API", 3).await;
+    test.registry.put_manifest("mirror.example.com/web", "v1", &Manifest::index(&[])).await.unwrap();
     let (digest, layer) = (&image.manifest.digest, image.blobs[1].digest());
     for (text, expected) in [
         ("Api", "repository team/api, repository api-docs, tag web new-API"),
+        ("127.0.0.1:5001/team/api:v1", "tag team/api v1"),
+        ("registry.example.com/team/api", "repository team/api"),
+        ("mirror.example.com/web", "repository mirror.example.com/web"),
         ("docs:v", "tag api-docs v1"),
         (digest, "manifest api-docs"),
         (&digest[7..19], "manifest api-docs"),

@@ -53,17 +53,48 @@ impl PageRequest {
         Ok(PageRequest { after, limit })
     }
 
-    pub(super) fn after(&self) -> Option<SortKey<'_>> {
+    fn after(&self) -> Option<SortKey<'_>> {
         self.after.as_ref().map(|(rank, name, item)| SortKey(*rank, name, item))
     }
 
-    /// Picks the page from items in any order, in linear time and with memory for two pages.
+    pub(super) fn selector<'a, T>(&self) -> Selector<'_, 'a, T> {
+        Selector { after: self.after(), limit: self.limit, before: None, items: Vec::new(), total: 0 }
+    }
+
     pub(super) fn select<'a, T>(&self, items: impl Iterator<Item = (SortKey<'a>, T)>) -> Page<'a, T> {
-        let (after, mut total) = (self.after(), 0);
-        let remaining = items.inspect(|_| total += 1).filter(|(key, _)| after.is_none_or(|after| *key > after));
-        let mut items = remaining.k_smallest_relaxed_by(self.limit + 1, |a, b| a.0.cmp(&b.0)).collect_vec();
-        let next = (items.len() > self.limit).then(|| items[self.limit - 1].0.to_cursor());
-        items.truncate(self.limit);
+        let mut selector = self.selector();
+        items.for_each(|(key, item)| selector.offer(key, item));
+        selector.finish()
+    }
+}
+
+/// Picks a page from items in any order, in linear time and with memory for two pages.
+pub(super) struct Selector<'request, 'a, T> {
+    after: Option<SortKey<'request>>,
+    limit: usize,
+    /// The lowest key that is known to be beyond the page.
+    before: Option<SortKey<'a>>,
+    items: Vec<(SortKey<'a>, T)>,
+    total: u64,
+}
+
+impl<'a, T> Selector<'_, 'a, T> {
+    pub(super) fn offer(&mut self, key: SortKey<'a>, item: T) {
+        self.total += 1;
+        if self.before.is_none_or(|before| key < before) && self.after.is_none_or(|after| key > after) {
+            self.items.push((key, item));
+            if self.items.len() > 2 * self.limit {
+                self.before = Some(self.items.select_nth_unstable_by_key(self.limit, |(key, _)| *key).1.0);
+                self.items.truncate(self.limit);
+            }
+        }
+    }
+
+    pub(super) fn finish(self) -> Page<'a, T> {
+        let Selector { limit, before, mut items, total, .. } = self;
+        items.sort_unstable_by_key(|(key, _)| *key);
+        let next = (before.is_some() || items.len() > limit).then(|| items[limit - 1].0.to_cursor());
+        items.truncate(limit);
         Page { items, total, next }
     }
 }

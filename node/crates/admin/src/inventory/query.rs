@@ -55,7 +55,8 @@ pub(super) fn require_repository(view: &View, visibility: &Visibility, name: &st
 
 pub(super) fn unknown_repository(name: &RepositoryName) -> Error {
     let message = format!("there is no repository `{name}`");
-    Error::new(ErrorKind::NotFound, message, "check the name, and that you may pull from it")
+    let hint = "check the full name, and that you may pull from it; a deleted repository may be in the trash";
+    Error::new(ErrorKind::NotFound, message, hint)
 }
 
 pub(super) fn pull_totals(pulls: Pulls) -> PullTotals {

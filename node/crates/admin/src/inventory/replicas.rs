@@ -28,8 +28,11 @@ pub(super) fn by_region(
     let lost = holders.iter().filter(|holders| holders.is_empty()).count() as u64;
     let ((_, placement), pulls) = (view.placement(repository)?, view.image_pulls(repository, &root)?);
     let mut rows = Vec::new();
-    for region in view.regions()?.iter().filter(|region| !region.witness && region.state != RegionState::Leaving) {
-        let (is_placed, mut is_complete, mut row) = (placement.includes(region.id), true, ImageRegion::default());
+    let has_served = |region| pulls.of(region).last_used_ms() > 0;
+    let regions = view.regions()?.into_iter().filter(|region| !region.witness || has_served(region.id));
+    for region in regions.filter(|region| region.state != RegionState::Leaving) {
+        let is_placed = placement.includes(region.id) && !region.witness;
+        let (mut is_complete, mut row) = (true, ImageRegion::default());
         for ((digest, blob), holders) in tree.blobs.iter().zip(&holders) {
             let layer = u64::from(layers.contains(digest));
             row.layers += layer;

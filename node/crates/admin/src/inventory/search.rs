@@ -106,9 +106,16 @@ pub async fn search(
     let (prefix, text) = (parse_prefix(&request.prefix)?, parse_query(&request.q)?);
     let page = PageRequest::parse(&request.after, request.limit)?;
     query::run(services, visibility, move |view, index, visibility| {
-        let terms = Terms::parse(&text, &request.kind);
+        let is_in_a_name = |part: &str| index.repositories(visibility, &prefix).any(|(name, _)| name.contains(part));
+        let terms = Terms::parse(strip_host(&text, is_in_a_name), &request.kind);
         let repositories = index.repositories(visibility, &prefix).filter(|(name, _)| is_match(name, terms.within));
-        let page = page.select(repositories.flat_map(|(name, entry)| find(&index, &terms, name, entry)));
+        let mut selector = page.selector();
+        repositories.for_each(|(name, entry)| {
+            find(&index, &terms, name, entry, |rank, item, hit| {
+                selector.offer(SortKey(rank as u64, name, item), (entry, hit))
+            });
+        });
+        let page = selector.finish();
         let mut items = Vec::new();
         for (key, (entry, hit)) in page.items {
             items.extend(describe(view, &terms, key, entry, &hit)?);
@@ -118,34 +125,44 @@ pub async fn search(
     .await
 }
 
-/// The matches in one repository.
+/// Removes the registry's address from a pasted reference, unless it is part of a name such as `example.com/api`.
+fn strip_host(text: &str, is_in_a_name: impl FnOnce(&str) -> bool) -> &str {
+    let Some((first, rest)) = text.split_once('/') else { return text };
+    let is_host = first.contains(['.', ':']) || first == "localhost";
+    if is_host && !is_in_a_name(&text[..=first.len()]) { rest } else { text }
+}
+
+/// Reports each match in one repository, with its tag or digest.
 fn find<'a>(
     index: &'a Index,
-    terms: &'a Terms<'a>,
-    name: &'a str,
+    terms: &Terms<'_>,
+    name: &str,
     entry: &'a Repository,
-) -> impl Iterator<Item = (SortKey<'a>, (&'a Repository, Hit<'a>))> {
-    let repository = terms.repository.filter(|text| is_match(name, text)).map(|text| match name.strip_suffix(text) {
-        Some("") => Rank::Name,
-        Some(parent) if parent.ends_with('/') => Rank::LastComponent,
-        _ => Rank::PartOfName,
-    });
-    let tags = terms.tag.map_or(&[][..], |_| &entry.tags).iter().filter_map(|tag| {
-        let name = tag.name.as_str();
-        let text = terms.tag.filter(|text| is_match(name, text))?;
-        Some((if name.len() == text.len() { Rank::Tag } else { Rank::PartOfTag }, name.as_bytes(), Hit::Tag(tag)))
-    });
-    let manifests = terms.manifest.map_or(&[][..], |_| &entry.manifests).iter().filter_map(|manifest| {
-        let is_found = terms.manifest?.is_start_of(&manifest.digest);
-        is_found.then_some((Rank::Manifest, &manifest.digest[..], Hit::Manifest(manifest)))
-    });
-    let blobs = terms.blob.map_or(&[][..], |_| &entry.links).iter().filter_map(|link| {
-        let digest = &index.blobs.get(link.slot).digest;
-        terms.blob?.is_start_of(digest).then_some((Rank::Blob, &digest[..], Hit::Blob))
-    });
-    let repository = repository.into_iter().map(|rank| (rank, &[][..], Hit::Repository));
-    let hits = repository.chain(tags).chain(manifests).chain(blobs);
-    hits.map(move |(rank, item, hit)| (SortKey(rank as u64, name, item), (entry, hit)))
+    mut report: impl FnMut(Rank, &'a [u8], Hit<'a>),
+) {
+    if let Some(text) = terms.repository.filter(|text| is_match(name, text)) {
+        let rank = match name.strip_suffix(text) {
+            Some("") => Rank::Name,
+            Some(parent) if parent.ends_with('/') => Rank::LastComponent,
+            _ => Rank::PartOfName,
+        };
+        report(rank, &[], Hit::Repository);
+    }
+    if let Some(text) = terms.tag {
+        for tag in entry.tags.iter().filter(|tag| is_match(tag.name.as_str(), text)) {
+            let name = tag.name.as_str().as_bytes();
+            report(if name.len() == text.len() { Rank::Tag } else { Rank::PartOfTag }, name, Hit::Tag(tag));
+        }
+    }
+    if let Some(prefix) = &terms.manifest {
+        for manifest in entry.manifests.iter().filter(|manifest| prefix.is_start_of(&manifest.digest)) {
+            report(Rank::Manifest, &manifest.digest, Hit::Manifest(manifest));
+        }
+    }
+    if let Some(prefix) = &terms.blob {
+        let digests = entry.links.iter().map(|link| &index.blobs.get(link.slot).digest);
+        digests.filter(|digest| prefix.is_start_of(digest)).for_each(|digest| report(Rank::Blob, digest, Hit::Blob));
+    }
 }
 
 /// Returns `None` if only the indexed part of a digest matches.

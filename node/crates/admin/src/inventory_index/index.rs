@@ -1,9 +1,11 @@
 //! A compact copy of the names, sizes and push times in the state, which can be scanned in milliseconds.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 
 use domain::{Digest, RepositoryName, Tag};
+use itertools::Itertools as _;
 use state::ContentKey;
 use state::rows::Link;
 use state::view::{Content, Error, View};
@@ -156,9 +158,28 @@ impl Blobs {
     }
 }
 
+/// A repository name, in the order of a tree walk. In byte order, `team-b` would be between `team` and `team/api`.
+#[derive(PartialEq, Eq)]
+struct TreeKey(Box<str>);
+
+impl Ord for TreeKey {
+    fn cmp(&self, other: &Self) -> Ordering {
+        match self.0.bytes().zip(other.0.bytes()).find(|(a, b)| a != b) {
+            Some((a, b)) => (a != b'/', a).cmp(&(b != b'/', b)),
+            None => self.0.len().cmp(&other.0.len()),
+        }
+    }
+}
+
+impl PartialOrd for TreeKey {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Index {
-    repositories: BTreeMap<Box<str>, Box<Repository>>,
+    repositories: BTreeMap<TreeKey, Box<Repository>>,
     pub(crate) blobs: Blobs,
 }
 
@@ -187,31 +208,31 @@ impl Index {
     }
 
     pub(crate) fn set(&mut self, name: &RepositoryName, content: Content) {
-        let entry = self.repositories.entry(name.as_str().into()).or_default();
+        let entry = self.repositories.entry(TreeKey(name.as_str().into())).or_default();
         entry.set(content, &mut self.blobs);
         if !entry.exists && entry.tags.is_empty() && entry.manifests.is_empty() && entry.links.is_empty() {
-            self.repositories.remove(name.as_str());
+            self.repositories.remove(&TreeKey(name.as_str().into()));
         }
     }
 
     pub(crate) fn repository(&self, name: &RepositoryName) -> Option<&Repository> {
-        self.repositories.get(name.as_str()).map(Box::as_ref).filter(|entry| entry.exists)
+        self.repositories.get(&TreeKey(name.as_str().into())).map(Box::as_ref).filter(|entry| entry.exists)
     }
 
-    /// The visible repositories that equal `prefix` or are under it. They are not always in the order of their names.
+    /// The visible repositories that equal `prefix` or are under it, in tree order.
     pub(crate) fn repositories<'a>(
         &'a self,
         visibility: &'a Visibility,
         prefix: &'a str,
     ) -> impl Iterator<Item = (&'a str, &'a Repository)> {
-        let under = |prefix: &str| {
-            // `0` is the character after `/`.
-            let (first, end) = (format!("{prefix}/"), format!("{prefix}0"));
-            let end = if prefix.is_empty() { Bound::Unbounded } else { Bound::Excluded(end.as_str()) };
-            let below = self.repositories.range::<str, _>((Bound::Included(first.as_str()), end));
-            self.repositories.get_key_value(prefix).into_iter().chain(below)
+        let under = |first: TreeKey| {
+            // `-` is the lowest character of a name, apart from `/`.
+            let end = TreeKey(format!("{}-", first.0).into());
+            let end = if first.0.is_empty() { Bound::Unbounded } else { Bound::Excluded(end) };
+            self.repositories.range((Bound::Included(first), end))
         };
-        let entries = visibility.prefixes_within(prefix).into_iter().flat_map(under);
-        entries.filter(|(_, entry)| entry.exists).map(|(name, entry)| (&**name, &**entry))
+        let prefixes = visibility.prefixes_within(prefix).into_iter().map(|prefix| TreeKey(prefix.into()));
+        let entries = prefixes.sorted().flat_map(under);
+        entries.filter(|(_, entry)| entry.exists).map(|(name, entry)| (&*name.0, &**entry))
     }
 }
