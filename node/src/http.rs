@@ -62,7 +62,7 @@ pub use listener::serve;
 #[cfg(test)]
 pub(crate) use log_path::log_context;
 pub(crate) use log_path::redacted_path;
-pub(crate) use management::with_management;
+pub(crate) use management::{with_management, without_management};
 pub(crate) use request_source::RequestSource;
 pub use request_source::propagate_request_id;
 pub use routes::Routes;
@@ -158,8 +158,11 @@ fn reject_all(limits: Limits, tasks: Tasks, refusal: impl Fn(&str) -> ApiError +
         let (parts, body) = request.into_parts();
         // Dropping the body drains it, so that a client that is still sending receives the response.
         let _body = RequestBody::new(body, &parts.headers, limits.settings().body_idle_max, tasks.clone());
-        let (is_management, error) = (Surface::of(parts.uri.path()).is_some(), refusal(parts.uri.path()));
-        std::future::ready(if is_management { management::error_response(error) } else { error.into_response() })
+        let error = refusal(parts.uri.path());
+        std::future::ready(match Surface::of(parts.uri.path()) {
+            Some(surface) => management::error_response(surface, &parts.uri, error),
+            None => error.into_response(),
+        })
     })
 }
 

@@ -203,6 +203,7 @@ fn start_listeners(server: &Arc<Server>, groups: &TaskGroups, listeners: Listene
     let health = health::router(server.phase.clone(), server.metrics.clone());
     serve_metrics(groups, metrics, health.clone());
     let routes = health::merge_with_registry(server.registry_routes.clone(), health, server.phase.clone());
+    let routes = if server.config().http.management { routes } else { http::without_management(routes) };
     let routes = telemetry::instrument(routes, &server.metrics, server.logs.clone());
     let routes = telemetry::trace_requests(routes, &server.config().tracing);
     let (shutdown, tasks) = (groups.requests.token(), groups.requests.clone());

@@ -100,3 +100,10 @@ test("pages can be read without JavaScript", async () => {
   await plain.goto(paris.url + PAGES.image);
   assert.match(await plain.locator("main").innerText(), /linux\/arm64/);
 });
+
+test("a node without a cluster names the commands that create or join one", async () => {
+  const response = await page.goto((await cluster.addNode("sydney")).url);
+  assert.equal(response.status(), 503);
+  assert.match(await page.locator("main").innerText(), /cluster-cli init/);
+  assert.deepEqual(await findProblems(), []);
+});

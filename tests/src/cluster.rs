@@ -157,8 +157,8 @@ impl Cluster {
 
     /// Creates the directories and configuration of `count` regions without starting them.
     pub async fn uninitialized(count: usize, options: Options) -> Cluster {
-        // Clusters are mostly idle, so two cores can run three.
-        static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(3);
+        // Clusters are mostly idle, so two cores can run four.
+        static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(4);
         let permit = CLUSTER_SLOTS.acquire().await.expect("the semaphore is never closed");
         let directory = tempfile::Builder::new().prefix("longshore-").tempdir().expect("a temporary directory");
         let mesh = if options.meshed { Some(Mesh::start(count).await) } else { None };

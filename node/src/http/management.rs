@@ -7,7 +7,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::future::Either;
 use http::request::Parts;
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 use runtime::Tasks;
 
 use super::body::{CollectError, RequestBody};
@@ -18,7 +18,7 @@ use super::pools::Pool;
 use super::request_source::{self, RequestSource};
 use super::routes::Routes;
 use super::surface::Surface;
-use super::{access, compression, framing, hold_permit, timed_out};
+use super::{NOT_STARTED_MESSAGE, access, compression, framing, hold_permit, timed_out};
 
 const BODY_BYTES_MAX: usize = 256 * 1024;
 const BODY_TIME_MAX: Duration = Duration::from_secs(10);
@@ -39,11 +39,25 @@ pub(crate) fn with_management(registry: Routes, backend: Arc<api::Backend>, limi
     })
 }
 
+/// Answers the paths of the API and the console with 404.
+pub(crate) fn without_management(routes: Routes) -> Routes {
+    Routes::new(move |request| {
+        if Surface::of(request.uri().path()).is_none() {
+            return Either::Left(routes.handle(request));
+        }
+        let message = "the console and the management API are off on this node, because `http.management` is false";
+        let error = ApiError::new(StatusCode::NOT_FOUND, Code::Unsupported, message);
+        Either::Right(std::future::ready(error.into_response()))
+    })
+}
+
 impl Management {
     async fn respond(self: Arc<Self>, surface: Surface, request: Request<Body>) -> Response<Body> {
         let (parts, body) = request.into_parts();
         let body = RequestBody::new(body, &parts.headers, self.limits.settings().body_idle_max, self.tasks.clone());
-        let mut response = self.handle(surface, parts, body).await.unwrap_or_else(error_response);
+        let uri = parts.uri.clone();
+        let result = self.handle(surface, parts, body).await;
+        let mut response = result.unwrap_or_else(|error| error_response(surface, &uri, error));
         response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         response
     }
@@ -106,20 +120,37 @@ async fn read_body(body: RequestBody) -> Result<Bytes, ApiError> {
     Err(ApiError::new(status, Code::Unsupported, format!("the request body {problem}")))
 }
 
-/// Gives one of the listener's own errors the format of the management API.
-pub(super) fn error_response(error: ApiError) -> Response<Body> {
+/// Turns one of the listener's own errors into a page, or into an error of the management API.
+pub(super) fn error_response(surface: Surface, uri: &Uri, error: ApiError) -> Response<Body> {
     let message = error.message().to_owned();
-    let (mut parts, _) = error.into_response().into_parts();
-    let code = match parts.status {
-        StatusCode::PAYLOAD_TOO_LARGE => "too_large",
-        StatusCode::TOO_MANY_REQUESTS => "resource_exhausted",
-        StatusCode::INTERNAL_SERVER_ERROR => "internal",
-        StatusCode::SERVICE_UNAVAILABLE => "unavailable",
-        StatusCode::GATEWAY_TIMEOUT => "outcome_unknown",
-        _ => "invalid_argument",
+    let (original, _) = error.into_response().into_parts();
+    let error = explain(original.status, &message);
+    let mut response = if surface == Surface::Console { web::failure_page(uri, &error) } else { error.into() };
+    if !response.status().is_success() {
+        *response.status_mut() = original.status;
+        *response.extensions_mut() = original.extensions;
+    }
+    for name in [header::RETRY_AFTER, header::CONNECTION] {
+        response.headers_mut().extend(original.headers.get(&name).map(|value| (name, value.clone())));
+    }
+    response
+}
+
+fn explain(status: StatusCode, message: &str) -> api::Error {
+    let (code, hint) = match status {
+        StatusCode::PAYLOAD_TOO_LARGE => (api::Code::TooLarge, "split the change into several requests"),
+        StatusCode::TOO_MANY_REQUESTS => (api::Code::ResourceExhausted, "retry in a few seconds"),
+        StatusCode::INTERNAL_SERVER_ERROR => (api::Code::Internal, "check the node's log"),
+        StatusCode::SERVICE_UNAVAILABLE if message == NOT_STARTED_MESSAGE => {
+            (api::Code::Unavailable, "on a new node, run `cluster-cli init` or `cluster-cli join`")
+        }
+        StatusCode::SERVICE_UNAVAILABLE => (api::Code::Unavailable, "use another region, or see `cluster-cli status`"),
+        // Unlike a push, a change such as a rollback is not safe to repeat.
+        StatusCode::GATEWAY_TIMEOUT => {
+            let message = "the change was not confirmed in time, and may still take effect";
+            return api::Error::new(api::Code::OutcomeUnknown, message, "check its result before you repeat it");
+        }
+        _ => (api::Code::InvalidArgument, ""),
     };
-    let (formatted, body) = api::error_response(parts.status, code, &message).into_parts();
-    parts.headers.remove(header::CONTENT_LENGTH);
-    parts.headers.extend(formatted.headers);
-    Response::from_parts(parts, body)
+    api::Error::new(code, message, hint)
 }

@@ -145,3 +145,15 @@ async fn check_lame_duck(cluster: &Cluster) {
     let response = request("/v2/_catalog").await.expect("clients are still served");
     assert_eq!((response.status, response.header("connection")), (StatusCode::OK, "close"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn console_and_management_api_can_be_turned_off() {
+    let settings = vec![("http.management", "false".to_owned())];
+    let cluster = Cluster::start(1, Options { settings, ..Options::default() }).await;
+    let client = Client::new(cluster.regions[0].http.to_string());
+    for path in ["/", "/console/login", "/api/v1/openapi.json", "/v1/search?q=a"] {
+        let response = client.send(HttpRequest::new(Method::GET, path)).await.expect("a response");
+        assert!(response.status == StatusCode::NOT_FOUND && response.text().contains("http.management"), "{path}");
+    }
+    cluster.finish().await;
+}

@@ -180,7 +180,6 @@ const RESTRICTED_PATHS: &[(&str, &[&str])] = &[
         "hyper::server",
         &[
             "node/src/",
-            "tests/tests/e2e/credential_helper/",
             "tests/src/balancer",
             "tests/src/bucket/",
             "tests/src/receiver",

@@ -1,4 +1,4 @@
-//! Who is asking, and the one state from which they are answered.
+//! The caller, and the one state from which they are answered.
 
 use std::sync::Arc;
 
@@ -133,7 +133,7 @@ impl Context {
         Err(self.denied(format!("this needs the role `{role}`"), "ask an owner of the cluster for the role"))
     }
 
-    /// The name of the user or robot who is asking.
+    /// The name of the calling user or robot.
     pub fn require_account(&self) -> Result<&str, Error> {
         self.viewer.name().ok_or_else(|| Error::new(Code::Unauthenticated, "this needs a login", LOGIN_HINT))
     }

@@ -45,5 +45,5 @@ pub use error::{Code, Error};
 pub use paging::{Listing, Page, page_size};
 pub use precondition::Precondition;
 pub use request::Request;
-pub use response::{error_response, json_response};
+pub use response::json_response;
 pub use route::{Access, Handler, NoInput, Route};

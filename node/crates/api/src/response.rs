@@ -38,11 +38,6 @@ pub fn json_response(status: StatusCode, body: &Value) -> Response<Body> {
     encoded_response(status, encode(body).into())
 }
 
-/// For a request that fails before it reaches the API. `code` is the serialized name of a [`crate::Code`].
-pub fn error_response(status: StatusCode, code: &str, message: &str) -> Response<Body> {
-    json_response(status, &json!({ "code": code, "message": message, "hint": "" }))
-}
-
 impl From<Error> for Response<Body> {
     fn from(error: Error) -> Response<Body> {
         json_response(error.status(), &json!(error))

@@ -257,7 +257,7 @@ pub async fn renew(context: &Context, RenewRobot { robot, ttl_ms }: RenewRobot) 
     let write = begin(context, &robot).await?;
     let (federation, ttl_ms) = (Federation::of(find(&write, &robot)?), lifetime_ms(&write, &robot, ttl_ms)?);
     let (secret, hash) = federation.is_none().then(new_robot_secret).unzip();
-    let details = Vec::from_iter(hash.as_ref().map(|_| "The current secret stops working at once".to_owned()));
+    let details = Vec::from_iter(hash.as_ref().map(|_| "The current secret stops working immediately".to_owned()));
     let revision = accounts::store(&write, &robot, hash, None, Some(ttl_ms)).await?;
     let command = CliCommand::new("robot renew").arg(&robot).option("--ttl", exact_duration(ttl_ms));
     let summary = format!("Renew the robot {robot} for {}", exact_duration(ttl_ms));
