@@ -28,7 +28,7 @@ fn trigger_at(credential: &Credential, now_ms: u64) -> Option<Trigger> {
     let Credential { issued_at_ms, expires_at_ms, retry_at_ms, .. } = *credential;
     credential.refresh_token.as_ref()?;
     let lifetime_ms = expires_at_ms.saturating_sub(issued_at_ms);
-    // Times that lie too far in the future mean that the clock was set back.
+    // Times that are too far in the future mean that the clock was set back.
     let is_waiting =
         |extra_ms: u64| (1..=2 * RETRY_DELAY_MS_MAX).contains(&(retry_at_ms + extra_ms).saturating_sub(now_ms));
     if now_ms + (lifetime_ms / 10).min(EXPIRY_MARGIN_MS_MAX) >= expires_at_ms {
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_renewal_is_not_repeated_at_once() {
+    fn failed_renewal_is_not_repeated_immediately() {
         assert_eq!(trigger_at(&credential(17 * HOUR), 17 * HOUR + 59_000), None);
         assert_eq!(trigger_at(&credential(17 * HOUR), 17 * HOUR + 60_000), Some(Trigger::Aging));
         assert_eq!(trigger_at(&credential(23 * HOUR), 23 * HOUR - 1), None);

@@ -88,7 +88,7 @@ impl Monitor {
         Ok(overview)
     }
 
-    /// What each region's loss would cost, or `None` until the first scan ends. Asking keeps the scans running.
+    /// What each region's loss would cost, or `None` until the first scan ends. A call keeps the scans running.
     pub async fn at_risk(&self) -> Option<Arc<Report>> {
         self.scanner.report().await
     }

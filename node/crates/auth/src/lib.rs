@@ -12,6 +12,7 @@
 //! caller                               a request's unverified credentials and address
 //! client, passwords, oidc              a verified identity; password checks; ID token checks
 //! bearer, refresh, rate_limit, error   token formats; per-key limits; the error type
+//! login_slots                          concurrent logins per issuer
 //! ```
 
 pub mod account;
@@ -22,6 +23,7 @@ mod caller;
 mod client;
 mod error;
 mod login;
+mod login_slots;
 pub mod oidc;
 mod passwords;
 pub mod rate_limit;

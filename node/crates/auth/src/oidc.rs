@@ -13,8 +13,9 @@ use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use runtime::{TaskKind, Tasks};
 use tls::{Client, HttpsClient, HttpsError, HttpsLimits, HttpsResponse, Protocol};
-use tokio::sync::{Mutex as AsyncMutex, OnceCell, Semaphore};
+use tokio::sync::{Mutex as AsyncMutex, OnceCell};
 
+use crate::login_slots::LoginSlots;
 use crate::rate_limit::RateLimiter;
 
 /// An issuer's keys could not be fetched. Retryable.
@@ -34,8 +35,6 @@ const STALE_MAX: Duration = Duration::from_hours(24);
 const REFETCH_INTERVAL: Duration = Duration::from_secs(30);
 /// A shorter minimum while no keys are cached.
 const INITIAL_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// Single sign-on logins that may wait for issuers concurrently.
-const SSO_LOGINS_MAX: usize = 64;
 /// The cache of clients with a private CA is cleared at this size.
 const PRIVATE_CLIENTS_MAX: usize = 32;
 pub(crate) const LIMITS: HttpsLimits = HttpsLimits { body_bytes_max: 256 * 1024, timeout: Duration::from_secs(5) };
@@ -86,7 +85,7 @@ pub struct OidcVerifier {
     login_limiter: RateLimiter,
     /// By the PEM text of the CA that they trust.
     private_clients: Mutex<HashMap<String, HttpsClient>>,
-    pub(crate) sso_permits: Semaphore,
+    pub(crate) login_slots: LoginSlots,
     pub(crate) tasks: Tasks,
 }
 
@@ -107,7 +106,7 @@ impl OidcVerifier {
             issuers: Mutex::default(),
             login_limiter: RateLimiter::for_changes(),
             private_clients: Mutex::default(),
-            sso_permits: Semaphore::new(SSO_LOGINS_MAX),
+            login_slots: LoginSlots::default(),
             tasks,
         }
     }

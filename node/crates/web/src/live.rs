@@ -37,6 +37,8 @@ use crate::{assets, error_page, layout, response};
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 const RENDER_INTERVAL: Duration = Duration::from_secs(1);
 const RENDER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Updates do not recheck the expiry of an ID token, so a client without a session must authenticate again this often.
+const STREAM_WITHOUT_SESSION_MAX: Duration = Duration::from_mins(5);
 const CONCURRENT_RENDERS_MAX: usize = 2;
 /// A render slot rests this many times as long as it worked, so that all live views use at most half a core.
 const REST_FACTOR: u32 = 3;
@@ -76,7 +78,8 @@ impl LiveViews {
         handler: Option<PageHandler>,
         headers: &HeaderMap,
     ) -> Response<Body> {
-        let shutdown = target.backend.shutdown.clone().cancelled_owned();
+        let lifetime = if target.viewer.has_session() { Duration::MAX } else { STREAM_WITHOUT_SESSION_MAX };
+        let end = timeout(lifetime, target.backend.shutdown.clone().cancelled_owned());
         let key = ViewKey {
             account: target.viewer.name().map(str::to_owned),
             session: api::session_cookie(headers, &target.origin),
@@ -88,7 +91,7 @@ impl LiveViews {
             let heartbeat = Some(Bytes::from_static(b":\n\n"));
             Some((timeout(HEARTBEAT_INTERVAL, events.recv()).await.unwrap_or(heartbeat)?, events))
         });
-        let events = stream::iter([event("version", &assets::VERSION)]).chain(events).take_until(shutdown);
+        let events = stream::iter([event("version", &assets::VERSION)]).chain(events).take_until(end);
         let body = Body::from_stream(events.map(Ok::<_, Infallible>));
         let mut response = response::with_type(StatusCode::OK, "text/event-stream", body);
         // Tells nginx not to buffer the stream.

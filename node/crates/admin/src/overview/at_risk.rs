@@ -1,4 +1,4 @@
-//! Keeps the answer to "what would be lost with this region?" up to date, but only while somebody asks.
+//! Keeps the answer to "what would be lost with this region?" up to date, but only while it is read.
 
 mod scan;
 

@@ -1,4 +1,4 @@
-//! Tracks whether anybody reads a result, so that the task which produces it can rest.
+//! Tracks whether a result is being read, so that the task which produces it can rest.
 
 use std::time::Duration;
 

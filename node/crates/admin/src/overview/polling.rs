@@ -14,7 +14,7 @@ use crate::phase::Services;
 use crate::types::NodeStatusResponse;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// For a healthy peer while nobody is looking. Polling never stops, so that an outage has a known start.
+/// For a healthy peer while the console is idle. Polling never stops, so that an outage has a known start.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 /// An older answer says nothing about the present. It occurs after this process was suspended.
 const AGE_MAX: Duration = Duration::from_secs(10);

@@ -8,7 +8,7 @@ use runtime::clock;
 use serde::Deserialize;
 use state::rows::SsoIssuer;
 use tls::HttpsClient;
-use tokio::sync::SemaphorePermit;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::error::{SsoError, quote};
 use super::settings::{Issuer, Settings, sealing_context};
@@ -35,7 +35,7 @@ pub(super) struct Provider<'a> {
     issuer: &'a Issuer,
     https: HttpsClient,
     discovery: DiscoveryDocument,
-    _permit: SemaphorePermit<'a>,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// Checks that this node can use an issuer. The error is meant for an operator.
@@ -83,8 +83,8 @@ fn lists(supported: Option<&Vec<String>>, name: &str) -> Option<bool> {
 
 impl<'a> Provider<'a> {
     pub(super) async fn connect(verifier: &'a OidcVerifier, issuer: &'a Issuer) -> Result<Provider<'a>, SsoError> {
-        let busy = |_| SsoError::Unavailable("too many logins are in progress; retry in a few seconds".to_owned());
-        let _permit = verifier.sso_permits.try_acquire().map_err(busy)?;
+        let busy = || SsoError::Unavailable("too many logins are in progress; retry in a few seconds".to_owned());
+        let _permit = verifier.login_slots.try_acquire(&issuer.name).ok_or_else(busy)?;
         let discovered = discover(verifier, &issuer.row, &issuer.settings).await;
         let (https, discovery) = discovered.map_err(|reason| unavailable(issuer, reason))?;
         Ok(Provider { issuer, https, discovery, _permit })
