@@ -1,5 +1,6 @@
 //! The crate's public API: webhook management and status.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use consensus::{Origin, ProposeError, ReadConsistency, ReadError};
@@ -50,6 +51,7 @@ impl From<view::Error> for Error {
 
 /// The operator's settings for a new webhook.
 pub struct NewWebhook {
+    /// Empty keeps the URL, headers and CA bundle of the webhook that is replaced.
     pub url: String,
     /// Custom request headers, as name and value.
     pub headers: Vec<(String, String)>,
@@ -138,11 +140,14 @@ impl Handle {
         let NewWebhook { url, headers, ca_bundle, subscription, replace } = new;
         validate(&subscription).map_err(Error::InvalidRequest)?;
         let Metadata { reads, security, .. } = &self.metadata;
-        let existing = reads.view(ReadConsistency::Linearizable, None).await?.webhook(name)?.filter(|_| replace);
+        let existing = reads.view(consistency_for(&origin), None).await?.webhook(name)?.filter(|_| replace);
         let old_secrets = existing.as_ref().and_then(|hook| Secrets::unseal(security, name, &hook.subscription.sealed));
         let secret = old_secrets.is_none().then(|| WebhookKey::encode_secret(&random::bytes()));
-        let keys = old_secrets.map_or_else(|| secret.iter().cloned().collect(), |old_secrets| old_secrets.keys);
-        let secrets = Secrets { url, headers, keys, authorities: ca_bundle };
+        let secrets = match old_secrets {
+            Some(old) if url.is_empty() && headers.is_empty() && ca_bundle.is_empty() => old,
+            Some(old) => Secrets { url, headers, keys: old.keys, authorities: ca_bundle },
+            None => Secrets { url, headers, keys: secret.iter().cloned().collect(), authorities: ca_bundle },
+        };
         let target =
             Sender::new(&self.metadata, &secrets).await.map_err(|reply| Error::InvalidRequest(reply.detail))?.target;
         let subscription = Subscription { receiver: target.origin.clone(), ..subscription };
@@ -155,10 +160,34 @@ impl Handle {
         Ok((self.save(origin, name, subscription, &secrets, existing.map(|hook| hook.changed)).await?, secret))
     }
 
+    /// Names the encrypted settings that replacing a webhook would change. Headers have the form `Name: value`.
+    pub fn compare_destination(
+        &self,
+        name: &str,
+        url: &str,
+        headers: &[String],
+        ca_bundle: &str,
+    ) -> Result<Vec<&'static str>, view::Error> {
+        let hook = self.metadata.reads.local_view()?.webhook(name)?;
+        let Some(hook) = hook.filter(|_| !url.is_empty()) else { return Ok(Vec::new()) };
+        let Some(stored) = Secrets::unseal(&self.metadata.security, name, &hook.subscription.sealed) else {
+            return Ok(vec!["url"]);
+        };
+        let normalize = |(name, value): (&str, &str)| (name.to_ascii_lowercase(), value.trim().to_owned());
+        let before: BTreeSet<_> = stored.headers.iter().map(|(name, value)| normalize((name, value))).collect();
+        let after: BTreeSet<_> = headers.iter().filter_map(|line| line.split_once(':')).map(normalize).collect();
+        let parts = [
+            ("url", stored.url != url),
+            ("headers", before != after),
+            ("ca_file", stored.authorities.lines().ne(ca_bundle.lines())),
+        ];
+        Ok(parts.into_iter().filter(|(_, differs)| *differs).map(|(part, _)| part).collect())
+    }
+
     /// Generates and returns a signing secret. Requests are signed with both the old and the new secret until a call
     /// with `finish` removes the old one.
     pub async fn rotate(&self, origin: Origin, name: &str, finish: bool) -> Result<(Revision, Option<String>), Error> {
-        let (Webhook { subscription, changed, .. }, _) = self.find(name, ReadConsistency::Linearizable).await?;
+        let (Webhook { subscription, changed, .. }, _) = self.find(name, consistency_for(&origin)).await?;
         let secrets = Secrets::unseal(&self.metadata.security, name, &subscription.sealed);
         let mut secrets = secrets.ok_or_else(|| Error::InvalidRequest(MISSING_KEY.to_owned()))?;
         let secret = (!finish).then(|| WebhookKey::encode_secret(&random::bytes()));
@@ -188,7 +217,7 @@ impl Handle {
     /// events.
     pub async fn redeliver(&self, origin: Origin, name: &str, events: Vec<Position>) -> Result<Revision, Error> {
         let ((Webhook { subscription, .. }, view), positions) =
-            (self.find(name, ReadConsistency::Linearizable).await?, events.clone());
+            (self.find(name, consistency_for(&origin)).await?, events.clone());
         let first_invalid = rows::read(view, move |view| {
             let bound_region = subscription.region.map(|region| view.region(region)).transpose()?.flatten();
             let should_deliver = |notice: &Notice| {
@@ -231,4 +260,9 @@ impl Handle {
         let unknown = || ProposeError::from(Refusal::from(InvalidCommand::UnknownWebhook));
         Ok((view.webhook(name)?.ok_or_else(unknown)?, view))
     }
+}
+
+/// A dry run is decided on the local state, so it needs no leader.
+fn consistency_for(origin: &Origin) -> ReadConsistency {
+    if origin.is_dry_run { ReadConsistency::Local } else { ReadConsistency::Linearizable }
 }
