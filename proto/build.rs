@@ -11,6 +11,9 @@ use tonic_prost_build::Builder;
 const ADMIN_PACKAGE: &str = "longshore.admin.v1";
 /// The files whose messages also appear in the OpenAPI document.
 const OPENAPI_FILES: [&str; 4] = ["identity.proto", "inventory.proto", "overview.proto", "trash.proto"];
+/// Further such messages. They stay in admin.proto, because generated clients import a message by its file.
+const OPENAPI_MESSAGES: [&str; 4] =
+    ["TagHistoryRequest", "TagHistoryResponse", "RollbackTagRequest", "RollbackTagResponse"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let root = Path::new("proto");
@@ -42,7 +45,8 @@ fn derive_serde(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builde
         .flat_map(|method| [(method.input_type(), "serde::Deserialize"), (method.output_type(), "serde::Serialize")])
         .collect();
     let documented = files().filter(|file| OPENAPI_FILES.contains(&file.name())).flat_map(|file| &file.message_type);
-    let documented: Vec<_> = documented.map(|message| format!(".{ADMIN_PACKAGE}.{}", message.name())).collect();
+    let documented = documented.map(|message| message.name()).chain(OPENAPI_MESSAGES);
+    let documented: Vec<_> = documented.map(|name| format!(".{ADMIN_PACKAGE}.{name}")).collect();
     for name in &documented {
         let serde = if name.ends_with("Request") { "serde::Deserialize" } else { "serde::Serialize" };
         pending.extend([(name.as_str(), serde), (name.as_str(), "schemars::JsonSchema")]);
