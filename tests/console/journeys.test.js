@@ -91,7 +91,7 @@ test("an image is seen to arrive in another region without a reload", async () =
   await new Registry(tokyo).resolve("shop/cart", "absent");
   await registry.image("shop/cart", "next", { layers: { ...base, d: 600_000, e: 900_000 } });
   await openImage("shop/cart", "next");
-  assert.match(await inTokyo.innerText(), /3 of 5 layers, 1\.5 MB to go/);
+  assert.match(await inTokyo.innerText(), /3 of 5 layers, 1\.50 MB to go/);
   const loadedAt = await page.evaluate(() => performance.timeOrigin);
   await cluster.cli("resume", "tokyo");
   await inTokyo.getByText("Complete", { exact: true }).waitFor();

@@ -10,10 +10,9 @@ use super::{put, wait_for_same_state, write};
 use crate::tests::support::{TestNode, cluster, cluster_with, new_node, origin, until};
 use crate::{Config, Handle, ProposeError, bootstrap};
 
-/// A command that needs the newest level: a glob with an exclusion.
+/// A command that needs the newest level: a trash period.
 fn newest_level_command() -> Command {
-    let immutable_tags = Some(vec!["v*".to_owned(), "!v0*".to_owned()]);
-    Command::SetPolicy(SetPolicy { prefix: "team".to_owned(), immutable_tags, ..SetPolicy::default() })
+    Command::SetPolicy(SetPolicy { prefix: "team".to_owned(), trash_ms: Some(60_000), ..SetPolicy::default() })
 }
 
 fn active_level(node: &TestNode) -> u32 {
