@@ -45,8 +45,11 @@ async fn cached_permissions_are_never_older_than_earlier_read() {
     let dir = tempfile::tempdir().expect("a folder");
     let (handle, _tasks) = start_single_node(dir.path(), |_| {}).await;
     let changing = handle.clone();
+    let (progress, mut checked) = tokio::sync::watch::channel(());
     let change = async move {
         for number in 0..CHANGES {
+            // Keeps the checker running beside every change, however the two threads are scheduled.
+            checked.changed().await.expect("the cache is never stale");
             let robot = SetPrincipal {
                 name: format!("ci-{number}"),
                 credential: Some("sha256:00".to_owned()),
@@ -66,6 +69,7 @@ async fn cached_permissions_are_never_older_than_earlier_read() {
                 "the cache has {cached} principals, but an earlier read saw {read} (check {checks})"
             );
             checks += 1;
+            progress.send_replace(());
             if read == CHANGES {
                 return checks;
             }
