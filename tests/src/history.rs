@@ -6,6 +6,8 @@
 //! - The reported order respects real time.
 //! - Replaying the writes in that order through a sequential [`Model`] gives the same responses.
 //! - Each read matches the state at its revision.
+//! - A linearizable read may report a revision below one that was observed before it started, because a lease holder
+//!   waits only for the writes in the read's scope. It must then also match every state up to the observed revision.
 //! - Each response without a revision, such as a rejected write, matches some state between the request's start and
 //!   end.
 //!

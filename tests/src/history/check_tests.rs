@@ -1,5 +1,7 @@
 //! Tests the checker on small histories: consistent ones pass, and each kind of anomaly is detected.
 
+mod scoped_reads;
+
 use std::sync::Arc;
 
 use super::{

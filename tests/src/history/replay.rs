@@ -95,6 +95,8 @@ pub(super) struct Replay<'a> {
     findings_max: usize,
     /// Revision and event index of the unchecked reads, highest revision first.
     exact: Vec<(u64, usize)>,
+    /// Revision and event index of the linearizable reads whose revision is below their real-time lower bound.
+    scoped: Vec<(u64, usize)>,
     /// Checks whose range has not been reached, highest `from` first.
     upcoming: Vec<PendingCheck>,
     pending: Vec<PendingCheck>,
@@ -119,6 +121,7 @@ pub(super) fn replay(
         assumed,
         findings_max,
         exact: Vec::new(),
+        scoped: Vec::new(),
         upcoming: Vec::new(),
         pending: Vec::new(),
         recent_writes: VecDeque::new(),
@@ -130,6 +133,7 @@ pub(super) fn replay(
     for revision in assumed.keys() {
         replay.writes.entry(*revision).or_default();
     }
+    replay.schedule_skipped_writes();
     replay.exact.sort_unstable_by(|left, right| right.cmp(left));
     replay.upcoming.sort_by_key(|pending| std::cmp::Reverse(pending.from));
     replay.run();
@@ -235,25 +239,45 @@ impl Replay<'_> {
             Request::Read(read) => read.min_revision.unwrap_or(0),
             _ => 0,
         };
-        let lower_bound = match may_be_older(&event.request, response) {
+        let is_linearizable = !may_be_older(&event.request, response);
+        let oldest = match (is_linearizable, response.is_stale) {
             // A restarted node may have lost its latest changes, and then marks its responses as stale.
-            true if response.is_stale => min_revision,
-            true => self.bounds.node_lower_bound[index].max(min_revision),
-            false => lower_bound.max(min_revision),
+            (false, true) => min_revision,
+            (_, false) if event.request.is_read() => self.bounds.node_lower_bound[index].max(min_revision),
+            _ => lower_bound.max(min_revision),
         };
         match response.revision {
-            Some(revision) if revision < lower_bound => {
+            Some(revision) if revision < oldest => {
                 self.report_impossible(
                     index,
-                    format_args!("stale read: revision {lower_bound} was observed before the read started"),
+                    format_args!("stale read: revision {oldest} was observed before the read started"),
                 );
             }
             Some(revision) if revision > upper_bound => {
                 self.report_impossible(index, "this read observed a write that started only after the read finished")
             }
+            Some(revision) if is_linearizable => self.schedule_linearizable_read(index, revision),
             Some(revision) => self.exact.push((revision, index)),
             None if event.request.is_read() => self.report_impossible(index, "a read reports no revision"),
             None => self.schedule_range_check(index, Predicate::MatchesResponse, lower_bound, upper_bound),
+        }
+    }
+
+    fn schedule_linearizable_read(&mut self, index: usize, revision: u64) {
+        self.exact.push((revision, index));
+        if revision < self.bounds.lower_bound[index] {
+            self.scoped.push((revision, index));
+        }
+    }
+
+    /// Checks each scoped read again after every write that it skipped, so that none of them may change its response.
+    ///
+    /// The read then takes effect at its lower bound. Every later request already has at least that bound, so this
+    /// position respects real time.
+    fn schedule_skipped_writes(&mut self) {
+        for &(revision, index) in &self.scoped {
+            let skipped = self.writes.range(revision + 1..=self.bounds.lower_bound[index]);
+            self.exact.extend(skipped.map(|(revision, _)| (*revision, index)));
         }
     }
 
@@ -266,7 +290,7 @@ impl Replay<'_> {
                 self.schedule_range_check(index, Predicate::Unchanged(revision), lower_bound, upper_bound);
             }
             // If an upload's owner is unreachable, a linearizable read confirms the blob.
-            Request::PushBlob { .. } if revision == lower_bound => self.exact.push((revision, index)),
+            Request::PushBlob { .. } => self.schedule_linearizable_read(index, revision),
             _ => self.report_impossible(
                 index,
                 format_args!("revision {lower_bound} was observed before this write started"),
@@ -378,15 +402,17 @@ impl Replay<'_> {
             }
             request => self.model.predict(request),
         };
+        let is_reported = event.revision() == Some(revision);
         if event.response().is_some_and(|response| matches_prediction(&expected, response)) {
-            self.result.exact += 1;
+            self.result.exact += usize::from(is_reported);
         } else {
+            let anomaly = if is_reported { "" } else { "stale read: " };
             let mismatch = Mismatch::new(&expected, event.response().map(|response| &response.detail));
             self.report(
                 index,
                 revision,
                 &mismatch,
-                format_args!("at revision {revision} the model returns {expected}"),
+                format_args!("{anomaly}at revision {revision} the model returns {expected}"),
             );
         }
     }
