@@ -1,0 +1,109 @@
+//! What each command may change, judged from the command alone.
+
+use super::{Key, ReadScope, hash_keys};
+use crate::command::{AuthChange, Command, ExpireRequest, TrashChange};
+
+/// The changes that a command may make to the answers of scoped reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WriteScope(Option<Vec<u64>>);
+
+impl WriteScope {
+    /// Conflicts with every read.
+    pub fn everything() -> Self {
+        WriteScope(None)
+    }
+
+    /// Conflicts only with [`ReadScope::everything`].
+    pub fn background() -> Self {
+        WriteScope(Some(Vec::new()))
+    }
+
+    fn new<'a>(keys: impl IntoIterator<Item = Key<'a>>) -> Self {
+        WriteScope(Some(hash_keys(keys)))
+    }
+
+    /// For a new command, [`WriteScope::everything`] is always safe.
+    pub fn of(command: &Command) -> Self {
+        match command {
+            Command::Tick { .. } => Self::new([Key::Time]),
+            Command::RecordBlob { repository, digest, .. } => Self::new([
+                Key::Catalog,
+                Key::FirstBlob(repository),
+                Key::LinkAdded(repository, digest),
+                Key::ReplicaAdded(digest),
+            ]),
+            Command::MountBlob { to, digest, .. } => {
+                Self::new([Key::Catalog, Key::FirstBlob(to), Key::LinkAdded(to, digest)])
+            }
+            Command::UnlinkBlob { repository, digest } => Self::new([Key::LinkRemoved(repository, digest)]),
+            // A blob is only deleted once no repository links it.
+            Command::CollectGarbage { links, blobs: _ } => {
+                Self::new(links.iter().map(|(repository, digest)| Key::LinkRemoved(repository, digest)))
+            }
+            Command::ReplicasStored { replicas, .. } | Command::ReplicasRecovered { replicas, .. } => {
+                Self::new(replicas.iter().map(|replica| Key::ReplicaAdded(&replica.digest)))
+            }
+            Command::ReplicasLost { replicas, .. } => {
+                Self::new(replicas.iter().map(|replica| Key::ReplicaLost(&replica.digest)))
+            }
+            // If the same bytes had other children before, those stay linked and only start their grace period.
+            Command::PutManifest(put) => {
+                let links = put.children.iter().map(|child| Key::LinkAdded(&put.repository, &child.digest));
+                Self::new(links.chain([Key::Catalog, Key::Manifests(&put.repository)]))
+            }
+            Command::DeleteTag { repository, .. } => Self::new([Key::Manifests(repository)]),
+            Command::DeleteManifest { repository, .. } | Command::Expire(ExpireRequest { repository, .. }) => {
+                Self::new([Key::Manifests(repository), Key::AnyLink(repository)])
+            }
+            Command::Trash(change) => Self::of_trash(change),
+            Command::ReplicasDeleted { .. }
+            | Command::AdvanceBackfill { .. }
+            | Command::AdvancePlacementMove { .. }
+            | Command::CountUsage { .. }
+            | Command::RecordPulls { .. }
+            | Command::CountPulls(_)
+            | Command::Events(_)
+            | Command::Consensus(_)
+            | Command::Dns(_)
+            | Command::SetCertificate(_)
+            | Command::Auth(AuthChange::FailedLogins(_) | AuthChange::AuditOnly { .. }) => Self::background(),
+            Command::Genesis { .. }
+            | Command::AdmitNode { .. }
+            | Command::OpenStore { .. }
+            | Command::ForgetStore { .. }
+            | Command::SetNodeAddress { .. }
+            | Command::SetRegionState { .. }
+            | Command::SetCordoned { .. }
+            | Command::SetPaused { .. }
+            | Command::RemoveRegion { .. }
+            | Command::AdvanceDecommission { .. }
+            | Command::CancelDecommission { .. }
+            | Command::SetPolicy(_)
+            | Command::Auth(_)
+            | Command::Recover { .. }
+            | Command::RaiseFormat { .. } => Self::everything(),
+        }
+    }
+
+    fn of_trash(change: &TrashChange) -> Self {
+        match change {
+            TrashChange::DeleteTags { repository, .. } => Self::new([Key::Manifests(repository)]),
+            TrashChange::Image { repository, .. }
+            | TrashChange::Repository { repository, .. }
+            | TrashChange::Advance(repository) => {
+                Self::new([Key::Catalog, Key::Manifests(repository), Key::AnyLink(repository)])
+            }
+            TrashChange::Expire { .. } => Self::background(),
+        }
+    }
+
+    /// `None` means everything.
+    pub fn keys(&self) -> Option<&[u64]> {
+        self.0.as_deref()
+    }
+
+    /// True if the read must wait until the command is applied.
+    pub fn conflicts_with(&self, read: &ReadScope) -> bool {
+        self.keys().zip(read.keys()).is_none_or(|(written, read)| read.iter().any(|key| written.contains(key)))
+    }
+}
