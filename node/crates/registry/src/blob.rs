@@ -5,6 +5,7 @@ use domain::{Digest, Reference, RepositoryName, Revision};
 use replication::handle::FetchError;
 use state::command::Command;
 use state::outcome::Refusal;
+use state::scope::ReadTarget;
 use state::{View, rows, view};
 
 use crate::condition::{Condition, current_text};
@@ -107,13 +108,18 @@ impl Blobs {
         options: ReadOptions,
     ) -> Result<BlobInfo, ReadError> {
         let find = |view: &View| find_reusable(view, repository, &digest);
-        let (row, as_of) = self.metadata.lookup(options, find).await?;
+        let (row, as_of) = self.metadata.lookup_of(ReadTarget::Blob(repository, &digest), options, find).await?;
         let row = row.ok_or_else(|| unknown(repository, digest, as_of))?;
         // Clients skip the upload of a blob that HEAD finds, so hide a blob whose last replica is corrupt. Local reads
         // must not contact other regions, and stale reads must not return 404.
         let may_return_not_found = options.consistency != Some(Consistency::Local) && !as_of.stale;
         if may_return_not_found && self.replication.is_last_replica_corrupt(digest).await {
-            return Err(unknown(repository, digest, as_of));
+            // The scoped view may lack a push that has replaced the corrupt replica.
+            let (row, latest) = self.metadata.lookup_of(ReadTarget::Everything, options.strict(), find).await?;
+            let is_repaired =
+                latest.revision > as_of.revision && !self.replication.is_last_replica_corrupt(digest).await;
+            let row = row.filter(|_| is_repaired).ok_or_else(|| unknown(repository, digest, latest))?;
+            return Ok(BlobInfo { row, as_of: latest });
         }
         Ok(BlobInfo { row, as_of })
     }
@@ -132,7 +138,9 @@ impl Blobs {
         {
             return Ok(info);
         }
-        let (row, as_of) = self.metadata.lookup(options, |view| find_linked(view, repository, &digest)).await?;
+        let target = ReadTarget::BlobData(repository, &digest, self.store.store());
+        let (row, as_of) =
+            self.metadata.lookup_of(target, options, |view| find_linked(view, repository, &digest)).await?;
         let row = row.ok_or_else(|| unknown(repository, digest, as_of))?;
         Ok(BlobInfo { row, as_of })
     }
@@ -163,7 +171,8 @@ impl Blobs {
         if condition.is_some_and(|condition| !condition.holds(&digest)) {
             // A missing blob returns 404 regardless of the condition.
             let find = |view: &View| find_linked(view, repository, &digest);
-            let (row, _) = self.metadata.lookup(ReadOptions::default().strict(), find).await?;
+            let target = ReadTarget::Blob(repository, &digest);
+            let (row, _) = self.metadata.lookup_of(target, ReadOptions::default().strict(), find).await?;
             let unknown = || DeleteError::Unknown { digest, repository: repository.clone() };
             return Err(row.map_or_else(unknown, |_| DeleteError::Precondition { current: digest }));
         }

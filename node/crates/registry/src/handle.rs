@@ -15,6 +15,7 @@ use runtime::histogram::HistogramSnapshot;
 use state::access::AccessControl;
 use state::command::AuthChange;
 use state::rows;
+use state::scope::ReadTarget;
 
 use crate::blob::{self, Blobs};
 use crate::condition::Condition;
@@ -165,7 +166,7 @@ impl Handle {
 
     /// Accounts and permissions after a linearizable read. `None` if that read fails.
     pub async fn access_linearizable(&self) -> Option<Arc<AccessControl>> {
-        self.inner.metadata.view(ReadConsistency::Linearizable, None).await.ok()?;
+        self.inner.metadata.view_of(ReadTarget::Settings, ReadConsistency::Linearizable, None).await.ok()?;
         self.access().ok()
     }
 

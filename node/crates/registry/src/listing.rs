@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 use domain::limits::PAGE_ROWS_MAX;
 use domain::{RepositoryName, Revision};
 use state::View;
+use state::scope::ReadTarget;
 
 use crate::fault::{AsOf, ReadFault};
 use crate::read::{LookupResult, MetadataClient, ReadOptions};
@@ -80,7 +81,8 @@ pub(crate) async fn tags(
         let repository_exists = !tags.is_empty() || view.repository(&name)?.is_some();
         Ok(Tags { tags, repository_exists })
     };
-    let (Tags { tags, repository_exists }, as_of) = metadata.query(options, find).await?;
+    let (Tags { tags, repository_exists }, as_of) =
+        metadata.query_of(ReadTarget::Manifests(repository), options, find).await?;
     if !repository_exists {
         return Err(Error::UnknownRepository { repository: repository.clone(), revision: as_of.revision });
     }
@@ -107,7 +109,7 @@ pub(crate) async fn catalog(
         let names: Vec<String> = names.into_iter().map(|name| name.as_str().to_owned()).collect();
         Ok((!names.is_empty()).then_some(names))
     };
-    let (names, as_of) = metadata.query(options, find).await?;
+    let (names, as_of) = metadata.query_of(ReadTarget::Catalog, options, find).await?;
     let (rows, has_more) = truncate_page(names.unwrap_or_default(), limit);
     Ok(Page { rows, has_more, as_of })
 }

@@ -8,6 +8,7 @@ use consensus::{DiskFault, DivergenceStatus, ReadConsistency, ReadError};
 use domain::injected::{Bug, is_active};
 use domain::{RegionName, RepositoryName, Revision};
 use runtime::clock;
+use state::scope::{ReadScope, ReadTarget};
 use state::view::{self, Freshness, View};
 
 use crate::fault::{AsOf, ReadFault, Unavailable, WriteFault};
@@ -45,11 +46,13 @@ impl ReadOptions {
         }
     }
 
-    /// The consistency levels to try, in order. If the previous page is newer than `applied`, even the first attempt is
-    /// linearizable, which makes the node catch up.
-    fn levels_to_try(&self, applied: Revision) -> [ReadConsistency; 2] {
-        let is_behind = self.after.is_some_and(|after| applied < after);
-        [if is_behind { ReadConsistency::Linearizable } else { self.level() }, ReadConsistency::Linearizable]
+    /// The reads to try, in order. If the previous page is newer than `applied`, even the first attempt is linearizable
+    /// and unscoped, which makes the node catch up.
+    fn attempts<'a>(&self, target: ReadTarget<'a>, applied: Revision) -> [(ReadTarget<'a>, ReadConsistency); 2] {
+        if self.after.is_some_and(|after| applied < after) {
+            return [(ReadTarget::Everything, ReadConsistency::Linearizable); 2];
+        }
+        [(target, self.level()), (target, ReadConsistency::Linearizable)]
     }
 
     /// Requires state at least as new as the previous page.
@@ -116,8 +119,37 @@ impl MetadataClient {
         Unavailable { region: self.region().clone(), is_partitioned, detail: detail.to_owned() }
     }
 
+    /// Returns a view in which every row has the requested consistency.
     pub(crate) async fn view(&self, level: ReadConsistency, min_revision: Option<Revision>) -> Result<View, ReadFault> {
-        self.reads.view(level, min_revision).await.map_err(|error| match error {
+        self.scoped_view(level, min_revision, &ReadScope::everything()).await
+    }
+
+    /// Returns a view in which `target` has the requested consistency. Under a read lease this does not wait for other
+    /// writes, so the view's other rows and its revision may lack acknowledged ones.
+    pub(crate) async fn view_of(
+        &self,
+        target: ReadTarget<'_>,
+        level: ReadConsistency,
+        min_revision: Option<Revision>,
+    ) -> Result<View, ReadFault> {
+        // Without a lease each view costs a round trip, so the first one must be enough.
+        let is_leased = level != ReadConsistency::Local && self.reads.holds_read_lease();
+        let mut scope = if is_leased { target.initial_scope() } else { ReadScope::everything() };
+        loop {
+            let view = self.scoped_view(level, min_revision, &scope).await?;
+            if view.freshness() != Freshness::Linearizable || !target.widen(&mut scope, &view)? {
+                return Ok(view);
+            }
+        }
+    }
+
+    async fn scoped_view(
+        &self,
+        level: ReadConsistency,
+        min_revision: Option<Revision>,
+        scope: &ReadScope,
+    ) -> Result<View, ReadFault> {
+        self.reads.scoped_view(level, min_revision, scope).await.map_err(|error| match error {
             ReadError::Unavailable { detail } => ReadFault::Unavailable(self.unavailable(&detail)),
             ReadError::State(error) => error.into(),
         })
@@ -143,16 +175,30 @@ impl MetadataClient {
         Ok(if options.after.is_some() { self.reads.local_view()?.revision() } else { Revision(0) })
     }
 
-    /// Runs `find` at the requested consistency. A negative result is retried with a linearizable read. `find` runs on
-    /// the blocking thread pool, because it may scan a page of rows.
+    /// Like [`MetadataClient::query_of`], for a `find` that may read any row.
     pub(crate) async fn query<T, F>(&self, options: ReadOptions, find: F) -> Result<(T, AsOf), ReadFault>
     where
         T: LookupResult + Send + 'static,
         F: Fn(&View) -> Result<T, view::Error> + Send + Sync + 'static,
     {
+        self.query_of(ReadTarget::Everything, options, find).await
+    }
+
+    /// Runs `find` at the requested consistency. A negative result is retried with a linearizable read. `find` runs on
+    /// the blocking thread pool, because it may scan a page of rows. It must read nothing but `target`.
+    pub(crate) async fn query_of<T, F>(
+        &self,
+        target: ReadTarget<'_>,
+        options: ReadOptions,
+        find: F,
+    ) -> Result<(T, AsOf), ReadFault>
+    where
+        T: LookupResult + Send + 'static,
+        F: Fn(&View) -> Result<T, view::Error> + Send + Sync + 'static,
+    {
         let find = std::sync::Arc::new(find);
-        for level in options.levels_to_try(self.applied_revision_for(options)?) {
-            let view = self.view(level, options.min_revision).await?;
+        for (target, level) in options.attempts(target, self.applied_revision_for(options)?) {
+            let view = self.view_of(target, level, options.min_revision).await?;
             let (as_of, freshness, find) = (AsOf::from_view(&view), view.freshness(), find.clone());
             let result = blocking(move || find(&view)).await??;
             if can_return(&result, freshness) {
@@ -162,24 +208,34 @@ impl MetadataClient {
         Err(self.linearizable_read_failed())
     }
 
-    /// Like [`MetadataClient::query`], but runs inline. For point reads that take microseconds.
-    pub(crate) async fn lookup<T, F>(&self, options: ReadOptions, find: F) -> Result<(T, AsOf), ReadFault>
+    /// Like [`MetadataClient::query_of`], but runs inline. For point reads that take microseconds.
+    pub(crate) async fn lookup_of<T, F>(
+        &self,
+        target: ReadTarget<'_>,
+        options: ReadOptions,
+        find: F,
+    ) -> Result<(T, AsOf), ReadFault>
     where
         T: LookupResult,
         F: Fn(&View) -> Result<T, view::Error>,
     {
-        self.lookup_with_view(options, find).await.map(|(result, view)| (result, AsOf::from_view(&view)))
+        self.lookup_with_view(target, options, find).await.map(|(result, view)| (result, AsOf::from_view(&view)))
     }
 
-    /// Like [`MetadataClient::lookup`], but also returns the view so that the caller can read related rows at the same
-    /// revision.
-    pub(crate) async fn lookup_with_view<T, F>(&self, options: ReadOptions, find: F) -> Result<(T, View), ReadFault>
+    /// Like [`MetadataClient::lookup_of`], but also returns the view so that the caller can read more of `target` at
+    /// the same revision.
+    pub(crate) async fn lookup_with_view<T, F>(
+        &self,
+        target: ReadTarget<'_>,
+        options: ReadOptions,
+        find: F,
+    ) -> Result<(T, View), ReadFault>
     where
         T: LookupResult,
         F: Fn(&View) -> Result<T, view::Error>,
     {
-        for level in options.levels_to_try(self.applied_revision_for(options)?) {
-            let view = self.view(level, options.min_revision).await?;
+        for (target, level) in options.attempts(target, self.applied_revision_for(options)?) {
+            let view = self.view_of(target, level, options.min_revision).await?;
             let result = find(&view)?;
             if can_return(&result, view.freshness()) {
                 return Ok((result, view));
@@ -230,9 +286,11 @@ mod tests {
     #[test]
     fn lagging_node_reads_next_page_linearizably() {
         let local = ReadOptions { consistency: Some(Consistency::Local), ..ReadOptions::default() };
-        assert_eq!(local.levels_to_try(Revision(0)), [ReadConsistency::Local, ReadConsistency::Linearizable]);
+        let target = ReadTarget::Catalog;
+        let usual = [(target, ReadConsistency::Local), (target, ReadConsistency::Linearizable)];
+        assert_eq!(local.attempts(target, Revision(0)), usual);
         let after = local.after(Some(Revision(7)));
-        assert_eq!(after.levels_to_try(Revision(6)), [ReadConsistency::Linearizable; 2]);
-        assert_eq!(after.levels_to_try(Revision(7)), [ReadConsistency::Local, ReadConsistency::Linearizable]);
+        assert_eq!(after.attempts(target, Revision(6)), [(ReadTarget::Everything, ReadConsistency::Linearizable); 2]);
+        assert_eq!(after.attempts(target, Revision(7)), usual);
     }
 }

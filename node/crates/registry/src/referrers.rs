@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use domain::limits::{PAGE_BYTES_MAX, PAGE_ROWS_MAX};
 use domain::{Digest, RepositoryName, Tag, manifest};
 use state::rows::Referrer;
+use state::scope::ReadTarget;
 use state::{View, view};
 
 use crate::fault::{AsOf, ReadFault};
@@ -50,11 +51,12 @@ pub(crate) async fn list(
     query: ReferrersQuery,
     options: ReadOptions,
 ) -> Result<Page, Error> {
+    let repository = query.repository.clone();
     let find = move |view: &View| {
         let (rows, next) = read_page(view, &query)?;
         Ok((!rows.is_empty() || next.is_some()).then_some((rows, next)))
     };
-    let (found, as_of) = metadata.query(options, find).await?;
+    let (found, as_of) = metadata.query_of(ReadTarget::Manifests(&repository), options, find).await?;
     let (rows, next) = found.unwrap_or_default();
     Ok(Page { rows, next, as_of })
 }

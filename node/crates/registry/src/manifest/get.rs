@@ -4,6 +4,7 @@ use bytes::Bytes;
 use domain::{Digest, Reference, RepositoryName, Revision};
 use state::View;
 use state::rows::Manifest;
+use state::scope::ReadTarget;
 
 use super::{BLOCKING_BYTES_MIN, Manifests};
 use crate::fault::{AsOf, ReadFault};
@@ -44,8 +45,9 @@ impl Manifests {
         is_head: bool,
     ) -> Result<StoredManifest, GetError> {
         let options = if is_head && !self.serve_stale_head { options.strict() } else { options };
+        let target = ReadTarget::Manifests(repository);
         let (found, view) =
-            self.metadata.lookup_with_view(options, |view| look_up(view, repository, reference)).await?;
+            self.metadata.lookup_with_view(target, options, |view| look_up(view, repository, reference)).await?;
         let as_of = AsOf::from_view(&view);
         let (repository, revision) = (repository.clone(), as_of.revision);
         match found {
