@@ -277,6 +277,7 @@ pub(crate) async fn local_durability_waits_for_remote_blob(cluster: &TestCluster
 /// A manifest is written to the Raft log only once, however long it waits for its blobs.
 pub(crate) async fn waiting_manifest_is_logged_once(cluster: &TestCluster) {
     cluster.pause_rpcs(0, "Blobs/Read");
+    (1..cluster.regions()).for_each(|region| cluster.pause_rpcs(region, "Blobs/Push"));
     let layer = vec![7; 5 << 20];
     let session = cluster.request_to(0, "POST", "/v2/f/waits/blobs/uploads/").send().await.expect(202).location();
     let close = format!("{session}?digest={}", digest(&layer));
@@ -290,7 +291,7 @@ pub(crate) async fn waiting_manifest_is_logged_once(cluster: &TestCluster) {
     };
     put().send().await.error(503, "UNAVAILABLE");
     assert!(logged() < length / 2, "{} bytes of log before a manifest of {length} was stored", logged());
-    cluster.pause_rpcs(0, "");
+    (0..cluster.regions()).for_each(|region| cluster.pause_rpcs(region, ""));
     let deadline = runtime::clock::now() + std::time::Duration::from_secs(60);
     while put().send().await.status != 201 {
         assert!(runtime::clock::now() < deadline, "the blob did not replicate in time");

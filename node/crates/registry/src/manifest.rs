@@ -14,6 +14,7 @@ use runtime::DurationHistogram;
 use state::View;
 use state::command::{Command, ManifestChild, Precondition, PutManifest};
 use state::outcome::{InvalidCommand, LimitKind, Refusal};
+use state::scope::ReadTarget;
 
 use crate::condition::{Condition, current_text};
 use crate::deletion::Deletions;
@@ -217,6 +218,7 @@ impl Manifests {
         digest: Digest,
         tags: &[Tag],
     ) -> Result<Precondition, PutError> {
+        let target = ReadTarget::Manifests(repository);
         let (repository, tags) = (repository.clone(), tags.to_vec());
         let find = move |view: &View| -> Result<Option<Vec<Digest>>, state::view::Error> {
             if tags.is_empty() {
@@ -229,7 +231,7 @@ impl Manifests {
             }
             Ok(Some(current))
         };
-        let (current, _) = self.metadata.query(ReadOptions::default().strict(), find).await?;
+        let (current, _) = self.metadata.query_of(target, ReadOptions::default().strict(), find).await?;
         current.map(Precondition::Matches).ok_or(PutError::Precondition { current: None })
     }
 

@@ -26,6 +26,7 @@ use domain::{Digest, NodeId, RepositoryName};
 use runtime::{TaskKind, Tasks};
 use state::command::Command;
 use state::outcome::Refusal;
+use state::scope::ReadTarget;
 
 pub use model::{BlobCommit, Body, BodyError, CloseRequest, DigestMismatch, Error, MountOutcome, Patch, Session};
 
@@ -207,7 +208,8 @@ impl Uploads {
     }
 
     async fn is_mountable(&self, digest: Digest, from: Option<&RepositoryName>) -> Result<bool, ReadFault> {
-        let view = self.metadata.view(ReadConsistency::Linearizable, None).await?;
+        let target = from.map_or(ReadTarget::Everything, |from| ReadTarget::Blob(from, &digest));
+        let view = self.metadata.view_of(target, ReadConsistency::Linearizable, None).await?;
         let linked = match from {
             Some(from) => blob::find_linked(&view, from, &digest)?.is_some(),
             None => view.blob(&digest)?.map_or(0, |row| row.references) > view.trash_links(&digest)?,
@@ -224,7 +226,8 @@ impl Uploads {
         error: Error,
     ) -> Result<BlobCommit, Error> {
         let find = |view: &state::View| blob::find_reusable(view, repository, &digest);
-        let found = self.metadata.lookup(ReadOptions::default().strict(), find).await;
+        let target = ReadTarget::Blob(repository, &digest);
+        let found = self.metadata.lookup_of(target, ReadOptions::default().strict(), find).await;
         match (found, error) {
             (Ok((Some(_), as_of)), _) => Ok(BlobCommit { revision: as_of.revision }),
             // A 404 requires a linearizable read, and that read failed.

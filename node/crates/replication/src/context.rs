@@ -29,6 +29,11 @@ impl Context {
         Context { config: Arc::new(config), cluster, blobs, tasks, traces: Arc::default(), started: clock::now() }
     }
 
+    /// The source of the settings that depend on distance: see [`Config::wide_area`].
+    pub(crate) fn link_config(&self) -> &Config {
+        self.config.wide_area.as_deref().filter(|_| self.cluster.is_wide_area()).unwrap_or(&self.config)
+    }
+
     /// Monotonic milliseconds since the context was created.
     pub(crate) fn now_ms(&self) -> u64 {
         clock::elapsed_ms(self.started)

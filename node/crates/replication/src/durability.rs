@@ -158,7 +158,7 @@ impl DurabilityWaiter {
             Some(shortfall) if !shortfall.is_unsatisfiable => shortfall.digests,
             _ => return DurabilityStatus::Stalled,
         };
-        let limit = Duration::from_millis(self.fetcher.context.config.durability_stall_ms);
+        let limit = Duration::from_millis(self.fetcher.context.link_config().durability_stall_ms);
         let stall = StallDetector { limit, seen: (usize::MAX, 0, 0), since: clock::now() };
         let (done, outcome) = oneshot::channel();
         let (span, traces) = (trace::current(), &self.fetcher.context.traces);
@@ -177,6 +177,7 @@ impl DurabilityWaiter {
     pub(crate) async fn run(self: Arc<Self>) {
         let tasks = self.fetcher.context.tasks.clone();
         let mut changes = self.fetcher.context.cluster.watch(WatchTopic::Holders);
+        let mut logged = self.fetcher.context.cluster.watch_log();
         let progress = Arc::new(Mutex::new(ClusterProgress::default()));
         let mut waits: Vec<Wait> = Vec::new();
         let (mut last_sent, mut pause) = (clock::now(), Duration::ZERO);
@@ -187,6 +188,7 @@ impl DurabilityWaiter {
                 pause = Duration::from_millis(PRIORITIZE_NEW_MS);
             }
             changes.borrow_and_update();
+            logged.borrow_and_update();
             let started = clock::now();
             waits = self.round(waits, &progress).await;
             let backoff = (started.elapsed() * PAUSE_FACTOR).max(Duration::from_millis(POLL_INTERVAL_MS));
@@ -198,6 +200,7 @@ impl DurabilityWaiter {
                 tokio::time::sleep(backoff).await;
                 tokio::select! {
                     () = self.wake.notified() => {}
+                    _ = logged.changed(), if !waits.is_empty() => {}
                     _ = changes.changed(), if !waits.is_empty() => {}
                     () = tokio::time::sleep_until(last_sent + pause), if !waits.is_empty() => {}
                 }

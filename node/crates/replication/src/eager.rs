@@ -2,9 +2,10 @@
 //!
 //! The request body is paused while the receivers are behind. A client's response timer does not run while it sends, so
 //! the wait for a slow link is moved to where it cannot time out. This only saves time: a receiver verifies the staged
-//! bytes in an ordinary fetch once the blob is recorded, and fetches whatever is missing or wrong.
+//! bytes against the blob's record, and fetches whatever is missing or wrong. `push` starts that step early.
 
 mod pause;
+mod push;
 mod receivers;
 mod sender;
 
@@ -12,7 +13,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::{ByteStream, SessionKey};
+use blobs::handle::{ByteStream, CommittedBlob, SessionKey};
 use domain::{Digest, RepositoryName};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -21,7 +22,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::pause::PauseBudget;
-use self::receivers::Receivers;
+use self::push::Pusher;
+pub use self::push::RunningPush;
+use self::receivers::{Receivers, RecentRates};
 use self::sender::{Input, Sender};
 use crate::context::Context;
 use crate::model::config::CHUNK_BYTES;
@@ -41,6 +44,8 @@ pub struct EagerUploads {
     context: Context,
     running: Arc<Mutex<HashMap<SessionKey, SenderTask>>>,
     streams: watch::Sender<()>,
+    rates: Arc<Mutex<RecentRates>>,
+    pusher: Pusher,
 }
 
 /// One request that adds bytes to an upload session.
@@ -59,7 +64,13 @@ pub struct UploadRequest {
 
 impl EagerUploads {
     pub(crate) fn new(context: Context) -> Self {
-        EagerUploads { context, running: Arc::default(), streams: watch::Sender::new(()) }
+        EagerUploads {
+            pusher: Pusher::new(context.clone()),
+            context,
+            running: Arc::default(),
+            rates: Arc::default(),
+            streams: watch::Sender::new(()),
+        }
     }
 
     /// Begins or continues to replicate a session. Requests of one session must not overlap.
@@ -71,10 +82,18 @@ impl EagerUploads {
         EagerUpload(Arc::new(throttle.into()))
     }
 
+    /// Asks other regions to store a completed upload as soon as its record is in their logs. Never waits.
+    pub fn push(&self, session: SessionKey, repository: &RepositoryName, blob: CommittedBlob) -> RunningPush {
+        let running = self.running.lock().get(&session).cloned();
+        let staged_at = running.map(|running| running.sender.receivers.borrow().with_length(blob.size));
+        self.pusher.start(repository, blob, staged_at.unwrap_or_default())
+    }
+
     /// Stops replicating a session that has ended, or whose last request failed and may be repeated with other bytes.
     pub fn end(&self, session: SessionKey) {
         if let Some(running) = self.running.lock().remove(&session) {
             running.stop.cancel();
+            self.rates.lock().extend(running.sender.receivers.borrow().measured_rates());
         }
     }
 
@@ -165,7 +184,10 @@ impl Throttle {
         }
         // Without a file, the next chunk tries again.
         let file = context.blobs.read_upload(self.request.session).await.ok()??;
-        let receivers = watch::Sender::new(Receivers::new(targets, clock::now()));
+        let mut receivers = Receivers::new(targets, clock::now());
+        let uploads = self.uploads.running.lock().len() as u64 + 1;
+        receivers.assume_rates(&self.uploads.rates.lock(), uploads, clock::now());
+        let receivers = watch::Sender::new(receivers);
         let streams = self.uploads.streams.clone();
         let sender = Sender { context, file, input: watch::Sender::new(input), receivers, streams };
         Some(self.uploads.spawn(self.request.session, sender))

@@ -1,5 +1,5 @@
-//! Fetches blobs from other regions. There is at most one fetch per digest, started by the backlog scheduler or by a
-//! client's pull.
+//! Fetches blobs from other regions. There is at most one fetch per digest, started by the backlog scheduler, by a
+//! client's pull, or by the region that received the upload.
 
 pub(crate) mod backlog;
 mod commit;
@@ -9,6 +9,7 @@ pub(crate) mod inflight;
 mod lag;
 mod plan;
 mod priorities;
+pub(crate) mod pushed;
 mod rate_limiter;
 mod retries;
 mod slots;

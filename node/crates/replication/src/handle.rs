@@ -19,7 +19,7 @@ use crate::backlog_stats::{self, BacklogStats};
 use crate::context::Context;
 use crate::context::cluster::Cluster;
 use crate::durability::DurabilityWaiter;
-pub use crate::eager::{EagerUpload, EagerUploads, UploadRequest};
+pub use crate::eager::{EagerUpload, EagerUploads, RunningPush, UploadRequest};
 use crate::fetch::backlog;
 use crate::fetch::fetcher::Fetcher;
 pub use crate::gc::collector::GcSchedule;
@@ -217,6 +217,9 @@ impl Handle {
 
     /// Waits until the blobs are durable, replication stalls, or `respond_by` passes. After `respond_by`, the blobs
     /// keep their priority until `deadline`.
+    ///
+    /// A replica counts once its report is in this node's log, because a command that is proposed next is applied after
+    /// that report. Only the outcome of that command proves durability.
     pub async fn await_durable(
         &self,
         digests: &[Digest],

@@ -13,7 +13,7 @@
 //! reconcile, backfill, gc    anti-entropy and scrub; filling a new region; garbage collection
 //! backlog_stats              backlog age, lost and under-replicated blobs
 //! serve, durability          reads by clients and peers; waiting for enough replicas
-//! eager                      replicates a blob while it is being uploaded
+//! eager                      replicates a blob while it is being uploaded and recorded
 //! fetch                      schedules and runs fetches from other regions
 //! health                     handles corrupt and missing local replicas
 //! peers, report              source selection and peer calls; replica reports to Raft

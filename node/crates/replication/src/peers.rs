@@ -106,6 +106,12 @@ impl Peers {
         TransferGuard { peers: self.clone(), node, started: clock::now(), bytes: 0 }
     }
 
+    /// Counts bytes that `node` pushed. They may have waited in buffers, so they are no measure of its throughput.
+    pub(crate) fn record_pushed_bytes(&self, node: NodeId, bytes: u64) {
+        self.sources.lock().entry(node).or_default().bytes += bytes;
+        self.fetched_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
     /// Records a transfer that failed or could not start.
     pub(crate) fn record_failure(&self, node: NodeId, digest: &Digest, error: &SourceError) {
         let peer = self.context.cluster.peer_name(node);

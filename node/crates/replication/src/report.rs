@@ -24,8 +24,8 @@ pub(crate) mod in_doubt;
 
 use in_doubt::InDoubtPins;
 
-/// Maximum concurrent proposals per kind.
-const PROPOSALS_MAX: usize = 4;
+/// Maximum concurrent proposals per kind. The layers of a parallel push must not wait for each other's reports.
+const PROPOSALS_MAX: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 #[display(rename_all = "lowercase")]
@@ -147,6 +147,11 @@ impl Batcher {
     async fn run(self, mut queue: mpsc::Receiver<Entry>) {
         let permits = Arc::new(Semaphore::new(PROPOSALS_MAX));
         loop {
+            // Take the permit first, so that the batch includes the reports that arrive during the wait.
+            let permit = tokio::select! {
+                () = self.tasks.cancelled() => return,
+                permit = permits.clone().acquire_owned() => permit,
+            };
             let batch = tokio::select! {
                 () = self.tasks.cancelled() => return,
                 batch = self.next_batch(&mut queue) => batch,
@@ -154,10 +159,6 @@ impl Batcher {
             if batch.is_empty() {
                 return;
             }
-            let permit = tokio::select! {
-                () = self.tasks.cancelled() => return,
-                permit = permits.clone().acquire_owned() => permit,
-            };
             let Batcher { kind, cluster, tasks, in_doubt_pins, .. } = self.clone();
             self.tasks.spawn(TaskKind::Transfer, "propose report", async move {
                 let copies = batch.iter().map(|entry| entry.copy).collect();

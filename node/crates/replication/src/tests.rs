@@ -10,4 +10,5 @@ pub(crate) mod fetch;
 pub(crate) mod harness;
 mod priority;
 mod pull_cache;
+mod push;
 mod wan;

@@ -39,7 +39,10 @@ impl Manifests {
         let mut backoff = Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX);
         let (mut waits, mut moves) = (0, 0);
         loop {
-            let refusal = match self.predict_not_durable(&command).await? {
+            // A wait ends when the last replica report is in the log, and the put then follows that report without
+            // waiting for its commit. If the state machine refuses that attempt, later ones rely on applied state.
+            let predicted = if waits == 1 { None } else { self.predict_not_durable(&command).await? };
+            let refusal = match predicted {
                 Some(refusal) => refusal,
                 None => {
                     let proposed = Command::PutManifest(Box::new(command.clone()));

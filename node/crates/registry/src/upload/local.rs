@@ -303,9 +303,16 @@ impl LocalSessions {
         let is_repair = self.metadata.reads.format_level() >= state::SAFEGUARDS_LEVEL
             && self.replication.is_last_replica_corrupt(digest).await;
         self.replication.trace_replication(digest);
+        let has_peers = self.metadata.reads.region_count().is_ok_and(|count| count > 1);
+        // Older nodes deny the call.
+        let should_push = has_peers && self.metadata.reads.format_level() >= state::LEASE_LEVEL;
+        let push = should_push.then(|| self.eager.push(id.key, &repository, committed));
         let command = Command::RecordBlob { repository, digest, size, root, claim, replica, is_repair };
         match self.metadata.writes.propose(Origin::new(actor), command).await {
             Ok(applied) => {
+                if let Some(push) = push {
+                    push.detach();
+                }
                 self.blobs.finish_upload(id.key).await;
                 self.pins.release_unless_in_doubt(id.key);
                 Ok(BlobCommit { revision: applied.revision })

@@ -9,6 +9,7 @@ use domain::{Digest, NodeId, RepositoryName};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use ring::digest as hash;
+use state::scope::ReadTarget;
 
 use super::Uploads;
 use super::model::{BlobCommit, CloseRequest, Error, Patch, Session};
@@ -243,7 +244,7 @@ impl Uploads {
             Ok(None) | Err(Error::OwnerUnreachable { .. }) => {}
             Err(error) => return Err(error),
         }
-        let view = self.metadata.view(ReadConsistency::Linearizable, None).await?;
+        let view = self.metadata.view_of(ReadTarget::Settings, ReadConsistency::Linearizable, None).await?;
         self.remote(node, &view)?.map(|remote| Owner::Remote(Box::new(remote))).ok_or(Error::Unknown)
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use blobs::handle::BucketSection;
 use blobs::sketch::Element;
 use consensus::{AppliedProposal, ChannelClass, Origin, ProposeError, ReadConsistency, WatchTopic};
-use domain::{Digest, NodeId, RegionId, ReplicaId, RepositoryName};
+use domain::{Digest, NodeId, RegionId, ReplicaId, RepositoryName, Revision};
 use futures_util::future::BoxFuture;
 use itertools::Itertools as _;
 use state::command::{Command, StoreClaim};
@@ -33,6 +33,10 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     /// Waits until this node's store is open and returns its claim.
     fn opened(&self) -> BoxFuture<'_, StoreClaim>;
     fn blob_info(&self, digest: &Digest) -> Result<BlobInfo>;
+    /// The blob and its source according to an upload in the log after `revision`, which may never be applied.
+    fn logged_upload(&self, digest: &Digest, revision: Revision) -> Option<(rows::Blob, NodeId)>;
+    /// Changes when an upload or a replica report is appended to the local log.
+    fn watch_log(&self) -> watch::Receiver<u64>;
     fn node(&self) -> NodeId;
     /// The name of a node's region, for logs and errors. Falls back to the node's id.
     fn peer_name(&self, node: NodeId) -> String;
@@ -53,7 +57,7 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     ) -> Result<Vec<(rows::BacklogEntry, HolderStatus)>>;
     /// Scans the blobs after `last` that a backfill has not reached. Skips wanted blobs, which `backlog` covers.
     fn scan_beyond_cursor(&self, last: Option<&Digest>, limit: usize) -> Result<BackfillScanPage>;
-    /// Finds the digests that do not meet `requirement`.
+    /// Finds the digests that will not meet `requirement` once the local log is applied.
     fn shortfall(&self, digests: &[Digest], requirement: &DurabilityRequirement) -> Result<Shortfall>;
     /// Expands sketch elements, which are digest prefixes, to the digests of existing blobs.
     fn resolve(&self, elements: &[Element]) -> Result<Vec<Digest>>;
@@ -72,6 +76,11 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     fn channel(&self, node: NodeId, class: ChannelClass) -> Option<Channel>;
     /// Measured round trip.
     fn round_trip(&self, node: NodeId) -> Option<Duration>;
+
+    /// True if some peer is too distant for the LAN settings.
+    fn is_wide_area(&self) -> bool {
+        false
+    }
     /// True if an operator has paused this region's background replication.
     fn is_paused(&self) -> bool;
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<AppliedProposal, ProposeError>>;
@@ -106,6 +115,17 @@ impl Cluster for Metadata {
         let wanted_since_ms = view.wanted_since(own.region, digest)?;
         let (blob, revision) = (view.blob(digest)?, view.revision());
         Ok(BlobInfo { blob, local_replica, shared_replica, holders: nodes, wanted_since_ms, revision })
+    }
+
+    fn logged_upload(&self, digest: &Digest, revision: Revision) -> Option<(rows::Blob, NodeId)> {
+        self.writes.recent_replicas().find(digest, revision).into_iter().find_map(|replica| {
+            let (size, root) = replica.upload?;
+            Some((rows::Blob { size, root, references: 0, unreferenced_since_ms: None }, replica.node))
+        })
+    }
+
+    fn watch_log(&self) -> watch::Receiver<u64> {
+        self.writes.recent_replicas().watch()
     }
 
     fn is_paused(&self) -> bool {
@@ -219,9 +239,14 @@ impl Cluster for Metadata {
         let stays = |region: &&rows::Region| region.state != RegionState::Leaving && region.decommission.is_none();
         let locations = view.failure_domains()?;
         let attainable = locations.count(regions.iter().filter(stays).map(|region| region.id));
+        let has_quorum = self.reads.quorum().has_quorum;
         let mut shortfall = Shortfall { digests: Vec::new(), is_unsatisfiable: attainable < *need };
         for digest in digests {
-            let holding: BTreeSet<_> = view.holders(digest)?.iter().map(|holder| holder.region).collect();
+            let mut holding: BTreeSet<_> = view.holders(digest)?.iter().map(|holder| holder.region).collect();
+            // Without quorum the log makes no progress, so only applied reports count.
+            for replica in self.writes.recent_replicas().find(digest, view.revision()).iter().filter(|_| has_quorum) {
+                holding.extend(view.node(replica.node)?.map(|node| node.region));
+            }
             if !is_durable(&holding, &ready, (*need, &locations), *required_region) {
                 shortfall.digests.push(*digest);
             }
@@ -273,6 +298,7 @@ impl Cluster for Metadata {
         let peer = |node: rows::Node| Peer {
             node: node.id,
             shares_bucket: locations.is_same_domain(region, node.region),
+            is_paused: view.is_paused(node.region).unwrap_or_default(),
             is_ready: ready.contains(&node.region),
         };
         Ok(others.map(peer).collect())
@@ -320,6 +346,10 @@ impl Cluster for Metadata {
 
     fn round_trip(&self, node: NodeId) -> Option<Duration> {
         self.peers.round_trip(node)
+    }
+
+    fn is_wide_area(&self) -> bool {
+        self.peers.is_wide_area()
     }
 
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<AppliedProposal, ProposeError>> {

@@ -1,6 +1,6 @@
 //! Chooses the nodes that an upload is streamed to, and tracks their progress. Does no I/O.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use domain::NodeId;
@@ -22,17 +22,30 @@ const PROBE_DURATION: Duration = Duration::from_secs(3);
 /// A node that failed is tried again after this time, if there are too few receivers.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
+/// How long the speed of one upload is assumed for the next.
+const RATE_AGE_MAX: Duration = Duration::from_secs(30);
+
+/// Each node's speed at the end of the last upload to it, and the time of that measurement.
+pub(super) type RecentRates = BTreeMap<NodeId, (Instant, u64)>;
+
 #[derive(Debug)]
 struct Receiver {
     node: NodeId,
     acked: u64,
     /// Earlier values of `acked`, with the time at which each was replaced.
     history: VecDeque<(Instant, u64)>,
+    /// A minimum for the speed, and the time until which it applies.
+    assumed: Option<(Instant, u64)>,
 }
 
 impl Receiver {
-    /// Bytes acknowledged in the last `RATE_PERIOD`.
     fn rate(&self, now: Instant) -> u64 {
+        let assumed = self.assumed.filter(|(until, _)| now < *until).map_or(0, |(_, rate)| rate);
+        self.measured_rate(now).max(assumed)
+    }
+
+    /// Bytes acknowledged in the last `RATE_PERIOD`.
+    fn measured_rate(&self, now: Instant) -> u64 {
         let oldest = self.history.iter().find(|(at, _)| now.saturating_duration_since(*at) <= RATE_PERIOD);
         oldest.map_or(0, |(_, before)| self.acked.saturating_sub(*before))
     }
@@ -64,8 +77,31 @@ impl Receivers {
         receivers
     }
 
+    /// Starts with a share of the speed of earlier uploads. Otherwise each layer would spend several round trips on
+    /// growing its window.
+    pub(super) fn assume_rates(&mut self, rates: &RecentRates, uploads: u64, now: Instant) {
+        for receiver in &mut self.active {
+            let recent = rates.get(&receiver.node).filter(|(at, _)| now < *at + RATE_AGE_MAX);
+            receiver.assumed = recent.map(|(_, rate)| (now + RATE_PERIOD, rate / uploads));
+        }
+    }
+
+    /// The speed of each receiver at its last acknowledgement.
+    pub(super) fn measured_rates(&self) -> RecentRates {
+        let measure = |receiver: &Receiver| {
+            let (at, _) = receiver.history.back().filter(|_| receiver.acked != u64::MAX)?;
+            Some((receiver.node, (*at, receiver.measured_rate(*at))))
+        };
+        self.active.iter().filter_map(measure).collect()
+    }
+
     pub(super) fn active(&self) -> Vec<NodeId> {
         self.active.iter().map(|receiver| receiver.node).collect()
+    }
+
+    /// The receivers that have acknowledged exactly `length` bytes.
+    pub(super) fn with_length(&self, length: u64) -> Vec<NodeId> {
+        self.active.iter().filter(|receiver| receiver.acked == length).map(|receiver| receiver.node).collect()
     }
 
     fn get(&self, node: NodeId) -> Option<&Receiver> {
@@ -146,7 +182,7 @@ impl Receivers {
     }
 
     fn start(&mut self, node: NodeId) {
-        self.active.push(Receiver { node, acked: 0, history: VecDeque::new() });
+        self.active.push(Receiver { node, acked: 0, history: VecDeque::new(), assumed: None });
     }
 
     fn take_retryable(&mut self, now: Instant) -> Option<NodeId> {
@@ -179,6 +215,20 @@ mod tests {
 
     fn receivers(needed: usize, now: Instant) -> Receivers {
         Receivers::new(ReplicaTargets { needed, nodes: NODES.to_vec() }, now)
+    }
+
+    #[test]
+    fn next_upload_starts_with_a_share_of_the_recent_speed() {
+        let now = clock::now();
+        let (mut first, mut next) = (receivers(2, now), receivers(2, now));
+        first.record_ack(NODES[0], 8 * MIB, now);
+        first.record_ack(NODES[1], u64::MAX, now);
+        next.assume_rates(&first.measured_rates(), 2, now);
+        assert_eq!(next.window(NODES[0], now), IN_FLIGHT_BYTES_MIN + 4 * MIB);
+        assert_eq!(next.window(NODES[1], now), IN_FLIGHT_BYTES_MIN, "a node that needed no bytes was not measured");
+        assert_eq!(next.window(NODES[0], now + RATE_PERIOD), IN_FLIGHT_BYTES_MIN, "the link has become slow");
+        next.assume_rates(&first.measured_rates(), 1, now + RATE_AGE_MAX);
+        assert_eq!(next.window(NODES[0], now + RATE_AGE_MAX), IN_FLIGHT_BYTES_MIN);
     }
 
     #[test]

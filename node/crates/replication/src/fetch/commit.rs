@@ -72,7 +72,9 @@ pub(super) async fn store_staged(
     ingest: Ingest,
 ) -> Result<StoredReplica, FetchError> {
     let (info, bad) = fetcher.health.blob_info(&fetch.digest)?;
-    if !should_store(&info, bad, fetch) {
+    let is_being_recorded =
+        info.blob.is_none() && fetcher.context.cluster.logged_upload(&fetch.digest, info.revision).is_some();
+    if !is_being_recorded && !should_store(&info, bad, fetch) {
         // No placement includes this region, so keep the blob in the pull cache for the next client.
         if info.local_replica.is_none() && info.blob.is_some() {
             ingest.move_to_cache().await;
@@ -86,6 +88,8 @@ pub(super) async fn store_staged(
     if let (Some(since_ms), Ok(now_ms)) = (info.wanted_since_ms, fetcher.context.cluster.time_ms()) {
         let by_cluster_time = Duration::from_millis(now_ms.saturating_sub(since_ms));
         fetcher.lag.record(&fetch.digest, by_cluster_time, fetch.age());
+    } else if is_being_recorded {
+        fetcher.lag.record(&fetch.digest, Duration::ZERO, fetch.age());
     }
     Ok(Some(stored))
 }

@@ -28,6 +28,8 @@ use crate::model::metadata::FetchProgress;
 use crate::peers::{Peers, relays};
 use crate::report::Reporter;
 
+/// Maximum blobs that other regions push to this node at once. Each holds up to one chunk in memory.
+const PUSHES_MAX: usize = 64;
 const WARN_INTERVAL_MS: u64 = 30_000;
 /// How long to wait for a region that shares this region's bucket to fetch a blob.
 const BUCKET_PEER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,6 +64,8 @@ pub(crate) struct Fetcher {
     pub(super) slots: Slots,
     /// Limits the fetches started by clients.
     pub(crate) fetch_through_slots: Arc<Semaphore>,
+    /// Limits the fetches started by other regions.
+    pub(super) push_slots: Arc<Semaphore>,
     /// Limits concurrent writes of small blobs.
     pub(super) small_write_slots: Semaphore,
     /// Wakes the scheduler.
@@ -90,6 +94,7 @@ impl Fetcher {
             lag: LagTracker::default(),
             slots: Slots::new(context.config.fetches_max),
             fetch_through_slots: Arc::new(Semaphore::new(context.config.fetch_through_max)),
+            push_slots: Arc::new(Semaphore::new(PUSHES_MAX)),
             small_write_slots: Semaphore::new(SMALL_WRITES_MAX),
             wake: Notify::new(),
             rate_limiter: RateLimiter::new(context.config.bandwidth),
@@ -140,7 +145,7 @@ impl Fetcher {
 
     /// How long a client waits for a fetch that makes no progress.
     pub(crate) fn stall_timeout(&self) -> Duration {
-        Duration::from_millis(self.context.config.first_byte_ms_max.saturating_mul(2))
+        Duration::from_millis(self.context.link_config().first_byte_ms_max.saturating_mul(2))
     }
 
     /// Ranks the sources to try, starting with `first`. Holders that previously failed to return this blob come last.
@@ -181,7 +186,7 @@ impl Fetcher {
         }
         match self.peers.choose_upstream(digest, other_fetchers, holders) {
             Some(node) if holders.contains(&node) => *holders = vec![node],
-            Some(_) => return self.retries.lock().defer(digest, self.context.config.relay_timeout_ms, now_ms),
+            Some(_) => return self.retries.lock().defer(digest, self.context.link_config().relay_timeout_ms, now_ms),
             None => {}
         }
         false

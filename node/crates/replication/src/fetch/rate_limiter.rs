@@ -29,7 +29,7 @@ impl RateLimiter {
         self.rate.store(rate.unwrap_or_default(), Ordering::Relaxed);
     }
 
-    fn rate(&self) -> Option<u64> {
+    pub(super) fn rate(&self) -> Option<u64> {
         Some(self.rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0)
     }
 

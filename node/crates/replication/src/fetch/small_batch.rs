@@ -119,8 +119,8 @@ async fn await_bandwidth(fetcher: &Fetcher, waiting: &[FetchGuard]) {
     }
 }
 
-/// Stages a single-message blob, and stores it if this region still needs it.
-async fn stage(fetcher: &Fetcher, fetch: &InflightFetch, bytes: Bytes) -> Result<StoredReplica, FetchError> {
+/// Stages a single-chunk blob, and stores it if this region still needs it.
+pub(super) async fn stage(fetcher: &Fetcher, fetch: &InflightFetch, bytes: Bytes) -> Result<StoredReplica, FetchError> {
     let mut ingest = match open_staging(fetcher, fetch, single_chunk_hash(fetch)).await {
         Ok(ingest) => ingest,
         Err(AttemptError::Source(error)) => return Err(local_error(fetch, error)),

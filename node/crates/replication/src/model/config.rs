@@ -44,6 +44,8 @@ pub struct Config {
     /// The delay before the first sweep for orphaned replicas, and the interval between sweeps. Until the sweep, a
     /// client can retry an unrecorded upload's closing PUT without resending the data.
     pub sweep_after_ms: u64,
+    /// Replaces the timeouts and `direct_chunks` while a peer is distant.
+    pub wide_area: Option<Box<Config>>,
 }
 
 impl Default for Config {
@@ -67,11 +69,18 @@ impl Default for Config {
             legacy_grace_ms: None,
             upload_expiry_ms: limits::UPLOAD_EXPIRY_MS,
             sweep_after_ms: 3_600_000,
+            wide_area: None,
         }
     }
 }
 
 impl Config {
+    /// Settings that follow the measured round trips.
+    pub fn adaptive() -> Self {
+        let wan = Config::wan();
+        Config { direct_ahead_max: wan.direct_ahead_max, wide_area: Some(Box::new(wan)), ..Config::default() }
+    }
+
     /// Settings for round trips of 50–250 ms.
     pub fn wan() -> Self {
         Config {
@@ -106,3 +115,5 @@ pub(crate) const TRACKED_DIGESTS_MAX: usize = 10_000;
 pub(crate) const CHUNK_BYTES: u64 = limits::HASH_CHUNK_BYTES as u64;
 /// An upload that gets no bytes for this long stops replicating, and the receivers delete what they staged.
 pub(crate) const EAGER_IDLE_MAX: std::time::Duration = std::time::Duration::from_secs(60);
+/// The deadline of a push to another region.
+pub(crate) const PUSH_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);

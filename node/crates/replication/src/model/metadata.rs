@@ -76,6 +76,7 @@ pub(crate) struct BackfillScanPage {
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
     pub(crate) shares_bucket: bool,
+    pub(crate) is_paused: bool,
     /// The peer's region counts towards durability.
     pub(crate) is_ready: bool,
 }
@@ -109,7 +110,7 @@ pub(crate) struct ReplicaTargets {
 /// How a wait for durability ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DurabilityStatus {
-    /// Every blob is in enough regions.
+    /// Every blob is in enough regions, counting reports that are in the log but not applied yet.
     Durable,
     /// The response is due while data is still arriving. The blobs keep their priority.
     Replicating,

@@ -78,7 +78,7 @@ pub(crate) async fn read(
     request: ReadRequest,
     size: u64,
 ) -> Result<RemoteRead> {
-    let first_byte_timeout = Duration::from_millis(context.config.first_byte_ms_max);
+    let first_byte_timeout = Duration::from_millis(context.link_config().first_byte_ms_max);
     let mut client = client(context, node, class)?;
     let opening = async {
         let response = client.read(wire::ReadRequest::from(request)).await?;
@@ -98,7 +98,7 @@ pub(crate) async fn read(
         let detail = format!("got {} bytes of chunk hashes, expected {expected}", header.hashes_bytes);
         return Err(SourceError::BadReplica(detail));
     }
-    let idle_timeout = Duration::from_millis(context.config.progress_ms_max);
+    let idle_timeout = Duration::from_millis(context.link_config().progress_ms_max);
     let mut read = RemoteRead { stream, idle_timeout, hashes: Bytes::new(), left_over: Bytes::new() };
     read.hashes = read.receive_hashes(expected).await?;
     Ok(read)
@@ -151,12 +151,12 @@ pub(crate) struct RemoteBatch {
 }
 
 pub(crate) async fn read_many(context: &Context, node: NodeId, digests: &[Digest]) -> Result<RemoteBatch> {
-    let first_byte_timeout = Duration::from_millis(context.config.first_byte_ms_max);
+    let first_byte_timeout = Duration::from_millis(context.link_config().first_byte_ms_max);
     let request = wire::ReadManyRequest { digests: digests.iter().map(digest_to_wire).collect() };
     let mut client = client(context, node, ChannelClass::Bulk)?;
     let reply = within(first_byte_timeout, "first message", client.read_many(request)).await?;
     context.traces.extract(digests, &reply);
-    Ok(RemoteBatch { stream: reply.into_inner(), limit: Duration::from_millis(context.config.progress_ms_max) })
+    Ok(RemoteBatch { stream: reply.into_inner(), limit: Duration::from_millis(context.link_config().progress_ms_max) })
 }
 
 impl RemoteBatch {
@@ -169,7 +169,7 @@ impl RemoteBatch {
 
 /// Requests priority for blobs on another node, and returns that region's progress.
 pub(crate) async fn prioritize(context: &Context, node: NodeId, digests: &[Digest]) -> Result<FetchProgress> {
-    let limit = Duration::from_millis(context.config.first_byte_ms_max);
+    let limit = Duration::from_millis(context.link_config().first_byte_ms_max);
     let request = wire::UrgeRequest { digests: digests.iter().map(digest_to_wire).collect() };
     let mut client = client(context, node, ChannelClass::Bulk)?;
     let reply = within(limit, "priority request", client.urge(request)).await?;

@@ -53,6 +53,15 @@ pub(crate) fn predecessor(
     neighbours.max_by_key(|other| ring_position(other.node)).map(|other| other.node)
 }
 
+/// Sorts the nodes that `origin` could push a new blob to. The nearest come first, in the order of the chain, so that
+/// the origin does not have to serve its successor as well.
+pub(crate) fn successors(digest: &Digest, origin: NodeId, mut nodes: Vec<RelayNode>) -> Vec<NodeId> {
+    let begin = chain_position(digest, origin).0;
+    let near_ms = nodes.iter().map(|other| other.rtt_ms).min().unwrap_or(0).saturating_add(NEAR_MS);
+    nodes.sort_by_key(|other| (other.rtt_ms.max(near_ms), chain_position(digest, other.node).0.wrapping_sub(begin)));
+    nodes.iter().map(|other| other.node).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
@@ -68,6 +77,17 @@ mod tests {
     }
 
     /// Must hold at every stage as the regions become holders.
+    #[test]
+    fn origin_pushes_to_the_near_node_that_would_fetch_from_it() {
+        let [origin, far, a, b] =
+            [(1, 100), (2, 200), (3, 100), (4, 105)].map(|(id, rtt_ms)| RelayNode { node: NodeId(id), rtt_ms });
+        for digest in (0..50).map(|byte| Digest::Sha256([byte; 32])) {
+            let sorted = successors(&digest, origin.node, vec![far, a, b]);
+            assert_eq!(sorted[2], far.node);
+            assert_eq!(predecessor(&digest, sorted[0], &[far, a, b], &[origin]), Some(origin.node));
+        }
+    }
+
     #[test]
     fn equidistant_nodes_form_one_chain() {
         for number in 0..=255 {

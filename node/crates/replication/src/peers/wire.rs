@@ -244,6 +244,12 @@ pub(crate) fn condition_from_wire(raw: i32) -> Result<ReplicaCondition, Malforme
     }
 }
 
+/// The length of the data in a `Push` of a blob of this size: its bytes, or its chunk hashes if it has several chunks.
+/// `None` above 32 GiB, where the hashes exceed one chunk.
+pub(crate) fn push_bytes(size: u64) -> Option<u64> {
+    [size, blobs::chunk_count(size) * 32].into_iter().find(|bytes| *bytes <= CHUNK_BYTES)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

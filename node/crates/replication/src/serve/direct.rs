@@ -42,7 +42,7 @@ struct PeerStream {
 /// Returns the end of the next request: several chunks if the read-ahead budget allows, otherwise one. The budget
 /// exists because a stalled client's unread chunks occupy the shared HTTP/2 window.
 fn reserve_read_ahead(shared: &ServeState, start: u64, stop: u64) -> Option<(u64, OwnedSemaphorePermit)> {
-    let chunks = (stop - start).div_ceil(CHUNK_BYTES).min(shared.context.config.direct_chunks).max(1);
+    let chunks = (stop - start).div_ceil(CHUNK_BYTES).min(shared.context.link_config().direct_chunks).max(1);
     let reserve = |chunks: u64| {
         let spare = u32::try_from(chunks - 1).ok()?;
         let permit = shared.read_ahead_slots.clone().try_acquire_many_owned(spare).ok()?;

@@ -201,6 +201,14 @@ impl Blobs for Server {
         Ok(Response::new(super::server_stage::begin(&self.shared, request.into_inner()).await?))
     }
 
+    async fn push(
+        &self,
+        request: Request<tonic::Streaming<wire::PushRequest>>,
+    ) -> Result<Response<wire::PushReply>, Status> {
+        crate::fetch::pushed::receive(&self.shared.fetcher, request.into_inner()).await?;
+        Ok(Response::new(wire::PushReply {}))
+    }
+
     async fn read(&self, request: Request<wire::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let request = ReadRequest::try_from(request.into_inner()).map_err(|error| invalid(&error))?;
         let mut stored = match self.find_replica(&request.digest) {

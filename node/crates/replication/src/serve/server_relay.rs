@@ -27,7 +27,7 @@ impl Relay {
     /// Subscribes to the local fetch of a blob, waiting briefly for it to start. Returns `None` if there is no fetch or
     /// the blob is already stored.
     pub(super) async fn find(shared: &Arc<ServeState>, request: &ReadRequest) -> Option<Relay> {
-        let timeout = Duration::from_millis(shared.context.config.first_byte_ms_max / 2);
+        let timeout = Duration::from_millis(shared.context.link_config().first_byte_ms_max / 2);
         let find = async {
             loop {
                 if let Some(fetch) = shared.fetcher.inflight.get(&request.digest) {
@@ -37,8 +37,9 @@ impl Relay {
                         (Some(reader), None | Some(FetchOutcome::Complete)) => {
                             return Some(Relay { subscription, reader, size: fetch.blob.size });
                         }
-                        (_, Some(_)) => return None,
-                        (None, None) => {}
+                        (_, Some(FetchOutcome::Failed(_))) => return None,
+                        // A complete fetch is served from its replica, as soon as that is recorded.
+                        (None, None | Some(FetchOutcome::Complete)) => {}
                     }
                 } else {
                     let (info, _) = shared.health.blob_info(&request.digest).ok()?;
@@ -60,7 +61,7 @@ impl Relay {
         if !send_header(&queue, self.size, ReplicaId([0; 16]), hashes).await {
             return;
         }
-        let idle_timeout = Duration::from_millis(shared.context.config.progress_ms_max);
+        let idle_timeout = Duration::from_millis(shared.context.link_config().progress_ms_max);
         let mut cursor = request.start;
         while cursor < request.end {
             let (written, ended) = {

@@ -26,7 +26,7 @@ fn body(bytes: &Bytes) -> ByteStream<Never> {
 }
 
 /// Uploads `bytes` with replication, and waits until the receivers have them.
-async fn upload(node: &Node, bytes: &Bytes, digest: Option<Digest>) -> (SessionKey, EagerUpload) {
+pub(super) async fn upload(node: &Node, bytes: &Bytes, digest: Option<Digest>) -> (SessionKey, EagerUpload) {
     let repository = RepositoryName::parse("team/app").unwrap();
     let session = node.context.blobs.create_upload(repository.clone()).await.unwrap();
     let request = UploadRequest { session, repository, offset: 0, length: Some(bytes.len() as u64), digest };
@@ -36,7 +36,7 @@ async fn upload(node: &Node, bytes: &Bytes, digest: Option<Digest>) -> (SessionK
     (session, replication)
 }
 
-async fn digest_of(node: &Node, bytes: &Bytes) -> Digest {
+pub(super) async fn digest_of(node: &Node, bytes: &Bytes) -> Digest {
     let session = node.context.blobs.create_upload(RepositoryName::parse("team/app").unwrap()).await.unwrap();
     match node.context.blobs.append_and_complete(session, None, None, body(bytes), Digest::Sha256([0; 32])).await {
         Err(UploadError::DigestMismatch { actual, .. }) => actual,

@@ -36,6 +36,8 @@ pub(crate) const NEVER_MS: u64 = 3_600_000;
 #[derive(Default)]
 pub(crate) struct FakeState {
     pub(crate) blobs: HashMap<Digest, rows::Blob>,
+    /// Uploads that are in the log but not applied, with their source.
+    pub(crate) logged: HashMap<Digest, (rows::Blob, NodeId)>,
     pub(crate) holders: BTreeMap<(Digest, NodeId), ReplicaId>,
     pub(crate) wanted: BTreeSet<(NodeId, Digest)>,
     /// Blobs that a backfill has not reached yet.
@@ -123,6 +125,8 @@ impl TestCluster {
             match command {
                 Command::ReplicasStored { replicas, .. } => {
                     for ReplicaRef { digest, replica } in replicas {
+                        // An upload that precedes the report in the log is applied first.
+                        rows.blobs.extend(rows.logged.remove(digest).map(|(blob, _)| (*digest, blob)));
                         if rows.blobs.contains_key(digest) {
                             rows.holders.insert((*digest, node), *replica);
                             rows.wanted.remove(&(node, *digest));
@@ -183,6 +187,14 @@ impl Cluster for FakeCluster {
             wanted_since_ms: is_wanted.then(|| rows.since_ms.get(digest).copied().unwrap_or_default()),
             revision: Revision(rows.reports.len() as u64),
         })
+    }
+
+    fn logged_upload(&self, digest: &Digest, _: Revision) -> Option<(rows::Blob, NodeId)> {
+        self.test_cluster.rows().logged.get(digest).cloned()
+    }
+
+    fn watch_log(&self) -> watch::Receiver<u64> {
+        self.test_cluster.changes.subscribe()
     }
 
     fn peer_name(&self, node: NodeId) -> String {
@@ -301,7 +313,7 @@ impl Cluster for FakeCluster {
     fn peers(&self) -> Result<Vec<Peer>, view::Error> {
         let rows = self.test_cluster.rows();
         let others = rows.addresses.keys().filter(|node| **node != self.node);
-        Ok(others.map(|node| Peer { node: *node, shares_bucket: false, is_ready: true }).collect())
+        Ok(others.map(|node| Peer { node: *node, shares_bucket: false, is_paused: false, is_ready: true }).collect())
     }
 
     fn replica_targets(

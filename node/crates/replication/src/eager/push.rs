@@ -1,0 +1,183 @@
+//! Sends a completed upload to the regions that its durability needs, while its record is being committed.
+//! `fetch::pushed` is the receiving side.
+//!
+//! No request waits for this. If a push fails or is not attempted, the regions fetch the blob from their backlogs.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use blobs::handle::{CommittedBlob, ReadError, ReplicaDescriptor};
+use bytes::Bytes;
+use consensus::ChannelClass;
+use domain::{ByteRange, NodeId, RepositoryName};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
+use proto::blobs::PushRequest;
+use runtime::TaskKind;
+use runtime::clock::{self, Instant};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::context::Context;
+use crate::model::config::{CHUNK_BYTES, PUSH_TIMEOUT};
+use crate::model::error::BoxError;
+use crate::peers::relays::{self, RelayNode};
+use crate::peers::{network, wire};
+
+/// Limits the unanswered bytes per peer.
+const PEER_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// A push counts as at least this many bytes, which allows 32 at once.
+const PUSH_BYTES_MIN: u64 = 256 * 1024;
+/// Small enough that the receiver sees progress on a slow link.
+const MESSAGE_BYTES: usize = 64 * 1024;
+/// The pause before a suspended peer is asked whether it accepts pushes again.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The pushes of one blob. Dropping this cancels them.
+#[must_use]
+pub struct RunningPush(DropGuard);
+
+impl RunningPush {
+    /// Lets the pushes finish in the background. Call this once the blob is recorded.
+    pub fn detach(self) {
+        self.0.disarm();
+    }
+}
+
+struct PeerState {
+    budget: Arc<Semaphore>,
+    /// Set while the peer is suspended because a push failed, was refused or was slow.
+    probe_at: Option<Instant>,
+}
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Pusher {
+    context: Context,
+    peers: Arc<Mutex<HashMap<NodeId, PeerState>>>,
+}
+
+impl Pusher {
+    pub(super) fn new(context: Context) -> Self {
+        Pusher { context, peers: Arc::default() }
+    }
+
+    /// `staged_at` lists the nodes that received every byte during the upload.
+    pub(super) fn start(
+        &self,
+        repository: &RepositoryName,
+        blob: CommittedBlob,
+        staged_at: Vec<NodeId>,
+    ) -> RunningPush {
+        let stop = self.context.tasks.token().child_token();
+        // A blob that is already recorded is in the backlog of every region that lacks it.
+        let is_new = self.context.cluster.blob_info(&blob.digest).is_ok_and(|info| info.blob.is_none());
+        if let Some(bytes) = wire::push_bytes(blob.size).filter(|_| is_new) {
+            let (needed, nodes) =
+                if blob.size > CHUNK_BYTES { (staged_at.len(), staged_at) } else { self.targets(repository, &blob) };
+            let admitted = nodes.into_iter().filter_map(|node| Some((node, self.admit(node, bytes)?)));
+            admitted.take(needed).for_each(|(node, permit)| self.spawn(node, blob, permit, stop.clone()));
+        }
+        RunningPush(stop.drop_guard())
+    }
+
+    /// The number of receivers that the durability needs, and the candidates, best first.
+    fn targets(&self, repository: &RepositoryName, blob: &CommittedBlob) -> (usize, Vec<NodeId>) {
+        let cluster = &self.context.cluster;
+        let targets = cluster.replica_targets(repository).unwrap_or_default();
+        let mut peers = cluster.peers().unwrap_or_default();
+        peers.retain(|peer| !peer.is_paused && targets.nodes.contains(&peer.node));
+        let rtt_ms = |node| cluster.round_trip(node).and_then(|rtt| u64::try_from(rtt.as_millis()).ok());
+        let nodes =
+            peers.iter().map(|peer| RelayNode { node: peer.node, rtt_ms: rtt_ms(peer.node).unwrap_or(u64::MAX) });
+        (targets.needed, relays::successors(&blob.digest, cluster.node(), nodes.collect()))
+    }
+
+    /// Reserves part of a peer's budget. Probes a suspended peer instead, if that is due.
+    fn admit(&self, node: NodeId, bytes: u64) -> Option<OwnedSemaphorePermit> {
+        let mut peers = self.peers.lock();
+        let new = || PeerState { budget: Arc::new(Semaphore::new(PEER_BYTES_MAX)), probe_at: None };
+        let peer = peers.entry(node).or_insert_with(new);
+        let Some(probe_at) = &mut peer.probe_at else {
+            return peer.budget.clone().try_acquire_many_owned(u32::try_from(bytes.max(PUSH_BYTES_MIN)).ok()?).ok();
+        };
+        if *probe_at <= clock::now() {
+            *probe_at = clock::now() + PROBE_INTERVAL;
+            self.context.tasks.spawn(TaskKind::Transfer, "probe push", self.clone().probe(node));
+        }
+        None
+    }
+
+    async fn probe(self, node: NodeId) {
+        let (stopping, call) = (self.context.tasks.token(), self.call(node, stream::empty(), self.slow_after()));
+        if let Some(Ok(())) = stopping.run_until_cancelled(call).await {
+            self.set_suspended(node, false);
+        }
+    }
+
+    fn set_suspended(&self, node: NodeId, is_suspended: bool) {
+        if let Some(peer) = self.peers.lock().get_mut(&node) {
+            peer.probe_at = is_suspended.then(|| clock::now() + PROBE_INTERVAL);
+        }
+    }
+
+    fn slow_after(&self) -> Duration {
+        Duration::from_millis(self.context.link_config().first_byte_ms_max)
+    }
+
+    fn spawn(&self, node: NodeId, blob: CommittedBlob, permit: OwnedSemaphorePermit, stop: CancellationToken) {
+        let pusher = self.clone();
+        self.context.tasks.spawn(TaskKind::Transfer, "push replica", async move {
+            if let Some(Err(error)) = stop.run_until_cancelled(pusher.send(node, blob)).await {
+                let peer = pusher.context.cluster.peer_name(node);
+                tracing::debug!(%peer, digest = %blob.digest, %error, "push to peer failed; it will fetch the blob");
+                pusher.set_suspended(node, true);
+            }
+            drop(permit);
+        });
+    }
+
+    async fn send(&self, node: NodeId, blob: CommittedBlob) -> Result<(), BoxError> {
+        let trace = self.context.traces.get(&blob.digest, Duration::ZERO);
+        let traceparent = trace.map(|span| span.to_string()).unwrap_or_default();
+        let first = PushRequest { digest: wire::digest_to_wire(&blob.digest), traceparent, data: Bytes::new() };
+        // The digest is sent before the store is read, so that the peer starts no fetch of its own. After a read error
+        // the stream ends early, which the peer refuses.
+        let rest = stream::once(read_messages(self.context.blobs.clone(), blob));
+        let messages = stream::iter([first]).chain(rest.flat_map(|read| stream::iter(read.unwrap_or_default())));
+        let mut call = std::pin::pin!(self.call(node, messages, PUSH_TIMEOUT));
+        if let Ok(result) = tokio::time::timeout(self.slow_after(), &mut call).await {
+            return result;
+        }
+        // A large blob takes long to verify, even at a healthy peer.
+        if blob.size <= CHUNK_BYTES {
+            self.set_suspended(node, true);
+        }
+        call.await
+    }
+
+    async fn call(
+        &self,
+        node: NodeId,
+        messages: impl Stream<Item = PushRequest> + Send + 'static,
+        limit: Duration,
+    ) -> Result<(), BoxError> {
+        let mut client = network::client(&self.context, node, ChannelClass::Bulk)?;
+        tokio::time::timeout(limit, client.push(messages)).await??;
+        Ok(())
+    }
+}
+
+async fn read_messages(blobs: blobs::Handle, blob: CommittedBlob) -> Result<Vec<PushRequest>, ReadError> {
+    let CommittedBlob { digest, size, root, copy } = blob;
+    let replica = ReplicaDescriptor { digest, copy, size, root, section: None };
+    let pieces: Vec<Bytes> = match size {
+        0 => Vec::new(),
+        1..=CHUNK_BYTES => blobs.read(replica, ByteRange { start: 0, end: size }).await?.try_collect().await?,
+        _ => vec![blobs.chunk_hashes(replica).await?],
+    };
+    // Copy the bytes, so that a slow peer holds none of the store's read buffers.
+    let parts = pieces.iter().flat_map(|piece| piece.chunks(MESSAGE_BYTES)).map(Bytes::copy_from_slice);
+    Ok(parts.map(|data| PushRequest { data, ..PushRequest::default() }).collect())
+}
