@@ -6,7 +6,7 @@ use futures_util::future::{join_all, select_all};
 use tests::content::sha256;
 use tests::image::{Image, Manifest};
 use tests::registry::Registry;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::invariant::Invariant;
 use crate::journal::RecoveryKind;
@@ -117,6 +117,13 @@ impl Canary {
         let registry = Registry::at(region.http.to_string());
         let response = timeout(ATTEMPT_TIMEOUT, registry.manifest(CANARY_REPOSITORY, MOVING_TAG)).await;
         !matches!(response, Ok(Ok(response)) if !response.is_marked_stale() && sha256(&response.body) != digest)
+    }
+
+    /// True if the region serves [`MOVING_TAG`] before `deadline`, without a stale warning.
+    pub(crate) async fn is_read_by(&self, region: &Region, deadline: Instant) -> bool {
+        let registry = Registry::at(region.http.to_string());
+        let response = timeout_at(deadline, registry.manifest(CANARY_REPOSITORY, MOVING_TAG)).await;
+        Instant::now() < deadline && matches!(response, Ok(Ok(response)) if !response.is_marked_stale())
     }
 
     /// Creates a repository with durability `all` and pushes the canary image to it.

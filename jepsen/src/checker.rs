@@ -7,6 +7,7 @@
 mod authorization;
 pub(crate) mod display;
 mod images;
+mod leases;
 mod policies;
 mod regions;
 mod register;
@@ -22,6 +23,7 @@ use crate::invariant::Invariant;
 use crate::journal::{Finding, Injection, Journal, RecoveryKind};
 use crate::observations::{GRACE, InvalidResponseKind, Observations, Push, UnreferencedBlob};
 
+pub(crate) use self::leases::count_leased_reads;
 pub(crate) use self::samples::{count_authorization, count_history, count_policies, count_states, count_upload};
 
 use self::display::format_count;
@@ -163,6 +165,7 @@ pub(crate) fn check_all(journal: &Journal, observations: &Observations) -> Vec<V
             verdict.status = VerdictStatus::Broken(describe_finding(finding));
         }
     }
+    let leases = check_read_leases(observations, &verdicts, builder());
     let broken = verdicts.iter().filter(|verdict| matches!(verdict.status, VerdictStatus::Broken(_))).count();
     for (invariant, statement, description) in [
         (
@@ -177,6 +180,7 @@ pub(crate) fn check_all(journal: &Journal, observations: &Observations) -> Vec<V
             .then(|| format!("{broken} other invariants are broken in a run with these faults. See their verdicts."));
         verdicts.push(builder().needs_fault(invariant, description).build(invariant, statement, basis, reason));
     }
+    verdicts.push(leases);
     verdicts.sort_by_key(|verdict| verdict.invariant);
     verdicts
 }
@@ -337,6 +341,31 @@ fn check_regions<'a>(observations: &Observations, builder: &dyn Fn() -> VerdictB
     ]
 }
 
+/// The other `verdicts` decide whether reads were linearizable. This one adds that followers served them under leases.
+fn check_read_leases(observations: &Observations, verdicts: &[Verdict], builder: VerdictBuilder) -> Verdict {
+    let round_trip = builder.journal.shortest_round_trip;
+    let reads = observations.rounds.iter().map(|round| count_leased_reads(&round.events, round_trip)).sum();
+    let faults = count_faults(builder.journal, Invariant::ReadLeases);
+    let broken = verdicts.iter().find(|verdict| {
+        matches!(verdict.invariant, Invariant::LinearizableTags | Invariant::WriteOrder | Invariant::ListPages)
+            && matches!(verdict.status, VerdictStatus::Broken(_))
+            && faults > 0
+    });
+    builder
+        .needs(reads, RELEVANT_REQUESTS_MIN, "reads under follower leases")
+        .needs_fault(Invariant::ReadLeases, "no fault targeted a lease holder")
+        .build(
+            Invariant::ReadLeases,
+            "Followers serve linearizable reads without contacting another region",
+            format!(
+                "{} reads under follower leases, {} faults against holders",
+                format_count(reads),
+                format_count(faults)
+            ),
+            broken.map(|verdict| format!("Invariant {} is broken. See its verdict.", verdict.number)),
+        )
+}
+
 fn check_webhooks(observations: &Observations, builder: VerdictBuilder) -> Verdict {
     let (checked, events) = (webhooks::check(observations), observations.events.len());
     let duplicates =
@@ -363,6 +392,8 @@ fn check_dns_failover(builder: VerdictBuilder) -> Verdict {
 /// Checks that garbage collection deleted nothing too early, and that it freed the disk space.
 fn check_garbage_collection(observations: &Observations, builder: VerdictBuilder) -> Verdict {
     let grace = u64::try_from(GRACE.as_nanos()).unwrap_or(u64::MAX);
+    // Cluster time follows the leader's clock, which may run fast.
+    let grace = grace / (100 + builder.journal.clock_drift_percent) * 100;
     // A slower push may legitimately find its first blob collected.
     let is_fast_rejected_push = |push: &&Push| !push.forgotten.is_empty() && push.put.end - push.begin < grace / 4;
     let had_no_region_loss = |push: &&Push| !builder.journal.may_be_lost(push.begin, push.put.end);

@@ -25,6 +25,7 @@ pub(crate) enum Sample {
     Requests,
     TagOperations,
     Reads,
+    LeasedReads,
     ListPages,
     AcknowledgedImages,
     CompleteImages,
@@ -42,7 +43,9 @@ impl Sample {
     pub(crate) const fn target(self) -> usize {
         match self {
             Sample::Requests => REQUESTS_MIN,
-            Sample::TagOperations | Sample::Reads | Sample::AuthorizedRequests => RELEVANT_REQUESTS_MIN,
+            Sample::TagOperations | Sample::Reads | Sample::LeasedReads | Sample::AuthorizedRequests => {
+                RELEVANT_REQUESTS_MIN
+            }
             // Clients may still delete a few images while they stop.
             Sample::AcknowledgedImages => SAMPLES_MIN + SAMPLES_MIN / 2,
             Sample::ListPages
@@ -60,6 +63,7 @@ impl Sample {
             Sample::Requests => "requests",
             Sample::TagOperations => "tag operations",
             Sample::Reads => "reads",
+            Sample::LeasedReads => "reads under follower leases",
             Sample::ListPages => "list pages",
             Sample::AcknowledgedImages => "acknowledged images",
             Sample::CompleteImages => "complete image pulls",
@@ -80,6 +84,7 @@ const fn samples_for(invariant: Invariant) -> &'static [Sample] {
         Invariant::DocumentedResponses | Invariant::Liveness => &[Sample::Requests],
         Invariant::LinearizableTags => &[Sample::TagOperations],
         Invariant::WriteOrder => &[Sample::Reads],
+        Invariant::ReadLeases => &[Sample::LeasedReads],
         Invariant::ListPages => &[Sample::ListPages],
         // Each acknowledged image also causes a final read in every region, and a webhook event.
         Invariant::Durability | Invariant::Convergence | Invariant::RegionLoss | Invariant::WebhookDelivery => {
@@ -101,6 +106,9 @@ pub(crate) const fn faults_for(invariant: Invariant) -> &'static [FaultKind] {
         Invariant::RegionLoss => &[FaultKind::RegionLoss],
         Invariant::MembershipChanges => &[FaultKind::RegionLoss, FaultKind::RegionLeave],
         Invariant::ClockIndependence => &[FaultKind::ClockSkew],
+        Invariant::ReadLeases => {
+            &[FaultKind::HolderPartition, FaultKind::HolderPause, FaultKind::TransferWithoutHolder]
+        }
         _ => &[],
     }
 }

@@ -10,6 +10,14 @@ use crate::partition::Partition;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultSpec {
     Partition(Partition),
+    /// A region is disconnected and reconnected several times.
+    Flap,
+    /// A lease holder is partitioned, and gets reads as soon as a write is acknowledged without it.
+    IsolateHolder(Partition),
+    /// A lease holder is paused until a write is acknowledged without it, and then receives old grants.
+    PauseHolder,
+    /// Leadership moves to a region that cannot reach a lease holder, and that region writes immediately.
+    TransferWithoutHolder,
     /// A region's links get latency, packet loss or a bandwidth limit.
     DegradedLinks(LinkDegradation),
     /// SIGKILL, then a restart.
@@ -153,6 +161,10 @@ impl FaultSpec {
             FaultSpec::DegradedLinks(LinkDegradation::Slow) => "slow links",
             FaultSpec::DegradedLinks(LinkDegradation::Lossy) => "lossy links",
             FaultSpec::DegradedLinks(LinkDegradation::LowBandwidth) => "low-bandwidth links",
+            FaultSpec::Flap => "flapping links",
+            FaultSpec::IsolateHolder(_) => "lease holder partitioned",
+            FaultSpec::PauseHolder => "lease holder paused",
+            FaultSpec::TransferWithoutHolder => "leadership transferred without a holder",
             FaultSpec::Kill => "kill -9",
             FaultSpec::Pause => "pause",
             FaultSpec::Restart => "restart",
@@ -206,6 +218,9 @@ impl FaultSpec {
             FaultSpec::Replace | FaultSpec::Destroy => FaultKind::RegionLoss,
             FaultSpec::Leave | FaultSpec::LeaveWithLastReplica => FaultKind::RegionLeave,
             FaultSpec::ClockSkew => FaultKind::ClockSkew,
+            FaultSpec::IsolateHolder(_) => FaultKind::HolderPartition,
+            FaultSpec::PauseHolder => FaultKind::HolderPause,
+            FaultSpec::TransferWithoutHolder => FaultKind::TransferWithoutHolder,
             FaultSpec::DnsFailover(kind) => kind.journal_kind(),
             _ => FaultKind::Other,
         }
@@ -232,6 +247,9 @@ impl FaultSpec {
             | FaultSpec::StallLeaderDisk
             | FaultSpec::LargeManifest
             | FaultSpec::StaleLeader
+            | FaultSpec::IsolateHolder(_)
+            | FaultSpec::PauseHolder
+            | FaultSpec::TransferWithoutHolder
             | FaultSpec::CorruptManifest
             | FaultSpec::LeaveWithLastReplica
             | FaultSpec::ChangePlacement
@@ -240,6 +258,7 @@ impl FaultSpec {
             | FaultSpec::StoreBitFlips
             | FaultSpec::SharedBucketLoss => QuorumImpact::AllRegions,
             FaultSpec::Partition(_)
+            | FaultSpec::Flap
             | FaultSpec::Kill
             | FaultSpec::Pause
             | FaultSpec::Restart

@@ -72,6 +72,11 @@ fn strategy_for(bug: Bug) -> Option<Strategy> {
         Bug::TrustHungDisk => ("trials", &[FaultSpec::StallLeaderDisk]),
         Bug::BeatInLine | Bug::ResendLarge => ("wide", &[FaultSpec::LargeManifest]),
         Bug::KeepLease => ("trials", &[FaultSpec::StaleLeader]),
+        // The `wan` profile has the longest leases, which leaves the most time for a stale read.
+        Bug::NewLeaderSkipsWait => ("wide", &[FaultSpec::TransferWithoutHolder]),
+        Bug::LeaseFromReceipt => ("wide", &[FaultSpec::PauseHolder]),
+        Bug::LeaseCheckedAtRenewal | Bug::AckWithoutHolder => ("wide", &[FaultSpec::IsolateHolder(Partition::Split)]),
+        Bug::ReadAppliedIndex => ("leases", &[FaultSpec::TransferLeader]),
         Bug::CountNoCopies => ("trials", &[FaultSpec::PartitionWithDurabilityAll]),
         Bug::LeaveWhileNeeded => ("trials", &[FaultSpec::RemoveNeededVoter]),
         Bug::JumpHole => ("trials", &[FaultSpec::RestoreOldState]),
@@ -96,6 +101,7 @@ fn strategy_for(bug: Bug) -> Option<Strategy> {
         | Bug::AssumeOwnTiming
         | Bug::ForgetPromise
         | Bug::KeepOldVoters
+        | Bug::LeaseCheckedOnlyBefore
         | Bug::LeaveHole
         | Bug::PurgeEarly
         | Bug::RepeatWrites

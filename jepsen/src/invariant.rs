@@ -25,11 +25,12 @@ pub(crate) enum Invariant {
     Authorization,
     WebhookDelivery,
     DnsFailover,
+    ReadLeases,
 }
 
 impl Invariant {
     /// Every invariant, in the order of reports.
-    pub(crate) const ALL: [Invariant; 19] = [
+    pub(crate) const ALL: [Invariant; 20] = [
         Invariant::DocumentedResponses,
         Invariant::LinearizableTags,
         Invariant::WriteOrder,
@@ -49,6 +50,7 @@ impl Invariant {
         Invariant::Authorization,
         Invariant::WebhookDelivery,
         Invariant::DnsFailover,
+        Invariant::ReadLeases,
     ];
 
     /// The number in the documentation. Two independent checks share number 1.
@@ -72,11 +74,12 @@ impl Invariant {
             Invariant::Authorization => 15,
             Invariant::WebhookDelivery => 16,
             Invariant::DnsFailover => 17,
+            Invariant::ReadLeases => 18,
         }
     }
 
     /// True if it has no check of its own, and states that all other invariants hold under some kind of fault.
     pub(crate) const fn is_derived(self) -> bool {
-        matches!(self, Invariant::MembershipChanges | Invariant::ClockIndependence)
+        matches!(self, Invariant::MembershipChanges | Invariant::ClockIndependence | Invariant::ReadLeases)
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +25,12 @@ pub(crate) struct Journal {
     /// Faults of the scenario that this machine cannot inject.
     #[serde(default)]
     pub(crate) unsupported_faults: Vec<UnsupportedFault>,
+    /// No message between two regions gets a faster reply.
+    #[serde(default)]
+    pub(crate) shortest_round_trip: Duration,
+    /// How much faster than real time the fastest node's clocks run.
+    #[serde(default)]
+    pub(crate) clock_drift_percent: u64,
     pub(crate) phases: Vec<Phase>,
     /// Sorted by start time.
     pub(crate) faults: Vec<Fault>,
@@ -87,6 +94,12 @@ pub(crate) enum FaultKind {
     RegionLeave,
     /// A node's wall clock is wrong.
     ClockSkew,
+    /// A lease holder is partitioned during a write.
+    HolderPartition,
+    /// A lease holder is paused during a write.
+    HolderPause,
+    /// Leadership moves to a region that cannot reach a lease holder.
+    TransferWithoutHolder,
     Other,
 }
 
@@ -96,6 +109,9 @@ impl FaultKind {
             FaultKind::RegionLoss => "region loss",
             FaultKind::RegionLeave => "region leave",
             FaultKind::ClockSkew => "clock skew",
+            FaultKind::HolderPartition => "partition of a lease holder",
+            FaultKind::HolderPause => "pause of a lease holder",
+            FaultKind::TransferWithoutHolder => "leadership transfer without a lease holder",
             FaultKind::Other => "other fault",
         }
     }
@@ -123,6 +139,8 @@ pub(crate) enum RecoveryKind {
     Backfill,
     /// DNS answers no longer contain a faulty region.
     DnsFailover,
+    /// The first write while a lease holder is unreachable.
+    LeaseExpiry,
 }
 
 /// An attempt to inject a fault.

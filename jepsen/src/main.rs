@@ -152,7 +152,7 @@ fn publish(runs: &[PathBuf], out: &Path) -> Result<ExitCode, String> {
     let read = |run: &PathBuf| {
         let (journal, observations, verdicts) =
             (report::read_journal(run)?, Observations::read(run)?, report::read_verdicts(run)?);
-        let is_wide = SCENARIOS.iter().any(|scenario| scenario.name == journal.scenario && scenario.profile == "wan");
+        let is_wide = SCENARIOS.iter().any(|scenario| scenario.name == journal.scenario && scenario.is_wide_area());
         Ok::<_, String>(report::RunSummary::new(&journal, &observations, &verdicts, is_wide))
     };
     let runs: Vec<report::RunSummary> = runs.iter().map(read).collect::<Result<_, _>>()?;

@@ -2,6 +2,7 @@
 
 mod disk;
 mod dns_failover;
+mod leases;
 mod members;
 mod plan;
 mod process;
@@ -163,6 +164,10 @@ impl<'a> FaultContext<'a> {
                 pairs.extend(Partition::Inbound.pairs(&self.victims, regions));
                 self.impair_links(pairs, degradation.link()).await
             }
+            FaultSpec::Flap => leases::flap(self).await,
+            FaultSpec::IsolateHolder(partition) => leases::isolate_holder(self, partition).await,
+            FaultSpec::PauseHolder => leases::pause_holder(self).await,
+            FaultSpec::TransferWithoutHolder => leases::transfer_without_holder(self).await,
             FaultSpec::Kill => process::kill(self).await,
             FaultSpec::Pause => process::pause(self).await,
             FaultSpec::Restart => process::restart(self).await,
@@ -215,6 +220,9 @@ async fn run_fault(
     let PlannedFault { kind, seed, .. } = *planned;
     let victims = if kind.destroys_data() {
         vec![testbed.data_loss_victim()]
+    } else if kind == FaultSpec::ClockSkew {
+        // A drifting clock cannot jump, so the first region with a steady clock takes its place.
+        planned.victims.iter().map(|rank| region_of(*rank, leader.unwrap_or(0)).max(testbed.fast_clocks)).collect()
     } else {
         planned.victims.iter().map(|rank| region_of(*rank, leader.unwrap_or(0))).collect()
     };

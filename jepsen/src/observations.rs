@@ -339,8 +339,10 @@ pub(crate) enum AccessAction {
     Renewed(u64),
     /// A push succeeded at this revision.
     Wrote(u64),
-    /// A pull succeeded at this revision.
+    /// A pull that may be stale succeeded at this revision.
     Read(u64),
+    /// A pull succeeded at this revision, without a stale warning.
+    LinearizableRead(u64),
     /// The request got a 403.
     Refused,
     /// The request got no response, or one that is irrelevant to authorization.

@@ -15,7 +15,7 @@ use crate::journal_writer::JournalWriter;
 use crate::nemesis::{self, Plan};
 use crate::observations::Observations;
 use crate::report;
-use crate::scenario::Scenario;
+use crate::scenario::{CLOCK_DRIFT_PERCENT, Scenario};
 use crate::testbed::{HARNESS_ADDRESS, Host, Region, Testbed, WAIT_TIMEOUT};
 use crate::tool;
 use crate::workload::{self, RegionEndpoints, Webhooks};
@@ -63,6 +63,8 @@ pub(crate) async fn run(host: &Host, spec: &RunSpec) -> Result<(Journal, Vec<Ver
         seed,
         regions,
         required_invariants,
+        shortest_round_trip: scenario.shortest_round_trip(),
+        clock_drift_percent: if scenario.fast_clocks > 0 { CLOCK_DRIFT_PERCENT } else { 0 },
         ..Journal::default()
     });
     let testbed = Testbed::create(host, &scenario, spec.injected_bug, folder, recorder.clone())?;
@@ -152,7 +154,12 @@ async fn run_phases(
     let endpoints = region_endpoints(testbed);
 
     let begin = clock.now();
-    let plan = workload::WorkloadConfig { seed: spec.seed, clients: spec.scenario.clients };
+    let plan = workload::WorkloadConfig {
+        seed: spec.seed,
+        clients: spec.scenario.clients,
+        has_dense_reads: spec.scenario.specific_invariants.contains(&Invariant::ReadLeases),
+        shortest_round_trip: testbed.shortest_round_trip,
+    };
     let running = workload::start(endpoints.clone(), plan, clock);
     let mut plan = Plan::new(spec.seed, spec.scenario.rules());
     let faults = async {

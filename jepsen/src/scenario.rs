@@ -1,5 +1,7 @@
 //! The table of scenarios.
 
+use std::time::Duration;
+
 use test_support::skip::Requirement;
 use tests::bucket::proxy::Fault;
 
@@ -16,10 +18,12 @@ pub(crate) struct Scenario {
     /// The description in `jepsen list`.
     pub(crate) about: &'static str,
     pub(crate) regions: usize,
-    /// The Raft timing profile: `lan` or `wan`.
+    /// The Raft timing profile: `auto`, `lan` or `wan`.
     pub(crate) profile: &'static str,
     /// Round-trip times, assigned to the pairs of regions cyclically.
     pub(crate) round_trips_ms: &'static [u64],
+    /// The clocks of this many regions, from the first, run [`CLOCK_DRIFT_PERCENT`] fast for the whole run.
+    pub(crate) fast_clocks: usize,
     /// `section.key` and TOML value, for every node.
     pub(crate) settings: &'static [(&'static str, &'static str)],
     /// The faults to draw from.
@@ -64,6 +68,9 @@ const REGISTRY_INVARIANTS: &[Invariant] = &[
 /// The invariants that the harness tests without the default workload.
 const CLUSTER_INVARIANTS: &[Invariant] = &[Invariant::StateAgreement, Invariant::Liveness];
 
+/// The largest difference in clock rates that read leases tolerate.
+pub(crate) const CLOCK_DRIFT_PERCENT: u64 = 5;
+
 /// Default length of the main phase.
 pub(crate) const DEFAULT_SECONDS: u64 = 600;
 
@@ -77,6 +84,7 @@ const DEFAULTS: Scenario = Scenario {
     regions: 3,
     profile: "lan",
     round_trips_ms: &[2],
+    fast_clocks: 0,
     settings: &[],
     kinds: &[],
     faulty_max: 1,
@@ -228,6 +236,37 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         ],
         smoke_seconds: 40,
         specific_invariants: &[Invariant::ClockIndependence],
+        ..DEFAULTS
+    },
+    Scenario {
+        name: "leases",
+        about: "reads in all regions after each write, while lease holders are partitioned or paused and clocks drift",
+        regions: 5,
+        profile: "auto",
+        round_trips_ms: &[80, 100, 150],
+        fast_clocks: 2,
+        kinds: &[
+            FaultSpec::IsolateHolder(Partition::Split),
+            FaultSpec::IsolateHolder(Partition::Inbound),
+            FaultSpec::PauseHolder,
+            FaultSpec::TransferWithoutHolder,
+            FaultSpec::TransferLeader,
+            FaultSpec::StaleLeader,
+            FaultSpec::Partition(Partition::Split),
+            FaultSpec::Partition(Partition::Outbound),
+            FaultSpec::Partition(Partition::Inbound),
+            FaultSpec::Partition(Partition::Bridge),
+            FaultSpec::Flap,
+            FaultSpec::Pause,
+            FaultSpec::Kill,
+            FaultSpec::Restart,
+            FaultSpec::ClockSkew,
+            FaultSpec::Leave,
+        ],
+        faulty_max: 2,
+        period_ms: (1000, 6000),
+        clients: 10,
+        specific_invariants: &[Invariant::ReadLeases, Invariant::MembershipChanges, Invariant::ClockIndependence],
         ..DEFAULTS
     },
     Scenario {
@@ -410,8 +449,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "leaders-wide",
-        about: "measures failover time across three continents",
-        profile: "wan",
+        about: "measures failover time across three continents, with timeouts derived from the round trips",
+        profile: "auto",
         round_trips_ms: &[80, 150, 220],
         kinds: &[FaultSpec::Kill],
         period_ms: (2000, 6000),
@@ -468,6 +507,15 @@ impl Scenario {
         let mut required = [self.common_invariants, self.specific_invariants].concat();
         required.sort_unstable();
         required
+    }
+
+    pub(crate) fn shortest_round_trip(&self) -> Duration {
+        Duration::from_millis(self.round_trips_ms.iter().copied().min().unwrap_or(0))
+    }
+
+    /// True if regions are further apart than on a LAN.
+    pub(crate) fn is_wide_area(&self) -> bool {
+        self.round_trips_ms != DEFAULTS.round_trips_ms
     }
 
     /// True if the nodes serve DNS for the registry's name.

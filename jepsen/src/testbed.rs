@@ -85,6 +85,9 @@ pub(crate) struct Testbed {
     /// The object store, if the scenario uses buckets.
     pub(crate) store: Option<Store>,
     pub(crate) recorder: JournalWriter,
+    pub(crate) shortest_round_trip: Duration,
+    /// The clocks of this many regions, from the first, run fast.
+    pub(crate) fast_clocks: usize,
     /// Number of blobs corrupted or deleted so far.
     pub(crate) lost_blobs: AtomicUsize,
     /// The keys of nodes that were removed or replaced.
@@ -108,6 +111,7 @@ impl Testbed {
         let common = NodeSettings {
             profile: scenario.profile,
             has_fake_clock: scenario.kinds.contains(&FaultSpec::ClockSkew),
+            fast_clocks: scenario.fast_clocks,
             has_dns: scenario.has_dns(),
             settings: scenario.settings,
             injected_bug,
@@ -132,6 +136,8 @@ impl Testbed {
             wan: Wan::start(devices, links)?,
             store,
             recorder,
+            shortest_round_trip: scenario.shortest_round_trip(),
+            fast_clocks: scenario.fast_clocks,
             lost_blobs: AtomicUsize::new(0),
             removed_keys: Mutex::default(),
             _images: images,

@@ -19,6 +19,7 @@ mod webhooks;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use tests::content::Random;
 use tokio::task::JoinSet;
@@ -47,11 +48,14 @@ pub(crate) struct RegionEndpoints {
     pub(crate) admin: String,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WorkloadConfig {
     pub(crate) seed: u64,
     /// Number of concurrent clients. Zero selects the authorization workload.
     pub(crate) clients: usize,
+    /// The conflicting clients read each write back from all regions at once.
+    pub(crate) has_dense_reads: bool,
+    pub(crate) shortest_round_trip: Duration,
 }
 
 /// The running clients.
@@ -102,7 +106,7 @@ pub(crate) fn start(regions: Vec<RegionEndpoints>, config: WorkloadConfig, clock
     let mut random = Random::new(config.seed);
     for group in 0..groups {
         let (connections, seed, first) = (connections.clone(), random.next(), group * rounds::CLIENTS_PER_ROUND);
-        tasks.spawn(async move { TaskOutput::Rounds(rounds::run(connections, seed, first).await) });
+        tasks.spawn(async move { TaskOutput::Rounds(rounds::run(connections, config, seed, first).await) });
     }
     let mut client = groups * rounds::CLIENTS_PER_ROUND;
     for number in 0..pushers {

@@ -3,6 +3,7 @@
 
 mod actor;
 mod fixtures;
+mod read_back;
 mod recorder;
 mod uploads;
 

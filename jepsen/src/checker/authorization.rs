@@ -1,5 +1,5 @@
 //! Checks that every request was permitted at the revision that served it, and that no read used a secret that had been
-//! rotated by then.
+//! rotated by then. A linearizable read must also reflect every change of its robot that was acknowledged before it.
 //!
 //! The secrets of writes are not checked. The log records the writer but not the secret, so a region that has not
 //! applied a rotation yet still accepts the old secret.
@@ -43,7 +43,7 @@ pub(super) fn check(observations: &Observations) -> AuthorizationReport {
             AccessAction::Renewed(revision) => {
                 renewed.insert((*name, *secret), *revision);
             }
-            AccessAction::Wrote(_) | AccessAction::Read(_) | AccessAction::Refused | AccessAction::Nothing => {}
+            _ => {}
         }
     }
     report.rotations = renewed.len();
@@ -66,10 +66,12 @@ pub(super) fn check(observations: &Observations) -> AuthorizationReport {
         }
         let (description, revision, is_authorized) = match action {
             AccessAction::Wrote(revision) => ("pushed", *revision, was_given(*revision)),
-            AccessAction::Read(revision) if was_replaced(*revision) => {
+            AccessAction::Read(revision) | AccessAction::LinearizableRead(revision) if was_replaced(*revision) => {
                 ("pulled with a rotated secret", *revision, false)
             }
-            AccessAction::Read(revision) => ("pulled", *revision, was_given(*revision) || is_given_later(*revision)),
+            AccessAction::Read(revision) | AccessAction::LinearizableRead(revision) => {
+                ("pulled", *revision, was_given(*revision) || is_given_later(*revision))
+            }
             AccessAction::Refused => {
                 report.refused += 1;
                 continue;
@@ -84,7 +86,27 @@ pub(super) fn check(observations: &Observations) -> AuthorizationReport {
             ));
         }
     }
+    report.broken = report.broken.or_else(|| find_stale_read(&observations.access_steps));
     report
+}
+
+/// Describes the first linearizable read whose revision is below an acknowledged change of its robot.
+fn find_stale_read(steps: &[AccessStep]) -> Option<String> {
+    // One client makes all changes, so their revisions increase with their end times.
+    let mut acknowledged = BTreeMap::new();
+    for step in steps.iter().filter(|step| step.attempt.completion == Completion::Done) {
+        if let AccessAction::Changed { revision, .. } | AccessAction::Renewed(revision) = step.action {
+            acknowledged.insert((step.name, step.attempt.end), revision);
+        }
+    }
+    steps.iter().find_map(|AccessStep { name, attempt, action, .. }| {
+        let AccessAction::LinearizableRead(revision) = action else { return None };
+        let (_, changed) = acknowledged.range((*name, 0)..(*name, attempt.begin)).next_back()?;
+        (revision < changed).then(|| {
+            let at = display::format_seconds(attempt.begin);
+            format!("At {at} robot-{name} pulled at revision {revision}, after its access had changed at {changed}.")
+        })
+    })
 }
 
 #[cfg(test)]
@@ -130,6 +152,15 @@ mod tests {
         );
         let unknown = access_step(150, Completion::Unknown, AccessAction::Changed { is_given: true, revision: 0 });
         assert!(!broken([with(AccessAction::Wrote(25)), vec![unknown]].concat()), "the grant may have been applied");
+    }
+
+    #[test]
+    fn linearizable_read_must_reflect_acknowledged_revocation() {
+        let changed =
+            |at, is_given, revision| access_step(at, Completion::Done, AccessAction::Changed { is_given, revision });
+        let read = |at| access_step(at, Completion::Done, AccessAction::LinearizableRead(19));
+        let is_broken = |at| broken(vec![changed(0, true, 10), changed(100, false, 20), read(at)]);
+        assert_eq!([is_broken(104), is_broken(106)], [false, true]);
     }
 
     #[test]

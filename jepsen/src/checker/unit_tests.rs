@@ -262,3 +262,12 @@ fn rewording_all_texts_does_not_change_verdicts() {
         assert_eq!(broken_invariants(&journal, &observations), [ContentIntegrity, Liveness, Authorization], "{text:?}");
     }
 }
+
+#[test]
+fn lease_faults_without_leased_reads_are_inconclusive() {
+    let (journal, observations) = run_with_text("", &[FaultKind::HolderPartition], false);
+    assert_eq!(
+        status_of(&journal, &observations, Invariant::ReadLeases),
+        VerdictStatus::Unknown("only 0 reads under follower leases, need 300".to_owned())
+    );
+}

@@ -34,6 +34,8 @@ fn journal(random: &mut Random) -> Journal {
         Recovery { span, kind: RecoveryKind::LeaderFailover, succeeded: true }
     };
     Journal {
+        shortest_round_trip: std::time::Duration::ZERO,
+        clock_drift_percent: 0,
         scenario: "crashes".to_owned(),
         seed: 7,
         regions: REGIONS.map(str::to_owned).to_vec(),

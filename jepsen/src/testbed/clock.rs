@@ -1,38 +1,45 @@
-//! Skews a node's wall clock with libfaketime. The host's clock is never changed.
+//! Makes a node's clocks jump or drift with libfaketime. The host's clock is never changed.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-/// The file from which libfaketime reads a node's clock offset.
+use crate::scenario::CLOCK_DRIFT_PERCENT;
+
+/// A node's clocks. Without libfaketime, they are always the real ones.
 #[derive(Debug)]
-pub(super) struct FakeClock(Option<PathBuf>);
+pub(super) enum FakeClock {
+    Real,
+    /// The wall clock has the offset in this file. The monotonic clock is real.
+    Adjustable(PathBuf),
+    /// Both clocks run fast. They cannot also jump, because libfaketime would move the monotonic clock too.
+    Fast,
+}
 
 impl FakeClock {
-    /// A clock that cannot be skewed.
-    pub(super) fn none() -> FakeClock {
-        FakeClock(None)
-    }
-
-    /// A clock that can be skewed, if libfaketime is installed.
-    pub(super) fn new(folder: &Path) -> FakeClock {
-        FakeClock(library().map(|_| folder.join("clock")))
-    }
-
     /// The shell exports that make a node use this clock.
     pub(super) fn exports(&self) -> Result<String, String> {
-        let (Some(file), Some(library)) = (&self.0, library()) else { return Ok(String::new()) };
-        self.set(0)?;
-        Ok(format!(
-            "export LD_PRELOAD={} FAKETIME_TIMESTAMP_FILE={} FAKETIME_NO_CACHE=1 FAKETIME_DONT_FAKE_MONOTONIC=1\n",
-            library.display(),
-            file.display()
-        ))
+        let Some(library) = library() else { return Ok(String::new()) };
+        let settings = match self {
+            FakeClock::Real => return Ok(String::new()),
+            FakeClock::Adjustable(file) => {
+                self.set(0)?;
+                format!("FAKETIME_TIMESTAMP_FILE={} FAKETIME_NO_CACHE=1 FAKETIME_DONT_FAKE_MONOTONIC=1", file.display())
+            }
+            FakeClock::Fast => format!("FAKETIME='+0 x1.{CLOCK_DRIFT_PERCENT:02}' FAKETIME_DONT_FAKE_MONOTONIC=0"),
+        };
+        Ok(format!("export LD_PRELOAD={} {settings}\n", library.display()))
     }
 
     /// Sets the offset in seconds. It applies from the node's next clock reading.
     pub(super) fn set(&self, ahead_s: i64) -> Result<(), String> {
-        let file = self.0.as_ref().ok_or("libfaketime is not installed")?;
-        fs::write(file, format!("{ahead_s:+}\n")).map_err(|error| format!("{}: {error}", file.display()))
+        library().ok_or("libfaketime is not installed")?;
+        match self {
+            FakeClock::Adjustable(file) => {
+                fs::write(file, format!("{ahead_s:+}\n")).map_err(|error| format!("{}: {error}", file.display()))
+            }
+            _ if ahead_s == 0 => Ok(()),
+            _ => Err("the clock of this node cannot jump".to_owned()),
+        }
     }
 }
 

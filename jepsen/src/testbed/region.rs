@@ -73,10 +73,12 @@ impl Node {
 /// Settings shared by all nodes of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeSettings<'a> {
-    /// `lan` or `wan`.
+    /// `auto`, `lan` or `wan`.
     pub(crate) profile: &'a str,
     /// Preloads libfaketime, so that clocks can be skewed.
     pub(crate) has_fake_clock: bool,
+    /// The clocks of this many regions, from the first, run fast.
+    pub(crate) fast_clocks: usize,
     /// The nodes serve DNS for the registry's name.
     pub(crate) has_dns: bool,
     /// `section.key` and TOML value.
@@ -104,7 +106,13 @@ impl Region {
         let io_cgroup = Cgroup::create(cleanup_log, "blkio", name);
         let namespace = Namespace::create(cleanup_log, name, number)?;
         let device = namespace.attach_wan(number)?;
-        let clock = if common.has_fake_clock { FakeClock::new(&images) } else { FakeClock::none() };
+        let clock = if usize::from(number) <= common.fast_clocks {
+            FakeClock::Fast
+        } else if common.has_fake_clock {
+            FakeClock::Adjustable(images.join("clock"))
+        } else {
+            FakeClock::Real
+        };
         let region = Region {
             name,
             program: write_start_script(&images, &namespace, &clock, common.injected_bug)?,

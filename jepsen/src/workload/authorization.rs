@@ -190,9 +190,11 @@ async fn run_client(
 
 fn classify(reply: &Reply, is_write: bool) -> AccessAction {
     let revision = reply.header("longshore-revision").parse().unwrap_or_default();
+    let is_stale = reply.response.as_ref().is_some_and(|response| response.is_marked_stale());
     match is_write {
         true if reply.has_status(StatusCode::CREATED) => AccessAction::Wrote(revision),
-        false if reply.has_status(StatusCode::OK) => AccessAction::Read(revision),
+        false if reply.has_status(StatusCode::OK) && is_stale => AccessAction::Read(revision),
+        false if reply.has_status(StatusCode::OK) => AccessAction::LinearizableRead(revision),
         _ if reply.has_status(StatusCode::FORBIDDEN) => AccessAction::Refused,
         _ => AccessAction::Nothing,
     }

@@ -46,7 +46,7 @@ async fn invariants_hold_while_nodes_are_killed() {
         admin: region.endpoint(),
     };
     let endpoints: Vec<RegionEndpoints> = cluster.regions.iter().map(endpoint).collect();
-    let running = start(endpoints.clone(), WorkloadConfig { seed, clients: 12 }, clock);
+    let running = start(endpoints.clone(), WorkloadConfig { seed, clients: 12, ..WorkloadConfig::default() }, clock);
     let mut journal = Journal {
         scenario: "sequential kills".to_owned(),
         seed,

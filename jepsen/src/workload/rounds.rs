@@ -9,13 +9,17 @@ use tests::concurrent::{self, Actor, FaultSettings, Fixtures, Recorder};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::WorkloadConfig;
 use super::connection::{Connection, REQUEST_TIMEOUT};
-use crate::checker::count_history;
+use crate::checker::{count_history, count_leased_reads};
+use crate::coverage::Sample;
 use crate::observations::{FRESH_MANIFESTS, Observations, Round};
 
 pub(super) const CLIENTS_PER_ROUND: usize = 6;
 /// A round ends after this many events.
 const EVENTS_MAX: usize = 700;
+/// Allows for about as many writes, although each is followed by many reads.
+const DENSE_EVENTS_MAX: usize = 2_500;
 const DURATION_MAX: Duration = Duration::from_secs(25);
 /// Time for clients to finish their last operation. A round must stay far shorter than the garbage collection grace
 /// period.
@@ -61,7 +65,13 @@ fn new_recorder(connections: &[Connection], is_stopped: &Arc<AtomicBool>) -> Rec
 }
 
 /// Runs rounds for one group until stopped. Client numbers start at `first`.
-pub(super) async fn run(connections: Vec<Connection>, seed: u64, first: usize) -> Vec<RoundResult> {
+pub(super) async fn run(
+    connections: Vec<Connection>,
+    config: WorkloadConfig,
+    seed: u64,
+    first: usize,
+) -> Vec<RoundResult> {
+    let events_max = if config.has_dense_reads { DENSE_EVENTS_MAX } else { EVENTS_MAX };
     let mut results = Vec::new();
     for number in 0.. {
         if connections[0].is_stopped() {
@@ -76,10 +86,11 @@ pub(super) async fn run(connections: Vec<Connection>, seed: u64, first: usize) -
         for member in first..first + CLIENTS_PER_ROUND {
             let is_stopped = {
                 let (recorder, connection) = (recorder.clone(), connections[0].clone());
-                move || connection.is_stopped() || Instant::now() >= until || recorder.event_count() >= EVENTS_MAX
+                move || connection.is_stopped() || Instant::now() >= until || recorder.event_count() >= events_max
             };
-            let actor =
-                Actor::new(member, region_clients(&connections, member), &recorder, &fixtures, seed).with_pause(PAUSE);
+            let actor = Actor::new(member, region_clients(&connections, member), &recorder, &fixtures, seed)
+                .with_pause(PAUSE)
+                .with_dense_reads(config.has_dense_reads);
             actors.spawn(actor.run(is_stopped));
         }
         let mut counted = 0;
@@ -94,7 +105,10 @@ pub(super) async fn run(connections: Vec<Connection>, seed: u64, first: usize) -
                 counted = events.len();
             }
         }
-        results.push(RoundResult::new(prefix, seed, &recorder));
+        let result = RoundResult::new(prefix, seed, &recorder);
+        let leased = count_leased_reads(&result.round.events, config.shortest_round_trip);
+        connections[0].progress.add(Sample::LeasedReads, leased);
+        results.push(result);
     }
     results
 }

@@ -21,8 +21,8 @@ type Response = crate::client::HttpResponse;
 
 /// A workload client.
 pub struct Actor {
-    number: usize,
-    regions: Vec<RegionClient>,
+    pub(super) number: usize,
+    pub(super) regions: Vec<RegionClient>,
     /// Index of the preferred region.
     home: usize,
     /// Consecutive requests that got a response.
@@ -33,6 +33,7 @@ pub struct Actor {
     pub(super) fixtures: Arc<Fixtures>,
     pub(super) random: Random,
     pause: Duration,
+    has_dense_reads: bool,
     /// Revision of this client's last write.
     last_write_revision: Option<u64>,
     pub(super) abandoned_uploads: usize,
@@ -63,6 +64,7 @@ impl Actor {
             fixtures,
             random,
             pause,
+            has_dense_reads: false,
             last_write_revision,
             abandoned_uploads,
         }
@@ -71,6 +73,12 @@ impl Actor {
     /// Sleeps for `pause` after every step.
     pub fn with_pause(mut self, pause: Duration) -> Actor {
         self.pause = pause;
+        self
+    }
+
+    /// Sets whether every acknowledged write is read back from all regions at once.
+    pub fn with_dense_reads(mut self, has_dense_reads: bool) -> Actor {
+        self.has_dense_reads = has_dense_reads;
         self
     }
 
@@ -208,41 +216,14 @@ impl Actor {
         let revision = response.as_ref().and_then(|response| response.header("longshore-revision").parse().ok());
         if let Some(revision) = revision {
             self.last_write_revision = Some(revision);
+            if self.has_dense_reads {
+                self.read_in_all_regions(&request).await;
+            }
             if self.one_in(3) {
                 self.read_own_write(&request, revision).await;
             }
         }
         response
-    }
-
-    /// Reads a write back from a random region with local consistency. Only the minimum revision guarantees that it is
-    /// visible.
-    async fn read_own_write(&mut self, written: &Request, revision: u64) {
-        let (repository, target, path) = match written {
-            Request::PutManifest(Put { repository, tags, .. }) if !tags.is_empty() => {
-                (repository, ReadTarget::Tag(tags[0].clone()), format!("manifests/{}", tags[0]))
-            }
-            Request::DeleteTag { repository, tag } => {
-                (repository, ReadTarget::Tag(tag.clone()), format!("manifests/{tag}"))
-            }
-            Request::PutManifest(Put { repository, digest, .. }) | Request::DeleteManifest { repository, digest } => {
-                (repository, ReadTarget::Manifest(digest.clone()), format!("manifests/{digest}"))
-            }
-            Request::PushBlob { repository, digest }
-            | Request::MountBlob { repository, digest, .. }
-            | Request::DeleteBlob { repository, digest } => {
-                (repository, ReadTarget::GetBlob(digest.clone()), format!("blobs/{digest}"))
-            }
-            Request::Read(_) => return,
-        };
-        let http_request = HttpRequest::new(Method::GET, format!("/v2/{repository}/{path}"))
-            .header("longshore-consistency", "local")
-            .header("longshore-min-revision", revision.to_string());
-        let (consistency, min_revision) = (ReadConsistency::Local, Some(revision));
-        let request = Request::Read(Read { repository: repository.clone(), target, consistency, min_revision });
-        let regions = self.regions.clone();
-        let region = &regions[self.below(regions.len())];
-        self.recorder.send_recorded((self.number, region), &self.fixtures, request, http_request).await;
     }
 
     async fn read(&mut self, repository: &Name, target: ReadTarget, http_request: HttpRequest) -> Option<Response> {
