@@ -10,6 +10,7 @@ mod auth;
 mod backfill;
 mod blobs;
 mod cluster;
+mod consensus;
 mod decommission;
 mod dedup;
 mod dns;
@@ -259,6 +260,7 @@ impl ApplyContext<'_> {
             Command::RecordPulls { manifests } => self.record_pulls(manifests),
             Command::Auth(change) => self.change_auth(change),
             Command::Trash(change) => self.change_trash(change),
+            Command::Consensus(change) => self.change_consensus(*change),
             Command::Dns(change) => self.change_dns(change),
             Command::SetCertificate(row) => self.set_certificate(row),
             Command::Events(change) => self.change_events(change),

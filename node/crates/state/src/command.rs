@@ -3,6 +3,7 @@
 //! A command carries all of its nondeterministic inputs, so `apply` produces the same outcome on every node.
 
 mod auth;
+mod consensus;
 mod dns;
 mod events;
 mod identity;
@@ -22,6 +23,7 @@ use domain::{
 };
 
 pub use self::auth::{AuthChange, LoginFailures, SetPrincipal};
+pub use self::consensus::ConsensusChange;
 pub use self::dns::{DnsChange, DnsKey, ZoneSettings};
 pub use self::events::{Arrival, DeliveryReport, EventsChange, WebhookChange};
 pub use self::identity::{IdentityChange, NO_EXPIRY, SsoLink};
@@ -342,6 +344,8 @@ pub enum Command {
     },
     /// Changes authentication, authorization or audit settings.
     Auth(AuthChange),
+    /// Changes read lease exclusions, Raft timing or leader placement.
+    Consensus(ConsensusChange),
     /// Changes the DNS zone that the nodes serve.
     Dns(DnsChange),
     /// Changes the event log or a webhook.

@@ -5,7 +5,7 @@
 //! describes the levels and how to add one.
 
 /// Highest format level that this release supports.
-pub const FORMAT_LEVEL: u32 = 11;
+pub const FORMAT_LEVEL: u32 = 12;
 
 /// Adds placements, witnesses, and the handover of last replicas during a decommission.
 pub(crate) const PLACEMENT_LEVEL: u32 = 3;
@@ -39,6 +39,9 @@ pub const SAFEGUARDS_LEVEL: u32 = 10;
 
 /// Adds the trash, repository deletion, pull counts, account roles, single sign-on and conditional changes.
 pub const MANAGEMENT_LEVEL: u32 = 11;
+
+/// Adds read leases, cluster-wide timing and leader placement.
+pub const LEASE_LEVEL: u32 = 12;
 
 /// The incarnation of a cluster that was migrated from cc11a46, which only ever had incarnation 1. Nodes of different
 /// incarnations refuse each other, so the two releases never exchange entries that they would apply differently.
@@ -232,7 +235,7 @@ pub(crate) fn rules(level: u32) -> Option<&'static Rules> {
         1..IDENTITY_LEVEL => Some(&LEVEL_1),
         IDENTITY_LEVEL..=SHARED_BUCKET_LEVEL => Some(&LEVEL_6),
         DNS_LEVEL..=WEBHOOK_GAPS_LEVEL => Some(&LEVEL_8),
-        SAFEGUARDS_LEVEL..=MANAGEMENT_LEVEL => Some(&LEVEL_10),
+        SAFEGUARDS_LEVEL..=LEASE_LEVEL => Some(&LEVEL_10),
         _ => None,
     }
 }

@@ -4,6 +4,7 @@ mod access;
 mod audit;
 mod auth;
 mod certificate;
+mod consensus;
 mod dns;
 mod events;
 mod identity;
@@ -24,6 +25,7 @@ pub use access::{Actions, Grant, Permissions, Principal, TagFilter};
 pub use audit::{AuditChain, AuditEntry, AuditRetention};
 pub use auth::{AdmissionToken, CaRow, OidcBinding, Operator, TokenPurpose};
 pub use certificate::Certificate;
+pub use consensus::{ConsensusSettings, LeaderPlacement, TimingSetting};
 pub use dns::{DnsKey, DnsRegion, DnsZone, ZoneSettings};
 pub use events::{
     Attempt, Deliveries, DeliveryProgress, Egress, Event, EventData, EventLog, EventOrigin, Subscription, Webhook,

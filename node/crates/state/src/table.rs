@@ -9,6 +9,7 @@ pub(crate) mod auth;
 pub(crate) mod batch;
 mod certificate;
 pub(crate) mod cluster;
+mod consensus;
 pub(crate) mod content;
 pub(crate) mod dns;
 pub(crate) mod events;

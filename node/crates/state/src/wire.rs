@@ -6,6 +6,7 @@
 mod auth;
 mod command;
 mod condition;
+mod consensus;
 mod dns;
 mod events;
 mod fields;

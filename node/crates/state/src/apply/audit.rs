@@ -11,8 +11,8 @@ use domain::token::OIDC_PREFIX;
 
 use super::{ApplyContext, ApplyError, ApplyResult};
 use crate::command::{
-    AuthChange, Command, DnsChange, EventsChange, IdentityChange, LoginFailures, ProposalSource, SetPolicy,
-    SetPrincipal, TrashChange, WebhookChange,
+    AuthChange, Command, ConsensusChange, DnsChange, EventsChange, IdentityChange, LoginFailures, ProposalSource,
+    SetPolicy, SetPrincipal, TrashChange, WebhookChange,
 };
 use crate::level::AUDIT_LEVEL;
 use crate::outcome::Outcome;
@@ -86,6 +86,28 @@ fn describe_dns<E>(
         DnsChange::RemoveKey { tag } => AuditRecord::new("dns.key.remove", tag),
         // Nodes issue these commands automatically.
         DnsChange::SetAddresses { .. } | DnsChange::ResealKey { .. } => return Ok(None),
+    }))
+}
+
+fn describe_address(node: domain::NodeId, address: &str) -> AuditRecord {
+    AuditRecord::new("node.address", node).with("address", address)
+}
+
+/// `region` resolves a region id to its name.
+fn describe_consensus<E>(
+    change: ConsensusChange,
+    region: impl Fn(domain::RegionId) -> Result<String, E>,
+) -> Result<Option<AuditRecord>, E> {
+    Ok(Some(match change {
+        ConsensusChange::SetLeaseExcluded { region: id, excluded } => {
+            AuditRecord::new(if excluded { "lease.exclude" } else { "lease.include" }, region(id)?)
+        }
+        ConsensusChange::SetTiming(timing) => {
+            AuditRecord::new("timing.set", timing.name()).with_optional("round-trip-ms", timing.round_trip_ms())
+        }
+        ConsensusChange::SetLeader(leader) => AuditRecord::new("leader.placement", leader.name())
+            .with_optional("region", leader.pinned_region().map(region).transpose()?),
+        ConsensusChange::MeasuredRoundTrip { .. } => return Ok(None),
     }))
 }
 
@@ -182,14 +204,13 @@ impl ApplyContext<'_> {
             }
             Command::CancelDecommission { region: id } => AuditRecord::new("region.stay", region(*id)?),
             Command::SetPolicy(change) => describe_policy(change),
-            Command::SetNodeAddress { node, peer_address: to } => {
-                AuditRecord::new("node.address", node).with("address", to)
-            }
+            Command::SetNodeAddress { node, peer_address } => describe_address(*node, peer_address),
             Command::RaiseFormat { level } => AuditRecord::new("format.raise", level),
             Command::SetCertificate(row) => describe_certificate(row),
             Command::Trash(change) => return Ok(describe_trash(change, outcome)),
             Command::Events(change) => return Ok(describe_events(change)),
             Command::Auth(change) => return self.describe_auth(change),
+            Command::Consensus(change) => return describe_consensus(*change, region),
             Command::Dns(change) => return describe_dns(change, region),
             // Store reports, blob mounts and background maintenance are not audited.
             Command::Tick { .. }

@@ -258,6 +258,7 @@ impl ApplyContext<'_> {
     /// Marks a region as leaving, removes its nodes and closes their stores. Later commands delete the rows.
     pub(super) fn evict_region(&mut self, region: RegionId) -> Result<(), Error> {
         self.state.delete(space::decommission(region))?;
+        self.remove_from_consensus(region)?;
         if let Some(mut row) = self.state.region(region)? {
             row.state = RegionState::Leaving;
             self.events.push(EventData::for_name(Kind::RegionLeft, &row.name));

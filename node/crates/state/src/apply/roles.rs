@@ -46,6 +46,7 @@ fn is_allowed_to_operate(command: &Command) -> bool {
         | Command::Events(EventsChange::Webhook(..))
         | Command::SetPolicy(_)
         | Command::SetCordoned { .. }
+        | Command::Consensus(_)
         | Command::SetPaused { .. }
         | Command::CancelDecommission { .. } => true,
         _ => is_content_change(command),

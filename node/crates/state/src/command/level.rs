@@ -2,8 +2,8 @@
 
 use super::{AuthChange, Command, EventsChange, SetPolicy, WebhookChange};
 use crate::level::{
-    AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, IDENTITY_LEVEL, MANAGEMENT_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL,
-    SAFEGUARDS_LEVEL, SHARED_BUCKET_LEVEL, WEBHOOK_GAPS_LEVEL,
+    AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, IDENTITY_LEVEL, LEASE_LEVEL, MANAGEMENT_LEVEL, PLACEMENT_LEVEL,
+    QUOTA_LEVEL, SAFEGUARDS_LEVEL, SHARED_BUCKET_LEVEL, WEBHOOK_GAPS_LEVEL,
 };
 use crate::rows::Grant;
 
@@ -56,9 +56,9 @@ impl Command {
             {
                 WEBHOOK_GAPS_LEVEL
             }
+            Command::Consensus(_) => LEASE_LEVEL,
             Command::Events(_) => EVENTS_LEVEL,
-            Command::CountPulls(_) | Command::Trash(_) => MANAGEMENT_LEVEL,
-            Command::Auth(AuthChange::Identity(_)) => MANAGEMENT_LEVEL,
+            Command::CountPulls(_) | Command::Trash(_) | Command::Auth(AuthChange::Identity(_)) => MANAGEMENT_LEVEL,
             Command::Auth(AuthChange::BindOidc { .. } | AuthChange::LogIn { .. }) => IDENTITY_LEVEL,
             // Older releases would ignore `admin` and grant only the other actions.
             Command::Auth(AuthChange::Grant { grant: Some(Grant { actions, .. }), .. }) if actions.admin => {
@@ -144,6 +144,7 @@ impl Command {
             | Command::RecordPulls { .. }
             | Command::ForgetStore { .. }
             | Command::Auth(_)
+            | Command::Consensus(_)
             | Command::Dns(_)
             | Command::Events(_)
             | Command::SetCertificate(_)

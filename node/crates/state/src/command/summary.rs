@@ -7,8 +7,8 @@ use domain::digest::encode_hex;
 use domain::{Digest, RepositoryName};
 
 use super::{
-    AuthChange, Command, DnsChange, EventsChange, ExpireRequest, NewNode, Precondition, PutManifest, ReplicaRef,
-    SetPolicy, SetPrincipal, StoreClaim, WebhookChange, ZoneSettings,
+    AuthChange, Command, ConsensusChange, DnsChange, EventsChange, ExpireRequest, NewNode, Precondition, PutManifest,
+    ReplicaRef, SetPolicy, SetPrincipal, StoreClaim, WebhookChange, ZoneSettings,
 };
 use crate::rows::{AuditRetention, Grant, Placement, Quota, Retention, TokenPurpose};
 
@@ -111,6 +111,23 @@ fn expire(expire: &ExpireRequest) -> Fields {
         tags: list(expire.tags.iter().map(|(tag, _)| tag)),
         digests: list(&expire.untagged),
     ]
+}
+
+fn consensus(change: ConsensusChange) -> (&'static str, Fields) {
+    match change {
+        ConsensusChange::SetLeaseExcluded { region, excluded } => {
+            ("set_lease_excluded", fields![region_id: region, excluded: excluded])
+        }
+        ConsensusChange::SetTiming(timing) => {
+            ("set_timing", fields![mode: timing.name(), round_trip_ms: list(timing.round_trip_ms())])
+        }
+        ConsensusChange::MeasuredRoundTrip { round_trip_ms } => {
+            ("measured_round_trip", fields![round_trip_ms: round_trip_ms])
+        }
+        ConsensusChange::SetLeader(leader) => {
+            ("set_leader_placement", fields![mode: leader.name(), region_id: list(leader.pinned_region())])
+        }
+    }
 }
 
 fn dns(change: &DnsChange) -> (&'static str, Fields) {
@@ -265,9 +282,7 @@ impl Command {
                 ("advance_backfill", fields![region_id: region, from: list(from)])
             }
             Command::SetRegionState { region, state } => ("set_region_state", fields![region_id: region, state: state]),
-            Command::SetCordoned { region, cordoned } => {
-                ("set_cordoned", fields![region_id: region, cordoned: cordoned])
-            }
+            Command::SetCordoned { region, cordoned: on } => ("set_cordoned", fields![region_id: region, cordoned: on]),
             Command::SetPaused { region, paused } => ("set_paused", fields![region_id: region, paused: paused]),
             Command::RemoveRegion { region, force } => ("remove_region", fields![region_id: region, force: force]),
             Command::ForgetStore { store } => ("forget_store", fields![store: store]),
@@ -286,6 +301,7 @@ impl Command {
             Command::RecordPulls { manifests } => ("pulled", fields![manifests: digest_references(manifests)]),
             Command::Recover { node, incarnation } => ("recover", fields![node: node, incarnation: incarnation]),
             Command::Auth(change) => auth(change),
+            Command::Consensus(change) => consensus(*change),
             Command::Dns(change) => dns(change),
             Command::SetCertificate(row) => ("set_certificate", fields![acme: row.directory, failures: row.failures]),
             Command::Trash(change) => change.summary(),

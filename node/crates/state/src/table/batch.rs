@@ -52,6 +52,7 @@ const CLUSTER_SPACES: &[Space] = &[
     Space::EndedSessions,
     Space::LoginRequired,
     Space::SigningKey,
+    Space::Consensus,
     Space::DnsZone,
     Space::DnsKeys,
     Space::DnsRegions,

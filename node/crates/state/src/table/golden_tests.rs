@@ -341,6 +341,19 @@ fn trash_rows(lines: &mut GoldenLines) {
     lines.row("trash-job", &trash::job_key(&name), &job);
 }
 
+/// Since format level 12.
+fn consensus_rows(lines: &mut GoldenLines) {
+    use crate::rows::{ConsensusSettings, LeaderPlacement, TimingSetting};
+    for (timing, leader) in [
+        (TimingSetting::Unset, LeaderPlacement::Auto),
+        (TimingSetting::Auto { round_trip_ms: 220 }, LeaderPlacement::Off),
+        (TimingSetting::Fixed { round_trip_ms: 220 }, LeaderPlacement::Pinned(RegionId(2))),
+    ] {
+        let settings = ConsensusSettings { lease_excluded: [RegionId(3)].into(), timing, leader };
+        lines.row("consensus", &space::root(Space::Consensus), &settings);
+    }
+}
+
 /// A line of `golden.txt` (name, key, value) never changes; new lines may be added.
 #[test]
 fn rows_match_golden_bytes() {
@@ -351,6 +364,7 @@ fn rows_match_golden_bytes() {
     blob_rows(&mut lines);
     later_rows(&mut lines);
     trash_rows(&mut lines);
+    consensus_rows(&mut lines);
     assert_eq!(lines.0, include_str!("golden.txt"), "\n{}", lines.0);
 }
 

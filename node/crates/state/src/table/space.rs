@@ -91,6 +91,8 @@ pub(crate) enum Space {
     Paused = 0x37,
     /// `store` → root store of its shared bucket.
     SharedBuckets = 0x38,
+    /// `{}` → read lease exclusions, Raft timing and leader placement.
+    Consensus = 0x39,
     /// `prefix` → policy.
     Policies = 0x40,
     /// `name` → user or robot.

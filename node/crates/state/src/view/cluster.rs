@@ -46,6 +46,10 @@ impl View {
     pub fn is_paused(&self, region: RegionId) -> Result<bool, Error> {
         Ok(self.rows.is_paused(region)?)
     }
+    /// Returns the settings for read leases, Raft timing and leader placement, or their defaults.
+    pub fn consensus_settings(&self) -> Result<rows::ConsensusSettings, Error> {
+        Ok(self.rows.row(&space::root(space::Space::Consensus))?.unwrap_or_default())
+    }
     pub fn region_by_name(&self, name: &RegionName) -> Result<Option<rows::Region>, Error> {
         Ok(self.regions()?.into_iter().find(|region| region.name == *name))
     }

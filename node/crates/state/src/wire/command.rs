@@ -160,6 +160,7 @@ fn encode_other_command(command: &Command) -> Kind {
         Command::SetCertificate(row) => Kind::SetCertificate(certificate(row)),
         Command::Events(change) => Kind::Events(events(change)),
         Command::Trash(change) => Kind::Trash(super::trash::change(change)),
+        Command::Consensus(change) => Kind::Consensus(super::consensus::change(*change)),
         Command::Dns(change) => Kind::Dns(dns(change)),
         Command::Recover { node, incarnation } => {
             Kind::Recover(log::Recover { node: node.0, incarnation: *incarnation })
@@ -404,6 +405,7 @@ fn read_other_command(kind: Kind) -> Result<Command, Error> {
         Kind::SetCertificate(row) => Command::SetCertificate(Box::new(read_certificate(row))),
         Kind::Events(change) => Command::Events(read_events(change)?),
         Kind::Trash(change) => Command::Trash(super::trash::read_change(change)?),
+        Kind::Consensus(change) => Command::Consensus(super::consensus::read_change(change)?),
         Kind::Dns(change) => Command::Dns(read_dns(change)?),
         Kind::Trust(change) => Command::Auth(read_auth_change(change)?),
         Kind::Recover(log::Recover { node, incarnation }) => Command::Recover { node: NodeId(node), incarnation },

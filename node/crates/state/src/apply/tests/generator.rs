@@ -1,5 +1,6 @@
 //! Generates random commands from a seed.
 
+mod consensus;
 mod management;
 
 use std::collections::BTreeSet;
@@ -96,8 +97,9 @@ impl CommandGenerator {
 
     pub(super) fn command(&mut self, fixture: &Fixture) -> Command {
         let view = fixture.view();
-        match self.rng.below(124) {
-            106.. => self.management(&view),
+        match self.rng.below(127) {
+            124.. => Command::Consensus(self.consensus(&view)),
+            106..=123 => self.management(&view),
             100..=104 => Command::Events(self.events(&view)),
             105 if self.rng.one_in(3) => {
                 let read = view.certificate().unwrap().filter(|_| self.rng.one_in(2));

@@ -370,6 +370,7 @@ pub(super) fn proposals() -> Vec<(&'static str, Proposal)> {
             .chain(shared_bucket())
             .chain(dns())
             .chain(single_sign_on())
+            .chain(consensus())
             .map(to_proposal)
             .map(with_source),
     );
@@ -518,4 +519,23 @@ fn next_invalid(invalid: &InvalidCommand) -> Option<(&'static str, InvalidComman
 fn count_pulls() -> Command {
     let images = vec![(repository(), DIGEST, Pulls { count: 1, checks: 2, last_pull_ms: 3, last_check_ms: 4 })];
     Command::CountPulls(PullReport { session: 7, sequence: 9, is_counting: true, images })
+}
+
+/// Since format level 12.
+pub(super) fn consensus() -> [(&'static str, Command); 9] {
+    use crate::command::ConsensusChange::{MeasuredRoundTrip, SetLeader, SetLeaseExcluded, SetTiming};
+    use crate::rows::{LeaderPlacement, TimingSetting};
+    let (region, round_trip_ms) = (RegionId(3), 220);
+    let changes = [
+        ("lease-exclude", SetLeaseExcluded { region, excluded: true }),
+        ("lease-include", SetLeaseExcluded { region, excluded: false }),
+        ("timing-unset", SetTiming(TimingSetting::Unset)),
+        ("timing-auto", SetTiming(TimingSetting::Auto { round_trip_ms: 0 })),
+        ("timing-fixed", SetTiming(TimingSetting::Fixed { round_trip_ms })),
+        ("timing-measured", MeasuredRoundTrip { round_trip_ms }),
+        ("leader-auto", SetLeader(LeaderPlacement::Auto)),
+        ("leader-off", SetLeader(LeaderPlacement::Off)),
+        ("leader-pinned", SetLeader(LeaderPlacement::Pinned(region))),
+    ];
+    changes.map(|(name, change)| (name, Command::Consensus(change)))
 }
