@@ -19,6 +19,7 @@ mod group;
 mod image;
 mod init;
 mod join;
+mod latency;
 mod leave;
 mod listing;
 mod login;
@@ -66,6 +67,7 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Registry access", &["user", "robot", "group", "grant", "revoke", "role", "sso", "access", "can-i", "explain"]),
     ("Operator access", &["login", "whoami", "operator", "rotate-keys"]),
     ("TLS and DNS", &["cert", "dns"]),
+    ("Latency", &["lease", "timing", "leader"]),
     ("Maintenance", &["cordon", "uncordon", "pause", "resume", "transfer-leader", "node"]),
     ("Backup and repair", &["backup", "verify", "sync", "recover", "recover-admin"]),
     ("Diagnostics", &["doctor", "debug"]),
@@ -193,6 +195,15 @@ pub(crate) enum CliCommand {
     Recover(recover::Recover),
     /// Transfer Raft leadership to another region
     TransferLeader(transfer_leader::TransferLeader),
+    /// Manage the read leases that let regions answer reads locally
+    #[command(subcommand)]
+    Lease(latency::lease::LeaseCommand),
+    /// Show or set the cluster's Raft timeouts
+    #[command(subcommand)]
+    Timing(latency::timing::TimingCommand),
+    /// Show or set where Raft leadership is placed
+    #[command(subcommand)]
+    Leader(latency::leader::LeaderCommand),
     /// Benchmark Longshore or any other OCI registry
     #[command(subcommand)]
     Bench(bench::args::BenchCommand),
@@ -262,6 +273,9 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
         CliCommand::Recover(options) => recover::recover(options).await,
         CliCommand::Verify(options) => verify::verify(options).await,
         CliCommand::TransferLeader(options) => transfer_leader::transfer(options).await,
+        CliCommand::Lease(command) => latency::lease::run(command).await,
+        CliCommand::Timing(command) => latency::timing::run(command).await,
+        CliCommand::Leader(command) => latency::leader::run(command).await,
         CliCommand::Bench(bench) => bench::run(bench).await,
         CliCommand::Doctor(options) => doctor::run(options).await,
         CliCommand::Debug(command) => debug::run(command).await,

@@ -939,3 +939,30 @@ tests:
       - eval_time: 20m
         alertname: LongshoreWebhookEventsUndelivered
         exp_alerts: []
+
+  - name: LongshoreReadLeaseUnstable fires although the lease returns briefly
+    interval: 1m
+    input_series:
+      - series: longshore_read_lease_state{job="longshore",region="paris",peer="tokyo",state="suspended"}
+        values: 1+0x5 stale 1+0x5 stale 1+0x5 stale 1+0x5
+    alert_rule_test:
+      - eval_time: 21m
+        alertname: LongshoreReadLeaseUnstable
+        exp_alerts:
+          - exp_labels: { severity: warning, job: longshore, peer: tokyo }
+            exp_annotations:
+              summary: Region tokyo keeps losing its read lease
+              description: Run `cluster-cli lease list`. Repair the region's link or disk, or exclude it.
+              runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorereadleaseunstable
+
+  - name: LongshoreReadLeaseUnstable is silent (one suspension, and an exclusion)
+    interval: 1m
+    input_series:
+      - series: longshore_read_lease_state{job="longshore",region="paris",peer="tokyo",state="suspended"}
+        values: 1+0x6 stale
+      - series: longshore_read_lease_state{job="longshore",region="paris",peer="virginia",state="ineligible"}
+        values: 1+0x90
+    alert_rule_test:
+      - eval_time: 21m
+        alertname: LongshoreReadLeaseUnstable
+        exp_alerts: []

@@ -38,6 +38,16 @@ groups:
           description: Run `cluster-cli doctor` to find the link that fails.
           runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorepeerunreachable
 
+      - alert: LongshoreReadLeaseUnstable
+        expr: max by (job, peer) (max_over_time(longshore_read_lease_state{state=~"suspended|lagging"}[5m]))
+        for: 20m
+        labels:
+          severity: warning
+        annotations:
+          summary: Region {{ $labels.peer }} keeps losing its read lease
+          description: Run `cluster-cli lease list`. Repair the region's link or disk, or exclude it.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorereadleaseunstable
+
       - alert: LongshoreQuorumLost
         expr: longshore_quorum_heard == 0
         for: 2m

@@ -162,6 +162,20 @@ def blob_files_are_deleted() -> None:
     cli("sync --confirm-loss --node 127.0.0.2:7000")
 
 
+def lease_holder_freezes() -> None:
+    def freeze_during_write() -> None:
+        for series in query('longshore_read_lease_state{job="longshore", state="held"}')[:1]:
+            holder = processes[series["metric"]["peer"]]
+            holder.send_signal(signal.SIGSTOP)
+            try:
+                regions.upload(series["metric"]["region"], "team/app", os.urandom(100))
+            finally:
+                holder.send_signal(signal.SIGCONT)
+
+    with fires("ReadLeaseUnstable", repeat=freeze_during_write):
+        freeze_during_write()
+
+
 def leaders_keep_freezing() -> None:
     def freeze_leader() -> None:
         for series in query('longshore_leader{job="longshore"} == 1')[:1]:
@@ -238,6 +252,7 @@ CHECKS = [
     robot_nears_its_expiry,
     intermediate_certificate_nears_its_expiry,
     certificate_expires,
+    lease_holder_freezes,
     leaders_keep_freezing,
     majority_stalls_during_writes,
     uploads_are_abandoned,

@@ -18,6 +18,7 @@ pub(crate) fn node(id: u64, region: &str) -> Node {
         insecure: false,
         keys_in_clear: false,
         profile: "lan".to_owned(),
+        timeouts: None,
         leader: Some(1),
         is_leader: id == 1,
         quorum_heard: true,
@@ -76,6 +77,7 @@ pub(crate) fn cluster() -> Cluster {
         alone_bytes: 0,
         paused: false,
         beside: Vec::new(),
+        read_lease: Default::default(),
         nodes: vec![Member {
             node: u64::from(id),
             peer_address: format!("127.0.0.1:700{id}"),
@@ -93,6 +95,8 @@ pub(crate) fn cluster() -> Cluster {
         no_writes_code: None,
         leader: Some(1),
         format_level: 1,
+        timing: None,
+        leader_placement: None,
         regions: vec![region(1, "paris"), region(2, "virginia"), region(3, "tokyo")],
     }
 }

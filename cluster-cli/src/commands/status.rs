@@ -28,7 +28,7 @@ pub(crate) struct Status {
     /// Refresh every second. With --json, print one object per line
     #[arg(long, short)]
     pub(crate) watch: bool,
-    /// Also show nodes, Raft terms, log indexes and state hashes
+    /// Also show nodes, Raft terms, log indexes, state hashes and timeouts
     #[arg(long, short)]
     pub(crate) verbose: bool,
     /// Exit with code 3 if the cluster is degraded, for example if writes are unavailable, a region is down or a disk

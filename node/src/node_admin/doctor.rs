@@ -70,7 +70,7 @@ async fn check_peer(config: &Config, services: &Services, peer: &rows::Node, reg
         .await
     };
     let found = match measured.await {
-        Ok(sample) => findings::measured(address, &sample, config.raft.profile),
+        Ok(sample) => findings::measured(address, &sample, services.metadata.timing().profile),
         Err(error) => vec![findings::unreachable(address, &error)],
     };
     found.into_iter().map(|finding| Finding { peer: region.to_owned(), ..finding }).collect()

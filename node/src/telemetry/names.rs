@@ -47,6 +47,25 @@ metrics! {
     COMMIT_SECONDS Histogram "longshore_commit_seconds" "Write latency on this node, from proposal to apply";
     PEER_ROUND_TRIP Gauge "longshore_peer_round_trip_seconds" "Network round-trip time to other regions, by region";
     PEER_REACHABLE Gauge "longshore_peer_reachable" "1 when another region responded in the last 30 s, by peer";
+    LEASE_HELD Gauge "longshore_read_lease_held"
+        "1 when this node answers linearizable reads locally, under a read lease or the leader lease";
+    LEASE_DURATION Gauge "longshore_read_lease_duration_seconds" "Longest read lease that this node grants as leader";
+    LEASE_GRANTED Gauge "longshore_read_lease_granted"
+        "1 when a follower may hold a read lease, so that writes wait for it, by peer; leader only";
+    LEASE_STATE Gauge "longshore_read_lease_state"
+        "Always 1, by peer and state: held, inherited, suspended, ineligible, declined, unreachable, lagging, \
+         disabled, pending; leader only";
+    LEASE_WRITE_WAIT Gauge "longshore_read_lease_write_wait_seconds"
+        "Time that the oldest pending write has waited for a lease holder, by peer; leader only";
+    LEASE_SUSPENSIONS Counter "longshore_read_lease_suspensions"
+        "Read leases suspended because their holder delayed writes, by peer; leader only";
+    LINEARIZABLE_READS Counter "longshore_linearizable_reads"
+        "Linearizable reads, by path: lease, or read_index, which includes the leader's own reads";
+    HEARTBEAT_INTERVAL Gauge "longshore_raft_heartbeat_interval_seconds" "Heartbeat interval in effect on this node";
+    ELECTION_TIMEOUT Gauge "longshore_raft_election_timeout_seconds"
+        "Time that the leader may be silent before this node starts an election";
+    PLACEMENT_TRANSFERS Counter "longshore_leader_placement_transfers"
+        "Leadership transfers that this node made to follow writes or a pin";
     REPLICATION_PAUSED Gauge "longshore_replication_paused" "1 while an operator has paused replication to this region";
     BACKLOG_AGE Gauge "longshore_backlog_age_seconds"
         "Time that the oldest blob in this region's backlog has waited; 0 without a backlog";

@@ -1,5 +1,6 @@
 //! Reads the current metric values from the services at scrape time.
 
+mod leases;
 mod quotas;
 mod robots;
 
@@ -123,6 +124,7 @@ fn state_samples(services: &Services) -> Result<Vec<(Metric, Value)>, view::Erro
         (names::REPLICATION_PAUSED, view.is_paused(region)?.into()),
         (names::BACKLOG_AGE, (now_ms.saturating_sub(oldest_ms) / 1_000).into()),
     ];
+    list.extend(leases::samples(metadata, &view)?);
     list.extend(quotas::samples(view.quotas()?));
     list.extend(robots::samples(&metadata.access()?.principals(), now_ms, runtime::clock::wall_ms()));
     Ok(list)

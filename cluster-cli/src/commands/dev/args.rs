@@ -9,6 +9,8 @@ use crate::value_parsers::durability;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Profile {
+    /// Derive the timeouts from measured round trips
+    Auto,
     /// For round-trip times of a few milliseconds
     Lan,
     /// For round-trip times of 50 to 250 ms
@@ -18,6 +20,7 @@ pub(crate) enum Profile {
 impl Profile {
     pub(crate) fn name(self) -> &'static str {
         match self {
+            Profile::Auto => "auto",
             Profile::Lan => "lan",
             Profile::Wan => "wan",
         }
@@ -45,7 +48,7 @@ pub(crate) struct Dev {
     #[arg(long, value_name = "FILE")]
     pub(crate) node_binary: Option<PathBuf>,
     /// Raft timing profile
-    #[arg(long, value_enum, ignore_case = true, default_value = "lan")]
+    #[arg(long, value_enum, ignore_case = true, default_value = "auto")]
     pub(crate) profile: Profile,
     /// Regions that must store a push before it is acknowledged: local, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = durability)]

@@ -5,21 +5,25 @@ use health::problems::{footer_lines, no_writes_reason};
 use itertools::Itertools as _;
 
 use crate::cluster::{Cluster, Member, Node, PeerLink, Region, RegionState, ScrubProgress, short_cluster_id};
+use crate::commands::latency::{lease, timing};
 use crate::output::table::{Cell, Style, render};
 use crate::output::units::{self, DASH};
 
 /// Minimum lag to display for a region that is down.
 const DOWN_LAG_MS_MIN: u64 = 1000;
 
-/// Renders the headline, region table and warnings. `verbose` adds the node and link tables.
+/// Renders the headline, region table and warnings. `verbose` adds the node, timeout and link tables.
 pub(crate) fn render_page(cluster: &Cluster, verbose: bool, colour: bool) -> String {
     let mut page = render_headline(cluster, colour);
     page.push('\n');
     page.push_str(&render_regions(cluster, colour));
+    page.extend(lease::summary_lines(cluster).iter().map(|line| format!("  {}\n", escape(line))));
     page.push_str(&render_versions(cluster));
     if verbose {
         page.push('\n');
         page.push_str(&render_nodes(cluster, colour));
+        page.push('\n');
+        page.push_str(&timing::render_table(cluster, colour));
         page.push('\n');
         page.push_str(&render_links(cluster, colour));
     }
@@ -129,7 +133,7 @@ pub(crate) fn render_links(cluster: &Cluster, colour: bool) -> String {
         for PeerLink { node, round_trip_us, bytes_per_second, bytes } in
             region.node().iter().flat_map(|node| &node.links)
         {
-            let round_trip = round_trip_us.map_or(DASH.to_owned(), |us| format!("{:.1} ms", us as f64 / 1000.0));
+            let round_trip = round_trip_us.map_or(DASH.to_owned(), units::round_trip);
             rows.push(vec![
                 region.name.clone().into(),
                 name(*node).into(),

@@ -12,6 +12,7 @@
 //! overview                       cluster status that never waits for a peer
 //! sync                           anti-entropy runs
 //! status                         node and cluster status
+//! latency                        read leases, Raft timing and leader placement
 //! trash                          deletions, restores and purges
 //! policy                         repository policies
 //! regions, join, leader          cordon, pause and decommission; repeated joins; leadership transfer
@@ -39,6 +40,7 @@ pub mod image;
 pub mod inventory;
 pub mod inventory_index;
 pub mod join;
+pub mod latency;
 pub mod leader;
 pub mod overview;
 mod paging;

@@ -19,7 +19,7 @@ use crate::types::{
     ClusterStatusResponse, Coordinates, Link, MemberStatus, NodeStatusResponse, Phase as ApiPhase, Problem,
     RegionState, RegionStatus, Scrub as ApiScrub,
 };
-use crate::{events, policy, retention};
+use crate::{events, latency, policy, retention};
 
 /// This node's status. `process` has the fields that only the server knows: configuration and certificate problems.
 pub fn node_status(phase: &Phase, process: NodeStatusResponse) -> NodeStatusResponse {
@@ -77,6 +77,8 @@ fn fill_metadata(status: &mut NodeStatusResponse, services: &Services) {
     status.term = quorum.term;
     status.applied = quorum.applied.0;
     status.committed = quorum.committed.0;
+    status.leases = Some(latency::leases_to_api(&services.metadata.lease_status()));
+    status.timing = Some(latency::timing_to_api(&services.metadata.timing()));
     let (term, last) = services.metadata.log_end();
     (status.last_log_term, status.last_log_index) = (term, last.0);
     let Ok(view) = services.metadata.local_view() else { return };
@@ -144,6 +146,9 @@ pub(crate) fn replicated_status(services: &Services, view: &View) -> Result<Clus
         format_level: meta.as_ref().map_or(0, |meta| meta.format_level),
         ..ClusterStatusResponse::default()
     };
+    if response.format_level >= state::LEASE_LEVEL {
+        response.consensus = Some(latency::settings_to_api(&view.consensus_settings()?));
+    }
     let now_ms = meta.map_or(0, |meta| meta.cluster_time_ms);
     let (domains, mut listed) = (view.failure_domains()?, view.regions()?);
     listed.retain(is_listed);

@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::leases::ReadLease;
+
 /// Lifecycle state of a region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -59,7 +61,42 @@ pub struct Cluster {
     pub no_writes_code: Option<String>,
     pub leader: Option<u64>,
     pub format_level: u32,
+    /// Both settings are `None` until all nodes support them.
+    pub timing: Option<TimingSetting>,
+    pub leader_placement: Option<LeaderPlacement>,
     pub regions: Vec<Region>,
+}
+
+/// The cluster-wide timing. Nodes with the profile `lan` or `wan` ignore it.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct TimingSetting {
+    /// `auto`, `fixed` or `unset`.
+    pub mode: String,
+    /// The round trip from which timeouts are derived. 0 stands for the shortest timeouts.
+    pub round_trip_ms: Option<u32>,
+}
+
+/// Where leadership moves.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct LeaderPlacement {
+    /// `auto`, `off` or `pinned`.
+    pub mode: String,
+    /// The region that leadership is pinned to.
+    pub region: Option<String>,
+}
+
+/// The timeouts in effect on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct Timeouts {
+    pub heartbeat_ms: u64,
+    /// How long the leader may be silent before the node starts an election.
+    pub election_timeout_ms: u64,
+    /// The longest read lease that the node grants as the leader.
+    pub read_lease_ms: u64,
+    /// How long a pull waits for a linearizable read.
+    pub read_wait_ms: u64,
+    /// How long a request waits for a failover.
+    pub failover_wait_ms: u64,
 }
 
 /// A region's state, replication backlog and nodes.
@@ -88,6 +125,7 @@ pub struct Region {
     pub paused: bool,
     /// Other regions that store blobs in the same bucket.
     pub beside: Vec<String>,
+    pub read_lease: ReadLease,
     pub nodes: Vec<Member>,
 }
 
@@ -126,6 +164,8 @@ pub struct Node {
     pub insecure: bool,
     pub keys_in_clear: bool,
     pub profile: String,
+    /// Older nodes do not send them.
+    pub timeouts: Option<Timeouts>,
     pub leader: Option<u64>,
     pub is_leader: bool,
     pub quorum_heard: bool,
@@ -211,6 +251,10 @@ impl Cluster {
 
     pub fn region_of(&self, node: u64) -> Option<&Region> {
         self.regions.iter().find(|region| region.nodes.iter().any(|member| member.node == node))
+    }
+
+    pub fn leader_region(&self) -> Option<&Region> {
+        self.region_of(self.leader?)
     }
 
     /// The number of regions with a reachable node.

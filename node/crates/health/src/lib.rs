@@ -5,11 +5,13 @@
 //! ```text
 //! verdict, remedies                one sentence about the cluster; the next step for each problem
 //! problems, wire, places           problems and warnings; conversion from gRPC; locations by name
-//! cluster, units, cloud_regions    status types; formatting of figures; locations of cloud regions
+//! cluster                          status types
+//! leases, units, cloud_regions     read lease states; formatting of figures; locations of cloud regions
 //! ```
 
 pub mod cloud_regions;
 pub mod cluster;
+pub mod leases;
 pub mod places;
 pub mod problems;
 pub mod remedies;

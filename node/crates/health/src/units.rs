@@ -35,6 +35,16 @@ pub fn duration_ms(ms: u64) -> String {
     }
 }
 
+/// Formats a timeout exactly: `1,200 ms`.
+pub fn milliseconds(ms: u64) -> String {
+    format!("{} ms", thousands(ms))
+}
+
+/// Formats microseconds as `80.4 ms`.
+pub fn round_trip(us: u64) -> String {
+    format!("{:.1} ms", us as f64 / 1000.0)
+}
+
 /// Formats milliseconds since the Unix epoch as UTC: `2025-11-21 20:34:56`.
 pub fn timestamp(at_ms: u64) -> String {
     domain::calendar::format_utc(at_ms)

@@ -6,7 +6,11 @@ use proto::admin::{
     RegionState as WireState, RegionStatus, Scrub as WireScrub,
 };
 
-use crate::cluster::{Cluster, Member, Node, NodeProblem, PeerLink, Phase, Region, RegionState, ScrubProgress};
+use crate::cluster::{
+    Cluster, LeaderPlacement, Member, Node, NodeProblem, PeerLink, Phase, Region, RegionState, ScrubProgress, Timeouts,
+    TimingSetting,
+};
+use crate::leases::ReadLease;
 
 /// Node id 0 means "no node" on the wire.
 pub fn optional_node_id(node: u64) -> Option<u64> {
@@ -18,10 +22,18 @@ pub fn non_empty(value: String) -> Option<String> {
 }
 
 pub fn cluster_from_wire(response: ClusterStatusResponse) -> Cluster {
+    let leases = response.regions.iter().map(|region| ReadLease::of(&response, region)).collect_vec();
+    let name = |id| response.regions.iter().find(|region| region.id == id).map(|region| region.name.clone());
+    let settings = response.consensus.map(|settings| {
+        let round_trip_ms = (settings.timing != "unset").then_some(settings.round_trip_ms);
+        let placement = LeaderPlacement { mode: settings.leader_placement, region: name(settings.pinned_region) };
+        (TimingSetting { mode: settings.timing, round_trip_ms }, placement)
+    });
+    let (timing, leader_placement) = settings.unzip();
     let mut members = response.members.into_iter().map(member_from_wire).into_group_map();
-    let regions = response.regions.into_iter().map(|region| {
+    let regions = response.regions.into_iter().zip(leases).map(|(region, lease)| {
         let nodes = members.remove(&region.id).unwrap_or_default();
-        region_from_wire(region, nodes)
+        region_from_wire(region, lease, nodes)
     });
     Cluster {
         cluster: response.cluster,
@@ -32,6 +44,8 @@ pub fn cluster_from_wire(response: ClusterStatusResponse) -> Cluster {
         no_writes_code: response.write_problem.map(|problem| problem.code),
         leader: optional_node_id(response.leader),
         format_level: response.format_level,
+        timing,
+        leader_placement,
         regions: regions.collect(),
     }
 }
@@ -44,7 +58,7 @@ fn member_from_wire(member: MemberStatus) -> (u32, Member) {
     )
 }
 
-fn region_from_wire(region: RegionStatus, nodes: Vec<Member>) -> Region {
+fn region_from_wire(region: RegionStatus, read_lease: ReadLease, nodes: Vec<Member>) -> Region {
     let state = match region.state() {
         WireState::Joining => RegionState::Joining,
         WireState::Backfilling => RegionState::Backfilling,
@@ -72,6 +86,7 @@ fn region_from_wire(region: RegionStatus, nodes: Vec<Member>) -> Region {
         alone_bytes: region.alone_bytes,
         paused: region.paused,
         beside: region.beside,
+        read_lease,
         nodes,
     }
 }
@@ -95,8 +110,15 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
         state_hash_index, store_open, disk_total_bytes, disk_free_bytes, disk_reserve_bytes, fetches,
         fetched_bytes, fetched_blobs, fetch_failures, copies_damaged, fetch_bytes_per_second,
         confirm_loss, scrub, last_log_term, last_log_index, impaired, links, remarks, quorum_lost_ms, keys_in_clear,
-        problems, warnings, next_retention_ms: _, commit, format_level_max, wall_ms: _,
+        problems, warnings, next_retention_ms: _, commit, format_level_max, wall_ms: _, leases, timing,
     } = response;
+    let timeouts = timing.zip(leases).map(|(timing, leases)| Timeouts {
+        heartbeat_ms: timing.heartbeat_ms,
+        election_timeout_ms: timing.election_timeout_ms,
+        read_lease_ms: leases.duration_ms,
+        read_wait_ms: timing.read_wait_ms,
+        failover_wait_ms: timing.failover_wait_ms,
+    });
     let problem = |Problem { code, message }| NodeProblem { code, message };
     let link = |WireLink { node, round_trip_us, bytes_per_second, bytes }| PeerLink {
         node,
@@ -113,7 +135,7 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
         fetch_bytes_per_second, confirm_loss, scrub: scrub_from_wire(scrub.unwrap_or_default()), last_log_term,
         last_log_index, impaired, links: links.into_iter().map(link).collect(), remarks, quorum_lost_ms, keys_in_clear,
         problems: problems.into_iter().map(problem).collect(), warnings: warnings.into_iter().map(problem).collect(),
-        commit: non_empty(commit), format_level_max: (format_level_max != 0).then_some(format_level_max),
+        commit: non_empty(commit), format_level_max: (format_level_max != 0).then_some(format_level_max), timeouts,
     };
     node
 }

@@ -6,6 +6,7 @@ mod figures;
 mod findings;
 mod front_page;
 mod labels;
+mod leases;
 mod maintenance;
 mod map;
 

@@ -96,14 +96,19 @@ pub(super) fn measured(address: &str, sample: &Sample, profile: Profile) -> Vec<
 }
 
 fn round_trip(sample: &Sample, profile: Profile) -> Finding {
-    let (heartbeat, ms) = (profile.heartbeat(), sample.round_trip.as_secs_f64() * 1000.0);
-    let (name, comfortable, hint) = match profile {
-        Profile::Lan => ("lan", heartbeat / 2, "set raft.profile = \"wan\" on every node, and restart them in turn"),
-        Profile::Wan => ("wan", heartbeat * 3 / 5, "use a faster network path between these regions"),
+    // A node that joins with `auto` gets the `lan` values from a cluster that has not opted in.
+    let profile = if profile == Profile::Auto && sample.profile == "lan" { Profile::Lan } else { profile };
+    let (name, limit, ms) = (profile.name(), profile.round_trip_limit(), sample.round_trip.as_secs_f64() * 1000.0);
+    let faster = "use a faster network path between these regions";
+    let derive = "run `cluster-cli timing auto` and remove raft.profile from every node, or set it to \"wan\"";
+    let (comfortable, hint) = match profile {
+        Profile::Auto => (limit * 4 / 5, faster),
+        Profile::Lan => (limit / 2, derive),
+        Profile::Wan => (limit * 3 / 5, faster),
     };
     let describe =
-        |relation| format!("{ms:.1} ms {relation} the {} ms heartbeat of raft.profile {name}", heartbeat.as_millis());
-    if sample.round_trip >= heartbeat {
+        |relation| format!("{ms:.1} ms {relation} the {} ms limit of raft.profile {name}", limit.as_millis());
+    if sample.round_trip >= limit {
         Check::RoundTrip.failed(describe("exceeds"), hint)
     } else if sample.round_trip >= comfortable {
         Check::RoundTrip.warning(describe("is close to"), hint)
@@ -146,7 +151,8 @@ mod tests {
     fn round_trip_is_checked_against_the_profile() {
         let lan = [49, 50, 100].map(|ms| round_trip(&sample(ms, None, "lan"), Profile::Lan).result());
         let wan = [299, 300, 500].map(|ms| round_trip(&sample(ms, None, "wan"), Profile::Wan).result());
-        assert_eq!([lan, wan], [[Ok, Warning, Failed]; 2]);
+        let auto = [399, 400, 500].map(|ms| round_trip(&sample(ms, None, "auto"), Profile::Auto).result());
+        assert_eq!([lan, wan, auto], [[Ok, Warning, Failed]; 3]);
     }
 
     #[test]

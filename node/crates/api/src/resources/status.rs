@@ -59,6 +59,8 @@ pub async fn get(context: &Context, _: NoInput) -> Result<Status, Error> {
             no_writes: cluster.no_writes.clone(),
             leader: cluster.leader,
             format_level: cluster.format_level,
+            timing: cluster.timing.clone(),
+            leader_placement: cluster.leader_placement.clone(),
         }),
         regions,
         problems: explain(problems),

@@ -8,7 +8,7 @@ use health::cluster::Node;
 use health::verdict::enumerate;
 use maud::{Markup, html};
 
-use super::{figures, findings, labels, maintenance, map};
+use super::{figures, findings, labels, leases, maintenance, map};
 use crate::page::{Nav, Page};
 use crate::request::PageRequest;
 use crate::ui::{self, Tone};
@@ -121,6 +121,7 @@ fn details(region: &Region) -> Markup {
         } @else { span.muted { "Not set" } }
     };
     let mut facts = vec![("Registry", ui::code(&region.registry_url)), ("Location", location)];
+    facts.extend(region.figures.as_ref().map(|figures| ("Read lease", leases::state(&figures.read_lease))));
     for member in region.nodes.iter().flatten() {
         let role = if member.votes { "voter" } else { "learner" };
         facts.push(("Node", html! { (member.node) ", " (role) ", at " (ui::code(&member.peer_address)) }));
@@ -142,6 +143,10 @@ fn node_facts(node: &Node) -> Vec<(&'static str, Markup)> {
         ("Revision", ui::count(node.applied)),
         ("Scrub", ui::text(&scrub)),
     ];
+    if let Some(timeouts) = node.timeouts {
+        let [election, lease] = [timeouts.election_timeout_ms, timeouts.read_lease_ms].map(health::units::milliseconds);
+        facts.push(("Timeouts", ui::text(&format!("Election {election}, read lease {lease} ({})", node.profile))));
+    }
     let (free, total) = (node.disk_free_bytes, node.disk_total_bytes);
     let tone = if free <= node.disk_reserve_bytes { Tone::Bad } else { Tone::Busy };
     let disk = html! {

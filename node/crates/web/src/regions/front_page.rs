@@ -6,7 +6,7 @@ use api::resources::status::{self, Region, Status};
 use health::verdict::{Verdict, is_join_progress};
 use maud::{Markup, html};
 
-use super::{add, figures, findings, labels, map};
+use super::{add, figures, findings, labels, leases, map};
 use crate::page::{Nav, Page};
 use crate::request::PageRequest;
 use crate::ui::{self, Tone};
@@ -24,6 +24,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
         (map::render(&status, &local))
         @if !progress.is_empty() { (ui::panel(html! { @for bar in progress { (bar) } })) }
         (table(&status, &risks, &local))
+        (leases::card(&status))
         (findings::warnings(&status, None))
     };
     let tone = tone(&status);

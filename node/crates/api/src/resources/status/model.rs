@@ -1,6 +1,7 @@
 //! The JSON form of the cluster's status.
 
-use health::cluster::{self, Cluster, Member, PeerLink, RegionState};
+use health::cluster::{self, Cluster, LeaderPlacement, Member, PeerLink, RegionState, TimingSetting};
+use health::leases::ReadLease;
 use health::verdict::Verdict;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -31,6 +32,10 @@ pub struct ClusterFigures {
     /// The id of the leader's node.
     pub leader: Option<u64>,
     pub format_level: u32,
+    /// Null until all nodes support it.
+    pub timing: Option<TimingSetting>,
+    /// Null until all nodes support it.
+    pub leader_placement: Option<LeaderPlacement>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -111,6 +116,7 @@ pub struct RegionFigures {
     pub alone_bytes: u64,
     /// Other regions that store blobs in the same bucket.
     pub beside: Vec<String>,
+    pub read_lease: ReadLease,
     pub links: Vec<RegionLink>,
 }
 
@@ -147,6 +153,7 @@ impl RegionFigures {
             alone_blobs: region.alone_blobs,
             alone_bytes: region.alone_bytes,
             beside: region.beside.clone(),
+            read_lease: region.read_lease.clone(),
             links: region.node().into_iter().flat_map(|node| &node.links).filter_map(link).collect(),
         }
     }

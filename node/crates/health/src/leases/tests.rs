@@ -1,0 +1,74 @@
+//! Tests of how the reports of the leader and a follower are combined.
+
+use proto::admin::{ConsensusSettings, MemberStatus, NodeLeases};
+
+use super::*;
+use crate::problems::{health_problems, warnings};
+use crate::wire::cluster_from_wire;
+
+/// Node 1 leads and has recorded `state` for node 2, which itself reports `held`.
+fn cluster(state: &str, held: bool) -> ClusterStatusResponse {
+    let record = FollowerLease { node: 2, state: state.to_owned(), suspended_ms: 7_200, ..Default::default() };
+    let consensus = Some(ConsensusSettings::default());
+    let mut cluster = ClusterStatusResponse { writes_ok: true, consensus, ..Default::default() };
+    for (id, held, followers) in [(1, true, vec![record]), (2, held, Vec::new())] {
+        let (node, leases) = (u64::from(id), Some(NodeLeases { held, followers, ..Default::default() }));
+        let status = NodeStatusResponse { node, is_leader: id == 1, quorum_heard: true, leases, ..Default::default() };
+        cluster.regions.push(RegionStatus { id, ..Default::default() });
+        cluster.members.push(MemberStatus { node, region: id, status: Some(status), ..Default::default() });
+    }
+    cluster
+}
+
+fn follower(cluster: &ClusterStatusResponse) -> ReadLease {
+    ReadLease::of(cluster, &cluster.regions[1])
+}
+
+#[test]
+fn writes_can_wait_for_a_follower_that_has_no_usable_lease() {
+    for (recorded, state) in [("held", LeaseState::Expired), ("inherited", LeaseState::Pending)] {
+        let lease = follower(&cluster(recorded, false));
+        assert_eq!((lease.state, lease.held, lease.required_for_writes), (state, false, true));
+    }
+}
+
+#[test]
+fn leaders_record_stands_in_for_a_silent_follower() {
+    for (recorded, state) in [("held", LeaseState::Held), ("suspended", LeaseState::Unreachable)] {
+        let mut cluster = cluster(recorded, false);
+        cluster.members[1].status = None;
+        assert_eq!(follower(&cluster).state, state);
+    }
+}
+
+#[test]
+fn leader_without_quorum_is_ignored() {
+    let mut cluster = cluster("held", false);
+    cluster.members[0].status.as_mut().unwrap().quorum_heard = false;
+    assert_eq!(follower(&cluster).reason.unwrap(), "no leader is reachable");
+}
+
+#[test]
+fn suspension_states_the_remaining_time() {
+    assert!(follower(&cluster("suspended", false)).reason.unwrap().ends_with("another 8 s"));
+}
+
+#[test]
+fn exclusion_does_not_affect_the_leader() {
+    let mut cluster = cluster("ineligible", false);
+    cluster.consensus.as_mut().unwrap().lease_excluded = vec![1, 2];
+    let states = [0, 1].map(|index| ReadLease::of(&cluster, &cluster.regions[index]).state);
+    assert_eq!(states, [LeaseState::Leader, LeaseState::Excluded]);
+}
+
+#[test]
+fn unfinished_upgrade_is_not_blamed_on_a_setting() {
+    let cluster = ClusterStatusResponse { consensus: None, ..cluster("disabled", false) };
+    assert_eq!(follower(&cluster).state, LeaseState::Unsupported);
+}
+
+#[test]
+fn missing_lease_is_no_health_problem() {
+    let cluster = cluster_from_wire(cluster("suspended", false));
+    assert!(health_problems(&cluster).is_empty() && warnings(&cluster).is_empty());
+}
