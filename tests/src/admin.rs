@@ -37,6 +37,8 @@ pub struct NodeStatus {
     pub has_quorum: bool,
     /// Raft term.
     pub term: u64,
+    /// How long the leader may be silent before the node starts an election.
+    pub election_timeout_ms: u64,
     /// Last applied index.
     pub applied: u64,
     /// The node's claim on its blob store has been applied.
@@ -61,6 +63,7 @@ impl From<NodeStatusResponse> for NodeStatus {
             is_leader: status.is_leader,
             has_quorum: status.quorum_heard,
             term: status.term,
+            election_timeout_ms: status.timing.map_or(0, |timing| timing.election_timeout_ms),
             applied: status.applied,
             is_store_open: status.store_open,
             state_hash: (status.state_hash_index, status.state_hash.to_vec()),

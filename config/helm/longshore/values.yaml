@@ -4,8 +4,8 @@
 region: ""
 # Latitude and longitude, such as "48.86,2.35".
 location: ""
-# "wan" for round trips of 50 to 250 ms between the regions, "lan" for a few milliseconds. Use the same in every region.
-raftProfile: wan
+# "auto" derives the timeouts from measured round trips. "lan" and "wan" fix them. Use the same in every region.
+raftProfile: auto
 # The URL at which clients reach this region. Default: the first host of the Ingress, or else the client Service.
 publicUrl: ""
 # The host:port at which the other regions reach this one. Default: the peer Service, inside this Kubernetes cluster.

@@ -83,7 +83,7 @@ pub(crate) async fn run(member: Member) {
     let token = member.tasks.token();
     let started = clock::now();
     // Jitter keeps nodes that start together from campaigning at the same moment.
-    let jitter = member.timing.election_min * u32::from(random::bytes::<1>()[0]) / 256;
+    let jitter = member.timing().election_min * u32::from(random::bytes::<1>()[0]) / 256;
     let mut status = member.state_file.divergence_status.subscribe();
     let mut corrupt = member.state_file.corrupt.subscribe();
     let mut disks = member.disks.watch();
@@ -98,15 +98,15 @@ pub(crate) async fn run(member: Member) {
         cluster.mark_unchanged();
         let reason = unfit_reason(&member);
         let is_leader = member.raft_leader() == Some(member.identity.node);
-        let config = member.raft.runtime_config();
-        let lease_expiry = started + member.timing.election_max + jitter;
+        let lease_expiry = member.vote_lease.inherited_until + jitter;
         let has_vote_lease = member.vote_lease.voted_for_another() && clock::now() < lease_expiry;
-        let is_due = step_down.is_due(is_leader && reason.is_some(), clock::now(), member.timing.election_max);
+        let is_due = step_down.is_due(is_leader && reason.is_some(), clock::now(), member.timing().election_max);
         if let Some(reason) = &reason {
             let leaderless_for = member.quorum.time_since_leader_contact().unwrap_or_else(|| started.elapsed());
             // With a stalled log the node could not persist its own vote, and would wait forever.
             let can_persist_vote = !matches!(reason, UnfitReason::Disk(disk) if disk.blocks_log());
-            config.elect(can_persist_vote && leaderless_for >= member.timing.election_max * LEADERLESS_TIMEOUTS);
+            let is_needed = leaderless_for >= member.timing().election_max * LEADERLESS_TIMEOUTS;
+            member.vote_lease.allow_campaigns(can_persist_vote && is_needed);
             // Heartbeats stop at the first attempt, so the other voters hold an election if the transfer fails.
             if is_due && let Some(to) = choose_successor(&member, reason, &step_down).await {
                 match reason {
@@ -133,7 +133,7 @@ pub(crate) async fn run(member: Member) {
                 step_down.record_transfer(clock::now());
             }
         } else {
-            config.elect(!has_vote_lease);
+            member.vote_lease.allow_campaigns(!has_vote_lease);
         }
         tokio::select! {
             changed = status.changed() => if changed.is_err() { return },
@@ -142,7 +142,7 @@ pub(crate) async fn run(member: Member) {
             changed = cluster.changed() => if changed.is_err() { return },
             changed = quorum.changed(), if reason.is_some() && !is_leader => if changed.is_err() { return },
             () = tokio::time::sleep_until(lease_expiry), if has_vote_lease => {}
-            () = tokio::time::sleep(member.timing.election_max), if reason.is_some() => {}
+            () = tokio::time::sleep(member.timing().election_max), if reason.is_some() => {}
             () = token.cancelled() => return,
         }
     }
@@ -157,7 +157,7 @@ async fn choose_successor(member: &Member, reason: &UnfitReason, step_down: &Ste
         }
         UnfitReason::Disk(disk) => {
             let healthy = healthy_followers(member, &successors).await;
-            let force = step_down.should_force_transfer(clock::now(), member.timing.election_max);
+            let force = step_down.should_force_transfer(clock::now(), member.timing().election_max);
             successor_for_stalled_disk(*disk, force, &healthy, successors, step_down.attempts)
         }
     }
@@ -180,7 +180,7 @@ fn successor_for_stalled_disk(
 
 /// Returns the followers that report being fit to lead.
 async fn healthy_followers(member: &Member, successors: &Successors) -> BTreeSet<NodeId> {
-    let timeout = member.timing.election_max;
+    let timeout = member.timing().election_max;
     let requests = successors.followers.keys().map(|node| async move {
         let client = member.peers.client(*node, ChannelClass::Heartbeat)?;
         let response = tokio::time::timeout(timeout, calls::is_fit_to_lead(client)).await;

@@ -6,14 +6,19 @@ use std::time::Duration;
 use kv::database::{CommitMode, Database};
 
 use super::layout::{METADATA, VOTE_LEASE, put_metadata};
-use super::{LogError, read_metadata};
+use super::{LogError, LogStore, read_metadata};
 use crate::model::Timing;
 
-/// Stores the new lease duration. If the previous one was longer, first waits for it to elapse.
-pub(crate) async fn set_vote_lease_duration(file: &Database, duration: Duration) -> Result<(), LogError> {
+/// The longest lease that the previous process may have granted.
+pub(crate) fn stored_vote_lease(file: &Database) -> Result<Duration, LogError> {
     let stored = read_metadata(&file.read().map_err(LogError::unreadable)?, VOTE_LEASE)?;
     let stored_ms = stored.and_then(|raw| Some(u64::from_be_bytes(raw.as_ref().try_into().ok()?)));
-    let previous = stored_ms.map_or(Timing::ELECTION_MAX_SHORTEST, Duration::from_millis);
+    Ok(stored_ms.map_or(Timing::ELECTION_MAX_SHORTEST, Duration::from_millis))
+}
+
+/// Stores the new lease duration at startup. If the previous one was longer, first waits for it to elapse.
+pub(crate) async fn set_vote_lease_duration(file: &Database, duration: Duration) -> Result<(), LogError> {
+    let previous = stored_vote_lease(file)?;
     if previous == duration {
         return Ok(());
     }
@@ -24,6 +29,19 @@ pub(crate) async fn set_vote_lease_duration(file: &Database, duration: Duration)
         );
         tokio::time::sleep(previous).await;
     }
+    store(file, duration)
+}
+
+impl LogStore {
+    /// Stores the lease duration while Raft runs. Returns false if the disk is full or fails, which the log's writer
+    /// reports.
+    pub(crate) async fn store_vote_lease(&self, duration: Duration) -> bool {
+        let (file, free_space) = (self.database.clone(), self.free_space.clone());
+        self.threads.start(move || !free_space.check_full() && store(&file, duration).is_ok()).await.unwrap_or(false)
+    }
+}
+
+fn store(file: &Database, duration: Duration) -> Result<(), LogError> {
     let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let write = file.write().map_err(LogError::unreadable)?;
     let put = write

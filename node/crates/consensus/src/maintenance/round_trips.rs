@@ -22,7 +22,9 @@ pub(crate) async fn measure_round_trips(member: Member) {
             let client = peers.client(node, ChannelClass::Heartbeat)?;
             let round_trip = tokio::time::timeout(INTERVAL, calls::ping(client)).await.ok()?.ok()?;
             peers.record_round_trip(node, round_trip);
-            Some(())
+            // Keeps the log's connection open between followers, so that a failover does not wait for handshakes.
+            let client = peers.client(node, ChannelClass::Raft)?;
+            tokio::time::timeout(INTERVAL, calls::ping(client)).await.ok()?.ok()
         });
         join_all(pings).await;
         tokio::time::sleep(pause).await;

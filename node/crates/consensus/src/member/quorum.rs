@@ -62,7 +62,7 @@ impl QuorumTracker {
 
     /// Updates the quorum flag in outgoing heartbeats. Winning an election counts as quorum contact.
     fn refresh_heartbeats(&self, quorum: &QuorumStatus) {
-        let lease = self.context.timing.election_max;
+        let lease = self.context.timing().election_max;
         let has_quorum = leads_with_quorum(&self.context.raft.metrics().borrow_watched(), lease);
         let mut contact = self.contact.lock();
         let same_term = contact.elected.filter(|(term, _)| *term == quorum.term);
@@ -83,7 +83,7 @@ impl QuorumTracker {
         let me = self.context.identity.node;
         let leader = metrics.current_leader.map(NodeId);
         let is_leader = leader == Some(me);
-        let lease = self.context.timing.election_max;
+        let lease = self.context.timing().election_max;
         // Writes appended by a stalled leader would have an unknown outcome. A node with a full disk cannot receive
         // commits.
         let is_blocked = self.disks.write_blocking_fault().is_some_and(|disk| is_leader || disk == DiskFault::Full);
@@ -113,7 +113,7 @@ impl QuorumTracker {
     pub(crate) fn reachable_nodes(&self) -> BTreeSet<NodeId> {
         let metrics = self.context.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let lease = self.context.timing.election_max;
+        let lease = self.context.timing().election_max;
         let responses = metrics.heartbeat.iter().flatten();
         let recent = responses.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < lease));
         recent.map(|(node, _)| NodeId(*node)).chain([self.context.identity.node]).collect()
@@ -163,7 +163,7 @@ impl QuorumTracker {
             return false;
         }
         let lost_for = self.lost_for().unwrap_or_default();
-        let remaining = self.context.timing.failover_wait.saturating_sub(lost_for);
+        let remaining = self.context.timing().failover_wait.saturating_sub(lost_for);
         if remaining.is_zero() {
             return false;
         }

@@ -11,11 +11,20 @@ use crate::model::Timing;
 /// Automatic snapshots and purges are disabled, because `maintenance` triggers both.
 pub(crate) fn raft_config(timing: &Timing, cluster: String) -> Result<Arc<openraft::Config>, openraft::ConfigError> {
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let (heartbeat_interval, election_timeout_min) = if timing.is_adjustable {
+        // With openraft's timers off, these are only the deadlines of heartbeats and votes. They are as long as it
+        // permits, so that a leader can still be elected after round trips have jumped.
+        (ms(timing.raft_lease()) - 2, ms(timing.raft_lease()) - 1)
+    } else {
+        (ms(timing.heartbeat), ms(timing.election_min))
+    };
     let config = openraft::Config {
         cluster_name: cluster,
-        heartbeat_interval: ms(timing.heartbeat),
-        election_timeout_min: ms(timing.election_min),
-        election_timeout_max: ms(timing.election_max),
+        heartbeat_interval,
+        election_timeout_min,
+        election_timeout_max: ms(timing.raft_lease()),
+        enable_heartbeat: !timing.is_adjustable,
+        enable_elect: !timing.is_adjustable,
         enable_pre_vote: Some(true),
         // A leader replicates entries before it has persisted them. If it resumed its term after a crash, it could
         // reuse log ids that a follower already holds, and the logs would diverge.
