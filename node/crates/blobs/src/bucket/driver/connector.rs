@@ -82,11 +82,12 @@ impl Connector {
         if is_long { COMPLETION_MAX } else { REQUEST_MAX }
     }
 
-    async fn send(self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn send(self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         #[cfg(test)]
         tests::require_endpoint(self.allowed_endpoint.as_deref(), request.uri())?;
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let deadline = self.deadline(&request);
+        close_after_conditional_write(&mut request);
         let exchange = async {
             let response = self.http_client.send(request).await.map_err(|error| {
                 let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted };
@@ -110,6 +111,18 @@ impl Connector {
             HttpError::new(HttpErrorKind::Timeout, error)
         };
         tokio::time::timeout(deadline, exchange).await.map_err(on_timeout)?
+    }
+}
+
+/// Keeps the connection of a conditional write out of the pool.
+///
+/// MinIO answers a failed precondition without reading the body, and then closes the connection without announcing it.
+/// If hyper queues the next request just as it notices the close, that request is neither sent nor failed, and waits
+/// for its whole deadline. Conditional writes are rare, so the extra connections cost little.
+fn close_after_conditional_write(request: &mut HttpRequest) {
+    let conditions = ["if-match", "if-none-match", "x-goog-if-generation-match"];
+    if !request.method().is_safe() && conditions.iter().any(|name| request.headers().contains_key(*name)) {
+        request.headers_mut().insert(http::header::CONNECTION, HeaderValue::from_static("close"));
     }
 }
 
@@ -172,7 +185,7 @@ impl HttpService for Connector {
 
 #[cfg(test)]
 mod tests {
-    use std::io;
+    use std::io::{self, BufRead as _, BufReader, Write as _};
     use std::net::TcpListener;
 
     use futures_util::FutureExt as _;
@@ -217,6 +230,25 @@ mod tests {
         assert!(matches!(get(other.local_addr().unwrap()).now_or_never(), Some(Err(_))));
         other.set_nonblocking(true).unwrap();
         assert_eq!(other.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
+
+    #[tokio::test]
+    async fn connection_is_not_reused_after_a_conditional_write() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        // Accepts one connection, and answers every request on it.
+        std::thread::spawn(move || {
+            let (stream, _) = listener.accept().unwrap();
+            drop(listener);
+            for _ in BufReader::new(&stream).lines().map_while(Result::ok).filter(String::is_empty) {
+                (&stream).write_all(b"HTTP/1.1 412 Precondition Failed\r\ncontent-length: 0\r\n\r\n").unwrap();
+            }
+        });
+        let allowed_endpoint = Some(url.clone());
+        let connector = Connector { allowed_endpoint, ..Connector::new(&BucketConfig::default(), None).unwrap() };
+        let put = || http::Request::put(&url).header("if-none-match", "*").body(HttpRequestBody::empty()).unwrap();
+        assert_eq!(connector.call(put()).await.unwrap().status(), StatusCode::PRECONDITION_FAILED);
+        assert!(connector.call(put()).await.is_err(), "the second request used the first connection");
     }
 
     #[test]
