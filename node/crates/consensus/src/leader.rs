@@ -6,6 +6,7 @@
 
 mod action;
 mod membership;
+mod placement;
 mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ use state::rows;
 use state::view::{self, View};
 
 use self::action::{Action, Description, region_name};
+pub(crate) use self::placement::place_leader;
 use self::plan::{RaftMembers, level_to_raise, plan, plan_policy_work, protect_stores_in_handover};
 use crate::key_sharing;
 use crate::member::Member;
@@ -227,7 +229,7 @@ impl Reconciler {
         };
         let description = action.as_ref().map(|action| action.describe(&view));
         drop(view);
-        if matches!(action, Some(Action::Decommission(..))) && self.started.elapsed() < member.timing.election_max {
+        if matches!(action, Some(Action::Decommission(..))) && self.started.elapsed() < member.timing().election_max {
             // A new leader cannot tell yet which regions are unreachable.
             return Ok(false);
         }

@@ -14,7 +14,7 @@ use crate::model::{Reachability, format_nodes};
 /// Applies a membership change. Does nothing for actions that are state machine commands.
 pub(super) async fn perform(member: &Member, action: Action) -> Result<(), String> {
     let raft = &member.raft;
-    let timeout = member.timing.failover_wait;
+    let timeout = member.timing().failover_wait;
     match action {
         Action::AddLearner(node, address) => {
             with_timeout(timeout, raft.add_learner(node.0, BasicNode::new(address), false)).await
