@@ -8,11 +8,13 @@ mod login;
 mod machine;
 mod report;
 mod requests;
+mod server_cpu;
 mod target;
 mod workers;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tls::Protocol;
@@ -27,8 +29,6 @@ use crate::failure::Failure;
 use crate::options::Output;
 use crate::output::{outln, print_json};
 
-/// Limit on the distinct blobs that a pull benchmark cycles through. More would only fill the disk.
-const PULLED_BLOBS_MAX: u64 = 64;
 /// Rounds per registry when two registries are compared.
 const ROUNDS: u64 = 3;
 
@@ -76,9 +76,12 @@ async fn push(options: BlobArgs) -> Result<(), Failure> {
     print_machine_throughput(&options.common, Some(pushed.bytes_per_second))
 }
 
-async fn pull(PullArgs { blobs: options, check }: PullArgs) -> Result<(), Failure> {
-    let (workload, content, repository) = prepare_blob_workload(&options, "pull")?;
-    let distinct = options.count.min(PULLED_BLOBS_MAX);
+async fn pull(PullArgs { blobs: options, distinct, check, head }: PullArgs) -> Result<(), Failure> {
+    let (mut workload, content, repository) = prepare_blob_workload(&options, "pull")?;
+    if head {
+        (workload.operation, workload.size_bytes) = ("blob heads", 0);
+    }
+    let distinct = options.count.min(distinct);
     for target in options.common.targets.iter().take(1).chain(&options.common.compare_with) {
         let mut source = Client::new(target.clone());
         for number in 0..distinct {
@@ -96,7 +99,9 @@ async fn pull(PullArgs { blobs: options, check }: PullArgs) -> Result<(), Failur
     let pulled = run_and_report(&options.common, &workload, move |mut client: Client, number| {
         let (blob, repository) = (Arc::clone(&blobs[(number % distinct) as usize]), Arc::clone(&repository));
         async move {
-            if check {
+            if head {
+                requests::head_blob(&mut client, &repository, &blob).await?;
+            } else if check {
                 requests::pull_and_verify_blob(&mut client, &repository, &blob).await?;
             } else {
                 requests::pull_blob(&mut client, &repository, &blob).await?;
@@ -130,6 +135,8 @@ async fn manifests(ManifestArgs { common, count, gets, connections }: ManifestAr
         first_job: 0,
         count,
         size_bytes,
+        time_limit: common.time_limit.map(Duration::from_millis),
+        server_pids: common.server_pid.clone(),
         show_progress: !common.json,
     };
     let (make_manifest, tag) = (Arc::new(make_manifest), Arc::new(move |number: u64| format!("{run_id}-{number}")));
@@ -138,7 +145,8 @@ async fn manifests(ManifestArgs { common, count, gets, connections }: ManifestAr
         let (repository, body, tag) = (Arc::clone(&put_repository), make_manifest(number), put_tag(number));
         async move { requests::put_manifest(&mut client, &repository, &tag, body).await.map(|()| client) }
     });
-    puts.await?;
+    // A time limit may have ended the pushes early.
+    let count = puts.await?.count;
     (workload.operation, workload.count) = ("tag gets", gets.unwrap_or(count));
     let gets = run_and_report(&common, &workload, move |mut client: Client, number| {
         let (repository, tag) = (Arc::clone(&repository), tag(number % count));
@@ -208,6 +216,8 @@ fn prepare_blob_workload(
         first_job: 0,
         count: *count,
         size_bytes: *size as u64,
+        time_limit: common.time_limit.map(Duration::from_millis),
+        server_pids: common.server_pid.clone(),
         show_progress: !common.json,
     };
     let content = BlobGenerator::new(*size, generate_run_id()?.as_bytes());

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::target::Target;
-use crate::value_parsers::bytes;
+use crate::value_parsers::{bytes, duration_ms};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -43,6 +43,12 @@ pub(crate) struct CommonArgs {
     /// Baseline registry to compare with, measured in alternating rounds
     #[arg(long, alias = "beside", value_name = "URL", value_parser = Target::parse)]
     pub(crate) compare_with: Option<Target>,
+    /// End each measurement after this time, even if its count is not reached
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms, conflicts_with = "compare_with")]
+    pub(crate) time_limit: Option<u64>,
+    /// Report the CPU time per operation of this local server process (Linux); repeat for several processes
+    #[arg(long, value_name = "PID", conflicts_with = "compare_with")]
+    pub(crate) server_pid: Vec<u32>,
     /// CA bundle (PEM) for https:// URLs. Default: the system trust store
     #[arg(long, value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
@@ -79,9 +85,15 @@ pub(crate) struct BlobArgs {
 pub(crate) struct PullArgs {
     #[command(flatten)]
     pub(crate) blobs: BlobArgs,
+    /// Number of different blobs to push first and then pull in turn
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    pub(crate) distinct: u64,
     /// Verify the digest of every pulled blob, as Docker and containerd do
     #[arg(long)]
     pub(crate) check: bool,
+    /// Send HEAD requests instead of downloading the blobs
+    #[arg(long, conflicts_with = "check")]
+    pub(crate) head: bool,
 }
 
 #[derive(Args, Clone, Debug)]

@@ -29,7 +29,7 @@ impl Latency {
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct BenchResult {
-    /// `push`, `pull`, `manifest puts` or `tag gets`.
+    /// `push`, `pull`, `blob heads`, `manifest puts` or `tag gets`.
     pub(crate) what: &'static str,
     pub(crate) targets: Vec<String>,
     pub(crate) connections: u16,
@@ -40,12 +40,16 @@ pub(crate) struct BenchResult {
     pub(crate) per_second: f64,
     pub(crate) bytes_per_second: f64,
     pub(crate) latency_ms: Latency,
+    /// The CPU time of the `--server-pid` processes per operation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) server_cpu_ms: Option<f64>,
 }
 
 impl BenchResult {
     /// Aggregates all rounds of a workload.
     pub(crate) fn from_rounds(workload: &Workload, rounds: Vec<Timings>) -> Self {
         let seconds: f64 = rounds.iter().map(|round| round.elapsed.as_secs_f64()).sum();
+        let cpu_seconds: f64 = rounds.iter().map(|round| round.server_cpu_seconds).sum();
         let micros: Vec<u64> = rounds.into_iter().flat_map(|round| round.latencies_us).collect();
         let count = micros.len() as u64;
         BenchResult {
@@ -58,6 +62,7 @@ impl BenchResult {
             per_second: count as f64 / seconds,
             bytes_per_second: count as f64 * workload.size_bytes as f64 / seconds,
             latency_ms: Latency::from_micros(micros),
+            server_cpu_ms: (!workload.server_pids.is_empty()).then_some(cpu_seconds * 1e3 / count as f64),
         }
     }
 
@@ -75,9 +80,10 @@ impl BenchResult {
         } else {
             format!("{}/s", units::thousands(per_second.round() as u64))
         };
+        let cpu = self.server_cpu_ms.map(|ms| format!("\n  server CPU   {ms:.3} ms each")).unwrap_or_default();
         format!(
             "{what}: {speed}\n  {} of {size} in {seconds:.2} s over {connection_count} to {}\n  \
-             latency   p50 {p50}   p95 {p95}   p99 {p99}   slowest {slowest}",
+             latency   p50 {p50}   p95 {p95}   p99 {p99}   slowest {slowest}{cpu}",
             units::thousands(*count),
             targets.join(", "),
         )
@@ -150,6 +156,7 @@ mod tests {
             per_second: 5.0,
             bytes_per_second: 335_544_320.0,
             latency_ms: Latency { p50: 512.0, p95: 801.2, p99: 801.2, slowest: 9.5 },
+            server_cpu_ms: None,
         };
         let expected = "push: 336 MB/s\n  16 of 67.1 MB in 3.20 s over 4 connections to http://127.0.0.1:5001\n  \
                         latency   p50 512 ms   p95 801 ms   p99 801 ms   slowest 9.50 ms";

@@ -9,6 +9,8 @@ use super::http::{Body, Client, LOG_HINT, empty, full};
 use super::target::path_and_query;
 use crate::failure::Failure;
 
+/// More than any manifest that a benchmark pushes.
+const MANIFEST_BYTES_MAX: usize = 4096;
 const OCTET_STREAM: &str = "application/octet-stream";
 pub(crate) const MANIFEST_MEDIA_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 
@@ -44,6 +46,18 @@ pub(crate) async fn push_bytes(client: &mut Client, repository: &str, bytes: Byt
 /// Pulls a blob and checks only its length.
 pub(crate) async fn pull_blob(client: &mut Client, repository: &str, blob: &Blob) -> Result<(), Failure> {
     let length = client.get(&format!("/v2/{repository}/blobs/{}", blob.digest), &[], |_| ()).await?;
+    check_size(blob, length)
+}
+
+/// Sends a HEAD request for a blob and checks the announced length.
+pub(crate) async fn head_blob(client: &mut Client, repository: &str, blob: &Blob) -> Result<(), Failure> {
+    let path = format!("/v2/{repository}/blobs/{}", blob.digest);
+    let headers = client.send_expecting("HEAD", &path, &[], empty(), StatusCode::OK).await?;
+    let length = headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
+    check_size(blob, length.unwrap_or(0))
+}
+
+fn check_size(blob: &Blob, length: u64) -> Result<(), Failure> {
     if length == blob.size() as u64 {
         return Ok(());
     }
@@ -71,7 +85,14 @@ pub(crate) async fn put_manifest(client: &mut Client, repository: &str, tag: &st
     client.send_expecting("PUT", &path, &headers, full(body), StatusCode::CREATED).await.map(drop)
 }
 
+/// Pulls a manifest and checks that it is the right one: each has its tag as an annotation.
 pub(crate) async fn get_manifest(client: &mut Client, repository: &str, tag: &str) -> Result<(), Failure> {
     let path = format!("/v2/{repository}/manifests/{tag}");
-    client.get(&path, &[("accept", MANIFEST_MEDIA_TYPE)], |_| ()).await.map(drop)
+    let mut body = Vec::new();
+    let keep = |chunk: &Bytes| body.extend_from_slice(&chunk[..chunk.len().min(MANIFEST_BYTES_MAX - body.len())]);
+    client.get(&path, &[("accept", MANIFEST_MEDIA_TYPE)], keep).await?;
+    if std::str::from_utf8(&body).is_ok_and(|text| text.contains(&format!("\"{tag}\""))) {
+        return Ok(());
+    }
+    Err(Failure::failed(format!("GET {path} did not return the manifest that was pushed to this tag"), LOG_HINT))
 }

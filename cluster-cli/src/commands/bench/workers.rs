@@ -8,6 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::http::Client;
+use super::server_cpu;
 use super::target::Target;
 use crate::failure::Failure;
 use crate::output::progress::Progress;
@@ -25,12 +26,17 @@ pub(crate) struct Workload {
     pub(crate) first_job: u64,
     pub(crate) count: u64,
     pub(crate) size_bytes: u64,
+    /// No connection starts another job after this time.
+    pub(crate) time_limit: Option<Duration>,
+    /// The processes whose CPU time is measured.
+    pub(crate) server_pids: Vec<u32>,
     /// Show progress on standard error, if that is a terminal.
     pub(crate) show_progress: bool,
 }
 
 pub(crate) struct Timings {
     pub(crate) elapsed: Duration,
+    pub(crate) server_cpu_seconds: f64,
     /// The latency of each job, in microseconds.
     pub(crate) latencies_us: Vec<u64>,
 }
@@ -43,12 +49,13 @@ where
 {
     let next = Arc::new(AtomicU64::new(0));
     let done = Arc::new(AtomicU64::new(0));
+    let cpu_before = server_cpu::seconds(&workload.server_pids)?;
     let run_started = Instant::now();
     let mut workers = JoinSet::new();
     for connection in 0..u64::from(workload.connections).min(workload.count) {
         let target = workload.targets[usize::try_from(connection).unwrap_or(0) % workload.targets.len()].clone();
         let (job, next, done) = (job.clone(), Arc::clone(&next), Arc::clone(&done));
-        let (first, count) = (workload.first_job, workload.count);
+        let (first, count, time_limit) = (workload.first_job, workload.count, workload.time_limit);
         workers.spawn(async move {
             let mut client = Client::new(target);
             let mut latencies_us = Vec::new();
@@ -61,6 +68,9 @@ where
                 client = job(client, first + number).await?;
                 latencies_us.push(u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX));
                 done.fetch_add(1, Ordering::Relaxed);
+                if time_limit.is_some_and(|limit| run_started.elapsed() >= limit) {
+                    return Ok(latencies_us);
+                }
             }
         });
     }
@@ -80,7 +90,8 @@ where
             }
         }
     }
-    Ok(Timings { elapsed: run_started.elapsed(), latencies_us })
+    let elapsed = run_started.elapsed();
+    Ok(Timings { elapsed, server_cpu_seconds: server_cpu::seconds(&workload.server_pids)? - cpu_before, latencies_us })
 }
 
 fn show(progress: &Progress, workload: &Workload, done: u64, run_started: Instant) {

@@ -12,8 +12,9 @@ use tests::registry::Registry;
 use tests::wait;
 use tokio::time::sleep;
 
-use crate::seed::LARGE;
-use crate::{memory_mb, verdict};
+use super::results::{Results, memory_mb};
+use super::seed::LARGE;
+use crate::report::median;
 
 const VIEWS: usize = 500;
 const ACCOUNTS: usize = 50;
@@ -47,7 +48,7 @@ async fn follow(mut stream: StreamingResponse, rendered: &Cell<usize>) {
     panic!("a live view ended");
 }
 
-pub(crate) async fn measure(cluster: &Cluster) -> bool {
+pub(crate) async fn measure(cluster: &Cluster, results: &mut Results) {
     let (cli, mut accounts) = (Operator(cluster.regions[0].endpoint()), Vec::new());
     for number in 0..ACCOUNTS {
         let secret = cli.run(&format!("robot create viewer-{number}")).await;
@@ -72,9 +73,5 @@ pub(crate) async fn measure(cluster: &Cluster) -> bool {
         _ = join_all(streams) => {}
         () = sampling => {}
     }
-    samples.sort_by(f64::total_cmp);
-    let (median, highest) = (samples[samples.len() / 2], samples[samples.len() - 1]);
-    let is_met = median < MEGABYTES_MAX;
-    println!("\n{VIEWS} live views: {median:+.1} MB (median; at most {highest:+.1})  {}", verdict(is_met));
-    is_met
+    results.add(&format!("Memory for {VIEWS} live views"), median(samples), MEGABYTES_MAX, "MB");
 }

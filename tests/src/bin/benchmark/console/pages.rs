@@ -7,8 +7,10 @@ use tests::operator::Operator;
 use tests::registry::Registry;
 use tokio::time::Instant;
 
-use crate::seed::{self, LARGE};
-use crate::{memory_mb, verdict};
+use super::results::{Results, memory_mb};
+use super::seed::{self, LARGE};
+use crate::options::Options;
+use crate::report::{Row, percentile};
 
 const P95_MS_MAX: f64 = 50.0;
 const KILOBYTES_MAX: f64 = 60.0;
@@ -42,6 +44,13 @@ const PATHS: &[&str] = &[
     "/v1/search?q=service",
 ];
 
+/// The pages that have a row of their own.
+const HIGHLIGHTS: &[(&str, &str)] = &[
+    ("Prefix tree (p95)", "/console/repositories"),
+    ("Newest tags of the largest repository (p95)", "/console/repository?name=LARGE"),
+    ("Image page (p95)", "/console/image?repository=LARGE&reference=latest"),
+];
+
 /// Returns milliseconds and kilobytes.
 async fn fetch(client: &Registry, path: &str) -> (f64, f64) {
     let (request, started) = (HttpRequest::new(Method::GET, path).header("accept-encoding", "gzip"), Instant::now());
@@ -49,21 +58,22 @@ async fn fetch(client: &Registry, path: &str) -> (f64, f64) {
     (started.elapsed().as_secs_f64() * 1e3, response.body.len() as f64 / 1e3)
 }
 
-pub(crate) async fn measure(cluster: &Cluster, scale: u64) -> bool {
+pub(crate) async fn measure(options: &Options, cluster: &Cluster, results: &mut Results) {
     let (cli, operator) = (Operator(cluster.regions[0].endpoint()), cluster.at(0));
     let secret = cli.run("robot create tenant").await;
     cli.run("grant tenant pull team-0").await;
     let tenant = Registry::at(format!("tenant:{}@{}", secret.trim(), cluster.regions[0].http));
     let (idle_mb, (first_ms, _)) = (memory_mb(cluster), fetch(&operator, "/api/v1/repositories").await);
-    println!("{scale} repositories, and {scale} tags in one of them");
-    println!("The first listing builds the index: {first_ms:.0} ms, {idle_mb:.0} -> {:.0} MB\n", memory_mb(cluster));
-    println!("{:<50} {:<8} {:>7} {:>7} {:>7}", "PAGE", "VIEWER", "P50 MS", "P95 MS", "GZIP KB");
-    let (image, mut number, mut are_all_met) = (seed::image(0), scale, true);
+    let first = format!("{:.1} s and {:.0} MB", first_ms / 1e3, memory_mb(cluster) - idle_mb);
+    results.rows.push(Row::new("First listing, which builds the inventory index", first, "–"));
+    eprintln!("{:<50} {:<8} {:>7} {:>7} {:>7}", "PAGE", "VIEWER", "P50 MS", "P95 MS", "GZIP KB");
+    let (image, mut number, mut pages) = (seed::image(0), options.repositories(), Vec::new());
+    let samples = if options.quick { SAMPLES / 10 } else { SAMPLES };
     for (viewer, client) in [("operator", &operator), ("tenant", &tenant)] {
         for name in PATHS.iter().filter(|path| viewer == "operator" || !path.contains("/admin/")) {
             let path = name.replace("LARGE", LARGE).replace("LAYER", &image.blobs[1].digest());
             let (mut times, mut kilobytes) = (Vec::new(), 0.0_f64);
-            for _ in 0..SAMPLES {
+            for _ in 0..samples {
                 // A push before each request defeats any cache of answers.
                 number += 1;
                 operator.put_manifest(LARGE, "latest", &seed::manifest(&image, number)).await.expect("a put");
@@ -71,12 +81,17 @@ pub(crate) async fn measure(cluster: &Cluster, scale: u64) -> bool {
                 times.push(ms);
                 kilobytes = kilobytes.max(size);
             }
-            times.sort_by(f64::total_cmp);
-            let [p50, p95] = [50, 95].map(|percent| times[(SAMPLES * percent).div_ceil(100) - 1]);
-            let is_met = p95 < P95_MS_MAX && kilobytes < KILOBYTES_MAX;
-            println!("{name:<50} {viewer:<8} {p50:>7.1} {p95:>7.1} {kilobytes:>7.1}  {}", verdict(is_met));
-            are_all_met &= is_met;
+            let [p50, p95] = [50, 95].map(|percent| percentile(times.iter().copied(), percent));
+            eprintln!("{name:<50} {viewer:<8} {p50:>7.1} {p95:>7.1} {kilobytes:>7.1}");
+            pages.push((name, p95, kilobytes));
         }
     }
-    are_all_met
+    let slowest = percentile(pages.iter().map(|(_, p95, _)| *p95), 100);
+    results.add(&format!("The slowest of {} URLs (p95)", PATHS.len()), slowest, P95_MS_MAX, "ms");
+    for (row, path) in HIGHLIGHTS {
+        let viewers = pages.iter().filter(|(name, ..)| *name == path).map(|(_, p95, _)| *p95);
+        results.add(row, percentile(viewers, 100), P95_MS_MAX, "ms");
+    }
+    let largest = percentile(pages.iter().map(|(.., kilobytes)| *kilobytes), 100);
+    results.add("Largest page, compressed, without its assets", largest, KILOBYTES_MAX, "kB");
 }

@@ -5,11 +5,12 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tests::cluster::{Cluster, Options};
+use tests::cluster::{self, Cluster};
 use tokio::time::Instant;
 
-use crate::seed::{self, LARGE};
-use crate::verdict;
+use super::results::Results;
+use super::seed::{self, LARGE};
+use crate::options::Options;
 
 const PERCENT_MAX: f64 = 3.0;
 const TAGS: u64 = 1000;
@@ -25,14 +26,14 @@ fn cpu_seconds(cluster: &Cluster) -> f64 {
 }
 
 async fn start(settings: Vec<(&'static str, String)>) -> Cluster {
-    let cluster = Cluster::start(1, Options { settings, ..Options::default() }).await;
+    let cluster = Cluster::start(1, cluster::Options { settings, ..Default::default() }).await;
     seed::tags(&cluster.at(0), TAGS).await;
     cluster
 }
 
-pub(crate) async fn measure() -> bool {
+pub(crate) async fn measure(options: &Options, results: &mut Results) {
     let clusters = [start(Vec::new()).await, start(vec![("reads.pull_count_interval", "\"off\"".to_owned())]).await];
-    let (before, end) = (clusters.each_ref().map(cpu_seconds), Instant::now() + DURATION);
+    let (before, end) = (clusters.each_ref().map(cpu_seconds), Instant::now() + options.scaled(DURATION));
     let pull = async |connection| {
         let (clients, mut requests) = (clusters.each_ref().map(|cluster| cluster.at(0)), 0);
         while Instant::now() < end {
@@ -46,11 +47,6 @@ pub(crate) async fn measure() -> bool {
     };
     let requests: u64 = join_all((0..CONNECTIONS).map(pull)).await.into_iter().sum();
     let [on, off] = [0, 1].map(|node| (cpu_seconds(&clusters[node]) - before[node]) * 1e6 / requests as f64);
-    let percent = (on / off - 1.0) * 100.0;
-    let is_met = percent < PERCENT_MAX;
-    println!(
-        "Counting pulls: {percent:+.1} % ({on:.1} against {off:.1} µs of CPU per GET, {requests} GETs each)  {}",
-        verdict(is_met)
-    );
-    is_met
+    eprintln!("counting pulls: {on:.1} against {off:.1} µs of CPU per GET, {requests} GETs each");
+    results.add("CPU time that pull counting adds to a tag GET", (on / off - 1.0) * 100.0, PERCENT_MAX, "%");
 }

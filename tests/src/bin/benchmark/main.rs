@@ -1,0 +1,92 @@
+//! Reproduces the tables of docs/benchmarks.md.
+//!
+//! ```text
+//! wide_area, one_region, console  the sections
+//! servers                         Longshore and the servers that it is compared with
+//! load                            load from `cluster-cli bench`
+//! tools                           builds, finds and runs programs
+//! options, report                 the command line; statistics and Markdown
+//! ```
+
+mod console;
+mod load;
+mod one_region;
+mod options;
+mod report;
+mod servers;
+mod tools;
+mod wide_area;
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use clap::Parser as _;
+use tokio::process::Command;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::options::{Options, Section};
+
+/// The benchmarks run on the main thread, so their file operations do not delay the proxies on the worker threads.
+#[tokio::main]
+async fn main() -> ExitCode {
+    let options = Options::parse();
+    let [mut interrupt, mut terminate] = [SignalKind::interrupt(), SignalKind::terminate()]
+        .map(|kind| signal(kind).expect("a signal handler can be installed"));
+    // Dropping the run stops its servers and deletes their files.
+    let result = tokio::select! {
+        biased;
+        _ = interrupt.recv() => Err("interrupted".to_owned()),
+        _ = terminate.recv() => Err("terminated".to_owned()),
+        result = run(&options) => result,
+    };
+    result.inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+async fn run(options: &Options) -> Result<(), String> {
+    // Report an unusable TMPDIR before the long build.
+    tools::scratch_directory()?;
+    let programs = match &options.programs {
+        Some(directory) => directory.clone(),
+        None => tools::build_longshore().await?,
+    };
+    tests::binaries::use_programs_in(&programs);
+    println!("## Setup\n\n- {}\n- {}", describe_machine(), node_version(&programs).await?);
+    if let Some(baseline) = &options.baseline {
+        println!("- Baseline: {}", node_version(baseline).await?);
+    }
+    if options.quick {
+        println!("- **Quick run:** the samples are too small to rely on");
+    }
+    let has = |section| options.sections.contains(&section);
+    let clients = if has(Section::WideArea) { Some(wide_area::push_clients(options).await) } else { None };
+    let registries = if has(Section::OneRegion) { Some(one_region::registries(options).await) } else { None };
+    // This section is first, because the files that the others delete would slow its pushes.
+    if let Some(registries) = registries {
+        one_region::compare(options, "One region", registries).await?;
+    }
+    if let Some(clients) = clients {
+        wide_area::measure(options, &clients).await?;
+    }
+    if has(Section::Tls) {
+        one_region::compare(options, "TLS and authentication", one_region::with_and_without_tls()).await?;
+    }
+    if has(Section::Console) {
+        console::measure(options).await?;
+    }
+    Ok(())
+}
+
+async fn node_version(directory: &Path) -> Result<String, String> {
+    let mut node = Command::new(directory.join("longshore-node"));
+    let (version, _) = tools::run(node.arg("--version"), tools::COMMAND_TIMEOUT).await?;
+    Ok(version.replace('\n', "; "))
+}
+
+fn describe_machine() -> String {
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    let (processors, load) = (read("/proc/cpuinfo"), read("/proc/loadavg"));
+    let model = processors.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
+    let model = model.map_or(std::env::consts::ARCH, |(_, model)| model);
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    format!("{cores} cores ({model}), load average {} at the start", load.split(' ').next().unwrap_or_default())
+}

@@ -1,0 +1,148 @@
+//! Compares servers on one machine: throughput, ratios, and CPU time per operation.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use tests::cluster::{self, HttpTransport};
+
+use crate::load::{self, Sample, default_cluster};
+use crate::options::Options;
+use crate::report::{median, number, print_header, summary};
+use crate::servers::{Product, Server};
+use crate::tools::{self, announce};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Read,
+    Write,
+}
+
+/// The arguments of `cluster-cli bench`, and a table row for each of its results. The time limit ends most cases, and
+/// the counts of the pushes bound the disk space.
+const CASES: &[(&str, &[(&str, Access)])] = &[
+    ("push --size 1MiB --count 600 --connections 4", &[("Push of 1 MiB, 4 at once, new store", Access::Write)]),
+    ("push --size 64MiB --count 10 --connections 1", &[("Push of 64 MiB", Access::Write)]),
+    ("push --size 4KiB --count 20000 --connections 8", &[("Push of 4 KiB, 8 at once", Access::Write)]),
+    (
+        "manifests --count 20000 --gets 10000000 --connections 8",
+        &[("Manifest PUT, 8 at once", Access::Write), ("Tag GET, 8 at once", Access::Read)],
+    ),
+    ("pull --head --size 4KiB --count 10000000 --connections 8", &[("Blob HEAD, 8 at once", Access::Read)]),
+    ("pull --size 1MiB --count 10000000 --connections 4", &[("Pull of 1 MiB, 4 at once", Access::Read)]),
+    ("pull --size 64MiB --distinct 4 --count 10000000 --connections 4", &[("Pull of 64 MiB, 4 at once", Access::Read)]),
+];
+
+/// A column of the tables.
+pub(crate) struct Contender {
+    name: &'static str,
+    product: Product,
+    /// One sample per round, by row.
+    samples: BTreeMap<&'static str, Vec<Sample>>,
+}
+
+impl Contender {
+    fn new(name: &'static str, product: Product) -> Contender {
+        Contender { name, product, samples: BTreeMap::new() }
+    }
+
+    /// nginx verifies nothing that it stores, so only its reads are comparable.
+    fn supports(&self, access: Access) -> bool {
+        access == Access::Read || !matches!(self.product, Product::Nginx(_))
+    }
+}
+
+/// Longshore, and every other server that is available.
+pub(crate) async fn registries(options: &Options) -> Vec<Contender> {
+    let baseline = options.baseline.as_ref().map(|directory| {
+        // Older builds have no `auto` profile. One region holds no elections, so the profile does not affect it.
+        let first_binary = Some(directory.join("longshore-node"));
+        Product::Longshore(cluster::Options { first_binary, profile: "lan", ..default_cluster() })
+    });
+    let distribution = announce("Distribution", tools::DISTRIBUTION.install(options).await);
+    let products = [
+        ("Longshore", Some(Product::Longshore(default_cluster()))),
+        ("Baseline", baseline),
+        ("Distribution", distribution.map(Product::Distribution)),
+        ("zot", announce("zot", tools::find("zot").await).map(Product::Zot)),
+        ("nginx", announce("nginx", tools::find("nginx").await).map(Product::Nginx)),
+    ];
+    products.into_iter().filter_map(|(name, product)| Some(Contender::new(name, product?))).collect()
+}
+
+pub(crate) fn with_and_without_tls() -> Vec<Contender> {
+    let secured = cluster::Options { transport: HttpTransport::Https, login: true, ..default_cluster() };
+    vec![
+        Contender::new("TLS and login", Product::Longshore(secured)),
+        Contender::new("Plain HTTP", Product::Longshore(default_cluster())),
+    ]
+}
+
+/// Compares the first contender with each of the others.
+pub(crate) async fn compare(options: &Options, title: &str, mut contenders: Vec<Contender>) -> Result<(), String> {
+    let scratch = tools::scratch_directory()?;
+    for round in 0..options.rounds() {
+        run_round(options, &mut contenders, round, scratch.path()).await?;
+    }
+    println!("\n## {title}\n\nOperations per second. A ratio is the first column's throughput divided by the other's.");
+    print_table(&contenders, |samples, reference| {
+        let rate = number(median(samples.iter().map(|sample| sample.per_second)));
+        let Some(reference) = reference else { return rate };
+        let ratios: Vec<f64> = reference.iter().zip(samples).map(|(a, b)| a.per_second / b.per_second).collect();
+        format!("{rate}; {}", summary(&ratios, "×"))
+    });
+    println!("\nThe server's CPU time per operation, in milliseconds:");
+    print_table(&contenders, |samples, _| number(median(samples.iter().map(|sample| sample.server_cpu_ms))));
+    Ok(())
+}
+
+async fn run_round(
+    options: &Options,
+    contenders: &mut [Contender],
+    round: usize,
+    scratch: &Path,
+) -> Result<(), String> {
+    let mut running = Vec::new();
+    for (index, contender) in contenders.iter_mut().enumerate() {
+        let directory = scratch.join(format!("{round}-{index}"));
+        let server = Server::start(&contender.product, &directory).await;
+        let server = server.and_then(|server| server.release_page_cache().map(|()| server));
+        let server = server.map_err(|error| format!("cannot start {}: {error}", contender.name))?;
+        running.push((contender, server, directory));
+    }
+    // No server is always the first.
+    let first = round % running.len();
+    running.rotate_left(first);
+    for (arguments, rows) in CASES {
+        for (contender, server, _) in &mut running {
+            if !rows.iter().any(|(_, access)| contender.supports(*access)) {
+                continue;
+            }
+            let name = contender.name;
+            let samples = load::run(options, &server.target(), arguments).await;
+            let samples = samples.map_err(|error| format!("{name} failed in `bench {arguments}`: {error}"))?;
+            for ((row, access), sample) in rows.iter().zip(samples) {
+                if contender.supports(*access) {
+                    eprintln!("round {}: {row}: {name}: {}/s", round + 1, number(sample.per_second));
+                    contender.samples.entry(row).or_default().push(sample);
+                }
+            }
+            server.release_page_cache().map_err(|error| format!("cannot sync the files of {name}: {error}"))?;
+        }
+    }
+    running.into_iter().try_for_each(|(contender, server, directory)| {
+        server.stop(&directory).map_err(|error| format!("cannot free the files of {}: {error}", contender.name))
+    })
+}
+
+/// `cell` gets a contender's samples and, from the second column on, those of the first contender.
+fn print_table(contenders: &[Contender], cell: impl Fn(&[Sample], Option<&[Sample]>) -> String) {
+    let names = contenders.iter().map(|contender| contender.name);
+    print_header(&std::iter::once("Operation").chain(names).collect::<Vec<_>>());
+    for (row, _) in CASES.iter().flat_map(|(_, rows)| *rows) {
+        let cells = contenders.iter().enumerate().map(|(column, contender)| {
+            let reference = (column > 0).then(|| contenders[0].samples[row].as_slice());
+            contender.samples.get(row).map_or("–".to_owned(), |samples| cell(samples, reference))
+        });
+        println!("| {row} | {} |", cells.collect::<Vec<_>>().join(" | "));
+    }
+}

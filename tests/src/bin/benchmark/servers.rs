@@ -1,0 +1,196 @@
+//! Starts and stops the servers that are compared, each with a new store.
+
+use std::fs::{self, File};
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use http::Method;
+use rustix::fs::{Advice, fadvise, syncfs};
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+use serde_json::json;
+use test_support::ports::Ports;
+use tests::client::{Client, HttpRequest};
+use tests::cluster::{self, Cluster, WAIT_TIMEOUT};
+use tests::{environment, wait};
+
+use crate::load::Target;
+
+/// A kind of server, with its options or the path of its program.
+pub(crate) enum Product {
+    Longshore(cluster::Options),
+    Distribution(PathBuf),
+    Zot(PathBuf),
+    Nginx(PathBuf),
+}
+
+pub(crate) enum Server {
+    Longshore(Box<Cluster>),
+    Other(OtherServer),
+}
+
+impl Server {
+    /// Starts a server. `directory` must not exist yet.
+    pub(crate) async fn start(product: &Product, directory: &Path) -> io::Result<Server> {
+        fs::create_dir(directory)?;
+        let ports = Ports::reserve(1);
+        let (address, data, file) = (ports.address(0), directory.join("data"), directory.join("config.json"));
+        let (program, arguments, config) = match product {
+            Product::Longshore(options) => {
+                return Ok(Server::Longshore(Box::new(Cluster::start(1, options.clone()).await)));
+            }
+            Product::Distribution(program) => (program, &["serve"][..], distribution_config(address, &data)),
+            Product::Zot(program) => (program, &["serve"][..], zot_config(address, &data)),
+            Product::Nginx(program) => (program, &["-p", ".", "-c"][..], nginx_config(address)),
+        };
+        fs::create_dir(&data)?;
+        fs::write(&file, config)?;
+        let (mut command, log) = (Command::new(std::path::absolute(program)?), directory.join("server.log"));
+        // Distribution exports traces by default.
+        environment::isolate(&mut command).env("OTEL_TRACES_EXPORTER", "none").current_dir(directory);
+        let output = File::create(&log)?;
+        command.args(arguments).arg(file).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        let mut server = OtherServer { child: command.spawn()?, ports, data };
+        if let Err(reason) = server.await_ready().await {
+            return Err(io::Error::other(format!("{reason}; its log says: {}", fs::read_to_string(log)?.trim())));
+        }
+        Ok(Server::Other(server))
+    }
+
+    pub(crate) fn target(&self) -> Target {
+        match self {
+            Server::Longshore(cluster) => Target::from(&cluster.regions[0]),
+            Server::Other(server) => {
+                Target { url: format!("http://{}", server.ports.address(0)), pids: server.pids(), certificate: None }
+            }
+        }
+    }
+
+    /// Syncs the file system, and drops this server's large blobs from the page cache. The next measurement then pays
+    /// for no earlier writes, and reuses memory: a virtual machine is slow to use a page for the first time.
+    pub(crate) fn release_page_cache(&self) -> io::Result<()> {
+        let blobs = match self {
+            Server::Longshore(cluster) => cluster.regions[0].data().join("blobs/data"),
+            Server::Other(server) => server.data.clone(),
+        };
+        syncfs(File::open(&blobs)?)?;
+        for_each_large_file(&blobs, &|path| Ok(fadvise(File::open(path)?, 0, None, Advice::DontNeed)?))
+    }
+
+    /// Stops the server and frees most of its disk space. Its files stay in `directory`, because ext4 is slow to create
+    /// files soon after many were deleted, which would distort the next round.
+    pub(crate) fn stop(self, directory: &Path) -> io::Result<()> {
+        match self {
+            Server::Longshore(mut cluster) => {
+                cluster.kill(0);
+                fs::rename(cluster.regions[0].data(), directory.join("data"))?;
+            }
+            Server::Other(server) => drop(server),
+        }
+        for_each_large_file(directory, &|path| File::create(path).map(drop))
+    }
+}
+
+fn for_each_large_file(directory: &Path, action: &impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let metadata = entry.metadata()?;
+        if metadata.is_dir() {
+            for_each_large_file(&entry.path(), action)?;
+        } else if metadata.len() >= 1 << 20 {
+            action(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// A server other than Longshore. It is killed on drop.
+pub(crate) struct OtherServer {
+    child: Child,
+    ports: Ports,
+    data: PathBuf,
+}
+
+impl OtherServer {
+    async fn await_ready(&mut self) -> Result<(), String> {
+        let client = &Client::new(self.ports.address(0).to_string());
+        let poll = || {
+            let exit = self.child.try_wait().ok().flatten();
+            async move {
+                if let Some(status) = exit {
+                    return Ok(Err(format!("it stopped with {status}")));
+                }
+                match client.send(HttpRequest::new(Method::GET, "/v2/")).await {
+                    Ok(response) if response.status.is_success() => Ok(Ok(())),
+                    other => Err(format!("GET /v2/ returned {other:?}")),
+                }
+            }
+        };
+        wait::try_until(WAIT_TIMEOUT, poll).await?
+    }
+
+    /// The process, followed by its workers.
+    fn pids(&self) -> Vec<u32> {
+        let parent = format!("\nPPid:\t{}\n", self.child.id());
+        let is_worker =
+            |pid: &u32| fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|text| text.contains(&parent));
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let workers = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_worker);
+        std::iter::once(self.child.id()).chain(workers).collect()
+    }
+}
+
+impl Drop for OtherServer {
+    fn drop(&mut self) {
+        // The id of a process that was waited for may have been reused.
+        if matches!(self.child.try_wait(), Ok(None)) {
+            for pid in self.pids().into_iter().filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
+                kill_process(pid, Signal::KILL).ok();
+            }
+            self.child.wait().ok();
+        }
+    }
+}
+
+fn distribution_config(address: SocketAddr, data: &Path) -> String {
+    let config = json!({
+        "version": "0.1",
+        "log": { "level": "error", "accesslog": { "disabled": true } },
+        "storage": { "filesystem": { "rootdirectory": data }, "cache": { "blobdescriptor": "inmemory" } },
+        "http": { "addr": address },
+    });
+    config.to_string()
+}
+
+fn zot_config(address: SocketAddr, data: &Path) -> String {
+    let config = json!({
+        "log": { "level": "error" },
+        "storage": { "rootDirectory": data, "gc": false },
+        "http": { "address": address.ip(), "port": address.port().to_string() },
+    });
+    config.to_string()
+}
+
+/// Serves static files. WebDAV lets the client store them with the requests of an ordinary push.
+fn nginx_config(address: SocketAddr) -> String {
+    // Under root, the workers would otherwise run as a user who cannot enter the temporary directory.
+    let user = if geteuid().is_root() { "user root;" } else { "" };
+    let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path tmp;"));
+    format!(
+        "{user} daemon off; worker_processes auto; pid nginx.pid; error_log stderr;
+        events {{}}
+        http {{
+            {}
+            access_log off; sendfile on; tcp_nopush on; keepalive_requests 10000000; client_max_body_size 0;
+            server {{
+                listen {address} reuseport;
+                root data; dav_methods PUT; create_full_put_path on;
+                location = /v2/ {{ return 200; }}
+                location ~ /uploads/$ {{ add_header Location ${{uri}}new always; return 202; }}
+                location ~ /uploads/new$ {{ rewrite ^(.*)/uploads/new$ $1/$arg_digest break; }}
+            }}
+        }}",
+        temporary.join(" ")
+    )
+}
