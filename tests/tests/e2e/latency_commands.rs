@@ -40,7 +40,7 @@ async fn exclusion_is_reported_everywhere_until_it_is_undone() {
     let cluster = start(3, Options::default()).await;
     let virginia = operator(&cluster, 1);
     await_output(&virginia, "lease exclude tokyo", "tokyo is excluded").await;
-    let lines = "virginia · writes wait for virginia\n  no read lease in tokyo: an operator excluded it\n";
+    let lines = "virginia · every write waits for virginia\n  no read lease in tokyo: an operator excluded it\n";
     for index in 0..3 {
         await_output(&operator(&cluster, index), "status --check", lines).await;
     }

@@ -118,6 +118,7 @@ async fn check_operator_roles(cluster: &Cluster) {
         (&["regions"][..], 0),
         (&["cordon", name], 0),
         (&["uncordon", name], 0),
+        (&["lease", "include", name], 0),
         (&["leave", name, "--yes"], 1),
         (&["token", "create", "--join"], 1),
         (&["operator", "invite", "eve", "--role", "own"], 1),

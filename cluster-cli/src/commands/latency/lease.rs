@@ -115,7 +115,7 @@ pub(crate) fn summary_lines(cluster: &Cluster) -> Vec<String> {
     let required = leases().filter(|(_, lease)| lease.required_for_writes).map(|(name, _)| name).join(", ");
     let mut first = format!("read leases: {}", if holders.is_empty() { "none" } else { &holders });
     if !required.is_empty() {
-        first += &format!(" · writes wait for {required}");
+        first += &format!(" · every write waits for {required}");
     }
     let mut lines = vec![first];
     for reason in leases().filter_map(|(_, lease)| lease.reason.as_ref()).unique() {
@@ -146,7 +146,7 @@ mod tests {
             ReadLease { required_for_writes: true, write_wait_ms: Some(600), ..held(LeaseState::Held) };
         cluster.regions[2].read_lease.reason = Some("an operator excluded it".to_owned());
         let expected = [
-            "read leases: paris (leader), virginia · writes wait for virginia",
+            "read leases: paris (leader), virginia · every write waits for virginia",
             "no read lease in tokyo: an operator excluded it",
             "a write has been waiting 600 ms for virginia",
         ];

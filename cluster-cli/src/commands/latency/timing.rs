@@ -32,7 +32,8 @@ pub(crate) enum TimingCommand {
 }
 
 fn round_trip_ms(text: &str) -> Result<u32, String> {
-    u32::try_from(duration_ms(text)?).map_err(|_| "expected a round trip such as 250ms".to_owned())
+    let ms = duration_ms(text).ok().and_then(|ms| u32::try_from(ms).ok());
+    ms.ok_or_else(|| "expected a round trip from 1ms to 1s, such as 250ms".to_owned())
 }
 
 pub(crate) async fn run(command: TimingCommand) -> Result<(), Failure> {
