@@ -6,11 +6,13 @@ use std::path::PathBuf;
 use futures_util::future::join_all;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::image::Image;
+use tests::metrics::metric;
 use tests::registry::Registry;
 use tests::wait;
 
 /// Images that each running region has to accept between two steps.
 const PUSHES_PER_STEP: usize = 10;
+const LEASED_READS: &str = r#"longshore_linearizable_reads_total{path="lease"}"#;
 
 /// One client for each region. Clients retry what the protocol lets them retry; any other error fails the test.
 struct Load {
@@ -57,6 +59,9 @@ async fn upgrade(cluster: &mut Cluster, load: &Load) {
     load.await_progress().await;
     for index in 0..3 {
         assert_eq!(cluster.cluster_status().await.expect("a status").format_level, old_level, "an old node still runs");
+        for upgraded in &cluster.regions[..index] {
+            assert_eq!(metric(upgraded, LEASED_READS).await, Ok(0), "an old leader would not honour a read lease");
+        }
         load.stopped.set(Some(index));
         cluster.stop(index).await;
         load.await_progress().await;
@@ -75,6 +80,12 @@ async fn upgrade(cluster: &mut Cluster, load: &Load) {
     wait::until("the format level to rise", WAIT_TIMEOUT, || async {
         let level = cluster.cluster_status().await?.format_level;
         if level > old_level { Ok(()) } else { Err(format!("level {level}")) }
+    })
+    .await;
+    wait::until("both followers to read under a lease", WAIT_TIMEOUT, || async {
+        let counts = join_all(cluster.regions.iter().map(|region| metric(region, LEASED_READS))).await;
+        let readers = counts.iter().flatten().filter(|count| **count > 0).count();
+        if readers >= 2 { Ok(()) } else { Err(format!("{counts:?}")) }
     })
     .await;
     load.await_progress().await;

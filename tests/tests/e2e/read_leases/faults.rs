@@ -1,0 +1,84 @@
+//! Lease holders that fail or restart. The leader suspends a holder each time it has to wait for its lease.
+
+use http::Method;
+use tests::client::HttpRequest;
+use tests::cluster::{Cluster, Options};
+
+use super::{HELD, TAG, await_lease, count, move_tag, options, read_tag, strict};
+
+const LEADER: usize = 0;
+const HOLDER: usize = 2;
+
+async fn start(options: Options) -> Cluster {
+    let cluster = Cluster::start(3, options).await;
+    assert_eq!(move_tag(&cluster, LEADER, 0).await, read_tag(&cluster.regions[HOLDER]).await);
+    await_lease(&cluster.regions[HOLDER]).await;
+    cluster
+}
+
+async fn holder_metric(cluster: &Cluster, name: &str) -> u64 {
+    let name = format!("longshore_read_lease_{name}{{peer=\"{}\"}}", cluster.regions[HOLDER].name);
+    count(&cluster.regions[LEADER], &name).await
+}
+
+async fn suspensions(cluster: &Cluster) -> u64 {
+    holder_metric(cluster, "suspensions_total").await
+}
+
+#[tokio::test]
+async fn killed_holder_delays_writes_once() {
+    let mut cluster = start(options()).await;
+    let before = suspensions(&cluster).await;
+    cluster.kill(HOLDER);
+    for number in 1..=3 {
+        move_tag(&cluster, LEADER, number).await;
+        assert_eq!((holder_metric(&cluster, "granted").await, suspensions(&cluster).await), (0, before + 1));
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn flapping_holder_delays_writes_once() {
+    let cluster = start(options()).await;
+    let (holder, before) = (&cluster.regions[HOLDER], suspensions(&cluster).await);
+    for number in 1..=3 {
+        holder.process().pause();
+        let digest = move_tag(&cluster, LEADER, number).await;
+        holder.process().resume();
+        assert_eq!(read_tag(holder).await, digest);
+        assert_eq!((count(holder, HELD).await, suspensions(&cluster).await), (0, before + 1));
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn partitioned_holder_stops_answering_before_a_write_succeeds() {
+    let short = || "\"300ms\"".to_owned();
+    let last_region_settings = vec![("reads.strict_wait_max", short()), ("reads.failover_wait_max", short())];
+    let cluster = start(Options { last_region_settings, meshed: true, ..options() }).await;
+    cluster.partition(HOLDER);
+    let (digest, holder) = (move_tag(&cluster, LEADER, 1).await, cluster.at(HOLDER));
+    let (refused, missing, stale) = tokio::join!(
+        holder.send(strict(Method::GET, TAG)),
+        holder.send(HttpRequest::new(Method::GET, format!("/v2/app/manifests/{digest}"))),
+        holder.manifest("app", "v1"),
+    );
+    assert_eq!([refused, missing].map(|response| response.expect("a response").status), [503, 503]);
+    assert!(stale.expect("a pull").is_marked_stale());
+    cluster.heal(HOLDER);
+    assert_eq!(read_tag(&cluster.regions[HOLDER]).await, digest);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn graceful_restart_delays_no_write() {
+    let mut cluster = start(options()).await;
+    let before = suspensions(&cluster).await;
+    cluster.stop(HOLDER).await;
+    let digest = move_tag(&cluster, LEADER, 1).await;
+    assert_eq!(suspensions(&cluster).await, before);
+    cluster.restart(HOLDER);
+    await_lease(&cluster.regions[HOLDER]).await;
+    assert_eq!(read_tag(&cluster.regions[HOLDER]).await, digest);
+    cluster.finish().await;
+}

@@ -1,0 +1,115 @@
+//! What a read under a lease waits for. A delayed link keeps acknowledged writes unapplied in one region for a moment.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use http::Method;
+use tests::client::{Client, HttpRequest, HttpResponse};
+use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::image::{Image, Manifest};
+use tests::wait;
+
+use super::{LEASED_READS, TAG, await_lease, count, move_tag, options, push_app, read, read_tag, repository_reads};
+
+const LEADER: usize = 0;
+const NEAR: usize = 1;
+const FAR: usize = 2;
+
+/// The leader and the near follower are a majority, so only its lease makes writes wait for the far one.
+async fn start() -> (Cluster, Client, Image) {
+    let cluster = Cluster::start(3, Options { meshed: true, ..options() }).await;
+    let image = push_app(&cluster).await;
+    let mesh = cluster.mesh.as_ref().expect("a mesh");
+    mesh.delay(LEADER, FAR, Duration::from_millis(80));
+    mesh.delay(FAR, LEADER, Duration::from_millis(200));
+    let far = Client::new(cluster.regions[FAR].registry());
+    await_lease(&cluster.regions[FAR]).await;
+    read(&far, Method::GET, TAG).await;
+    (cluster, far, image)
+}
+
+fn revision(response: &HttpResponse) -> u64 {
+    response.header("longshore-revision").parse().expect("a revision")
+}
+
+#[tokio::test]
+async fn every_read_reflects_the_preceding_write() {
+    let (cluster, far, image) = start().await;
+    let (writer, blob) = (cluster.at(LEADER), &image.blobs[0]);
+    let get = async |path: &str| read(&far, Method::GET, path).await;
+    let delete = async |path: &str| {
+        assert_eq!(writer.send(HttpRequest::new(Method::DELETE, path)).await.expect("a response").status, 202);
+    };
+    for (number, at, other) in [(1, LEADER, FAR), (2, NEAR, FAR), (3, FAR, NEAR)] {
+        assert_eq!(move_tag(&cluster, at, number).await, read_tag(&cluster.regions[other]).await);
+    }
+    writer.put_manifest("app", "v2", &image.manifest).await.expect("a put");
+    assert!(get("/v2/app/tags/list").await.text().contains("v2"));
+    delete(TAG).await;
+    assert_eq!(get(TAG).await.status, 404);
+    writer.push_blob("first", blob).await.expect("an upload");
+    assert_eq!(get("/v2/first/manifests/v1").await.code(), "MANIFEST_UNKNOWN");
+    writer.push_blob("second", blob).await.expect("an upload");
+    assert!(get("/v2/_catalog").await.text().contains("second"));
+    let path = format!("/v2/third/blobs/{}", blob.digest());
+    for method in [Method::HEAD, Method::GET] {
+        writer.push_blob("third", blob).await.expect("an upload");
+        assert_eq!(read(&far, method.clone(), &path).await.status, 200, "{method}");
+        delete(&path).await;
+        assert_eq!(read(&far, method.clone(), &path).await.status, 404, "{method}");
+    }
+    assert!(count(&cluster.regions[FAR], LEASED_READS).await > 0);
+    cluster.finish().await;
+}
+
+/// A response with a revision below an acknowledged write has not waited for that write.
+#[tokio::test]
+async fn reads_skip_writes_to_other_repositories_unless_they_ask_for_the_revision() {
+    let (cluster, far, image) = start().await;
+    let (writer, number) = (cluster.at(LEADER), Cell::new(0));
+    let write = async || {
+        let manifest = Manifest::padded_index(number.replace(number.get() + 1), 300);
+        revision(&writer.put_manifest("other", "v1", &manifest).await.expect("a put"))
+    };
+    for (method, path, status) in repository_reads(&image) {
+        wait::until(&format!("{method} {path} to overtake a write"), WAIT_TIMEOUT, || async {
+            let (written, response) = (write().await, read(&far, method.clone(), &path).await);
+            assert_eq!(response.status, status, "{method} {path}");
+            if revision(&response) < written { Ok(()) } else { Err(format!("it reflects revision {written}")) }
+        })
+        .await;
+    }
+    let written = write().await;
+    let request = HttpRequest::new(Method::GET, TAG).header("longshore-min-revision", written.to_string());
+    assert!(revision(&far.send(request).await.expect("a response")) >= written);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn write_seen_before_its_acknowledgement_is_visible_everywhere() {
+    let (cluster, far, _) = start().await;
+    let near = Client::new(cluster.regions[NEAR].registry());
+    for (number, path, header) in [
+        (1, TAG, "longshore-consistency"),
+        (2, "/v2/_events", "longshore-consistency"),
+        (3, TAG, "longshore-min-revision"),
+    ] {
+        let next = revision(&read(&near, Method::GET, "/v2/_events").await) + 1;
+        let value = if header == "longshore-consistency" { "local".to_owned() } else { next.to_string() };
+        let digest = Manifest::padded_index(number, 300).digest;
+        // Poll without pauses, to see the write as early as any client could.
+        let observe = async {
+            loop {
+                let seen = near.send(HttpRequest::new(Method::GET, path).header(header, &value)).await;
+                let seen = seen.expect("a response");
+                if seen.header("docker-content-digest") == digest || seen.text().contains(&digest) {
+                    return read(&far, Method::GET, TAG).await;
+                }
+            }
+        };
+        let (_, response) =
+            tokio::join!(move_tag(&cluster, LEADER, number), tokio::time::timeout(WAIT_TIMEOUT, observe));
+        assert_eq!(response.expect("the write").header("docker-content-digest"), digest, "{path} with {header}");
+    }
+    cluster.finish().await;
+}
