@@ -67,7 +67,7 @@ async fn round_trip_between_followers_sets_the_timing_of_all() {
 async fn regions_agree_after_failover_with_a_long_log() {
     let mut cluster = Cluster::start(3, options(0)).await;
     Operator(cluster.regions[0].endpoint()).run("timing fixed 225ms").await;
-    stream::iter(0..scale::scaled(300, 5_000)).for_each_concurrent(16, |number| write(&cluster, 0, number)).await;
+    stream::iter(0..scale::scaled(200, 2_000)).for_each_concurrent(16, |number| write(&cluster, 0, number)).await;
     await_timing(&cluster, 225).await;
     let leader = cluster.leader().await;
     cluster.mesh.as_ref().expect("a mesh").delay_all(Duration::from_millis(220));

@@ -95,7 +95,7 @@ impl Timing {
         Timing { is_adjustable: config.profile == Profile::Auto, ..preset }.with_overrides(config)
     }
 
-    /// The timeouts for the longest round trip in a cluster. They lie between those of `lan` and `wan`.
+    /// The timeouts for the longest round trip in a cluster. They are between those of `lan` and `wan`.
     pub fn for_round_trip(round_trip_ms: u32) -> Self {
         Timing::for_vote_lease(ms(round_trip_ms.into()) * Timing::ROUND_TRIPS_PER_LEASE)
     }

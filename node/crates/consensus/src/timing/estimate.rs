@@ -41,7 +41,7 @@ pub(super) fn raised(setting_ms: u32, measured_ms: u32) -> Option<u32> {
     Some(round_up(measured_ms)).filter(|new_ms| measured_ms > covered_ms && *new_ms > setting_ms)
 }
 
-/// Raises the setting at once, and lowers it slowly.
+/// Raises the setting immediately, and lowers it slowly.
 #[derive(Default)]
 pub(super) struct Hysteresis {
     /// Since when measurements have been below three quarters of the setting, and the longest of them.
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn setting_rises_at_once_up_to_the_limit() {
+    fn setting_rises_immediately_up_to_the_limit() {
         assert_eq!(changes(false, |second| if second < 5 { 340 } else { u32::MAX }), [(0, 350), (5, 1_000)]);
     }
 

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn sole_voter_campaigns_at_once_and_only_once() {
+    fn sole_voter_campaigns_immediately_and_only_once() {
         let sole = Observation { is_sole_voter: true, ..FOLLOWER };
         assert_eq!(range_ms(sole), [0, 0]);
         assert_eq!(range_ms(Observation { role: ServerState::Candidate, silence: Duration::MAX, ..sole }), [750, 750]);

@@ -1,7 +1,7 @@
 //! Enforces a vote lease that is longer than openraft's own. Performs no I/O.
 //!
 //! Heartbeats and votes reach openraft through a queue, so a check outside it is not atomic with either. A lease is
-//! therefore extended only if no vote or campaign was under way while the heartbeat was being handled.
+//! therefore extended only if no vote or campaign was in progress while the heartbeat was being handled.
 
 use std::time::Duration;
 

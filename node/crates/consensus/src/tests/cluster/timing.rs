@@ -28,6 +28,7 @@ async fn follower_with_old_lease(root: &std::path::Path) -> (TestNode, Instant) 
     assert!(member.leader_check.confirm(member.leader_check.own_leader_id().unwrap()).await);
     fix_round_trip(&nodes, 0).await;
     member.retire().await;
+    drop(member);
     nodes[leading].stop().await;
     (nodes.remove(1 - leading), granted_at)
 }
