@@ -20,16 +20,16 @@ enum Access {
 /// The arguments of `cluster-cli bench`, and a table row for each of its results. The time limit ends most cases, and
 /// the counts of the pushes bound the disk space.
 const CASES: &[(&str, &[(&str, Access)])] = &[
-    ("push --size 1MiB --count 600 --connections 4", &[("Push of 1 MiB, 4 at once, new store", Access::Write)]),
+    ("push --size 1MiB --count 600 --connections 4", &[("Push of 1 MiB, 4 clients, new store", Access::Write)]),
     ("push --size 64MiB --count 10 --connections 1", &[("Push of 64 MiB", Access::Write)]),
-    ("push --size 4KiB --count 20000 --connections 8", &[("Push of 4 KiB, 8 at once", Access::Write)]),
+    ("push --size 4KiB --count 20000 --connections 8", &[("Push of 4 KiB, 8 clients", Access::Write)]),
     (
         "manifests --count 20000 --gets 10000000 --connections 8",
-        &[("Manifest PUT, 8 at once", Access::Write), ("Tag GET, 8 at once", Access::Read)],
+        &[("Manifest PUT, 8 clients", Access::Write), ("Tag GET, 8 clients", Access::Read)],
     ),
-    ("pull --head --size 4KiB --count 10000000 --connections 8", &[("Blob HEAD, 8 at once", Access::Read)]),
-    ("pull --size 1MiB --count 10000000 --connections 4", &[("Pull of 1 MiB, 4 at once", Access::Read)]),
-    ("pull --size 64MiB --distinct 4 --count 10000000 --connections 4", &[("Pull of 64 MiB, 4 at once", Access::Read)]),
+    ("pull --head --size 4KiB --count 10000000 --connections 8", &[("Blob HEAD, 8 clients", Access::Read)]),
+    ("pull --size 1MiB --count 10000000 --connections 4", &[("Pull of 1 MiB, 4 clients", Access::Read)]),
+    ("pull --size 64MiB --distinct 4 --count 10000000 --connections 4", &[("Pull of 64 MiB, 4 clients", Access::Read)]),
 ];
 
 /// A column of the tables.
