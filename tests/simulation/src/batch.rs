@@ -23,6 +23,8 @@ pub struct Totals {
     pub unknown: u64,
     /// Completed linearizable reads.
     pub reads: u64,
+    /// Those that a follower served under a read lease.
+    pub leased_reads: u64,
     pub elections: u64,
     pub crashes: u64,
     /// Raft snapshots installed.
@@ -117,6 +119,7 @@ impl Totals {
             writes,
             unknown,
             reads,
+            leased_reads,
             elections,
             crashes,
             snapshots,
@@ -126,6 +129,7 @@ impl Totals {
         self.writes += writes;
         self.unknown += unknown;
         self.reads += reads;
+        self.leased_reads += leased_reads;
         self.elections += elections;
         self.crashes += crashes;
         self.snapshots += snapshots;

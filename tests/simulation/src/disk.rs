@@ -256,6 +256,11 @@ impl Disks {
         Ok(())
     }
 
+    /// Fails all further writes, so that the databases of a finished run close without committing.
+    pub fn discard(&self) {
+        self.state().drives.iter_mut().for_each(|drive| drive.health = Health::PoweredOff);
+    }
+
     /// The number of power losses across all drives.
     pub fn crashes(&self) -> u64 {
         self.state().drives.iter().filter(|drive| drive.health == Health::PoweredOff).count() as u64

@@ -1,9 +1,11 @@
 //! Executes the events of a plan: faults, membership changes and leadership transfers.
 
+mod leases;
+
 use std::time::Duration;
 
 use consensus::Origin;
-use state::Command;
+use state::command::{Command, ConsensusChange};
 use tokio::time::{Instant, sleep};
 
 use crate::clients::Clients;
@@ -26,14 +28,7 @@ impl World {
             Event::Crash { host, persisted_percent } => {
                 self.disks.cut_power(self.host(host).drive(), persisted_percent)
             }
-            Event::CorruptLog { host } => {
-                let host = self.host(host);
-                self.corrupted_hosts.borrow_mut().insert(host.number());
-                self.disks.cut_power(host.drive(), 100);
-                if let Err(error) = host.corrupt_log_entry(&self.rng) {
-                    self.trace.log(&format!("failed to corrupt a log entry on host {}: {error}", host.number()));
-                }
-            }
+            Event::CorruptLog { host } => self.corrupt_log(self.host(host)),
             Event::CrashAfterSteps { host, steps } => self.disks.fail_after(self.host(host).drive(), steps),
             Event::FailSyncs { host } => {
                 let drive = self.host(host).drive();
@@ -65,7 +60,66 @@ impl World {
             Event::TransferLeadership { host } => self.transfer_leadership(host).await,
             Event::Join { host } => self.join(self.host(host)).await,
             Event::Remove { host } => self.remove(self.host(host)).await,
+            Event::IsolatePair { hosts } => {
+                let pair = hosts.map(|host| self.host(host).number());
+                self.partition(duration, |a, b| pair.contains(&a) != pair.contains(&b)).await;
+            }
+            Event::DelayLink { from, to, delay_ms } => {
+                self.delay(duration, delay_ms, &[(self.host(from).number(), self.host(to).number())]).await;
+            }
+            Event::DelayAllLinks { delay_ms } => self.delay(duration, delay_ms, &self.links(|_, _| true)).await,
+            Event::Freeze { host, kind } => {
+                let _frozen = self.host(host).machine().freeze(kind);
+                sleep(duration).await;
+            }
+            Event::PauseInRead { host } => clients.read_with_pause(self.host(host), duration).await,
+            Event::StepWallClock { host, by_ms } => self.host(host).machine().step_wall_clock(by_ms),
+            Event::StallDisk { host } => self.host(host).machine().stall_disk(duration),
+            Event::Restart { host, is_graceful } => self.restart(self.host(host), is_graceful).await,
+            Event::Reconfigure { host, profile, leases } => {
+                self.host(host).reconfigure(profile, leases);
+                self.restart(self.host(host), false).await;
+            }
+            Event::ExcludeFromLeases { host } => self.exclude_from_leases(self.host(host), duration).await,
+            Event::SetTiming(timing) => self.change_settings(ConsensusChange::SetTiming(timing)).await,
+            Event::WriteAtLeader => self.write_at_leader(duration, clients).await,
+            Event::ExpectOneDelay => self.expect_one_delay(duration, clients).await,
+            Event::ExpectLeases => self.expect_leases(duration).await,
+            Event::ExpectExclusiveLeaderLease => self.expect_exclusive_leader_lease(duration).await,
         }
+    }
+
+    fn corrupt_log(&self, host: &Host) {
+        self.corrupted_hosts.borrow_mut().insert(host.number());
+        self.disks.cut_power(host.drive(), 100);
+        if let Err(error) = host.corrupt_log_entry(&self.rng) {
+            self.trace.log(&format!("failed to corrupt a log entry on host {}: {error}", host.number()));
+        }
+    }
+
+    async fn restart(&self, host: &Host, is_graceful: bool) {
+        let drive = host.drive();
+        if is_graceful {
+            host.call(|handle| async move {
+                handle.return_read_lease().await;
+                handle.shutdown().await;
+            })
+            .await;
+        }
+        self.quick_restarts.borrow_mut().insert(host.number());
+        self.disks.cut_power(drive, 100);
+    }
+
+    async fn exclude_from_leases(&self, host: &Host, duration: Duration) {
+        let Some(region) = host.handle().map(|handle| handle.identity().region) else { return };
+        self.change_settings(ConsensusChange::SetLeaseExcluded { region, excluded: true }).await;
+        sleep(duration).await;
+        self.change_settings(ConsensusChange::SetLeaseExcluded { region, excluded: false }).await;
+    }
+
+    async fn change_settings(&self, change: ConsensusChange) {
+        let result = self.host(LEADER).propose(Origin::new("operator"), Command::Consensus(change)).await;
+        self.trace.log(&format!("{change:?}: {result:?}"));
     }
 
     /// See [`Event::AbandonLeader`].
@@ -89,10 +143,20 @@ impl World {
         tokio::join!(self.partition(write_pause + duration, |a, b| is_leader_link(a, b, partitioned)), crash);
     }
 
-    async fn partition(&self, duration: Duration, is_blocked: impl Fn(u16, u16) -> bool) {
-        let numbers = || 1..=u16::try_from(self.hosts.len()).expect("host count fits in u16");
+    fn links(&self, is_selected: impl Fn(u16, u16) -> bool) -> Vec<(u16, u16)> {
+        let numbers = || self.hosts.iter().map(Host::number);
         let links = numbers().flat_map(|from| numbers().map(move |to| (from, to)));
-        let links: Vec<_> = links.filter(|(from, to)| from != to && is_blocked(*from, *to)).collect();
+        links.filter(|(from, to)| from != to && is_selected(*from, *to)).collect()
+    }
+
+    async fn delay(&self, duration: Duration, delay_ms: u64, links: &[(u16, u16)]) {
+        links.iter().for_each(|(from, to)| self.network.delay_link(*from, *to, Duration::from_millis(delay_ms)));
+        sleep(duration).await;
+        links.iter().for_each(|(from, to)| self.network.delay_link(*from, *to, Duration::ZERO));
+    }
+
+    async fn partition(&self, duration: Duration, is_blocked: impl Fn(u16, u16) -> bool) {
+        let links = self.links(is_blocked);
         links.iter().for_each(|(from, to)| self.network.block_link(*from, *to));
         sleep(duration).await;
         links.iter().for_each(|(from, to)| self.network.unblock_link(*from, *to));
@@ -117,7 +181,7 @@ impl World {
     /// Force-removes the host's region.
     async fn remove(&self, host: &Host) {
         let Some(region) = host.handle().map(|handle| handle.identity().region) else { return };
-        let Some(member) = self.rng.pick(&self.hosts).handle() else { return };
+        let member = if self.rng.percent(50) { self.host(LEADER) } else { self.rng.pick(&self.hosts) };
         let origin = Origin::new("operator");
         let result = member.propose(origin, Command::RemoveRegion { region, force: true }).await;
         self.trace.log(&format!("removal of region {region}: {result:?}"));
@@ -125,12 +189,7 @@ impl World {
 
     async fn transfer_leadership(&self, to: u16) {
         let Some(to) = self.host(to).handle().map(|handle| handle.identity().node) else { return };
-        for host in &self.hosts {
-            if let Some(handle) = host.handle().filter(|handle| handle.quorum().is_leader) {
-                let result = handle.transfer_leadership(Some(to)).await;
-                self.trace.log(&format!("leadership transfer to node {to}: {result:?}"));
-                return;
-            }
-        }
+        let result = self.host(LEADER).call(|handle| async move { handle.transfer_leadership(Some(to)).await }).await;
+        self.trace.log(&format!("leadership transfer to node {to}: {result:?}"));
     }
 }

@@ -8,18 +8,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use consensus::simulated::Dial;
-use consensus::{Config, Handle, OpenOutcome, Profile};
+use consensus::{AppliedProposal, Config, Handle, LeaseMode, OpenOutcome, Origin, Profile, ProposeError};
 use domain::{Coordinates, Durability, NodeId, RegionName, StoreId};
 use futures_util::StreamExt;
 use hyper_util::rt::TokioIo;
 use kv::database::{CommitMode, Database, Entry};
 use runtime::{TaskKind, Tasks};
-use state::command::NewNode;
+use state::command::{Command, NewNode};
 use tokio::sync::{Notify, mpsc};
 use tonic::transport::Endpoint;
 
 use crate::disk::{DirectoryImage, Disks};
+use crate::machine::Machine;
 use crate::network::{self, Network, Stream};
+use crate::plan::HostSettings;
 use crate::rng::SeededRng;
 use crate::trace::Trace;
 
@@ -49,7 +51,7 @@ pub struct Host {
 
 struct Inner {
     number: network::HostId,
-    profile: Profile,
+    machine: Machine,
     network: Network,
     disks: Disks,
     trace: Trace,
@@ -57,8 +59,8 @@ struct Inner {
     crashed: Notify,
 }
 
-#[derive(Default)]
 struct State {
+    settings: HostSettings,
     drive: usize,
     folder: PathBuf,
     /// `None` until the node is bootstrapped.
@@ -70,7 +72,7 @@ struct State {
 
 #[derive(Clone)]
 struct NodeProcess {
-    handle: Handle,
+    handle: Arc<Handle>,
     tasks: Tasks,
     alive: Arc<AtomicBool>,
 }
@@ -79,7 +81,8 @@ impl Host {
     /// Creates a host with an empty disk.
     pub fn new(
         number: network::HostId,
-        profile: Profile,
+        settings: HostSettings,
+        machine: Machine,
         root: &Path,
         network: &Network,
         disks: &Disks,
@@ -87,9 +90,9 @@ impl Host {
     ) -> Self {
         let root = root.join(format!("host-{number}"));
         let folder = root.join("0");
-        let state = State { drive: disks.mount(folder.clone()), folder, ..State::default() };
+        let state = State { drive: disks.mount(folder.clone()), folder, settings, node: None, wipes: 0, running: None };
         let (network, disks, trace) = (network.clone(), disks.clone(), trace.clone());
-        let inner = Inner { number, profile, network, disks, trace, state: Mutex::new(state), crashed: Notify::new() };
+        let inner = Inner { number, machine, network, disks, trace, state: Mutex::new(state), crashed: Notify::new() };
         Host { inner: Arc::new(inner) }
     }
 
@@ -112,13 +115,41 @@ impl Host {
         self.state().node
     }
 
-    /// The node's handle and tasks, or `None` while it is down.
-    pub fn process(&self) -> Option<(Handle, Tasks)> {
-        self.state().running.as_ref().map(|running| (running.handle.clone(), running.tasks.clone()))
+    pub fn machine(&self) -> &Machine {
+        &self.inner.machine
     }
 
-    /// Returns `None` while the node is down.
-    pub fn handle(&self) -> Option<Handle> {
+    /// Runs a request in the node's process. Returns `None` if the node is down or crashes first.
+    pub async fn call<F>(&self, request: impl FnOnce(Arc<Handle>) -> F) -> Option<F::Output>
+    where
+        F: Future<Output: Send + 'static> + Send + 'static,
+    {
+        let NodeProcess { handle, tasks, .. } = self.state().running.clone()?;
+        tokio::select! {
+            biased;
+            () = tasks.cancelled() => None,
+            response = self.machine().run(Box::pin(request(handle))) => Some(response),
+        }
+    }
+
+    pub async fn propose(&self, origin: Origin, command: Command) -> Option<Result<AppliedProposal, ProposeError>> {
+        self.call(|handle| async move { handle.propose(origin, command).await }).await
+    }
+
+    /// Queries the node with its own clocks. Returns `None` while it is down or frozen.
+    pub fn inspect<T>(&self, query: impl FnOnce(&Handle) -> T) -> Option<T> {
+        let handle = self.handle().filter(|_| !self.machine().is_frozen())?;
+        Some(self.machine().enter(|| query(&handle)))
+    }
+
+    /// Takes effect at the next start.
+    pub fn reconfigure(&self, profile: Profile, leases: LeaseMode) {
+        let settings = &mut self.state().settings;
+        (settings.profile, settings.leases) = (profile, leases);
+    }
+
+    /// Returns `None` while the node is down. Anything that reads a clock must use `call` or `inspect` instead.
+    pub fn handle(&self) -> Option<Arc<Handle>> {
         self.state().running.as_ref().map(|running| running.handle.clone())
     }
 
@@ -150,17 +181,19 @@ impl Host {
                 async move { network.connect(from, to, &alive).await.map(TokioIo::new) }
             }))
         };
+        let settings = self.state().settings;
         Config {
             data: self.state().folder.clone(),
             peer_address: format!("127.0.0.1:{}", PORT + self.number()),
             via: BTreeMap::new(),
-            profile: self.inner.profile,
+            profile: settings.profile,
             strict_wait_ms_max: None,
             failover_wait_ms_max: Some(1_500),
-            lease_reads: true,
+            read_leases: settings.leases,
             log_cache_bytes: 1 << 20,
             state_cache_bytes: 1 << 20,
             log_entries_kept: 6,
+            leader_placement_window: Duration::from_millis(settings.leader_placement_window_ms),
             snapshot_every: 6,
             log_bytes_max: 64 << 20,
             insecure: true,
@@ -176,6 +209,10 @@ impl Host {
 
     /// Creates a node on this host and starts it.
     pub async fn bootstrap(&self, mode: BootstrapMode) -> Result<(), consensus::bootstrap::Error> {
+        self.machine().run(self.clone().create_node(mode)).await
+    }
+
+    async fn create_node(self, mode: BootstrapMode) -> Result<(), consensus::bootstrap::Error> {
         let (tasks, alive) = (Tasks::new(), Arc::new(AtomicBool::new(true)));
         let config = self.config(&alive);
         let node = NewNode {
@@ -194,18 +231,22 @@ impl Host {
                 Handle::join(config, member, node, replace, format, tasks.clone()).await?
             }
         };
-        self.serve(&folder, NodeProcess { handle, tasks, alive });
+        self.serve(&folder, NodeProcess { handle: Arc::new(handle), tasks, alive });
         Ok(())
     }
 
     /// Starts the node from the data on disk.
     pub async fn start(&self) -> Result<(), consensus::bootstrap::Error> {
+        self.machine().run(self.clone().open_node()).await
+    }
+
+    async fn open_node(self) -> Result<(), consensus::bootstrap::Error> {
         let (tasks, alive) = (Tasks::new(), Arc::new(AtomicBool::new(true)));
         let config = self.config(&alive);
         let folder = config.data.clone();
         match Handle::open(config, Some(self.store().into()), tasks.clone()).await? {
             OpenOutcome::Unjoined => {}
-            OpenOutcome::Member(handle) => self.serve(&folder, NodeProcess { handle, tasks, alive }),
+            OpenOutcome::Member(handle) => self.serve(&folder, NodeProcess { handle: Arc::new(handle), tasks, alive }),
         }
         Ok(())
     }
@@ -235,7 +276,7 @@ impl Host {
         };
         self.inner.trace.log(&format!("host {} crashed", self.number()));
         if let Some(running) = running {
-            stop_process(running);
+            self.machine().enter(|| stop_process(running));
         }
         self.inner.crashed.notify_one();
     }

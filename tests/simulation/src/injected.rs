@@ -3,30 +3,42 @@
 use consensus::simulated::Bug;
 
 use crate::batch::{Totals, run_plans};
-use crate::plan::Plan;
+use crate::plan::{Plan, Scenario};
 
-/// Every bug that the simulation must detect.
-pub const BUGS: [Bug; 16] = [
-    Bug::ForgetVotes,
-    Bug::AnswerBeforeSync,
-    Bug::ApplyUnordered,
-    Bug::LoseRow,
-    Bug::KeepOldMembers,
-    Bug::ReadLocally,
-    Bug::ForgetPromise,
-    Bug::DenyDoubts,
-    Bug::KeepLease,
-    Bug::AssumeOwnTiming,
-    Bug::LeaveHole,
-    Bug::PurgeEarly,
-    Bug::KeepOldVoters,
-    Bug::CountNoCopies,
-    Bug::RepeatWrites,
-    Bug::TrustTail,
+/// Every bug that the simulation must detect, and the scenario that does so soonest. Ordinary runs include all of these
+/// scenarios.
+pub const BUGS: [(Bug, Scenario); 22] = [
+    (Bug::NewLeaderSkipsWait, Scenario::TransferPastHolder),
+    (Bug::LeaseCheckedOnlyBefore, Scenario::PausedRead),
+    (Bug::LeaseCheckedAtRenewal, Scenario::IsolatedHolder),
+    (Bug::ReadAppliedIndex, Scenario::IsolatedHolder),
+    (Bug::LeaseFromReceipt, Scenario::DelayedGrants),
+    (Bug::AckWithoutHolder, Scenario::IsolatedHolder),
+    (Bug::ForgetVotes, Scenario::Random),
+    (Bug::AnswerBeforeSync, Scenario::PowerOutage),
+    (Bug::ApplyUnordered, Scenario::Random),
+    (Bug::LoseRow, Scenario::MissedJoin),
+    (Bug::KeepOldMembers, Scenario::MissedJoin),
+    (Bug::ReadLocally, Scenario::IsolatedHolder),
+    (Bug::ForgetPromise, Scenario::AbandonLeader),
+    (Bug::DenyDoubts, Scenario::LostResponses),
+    (Bug::KeepLease, Scenario::SlowLeader),
+    (Bug::AssumeOwnTiming, Scenario::SlowLeader),
+    (Bug::LeaveHole, Scenario::Random),
+    (Bug::PurgeEarly, Scenario::PowerOutage),
+    (Bug::KeepOldVoters, Scenario::MissedJoin),
+    (Bug::CountNoCopies, Scenario::MissedJoin),
+    (Bug::RepeatWrites, Scenario::LostResponses),
+    (Bug::TrustTail, Scenario::CorruptedLog),
 ];
+
+/// The plan that `seed` gives in the search for `bug`.
+pub fn plan_with_bug(bug: Bug, seed: u64) -> Plan {
+    let scenario = BUGS.iter().find(|(listed, _)| *listed == bug).map_or(Scenario::Random, |(_, scenario)| *scenario);
+    Plan { bug: Some(bug), ..Plan::for_scenario(scenario, seed) }
+}
 
 /// Runs up to `count` seeds with `bug` injected, and stops at the first violation.
 pub fn run_until_detected(bug: Bug, count: u64, threads: usize) -> Totals {
-    let plan = |seed| Plan { bug: Some(bug), ..Plan::from_seed(seed) };
-    run_plans(1, count, threads, plan, |_, outcome| outcome.violation.is_none())
+    run_plans(1, count, threads, |seed| plan_with_bug(bug, seed), |_, outcome| outcome.violation.is_none())
 }

@@ -10,7 +10,7 @@ use crate::host::Host;
 use crate::trace::Trace;
 use crate::verdict::Verdict;
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(5);
+const CHECK_INTERVAL: Duration = Duration::from_millis(9);
 
 /// Compares each node with everything observed earlier in the run.
 #[derive(Default)]
@@ -30,8 +30,8 @@ impl InvariantChecker {
     /// Checks every running node once.
     pub fn check(&mut self, hosts: &[Host], trace: &Trace, verdict: &Verdict) {
         for host in hosts {
-            let Some(handle) = host.handle() else { continue };
-            let (node, quorum) = (handle.identity().node, handle.quorum());
+            let Some((handle, quorum)) = host.handle().zip(host.inspect(|handle| handle.quorum())) else { continue };
+            let node = handle.identity().node;
             let owner = *self.ids.entry(node).or_insert(host.number());
             if owner != host.number() {
                 verdict.fail(trace, format!("hosts {owner} and {} are both node {node}", host.number()));
@@ -71,9 +71,9 @@ impl InvariantChecker {
         self.snapshots
     }
 
-    /// Checks periodically until the future is dropped.
+    /// Checks periodically until the run has a violation.
     pub async fn run(&mut self, hosts: &[Host], trace: &Trace, verdict: &Verdict) {
-        loop {
+        while verdict.violation().is_none() {
             self.check(hosts, trace, verdict);
             tokio::time::sleep(CHECK_INTERVAL).await;
         }

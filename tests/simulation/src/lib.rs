@@ -1,5 +1,5 @@
 //! Deterministic simulation testing. Runs the real state machine and consensus code of a cluster in one thread, on a
-//! simulated network, disks and clock. Every failure can be reproduced from its seed.
+//! simulated network, disks and clocks. Every failure can be reproduced from its seed.
 //!
 //! ```text
 //! injected                injected bugs that the simulation must detect
@@ -8,8 +8,10 @@
 //! run                     one run: start a cluster, inject faults, heal, check convergence
 //! clients, invariants     the workload and its consistency checks; continuous invariant checks
 //! host                    a host whose node can crash and restart
-//! machine, network, disk  the simulated environment
-//! plan                    the fault schedule
+//! plan                    the fault schedule: random events and scenarios
+//! scheduler               runs all machines in steps of true time
+//! machine, network, disk  the simulated environment, with separate clocks for each host
+//! oracle                  decides whether responses are linearizable
 //! verdict, trace, rng     the first violation; a hash of the execution; seeded randomness
 //! ```
 
@@ -27,8 +29,10 @@ pub mod injected;
 pub mod invariants;
 pub mod machine;
 pub mod network;
+pub mod oracle;
 pub mod plan;
 pub mod rng;
 pub mod run;
+mod scheduler;
 pub mod trace;
 pub mod verdict;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use consensus::simulated::Bug;
 use simulation::batch::{run_isolated, run_seeds, shrink};
-use simulation::injected::{BUGS, run_until_detected};
+use simulation::injected::{BUGS, plan_with_bug, run_until_detected};
 use simulation::plan::Plan;
 
 fn numeric_arg(index: usize) -> Option<u64> {
@@ -24,7 +24,7 @@ fn main() -> ExitCode {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let passed = match std::env::args().nth(1).as_deref() {
         Some("seed" | "planted") if selected_bugs(3).is_empty() => {
-            eprintln!("unknown bug; use one of: {}", BUGS.map(|bug| format!("{bug:?}")).join(", "));
+            eprintln!("unknown bug; use one of: {}", BUGS.map(|(bug, _)| format!("{bug:?}")).join(", "));
             false
         }
         Some("seed") => run_one_seed(numeric_arg(2).unwrap_or(1)),
@@ -39,12 +39,14 @@ fn main() -> ExitCode {
 fn selected_bugs(index: usize) -> Vec<Bug> {
     let name = std::env::args().nth(index);
     let is_selected = |bug: &Bug| name.as_ref().is_none_or(|name| *name == format!("{bug:?}"));
-    BUGS.into_iter().filter(is_selected).collect()
+    BUGS.into_iter().map(|(bug, _)| bug).filter(is_selected).collect()
 }
 
 fn run_one_seed(seed: u64) -> bool {
     let bug = std::env::args().nth(3).and_then(|_| selected_bugs(3).first().copied());
-    let outcome = run_isolated(&Plan { bug, ..Plan::from_seed(seed) }, true);
+    let plan = bug.map_or_else(|| Plan::from_seed(seed), |bug| plan_with_bug(bug, seed));
+    plan.settings.iter().zip(1..).for_each(|(settings, host)| println!("host {host}: {settings:?}"));
+    let outcome = run_isolated(&plan, true);
     println!("{outcome:#?}");
     outcome.violation.is_none()
 }
@@ -72,6 +74,9 @@ fn run(count: u64, first: u64, seconds: u64, threads: usize) -> bool {
     let totals = run_seeds(first, count, threads, |plan, outcome| {
         if let Some(violation) = &outcome.violation {
             println!("seed {}: {violation}", plan.seed);
+        }
+        if plan.seed.is_multiple_of(500) {
+            println!("reached seed {} after {} s", plan.seed, started.elapsed().as_secs());
         }
         started.elapsed() < Duration::from_secs(seconds)
     });

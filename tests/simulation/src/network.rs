@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, Sleep, sleep, sleep_until};
+use tokio::time::{Instant, Sleep};
 
 use crate::rng::SeededRng;
 use crate::trace::Trace;
@@ -29,12 +29,16 @@ pub struct Network {
     state: Arc<Mutex<State>>,
     rng: SeededRng,
     trace: Trace,
+    /// Latency does not depend on the clock of the host that uses the network.
+    true_time: tokio::runtime::Handle,
 }
 
 struct State {
     listeners: BTreeMap<HostId, mpsc::Sender<io::Result<Stream>>>,
     /// Partitioned links, as (sender, receiver).
     blocked_links: BTreeSet<(HostId, HostId)>,
+    /// Additional latency, by sender and receiver.
+    delays: BTreeMap<(HostId, HostId), Duration>,
     loss_percent: u64,
     /// Maximum one-way latency.
     delay_ms_max: u64,
@@ -68,11 +72,12 @@ impl Network {
         let state = State {
             listeners: BTreeMap::new(),
             blocked_links: BTreeSet::new(),
+            delays: BTreeMap::new(),
             loss_percent: 0,
             delay_ms_max: 4,
             pipes: Vec::new(),
         };
-        Network { state: Arc::new(Mutex::new(state)), rng, trace }
+        Network { state: Arc::new(Mutex::new(state)), rng, trace, true_time: tokio::runtime::Handle::current() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -102,10 +107,10 @@ impl Network {
 
     /// Connects two hosts. Blocks while they are partitioned, and forever if the calling process is no longer `alive`.
     pub async fn connect(self, from: HostId, to: HostId, alive: &AtomicBool) -> io::Result<Stream> {
-        let round_trip = self.random_latency() + self.random_latency();
-        sleep(round_trip).await;
+        let round_trip = self.random_latency(from, to) + self.random_latency(to, from);
+        self.sleep_until(self.now() + round_trip).await;
         while self.is_blocked(from, to) || self.is_blocked(to, from) {
-            sleep(Duration::from_millis(100)).await;
+            self.sleep_until(self.now() + Duration::from_millis(100)).await;
         }
         if !alive.load(Ordering::Acquire) {
             std::future::pending::<()>().await;
@@ -113,7 +118,7 @@ impl Network {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let listener = self.state().listeners.get(&to).cloned().ok_or_else(refused)?;
         let pipe = |from, to| {
-            let (packets, last_arrival) = (VecDeque::new(), Instant::now());
+            let (packets, last_arrival) = (VecDeque::new(), self.now());
             Arc::new(Mutex::new(Pipe { from, to, packets, last_arrival, close_reason: None, reader: None }))
         };
         let (forward, reverse) = (pipe(from, to), pipe(to, from));
@@ -128,13 +133,21 @@ impl Network {
         Ok(stream(forward, reverse))
     }
 
-    fn random_latency(&self) -> Duration {
-        let (loss_percent, delay_ms_max) = {
-            let state = self.state();
-            (state.loss_percent, state.delay_ms_max)
-        };
-        let mut latency = self.rng.millis(0..delay_ms_max + 1);
-        while self.rng.percent(loss_percent) {
+    fn now(&self) -> Instant {
+        let _clock = self.true_time.enter();
+        Instant::now()
+    }
+
+    fn sleep_until(&self, deadline: Instant) -> Sleep {
+        let _clock = self.true_time.enter();
+        tokio::time::sleep_until(deadline)
+    }
+
+    fn random_latency(&self, from: HostId, to: HostId) -> Duration {
+        let state = self.state();
+        let delay = state.delays.get(&(from, to)).copied().unwrap_or_default();
+        let mut latency = delay + self.rng.millis(0..state.delay_ms_max + 1);
+        while self.rng.percent(state.loss_percent) {
             latency += Duration::from_millis(200);
         }
         latency
@@ -159,8 +172,14 @@ impl Network {
         self.update_blocked_links(|blocked_links| blocked_links.retain(|link| *link != (from, to)));
     }
 
-    /// Unblocks all links.
+    /// Sets the additional latency of one direction.
+    pub fn delay_link(&self, from: HostId, to: HostId, delay: Duration) {
+        self.state().delays.insert((from, to), delay);
+    }
+
+    /// Unblocks all links, and removes their additional latency.
     pub fn heal(&self) {
+        self.state().delays.clear();
         self.update_blocked_links(BTreeSet::clear);
     }
 
@@ -237,7 +256,7 @@ impl Stream {
                 Some(CloseReason::Reset) => Ok(false),
                 Some(CloseReason::HostDown) | None => Err(None),
             },
-            Some((at, _)) if *at > Instant::now() => Err(Some(*at)),
+            Some((at, _)) if *at > self.network.now() => Err(Some(*at)),
             Some((_, bytes)) => {
                 let length = bytes.len().min(buffer.remaining());
                 buffer.put_slice(&bytes[..length]);
@@ -262,7 +281,7 @@ impl AsyncRead for Stream {
                 Err(until) => {
                     lock(&this.inbound).reader = Some(cx.waker().clone());
                     let Some(until) = until else { return Poll::Pending };
-                    let timer = this.timer.get_or_insert_with(|| Box::pin(sleep_until(until)));
+                    let timer = this.timer.get_or_insert_with(|| Box::pin(this.network.sleep_until(until)));
                     if timer.deadline() != until {
                         timer.as_mut().reset(until);
                     }
@@ -275,7 +294,6 @@ impl AsyncRead for Stream {
 
 impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let latency = self.network.random_latency();
         {
             let mut pipe = lock(&self.outbound);
             match pipe.close_reason {
@@ -284,7 +302,8 @@ impl AsyncWrite for Stream {
                 Some(CloseReason::HostDown) => return Poll::Ready(Ok(bytes.len())),
                 Some(CloseReason::Closed | CloseReason::Reset) => return Poll::Ready(Err(reset_error())),
             }
-            pipe.last_arrival = pipe.last_arrival.max(Instant::now() + latency);
+            let latency = self.network.random_latency(pipe.from, pipe.to);
+            pipe.last_arrival = pipe.last_arrival.max(self.network.now() + latency);
             let at = pipe.last_arrival;
             pipe.packets.push_back((at, Bytes::copy_from_slice(bytes)));
         }

@@ -1,16 +1,32 @@
 //! The fault schedule of a run. It is generated from the seed in advance, so that shrinking can remove events from it.
 
+mod random;
+mod scenarios;
+
 use std::fmt;
 
 use consensus::simulated::Bug;
+use consensus::{LeaseMode, Profile};
+use state::rows::TimingSetting;
 
+pub use self::scenarios::{HolderFailure, Scenario};
+use crate::machine::Freeze;
 use crate::network::HostId;
 use crate::rng::SeededRng;
 
 /// A placeholder for the host that is the leader when the event starts.
 pub const LEADER: HostId = 0;
+/// A placeholder for the last host that is a follower when the fault phase starts.
+pub const HOLDER: HostId = 100;
+/// The same, for the first such host.
+pub const BYSTANDER: HostId = 101;
 
-/// A fault or an operator action.
+/// The size of a cluster whose last node stays a learner.
+pub const HOSTS_MAX: HostId = domain::limits::VOTERS_MAX as HostId + 1;
+/// Leases assume that clock rates differ by no more than this.
+const DRIFT_PERMILLE_MAX: u64 = 50;
+
+/// A fault, an operator action or a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// Power loss. Each unsynced sector survives with probability `persisted_percent`.
@@ -69,6 +85,57 @@ pub enum Event {
     Remove {
         host: HostId,
     },
+    /// Partitions two hosts from all others.
+    IsolatePair {
+        hosts: [HostId; 2],
+    },
+    /// Adds latency in one direction.
+    DelayLink {
+        from: HostId,
+        to: HostId,
+        delay_ms: u64,
+    },
+    DelayAllLinks {
+        delay_ms: u64,
+    },
+    Freeze {
+        host: HostId,
+        kind: Freeze,
+    },
+    /// Pauses a process between the lease check of a read and its answer. The duration must exceed the lease.
+    PauseInRead {
+        host: HostId,
+    },
+    StepWallClock {
+        host: HostId,
+        by_ms: i64,
+    },
+    StallDisk {
+        host: HostId,
+    },
+    /// Stops a node and starts it again at once.
+    Restart {
+        host: HostId,
+        is_graceful: bool,
+    },
+    /// Kills a node and starts it at once with other settings.
+    Reconfigure {
+        host: HostId,
+        profile: Profile,
+        leases: LeaseMode,
+    },
+    ExcludeFromLeases {
+        host: HostId,
+    },
+    SetTiming(TimingSetting),
+    /// Keeps writes flowing while the ordinary clients wait for unreachable nodes.
+    WriteAtLeader,
+    /// Writes through the leader. Exactly one write must be delayed, and by at most one lease.
+    ExpectOneDelay,
+    /// Every node must hold a lease before the event ends.
+    ExpectLeases,
+    /// No other node may be elected while the leader's lease is valid. Only for plans without leadership transfers.
+    ExpectExclusiveLeaderLease,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +153,16 @@ impl fmt::Display for ScheduledEvent {
     }
 }
 
+/// The configuration and clock of one host.
+#[derive(Clone, Copy, Debug)]
+pub struct HostSettings {
+    pub profile: Profile,
+    pub leases: LeaseMode,
+    /// How much faster than true time its clocks run.
+    pub drift_permille: u64,
+    pub leader_placement_window_ms: u64,
+}
+
 /// The parameters and events of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -93,14 +170,18 @@ pub struct Plan {
     pub seed: u64,
     /// The initial cluster size.
     pub hosts: HostId,
-    /// The host that uses the `wan` profile. All others use `lan`.
-    pub wan_host: Option<HostId>,
+    /// One entry for each host, including the spare ones.
+    pub settings: Vec<HostSettings>,
+    /// Start the fault phase only once every node holds a lease.
+    pub should_await_leases: bool,
     /// Bootstrap the cluster during the run, instead of starting it from cached disk images.
     pub should_bootstrap: bool,
     /// Length of the fault phase.
     pub duration_ms: u64,
     /// The share of client requests that are writes.
     pub write_percent: u64,
+    /// The share of writes that wait until they are durable in all regions.
+    pub durable_percent: u64,
     /// Clients also propose random commands, whose results they do not verify.
     pub random_commands: bool,
     /// A bug to inject into all nodes.
@@ -115,110 +196,77 @@ pub const SPARE_HOSTS: HostId = 1;
 impl Plan {
     /// A plan that bootstraps a cluster and injects no faults.
     pub fn bootstrap_only(hosts: HostId) -> Self {
+        let settings = HostSettings {
+            profile: Profile::Auto,
+            leases: LeaseMode::All,
+            drift_permille: 0,
+            leader_placement_window_ms: 60_000,
+        };
         Plan {
             seed: 0,
             hosts,
-            wan_host: None,
+            settings: vec![settings; usize::from(hosts + SPARE_HOSTS)],
+            should_await_leases: false,
             should_bootstrap: true,
             duration_ms: 0,
             write_percent: 0,
+            durable_percent: 3,
             random_commands: false,
             bug: None,
             events: Vec::new(),
         }
     }
 
-    pub fn from_seed(seed: u64) -> Self {
-        let rng = SeededRng::new(seed, 3);
-        let hosts = *rng.pick(&[3, 3, 3, 5]);
-        let duration_ms = rng.in_range(1_500..5_500);
-        let mut events: Vec<ScheduledEvent> = (0..rng.in_range(3..11))
-            .map(|_| ScheduledEvent {
-                at_ms: rng.in_range(0..duration_ms),
-                duration_ms: *rng.pick(&[50, 300, 1_000, 2_000, 4_000]),
-                event: random_event(&rng, hosts),
-            })
-            .collect();
-        events.sort_by_key(|planned| planned.at_ms);
-        // Multi-step scenarios need enough time and no interference from other faults.
-        let kind = rng.in_range(0..100);
-        let (duration_ms, events) = match kind {
-            0..10 => (3_500, vec![ScheduledEvent { at_ms: 100, duration_ms: 1_000, event: Event::AbandonLeader }]),
-            10..15 => (
-                3_500,
-                vec![ScheduledEvent {
-                    at_ms: 100,
-                    duration_ms: 1_000,
-                    event: Event::IsolateInboundFirst { host: random_host(&rng, hosts) },
-                }],
-            ),
-            15..20 => (4_500, isolate_first_as_leader()),
-            _ => (duration_ms, events),
-        };
-        Plan {
+    /// A plan with drifting clocks and a light workload, but no events.
+    pub fn without_faults(hosts: HostId, seed: u64) -> Self {
+        let rng = SeededRng::new(seed, 9);
+        let mut plan = Plan {
             seed,
-            hosts,
-            wan_host: (15..25).contains(&kind).then_some(1),
-            should_bootstrap: rng.percent(15),
-            duration_ms,
-            write_percent: *rng.pick(&[10, 40, 40, 70]),
-            random_commands: rng.percent(30),
-            bug: None,
-            events: limit_events(events),
+            should_bootstrap: false,
+            should_await_leases: true,
+            write_percent: 10,
+            ..Plan::bootstrap_only(hosts)
+        };
+        plan.set_profile(*rng.pick(&[Profile::Auto, Profile::Lan]));
+        for settings in &mut plan.settings {
+            settings.drift_permille = *rng.pick(&[0, DRIFT_PERMILLE_MAX, rng.in_range(0..DRIFT_PERMILLE_MAX)]);
         }
+        plan
+    }
+
+    pub fn from_seed(seed: u64) -> Self {
+        Plan::for_scenario(Scenario::pick(&SeededRng::new(seed, 10)), seed)
+    }
+
+    pub fn for_scenario(scenario: Scenario, seed: u64) -> Self {
+        let rng = SeededRng::new(seed, 3);
+        let hosts = match (scenario, rng.in_range(0..100)) {
+            (Scenario::Random | Scenario::ChangesPastHolder | Scenario::LeaderWithHolder, 0..3) => HOSTS_MAX,
+            (Scenario::LeaderWithHolder, _) | (_, 0..22) => 5,
+            _ => 3,
+        };
+        let mut plan = Plan::without_faults(hosts, seed);
+        scenario.fill(&mut plan, &rng);
+        limit_events(&mut plan.events);
+        plan
     }
 }
 
-/// With the `wan` profile, that leader's own timeout is far longer than the time that the others need to replace it.
-fn isolate_first_as_leader() -> Vec<ScheduledEvent> {
-    vec![
-        ScheduledEvent { at_ms: 100, duration_ms: 50, event: Event::TransferLeadership { host: 1 } },
-        ScheduledEvent { at_ms: 1_200, duration_ms: 3_000, event: Event::Isolate { host: 1 } },
-    ]
-}
-
 /// Keeps at most one corruption, because corrupting several disks can lose an entry permanently. Keeps at most one
-/// join, because there is one spare host.
-fn limit_events(mut events: Vec<ScheduledEvent>) -> Vec<ScheduledEvent> {
+/// join, because there is one spare host. Sets no wall clock back in a plan with a suspension, because leases assume
+/// that one of a machine's two clocks keeps counting.
+fn limit_events(events: &mut Vec<ScheduledEvent>) {
     let (mut corruptions, mut joins) = (0, 0);
+    let has_suspension =
+        events.iter().any(|planned| matches!(planned.event, Event::Freeze { kind: Freeze::Suspend, .. }));
     events.retain(|planned| {
         let count = match planned.event {
             Event::CorruptLog { .. } => &mut corruptions,
             Event::Join { .. } => &mut joins,
+            Event::StepWallClock { by_ms, .. } => return by_ms > 0 || !has_suspension,
             _ => return true,
         };
         *count += 1;
         *count == 1
     });
-    events
-}
-
-/// Picks the leader half of the time, and a random host otherwise.
-fn random_host(rng: &SeededRng, hosts: HostId) -> HostId {
-    if rng.percent(50) {
-        LEADER
-    } else {
-        HostId::try_from(rng.in_range(1..u64::from(hosts) + 1)).expect("host number fits in u16")
-    }
-}
-
-fn random_event(rng: &SeededRng, hosts: HostId) -> Event {
-    let pick_host = || random_host(rng, hosts);
-    match rng.in_range(0..100) {
-        0..18 => Event::Crash { host: pick_host(), persisted_percent: *rng.pick(&[0, 10, 50, 90, 100]) },
-        18..38 => Event::CrashAfterSteps { host: pick_host(), steps: rng.in_range(0..60) },
-        38..41 => Event::CorruptLog { host: pick_host() },
-        41..46 => Event::FailSyncs { host: pick_host() },
-        46..52 => Event::BlockLink { from: pick_host(), to: pick_host() },
-        52..60 => Event::Isolate { host: pick_host() },
-        60..65 => Event::IsolateInboundFirst { host: pick_host() },
-        65..70 => Event::AbandonLeader,
-        70..78 => Event::Partition {
-            sides: u16::try_from(rng.in_range(0..1 << (hosts + 1))).expect("host bitmap fits in u16"),
-        },
-        78..84 => Event::DegradeNetwork { loss_percent: rng.in_range(0..30), delay_ms_max: rng.in_range(4..150) },
-        84..92 => Event::TransferLeadership { host: pick_host() },
-        92..97 => Event::Join { host: hosts + SPARE_HOSTS },
-        _ => Event::Remove { host: pick_host() },
-    }
 }

@@ -1,5 +1,7 @@
 //! Runs one plan: starts a cluster, injects faults under load, heals them, and checks that all nodes converge.
 
+mod convergence;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -7,21 +9,21 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use consensus::ReadConsistency;
 use domain::NodeId;
-use futures_util::future::join_all;
-use state::View;
-use tokio::runtime::RngSeed;
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::{Clients, History};
 use crate::disk::{DirectoryImage, Disks, PowerLossCallback};
 use crate::host::{BootstrapMode, Host};
 use crate::invariants::InvariantChecker;
-use crate::machine;
+use crate::machine::{self, Machine};
 use crate::network::Network;
-use crate::plan::{Event, LEADER, Plan, SPARE_HOSTS};
+use crate::plan::{BYSTANDER, HOLDER, HOSTS_MAX, LEADER, Plan};
 use crate::rng::SeededRng;
+use crate::scheduler::Scheduler;
 use crate::trace::Trace;
 use crate::verdict::Verdict;
 
@@ -29,6 +31,8 @@ use crate::verdict::Verdict;
 const PHASE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long after healing a node that cannot start may wait for repair from its peers before it is replaced.
 const REPAIR_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a cluster without faults may take to give every node a lease.
+const LEASE_WAIT_MAX: Duration = Duration::from_secs(9);
 const CONCURRENT_CLIENTS: usize = 4;
 
 /// The result and statistics of one run.
@@ -44,6 +48,8 @@ pub struct Outcome {
     pub unknown: u64,
     /// Completed linearizable reads.
     pub reads: u64,
+    /// Those that a follower served under a read lease.
+    pub leased_reads: u64,
     pub elections: u64,
     pub crashes: u64,
     /// Raft snapshots installed.
@@ -54,16 +60,20 @@ pub struct Outcome {
 
 /// The simulated cluster and its environment.
 pub(crate) struct World {
-    plan: Plan,
+    pub(crate) plan: Plan,
     pub(crate) network: Network,
     pub(crate) disks: Disks,
     pub(crate) trace: Trace,
-    verdict: Verdict,
+    pub(crate) verdict: Verdict,
     pub(crate) hosts: Vec<Host>,
     /// Keeps alive the host list that the power-loss callback references weakly.
     _callback_hosts: Arc<Mutex<Vec<Host>>>,
     pub(crate) rng: SeededRng,
     healed_at: Cell<Option<Instant>>,
+    /// The leader when the fault phase started.
+    first_leader: Cell<u16>,
+    /// Hosts that skip their next downtime.
+    pub(crate) quick_restarts: RefCell<BTreeSet<u16>>,
     /// Hosts whose Raft log was corrupted on purpose.
     pub(crate) corrupted_hosts: RefCell<BTreeSet<u16>>,
 }
@@ -98,7 +108,8 @@ pub fn run(plan: &Plan, verbose: bool) -> Outcome {
 
 /// Bootstraps a cluster of the given size once per process, from a fixed seed, and caches its image.
 fn cached_cluster_image(hosts: u16) -> &'static ClusterImage {
-    static IMAGES: [OnceLock<ClusterImage>; 8] = [const { OnceLock::new() }; 8];
+    static IMAGES: [OnceLock<ClusterImage>; HOSTS_MAX as usize + 1] =
+        [const { OnceLock::new() }; HOSTS_MAX as usize + 1];
     IMAGES[usize::from(hosts)].get_or_init(|| {
         let bootstrap = async |world: World| {
             world.bootstrap().await;
@@ -115,22 +126,16 @@ fn cached_cluster_image(hosts: u16) -> &'static ClusterImage {
 
 fn simulate<T>(plan: &Plan, verbose: bool, scenario: impl AsyncFnOnce(World) -> T) -> T {
     let folder = TempDir::new(plan.seed);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .rng_seed(RngSeed::from_bytes(&plan.seed.to_le_bytes()))
-        .build()
-        .expect("failed to build the tokio runtime");
-    runtime.block_on(async {
-        let trace = Trace::new(verbose);
-        let _machine = machine::install(plan.seed, &trace);
-        consensus::simulated::inject(plan.bug);
-        scenario(World::new(plan.clone(), &folder.0, trace)).await
-    })
+    let trace = Trace::new(verbose);
+    let _hooks = machine::install(plan.seed);
+    consensus::simulated::inject(plan.bug);
+    let drifts = plan.settings.iter().map(|settings| settings.drift_permille);
+    let scheduler = Scheduler::new(&SeededRng::new(plan.seed, 8), drifts, trace.clone());
+    scheduler.run(async { scenario(World::new(plan.clone(), scheduler.machines(), &folder.0, trace)).await })
 }
 
 impl World {
-    fn new(plan: Plan, root: &Path, trace: Trace) -> Self {
+    fn new(plan: Plan, machines: Vec<Machine>, root: &Path, trace: Trace) -> Self {
         let rng = |stream| SeededRng::new(plan.seed, stream);
         let network = Network::new(rng(4), trace.clone());
         let callback_hosts: Arc<Mutex<Vec<Host>>> = Arc::default();
@@ -148,14 +153,14 @@ impl World {
         let disks = Disks::new(rng(5), trace.clone(), on_power_loss);
         let database_disks = disks.clone();
         kv::database::simulated::install(Some(Rc::new(move |path| database_disks.open(path))));
-        let profile =
-            |number| if plan.wan_host == Some(number) { consensus::Profile::Wan } else { consensus::Profile::Lan };
-        let host = |number| Host::new(number, profile(number), root, &network, &disks, &trace);
-        let hosts: Vec<Host> = (1..=plan.hosts + SPARE_HOSTS).map(host).collect();
+        let host = |((number, settings), machine)| Host::new(number, settings, machine, root, &network, &disks, &trace);
+        let hosts: Vec<Host> = (1..).zip(plan.settings.clone()).zip(machines).map(host).collect();
         callback_hosts.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&hosts);
         World {
             rng: rng(6),
             healed_at: Cell::default(),
+            first_leader: Cell::default(),
+            quick_restarts: RefCell::default(),
             corrupted_hosts: RefCell::default(),
             plan,
             network,
@@ -167,25 +172,25 @@ impl World {
         }
     }
 
+    /// Resolves a host number or a placeholder. Of several leaders, `LEADER` is the newest.
     pub(crate) fn host(&self, number: u16) -> &Host {
-        let is_leader = |host: &&Host| host.handle().is_some_and(|handle| handle.quorum().is_leader);
-        match number {
-            LEADER => self.hosts.iter().find(is_leader).unwrap_or(&self.hosts[0]),
-            number => &self.hosts[usize::from(number) - 1],
-        }
+        let term = |host: &&Host| {
+            host.inspect(|handle| handle.quorum()).filter(|quorum| quorum.is_leader).map(|quorum| quorum.term)
+        };
+        let members = self.hosts[..usize::from(self.plan.hosts)].iter();
+        let mut followers = members.filter(|host| host.number() != self.first_leader.get());
+        let host = match number {
+            // Without a leader, this picks the first host.
+            LEADER => self.hosts.iter().rev().max_by_key(term),
+            HOLDER => followers.next_back(),
+            BYSTANDER => followers.next(),
+            number => self.hosts.get(usize::from(number) - 1),
+        };
+        host.expect("the plan names a host that exists")
     }
 
     async fn run(self, cluster_image: Option<&ClusterImage>) -> Outcome {
-        let clients = Clients {
-            hosts: &self.hosts,
-            trace: &self.trace,
-            verdict: &self.verdict,
-            write_percent: self.plan.write_percent,
-            writes_paused_until: Cell::default(),
-            random_commands: self.plan.random_commands,
-            rng: SeededRng::new(self.plan.seed, 7),
-            history: RefCell::default(),
-        };
+        let (clients, reads) = Clients::new(&self.plan, &self.hosts, &self.trace, &self.verdict);
         let mut checker = InvariantChecker::default();
         {
             let scenario = async {
@@ -200,21 +205,22 @@ impl World {
                     Err(_) => self.verdict.fail(&self.trace, "cluster startup timed out".to_owned()),
                 }
             };
-            tokio::select! {
-                biased;
-                () = scenario => {}
-                () = checker.run(&self.hosts, &self.trace, &self.verdict) => {}
-            }
+            let checks = checker.run(&self.hosts, &self.trace, &self.verdict);
+            race([scenario.boxed_local(), clients.run_reads(reads).boxed_local(), checks.boxed_local()]).await;
         }
-        let History { acknowledged, rejected, attempted_writes, reads, .. } = clients.history.take();
+        let crashes = self.disks.crashes();
+        self.disks.discard();
+        let History { acknowledged_writes, rejected, attempted_writes, reads, leased_reads, .. } =
+            clients.history.take();
         Outcome {
             trace: self.trace.fingerprint(),
             violation: self.verdict.violation(),
-            writes: acknowledged.len() as u64,
-            unknown: attempted_writes - (acknowledged.len() + rejected.len()) as u64,
+            writes: acknowledged_writes,
+            unknown: attempted_writes - acknowledged_writes - rejected.len() as u64,
             reads,
+            leased_reads: leased_reads.values().sum(),
             elections: checker.elections() as u64,
-            crashes: self.disks.crashes(),
+            crashes,
             snapshots: checker.snapshots(),
             duration_ms: self.trace.now_ms(),
         }
@@ -228,7 +234,8 @@ impl World {
             if let Err(error) = host.bootstrap(mode).await {
                 return self.verdict.fail(&self.trace, format!("host {} failed to bootstrap: {error}", host.number()));
             }
-            while !host.handle().is_some_and(|handle| handle.is_voter() && handle.claim().is_some()) {
+            let is_learner = host.number() == HOSTS_MAX;
+            while host.inspect(|handle| (is_learner || handle.is_voter()) && handle.claim().is_some()) != Some(true) {
                 sleep(Duration::from_millis(10)).await;
             }
         }
@@ -240,44 +247,35 @@ impl World {
             host.restore(image);
             self.start(host).await;
         }
-        while !self.hosts.iter().any(|host| host.handle().is_some_and(|handle| handle.quorum().has_quorum)) {
+        while !self.hosts.iter().any(|host| host.inspect(|handle| handle.quorum().has_quorum) == Some(true)) {
             sleep(Duration::from_millis(10)).await;
         }
         self.trace.log("cluster started");
     }
 
     async fn run_scenario(&self, clients: &Clients<'_>) {
-        let started = Instant::now();
+        if self.plan.should_await_leases {
+            self.expect_leases(LEASE_WAIT_MAX).await;
+        }
+        self.first_leader.set(self.host(LEADER).number());
+        // Healing does not cancel events, so a join in progress continues afterwards.
         let events = self.plan.events.iter().map(|planned| async move {
-            tokio::time::sleep_until(started + Duration::from_millis(planned.at_ms)).await;
+            sleep(Duration::from_millis(planned.at_ms)).await;
             self.trace.log(&planned.to_string());
             self.execute(planned, clients).await;
-        });
-        // Healing does not cancel events, so a join in progress continues afterwards.
-        let events = async {
-            join_all(events).await;
             std::future::pending::<()>().await;
-        };
-        let supervisors = join_all(self.hosts.iter().map(|host| self.supervise(host)));
-        let workload = join_all((0..CONCURRENT_CLIENTS).map(|_| clients.run()));
+        });
+        let supervisors = self.hosts.iter().map(|host| self.supervise(host).boxed_local());
+        let workload = race((0..CONCURRENT_CLIENTS).map(|_| clients.run().boxed_local()));
         let phases = async {
-            tokio::select! {
-                biased;
-                () = tokio::time::sleep_until(started + Duration::from_millis(self.plan.duration_ms)) => {}
-                _ = workload => {}
-            }
+            _ = timeout(Duration::from_millis(self.plan.duration_ms), workload).await;
             self.heal();
             if timeout(PHASE_TIMEOUT, self.await_convergence(clients)).await.is_err() {
                 self.verdict
                     .fail(&self.trace, format!("nodes did not converge after healing: {}", self.describe_hosts()));
             }
         };
-        tokio::select! {
-            biased;
-            () = phases => {}
-            () = events => {}
-            _ = supervisors => {}
-        }
+        race(events.map(FutureExt::boxed_local).chain(supervisors).chain([phases.boxed_local()])).await;
     }
 
     /// Restarts the host's node after every crash. A node that has not finished bootstrap is restarted by its join
@@ -293,8 +291,9 @@ impl World {
                 }
             }
             while host.node().is_some() && host.handle().is_none() {
-                let downtime_ms =
-                    if self.healed_at.get().is_some() { 20 } else { *self.rng.pick(&[20, 20, 200, 1_000, 3_000]) };
+                let is_quick =
+                    self.quick_restarts.borrow_mut().remove(&host.number()) || self.healed_at.get().is_some();
+                let downtime_ms = if is_quick { 20 } else { *self.rng.pick(&[20, 20, 200, 1_000, 3_000]) };
                 sleep(Duration::from_millis(downtime_ms)).await;
                 self.start(host).await;
             }
@@ -326,72 +325,11 @@ impl World {
             }
         }
     }
-
-    fn heal(&self) {
-        self.healed_at.set(Some(Instant::now()));
-        self.trace.log("healing all faults");
-        self.network.heal();
-        self.network.set_conditions(0, 4);
-        for host in &self.hosts {
-            self.disks.heal(host.drive());
-        }
-    }
-
-    /// Waits until every member has acknowledged a write and all are at the same revision, then checks their state.
-    async fn await_convergence(&self, clients: &Clients<'_>) {
-        let mut written = BTreeSet::new();
-        loop {
-            sleep(clients.retry_delay()).await;
-            let members = self.members().await;
-            for host in &members {
-                if !written.contains(&host.number())
-                    && let Some(handle) = host.handle()
-                    && clients.write(&handle).await
-                {
-                    written.insert(host.number());
-                }
-            }
-            let views: Vec<View> = members.iter().filter_map(|host| host.handle()?.local_view().ok()).collect();
-            let is_same = views.windows(2).all(|pair| pair[0].revision() == pair[1].revision());
-            let has_all = views.len() == members.len() && members.iter().all(|host| written.contains(&host.number()));
-            if is_same && has_all && !members.is_empty() && have_same_voters(&members) {
-                for view in views {
-                    clients.check(&view);
-                    view.check_invariants(self.has_changed_members());
-                }
-                return;
-            }
-        }
-    }
-
-    fn has_changed_members(&self) -> bool {
-        self.plan.events.iter().any(|planned| matches!(planned.event, Event::Join { .. } | Event::Remove { .. }))
-    }
-
-    /// Returns the current members according to a linearizable read. Empty if no node can serve one.
-    async fn members(&self) -> Vec<Host> {
-        for handle in self.hosts.iter().filter_map(Host::handle) {
-            let Ok(view) = handle.view(ReadConsistency::Linearizable, None).await else { continue };
-            let Ok(nodes) = view.nodes() else { continue };
-            let is_member = |host: &&Host| nodes.iter().any(|node| !node.removed && Some(node.id) == host.node());
-            return self.hosts.iter().filter(is_member).cloned().collect();
-        }
-        Vec::new()
-    }
-
-    fn describe_hosts(&self) -> String {
-        let describe = |host: &Host| match host.handle() {
-            Some(handle) => format!("host {}: {:?}", host.number(), handle.quorum()),
-            None => format!("host {}: down", host.number()),
-        };
-        self.hosts.iter().map(describe).collect::<Vec<_>>().join("; ")
-    }
 }
 
-fn have_same_voters(members: &[Host]) -> bool {
-    let mut voter_sets = members.iter().filter_map(|host| Some(host.handle()?.voters()));
-    let first = voter_sets.next();
-    voter_sets.all(|voters| Some(&voters) == first.as_ref())
+/// Runs the futures until one completes. Unlike `select!`, it polls only those that were woken.
+async fn race<'a>(futures: impl IntoIterator<Item = LocalBoxFuture<'a, ()>>) {
+    futures.into_iter().collect::<FuturesUnordered<_>>().next().await;
 }
 
 /// Strips the run's temporary directory from a message, because it differs between runs of the same seed.

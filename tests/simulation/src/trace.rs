@@ -2,8 +2,7 @@
 
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex, PoisonError};
-
-use tokio::time::Instant;
+use std::time::Duration;
 
 /// The trace of a run. Clones share it.
 #[derive(Clone, Debug)]
@@ -11,7 +10,7 @@ pub struct Trace(Arc<Mutex<Inner>>);
 
 #[derive(Debug)]
 struct Inner {
-    started: Instant,
+    elapsed: Duration,
     hasher: TraceHasher,
     steps: u64,
     verbose: bool,
@@ -45,23 +44,27 @@ impl Hasher for TraceHasher {
 impl Trace {
     /// With `verbose`, every step is also printed.
     pub fn new(verbose: bool) -> Self {
-        Trace(Arc::new(Mutex::new(Inner { started: Instant::now(), hasher: TraceHasher(0), steps: 0, verbose })))
+        Trace(Arc::new(Mutex::new(Inner { elapsed: Duration::ZERO, hasher: TraceHasher(0), steps: 0, verbose })))
     }
 
     fn inner(&self) -> std::sync::MutexGuard<'_, Inner> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Simulated time since the run started.
+    /// Lets one millisecond pass.
+    pub(crate) fn tick(&self) {
+        self.inner().elapsed += Duration::from_millis(1);
+    }
+
+    /// True time since the run started.
     pub fn now_ms(&self) -> u64 {
-        let started = self.inner().started;
-        u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.inner().elapsed.as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Records a low-level step. `location` identifies the file, link or host.
     pub fn step(&self, operation: &str, location: u64, bytes: &[u8]) {
         let mut inner = self.inner();
-        let elapsed = inner.started.elapsed();
+        let elapsed = inner.elapsed;
         inner.steps += 1;
         (elapsed, operation, location, bytes).hash(&mut inner.hasher);
         if inner.verbose {
@@ -77,7 +80,7 @@ impl Trace {
     /// Records a human-readable message.
     pub fn log(&self, line: &str) {
         let mut inner = self.inner();
-        let elapsed = inner.started.elapsed();
+        let elapsed = inner.elapsed;
         (elapsed, line).hash(&mut inner.hasher);
         if inner.verbose {
             println!("{:>9.3} {line}", elapsed.as_secs_f64());

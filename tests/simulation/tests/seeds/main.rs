@@ -1,6 +1,8 @@
 //! Checks that guarantees hold under random faults, that injected bugs are detected, and that runs are deterministic.
 
-use consensus::simulated::Bug;
+mod leases;
+mod oracle;
+
 use simulation::batch::{run_isolated, run_seeds, shrink};
 use simulation::injected::{BUGS, run_until_detected};
 use simulation::plan::Plan;
@@ -31,15 +33,14 @@ fn guarantees_hold_under_random_faults() {
         totals.writes > count && totals.reads > count && totals.elections > count,
         "too few writes, reads or elections for a meaningful test: {totals:?}"
     );
+    assert!(totals.leased_reads > totals.reads / 5, "too few reads used a lease: {totals:?}");
 }
 
-/// Each bug takes several seeds to detect, so only the three quickest run unless `LONGSHORE_TEST_SCALE` is set.
 #[test]
 fn injected_bugs_are_detected() {
-    let quick = [Bug::LeaveHole, Bug::ApplyUnordered, Bug::ReadLocally];
-    let bugs = if env_number("LONGSHORE_TEST_SCALE").is_some() { &BUGS[..] } else { &quick };
-    for bug in bugs {
-        let totals = run_until_detected(*bug, 200, std::thread::available_parallelism().map_or(1, usize::from));
+    for (bug, _) in BUGS {
+        // The first seed is usually enough, so a second thread would only add work.
+        let totals = run_until_detected(bug, 200, 1);
         println!("{bug:?}: {:?} after {} seeds", totals.violations.first(), totals.seeds);
         assert!(!totals.violations.is_empty(), "{bug:?} was not detected");
     }

@@ -1,0 +1,88 @@
+//! What read leases cost and what they assume, measured in simulated time.
+
+use consensus::LeaseMode;
+use simulation::batch::run_isolated;
+use simulation::machine::Freeze;
+use simulation::plan::{Event, HOLDER, HOSTS_MAX, HolderFailure, Plan, Scenario};
+use simulation::run::Outcome;
+
+fn assert_passes(plan: &Plan) -> Outcome {
+    let outcome = run_isolated(plan, false);
+    assert_eq!(outcome.violation, None, "{plan:#?}");
+    outcome
+}
+
+/// The scenario itself checks the delays.
+fn assert_delays_writes_once(failure: HolderFailure) {
+    assert_passes(&Plan::for_scenario(Scenario::FailedHolder(failure), 1));
+}
+
+fn has_stale_read(plan: &Plan) -> bool {
+    run_isolated(plan, false).violation.is_some_and(|violation| violation.starts_with("stale linearizable read"))
+}
+
+#[test]
+fn dead_holder_delays_writes_once() {
+    assert_delays_writes_once(HolderFailure::Dead);
+}
+
+#[test]
+fn paused_holder_delays_writes_once() {
+    assert_delays_writes_once(HolderFailure::Paused);
+}
+
+#[test]
+fn holder_with_a_stalled_disk_delays_writes_once() {
+    assert_delays_writes_once(HolderFailure::StalledDisk);
+}
+
+#[test]
+fn holder_that_cannot_send_delays_writes_once() {
+    assert_delays_writes_once(HolderFailure::Mute);
+}
+
+#[test]
+fn flapping_holder_delays_writes_once() {
+    assert_delays_writes_once(HolderFailure::Flapping);
+}
+
+#[test]
+fn recovered_holder_gets_a_lease_again() {
+    let mut plan = Plan { write_percent: 0, ..Plan::for_scenario(Scenario::IsolatedHolder, 1) };
+    assert_passes(plan.add(2_000, 12_000, Event::ExpectLeases));
+}
+
+/// The run starts only once the learner holds a lease too.
+#[test]
+fn voters_and_learners_read_under_leases() {
+    let outcome = assert_passes(Plan::without_faults(HOSTS_MAX, 1).add(0, 1_000, Event::WriteAtLeader));
+    assert!(outcome.leased_reads > outcome.reads * 2 / 3, "{outcome:?}");
+}
+
+#[test]
+fn other_lease_modes_use_no_read_lease() {
+    for mode in [LeaseMode::Leader, LeaseMode::Off] {
+        let mut plan = Plan::without_faults(3, 1);
+        plan.settings.iter_mut().for_each(|settings| settings.leases = mode);
+        let outcome = assert_passes(plan.add(0, 1_000, Event::WriteAtLeader));
+        assert!(outcome.reads > 10 && outcome.leased_reads == 0, "{mode:?}: {outcome:?}");
+    }
+}
+
+/// Shows that simulated drift reaches the lease code, and that the oracle notices a window of a few milliseconds.
+#[test]
+fn drift_beyond_the_assumption_causes_a_stale_read() {
+    assert!((1..=20).any(|seed| {
+        let mut plan = Plan::for_scenario(Scenario::IsolatedHolder, seed);
+        plan.settings.iter_mut().for_each(|settings| settings.drift_permille *= 2);
+        has_stale_read(&plan)
+    }));
+}
+
+#[test]
+fn only_the_wall_clock_protects_a_suspended_holder() {
+    let mut plan = Plan::without_faults(3, 1);
+    plan.add(100, 2_000, Event::Isolate { host: HOLDER }).add(100, 2_000, Event::WriteAtLeader);
+    assert_passes(plan.add(100, 1_200, Event::Freeze { host: HOLDER, kind: Freeze::Suspend }));
+    assert!(has_stale_read(plan.add(200, 0, Event::StepWallClock { host: HOLDER, by_ms: -1_200 })));
+}
