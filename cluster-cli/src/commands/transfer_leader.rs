@@ -10,8 +10,8 @@ use crate::output::{errln, outln};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TransferLeader {
-    /// Region name or node id of the new leader, to which leadership is then pinned. Default: the most up-to-date voter,
-    /// without a pin
+    /// Region name or node id of the new leader, to which leadership is then pinned. Default: the most up-to-date
+    /// voter, without a pin
     #[arg(value_name = "REGION")]
     to: Option<String>,
     #[command(flatten)]

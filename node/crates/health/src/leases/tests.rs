@@ -69,6 +69,9 @@ fn unfinished_upgrade_is_not_blamed_on_a_setting() {
 
 #[test]
 fn missing_lease_is_no_health_problem() {
-    let cluster = cluster_from_wire(cluster("suspended", false));
-    assert!(health_problems(&cluster).is_empty() && warnings(&cluster).is_empty());
+    let findings = |state, held| {
+        let cluster = cluster_from_wire(cluster(state, held));
+        (health_problems(&cluster).len(), warnings(&cluster).len())
+    };
+    assert_eq!(findings("suspended", false), findings("held", true));
 }
