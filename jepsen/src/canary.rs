@@ -20,6 +20,8 @@ pub(crate) const LEADER_FAILOVER_PREFIX: &str = "first write after leader fault:
 const LARGE_MANIFEST_BYTES: usize = 3_500_000;
 /// Large enough that replicating the layer takes longer than a destroyed region survives after a push.
 const LAYER_BYTES: u64 = 4_000_000;
+/// Small enough that the upload does not wait for its replicas. Only the manifest does.
+const SMALL_LAYER_BYTES: u64 = 1_000_000;
 const MOVING_TAG: &str = "moving";
 /// A repository with durability `all`.
 const DURABILITY_ALL_REPOSITORY: &str = "unanimous";
@@ -148,19 +150,24 @@ impl Canary {
 
     /// Pushes a new, unique image.
     pub(crate) async fn push(&self, region: &Region, number: u64) -> Result<PushedImage, String> {
-        self.push_to(CANARY_REPOSITORY, region, number).await
+        self.push_to(CANARY_REPOSITORY, region, number, LAYER_BYTES).await
+    }
+
+    /// Pushes a new image whose largest layer has [`SMALL_LAYER_BYTES`].
+    pub(crate) async fn push_small(&self, region: &Region, number: u64) -> Result<PushedImage, String> {
+        self.push_to(CANARY_REPOSITORY, region, number, SMALL_LAYER_BYTES).await
     }
 
     /// Pushes a new image with durability `local`.
     pub(crate) async fn push_durability_local(&self, region: &Region, number: u64) -> Result<PushedImage, String> {
         region.admin().await?.set_durability(DURABILITY_LOCAL_REPOSITORY, "local").await?;
-        self.push_to(DURABILITY_LOCAL_REPOSITORY, region, number).await
+        self.push_to(DURABILITY_LOCAL_REPOSITORY, region, number, LAYER_BYTES).await
     }
 
     /// Pushes a new image that is placed only in `region`.
     pub(crate) async fn push_placed(&self, region: &Region, number: u64) -> Result<PushedImage, String> {
         self.set_placement(region, region.name).await?;
-        self.push_to(PLACEMENT_REPOSITORY, region, number).await
+        self.push_to(PLACEMENT_REPOSITORY, region, number, LAYER_BYTES).await
     }
 
     /// Places the blobs of [`PLACEMENT_REPOSITORY`] only in region `target`.
@@ -172,9 +179,15 @@ impl Canary {
         .await
     }
 
-    async fn push_to(&self, repository: &'static str, region: &Region, number: u64) -> Result<PushedImage, String> {
+    async fn push_to(
+        &self,
+        repository: &'static str,
+        region: &Region,
+        number: u64,
+        layer_bytes: u64,
+    ) -> Result<PushedImage, String> {
         let pushed =
-            PushedImage { repository, tag: format!("p{number:x}"), image: Image::new(number, &[3000, LAYER_BYTES]) };
+            PushedImage { repository, tag: format!("p{number:x}"), image: Image::new(number, &[3000, layer_bytes]) };
         let registry = Registry::at(region.http.to_string());
         let done = registry.push_image_with_retries(repository, &pushed.tag, &pushed.image, RECOVERY_TIMEOUT).await;
         done.map(|_| pushed).map_err(|error| format!("{error:?}"))

@@ -58,7 +58,9 @@ fn strategy_for(bug: Bug) -> Option<Strategy> {
         Bug::DenyDoubts => ("trials", &[FaultSpec::Partition(Partition::Inbound)]),
         Bug::AnswerBeforeSync | Bug::LeaveBytesUnsynced | Bug::LeaveNamesUnsynced => ("power", &[FaultSpec::PowerLoss]),
         Bug::ForgetVotes => ("havoc", &[FaultSpec::Kill, FaultSpec::Partition(Partition::Split)]),
-        Bug::ReadLocally | Bug::DenyLocally => ("crashes", &[FaultSpec::Pause]),
+        Bug::ReadLocally => ("crashes", &[FaultSpec::Pause]),
+        // Writes wait for a lease holder, so a region falls behind only in a fault that outlasts its lease.
+        Bug::DenyLocally => ("trials", &[FaultSpec::Partition(Partition::Split)]),
         Bug::ListByHash | Bug::AcceptWithoutBlobs => ("crashes", &[FaultSpec::TransferLeader]),
         // Cluster time only advances under a stable leader with a quorum.
         Bug::CollectAtOnce | Bug::ForgetMount | Bug::TrustDisk | Bug::TrustLook | Bug::ForgetAsked => {

@@ -157,7 +157,7 @@ async fn run_phases(
     let plan = workload::WorkloadConfig {
         seed: spec.seed,
         clients: spec.scenario.clients,
-        has_dense_reads: spec.scenario.specific_invariants.contains(&Invariant::ReadLeases),
+        has_dense_reads: spec.scenario.has_dense_reads,
         shortest_round_trip: testbed.shortest_round_trip,
     };
     let running = workload::start(endpoints.clone(), plan, clock);

@@ -34,6 +34,8 @@ pub(crate) struct Scenario {
     pub(crate) period_ms: (u64, u64),
     /// Number of concurrent clients. Zero selects the authorization workload instead.
     pub(crate) clients: usize,
+    /// The conflicting clients read each write back from all regions at once.
+    pub(crate) has_dense_reads: bool,
     /// Regions store their blobs in buckets instead of on disk.
     pub(crate) has_buckets: bool,
     /// The first two regions share a bucket.
@@ -90,6 +92,7 @@ const DEFAULTS: Scenario = Scenario {
     faulty_max: 1,
     period_ms: (500, 3000),
     clients: 12,
+    has_dense_reads: false,
     has_buckets: false,
     shares_bucket: false,
     has_hooks: false,
@@ -127,6 +130,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
             FaultSpec::Pause,
         ],
         faulty_max: 2,
+        has_dense_reads: true,
         smoke_seconds: 40,
         specific_invariants: &[Invariant::ResumableUploads, Invariant::Policies],
         ..DEFAULTS
@@ -234,6 +238,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
             FaultSpec::CpuStarvation,
             FaultSpec::ClockSkew,
         ],
+        has_dense_reads: true,
         smoke_seconds: 40,
         specific_invariants: &[Invariant::ClockIndependence],
         ..DEFAULTS
@@ -266,6 +271,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         faulty_max: 2,
         period_ms: (1000, 6000),
         clients: 10,
+        has_dense_reads: true,
         specific_invariants: &[Invariant::ReadLeases, Invariant::MembershipChanges, Invariant::ClockIndependence],
         ..DEFAULTS
     },
@@ -572,6 +578,7 @@ mod test {
                 let has_workload = match invariant {
                     Invariant::Authorization => scenario.clients == 0,
                     Invariant::WebhookDelivery => scenario.has_hooks,
+                    Invariant::ReadLeases => scenario.has_dense_reads,
                     Invariant::DnsFailover => scenario.has_dns(),
                     Invariant::StateAgreement | Invariant::Liveness => true,
                     _ => invariant.is_derived() || scenario.clients > 0,

@@ -8,7 +8,12 @@ use tokio::time::timeout;
 
 use super::{FaultContext, InjectionResult};
 use crate::journal::Injection;
+use crate::link::Link;
+use crate::partition::Partition;
 use crate::testbed::{Node, Region, WAIT_TIMEOUT};
+
+/// Bytes per second at which a small layer needs much longer to replicate than its manifest needs to commit.
+const THROTTLED_RATE: u64 = 300_000;
 
 /// Wipes both disks of each victim and replaces its node.
 pub(super) async fn replace(context: &FaultContext<'_>) -> InjectionResult {
@@ -91,11 +96,20 @@ pub(super) async fn wipe_and_rejoin(context: &FaultContext<'_>, region: &Region,
 pub(super) async fn destroy(context: &FaultContext<'_>) -> InjectionResult {
     let victims = context.lock_victims().await;
     let Some(first) = context.regions().next() else { return Ok(Injection::Skipped("there is no victim".to_owned())) };
-    let pushed = match context.canary.push(first, context.seed).await {
+    // On fast links the replicas arrive during the upload, whether or not the manifest would wait for them.
+    let pairs = Partition::Outbound.pairs(&context.victims, context.testbed.regions.len());
+    let slow = Link { rate: THROTTLED_RATE, ..Link::default() };
+    let throttle = context.seed.is_multiple_of(2).then(|| context.testbed.wan.impair(pairs, slow));
+    let pushed = match throttle {
+        Some(_) => context.canary.push_small(first, context.seed).await,
+        None => context.canary.push(first, context.seed).await,
+    };
+    let pushed = match pushed {
         Ok(pushed) => pushed,
         Err(reason) => return Ok(Injection::Skipped(format!("the push failed: {reason}"))),
     };
     tokio::time::sleep(Duration::from_millis(context.seed % 50)).await;
+    drop(throttle);
     let replaced = replace_all(context, victims).await?;
     context.canary.verify_everywhere(context.testbed, &pushed).await;
     Ok(replaced)
