@@ -130,6 +130,11 @@ async fn destroyed_region_rejoins_and_backfills() {
     cluster.kill(0);
     cluster.kill(1);
     let rejoined = cluster.at(2);
+    wait::until("the read lease to expire", WAIT_TIMEOUT, || async {
+        let response = rejoined.manifest("team/app", "v1").await.map_err(|error| format!("{error:?}"))?;
+        response.is_marked_stale().then_some(()).ok_or_else(|| "the read is not marked stale".to_owned())
+    })
+    .await;
     let pulled = rejoined
         .pull_image_with_retries("team/app", "v1", &image, WAIT_TIMEOUT)
         .await

@@ -70,7 +70,9 @@ async fn durability_wait_links_to_traced_uploads() {
 #[tokio::test]
 async fn push_at_follower_is_one_connected_trace() {
     let collector = Collector::start(GRPC, "http").await;
-    let cluster = Cluster::start(2, collector.options(&[NEVER_SAMPLE, ("log.level", "'error'")])).await;
+    // Without a lease, the follower's read also reaches the leader.
+    let settings = [NEVER_SAMPLE, ("log.level", "'error'"), ("reads.lease", "'leader'")];
+    let cluster = Cluster::start(2, collector.options(&settings)).await;
     let (leader, image, parent) = (cluster.leader().await, Image::new(1, &[1000]), traceparent(1));
     let follower = 1 - leader;
     for (owner, blob) in [leader, follower].into_iter().zip(&image.blobs) {

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::raft::types::Entry;
 
-/// Older replicas are forgotten. Whoever waits for one sees it once it is applied.
+/// Older replicas are forgotten. A waiting caller sees them once they are applied.
 const REPLICAS_MAX: usize = 1024;
 /// Larger entries are neither uploads nor reports, and are not decoded.
 const ENTRY_BYTES_MAX: usize = 64 * 1024;
