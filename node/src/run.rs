@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use consensus::{Profile, SealKeys, bootstrap};
+use consensus::{SealKeys, bootstrap};
 use futures_util::FutureExt as _;
 use proto::admin::admin_server::AdminServer;
 use runtime::{TaskKind, Tasks};
@@ -29,7 +29,6 @@ use crate::server::Server;
 use crate::telemetry::{self, Logs};
 use crate::{commands, fd_limit, file_modes, health, http, seal, systemd, unattended};
 
-const MIB: u32 = 1024 * 1024;
 const METRICS_CONNECTIONS_MAX: usize = 64;
 /// Exit code that asks the supervisor to restart the node (`EX_TEMPFAIL` in sysexits).
 const EXIT_RESTART: u8 = 75;
@@ -231,10 +230,7 @@ fn serve_metrics(groups: &TaskGroups, metrics: TcpListener, routes: Router) {
 }
 
 fn serve_peers(server: &Arc<Server>, groups: &TaskGroups, peers: TcpListener) {
-    let (stream_mib, connection_mib) = match server.config().raft.profile {
-        Profile::Lan => (4, 8),
-        Profile::Wan => (32, 64),
-    };
+    let (stream_window, connection_window) = server.config().raft.profile.windows();
     let admin = tonic::service::Routes::new(AdminServer::new(AdminService(Arc::clone(server))));
     let routes = http::propagate_request_id(admin.into_axum_router().fallback_service(server.peer_routes.clone()));
     let routes = telemetry::trace_peer_calls(routes);
@@ -253,8 +249,8 @@ fn serve_peers(server: &Arc<Server>, groups: &TaskGroups, peers: TcpListener) {
     groups.services.spawn(TaskKind::Worker, "close revoked connections", revocations);
     groups.services.spawn_fallible(TaskKind::Listener, "peer listener", async move {
         tonic::transport::Server::builder()
-            .initial_stream_window_size(stream_mib * MIB)
-            .initial_connection_window_size(connection_mib * MIB)
+            .initial_stream_window_size(stream_window)
+            .initial_connection_window_size(connection_window)
             .http2_keepalive_interval(Some(Duration::from_secs(10)))
             .http2_keepalive_timeout(Some(Duration::from_secs(10)))
             .add_routes(tonic::service::Routes::from(routes))
@@ -328,7 +324,7 @@ fn report_task_failure() -> ExitCode {
 /// 2. Wait for other regions to fetch the blobs that only this one holds.
 /// 3. Close the registry listener and let running requests finish.
 /// 4. Report pull counts, move open uploads to other nodes, and wait for the last pushed blobs to replicate.
-/// 5. Transfer leadership, stop the services, and stop Raft after a durable commit.
+/// 5. Return the read lease, transfer leadership, stop the services, and stop Raft after a durable commit.
 async fn drain(server: &Server, groups: &TaskGroups) {
     let limit = server.config().shutdown.drain_max.0;
     let lame_duck = server.config().shutdown.lame_duck.0;
@@ -362,6 +358,9 @@ async fn drain(server: &Server, groups: &TaskGroups) {
         let _left = server.wait_for_blob_handover(handover_left).await;
     };
     groups.unless_failed(handover).await;
+    if let Some(services) = server.phase.get().services() {
+        services.metadata.return_read_lease().await;
+    }
     server.transfer_leadership(LEADER_TRANSFER_TIMEOUT).await;
     groups.peers.cancel();
     groups.services.cancel();

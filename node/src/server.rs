@@ -10,7 +10,7 @@ use admin::phase::{Phase, PhaseCell, Services};
 use admin::trust::IdTokenVerifier;
 use auth::oidc::OidcVerifier;
 use axum::Router;
-use consensus::{Keys, Profile, SealKeys, bootstrap};
+use consensus::{Keys, SealKeys, bootstrap};
 use credentials::Federation;
 use domain::{Durability, NodeId, Token};
 use runtime::clock::Instant;
@@ -184,12 +184,10 @@ impl Server {
         }
     }
 
-    /// `raft.profile` as spelled in the configuration.
+    /// The profile in effect. `auto` stands for `lan` or `wan` until an upgraded cluster opts in.
     pub fn profile_name(&self) -> &'static str {
-        match self.config().raft.profile {
-            Profile::Lan => "lan",
-            Profile::Wan => "wan",
-        }
+        let services = self.phase.get().services();
+        services.map_or(self.config().raft.profile, |services| services.metadata.timing().profile).name()
     }
 
     /// Starts the services if the node is a cluster member. A node without an identity waits for `init` or `join`.

@@ -23,7 +23,7 @@ use crate::registry::Registry;
 use crate::wait;
 
 /// Names of the regions, in the order they join.
-pub const NAMES: &[&str] = &["paris", "virginia", "tokyo", "sydney", "oslo", "santiago", "nairobi"];
+pub const NAMES: &[&str] = &["paris", "virginia", "tokyo", "sydney", "oslo", "santiago", "nairobi", "mumbai"];
 
 /// Codes of the warnings that every cluster may log, because the machine causes them and not the test.
 const ALWAYS_ALLOWED: &[&str] = &[
@@ -47,7 +47,7 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// How a cluster is started.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// `lan` or `wan`.
+    /// `auto`, `lan` or `wan`. `LONGSHORE_TEST_PROFILE` replaces the default.
     pub profile: &'static str,
     /// Durability of all repositories.
     pub durability: &'static str,
@@ -71,7 +71,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Options {
         Options {
-            profile: "lan",
+            profile: std::env::var("LONGSHORE_TEST_PROFILE").map_or("lan", |name| name.leak()),
             durability: "majority",
             transport: HttpTransport::Plain,
             login: false,

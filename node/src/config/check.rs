@@ -33,6 +33,10 @@ pub(super) fn rules(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
         let problem = format!("{} ms leaves no time for a commit", config.writes.response_max.as_ms());
         report("writes.response_max", problem, "set at least 5 s");
     }
+    let window_ms = config.raft.leader_placement_window.as_ms();
+    if !(1000..=24 * 3_600_000).contains(&window_ms) {
+        report("raft.leader_placement_window", format!("{window_ms} ms is out of range"), "set 1 s to 24 h");
+    }
     let manifest = MANIFEST_BYTES_MAX as u64;
     if http.manifests_bytes_max.0 < manifest {
         let problem = format!("{} bytes is less than the maximum manifest size", http.manifests_bytes_max.0);

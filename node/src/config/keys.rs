@@ -312,9 +312,13 @@ sections! {
 
     /// Raft consensus for metadata.
     Raft in raft {
-        /// "lan" for round trips of a few milliseconds between the regions, "wan" for 50 to 250 ms. A mix is safe, but
+        /// "auto" follows the cluster's timing setting, which a new cluster derives from measured round trips. "lan" (a
+        /// few milliseconds between the regions) and "wan" (50 to 250 ms) fix this node's timeouts. A mix is safe, but
         /// causes needless elections; `cluster-cli status` reports it.
-        profile: Profile = Set("\"lan\"");
+        profile: Profile = Set("\"auto\"");
+        /// How long a region must make most writes before the leader moves there. After a leader change, nothing moves
+        /// for five times as long. From 1s to 24h.
+        leader_placement_window: Span = Set("\"60s\"");
         /// Cache size of the Raft log database.
         log_cache_bytes: ByteSize = Set("\"2MiB\"");
         /// Cache size of the state database.
@@ -333,13 +337,15 @@ sections! {
     /// Read consistency (docs/internals/consistency.md).
     Reads in reads {
         /// How long a pull waits for a linearizable read before it is served from local state and marked stale. Unset:
-        /// 1 s (lan), 3 s (wan).
+        /// 1 s (lan), 3 s (wan), or in between (auto).
         strict_wait_max: Option<Span> = Unset("\"1s\""), alias "reads.strict_wait_ms_max";
-        /// How long a request that cannot be served stale waits for a leader failover. Unset: 3 s (lan), 10 s (wan).
+        /// How long a request that cannot be served stale waits for a leader failover. Unset: 3 s (lan), 10 s (wan),
+        /// or in between (auto).
         failover_wait_max: Option<Span> = Unset("\"3s\""), alias "reads.failover_wait_ms_max";
-        /// "on": the leader serves linearizable reads locally while it holds its lease, and other regions need one
-        /// round trip to it. "off": the leader also confirms each read with a quorum. Use "off" if machines and their
-        /// clocks can be paused for seconds, as during VM snapshots.
+        /// "on": this node serves linearizable reads locally under a lease, and writes wait for it. "leader": it does
+        /// so only as the leader, and otherwise needs one round trip. "off": as the leader, it confirms each read with
+        /// a quorum and grants no leases. Use "off" on all nodes if machines and their clocks can be paused for
+        /// seconds, as during VM snapshots.
         lease: ReadLease = Set("\"on\"");
         /// Response to a manifest HEAD when a linearizable read is unavailable: "serve" (marked stale) or "refuse"
         /// (503).

@@ -265,7 +265,7 @@ fn example_values_equal_defaults() {
             })
             .collect()
     };
-    assert!(uncommented.contains("\nprofile = \"lan\"\n"), "{uncommented}");
+    assert!(uncommented.contains("\nprofile = \"auto\"\n"), "{uncommented}");
     assert_eq!(parse(&uncommented).unwrap().config, parse("").unwrap().config);
 }
 

@@ -388,10 +388,10 @@ fn keyword<T, const N: usize>(raw: &RawValue, choices: [(&str, T); N]) -> Option
 }
 
 impl Value for Profile {
-    const NAME: &'static str = "\"lan\" or \"wan\"";
+    const NAME: &'static str = "\"auto\", \"lan\" or \"wan\"";
 
     fn read(raw: &RawValue) -> Option<Self> {
-        keyword(raw, [("lan", Profile::Lan), ("wan", Profile::Wan)])
+        keyword(raw, [("auto", Profile::Auto), ("lan", Profile::Lan), ("wan", Profile::Wan)])
     }
 }
 
@@ -425,18 +425,19 @@ impl Value for StaleHead {
     }
 }
 
-/// Whether the leader serves linearizable reads from its lease.
+/// When a node serves linearizable reads under a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadLease {
     On,
+    Leader,
     Off,
 }
 
 impl Value for ReadLease {
-    const NAME: &'static str = "\"on\" or \"off\"";
+    const NAME: &'static str = "\"on\", \"leader\" or \"off\"";
 
     fn read(raw: &RawValue) -> Option<Self> {
-        keyword(raw, [("on", ReadLease::On), ("off", ReadLease::Off)])
+        keyword(raw, [("on", ReadLease::On), ("leader", ReadLease::Leader), ("off", ReadLease::Off)])
     }
 }
 

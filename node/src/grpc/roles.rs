@@ -42,7 +42,7 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
         return matches!(method, "Mint" | "Standing").then_some(RequiredAccess::Public);
     }
     if let Some(method) = method_of(BLOBS) {
-        return matches!(method, "Read" | "ReadMany" | "Urge" | "Sketch" | "Check" | "Stage")
+        return matches!(method, "Read" | "ReadMany" | "Urge" | "Sketch" | "Check" | "Stage" | "Push")
             .then_some(RequiredAccess::Node);
     }
     if let Some(method) = method_of(SESSIONS) {
@@ -53,7 +53,7 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
         "ChangeWebhook" | "CheckSetting" => RequiredAccess::Operator(Role::Operate),
         "SetEvents" | "SetCert" => RequiredAccess::Operator(Role::Own),
         "ListRoles" | "ListSsoIssuers" => RequiredAccess::Operator(Role::View),
-        "SetGroup" => RequiredAccess::Operator(Role::Operate),
+        "SetGroup" | "SetConsensus" => RequiredAccess::Operator(Role::Operate),
         "SetRole" | "ChangeSso" => RequiredAccess::Operator(Role::Own),
         "Init" | "Join" | "CheckJoin" => RequiredAccess::Local,
         "Enrol" | "ProbeJoin" => RequiredAccess::Public,

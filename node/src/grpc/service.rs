@@ -101,6 +101,8 @@ admin_methods! {
     reload(ReloadRequest) -> ReloadResponse = reload(server, caller.origin).await;
     transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse =
         leader::transfer(services?, caller.origin, caller.is_forwarded, request).await;
+    set_consensus(SetConsensusRequest) -> SetConsensusResponse =
+        admin::latency::set(services?, caller.origin, request).await;
     leave(LeaveRequest) -> LeaveResponse = regions::leave(services?, caller.origin, request).await;
     call_off_leave(CancelLeaveRequest) -> CancelLeaveResponse =
         regions::cancel_leave(services?, caller.origin, request).await;

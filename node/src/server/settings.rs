@@ -53,6 +53,7 @@ pub(super) fn replication_config(node_config: &Config) -> replication::Config {
     let default_interval = if storage.bucket.is_some() { BUCKET_SCRUB_INTERVAL } else { DISK_SCRUB_INTERVAL };
     let scrub_every = storage.scrub_every.unwrap_or(default_interval);
     let base = match raft.profile {
+        Profile::Auto => replication::Config::adaptive(),
         Profile::Lan => replication::Config::default(),
         Profile::Wan => replication::Config::wan(),
     };
@@ -103,10 +104,15 @@ pub fn consensus_config(config: &Config, seal_keys: SealKeys) -> consensus::Conf
         profile: raft.profile,
         strict_wait_ms_max: reads.strict_wait_max.map(Span::as_ms),
         failover_wait_ms_max: reads.failover_wait_max.map(Span::as_ms),
-        lease_reads: reads.lease == ReadLease::On,
+        read_leases: match reads.lease {
+            ReadLease::On => consensus::LeaseMode::All,
+            ReadLease::Leader => consensus::LeaseMode::Leader,
+            ReadLease::Off => consensus::LeaseMode::Off,
+        },
         log_cache_bytes: usize::try_from(raft.log_cache_bytes.0).unwrap_or(usize::MAX),
         state_cache_bytes: usize::try_from(raft.state_cache_bytes.0).unwrap_or(usize::MAX),
         log_entries_kept: raft.log_entries_kept.0,
+        leader_placement_window: raft.leader_placement_window.0,
         snapshot_every: raft.snapshot_every.0,
         log_bytes_max: raft.log_bytes_max.0,
         insecure: peer.insecure,

@@ -108,7 +108,7 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ),
     ("bytesize", &["domain", "api"]),
     ("cargo_metadata", &["tests"]),
-    ("clap", &["node", "cluster-cli", "jepsen"]),
+    ("clap", &["node", "cluster-cli", "jepsen", "tests"]),
     ("clap_complete", &["node", "cluster-cli"]),
     ("clap_mangen", &["node", "cluster-cli"]),
     ("comfy-table", &["cluster-cli"]),

@@ -60,6 +60,7 @@ pub fn kind(command: &Command) -> &'static str {
         Command::SetPaused { .. } => "set paused",
         Command::Auth(_) => "auth",
         Command::Trash(_) => "trash",
+        Command::Consensus(_) => "consensus",
         Command::Dns(_) => "dns",
         Command::SetCertificate(_) => "set certificate",
         Command::Events(_) => "events",

@@ -144,7 +144,7 @@ impl HashResponses {
 
 async fn poll_voters(member: &Member, index: Revision, ours: StateHash) -> HashResponses {
     let me = member.identity.node;
-    let timeout = member.timing.election_max;
+    let timeout = member.timing().election_max;
     let requests = member.membership().voters().into_iter().filter(|node| *node != me).map(|node| async move {
         let client = member.peers.client(node, ChannelClass::Heartbeat)?;
         Some((node, calls::within(timeout, node, "compare hash", calls::compare_hash(client, me, index, ours)).await?))

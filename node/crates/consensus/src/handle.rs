@@ -132,7 +132,7 @@ impl Handle {
         // The background task may not have recorded the loss yet. Readiness would then fail, and recover a moment
         // later.
         member.quorum.refresh();
-        member.quorum.lost_for().is_some_and(|lost| lost < member.timing.failover_wait / 2)
+        member.quorum.lost_for().is_some_and(|lost| lost < member.timing().failover_wait / 2)
     }
 
     /// Records whether the blob disk responds, which this crate cannot observe itself.
@@ -170,7 +170,7 @@ impl Handle {
     /// Asks the peers whether the cluster was recovered without this node, which then counts as removed. Call it before
     /// serving clients. Unreachable peers delay it by at most an election timeout.
     pub async fn check_for_recovery(&self) {
-        fencing::check(self.member(), self.member().timing.election_max).await;
+        fencing::check(self.member(), self.member().timing().election_max).await;
     }
 
     /// Repeats [`Handle::check_for_recovery`] until the node stops.
@@ -224,6 +224,11 @@ impl Handle {
         self.member().spools.stats()
     }
 
+    /// The timeouts in effect on this node.
+    pub fn timing(&self) -> crate::model::Timing {
+        self.member().timing()
+    }
+
     pub fn is_voter(&self) -> bool {
         self.voters().contains(&self.identity().node)
     }
@@ -248,10 +253,21 @@ impl Handle {
         server::add_services(routes, &self.writes.proposer, &self.reads.reader);
     }
 
+    /// How often this process has handed over leadership because of leader placement.
+    pub fn leader_placement_transfers(&self) -> u64 {
+        self.member().placement_transfers.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Transfers leadership to `to`, or to the most up-to-date voter. Waits for the new leader and returns it. Fails on
     /// a follower.
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         self.member().transfer.run(to).await
+    }
+
+    /// Gives up read leases until the next start, so that writes do not wait for a stopped node. Waits until a
+    /// heartbeat reply has told the leader, or the lease has expired.
+    pub async fn return_read_lease(&self) {
+        self.member().return_read_lease().await;
     }
 
     /// Transfers leadership, stops Raft and makes the state durable.

@@ -11,6 +11,7 @@
 //! bootstrap, server                   init, join, startup and recovery; gRPC services for peers
 //! leader, maintenance                 the leader's reconcile loop; background tasks of every node
 //! divergence, step_down, key_sharing  state hash checks; unfit leaders; distribution of cluster keys
+//! timing                              timeouts that follow the measured round trips
 //! removal                             detecting this node's removal
 //! propose, read, repair               writes; linearizable reads; replacing a corrupt state
 //! member                              the running Raft instance: leadership, quorum and shutdown
@@ -45,12 +46,14 @@ mod state_machine;
 mod step_down;
 #[cfg(test)]
 mod tests;
+mod timing;
 
 pub use handle::{Handle, OpenOutcome, PeerChannels, Reads, Security, Writes};
 pub use identity::{Keys, SealKeys, Sealer};
+pub use log::{LoggedReplica, RecentReplicas};
 pub use model::{
-    AppliedProposal, CallerIdentity, ChannelClass, Config, DiskFault, DivergenceStatus, Identity, Origin, Profile,
-    ProposeError, QuorumStatus, Reachability, ReadConsistency, ReadError, Removal, SnapshotStats, TransferError,
-    WatchTopic,
+    AppliedProposal, CallerIdentity, ChannelClass, Config, DiskFault, DivergenceStatus, Identity, LeaseMode,
+    LeaseState, LeaseStatus, MemberLease, Origin, Profile, ProposeError, QuorumStatus, Reachability, ReadConsistency,
+    ReadError, Removal, SnapshotStats, Timing, TransferError, WatchTopic,
 };
 pub use network::correlation::{CorrelatedChannel, RequestIdInterceptor};

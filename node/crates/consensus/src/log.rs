@@ -1,9 +1,11 @@
 //! Implements openraft's log storage on top of `raft.redb`.
 
 mod checksum;
+mod conflicts;
 pub(crate) mod layout;
 pub(crate) mod migrate;
 mod reader;
+mod recent_replicas;
 mod repair;
 mod reset;
 mod tail;
@@ -24,13 +26,17 @@ use kv::database::{Database, Snapshot};
 use openraft::errors::LeaderChanged;
 use openraft::storage::{IOFlushed, LeaderBoundedStreamError, LogState, RaftLogReader, RaftLogStorage};
 use runtime::ThreadPool;
+use state::scope::ReadScope;
 use tokio::sync::{mpsc, oneshot};
 
+pub(crate) use self::conflicts::LogPosition;
+use self::conflicts::{ConflictIndex, Effect};
 use self::layout::{BYTES, COMMITTED, LAST, METADATA, PURGED, VOTE};
 pub(crate) use self::reader::{LogError, for_each_entry};
+pub use self::recent_replicas::{LoggedReplica, RecentReplicas};
 pub(crate) use self::repair::{EntryFetcher, LogRepair, PeerEntry};
 pub(crate) use self::reset::reset_after;
-pub(crate) use self::vote_lease::set_vote_lease_duration;
+pub(crate) use self::vote_lease::{set_vote_lease_duration, stored_vote_lease};
 use self::writer::{SharedLog, SharedState, WriteRequest};
 use crate::model::FreeSpace;
 use crate::raft::storage_error;
@@ -50,6 +56,7 @@ pub(crate) struct LogStore {
     /// The thread pool reserved for log reads.
     pub(crate) threads: ThreadPool,
     pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) recent_replicas: RecentReplicas,
 }
 
 impl LogStore {
@@ -70,6 +77,7 @@ impl LogStore {
             committed: log_id(COMMITTED)?.min(last),
             bytes,
             flushed: last.map_or(0, |id| id.index),
+            conflicts: ConflictIndex::unknown_through(last),
             ..SharedState::default()
         };
         let shared = Arc::new(SharedLog::default());
@@ -78,7 +86,8 @@ impl LogStore {
         let writer = writer::run(database.clone(), shared.clone(), free_space.clone(), receiver);
         runtime::threads::spawn_dedicated("raft-log", writer).map_err(LogError::unreadable)?;
         let threads = ThreadPool::new("raft-log-read", READS_MAX);
-        Ok(LogStore { database, shared, requests, repair: Arc::new(repair), threads, free_space })
+        let recent_replicas = RecentReplicas::default();
+        Ok(LogStore { database, shared, requests, repair: Arc::new(repair), threads, free_space, recent_replicas })
     }
 
     /// Aligns the log with a state fetched from a peer. A log that is shorter or conflicts at `applied` is emptied: the
@@ -113,6 +122,15 @@ impl LogStore {
     /// The id of the last entry.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.shared.lock().last
+    }
+
+    /// Where the log stands for a read under a lease.
+    pub(crate) fn position(&self, scope: &ReadScope) -> LogPosition {
+        let mut state = self.shared.lock();
+        state.has_leased_reads = true;
+        let end = state.last.map_or(0, |id| id.index);
+        let newest_conflict = scope.keys().map_or(end, |keys| state.conflicts.newest_conflict(keys));
+        LogPosition { last: state.last, membership: state.conflicts.membership(), newest_conflict }
     }
 
     /// The node that the stored vote is for.
@@ -304,11 +322,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let encoded: Vec<(LogId, Bytes)> =
-            entries.into_iter().map(|entry| (entry.log_id, Bytes::from(wire::encode_entry(&entry)))).collect();
+        let entries = entries.into_iter().inspect(|entry| self.recent_replicas.append(entry));
+        let should_decode = self.shared.lock().has_leased_reads;
+        let encode = |entry: &Entry| (entry.log_id, Bytes::from(wire::encode_entry(entry)));
+        let (encoded, effects): (Vec<_>, Vec<_>) =
+            entries.map(|entry| (encode(&entry), Effect::of(&entry, should_decode))).unzip();
         {
             let mut state = self.shared.lock();
-            for (log_id, bytes) in &encoded {
+            for ((log_id, bytes), effect) in encoded.iter().zip(&effects) {
+                state.conflicts.append(*log_id, effect);
                 state.last = Some(*log_id);
                 state.cache_entry(log_id.index, bytes.clone());
             }
@@ -321,7 +343,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let mut state = self.shared.lock();
             state.evict_from(last.map_or(0, |id| id.index + 1));
             state.last = last;
+            state.conflicts.truncate_after(last);
         }
+        self.recent_replicas.truncate_after(last.map_or(0, |id| id.index));
         self.enqueue_and_wait(|done| WriteRequest::Truncate { last, done }).await
     }
 
@@ -329,7 +353,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         {
             let mut state = self.shared.lock();
             state.purged = state.purged.max(Some(upto));
-            state.last = state.last.max(Some(upto));
+            if state.last < Some(upto) {
+                state.last = Some(upto);
+                state.conflicts = ConflictIndex::unknown_through(state.last);
+            }
             state.evict_through(upto.index);
         }
         // openraft's core awaits this call, so only enqueue it. The writer purges in steps between appends.

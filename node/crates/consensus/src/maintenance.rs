@@ -3,6 +3,7 @@
 
 mod addresses;
 mod certificate;
+mod lease_policy;
 mod log_compaction;
 mod purge;
 mod round_trips;
@@ -10,6 +11,7 @@ mod store;
 
 pub(crate) use self::addresses::{publish_own_address, sync_peer_addresses};
 pub(crate) use self::certificate::renew_on_ca_rotation;
+pub(crate) use self::lease_policy::maintain_lease_policy;
 pub(crate) use self::log_compaction::maintain_log;
 pub(crate) use self::round_trips::measure_round_trips;
 pub(crate) use self::store::open_store;

@@ -4,6 +4,7 @@
 
 mod access;
 mod authentication;
+mod client_writes;
 mod context;
 mod disks;
 mod fenced;
@@ -20,12 +21,14 @@ mod vote_lease;
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use state::command::StoreClaim;
 use tokio::sync::watch;
 
 use self::access::AccessCache;
 use self::authentication::PeerAuthenticator;
+use self::client_writes::ClientWrites;
 pub(crate) use self::context::Context;
 use self::disks::DiskHealth;
 use self::fenced::FencedNodes;
@@ -52,6 +55,9 @@ pub(crate) struct Components {
     pub(crate) log_replicas: LogReplicas,
     pub(crate) access: Arc<AccessCache>,
     pub(crate) authenticator: PeerAuthenticator,
+    pub(crate) client_writes: ClientWrites,
+    /// See [`crate::Handle::leader_placement_transfers`].
+    pub(crate) placement_transfers: AtomicU64,
     pub(crate) fenced: FencedNodes,
     pub(crate) claims: watch::Sender<Option<StoreClaim>>,
 }
@@ -86,6 +92,8 @@ impl Member {
             log_replicas: LogReplicas { context: context.clone(), quorum: quorum.clone(), topology: topology.clone() },
             authenticator: PeerAuthenticator::new(context.clone(), topology.clone(), access.clone()),
             fenced: FencedNodes::new(context.clone()),
+            client_writes: ClientWrites::default(),
+            placement_transfers: AtomicU64::new(0),
             claims: watch::Sender::new(None),
             context,
             disks,

@@ -3,6 +3,7 @@
 mod caller;
 mod disk;
 mod free_space;
+mod lease_status;
 mod node_status;
 mod proposal;
 mod quorum;
@@ -14,16 +15,17 @@ mod traffic;
 
 pub use caller::CallerIdentity;
 pub use disk::DiskFault;
+pub use lease_status::{LeaseMode, LeaseState, LeaseStatus, MemberLease};
 pub use node_status::{DivergenceStatus, Identity, Removal};
 pub use proposal::{AppliedProposal, Origin, ProposeError};
 pub use quorum::{QuorumStatus, TransferError};
 pub use reachability::Reachability;
 pub use reading::{ReadConsistency, ReadError, WatchTopic};
 pub use settings::{Config, Profile};
+pub use timing::Timing;
 pub use traffic::{ChannelClass, SnapshotStats};
 
 pub(crate) use disk::{IoProgress, ignore_not_found};
 pub(crate) use free_space::FreeSpace;
 pub(crate) use node_status::{StateHash, format_nodes, rejoin_hint};
 pub(crate) use reachability::is_majority;
-pub(crate) use timing::Timing;

@@ -83,6 +83,7 @@ impl Proposer {
         let bytes = u32::try_from(encoded.len()).unwrap_or(u32::MAX);
         let _permit = self.node_budget.try_acquire_many(bytes).map_err(|_| ProposeError::Busy)?;
         let (started, stopping) = (clock::now(), self.member.tasks.token());
+        self.member.client_writes.record(&proposal);
         let mut may_be_applied = false;
         loop {
             // Security control: revoked-credential-write
@@ -143,7 +144,7 @@ impl Proposer {
         let proposal = wire::encode_proposal(&self.proposal(origin, command));
         let others = self.member.peers.node_ids().into_iter().filter(|node| *node != self.member.identity.node);
         for node in others {
-            let cancel = tokio::time::sleep(self.member.timing.failover_wait);
+            let cancel = tokio::time::sleep(self.member.timing().failover_wait);
             let attempt = forward::propose(&self.member.peers, node, proposal.clone(), cancel).await;
             if matches!(attempt, ProposeAttempt::Applied { outcome: Outcome::Done, .. }) {
                 return true;
@@ -167,7 +168,7 @@ impl Proposer {
 
     /// True once the request, the loss of quorum or the write suspension has lasted longer than a failover.
     fn has_failover_timed_out(&self, started: Instant, is_maintenance: bool) -> bool {
-        let wait = self.member.timing.failover_wait;
+        let wait = self.member.timing().failover_wait;
         let exceeds = |since: Option<Duration>| since.is_some_and(|since| since >= wait);
         exceeds(Some(started.elapsed()))
             || exceeds(self.member.quorum.lost_for())

@@ -1,6 +1,8 @@
-//! Linearizable reads using Raft's read index, with a fallback to stale local state for pulls.
+//! Linearizable reads using a read lease or Raft's read index, with a fallback to stale local state for pulls.
 //!
 //! A *round* is one read index request, shared by all readers that were waiting when it started.
+
+mod leased;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,11 +16,13 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use runtime::clock::{self, Instant};
 use runtime::trace::{self, Span, SpanContext, SpanKind};
+use state::scope::ReadScope;
 use state::view::{Freshness, View};
 use tokio::sync::{mpsc, oneshot};
 
+use self::leased::ReadCounts;
 use crate::member::Member;
-use crate::model::{ChannelClass, ReadConsistency, ReadError};
+use crate::model::{ChannelClass, LeaseMode, ReadConsistency, ReadError};
 use crate::network::calls;
 use crate::network::responses::ReadIndexError;
 
@@ -42,6 +46,7 @@ pub(crate) struct Waiter {
 pub(crate) struct Reader {
     pub(crate) member: Member,
     fallback: Arc<StaleFallback>,
+    counts: Arc<ReadCounts>,
     waiters: mpsc::Sender<Waiter>,
 }
 
@@ -103,7 +108,7 @@ impl Reader {
     /// Returns the reader and the queue to pass to [`Reader::run_rounds`].
     pub(crate) fn new(member: Member) -> (Self, mpsc::Receiver<Waiter>) {
         let (waiters, waiting) = mpsc::channel(ROUND_WAITERS_MAX);
-        (Reader { member, fallback: Arc::default(), waiters }, waiting)
+        (Reader { member, fallback: Arc::default(), counts: Arc::default(), waiters }, waiting)
     }
 
     /// See [`crate::Reads::has_completed_read_index`].
@@ -111,15 +116,25 @@ impl Reader {
         self.fallback.has_completed_read_index.load(Ordering::Relaxed)
     }
 
-    /// See [`crate::Reads::view`]. Fails immediately on shutdown, because the wait could no longer succeed.
+    /// See [`crate::Reads::view`].
     pub(crate) async fn view(
         &self,
         consistency: ReadConsistency,
         min_revision: Option<Revision>,
     ) -> Result<View, ReadError> {
+        self.scoped_view(consistency, min_revision, &ReadScope::everything()).await
+    }
+
+    /// See [`crate::Reads::scoped_view`]. Fails immediately on shutdown, because the wait could no longer succeed.
+    pub(crate) async fn scoped_view(
+        &self,
+        consistency: ReadConsistency,
+        min_revision: Option<Revision>,
+        scope: &ReadScope,
+    ) -> Result<View, ReadError> {
         tokio::select! {
             biased;
-            view = self.wait_for_view(consistency, min_revision) => view,
+            view = self.wait_for_view(consistency, min_revision, scope) => view,
             () = self.member.tasks.cancelled() => {
                 Err(ReadError::Unavailable { detail: "this node is stopping".to_owned() })
             }
@@ -130,8 +145,23 @@ impl Reader {
         &self,
         consistency: ReadConsistency,
         min_revision: Option<Revision>,
+        scope: &ReadScope,
     ) -> Result<View, ReadError> {
         self.ensure_in_service()?;
+        if consistency != ReadConsistency::Local
+            && self.has_completed_read_index()
+            && let Some(view) = self.leased_view(consistency, min_revision, scope).await?
+        {
+            return Ok(view);
+        }
+        self.unleased_view(consistency, min_revision).await
+    }
+
+    async fn unleased_view(
+        &self,
+        consistency: ReadConsistency,
+        min_revision: Option<Revision>,
+    ) -> Result<View, ReadError> {
         let freshness = match consistency {
             // Mark results from a corrupt state as stale, so that they never justify a "not found".
             ReadConsistency::Local | ReadConsistency::Pull if self.member.is_awaiting_repair() => Freshness::Stale,
@@ -142,12 +172,17 @@ impl Reader {
             ReadConsistency::Local if self.has_completed_read_index() => Freshness::Local,
             ReadConsistency::Local | ReadConsistency::Pull => self.confirm_or_fall_back().await,
             ReadConsistency::Linearizable => {
-                self.confirm_within(self.member.timing.failover_wait, true).await?;
+                self.confirm_within(self.member.timing().failover_wait, true).await?;
                 Freshness::Linearizable
             }
         };
+        self.counts.read_index.fetch_add((freshness == Freshness::Linearizable).into(), Ordering::Relaxed);
+        self.open_view(freshness, min_revision).await
+    }
+
+    async fn open_view(&self, freshness: Freshness, min_revision: Option<Revision>) -> Result<View, ReadError> {
         if let Some(min_revision) = min_revision
-            && !self.member.wait_applied(min_revision, self.member.timing.failover_wait).await
+            && !self.member.wait_applied(min_revision, self.member.timing().failover_wait).await
         {
             return Err(ReadError::Unavailable {
                 detail: format!("revision {min_revision} has not been replicated to this region yet"),
@@ -171,7 +206,7 @@ impl Reader {
         if self.fallback.is_active() {
             return Freshness::Stale;
         }
-        match self.confirm_within(self.member.timing.read_wait, false).await {
+        match self.confirm_within(self.member.timing().read_wait, false).await {
             Ok(()) => Freshness::Linearizable,
             Err(_) => {
                 self.fallback.activate();
@@ -258,7 +293,7 @@ impl Reader {
     /// Runs one round for `waiters`, and returns its duration.
     async fn run_round(&self, waiters: Vec<Waiter>) -> Duration {
         let started = clock::now();
-        let timeout = self.member.timing.read_wait;
+        let timeout = self.member.timing().read_wait;
         // One call serves all waiters, so it appears in the first trace only.
         let span = waiters.iter().find_map(|waiter| waiter.span);
         let round = tokio::time::timeout(timeout, trace::scope(span, self.fetch_read_index())).await;
@@ -279,11 +314,11 @@ impl Reader {
                 () = self.fallback.wait_until_active() => {}
                 () = token.cancelled() => return,
             }
-            let deadline = clock::now() + self.member.timing.read_wait;
+            let deadline = clock::now() + self.member.timing().read_wait;
             if self.confirm(deadline).await.is_ok() {
                 self.fallback.deactivate();
             } else {
-                tokio::time::sleep(self.member.timing.heartbeat).await;
+                tokio::time::sleep(self.member.timing().heartbeat).await;
             }
         }
     }
@@ -310,12 +345,13 @@ impl Reader {
             return Ok(self.member.quorum.status().committed);
         }
         // A newly elected leader waits for its first heartbeat round.
-        let option = LinearizerOption::new(None, true).with_wait_timeout(self.member.timing.read_wait);
+        let option = LinearizerOption::new(None, true).with_wait_timeout(self.member.timing().read_wait);
         let no_quorum = || ReadIndexError::Unavailable(self.member.quorum.loss_reason());
         match self.member.raft.get_read_linearizer(option).await {
             Ok(linearizer) => {
                 let read = *linearizer.read_log_id().log_id();
-                let is_leader = self.member.config.lease_reads && self.member.leader_check.has_lease(read.leader_id)
+                let is_leader = self.member.config.read_leases != LeaseMode::Off
+                    && self.member.leader_check.has_lease(read.leader_id)
                     || self.member.leader_check.confirm(read.leader_id).await;
                 if is_leader { Ok(Revision(read.index)) } else { Err(no_quorum()) }
             }

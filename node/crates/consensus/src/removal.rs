@@ -49,7 +49,7 @@ pub(crate) fn lookup(member: &Member, node: NodeId) -> Result<Option<Removal>, v
 /// Polls the peers while there is no quorum, until shutdown or until the removal is confirmed.
 pub(crate) async fn run(member: Member) {
     let token = member.tasks.token();
-    let mut backoff = Backoff::new(member.timing.election_max, POLL_INTERVAL_MAX);
+    let mut backoff = Backoff::new(member.timing().election_max, POLL_INTERVAL_MAX);
     let mut reported_since = None;
     while member.sleep(backoff.next_delay()).await {
         if member.removal().is_some() {
@@ -82,7 +82,7 @@ async fn detect(member: &Member, reported_since: &mut Option<Instant>) -> Result
     let view = member.local_view()?;
     let (applied, is_removed) = (view.revision(), view.node(me)?.is_some_and(|row| row.removed));
     drop(view);
-    let timeout = member.timing.election_max;
+    let timeout = member.timing().election_max;
     let others: Vec<NodeId> = member.peers.node_ids().into_iter().filter(|node| *node != me).collect();
     let requests = others.iter().copied().map(|node| async move {
         let channel = member.peers.channel(node, ChannelClass::Heartbeat)?;

@@ -142,7 +142,7 @@ async fn repair_from_peers(member: &Member) {
     others.sort_by_key(|node| Some(*node) == member.raft_leader());
     for node in others {
         let Some(client) = member.peers.client(node, ChannelClass::Raft) else { continue };
-        let (request, timeout) = (calls::request_snapshot(client, me), member.timing.election_max);
+        let (request, timeout) = (calls::request_snapshot(client, me), member.timing().election_max);
         let Some(refusal) = calls::within(timeout, node, "request snapshot", request).await else { continue };
         if !refusal.is_empty() {
             tracing::debug!(peer = %node, reason = refusal, "peer did not accept the snapshot request");

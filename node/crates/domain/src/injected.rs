@@ -43,6 +43,18 @@ bugs! {
     KeepLease,
     /// A leader assumes that all voters use the same election timeout as it does.
     AssumeOwnTiming,
+    /// A new leader does not wait for the read leases that earlier leaders granted.
+    NewLeaderSkipsWait,
+    /// A read lease is checked before a read, but not after it.
+    LeaseCheckedOnlyBefore,
+    /// A read lease that was valid on arrival is trusted until the next one arrives.
+    LeaseCheckedAtRenewal,
+    /// A read under a lease uses the applied index instead of the log's tail.
+    ReadAppliedIndex,
+    /// A read lease counts from its receipt instead of from its request.
+    LeaseFromReceipt,
+    /// A write is acknowledged although one lease holder does not have it.
+    AckWithoutHolder,
     /// A read returns "not found" from possibly stale state.
     DenyLocally,
     /// A write with an unknown outcome is reported as definitely failed.

@@ -6,6 +6,7 @@
 //!
 //! ```text
 //! migrate                converts the rows of the first release
+//! scope                  which commands can change the answer of a read
 //! view                   read-only snapshot at one revision
 //! apply                  validates and executes commands
 //! table                  storage layout: key spaces, write batches, the state hash
@@ -26,6 +27,7 @@ pub mod level;
 pub mod migrate;
 pub mod outcome;
 pub mod rows;
+pub mod scope;
 pub(crate) mod table;
 pub mod view;
 pub mod wire;
@@ -33,7 +35,7 @@ pub mod wire;
 pub use command::Command;
 pub use condition::{Condition, Resource, Version};
 pub use level::{
-    AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, FORMAT_LEVEL, IDENTITY_LEVEL, MANAGEMENT_LEVEL,
+    AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, FORMAT_LEVEL, IDENTITY_LEVEL, LEASE_LEVEL, MANAGEMENT_LEVEL,
     PULL_REPORTS_PER_WINDOW, SAFEGUARDS_LEVEL, WEBHOOK_GAPS_LEVEL,
 };
 pub use outcome::Outcome;

@@ -8,12 +8,13 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::impls::BasicNode;
 use runtime::random;
-use state::command::{AuthChange, Command, NewNode};
+use state::command::{AuthChange, Command, ConsensusChange, NewNode};
 use state::outcome::Refusal;
+use state::rows::TimingSetting;
 
 use super::Error;
 use super::files::storage_error;
-use crate::model::{Origin, ProposeError};
+use crate::model::{Origin, Profile, ProposeError};
 use crate::propose::Proposer;
 use crate::read::Reader;
 
@@ -51,7 +52,7 @@ pub(super) async fn run(
     member.wait_applied(index, GENESIS_TIMEOUT).await;
     let meta = member.local_view().and_then(|view| view.meta()).map_err(storage_error)?;
     if meta.is_some() {
-        return Ok(());
+        return enable_derived_timing(proposer).await;
     }
     let command = Command::Genesis {
         cluster: member.identity.cluster,
@@ -73,6 +74,17 @@ pub(super) async fn run(
         // At older format levels, `Genesis` does not enable the login requirement.
         let required = proposer.propose(Origin::new("operator"), require_login).await;
         required.map_err(|error| Error::Unavailable { detail: error.to_string() })?;
+    }
+    enable_derived_timing(proposer).await
+}
+
+/// Only a new cluster derives its timing without being asked.
+async fn enable_derived_timing(proposer: &Proposer) -> Result<(), Error> {
+    let config = &proposer.member.config;
+    let command = Command::Consensus(ConsensusChange::SetTiming(TimingSetting::Auto { round_trip_ms: 0 }));
+    if config.profile == Profile::Auto && command.level() <= proposer.member.state_file.format_level() {
+        let enabled = proposer.propose(Origin::system(), command).await;
+        enabled.map_err(|error| Error::Unavailable { detail: error.to_string() })?;
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use tls::{Key, PeerClient, PeerCredentials, PeerTrust, sign_token_proof};
 use tonic::transport::{Channel, Endpoint};
 
 use super::Error;
-use crate::model::{ChannelClass, Config, Timing};
+use crate::model::{ChannelClass, Config};
 use crate::network::join_protocol::{AdmitReply, AdmitRequest, IssuedCredentials, JoinClient};
 use crate::network::peers;
 
@@ -43,7 +43,7 @@ pub(crate) struct JoinRequest<'a> {
 pub(crate) async fn send(config: &Config, member: &str, join: JoinRequest<'_>) -> Result<Admission, Error> {
     let JoinRequest { node, replace, attempt, node_key } = join;
     let unavailable = |detail: String| Error::Unavailable { detail: format!("member {member}: {detail}") };
-    let endpoint = peers::endpoint(member, ChannelClass::Raft, &Timing::from_config(config))
+    let endpoint = peers::endpoint(member, ChannelClass::Raft, config.profile)
         .ok_or_else(|| Error::Refused { detail: format!("`{member}` is not an address of the form host:port") })?;
     let channel = connect(config, &endpoint, node_key).await.map_err(|error| {
         if is_untrusted_server(&*error) {

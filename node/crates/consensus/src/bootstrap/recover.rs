@@ -27,6 +27,7 @@ use super::leftover::LeftoverFiles;
 use super::{Error, FormatStore, ensure_not_member, key_error, node_name};
 use crate::log;
 use crate::model::{Config, DivergenceStatus, ignore_not_found};
+use crate::network::read_lease::{LEASE_MAX, extend_for_drift};
 use crate::raft::types::{Entry, Membership, StoredMembership};
 use crate::raft::wire;
 use crate::state_machine::{self, StateFile, write_identity_header};
@@ -80,6 +81,8 @@ pub fn recover(config: &Config) -> Result<RecoveryReport, Error> {
         return Err(Error::Identity { detail });
     };
     let [(state, _), (file, _)] = lock_databases(config)?;
+    // This node may have backed another one's read lease until it stopped, and will now commit without that node.
+    std::thread::sleep(extend_for_drift(LEASE_MAX));
     let next = match pending_identity(&state, &identity)? {
         Some(next) => next,
         None => IdentityFile { incarnation: next_incarnation(identity.incarnation), ..identity.clone() },

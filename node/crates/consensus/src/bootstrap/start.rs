@@ -18,7 +18,7 @@ use crate::network::peers::Peers;
 use crate::propose::Proposer;
 use crate::read::Reader;
 use crate::state_machine::{SpoolManager, StateFile};
-use crate::{divergence, leader, log, maintenance, removal, repair, step_down};
+use crate::{divergence, leader, log, maintenance, removal, repair, step_down, timing};
 
 pub(super) enum StartMode {
     /// Start from the existing log and state.
@@ -47,6 +47,12 @@ pub(super) async fn start(
     let commits = member.state_file.clone().run_commits(member.log.free_space.clone(), tasks.clone());
     tasks.spawn(TaskKind::Raft, "state-commits", commits);
     spawn_cancellable(&tasks, TaskKind::Raft, "divergence-check", divergence::run(member.clone()));
+    spawn_cancellable(&tasks, TaskKind::Raft, "lease-policy", maintenance::maintain_lease_policy(member.clone()));
+    if member.timing().is_adjustable {
+        spawn_cancellable(&tasks, TaskKind::Raft, "heartbeats", timing::send_heartbeats(member.clone()));
+        spawn_cancellable(&tasks, TaskKind::Raft, "election-timer", timing::run_election_timer(member.clone()));
+        spawn_cancellable(&tasks, TaskKind::Raft, "timing", timing::follow_setting(member.clone()));
+    }
     tasks.spawn(TaskKind::Raft, "step-down", step_down::run(member.clone()));
     spawn_cancellable(&tasks, TaskKind::Raft, "snapshot-check", divergence::run_snapshot_checks(proposer.clone()));
     if let Some(keys) = &keys {
@@ -71,10 +77,12 @@ pub(super) async fn start(
     spawn_cancellable(&tasks, TaskKind::Worker, "state-repair", repair::run(member.clone()));
     tasks.spawn(TaskKind::Worker, "removal-check", removal::run(member.clone()));
     tasks.spawn(TaskKind::Worker, "leader", leader::run(proposer.clone()));
+    spawn_cancellable(&tasks, TaskKind::Worker, "leader-placement", leader::place_leader(member.clone()));
     tasks.spawn(TaskKind::Worker, "log-maintenance", maintenance::maintain_log(member.clone()));
     tasks.spawn(TaskKind::Worker, "addresses", maintenance::sync_peer_addresses(member.clone()));
     tasks.spawn(TaskKind::Worker, "publish-address", maintenance::publish_own_address(proposer.clone()));
     spawn_cancellable(&tasks, TaskKind::Worker, "round-trips", maintenance::measure_round_trips(member));
+    spawn_cancellable(&tasks, TaskKind::Worker, "timing-measurement", timing::measure_and_publish(proposer.clone()));
     spawn_cancellable(&tasks, TaskKind::Worker, "open-store", maintenance::open_store(proposer.clone()));
     Ok(RunningMember { proposer, reader })
 }
@@ -124,7 +132,6 @@ async fn open_member(
         identity,
         incarnation,
         config,
-        timing,
         peers,
         state_file: file,
         spools,
@@ -132,7 +139,7 @@ async fn open_member(
         tasks,
         stopping: false.into(),
     });
-    member.raft.runtime_config().elect(member.vote_lease.holder().is_none());
+    member.vote_lease.allow_campaigns(member.vote_lease.holder().is_none());
     Ok(member)
 }
 

@@ -12,8 +12,8 @@ use state::view::Freshness;
 use super::files::storage_error;
 use super::identity_file::IdentityFile;
 use super::{Error, replay};
-use crate::log::{EntryFetcher, LogRepair, LogStore, PeerEntry, set_vote_lease_duration};
-use crate::model::{ChannelClass, Config, FreeSpace, Timing};
+use crate::log::{EntryFetcher, LogRepair, LogStore, PeerEntry, set_vote_lease_duration, stored_vote_lease};
+use crate::model::{ChannelClass, Config, FreeSpace, LeaseMode};
 use crate::network::calls;
 use crate::network::peers::Peers;
 use crate::network::transport::NetworkFactory;
@@ -38,8 +38,16 @@ pub(super) async fn start(
     for node in file.view(Freshness::Local).and_then(|view| view.nodes()).map_err(storage_error)? {
         peers.add_address(node.id, &node.peer_address);
     }
-    let timing = Timing::from_config(config);
+    let settings = file.view(Freshness::Local).and_then(|view| view.consensus_settings()).map_err(storage_error)?;
+    let stored_lease = stored_vote_lease(&log).map_err(|error| to_start_error(error.into()))?;
+    let timing = crate::timing::at_startup(config, settings.timing, stored_lease);
+    peers.set_timing(timing);
     set_vote_lease_duration(&log, timing.election_max).await.map_err(|error| to_start_error(error.into()))?;
+    // The previous process may have backed a read lease just before it stopped.
+    peers.read_leases().record_promise(timing.election_max);
+    if config.read_leases != LeaseMode::All {
+        drop(peers.read_leases().decline());
+    }
     let repair = LogRepair::new(Some(config.data.join("damaged")), entry_fetcher(peers.clone(), identity.node));
     let free_space = FreeSpace::new(config.data.clone(), config.state_cache_bytes);
     let mut log = LogStore::open(log, repair, free_space).map_err(|error| to_start_error(error.into()))?;

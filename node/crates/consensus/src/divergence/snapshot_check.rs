@@ -67,7 +67,7 @@ async fn verify_with_voters(proposer: &Proposer, index: Revision) -> bool {
         // A tick makes every node record its state hash. Without quorum it cannot commit, so the previous tick is used.
         let (hash_index, hash) = tick.unwrap_or_default();
         let ticking = proposer.propose(Origin::system(), Command::Tick { elapsed_ms: 0, hash_index, hash });
-        let timeout = member.timing.failover_wait;
+        let timeout = member.timing().failover_wait;
         if let Ok(Ok(applied)) = tokio::time::timeout(timeout, ticking).await {
             member.wait_applied(applied.revision, timeout).await;
             tick = file.last_tick();
@@ -89,7 +89,7 @@ async fn verify_with_voters(proposer: &Proposer, index: Revision) -> bool {
                 return false;
             }
             // The voters may not have applied the tick yet.
-            Confirmation::Pending => tokio::time::sleep(member.timing.heartbeat).await,
+            Confirmation::Pending => tokio::time::sleep(member.timing().heartbeat).await,
         }
     }
     // The other voters are unreachable. The last remaining region must still be able to send its state.

@@ -24,4 +24,9 @@ impl PeerChannels {
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
         self.peers.round_trip(node)
     }
+
+    /// True if the timeouts in effect, or the measured distance to a peer, call for wide-area transfer settings.
+    pub fn is_wide_area(&self) -> bool {
+        self.peers.is_wide_area()
+    }
 }

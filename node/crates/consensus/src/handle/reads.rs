@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use domain::Revision;
+use state::scope::ReadScope;
 use state::view::{self, View};
 use tokio::sync::watch;
 
 use crate::model::{
-    DiskFault, DivergenceStatus, Identity, QuorumStatus, ReadConsistency, ReadError, Removal, WatchTopic,
+    DiskFault, DivergenceStatus, Identity, LeaseStatus, QuorumStatus, ReadConsistency, ReadError, Removal, WatchTopic,
 };
 use crate::read::Reader;
 
@@ -21,6 +22,27 @@ impl Reads {
     /// Returns a view of the state with the requested consistency, at `min_revision` or later.
     pub async fn view(&self, consistency: ReadConsistency, min_revision: Option<Revision>) -> Result<View, ReadError> {
         self.reader.view(consistency, min_revision).await
+    }
+
+    /// Like [`Reads::view`], but the view may lack committed writes outside `scope`. Under a read lease, it therefore
+    /// does not wait for writes to other repositories.
+    pub async fn scoped_view(
+        &self,
+        consistency: ReadConsistency,
+        min_revision: Option<Revision>,
+        scope: &ReadScope,
+    ) -> Result<View, ReadError> {
+        self.reader.scoped_view(consistency, min_revision, scope).await
+    }
+
+    /// True if a scope can currently make a read faster.
+    pub fn holds_read_lease(&self) -> bool {
+        self.reader.holds_read_lease()
+    }
+
+    /// This node's lease and, on the leader, those of the other members.
+    pub fn lease_status(&self) -> LeaseStatus {
+        self.reader.lease_status()
     }
 
     /// Returns the local state without contacting the leader. It may be stale.
@@ -97,7 +119,7 @@ impl Reads {
 
     /// The longest wait for a failover. Callers can use it to bound their own waits.
     pub fn failover_wait(&self) -> Duration {
-        self.reader.member.timing.failover_wait
+        self.reader.member.timing().failover_wait
     }
 
     /// Whether this node's state matches that of its peers.

@@ -6,6 +6,7 @@ use runtime::trace::{Span, SpanKind};
 use state::command::{Command, StoreClaim};
 use state::view;
 
+use crate::log::RecentReplicas;
 use crate::model::{AppliedProposal, Origin, ProposeError};
 use crate::propose::Proposer;
 
@@ -30,6 +31,11 @@ impl Writes {
             Err(ProposeError::Unavailable { .. }) => Some("unavailable"),
         })
         .await
+    }
+
+    /// The blob replicas in the newest entries of the local log. A command that is proposed now follows those entries.
+    pub fn recent_replicas(&self) -> &RecentReplicas {
+        &self.proposer.member.log.recent_replicas
     }
 
     /// This node's claim on its blob store, or `None` until its `OpenStore` command is applied locally.

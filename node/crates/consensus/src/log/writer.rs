@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use runtime::threads::between_steps;
 use tokio::sync::{mpsc, oneshot};
 
+use super::conflicts::ConflictIndex;
 use super::layout::{BYTES, COMMITTED, ENTRIES, LAST, METADATA, PURGED, VOTE, put_entry, put_metadata};
 use crate::model::{FreeSpace, IoProgress};
 use crate::raft::types::{LogId, TypeConfig, Vote};
@@ -78,6 +79,9 @@ fn cached_size(entry: &Bytes) -> usize {
 
 #[derive(Clone, Default)]
 pub(crate) struct SharedState {
+    pub(super) conflicts: ConflictIndex,
+    /// Until a read needs `conflicts`, entries are not decoded for it.
+    pub(super) has_leased_reads: bool,
     /// Last entry accepted, flushed or not.
     pub(crate) last: Option<LogId>,
     pub(crate) purged: Option<LogId>,

@@ -21,7 +21,6 @@ pub(crate) struct Context {
     pub(crate) identity: Identity,
     pub(crate) incarnation: Incarnation,
     pub(crate) config: Config,
-    pub(crate) timing: Timing,
     pub(crate) peers: Peers,
     pub(crate) state_file: Arc<StateFile>,
     pub(crate) spools: Arc<SpoolManager>,
@@ -32,6 +31,11 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    /// The current timeouts, which can change while the node runs.
+    pub(crate) fn timing(&self) -> Timing {
+        self.peers.timing()
+    }
+
     /// True if a majority has a different state, so that this node must not serve.
     pub(crate) fn is_diverged(&self) -> bool {
         matches!(*self.state_file.divergence_status.borrow(), DivergenceStatus::Diverged { .. })

@@ -51,7 +51,7 @@ impl DiskHealth {
 
     /// Re-evaluates the disks and publishes any change.
     pub(super) fn refresh(&self) {
-        let threshold = if is_active(Bug::TrustHungDisk) { Duration::MAX } else { self.context.timing.stall_timeout };
+        let threshold = if is_active(Bug::TrustHungDisk) { Duration::MAX } else { self.context.timing().stall_timeout };
         let fault = if self.context.log.free_space.is_full() {
             Some(DiskFault::Full)
         } else if self.context.log.stalled_for() >= threshold {

@@ -53,6 +53,13 @@ impl LeaderCheck {
         Some(Reachability { voters, reachable })
     }
 
+    /// This node's id and term, if it is the leader.
+    pub(crate) fn own_leader_id(&self) -> Option<LeaderId> {
+        let (metrics, me) = (self.context.raft.metrics(), self.context.identity.node.0);
+        let metrics = metrics.borrow_watched();
+        (metrics.current_leader == Some(me)).then_some(LeaderId { term: metrics.current_term, node_id: me })
+    }
+
     /// True if recent acknowledgements rule out another leader, so that a read needs no round trip.
     pub(crate) fn has_lease(&self, leader: LeaderId) -> bool {
         let voters = self.context.membership().voter_sets();
@@ -107,6 +114,6 @@ impl LeaderCheck {
     }
 
     fn poll_timeout(&self) -> Duration {
-        self.context.timing.election_max.max(POLL_TIMEOUT_MIN)
+        self.context.timing().election_max.max(POLL_TIMEOUT_MIN)
     }
 }

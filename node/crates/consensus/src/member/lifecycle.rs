@@ -7,12 +7,13 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::Member;
 use crate::model::ignore_not_found;
+use crate::network::lease::ClockReading;
 
 impl Member {
     /// Refreshes the disk and quorum status until Raft stops.
     pub(crate) async fn monitor_quorum(self) {
         let token = self.tasks.token();
-        let step = self.timing.heartbeat / 4;
+        let step = self.timing().heartbeat / 4;
         let mut metrics = self.raft.server_metrics();
         loop {
             self.disks.refresh();
@@ -71,13 +72,23 @@ impl Member {
         }
     }
 
+    /// See [`crate::Handle::return_read_lease`].
+    pub(crate) async fn return_read_lease(&self) {
+        let leases = self.peers.read_leases();
+        let remaining = leases.current().and_then(|lease| lease.remaining(ClockReading::now()));
+        let declined = leases.decline();
+        if let Some(remaining) = remaining.filter(|_| !self.quorum.status().is_leader) {
+            drop(tokio::time::timeout(remaining, declined).await);
+        }
+    }
+
     /// Transfers leadership, stops Raft and makes the state durable.
     pub(crate) async fn shutdown(&self) {
         if self.quorum.status().is_leader && self.transfer.start(None).await {
             let mut changes = self.quorum.watch();
             let moved = changes.wait_for(|quorum| !quorum.is_leader);
             // If the transfer times out, the other voters hold an election.
-            drop(tokio::time::timeout(self.timing.election_max, moved).await);
+            drop(tokio::time::timeout(self.timing().election_max, moved).await);
         }
         self.stopping.store(true, Ordering::Release);
         let retired = self.removal().is_some();

@@ -74,7 +74,7 @@ impl LeadershipTransfer {
         }
         let mut changes = self.quorum.watch();
         let elected = changes.wait_for(|quorum| quorum.leader == Some(node));
-        match tokio::time::timeout(self.context.timing.failover_wait, elected).await {
+        match tokio::time::timeout(self.context.timing().failover_wait, elected).await {
             Ok(Ok(_)) => Ok(node),
             Ok(Err(_)) | Err(_) => Err(TransferError::TimedOut(node)),
         }

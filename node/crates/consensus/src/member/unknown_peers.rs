@@ -89,7 +89,7 @@ impl UnknownPeers {
     }
 
     async fn confirm_with_members(&self, node: NodeId, key: KeyId) -> bool {
-        let (me, timeout) = (self.context.identity.node, self.context.timing.election_max);
+        let (me, timeout) = (self.context.identity.node, self.context.timing().election_max);
         let others = self.context.peers.node_ids().into_iter().filter(|other| *other != me && *other != node);
         let mut responses: FuturesUnordered<_> = others
             .map(|other| async move {

@@ -2,15 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use domain::{NodeId, StoreId, Token};
 use identity::{SealKeys, SecretFiles};
 
+use super::LeaseMode;
+
 /// Timing presets for the latency between regions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Profile {
-    /// Round trips of a few milliseconds: heartbeat 100 ms, election 400–800 ms.
+    /// Follows the cluster's timing setting, which a new cluster derives from measured round trips.
     #[default]
+    Auto,
+    /// Round trips of a few milliseconds: heartbeat 100 ms, election 400–800 ms.
     Lan,
     /// Round trips of 50–250 ms: heartbeat 500 ms, election 2–4 s.
     Wan,
@@ -31,8 +36,10 @@ pub struct Config {
     pub strict_wait_ms_max: Option<u64>,
     /// How long a request waits for a failover. `None` uses the profile's value.
     pub failover_wait_ms_max: Option<u64>,
-    /// Lets the leader serve linearizable reads under its lease. Otherwise each read needs a round trip to a quorum.
-    pub lease_reads: bool,
+    /// The leases that this node relies on. Without any, each read needs a round trip to a quorum.
+    pub read_leases: LeaseMode,
+    /// How long a region must dominate the writes before this node hands leadership to it.
+    pub leader_placement_window: Duration,
     pub log_cache_bytes: usize,
     pub state_cache_bytes: usize,
     /// Number of applied entries that a purge retains.
@@ -78,10 +85,11 @@ impl Config {
             profile,
             strict_wait_ms_max: None,
             failover_wait_ms_max: None,
-            lease_reads: true,
+            read_leases: LeaseMode::All,
             log_cache_bytes: 0,
             state_cache_bytes: 0,
             log_entries_kept: 0,
+            leader_placement_window: Duration::from_secs(60),
             snapshot_every: 0,
             log_bytes_max: 0,
             insecure: true,

@@ -80,19 +80,32 @@ impl FlowControl {
 
 /// Encodes openraft's requests, and applies backpressure through [`FlowControl`].
 struct RequestStream<S> {
-    input: S,
+    input: Arc<Mutex<Option<S>>>,
     flow: Arc<FlowControl>,
+}
+
+/// Ends the requests when dropped, because hyper keeps sending a body whose response was abandoned. All of openraft's
+/// streams to a peer share one cursor, so an abandoned stream would take the requests of its successor.
+struct EndOnDrop<S>(RequestStream<S>);
+
+impl<S> Drop for EndOnDrop<S> {
+    fn drop(&mut self) {
+        *self.0.input.lock() = None;
+        self.0.flow.waker.wake();
+    }
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for RequestStream<S> {
     type Item = pb::AppendRequest;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<pb::AppendRequest>> {
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<pb::AppendRequest>> {
         self.flow.waker.register(context.waker());
+        let mut input = self.input.lock();
+        let Some(input) = input.as_mut() else { return Poll::Ready(None) };
         if self.flow.is_full() {
             return Poll::Pending;
         }
-        let request = ready!(self.input.poll_next_unpin(context));
+        let request = ready!(input.poll_next_unpin(context));
         Poll::Ready(request.map(|request| {
             self.flow.matched.lock().get_or_insert(request.prev_log_id.as_ref().map_or(0, |id| id.index));
             let message = wire::append_to_wire(request);
@@ -111,16 +124,18 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
     let flow = Arc::new(FlowControl::default());
+    let input = Arc::new(Mutex::new(Some(input)));
+    let guard = EndOnDrop(RequestStream { input: input.clone(), flow: flow.clone() });
     let requests = RequestStream { input, flow: flow.clone() };
     let opened = tokio::time::timeout(APPEND_TIMEOUT, client.append(requests)).await;
     let opened = opened.map_err(|_| unreachable("the peer did not open the append stream in time"))?;
     let replies = opened.map_err(|status| from_status(&status))?.into_inner();
-    Ok(Box::pin(futures_util::stream::unfold(Some(replies), move |replies| {
+    Ok(Box::pin(futures_util::stream::unfold(Some((replies, guard)), move |state| {
         let (flow, purge) = (flow.clone(), purge.clone());
         async move {
-            let mut replies = replies?;
+            let (mut replies, guard) = state?;
             let reply = next_reply(&mut replies, &flow, &purge).await?;
-            let rest = reply.is_ok().then_some(replies);
+            let rest = reply.is_ok().then_some((replies, guard));
             match &rest {
                 Some(_) => flow.record_reply(),
                 None => tokio::time::sleep(RECONNECT_DELAY).await,
@@ -181,6 +196,11 @@ async fn next_reply(
                     *flow.matched.lock() = Some(matched.index);
                 }
                 return Some(reply);
+            }
+            // Unless this is an error, openraft resumes an earlier command, whose entries may be purged. It would then
+            // send empty appends forever (0.10.0-alpha.37, `ReplicationCore::select_next_payload`).
+            Ok(Ok(None)) if flow.oldest_bytes().is_some() => {
+                return Some(Err(unreachable("the peer closed the append stream without answering")));
             }
             Ok(Ok(None)) => return None,
             Ok(Err(status)) => return Some(Err(from_status(&status))),

@@ -1,5 +1,6 @@
 //! Client functions for the peer RPCs that this crate sends outside openraft.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,7 +48,7 @@ pub(crate) async fn accepts_leader(peers: &Peers, node: NodeId, leader: LeaderId
     let request = pb::AppendRequest { vote: Some(vote), leader_lacks_quorum, ..pb::AppendRequest::default() };
     let sent = ClockReading::now();
     let Ok(reply) = client.heartbeat(request).await else { return false };
-    let pb::HeartbeatReply { result, promise_ms } = reply.into_inner();
+    let pb::HeartbeatReply { result, promise_ms, .. } = reply.into_inner();
     let accepted = !matches!(result, Some(pb::heartbeat_reply::Result::HigherVote(_)) | None);
     if accepted {
         peers.record_heartbeat_ack(leader, node, sent, promise_ms);
@@ -82,8 +83,15 @@ pub(crate) async fn ping(mut client: Client) -> Result<Duration, Status> {
 
 /// Asks a peer whether it can accept leadership.
 pub(crate) async fn is_fit_to_lead(mut client: Client) -> Result<bool, Status> {
-    let pb::PingReply { stands_aside } = client.ping(pb::PingRequest {}).await?.into_inner();
+    let pb::PingReply { stands_aside, .. } = client.ping(pb::PingRequest {}).await?.into_inner();
     Ok(!stands_aside)
+}
+
+/// Asks a peer for its round-trip times. Returns `None` if it cannot accept leadership.
+pub(crate) async fn round_trips_if_fit(mut client: Client) -> Result<Option<BTreeMap<NodeId, Duration>>, Status> {
+    let reply = client.ping(pb::PingRequest::default()).await?.into_inner();
+    let times = reply.round_trips_us.into_iter().map(|(node, micros)| (NodeId(node), Duration::from_micros(micros)));
+    Ok((!reply.stands_aside).then(|| times.collect()))
 }
 
 /// Asks the leader to poll all members. Returns `None` if the peer is not the leader.

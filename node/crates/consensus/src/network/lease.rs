@@ -28,13 +28,27 @@ use crate::raft::types::LeaderId;
 /// A reading of both the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClockReading {
-    monotonic: Instant,
+    pub(super) monotonic: Instant,
     wall_ms: u64,
 }
 
 impl ClockReading {
     pub(crate) fn now() -> Self {
         ClockReading { monotonic: clock::now(), wall_ms: clock::wall_ms() }
+    }
+
+    /// Time from `self` to `now`, by the clock that has advanced more.
+    pub(super) fn longest_age(&self, now: &ClockReading) -> Duration {
+        let wall_age = Duration::from_millis(now.wall_ms.saturating_sub(self.wall_ms));
+        wall_age.max(now.monotonic.saturating_duration_since(self.monotonic))
+    }
+
+    #[cfg(test)]
+    pub(super) fn after(self, monotonic_ms: u64, wall_ms: u64) -> Self {
+        ClockReading {
+            monotonic: self.monotonic + Duration::from_millis(monotonic_ms),
+            wall_ms: self.wall_ms + wall_ms,
+        }
     }
 
     /// Time from `self` to `now`, or `None` if the clocks disagree by more than `tolerance`.
@@ -89,6 +103,28 @@ impl LeaderLease {
         }
     }
 
+    /// How long a majority of every voter set keeps its vote lease for `leader`. `usable` gives the part of a vote
+    /// lease that counts.
+    pub(super) fn remaining(
+        &self,
+        leader: LeaderId,
+        voters: &[BTreeSet<NodeId>],
+        usable: impl Fn(Duration) -> Duration,
+        now: ClockReading,
+    ) -> Duration {
+        let of_node = |node: &NodeId| match self.vote_leases.get(node).filter(|_| self.leader == Some(leader)) {
+            _ if node.0 == leader.node_id => usable(Duration::MAX),
+            Some(lease) => usable(lease.duration).saturating_sub(lease.sent.longest_age(&now)),
+            None => Duration::ZERO,
+        };
+        let of_majority = |set: &BTreeSet<NodeId>| {
+            let mut times: Vec<Duration> = set.iter().map(of_node).collect();
+            times.sort_unstable();
+            times.into_iter().nth_back(set.len() / 2).unwrap_or_default()
+        };
+        voters.iter().map(of_majority).min().unwrap_or_default()
+    }
+
     /// True if a majority of every voter set has a valid lease for `leader`. The leader itself, `me`, always counts.
     pub(crate) fn is_valid(
         &self,
@@ -121,13 +157,6 @@ mod tests {
         sets.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect()
     }
 
-    fn after(start: ClockReading, monotonic_ms: u64, wall_ms: u64) -> ClockReading {
-        ClockReading {
-            monotonic: start.monotonic + Duration::from_millis(monotonic_ms),
-            wall_ms: start.wall_ms + wall_ms,
-        }
-    }
-
     fn is_valid(lease: &LeaderLease, term: u64, voters: &[&[u64]], now: ClockReading) -> bool {
         lease.is_valid(leader(term), NodeId(1), &sets(voters), now)
     }
@@ -143,8 +172,8 @@ mod tests {
         for (vote_lease_ms, lease_ms) in [(800, 400), (4_000, 2_000), (0, 400)] {
             let mut lease = LeaderLease::default();
             lease.record(leader(5), NodeId(2), VoteLease::from_reply(start, vote_lease_ms, &wan));
-            assert!(is_valid(&lease, 5, &three, after(start, lease_ms - 1, lease_ms - 1)), "{vote_lease_ms}");
-            assert!(!is_valid(&lease, 5, &three, after(start, lease_ms, lease_ms)), "{vote_lease_ms}");
+            assert!(is_valid(&lease, 5, &three, start.after(lease_ms - 1, lease_ms - 1)), "{vote_lease_ms}");
+            assert!(!is_valid(&lease, 5, &three, start.after(lease_ms, lease_ms)), "{vote_lease_ms}");
         }
     }
 
@@ -156,18 +185,34 @@ mod tests {
         assert!(!is_valid(&lease, 5, three, start), "no voter has responded yet");
         assert!(is_valid(&lease, 5, &[&[1]], start), "a sole voter is a majority");
         lease.record(leader(5), NodeId(2), vote_lease(start));
-        assert!(is_valid(&lease, 5, three, after(start, 399, 399)));
-        assert!(!is_valid(&lease, 5, three, after(start, 400, 400)), "the second half is the margin for clock drift");
+        assert!(is_valid(&lease, 5, three, start.after(399, 399)));
+        assert!(!is_valid(&lease, 5, three, start.after(400, 400)), "the second half is the margin for clock drift");
         assert!(!is_valid(&lease, 5, &[&[1, 2, 3, 4]], start), "half of the voters is not a majority");
         assert!(!is_valid(&lease, 5, &[&[1, 2, 3], &[3, 4, 5]], start), "a joint configuration needs both majorities");
-        lease.record(leader(5), NodeId(3), vote_lease(after(start, 300, 300)));
-        assert!(is_valid(&lease, 5, three, after(start, 600, 600)), "the newest majority counts");
+        lease.record(leader(5), NodeId(3), vote_lease(start.after(300, 300)));
+        assert!(is_valid(&lease, 5, three, start.after(600, 600)), "the newest majority counts");
         assert!(
-            !is_valid(&lease, 5, &[&[1, 2, 3, 4, 5]], after(start, 600, 600)),
+            !is_valid(&lease, 5, &[&[1, 2, 3, 4, 5]], start.after(600, 600)),
             "five voters also need the expired lease"
         );
         lease.record(leader(5), NodeId(3), vote_lease(start));
-        assert!(is_valid(&lease, 5, three, after(start, 600, 600)), "a delayed reply must not shorten the lease");
+        assert!(is_valid(&lease, 5, three, start.after(600, 600)), "a delayed reply must not shorten the lease");
+    }
+
+    #[test]
+    fn remaining_time_is_that_of_the_newest_majority() {
+        let (start, mut lease) = (ClockReading::now(), LeaderLease::default());
+        lease.record(leader(5), NodeId(2), vote_lease(start));
+        lease.record(leader(5), NodeId(3), vote_lease(start.after(200, 200)));
+        let remaining = |term, voters: &[u64], wall_ms| {
+            lease.remaining(leader(term), &sets(&[voters]), |all| all, start.after(300, wall_ms)).as_millis()
+        };
+        assert_eq!(
+            [&[1, 2, 3][..], &[1, 2, 3, 4], &[1, 2, 4, 5]].map(|voters| remaining(5, voters, 300)),
+            [700, 500, 0]
+        );
+        assert_eq!(remaining(6, &[1, 2, 3], 300), 0, "the leases are for another term");
+        assert_eq!(remaining(5, &[1, 2, 3], 60_000), 0, "the machine was suspended");
     }
 
     #[test]
@@ -189,8 +234,8 @@ mod tests {
         let mut lease = LeaderLease::default();
         let three: &[&[u64]] = &[&[1, 2, 3]];
         lease.record(leader(5), NodeId(2), vote_lease(start));
-        assert!(!is_valid(&lease, 5, three, after(start, 50, 60_000)), "the monotonic clock missed a minute");
-        assert!(!is_valid(&lease, 5, three, ClockReading { wall_ms: start.wall_ms - 60_000, ..after(start, 300, 0) }));
-        assert!(is_valid(&lease, 5, three, after(start, 300, 250)), "small clock differences are tolerated");
+        assert!(!is_valid(&lease, 5, three, start.after(50, 60_000)), "the monotonic clock missed a minute");
+        assert!(!is_valid(&lease, 5, three, ClockReading { wall_ms: start.wall_ms - 60_000, ..start.after(300, 0) }));
+        assert!(is_valid(&lease, 5, three, start.after(300, 250)), "small clock differences are tolerated");
     }
 }

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use domain::limits::PEER_MESSAGE_BYTES_MAX;
 use domain::{ClusterId, Incarnation, KeyId, NodeId};
 use identity::Keys;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use proto::raft::metadata_client::MetadataClient;
 use runtime::clock::{self, Instant};
 use tls::{NodeName, PeerClient};
@@ -20,7 +20,9 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::correlation;
 use super::lease::{ClockReading, LeaderLease, VoteLease};
-use crate::model::{ChannelClass, Timing};
+use super::probes::VoterLogs;
+use super::read_lease::ReadLeases;
+use crate::model::{ChannelClass, Profile, Timing};
 use crate::raft::types::LeaderId;
 
 /// The gRPC metadata key that lets a node reject requests meant for another cluster, incarnation or node.
@@ -30,6 +32,8 @@ pub(crate) const CLUSTER_HEADER: &str = "longshore-cluster";
 const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(30);
 /// Only the minimum of this many samples is used, because slower ones queued behind transfers.
 const ROUND_TRIP_SAMPLES: usize = 12;
+/// From this round trip on, the `lan` window would limit a stream to 200 MiB/s or less.
+const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(20);
 
 type ClusterChannel = InterceptedService<Channel, ClusterHeader>;
 pub(crate) type Client = MetadataClient<ClusterChannel>;
@@ -42,10 +46,13 @@ struct Inner {
     cluster: ClusterId,
     incarnation: Incarnation,
     via: BTreeMap<NodeId, String>,
-    timing: Timing,
+    timing: RwLock<Timing>,
+    longest_round_trip_ms: AtomicU32,
+    voter_logs: Mutex<VoterLogs>,
     keys: Option<Keys>,
     state: Mutex<PoolState>,
     leader_lease: Mutex<LeaderLease>,
+    read_leases: Arc<ReadLeases>,
     leader_lacks_quorum: AtomicBool,
     purge_index: watch::Sender<u64>,
 }
@@ -62,6 +69,12 @@ struct PoolState {
     retired: bool,
     #[cfg(feature = "simulated")]
     dial: Option<crate::simulated::Dial>,
+}
+
+impl PoolState {
+    fn is_distant(&self, node: NodeId) -> bool {
+        self.round_trips.get(&node).is_some_and(|(_, samples)| samples.iter().all(|rtt| *rtt >= DISTANT_ROUND_TRIP))
+    }
 }
 
 impl Peers {
@@ -83,13 +96,44 @@ impl Peers {
             cluster,
             incarnation,
             via,
-            timing,
+            timing: RwLock::new(timing),
+            longest_round_trip_ms: AtomicU32::new(0),
+            voter_logs: Mutex::default(),
             keys,
             state: Mutex::new(state),
             leader_lease: Mutex::default(),
+            read_leases: Arc::default(),
             leader_lacks_quorum: AtomicBool::new(false),
             purge_index: watch::Sender::new(0),
         }))
+    }
+
+    pub(crate) fn timing(&self) -> Timing {
+        *self.0.timing.read()
+    }
+
+    /// The vote lease duration must already be stored.
+    pub(crate) fn set_timing(&self, timing: Timing) {
+        *self.0.timing.write() = timing;
+    }
+
+    /// The longest round trip from this node to a member, or 0 if the cluster does not derive its timing.
+    pub(crate) fn longest_round_trip_ms(&self) -> u32 {
+        self.0.longest_round_trip_ms.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_longest_round_trip_ms(&self, round_trip_ms: u32) {
+        self.0.longest_round_trip_ms.store(round_trip_ms, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_wide_area(&self) -> bool {
+        let (profile, state) = (self.timing().profile, self.0.state.lock());
+        profile == Profile::Wan
+            || profile == Profile::Auto && state.addresses.keys().any(|node| state.is_distant(*node))
+    }
+
+    pub(super) fn voter_logs(&self) -> parking_lot::MutexGuard<'_, VoterLogs> {
+        self.0.voter_logs.lock()
     }
 
     /// This node's keys, or `None` in a cluster without mTLS.
@@ -164,7 +208,13 @@ impl Peers {
         {
             return Some(channel.clone());
         }
-        let endpoint = endpoint(&address, class, &self.0.timing)?;
+        // Large windows cost memory, so only distant peers get them. Direct reads bound their own read-ahead.
+        let profile = match self.timing() {
+            Timing { is_adjustable: false, profile, .. } => profile,
+            _ if class == ChannelClass::Direct || state.is_distant(node) => Profile::Wan,
+            _ => Profile::Lan,
+        };
+        let endpoint = endpoint(&address, class, profile)?;
         #[cfg(not(feature = "simulated"))]
         let channel = self.connect(node, state.keys.get(&node), &endpoint);
         #[cfg(feature = "simulated")]
@@ -180,7 +230,7 @@ impl Peers {
     /// [`Peers::retire`] too.
     pub(crate) fn probe_channel(&self, node: NodeId, address: &str, client: Option<&PeerClient>) -> Option<Channel> {
         let address = self.0.via.get(&node).map_or(address, String::as_str);
-        let endpoint = endpoint(address, ChannelClass::Heartbeat, &self.0.timing)?;
+        let endpoint = endpoint(address, ChannelClass::Heartbeat, self.timing().profile)?;
         Some(client.map_or_else(
             || endpoint.connect_lazy(),
             |client| endpoint.connect_with_connector_lazy(client.dialer(None)),
@@ -204,9 +254,14 @@ impl Peers {
         self.0.leader_lease.lock()
     }
 
+    /// Lock order: [`Peers::leader_lease`] first.
+    pub(crate) fn read_leases(&self) -> &Arc<ReadLeases> {
+        &self.0.read_leases
+    }
+
     /// Records that a node accepted the heartbeat sent at `sent`.
     pub(crate) fn record_heartbeat_ack(&self, leader: LeaderId, node: NodeId, sent: ClockReading, vote_lease_ms: u64) {
-        self.leader_lease().record(leader, node, VoteLease::from_reply(sent, vote_lease_ms, &self.0.timing));
+        self.leader_lease().record(leader, node, VoteLease::from_reply(sent, vote_lease_ms, &self.timing()));
     }
 
     /// True if this node is the leader but has no quorum. Heartbeats pass this on to the followers.
@@ -220,12 +275,23 @@ impl Peers {
 
     pub(crate) fn record_round_trip(&self, node: NodeId, measured: Duration) {
         let mut state = self.0.state.lock();
+        let was_distant = state.is_distant(node);
         let (measured_at, samples) = state.round_trips.entry(node).or_insert_with(|| (clock::now(), VecDeque::new()));
         *measured_at = clock::now();
         samples.push_back(measured);
         if samples.len() > ROUND_TRIP_SAMPLES {
             samples.pop_front();
         }
+        if state.is_distant(node) != was_distant && self.timing().is_adjustable {
+            // Windows are fixed per connection. Running transfers keep theirs.
+            let is_bulk = |class| matches!(class, ChannelClass::Bulk | ChannelClass::ExtraBulk(_));
+            state.channels.retain(|(peer, class), _| *peer != node || !is_bulk(*class));
+        }
+    }
+
+    /// [`Peers::round_trip`] of every peer that has answered recently.
+    pub(crate) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
+        self.node_ids().into_iter().filter_map(|node| Some((node, self.round_trip(node)?))).collect()
     }
 
     /// The minimum recent round-trip time, or `None` if the last measurement is too old.
@@ -254,11 +320,11 @@ pub(crate) fn header(cluster: ClusterId, incarnation: Incarnation, to: NodeId) -
 }
 
 /// Builds an endpoint with keepalive and window settings. Returns `None` for an invalid address.
-pub(crate) fn endpoint(address: &str, class: ChannelClass, timing: &Timing) -> Option<Endpoint> {
-    let (stream, connection) = timing.windows;
+pub(crate) fn endpoint(address: &str, class: ChannelClass, profile: Profile) -> Option<Endpoint> {
+    let (stream, connection) = profile.windows();
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .ok()?
-        .connect_timeout(Duration::from_secs(2).max(timing.heartbeat * 4))
+        .connect_timeout(Duration::from_secs(2))
         .tcp_nodelay(true)
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5))

@@ -1,5 +1,6 @@
 //! Implements openraft's network traits: appends, heartbeats, votes, snapshots and leadership transfers.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use domain::NodeId;
@@ -14,10 +15,12 @@ use openraft::raft::{
     TransferLeaderRequest,
 };
 use proto::raft as pb;
+use runtime::clock;
 
 use super::errors::{RECONNECT_DELAY, from_status, malformed, unreachable};
 use super::lease::ClockReading;
 use super::peers::{Client, Peers};
+use super::read_lease::commit_gate;
 use super::{appends, snapshots};
 use crate::model::ChannelClass;
 use crate::raft::types::{RpcError, TypeConfig, Vote, VoteRequest, VoteResponse};
@@ -101,13 +104,22 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         let mut client = self.priority_client()?;
         let (leader, sent) = (rpc.vote.leader_id, ClockReading::now());
-        let request =
-            pb::AppendRequest { leader_lacks_quorum: self.peers.leader_lacks_quorum(), ..wire::append_to_wire(rpc) };
+        // This is the peer's position according to openraft. It includes snapshots, which the commit gate does not see.
+        if let Some(matched) = rpc.prev_log_id.filter(|matched| matched.leader_id == leader) {
+            self.peers.read_leases().record_ack(self.target, matched);
+        }
+        let read_lease = Some(self.peers.read_leases().offer(leader, self.target, &self.peers.leader_lease(), sent));
+        let request = pb::AppendRequest {
+            leader_lacks_quorum: self.peers.leader_lacks_quorum(),
+            read_lease,
+            ..wire::append_to_wire(rpc)
+        };
         let reply = with_timeout(RPCTypes::AppendEntries, option.hard_ttl(), client.heartbeat(request)).await?;
-        let lease_ms = reply.promise_ms;
+        let (lease_ms, token) = (reply.promise_ms, reply.read_lease_token);
         let response = wire::heartbeat_reply_from_wire(reply).map_err(|error| malformed(&error))?;
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             self.peers.record_heartbeat_ack(leader, self.target, sent, lease_ms);
+            self.peers.read_leases().record_reply(leader, self.target, sent, token);
         }
         Ok(response)
     }
@@ -124,7 +136,22 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
             return Box::pin(self.send_heartbeat(input, option));
         }
         let (client, purge) = (self.client(ChannelClass::Raft), self.peers.purge_index().subscribe());
+        let leader = Arc::new(OnceLock::new());
+        let sender = leader.clone();
+        let input = input.inspect(move |request| {
+            sender.get_or_init(|| request.vote.leader_id);
+        });
         Box::pin(async move {
+            let mut input = input.fuse();
+            let may_answer = self.class == ChannelClass::Raft && self.peers.voter_logs().contains(self.target);
+            let first = if may_answer { input.next().await } else { None };
+            if let Some(probe) = &first {
+                let last = probe.entries.last().map(|entry| entry.log_id);
+                if self.peers.voter_logs().answer(self.target, probe.vote.leader_id, last) {
+                    return Ok(futures_util::stream::iter([Ok(Ok(last))]).boxed());
+                }
+            }
+            let input = futures_util::stream::iter(first).chain(input);
             let opened = match client {
                 Ok(client) if is_active(Bug::AckBeforeQuorum) => {
                     appends::open_with_early_acks(client, input, purge).await
@@ -135,7 +162,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
             if opened.is_err() {
                 tokio::time::sleep(RECONNECT_DELAY).await;
             }
-            opened
+            opened.map(|replies| commit_gate::wrap(replies, self.peers.read_leases().clone(), self.target, leader))
         })
     }
 
@@ -143,7 +170,13 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         let mut client = self.priority_client()?;
         let reply =
             with_timeout(RPCTypes::Vote, option.hard_ttl(), client.vote(wire::vote_request_to_wire(&rpc))).await?;
-        wire::vote_reply_from_wire(reply).map_err(|error| malformed(&error))
+        let (me, remaining) = (rpc.vote.leader_id, Duration::from_millis(reply.read_lease_remaining_ms));
+        self.peers.read_leases().grantor().succession.record_report(me, rpc.last_log_id, remaining, clock::now());
+        let response = wire::vote_reply_from_wire(reply).map_err(|error| malformed(&error))?;
+        if response.vote_granted {
+            self.peers.voter_logs().record(self.target, me, rpc.last_log_id, response.last_log_id);
+        }
+        Ok(response)
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
@@ -191,9 +224,11 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         option: RPCOption,
     ) -> Result<openraft::raft::TransferLeaderResponse<TypeConfig>, RpcError> {
         let mut client = self.priority_client()?;
+        let handover = self.peers.read_leases().hand_over(req.from_leader().leader_id);
         let request = pb::TransferRequest {
             from_leader: Some(wire::vote_to_wire(req.from_leader())),
             to: *req.to_node_id(),
+            read_leases: Some(handover),
             last: req.last_log_id().map(wire::log_id_to_wire),
         };
         let pb::TransferReply { refused } =

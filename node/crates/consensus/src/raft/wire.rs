@@ -151,11 +151,12 @@ pub(crate) fn append_to_wire(request: AppendEntriesRequest<TypeConfig>) -> pb::A
         leader_commit: request.leader_commit.as_ref().map(log_id_to_wire),
         entries: request.entries.iter().map(entry_to_wire).collect(),
         leader_lacks_quorum: false,
+        read_lease: None,
     }
 }
 
 pub(crate) fn append_from_wire(wire: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Error> {
-    let pb::AppendRequest { vote, prev, leader_commit, entries, leader_lacks_quorum: _ } = wire;
+    let pb::AppendRequest { vote, prev, leader_commit, entries, leader_lacks_quorum: _, read_lease: _ } = wire;
     Ok(AppendEntriesRequest {
         vote: require_vote(vote, "append request")?,
         prev_log_id: prev.map(log_id_from_wire),
@@ -193,7 +194,7 @@ pub(crate) fn heartbeat_reply_to_wire(response: AppendEntriesResponse<TypeConfig
         AppendEntriesResponse::Conflict => Wire::Conflict(true),
         AppendEntriesResponse::HigherVote(vote) => Wire::HigherVote(vote_to_wire(&vote)),
     };
-    pb::HeartbeatReply { result: Some(result), promise_ms: 0 }
+    pb::HeartbeatReply { result: Some(result), promise_ms: 0, read_lease_token: 0 }
 }
 
 pub(crate) fn heartbeat_reply_from_wire(wire: pb::HeartbeatReply) -> Result<AppendEntriesResponse<TypeConfig>, Error> {
@@ -225,12 +226,13 @@ pub(crate) fn vote_reply_to_wire(response: &VoteResponse<TypeConfig>) -> pb::Vot
     pb::VoteReply {
         vote: Some(vote_to_wire(&response.vote)),
         granted: response.vote_granted,
+        read_lease_remaining_ms: 0,
         last: response.last_log_id.as_ref().map(log_id_to_wire),
     }
 }
 
 pub(crate) fn vote_reply_from_wire(wire: pb::VoteReply) -> Result<VoteResponse<TypeConfig>, Error> {
-    let pb::VoteReply { vote, granted, last } = wire;
+    let pb::VoteReply { vote, granted, last, read_lease_remaining_ms: _ } = wire;
     Ok(VoteResponse::new(require_vote(vote, "vote reply")?, last.map(log_id_from_wire), granted))
 }
 

@@ -28,14 +28,10 @@ fn fatal(error: impl std::fmt::Display) -> Status {
 }
 
 impl Service {
-    /// Refuses to vote while a vote lease from before the restart may still be active.
-    fn check_vote_lease(&self, candidate: u64) -> Result<(), Status> {
-        if self.member.vote_lease.holder().is_some_and(|leader| leader != NodeId(candidate)) {
-            return Err(Status::unavailable(
-                "this node restarted recently and cannot vote until its vote lease expires",
-            ));
-        }
-        Ok(())
+    /// Refuses to vote while a vote lease may still be active. Hold the result until openraft has the request.
+    fn check_vote_lease(&self, candidate: u64) -> Result<impl Send + '_, Status> {
+        let permit = self.member.vote_lease.permit_vote(NodeId(candidate));
+        permit.ok_or_else(|| Status::unavailable("this node cannot vote until its vote lease expires"))
     }
 
     /// Rejects requests while the disk is full. openraft would block on the write and stop responding to all callers.
@@ -106,10 +102,15 @@ impl Metadata for Service {
 
     async fn heartbeat(&self, request: Request<pb::AppendRequest>) -> Result<Response<pb::HeartbeatReply>, Status> {
         self.ensure_free_space()?;
-        let leader_lacks_quorum = request.get_ref().leader_lacks_quorum;
+        let pb::AppendRequest { leader_lacks_quorum, read_lease, .. } = *request.get_ref();
         let request = wire::append_from_wire(request.into_inner())?;
         let (vote, received_at) = (request.vote, clock::now());
         let leader = NodeId(vote.leader_id.node_id);
+        let (leases, promise) = (self.member.peers.read_leases(), self.member.timing().election_max);
+        // Record it first, so that no later vote can miss it. A deposed leader gets no promise.
+        if vote.leader_id >= self.member.raft.metrics().borrow_watched().vote.leader_id {
+            leases.record_promise(promise);
+        }
         // openraft responds only after all earlier appends are durable. A heartbeat needs only the accepted vote, which
         // is known sooner.
         let response = tokio::select! {
@@ -125,23 +126,34 @@ impl Metadata for Service {
                 AppendEntriesResponse::Success
             }
         };
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        let is_accepted = !matches!(response, AppendEntriesResponse::HigherVote(_));
+        let read_lease_token = read_lease.filter(|_| is_accepted).map_or(0, |offer| leases.renew(offer));
+        if is_accepted {
             self.member.quorum.record_heartbeat(leader, leader_lacks_quorum);
         }
-        let promise_ms = u64::try_from(self.member.timing.election_max.as_millis()).unwrap_or(0);
-        Ok(Response::new(pb::HeartbeatReply { promise_ms, ..wire::heartbeat_reply_to_wire(response) }))
+        let promise = if is_accepted { self.member.vote_lease.grant(received_at, promise) } else { promise };
+        let promise_ms = u64::try_from(promise.as_millis()).unwrap_or(0);
+        Ok(Response::new(pb::HeartbeatReply {
+            promise_ms,
+            read_lease_token,
+            ..wire::heartbeat_reply_to_wire(response)
+        }))
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
         self.ensure_free_space()?;
         let request = wire::vote_request_from_wire(request.into_inner())?;
-        if request.leadership_transfer {
+        let _permit = if request.leadership_transfer {
             self.refuse_late_transfer(&request.vote)?;
+            None
         } else {
-            self.check_vote_lease(request.vote.leader_id.node_id)?;
-        }
+            Some(self.check_vote_lease(request.vote.leader_id.node_id)?)
+        };
+        let candidate = request.vote.leader_id;
         let response = self.member.raft.vote(request).await.map_err(fatal)?;
-        Ok(Response::new(wire::vote_reply_to_wire(&response)))
+        let leases = self.member.peers.read_leases();
+        let read_lease_remaining_ms = if response.vote_granted { leases.record_vote(candidate) } else { 0 };
+        Ok(Response::new(pb::VoteReply { read_lease_remaining_ms, ..wire::vote_reply_to_wire(&response) }))
     }
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
@@ -156,7 +168,7 @@ impl Metadata for Service {
         &self,
         request: Request<pb::TransferRequest>,
     ) -> Result<Response<pb::TransferReply>, Status> {
-        let pb::TransferRequest { from_leader, to, last } = request.into_inner();
+        let pb::TransferRequest { from_leader, to, last, read_leases } = request.into_inner();
         let is_unfit = self.member.is_diverged() || self.member.is_awaiting_repair();
         let refused = is_unfit.then_some("this node's state is diverged or corrupt");
         if let Some(refused) = refused.or_else(|| self.member.disks.write_blocking_fault().map(DiskFault::description))
@@ -165,6 +177,8 @@ impl Metadata for Service {
             return Ok(Response::new(pb::TransferReply { refused: refused.to_owned() }));
         }
         let from = from_leader.map(wire::vote_from_wire).ok_or_else(|| Status::invalid_argument("vote is missing"))?;
+        // A leader of an earlier release sends no handover, and there are no leases to wait for.
+        self.member.peers.read_leases().receive_handover(from.leader_id, read_leases.unwrap_or_default());
         let request = TransferLeaderRequest::new(from, to, last.map(wire::log_id_from_wire));
         let accepted = self.member.raft.handle_transfer_leader(request).await.map_err(fatal)?;
         let refused = accepted.err().map(|error| error.to_string()).unwrap_or_default();
@@ -205,6 +219,7 @@ impl Metadata for Service {
         // Validate first: an undecodable entry would stop every node that applies it.
         let decoded = state::wire::decode_proposal(proposal.clone())
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        self.member.client_writes.record(&decoded);
         let result = match self.proposer.submit(proposal, decoded.command.is_maintenance()).await {
             ProposeAttempt::Applied { index, revision, outcome } => Wire::Applied(pb::Applied {
                 index: index.0,
@@ -252,7 +267,14 @@ impl Metadata for Service {
     }
 
     async fn ping(&self, _: Request<pb::PingRequest>) -> Result<Response<pb::PingReply>, Status> {
-        Ok(Response::new(pb::PingReply { stands_aside: !step_down::is_fit_to_lead(&self.member) }))
+        let round_trips = self.member.peers.round_trips().into_iter();
+        let round_trips_us =
+            round_trips.filter_map(|(node, time)| Some((node.0, time.as_micros().try_into().ok()?))).collect();
+        Ok(Response::new(pb::PingReply {
+            longest_round_trip_ms: self.member.peers.longest_round_trip_ms(),
+            round_trips_us,
+            stands_aside: !step_down::is_fit_to_lead(&self.member),
+        }))
     }
 
     async fn roll(&self, _: Request<pb::RollRequest>) -> Result<Response<pb::RollReply>, Status> {

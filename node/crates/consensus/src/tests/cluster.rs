@@ -7,6 +7,7 @@ mod decommission;
 mod no_majority;
 mod random_commands;
 mod recover;
+mod timing;
 mod upgrades;
 
 use std::collections::BTreeSet;

@@ -17,6 +17,7 @@ pub(crate) async fn start_single_node(dir: &std::path::Path, configure: impl FnO
         log_cache_bytes: 4 << 20,
         state_cache_bytes: 4 << 20,
         log_entries_kept: 10_000,
+        leader_placement_window: Duration::from_secs(60),
         snapshot_every: 10_000,
         log_bytes_max: 64 << 20,
         ..Config::for_tests(Profile::Lan)

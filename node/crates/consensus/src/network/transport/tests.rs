@@ -56,6 +56,7 @@ impl Metadata for MockPeer {
         Ok(Response::new(pb::HeartbeatReply {
             result: Some(pb::heartbeat_reply::Result::Success(true)),
             promise_ms: 60_000,
+            read_lease_token: 0,
         }))
     }
 

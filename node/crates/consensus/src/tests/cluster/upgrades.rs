@@ -2,17 +2,18 @@
 
 use domain::NodeId;
 use runtime::Tasks;
-use state::command::SetPolicy;
+use state::command::ConsensusChange;
 use state::outcome::Refusal;
+use state::rows::LeaderPlacement;
 use state::{Command, FORMAT_LEVEL};
 
 use super::{put, wait_for_same_state, write};
 use crate::tests::support::{TestNode, cluster, cluster_with, new_node, origin, until};
 use crate::{Config, Handle, ProposeError, bootstrap};
 
-/// A command that needs the newest level: a trash period.
+/// A command that needs the newest level.
 fn newest_level_command() -> Command {
-    Command::SetPolicy(SetPolicy { prefix: "team".to_owned(), trash_ms: Some(60_000), ..SetPolicy::default() })
+    Command::Consensus(ConsensusChange::SetLeader(LeaderPlacement::Off))
 }
 
 fn active_level(node: &TestNode) -> u32 {

@@ -1,0 +1,77 @@
+//! Keeps leases from a node that has delayed writes, until it has been healthy for a while. Performs no I/O.
+
+use std::time::Duration;
+
+use runtime::clock::Instant;
+
+/// The healthy time that a first suspension requires. It doubles with each further one.
+const PERIOD_MIN: Duration = Duration::from_secs(10);
+const PERIOD_MAX: Duration = Duration::from_secs(320);
+/// A suspension that begins this long after the previous one ended counts as a first one.
+const RESET_AFTER: Duration = Duration::from_secs(600);
+
+/// A delay is a stall if it is longer than this, and longer than three round trips.
+const STALL_MIN: Duration = Duration::from_millis(300);
+/// A second stall within this time causes a suspension.
+const STALL_WINDOW: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Suspension {
+    /// While the node is suspended, the healthy time that it still needs.
+    pub(super) remaining: Option<Duration>,
+    pub(super) count: u64,
+    period: Duration,
+    ended: Option<Instant>,
+    stall_ended: Option<Instant>,
+}
+
+impl Suspension {
+    pub(super) fn begin(&mut self, now: Instant) {
+        if self.remaining.is_none() {
+            let is_repeat = self.ended.is_some_and(|ended| now < ended + RESET_AFTER);
+            self.period = if is_repeat { (self.period * 2).min(PERIOD_MAX) } else { PERIOD_MIN };
+            self.count += 1;
+        }
+        self.remaining = Some(self.period);
+    }
+
+    /// Records that the node was behind the others from `since` until `now`. Overlapping delays are one stall.
+    pub(super) fn record_delay(&mut self, since: Instant, round_trip: Duration, now: Instant) {
+        if now <= since + STALL_MIN.max(round_trip * 3) {
+            return;
+        }
+        match self.stall_ended {
+            Some(ended) if since < ended => return,
+            Some(ended) if since < ended + STALL_WINDOW => self.begin(now),
+            _ => {}
+        }
+        self.stall_ended = Some(now);
+    }
+
+    /// Credits an interval in which the node was healthy. `None` starts the period again.
+    pub(super) fn observe(&mut self, healthy_for: Option<Duration>, now: Instant) {
+        let Some(remaining) = self.remaining else { return };
+        self.remaining = healthy_for.map_or(Some(self.period), |interval| remaining.checked_sub(interval));
+        if self.remaining.is_none() {
+            self.ended = Some(now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn period_doubles_up_to_a_limit_and_resets_after_a_quiet_time() {
+        let (mut suspension, now) = (Suspension::default(), runtime::clock::now());
+        for seconds in [10, 20, 40, 80, 160, 320, 320] {
+            suspension.begin(now);
+            suspension.begin(now);
+            assert_eq!(suspension.remaining, Some(Duration::from_secs(seconds)));
+            suspension.observe(Some(Duration::from_secs(seconds + 1)), now);
+        }
+        suspension.begin(now + RESET_AFTER);
+        assert_eq!((suspension.remaining, suspension.count), (Some(PERIOD_MIN), 8));
+    }
+}
