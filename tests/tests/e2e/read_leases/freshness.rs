@@ -9,7 +9,7 @@ use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::image::{Image, Manifest};
 use tests::wait;
 
-use super::{LEASED_READS, TAG, await_lease, count, move_tag, options, push_app, read, read_tag, repository_reads};
+use super::{LEASED_READS, TAG, count, move_tag, options, push_app, read, read_tag, repository_reads};
 
 const LEADER: usize = 0;
 const NEAR: usize = 1;
@@ -23,8 +23,11 @@ async fn start() -> (Cluster, Client, Image) {
     mesh.delay(LEADER, FAR, Duration::from_millis(80));
     mesh.delay(FAR, LEADER, Duration::from_millis(200));
     let far = Client::new(cluster.regions[FAR].registry());
-    await_lease(&cluster.regions[FAR]).await;
-    read(&far, Method::GET, TAG).await;
+    wait::until("a read under a lease", WAIT_TIMEOUT, || async {
+        read(&far, Method::GET, TAG).await;
+        if count(&cluster.regions[FAR], LEASED_READS).await > 0 { Ok(()) } else { Err("none yet".to_owned()) }
+    })
+    .await;
     (cluster, far, image)
 }
 
@@ -58,7 +61,6 @@ async fn every_read_reflects_the_preceding_write() {
         delete(&path).await;
         assert_eq!(read(&far, method.clone(), &path).await.status, 404, "{method}");
     }
-    assert!(count(&cluster.regions[FAR], LEASED_READS).await > 0);
     cluster.finish().await;
 }
 

@@ -67,7 +67,7 @@ impl<'a> ReadTarget<'a> {
         }
     }
 
-    /// Adds what the answer in `view` also depends on. Returns true if the scope grew, which happens at most three times.
+    /// Adds what the answer in `view` also depends on. Returns true if the scope grew: at most three times.
     pub fn widen(self, scope: &mut ReadScope, view: &View) -> Result<bool, Error> {
         let Some(keys) = &mut scope.0 else { return Ok(false) };
         let mut missing = hash_keys(self.additional_keys(view)?);

@@ -6,7 +6,7 @@ use domain::Revision;
 
 use super::fixture::{Fixture, digest, put, repo, store_id};
 use super::generator::CommandGenerator;
-use crate::command::{AuthChange, Command, EventsChange, PullReport, TrashChange};
+use crate::command::{AuthChange, Command, EventsChange, ExpireRequest, PullReport, TrashChange};
 use crate::rows::TrashAction;
 use crate::scope::{ReadScope, ReadTarget, WriteScope};
 use crate::view::View;
@@ -177,4 +177,14 @@ fn fetch_from_another_region_waits_for_new_replicas() {
     let fixture = with_image();
     let report = fixture.replicate_command(2, &[2], 50);
     assert!(waits(&fixture, ReadTarget::BlobData(&repo("app"), &digest(2), store_id(3)), &report));
+}
+
+/// Retention rarely deletes anything in a random log.
+#[test]
+fn reads_wait_for_retention_in_their_repository_only() {
+    let waiting = |name| {
+        let request = ExpireRequest { repository: repo(name), newest: vec![], tags: vec![], untagged: vec![] };
+        waiting_reads(&with_image(), &Command::Expire(request))
+    };
+    assert_eq!(["app", "other"].map(waiting), [4, 0]);
 }
