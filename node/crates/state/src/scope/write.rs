@@ -1,4 +1,4 @@
-//! What each command may change, judged from the command alone.
+//! What each command may change, based on the command alone.
 
 use super::{Key, ReadScope, hash_keys};
 use crate::command::{AuthChange, Command, ExpireRequest, TrashChange};
