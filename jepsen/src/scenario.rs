@@ -34,7 +34,7 @@ pub(crate) struct Scenario {
     pub(crate) period_ms: (u64, u64),
     /// Number of concurrent clients. Zero selects the authorization workload instead.
     pub(crate) clients: usize,
-    /// The conflicting clients read each write back from all regions at once.
+    /// The conflicting clients read each write back from all regions in parallel.
     pub(crate) has_dense_reads: bool,
     /// Regions store their blobs in buckets instead of on disk.
     pub(crate) has_buckets: bool,
@@ -337,7 +337,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "rolling",
         about: "repeated rolling restarts, including one metadata format upgrade",
-        settings: &[("raft.format_level_max", "1")],
+        // The lowest level at which a cluster can issue node certificates.
+        settings: &[("raft.format_level_max", "4")],
         kinds: &[FaultSpec::RollingRestart, FaultSpec::Restart, FaultSpec::TransferLeader, FaultSpec::Upgrade],
         specific_invariants: &[Invariant::ResumableUploads, Invariant::Policies],
         ..DEFAULTS

@@ -53,7 +53,7 @@ pub(crate) struct WorkloadConfig {
     pub(crate) seed: u64,
     /// Number of concurrent clients. Zero selects the authorization workload.
     pub(crate) clients: usize,
-    /// The conflicting clients read each write back from all regions at once.
+    /// The conflicting clients read each write back from all regions in parallel.
     pub(crate) has_dense_reads: bool,
     pub(crate) shortest_round_trip: Duration,
 }

@@ -76,7 +76,7 @@ impl Actor {
         self
     }
 
-    /// Sets whether every acknowledged write is read back from all regions at once.
+    /// Sets whether every acknowledged write is read back from all regions in parallel.
     pub fn with_dense_reads(mut self, has_dense_reads: bool) -> Actor {
         self.has_dense_reads = has_dense_reads;
         self

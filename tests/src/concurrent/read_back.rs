@@ -1,4 +1,4 @@
-//! Reads what a client has just written, in one region or in all at once.
+//! Reads what a client has just written, in one region or in all.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ impl Actor {
         self.recorder.send_recorded((self.number, &region), &self.fixtures, request, http_request).await;
     }
 
-    /// Reads a write back from all regions at once, before most have applied it. Also reads the same name in a random
+    /// Reads a write back from all regions in parallel, before most have applied it. Then reads that name in a random
     /// repository, which a lease holder may serve without waiting for other clients' writes.
     pub(super) async fn read_in_all_regions(&mut self, written: &Request) {
         let Some((target, path)) = changed_by(written) else { return };
