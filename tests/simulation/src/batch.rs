@@ -139,10 +139,17 @@ impl Totals {
     }
 }
 
-/// Removes events from a failing plan for as long as it still fails.
+/// The first words of the plan's violation, without numbers.
+fn violation_kind(plan: &Plan) -> Option<Vec<String>> {
+    let violation = run_isolated(plan, false).violation?;
+    Some(violation.split(' ').filter(|word| !word.contains(char::is_numeric)).take(3).map(str::to_owned).collect())
+}
+
+/// Removes events from a failing plan for as long as it still fails in the same way.
 pub fn shrink(plan: &Plan) -> Plan {
     let mut smallest = plan.clone();
     let mut runs = 0;
+    let kind = violation_kind(plan);
     let mut chunk_size = smallest.events.len().div_ceil(2);
     while chunk_size > 0 && runs < SHRINK_RUNS_MAX {
         let mut start = 0;
@@ -150,7 +157,7 @@ pub fn shrink(plan: &Plan) -> Plan {
             let mut candidate = smallest.clone();
             candidate.events.drain(start..(start + chunk_size).min(smallest.events.len()));
             runs += 1;
-            if run_isolated(&candidate, false).violation.is_some() {
+            if violation_kind(&candidate) == kind {
                 smallest = candidate;
             } else {
                 start += chunk_size;

@@ -199,7 +199,8 @@ impl<'a> Clients<'a> {
         }
         for key in Key::all() {
             let row = view.tag(&key.repository(), &key.tag()).ok().flatten();
-            if let Err(detail) = history.oracle.floor(key).check(key, row.map_or(Revision(0), |row| row.revision)) {
+            if let Err(detail) = history.oracle.lower_bound(key).check(key, row.map_or(Revision(0), |row| row.revision))
+            {
                 fail(format!("lost update: the final state {detail}"));
             }
             let moves = view.tag_history(&key.repository(), &key.tag(), TAG_HISTORY_MAX).unwrap_or_default();

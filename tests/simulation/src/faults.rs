@@ -82,6 +82,7 @@ impl World {
             }
             Event::ExcludeFromLeases { host } => self.exclude_from_leases(self.host(host), duration).await,
             Event::SetTiming(timing) => self.change_settings(ConsensusChange::SetTiming(timing)).await,
+            Event::Write { host } => _ = clients.write(self.host(host)).await,
             Event::WriteAtLeader => self.write_at_leader(duration, clients).await,
             Event::ExpectOneDelay => self.expect_one_delay(duration, clients).await,
             Event::ExpectLeases => self.expect_leases(duration).await,

@@ -35,7 +35,7 @@ pub const BUGS: [(Bug, Scenario); 22] = [
 /// The plan that `seed` gives in the search for `bug`.
 pub fn plan_with_bug(bug: Bug, seed: u64) -> Plan {
     let scenario = BUGS.iter().find(|(listed, _)| *listed == bug).map_or(Scenario::Random, |(_, scenario)| *scenario);
-    Plan { bug: Some(bug), ..Plan::for_scenario(scenario, seed) }
+    Plan { bug: Some(bug), convergence_ms_max: 20_000, ..Plan::for_scenario(scenario, seed) }
 }
 
 /// Runs up to `count` seeds with `bug` injected, and stops at the first violation.

@@ -12,6 +12,7 @@
 //! scheduler               runs all machines in steps of true time
 //! machine, network, disk  the simulated environment, with separate clocks for each host
 //! oracle                  decides whether responses are linearizable
+//! logs                    prints the nodes' log messages
 //! verdict, trace, rng     the first violation; a hash of the execution; seeded randomness
 //! ```
 
@@ -27,6 +28,7 @@ mod faults;
 pub mod host;
 pub mod injected;
 pub mod invariants;
+pub mod logs;
 pub mod machine;
 pub mod network;
 pub mod oracle;

@@ -3,7 +3,7 @@
 //! ```text
 //! simulation [COUNT [FIRST]]        run COUNT seeds on all cores
 //! simulation for SECONDS [FIRST]    run seeds until the time is up
-//! simulation seed SEED [BUG]        run one seed and print its trace
+//! simulation seed SEED [BUG]        run one seed and print its trace; RUST_LOG=info adds the nodes' logs
 //! simulation planted [COUNT [BUG]]  search up to COUNT seeds for each injected bug
 //! ```
 #![allow(clippy::disallowed_methods, reason = "it reports how long runs take in real time")]
@@ -43,6 +43,9 @@ fn selected_bugs(index: usize) -> Vec<Bug> {
 }
 
 fn run_one_seed(seed: u64) -> bool {
+    if let Some(level) = std::env::var("RUST_LOG").ok().and_then(|level| level.parse().ok()) {
+        simulation::logs::print(level);
+    }
     let bug = std::env::args().nth(3).and_then(|_| selected_bugs(3).first().copied());
     let plan = bug.map_or_else(|| Plan::from_seed(seed), |bug| plan_with_bug(bug, seed));
     plan.settings.iter().zip(1..).for_each(|(settings, host)| println!("host {host}: {settings:?}"));

@@ -47,12 +47,12 @@ pub enum Source {
 
 /// The oldest revision of a tag that a linearizable read may return.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Floor {
+pub struct LowerBound {
     revision: Revision,
     source: Source,
 }
 
-impl Floor {
+impl LowerBound {
     pub fn check(self, key: Key, seen: Revision) -> Result<(), String> {
         if seen >= self.revision {
             return Ok(());
@@ -69,7 +69,7 @@ impl Floor {
 /// Everything that clients have seen.
 #[derive(Default)]
 pub struct Oracle {
-    floors: BTreeMap<Key, Floor>,
+    bounds: BTreeMap<Key, LowerBound>,
     values: BTreeMap<Revision, (Key, Digest)>,
     /// For each write, the newest revision that any client had seen when it began.
     writes: BTreeMap<Digest, Revision>,
@@ -77,8 +77,8 @@ pub struct Oracle {
 
 impl Oracle {
     /// Call this when a read begins.
-    pub fn floor(&self, key: Key) -> Floor {
-        self.floors.get(&key).copied().unwrap_or_default()
+    pub fn lower_bound(&self, key: Key) -> LowerBound {
+        self.bounds.get(&key).copied().unwrap_or_default()
     }
 
     /// Every write has its own digest.
@@ -86,18 +86,18 @@ impl Oracle {
         self.writes.insert(digest, self.values.keys().next_back().copied().unwrap_or_default());
     }
 
-    /// Records a response. Returns true if it raises the tag's floor.
+    /// Records a response. Returns true if it raises the tag's lower bound.
     pub fn observe(&mut self, key: Key, revision: Revision, digest: Digest, source: Source) -> Result<bool, String> {
-        let earlier = self.writes.get(&digest).ok_or_else(|| format!("{key} names {digest}, which nobody wrote"))?;
+        let earlier = self.writes.get(&digest).ok_or_else(|| format!("{key} names {digest}, which no client wrote"))?;
         if revision <= *earlier {
             return Err(format!("a write to {key} has revision {revision}, but began after {earlier} was visible"));
         }
         if *self.values.entry(revision).or_insert((key, digest)) != (key, digest) {
             return Err(format!("clients saw two different writes at revision {revision}"));
         }
-        let is_newer = revision > self.floor(key).revision;
+        let is_newer = revision > self.lower_bound(key).revision;
         if is_newer {
-            self.floors.insert(key, Floor { revision, source });
+            self.bounds.insert(key, LowerBound { revision, source });
         }
         Ok(is_newer)
     }

@@ -113,12 +113,12 @@ pub enum Event {
     StallDisk {
         host: HostId,
     },
-    /// Stops a node and starts it again at once.
+    /// Stops a node and starts it again immediately.
     Restart {
         host: HostId,
         is_graceful: bool,
     },
-    /// Kills a node and starts it at once with other settings.
+    /// Kills a node and starts it immediately with other settings.
     Reconfigure {
         host: HostId,
         profile: Profile,
@@ -128,6 +128,10 @@ pub enum Event {
         host: HostId,
     },
     SetTiming(TimingSetting),
+    /// One write through a host.
+    Write {
+        host: HostId,
+    },
     /// Keeps writes flowing while the ordinary clients wait for unreachable nodes.
     WriteAtLeader,
     /// Writes through the leader. Exactly one write must be delayed, and by at most one lease.
@@ -178,6 +182,8 @@ pub struct Plan {
     pub should_bootstrap: bool,
     /// Length of the fault phase.
     pub duration_ms: u64,
+    /// How long the nodes may take to converge after it.
+    pub convergence_ms_max: u64,
     /// The share of client requests that are writes.
     pub write_percent: u64,
     /// The share of writes that wait until they are durable in all regions.
@@ -209,6 +215,7 @@ impl Plan {
             should_await_leases: false,
             should_bootstrap: true,
             duration_ms: 0,
+            convergence_ms_max: 120_000,
             write_percent: 0,
             durable_percent: 3,
             random_commands: false,

@@ -27,8 +27,7 @@ use crate::scheduler::Scheduler;
 use crate::trace::Trace;
 use crate::verdict::Verdict;
 
-/// Timeout for cluster startup, and for convergence after healing.
-const PHASE_TIMEOUT: Duration = Duration::from_secs(120);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long after healing a node that cannot start may wait for repair from its peers before it is replaced.
 const REPAIR_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long a cluster without faults may take to give every node a lease.
@@ -200,7 +199,7 @@ impl World {
                         None => self.bootstrap().await,
                     }
                 };
-                match timeout(PHASE_TIMEOUT, startup).await {
+                match timeout(STARTUP_TIMEOUT, startup).await {
                     Ok(()) => self.run_scenario(&clients).await,
                     Err(_) => self.verdict.fail(&self.trace, "cluster startup timed out".to_owned()),
                 }
@@ -270,7 +269,8 @@ impl World {
         let phases = async {
             _ = timeout(Duration::from_millis(self.plan.duration_ms), workload).await;
             self.heal();
-            if timeout(PHASE_TIMEOUT, self.await_convergence(clients)).await.is_err() {
+            let limit = Duration::from_millis(self.plan.convergence_ms_max);
+            if timeout(limit, self.await_convergence(clients)).await.is_err() {
                 self.verdict
                     .fail(&self.trace, format!("nodes did not converge after healing: {}", self.describe_hosts()));
             }
@@ -290,11 +290,13 @@ impl World {
                     continue;
                 }
             }
+            let mut backoff_ms = 0;
             while host.node().is_some() && host.handle().is_none() {
                 let is_quick =
                     self.quick_restarts.borrow_mut().remove(&host.number()) || self.healed_at.get().is_some();
                 let downtime_ms = if is_quick { 20 } else { *self.rng.pick(&[20, 20, 200, 1_000, 3_000]) };
-                sleep(Duration::from_millis(downtime_ms)).await;
+                sleep(Duration::from_millis(downtime_ms + backoff_ms)).await;
+                backoff_ms += 200;
                 self.start(host).await;
             }
         }

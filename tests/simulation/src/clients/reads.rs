@@ -18,7 +18,7 @@ use super::Clients;
 use crate::host::Host;
 use crate::machine::Freeze;
 use crate::network::HostId;
-use crate::oracle::{Floor, Key, Source};
+use crate::oracle::{Key, LowerBound, Source};
 
 /// The limit on queued reads, and on reads in progress. Further ones are skipped.
 pub(super) const READS_MAX: usize = 512;
@@ -85,9 +85,9 @@ impl Clients<'_> {
             sleep(delay).await;
         }
         let (host, is_scoped) = (&self.hosts[usize::from(host) - 1], self.rng.percent(85));
-        let floor = self.history.borrow().oracle.floor(key);
+        let bound = self.history.borrow().oracle.lower_bound(key);
         if let Some(Some(response)) = host.call(|handle| read_tag(handle, key, consistency, is_scoped)).await {
-            self.check_read(host, key, floor, &response, "linearizable");
+            self.check_read(host, key, bound, &response, "linearizable");
         }
     }
 
@@ -109,19 +109,19 @@ impl Clients<'_> {
             let _paused = host.machine().freeze(Freeze::Pause);
             drop(resume);
             sleep(duration).await;
-            Some(self.history.borrow().oracle.floor(key))
+            Some(self.history.borrow().oracle.lower_bound(key))
         };
-        if let (Some(Some(response)), Some(floor)) = tokio::join!(read, pause) {
-            self.check_read(host, key, floor, &response, "paused");
+        if let (Some(Some(response)), Some(bound)) = tokio::join!(read, pause) {
+            self.check_read(host, key, bound, &response, "paused");
         }
     }
 
-    fn check_read(&self, host: &Host, key: Key, floor: Floor, response: &Response, kind: &str) {
+    fn check_read(&self, host: &Host, key: Key, bound: LowerBound, response: &Response, kind: &str) {
         if response.is_linearizable {
             let mut history = self.history.borrow_mut();
             history.reads += 1;
             history.leased_reads.insert(host.drive(), response.leased_reads);
-            if let Err(detail) = floor.check(key, response.value.map_or(Revision(0), |(revision, _)| revision)) {
+            if let Err(detail) = bound.check(key, response.value.map_or(Revision(0), |(revision, _)| revision)) {
                 self.verdict.fail(self.trace, format!("stale {kind} read: host {} {detail}", host.number()));
             }
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use consensus::LeaseMode;
+use consensus::{LeaseMode, ReadConsistency};
 use tokio::time::{Instant, sleep};
 
 use crate::clients::Clients;
@@ -28,6 +28,10 @@ impl World {
                 return self.verdict.fail(&self.trace, violation);
             }
             sleep(Duration::from_millis(20)).await;
+        }
+        // A process uses its lease only after its first read index.
+        for host in &self.hosts {
+            host.call(|handle| async move { drop(handle.view(ReadConsistency::Linearizable, None).await) }).await;
         }
     }
 
@@ -64,8 +68,10 @@ impl World {
             }
             sleep(lease / 6).await;
         }
-        if delays.len() != 1 {
-            fail(format!("a failed lease holder must delay exactly one write, but the delays were {delays:?}"));
+        if delays.is_empty() {
+            fail("no write waited for the failed lease holder".to_owned());
+        } else if delays.len() > 1 {
+            fail(format!("a failed lease holder delayed several writes: {delays:?}"));
         }
     }
 

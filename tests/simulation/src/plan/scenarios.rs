@@ -34,9 +34,9 @@ pub enum Scenario {
     ChangingTiming,
     /// A node misses a membership change, and learns of it from a snapshot.
     MissedJoin,
-    /// All nodes lose power at once.
+    /// All nodes lose power simultaneously.
     PowerOutage,
-    /// A log entry is corrupted under load.
+    /// The leader's log is corrupted, often in an entry that no other node has.
     CorruptedLog,
     /// One holder fails, which must delay writes once, by at most one lease.
     FailedHolder(HolderFailure),
@@ -84,8 +84,12 @@ impl Scenario {
                 plan.add(start, 1_000, Event::AbandonLeader).add(start, 3_000, Event::ExpectExclusiveLeaderLease);
             }
             Scenario::LostResponses => {
-                plan.write_percent = 70;
-                plan.add(start, 3_200, Event::IsolateInboundFirst { host: *rng.pick(&[LEADER, HOLDER]) });
+                let host = *rng.pick(&[LEADER, HOLDER, HOLDER]);
+                plan.add(start, 2_500, Event::IsolateInboundFirst { host }).add(
+                    start + 5,
+                    3_500,
+                    Event::Write { host },
+                );
             }
             Scenario::SlowLeader => {
                 plan.settings[0].profile = Profile::Wan;
@@ -113,8 +117,10 @@ impl Scenario {
             }
             Scenario::ChangingTiming => changing_timing(plan, rng),
             Scenario::MissedJoin => {
-                (plan.write_percent, plan.durable_percent) = (40, 15);
-                isolate_holder(plan, start, 3_000);
+                plan.durable_percent = 50;
+                isolate_holder(plan, start, 5_500);
+                // An open replication stream would keep the leader from purging its log.
+                plan.add(start, 0, Event::Restart { host: HOLDER, is_graceful: false });
                 plan.add(start, 0, Event::Join { host: plan.hosts + SPARE_HOSTS });
             }
             Scenario::PowerOutage => {
@@ -123,10 +129,7 @@ impl Scenario {
                     plan.add(start + 800, 100, Event::Crash { host, persisted_percent: 0 });
                 }
             }
-            Scenario::CorruptedLog => {
-                plan.write_percent = 70;
-                plan.add(start + 200, 300, Event::CorruptLog { host: *rng.pick(&[LEADER, HOLDER]) });
-            }
+            Scenario::CorruptedLog => corrupted_log(plan, start),
             Scenario::FailedHolder(failure) => failed_holder(plan, failure, start, rng),
         }
     }
@@ -148,6 +151,15 @@ impl Plan {
 
 fn isolate_holder(plan: &mut Plan, start: u64, duration_ms: u64) {
     plan.add(start, duration_ms, Event::Isolate { host: HOLDER }).add(start, duration_ms, Event::WriteAtLeader);
+}
+
+fn corrupted_log(plan: &mut Plan, start: u64) {
+    plan.add(start, 100, Event::Isolate { host: LEADER }).add(start, 0, Event::Write { host: LEADER });
+    plan.add(start + 50, 500, Event::CorruptLog { host: LEADER });
+    // Restarts discard the copies that are still in transit.
+    for host in 1..=plan.hosts {
+        plan.add(start + 51, 0, Event::Restart { host, is_graceful: false });
+    }
 }
 
 fn changes_past_holder(plan: &mut Plan, start: u64, rng: &SeededRng) {

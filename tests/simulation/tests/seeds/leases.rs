@@ -1,6 +1,6 @@
 //! What read leases cost and what they assume, measured in simulated time.
 
-use consensus::LeaseMode;
+use consensus::{LeaseMode, Profile};
 use simulation::batch::run_isolated;
 use simulation::machine::Freeze;
 use simulation::plan::{Event, HOLDER, HOSTS_MAX, HolderFailure, Plan, Scenario};
@@ -74,7 +74,9 @@ fn other_lease_modes_use_no_read_lease() {
 fn drift_beyond_the_assumption_causes_a_stale_read() {
     assert!((1..=20).any(|seed| {
         let mut plan = Plan::for_scenario(Scenario::IsolatedHolder, seed);
-        plan.settings.iter_mut().for_each(|settings| settings.drift_permille *= 2);
+        plan.settings.iter_mut().for_each(|settings| settings.drift_permille = 100);
+        // The last host is the isolated holder, unless it leads.
+        plan.settings[usize::from(plan.hosts) - 1].drift_permille = 0;
         has_stale_read(&plan)
     }));
 }
@@ -85,4 +87,16 @@ fn only_the_wall_clock_protects_a_suspended_holder() {
     plan.add(100, 2_000, Event::Isolate { host: HOLDER }).add(100, 2_000, Event::WriteAtLeader);
     assert_passes(plan.add(100, 1_200, Event::Freeze { host: HOLDER, kind: Freeze::Suspend }));
     assert!(has_stale_read(plan.add(200, 0, Event::StepWallClock { host: HOLDER, by_ms: -1_200 })));
+}
+
+/// The leader abandons its append stream and purges its log, while the connection survives.
+#[test]
+fn holder_catches_up_after_a_pause_longer_than_the_append_timeout() {
+    let mut plan = Plan { write_percent: 0, ..Plan::without_faults(3, 13) };
+    plan.set_profile(Profile::Wan);
+    assert_passes(plan.add(0, 9_000, Event::ExpectOneDelay).add(
+        200,
+        7_500,
+        Event::Freeze { host: HOLDER, kind: Freeze::Pause },
+    ));
 }

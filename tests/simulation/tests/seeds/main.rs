@@ -4,7 +4,7 @@ mod leases;
 mod oracle;
 
 use simulation::batch::{run_isolated, run_seeds, shrink};
-use simulation::injected::{BUGS, run_until_detected};
+use simulation::injected::{BUGS, plan_with_bug, run_until_detected};
 use simulation::plan::Plan;
 
 /// The number of seeds by default, and with `LONGSHORE_TEST_SCALE=100%`. The default is small enough to run on every
@@ -42,7 +42,9 @@ fn injected_bugs_are_detected() {
         // The first seed is usually enough, so a second thread would only add work.
         let totals = run_until_detected(bug, 200, 1);
         println!("{bug:?}: {:?} after {} seeds", totals.violations.first(), totals.seeds);
-        assert!(!totals.violations.is_empty(), "{bug:?} was not detected");
+        let Some((seed, _)) = totals.violations.first() else { panic!("{bug:?} was not detected") };
+        let control = run_isolated(&Plan { bug: None, ..plan_with_bug(bug, *seed) }, false);
+        assert_eq!(control.violation, None, "seed {seed} also fails without {bug:?}");
     }
 }
 

@@ -12,10 +12,10 @@ fn read_must_return_what_any_earlier_response_showed() {
     for source in [Source::Write, Source::LinearizableRead, Source::LocalRead] {
         let mut oracle = Oracle::default();
         oracle.begin_write(FIRST);
-        let concurrent = oracle.floor(KEY);
+        let concurrent = oracle.lower_bound(KEY);
         oracle.observe(KEY, Revision(5), FIRST, source).unwrap();
         assert!(concurrent.check(KEY, Revision(0)).is_ok());
-        assert!(oracle.floor(KEY).check(KEY, Revision(4)).is_err(), "{source:?}");
+        assert!(oracle.lower_bound(KEY).check(KEY, Revision(4)).is_err(), "{source:?}");
     }
 }
 
