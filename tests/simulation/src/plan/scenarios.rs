@@ -96,7 +96,12 @@ impl Scenario {
                 plan.add(0, 0, Event::TransferLeadership { host: 1 });
                 plan.add(start + 1_000, 3_000, Event::Isolate { host: 1 }).add(2_200, 1_500, Event::WriteAtLeader);
             }
-            Scenario::IsolatedHolder => isolate_holder(plan, start, 1_300),
+            Scenario::IsolatedHolder => {
+                // The holder still gets the leader's last grant, so that only the allowance for drift separates their
+                // expiry times.
+                plan.add(0, start + 1_300, Event::BlockLink { from: HOLDER, to: LEADER });
+                isolate_holder(plan, start, 1_300);
+            }
             Scenario::TransferPastHolder => {
                 plan.add(start, 1_400, Event::Isolate { host: HOLDER }).add(start + 150, 1_200, Event::WriteAtLeader);
                 plan.add(start + rng.in_range(0..100), 0, Event::TransferLeadership { host: BYSTANDER });
