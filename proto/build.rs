@@ -29,6 +29,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(&files, [root])?;
     // Generate `Bytes` fields, so that payloads are shared instead of copied.
     let builder = tonic_prost_build::configure().bytes(".").build_transport(true);
+    // Sorted maps always encode to the same bytes, which the deterministic simulation needs.
+    let builder = builder.btree_map(".");
     derive_serde(builder, &descriptors).compile_fds(descriptors)?;
     Ok(())
 }
