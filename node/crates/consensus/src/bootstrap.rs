@@ -127,6 +127,11 @@ pub(crate) async fn init(
     tasks: Tasks,
 ) -> Result<RunningMember, Error> {
     ensure_not_member(&config)?;
+    if !config.insecure && config.format_level_max < state::AUTH_LEVEL {
+        let detail =
+            format!("a cluster with mTLS needs format level {}; remove raft.format_level_max", state::AUTH_LEVEL);
+        return Err(Error::Refused { detail });
+    }
     let leftover = LeftoverFiles::find(&config)?;
     if let Some(leftover) = &leftover {
         leftover.ensure_not_member(&config.data)?;
@@ -266,6 +271,26 @@ mod tests {
     use super::*;
     use crate::model::Profile;
 
+    fn first_node(config: &Config) -> NewNode {
+        NewNode {
+            region: RegionName::parse("paris").expect("valid"),
+            location: Coordinates::default(),
+            public_url: String::new(),
+            peer_address: config.peer_address.clone(),
+            certificate: Vec::new(),
+        }
+    }
+
+    #[tokio::test]
+    async fn init_with_mtls_is_refused_below_its_format_level() {
+        let dir = tempfile::tempdir().expect("folder");
+        let data = dir.path().join("data");
+        let config = Config { data, insecure: false, format_level_max: 3, ..Config::for_tests(Profile::Lan) };
+        let format: FormatStore = Box::new(|_, _| Err("the store must stay unformatted".to_owned()));
+        let result = init(config.clone(), first_node(&config), Durability::Majority, format, Tasks::new()).await;
+        assert!(matches!(result, Err(Error::Refused { detail }) if detail.contains("raft.format_level_max")));
+    }
+
     /// The blob store is already formatted for the first attempt's cluster id, so a retry must reuse that id.
     #[tokio::test]
     async fn init_interrupted_after_format_reuses_cluster_id() {
@@ -274,13 +299,7 @@ mod tests {
         let config = Config { data, peer_address: "127.0.0.1:7001".to_owned(), ..Config::for_tests(Profile::Lan) };
         let seen = Arc::new(Mutex::new(Vec::new()));
         for _ in 0..2 {
-            let node = NewNode {
-                region: RegionName::parse("paris").expect("valid"),
-                location: Coordinates::default(),
-                public_url: String::new(),
-                peer_address: config.peer_address.clone(),
-                certificate: Vec::new(),
-            };
+            let node = first_node(&config);
             let seen = seen.clone();
             let format: FormatStore = Box::new(move |cluster, _| {
                 seen.lock().expect("no panic").push(cluster);
