@@ -179,6 +179,7 @@ pub(crate) async fn waiters(cluster: &TestCluster) {
     read_at(u64::MAX).send().await.error(400, "UNSUPPORTED");
     let blob = b"on its way";
     cluster.pause_rpcs(0, "ReadMany");
+    cluster.pause_rpcs(1, "Blobs/Push");
     let path = format!("/v2/w/one/blobs/uploads/?digest={}", digest(blob));
     cluster.request_to(0, "POST", &path).body(blob.to_vec()).send().await.expect(201);
     let path = format!("/v2/w/one/blobs/uploads/?digest={}", digest(b"{}"));
@@ -195,6 +196,7 @@ pub(crate) async fn waiters(cluster: &TestCluster) {
     read_at(cluster.applied(0) + 100).send().await.error(429, "TOOMANYREQUESTS");
     cluster.request_to(0, "GET", "/v2/").send().await.expect(200);
     cluster.pause_rpcs(0, "");
+    cluster.pause_rpcs(1, "");
     waits.await.expect(201);
     read_at(cluster.applied(0)).send().await.expect(200);
 }

@@ -142,7 +142,9 @@ async fn follower_reads_take_one_round_trip(cluster: &Cluster, _leader: usize, f
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_are_pipelined_and_reads_take_at_most_one_round_trip() {
     let seed = scale::seed("wan latency");
-    let options = Options { profile: "wan", meshed: true, round_trip: ROUND_TRIP, ..Options::default() };
+    // `read_leases` covers followers that read locally.
+    let settings = vec![("reads.lease", "\"leader\"".to_owned())];
+    let options = Options { profile: "wan", meshed: true, round_trip: ROUND_TRIP, settings, ..Options::default() };
     let cluster = Cluster::start(3, options).await;
     let image = Image::new(seed, &[1000; 10]);
     cluster.at(0).push_image("wide/app", "v1", &image).await.expect("a push over long round trips");
