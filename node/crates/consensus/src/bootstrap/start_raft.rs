@@ -44,7 +44,7 @@ pub(super) async fn start(
     peers.set_timing(timing);
     set_vote_lease_duration(&log, timing.election_max).await.map_err(|error| to_start_error(error.into()))?;
     // The previous process may have backed a read lease just before it stopped.
-    peers.read_leases().record_promise(timing.election_max);
+    peers.read_leases().record_vote_lease(timing.election_max);
     if config.read_leases != LeaseMode::All {
         drop(peers.read_leases().decline());
     }

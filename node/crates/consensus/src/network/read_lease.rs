@@ -131,7 +131,7 @@ impl ReadLeases {
 /// The follower's side.
 impl ReadLeases {
     /// Records a vote lease that starts now. Call this before the leader can learn of it.
-    pub(crate) fn record_promise(&self, duration: Duration) {
+    pub(crate) fn record_vote_lease(&self, duration: Duration) {
         self.grantor().succession.back_until(clock::now() + duration.min(LEASE_MAX));
     }
 

@@ -106,10 +106,10 @@ impl Metadata for Service {
         let request = wire::append_from_wire(request.into_inner())?;
         let (vote, received_at) = (request.vote, clock::now());
         let leader = NodeId(vote.leader_id.node_id);
-        let (leases, promise) = (self.member.peers.read_leases(), self.member.timing().election_max);
-        // Record it first, so that no later vote can miss it. A deposed leader gets no promise.
+        let (leases, vote_lease) = (self.member.peers.read_leases(), self.member.timing().election_max);
+        // Record it first, so that no later vote can miss it. A deposed leader gets no vote lease.
         if vote.leader_id >= self.member.raft.metrics().borrow_watched().vote.leader_id {
-            leases.record_promise(promise);
+            leases.record_vote_lease(vote_lease);
         }
         // openraft responds only after all earlier appends are durable. A heartbeat needs only the accepted vote, which
         // is known sooner.
@@ -131,8 +131,8 @@ impl Metadata for Service {
         if is_accepted {
             self.member.quorum.record_heartbeat(leader, leader_lacks_quorum);
         }
-        let promise = if is_accepted { self.member.vote_lease.grant(received_at, promise) } else { promise };
-        let promise_ms = u64::try_from(promise.as_millis()).unwrap_or(0);
+        let vote_lease = if is_accepted { self.member.vote_lease.grant(received_at, vote_lease) } else { vote_lease };
+        let promise_ms = u64::try_from(vote_lease.as_millis()).unwrap_or(0);
         Ok(Response::new(pb::HeartbeatReply {
             promise_ms,
             read_lease_token,
