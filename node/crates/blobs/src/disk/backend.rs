@@ -54,11 +54,6 @@ pub(crate) trait Backend: Send + Sync {
     /// to it.
     fn put(&self, committed: &CommittedBlob, bytes: Bytes) -> io::Result<()>;
 
-    /// Like [`Backend::put`], for a replica that is spread over several buffers.
-    fn put_parts(&self, committed: &CommittedBlob, parts: Vec<Bytes>) -> io::Result<()> {
-        self.put(committed, if let [only] = parts.as_slice() { only.clone() } else { parts.concat().into() })
-    }
-
     /// Whether an existing replica matches its staged file. An earlier commit may have failed before verifying it.
     fn matches_staged(&self, _staged: &Path, _committed: &CommittedBlob) -> io::Result<bool> {
         Ok(true)

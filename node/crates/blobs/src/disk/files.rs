@@ -40,16 +40,8 @@ pub(crate) fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Creates a new file and syncs it. Removes the file if the write fails.
 pub(crate) fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    write_new_parts(path, [bytes])
-}
-
-/// Like [`write_new`]. Drops each part once it is written, so that no buffer is held during the sync.
-pub(crate) fn write_new_parts(path: &Path, parts: impl IntoIterator<Item: AsRef<[u8]>>) -> io::Result<()> {
     let file = File::create_new(path)?;
-    let length = parts.into_iter().try_fold(0, |offset, part| {
-        file.write_all_at(part.as_ref(), offset).map(|()| offset + part.as_ref().len() as u64)
-    });
-    let written = length.and_then(|length| sync_written(&file, length));
+    let written = file.write_all_at(bytes, 0).and_then(|()| sync_written(&file, bytes.len() as u64));
     if written.is_err() {
         if_exists(fs::remove_file(path))?;
     }

@@ -15,7 +15,7 @@ use runtime::threads::heartbeat;
 
 use super::backend::{Backend, IsPinned, ReplicaEntry};
 use super::errors::is_unreadable;
-use super::files::{if_exists, sync_directory, write_new, write_new_parts};
+use super::files::{if_exists, sync_directory, write_new};
 use super::identity::{StoreMarker, read_identity};
 use super::layout::{DataName, Layout, blob_key, chunk_hashes_key, parse_data, prefix_number};
 use super::open_file::OpenFile;
@@ -96,12 +96,8 @@ impl Backend for LocalBackend {
     }
 
     fn put(&self, committed: &CommittedBlob, bytes: Bytes) -> io::Result<()> {
-        self.put_parts(committed, vec![bytes])
-    }
-
-    fn put_parts(&self, committed: &CommittedBlob, parts: Vec<Bytes>) -> io::Result<()> {
         self.layout.make_prefix(&committed.digest)?;
-        write_new_parts(&self.layout.blob(&committed.digest, committed.copy), parts)?;
+        write_new(&self.layout.blob(&committed.digest, committed.copy), &bytes)?;
         sync_directory(&self.layout.prefix_of(&committed.digest))
     }
 

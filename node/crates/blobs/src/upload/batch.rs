@@ -93,21 +93,12 @@ impl BudgetShare<'_> {
     /// Moves `rest` into the batch. Returns `Push` early if the batch has reached its fair size, or if no block is
     /// free, so that the upload does not hold blocks while it waits.
     pub(crate) async fn fill(&self, batch: &mut Batch, rest: &mut Bytes) -> FillOutcome {
-        self.fill_to(self.batch_blocks(), batch, rest).await
-    }
-
-    /// Like [`Self::fill`], for an upload that has no other batch in memory and may use its whole share for this one.
-    pub(crate) async fn fill_whole_share(&self, batch: &mut Batch, rest: &mut Bytes) -> FillOutcome {
-        self.fill_to(BATCHES * self.batch_blocks(), batch, rest).await
-    }
-
-    async fn fill_to(&self, blocks_max: usize, batch: &mut Batch, rest: &mut Bytes) -> FillOutcome {
         loop {
             if let Some(last) = batch.blocks.last_mut() {
                 last.add(rest);
             }
             let full = batch.blocks.last().is_none_or(Block::is_full);
-            if full && batch.blocks.len() >= blocks_max {
+            if full && batch.blocks.len() >= self.batch_blocks() {
                 return FillOutcome::Push;
             }
             if rest.is_empty() {
@@ -143,8 +134,10 @@ impl Batch {
         self.blocks.iter().map(|block| block.as_ref().len() as u64).sum()
     }
 
-    pub(crate) fn into_parts(self) -> Vec<Bytes> {
-        self.blocks.into_iter().map(Block::freeze).collect()
+    /// The bytes of a batch that has at most one block.
+    pub(crate) fn into_bytes(mut self) -> Bytes {
+        debug_assert!(self.blocks.len() <= 1, "the batch must have at most one block");
+        self.blocks.pop().map(Block::freeze).unwrap_or_default()
     }
 
     pub(crate) fn take(&mut self) -> Arc<[Block]> {

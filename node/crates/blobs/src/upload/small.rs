@@ -1,5 +1,5 @@
-//! The fast path for a small blob that arrives entirely in the final request. It is verified in memory, and written
-//! directly to the backend.
+//! The fast path for a blob that arrives entirely in the final request and fits in one block. It is verified in memory,
+//! and written directly to the backend.
 //!
 //! No staging file or record is written. After a crash, the orphaned replica is garbage collected, the session is still
 //! empty, and a retry creates a new replica.
@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use domain::Digest;
-use domain::limits::HASH_CHUNK_BYTES;
 
 use super::append::{self, AppendRequest, BodyEnd, BodyEvent};
 use super::batch::Batch;
@@ -21,14 +20,10 @@ use crate::hash::{self, ChunkHasher};
 use crate::model::{BodyFault, CommittedBlob, UploadError};
 use crate::pins::Pin;
 
-/// Reads a whole body into memory. Returns None if the body is too large or incomplete, or the memory is needed
+/// Reads a whole body into one block. Returns None if the body is too large or incomplete, or the block is needed
 /// elsewhere. The request then keeps what was read, and continues on the normal path.
 pub(super) async fn try_buffer<E: BodyFault>(uploads: &Uploads, request: &mut AppendRequest<E>) -> Option<Batch> {
-    // A blob of one chunk needs no file of chunk hashes. A bucket would hold the memory for a whole remote request, and
-    // a body of unknown length is usually large, so both get a single block.
-    let can_buffer_chunk = request.length.is_some() && uploads.store.bucket.is_none();
-    let bytes_max = if can_buffer_chunk { HASH_CHUNK_BYTES as u64 } else { BLOCK_BYTES as u64 };
-    if request.length.is_some_and(|length| length > bytes_max) {
+    if request.length.is_some_and(|length| length > BLOCK_BYTES as u64) {
         return None;
     }
     let share = uploads.budget.join();
@@ -36,11 +31,8 @@ pub(super) async fn try_buffer<E: BodyFault>(uploads: &Uploads, request: &mut Ap
     let mut batch = Batch::default();
     let event = loop {
         match append::next_event(&mut request.body, &stop, &uploads.budget, &batch).await {
-            BodyEvent::Data(mut chunk) if batch.bytes() + chunk.len() as u64 <= bytes_max => {
-                share.fill_whole_share(&mut batch, &mut chunk).await;
-                if !chunk.is_empty() {
-                    break BodyEvent::Data(chunk);
-                }
+            BodyEvent::Data(mut chunk) if batch.bytes() + chunk.len() as u64 <= BLOCK_BYTES as u64 => {
+                share.fill(&mut batch, &mut chunk).await;
             }
             BodyEvent::End(BodyEnd::Complete) if request.length.is_none_or(|length| length == batch.bytes()) => {
                 return Some(batch);
@@ -61,22 +53,20 @@ pub(super) async fn complete(
 ) -> Result<(CommittedBlob, Pin), UploadError> {
     let copy = runtime::random::copy_id();
     let pin = uploads.store.pins.pin(expected, copy).ok_or(UploadError::Unknown)?;
-    let (size, parts) = (batch.bytes(), batch.into_parts());
+    let bytes = batch.into_bytes();
     let committed = uploads.store.run(move |store| {
         let mut context = hash::context(expected.algorithm());
-        let mut hasher = ChunkHasher::default();
-        for part in &parts {
-            context.update(part);
-            hasher.update(part);
-        }
+        context.update(&bytes);
         let actual = hash::finish(expected.algorithm(), context);
         if actual != expected {
             return Ok(Err(actual));
         }
+        let mut hasher = ChunkHasher::default();
+        hasher.update(&bytes);
         let (root, _) = hasher.finish();
-        let committed = CommittedBlob { digest: actual, size, root, copy };
+        let committed = CommittedBlob { digest: actual, size: bytes.len() as u64, root, copy };
         store.disk.admit(committed.size)?;
-        store.backend.put_parts(&committed, parts)?;
+        store.backend.put(&committed, bytes)?;
         store.inventory.insert(actual, copy, committed.size);
         Ok::<_, WriteError>(Ok(committed))
     });

@@ -13,7 +13,6 @@ use crate::common::{
 };
 
 const BLOCK: usize = 128 * 1024;
-const SMALL_MAX: usize = 1024 * 1024;
 
 async fn finalize(store: &TestStore, session: SessionKey, bytes: &[u8]) -> Result<(CommittedBlob, Pin), UploadError> {
     let length = Some(bytes.len() as u64);
@@ -23,12 +22,12 @@ async fn finalize(store: &TestStore, session: SessionKey, bytes: &[u8]) -> Resul
 #[tokio::test(flavor = "multi_thread")]
 async fn small_blob_skips_staging_and_can_be_retried_after_crash() {
     let mut store = TestStore::new().await;
-    for (seed, size) in [0, 1, 4096, BLOCK, BLOCK + 1, SMALL_MAX, SMALL_MAX + 1].into_iter().enumerate() {
+    for (seed, size) in [0, 1, 4096, BLOCK, BLOCK + 1].into_iter().enumerate() {
         let bytes = content(size, seed as u64);
         let session = store.create().await;
         assert_eq!(store.staging(), Vec::<String>::new(), "an empty session has no files");
         let (committed, pin) = finalize(&store, session, &bytes).await.unwrap();
-        assert_eq!(store.staging().is_empty(), size <= SMALL_MAX);
+        assert_eq!(store.staging().is_empty(), size <= BLOCK);
         assert_eq!((committed.size, committed.root), (size as u64, reference_hashes(&bytes).0));
         assert!(store.read_all(&committed).await.unwrap() == bytes);
         // A retry after a lost response does not read the body.
@@ -39,7 +38,7 @@ async fn small_blob_skips_staging_and_can_be_retried_after_crash() {
 
         store = store.reopen().await;
         let (after, pin) = finalize(&store, session, &bytes).await.unwrap();
-        assert_eq!(after.copy == committed.copy, size > SMALL_MAX, "only the normal path remembers the first attempt");
+        assert_eq!(after.copy == committed.copy, size > BLOCK, "only the normal path remembers the first attempt");
         assert!(store.read_all(&after).await.unwrap() == bytes);
         store.handle.finish_upload(session).await;
         drop(pin);
@@ -140,22 +139,4 @@ async fn stalled_small_upload_releases_its_buffer() {
     let (committed, _pin) = closed.unwrap();
     let read = handle.read(descriptor(&committed), domain::ByteRange { start: 0, end: committed.size }).await.unwrap();
     assert!(common::collect(read).await.unwrap() == bytes);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn small_blob_beyond_the_memory_budget_is_stored_intact() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut config = common::config(directory.path());
-    config.upload_bytes_max = 2 * BLOCK;
-    blobs::format(&config.root, config.cluster, false).unwrap();
-    let handle = blobs::Handle::open(config, runtime::Tasks::new()).await.unwrap();
-    let push = async |seed| {
-        let (bytes, session) = (content(SMALL_MAX, seed), handle.create_upload(repository()).await.unwrap());
-        let length = Some(SMALL_MAX as u64);
-        let closing = handle.append_and_complete(session, None, length, body(&bytes, 50_000), sha256(&bytes));
-        let (committed, _pin) = closing.await.unwrap();
-        let read = handle.read(descriptor(&committed), domain::ByteRange { start: 0, end: committed.size }).await;
-        assert!(common::collect(read.unwrap()).await.unwrap() == bytes);
-    };
-    tokio::join!(push(1), push(2), push(3));
 }
