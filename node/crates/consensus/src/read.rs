@@ -182,7 +182,7 @@ impl Reader {
 
     async fn open_view(&self, freshness: Freshness, min_revision: Option<Revision>) -> Result<View, ReadError> {
         if let Some(min_revision) = min_revision
-            && !self.member.wait_applied(min_revision, self.member.timing().failover_wait).await
+            && !Box::pin(self.member.wait_applied(min_revision, self.member.timing().failover_wait)).await
         {
             return Err(ReadError::Unavailable {
                 detail: format!("revision {min_revision} has not been replicated to this region yet"),

@@ -52,7 +52,7 @@ impl Reader {
             // The entry may be waiting for a failed holder, or never commit. A read index is delayed by neither.
             tokio::select! {
                 biased;
-                true = self.member.wait_applied(index, LEASE_MAX) => {}
+                true = Box::pin(self.member.wait_applied(index, LEASE_MAX)) => {}
                 view = Box::pin(self.unleased_view(consistency, min_revision)) => return view.map(Some),
             }
         }
