@@ -9,7 +9,10 @@ use runtime::threads::JobHandle;
 
 use crate::disk::{OpenFile, sync_written};
 
-/// Bytes written between background syncs.
+/// Unsynced bytes at which an idle disk starts a sync. The client waits for whatever is left at the end, so the disk
+/// must work while the body arrives. A slow disk gets larger steps, because only one sync runs at a time.
+const EAGER_SYNC_BYTES: u64 = 2 * 1024 * 1024;
+/// Bytes that a throttled writer writes between background syncs.
 const SYNC_BYTES: u64 = 32 * 1024 * 1024;
 
 /// Runs at most one background sync of a file at a time.
@@ -27,11 +30,12 @@ impl Writeback {
 
     /// Starts a sync if enough is unsynced and none is running. Never waits for the disk.
     pub(crate) async fn record_write(&mut self, bytes: u64) -> io::Result<()> {
-        if self.running.as_ref().is_some_and(|running| !running.is_finished()) {
-            self.unsynced += bytes;
-            return Ok(());
+        self.unsynced += bytes;
+        if self.unsynced >= EAGER_SYNC_BYTES && self.running.as_ref().is_none_or(JobHandle::is_finished) {
+            self.wait().await?;
+            self.start();
         }
-        self.record_write_throttled(bytes).await
+        Ok(())
     }
 
     /// Starts a sync if enough is unsynced, after waiting for the previous one. This slows the writer to the disk's
@@ -72,6 +76,16 @@ impl Writeback {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn idle_disk_starts_syncing_before_a_full_step() {
+        let file = Arc::new(tempfile::tempfile().unwrap().into());
+        let mut writeback = Writeback::new(&ThreadPool::new("test", 1), &file);
+        writeback.record_write(EAGER_SYNC_BYTES - 1).await.unwrap();
+        assert!(writeback.running.is_none());
+        writeback.record_write(1).await.unwrap();
+        assert!(writeback.running.is_some() && writeback.unsynced == 0);
+    }
 
     #[tokio::test]
     async fn throttled_writer_leaves_at_most_two_steps_unsynced() {

@@ -253,7 +253,7 @@ impl Pipeline {
         self.writing.push(move |writer| writer.write(&blocks)).await?;
         let previous_bytes = std::mem::replace(&mut self.writing_bytes, bytes);
         let is_behind = self.ahead.record_write(previous_bytes);
-        self.writeback.record_write(bytes).await.map_err(WriteError::Failed)?;
+        self.writeback.record_write(previous_bytes).await.map_err(WriteError::Failed)?;
         let hash = move |context: &mut Option<Context>| {
             if let Some(context) = context {
                 hashed.iter().for_each(|block| context.update(block.as_ref()));
