@@ -264,7 +264,7 @@ impl Handle {
         self.member().transfer.run(to).await
     }
 
-    /// Gives up read leases until the next start, so that writes do not wait for a stopped node. Waits until a
+    /// Declines read leases until the next start, so that writes do not wait for a stopped node. Waits until a
     /// heartbeat reply has told the leader, or the lease has expired.
     pub async fn return_read_lease(&self) {
         self.member().return_read_lease().await;

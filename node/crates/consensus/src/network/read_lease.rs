@@ -48,7 +48,7 @@ struct Grant {
     token: u64,
     duration: Duration,
     /// Entries up to this one may have committed without the follower, which must have them before it reads.
-    floor: LogId,
+    required_entry: LogId,
     /// A membership change after this entry voids the lease.
     membership_as_of: LogId,
 }
@@ -155,7 +155,7 @@ impl ReadLeases {
         self.holder.lock().current()
     }
 
-    /// Gives up the lease for the life of this process. The future completes once a heartbeat reply has said so.
+    /// Declines leases for the life of this process. The future completes once a heartbeat reply has said so.
     pub(crate) fn decline(&self) -> impl Future<Output = ()> + use<> {
         let mut declined = self.declined.subscribe();
         self.holder.lock().decline();

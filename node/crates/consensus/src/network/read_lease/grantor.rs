@@ -213,7 +213,7 @@ impl Grantor {
             token,
             duration: shorten_for_drift(expiry.saturating_duration_since(requested_at)),
             // `matched` covers entries that the node acknowledged and then lost to a disk fault.
-            floor: LogId::new(leader, committed.index.max(*released).max(follower.matched)),
+            required_entry: LogId::new(leader, committed.index.max(*released).max(follower.matched)),
             membership_as_of: *committed,
         })
     }

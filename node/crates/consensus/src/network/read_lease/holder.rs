@@ -28,7 +28,7 @@ impl ReadLease {
     /// True if the log meets the conditions of the lease. A log that ends with a later leader's entry contains every
     /// entry that committed before that leader, so the order of log ids is the right comparison.
     pub(crate) fn covers(&self, log: &LogPosition) -> bool {
-        log.last >= Some(self.grant.floor) && log.membership <= Some(self.grant.membership_as_of)
+        log.last >= Some(self.grant.required_entry) && log.membership <= Some(self.grant.membership_as_of)
     }
 }
 
@@ -91,7 +91,12 @@ mod tests {
     }
 
     fn grant(token: Option<u64>) -> Option<Grant> {
-        Some(Grant { token: token?, duration: Duration::from_secs(1), floor: id(2, 10), membership_as_of: id(2, 8) })
+        Some(Grant {
+            token: token?,
+            duration: Duration::from_secs(1),
+            required_entry: id(2, 10),
+            membership_as_of: id(2, 8),
+        })
     }
 
     /// A lease that was requested at `start` and arrived 600 ms later.
@@ -117,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn lease_needs_the_floor_and_an_unchanged_membership() {
+    fn lease_needs_the_required_entry_and_an_unchanged_membership() {
         let lease = lease(ClockReading::now());
         let covers = |last, membership| {
             lease.covers(&LogPosition { last: Some(last), membership: Some(membership), newest_conflict: 0 })

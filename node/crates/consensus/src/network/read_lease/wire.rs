@@ -13,7 +13,7 @@ pub(super) fn grant_to_wire(grant: Grant) -> pb::ReadLease {
     pb::ReadLease {
         token: grant.token,
         duration_ms: u64::try_from(grant.duration.as_millis()).unwrap_or(0),
-        floor: Some(log_id_to_wire(&grant.floor)),
+        required_entry: Some(log_id_to_wire(&grant.required_entry)),
         membership_as_of: Some(log_id_to_wire(&grant.membership_as_of)),
     }
 }
@@ -22,7 +22,7 @@ pub(super) fn grant_from_wire(wire: pb::ReadLease) -> Option<Grant> {
     Some(Grant {
         token: wire.token,
         duration: Duration::from_millis(wire.duration_ms),
-        floor: log_id_from_wire(wire.floor?),
+        required_entry: log_id_from_wire(wire.required_entry?),
         membership_as_of: log_id_from_wire(wire.membership_as_of?),
     })
 }

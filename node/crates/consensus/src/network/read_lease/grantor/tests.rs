@@ -105,10 +105,10 @@ fn outage_that_delayed_no_write_causes_no_suspension() {
 }
 
 #[test]
-fn floor_covers_entries_that_committed_without_the_node() {
+fn required_entry_covers_entries_that_committed_without_the_node() {
     let mut fixture = Fixture::with_holder();
     fixture.ack(NEAR, 15, 2000).unwrap();
-    assert_eq!(fixture.renew(2010).unwrap().floor.index, 15);
+    assert_eq!(fixture.renew(2010).unwrap().required_entry.index, 15);
 }
 
 #[test]
