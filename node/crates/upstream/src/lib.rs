@@ -1,0 +1,1 @@
+//! Layer 2: a client for other registries.
