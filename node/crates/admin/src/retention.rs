@@ -1,12 +1,15 @@
 //! Admin operations that run and preview retention and garbage collection, and list what they deleted.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use consensus::{Origin, ReadConsistency};
 use domain::{Digest, RepositoryName, Revision};
-use runtime::clock::{self, Instant};
+use runtime::clock;
+use state::access::covers;
+use state::command::EvictionRule;
 use state::rows::{Policy, Quota, QuotaRow, Removal, RemovedItem, Retention, Usage};
-use state::view::{Error as StateError, RetentionCandidates, View, scan_retention};
+use state::view::{Error as StateError, RetentionCandidates, UntaggedManifest, View, scan_retention};
 use tokio::task::spawn_blocking;
 
 use crate::audit::record_action;
@@ -90,13 +93,13 @@ pub(crate) fn quota_to_api((prefix, row): (String, QuotaRow), trash_bytes: u64) 
 }
 
 pub(crate) fn rule_from_api(retention: ApiRetention) -> Retention {
-    let ApiRetention { last, pushed_ms, pulled_ms, matching, untagged_ms } = retention;
-    Retention { last, pushed_ms, pulled_ms, matching, untagged_ms }
+    let ApiRetention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = retention;
+    Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }
 }
 
 pub(crate) fn rule_to_api(retention: Retention) -> ApiRetention {
-    let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms } = retention;
-    ApiRetention { last, pushed_ms, pulled_ms, matching, untagged_ms }
+    let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = retention;
+    ApiRetention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }
 }
 
 pub async fn dry_run(services: &Services, request: PreviewRetentionRequest) -> Result<PreviewRetentionResponse, Error> {
@@ -106,22 +109,23 @@ pub async fn dry_run(services: &Services, request: PreviewRetentionRequest) -> R
     }
     let next_retention_ms = if after.is_empty() { next_run_ms(services).await } else { None };
     let proposed = retention.map(rule_from_api);
-    let (metadata, deadline) = (services.metadata.clone(), clock::now() + BATCH_DURATION);
-    let scan = move || scan_batch(|| metadata.local_view(), &prefix, below, proposed.as_ref(), after, deadline);
+    let metadata = services.metadata.clone();
+    let scan = move || scan_batch(|| metadata.local_view(), &prefix, below, proposed.as_ref(), after);
     Ok(PreviewRetentionResponse { next_retention_ms, ..spawn_blocking(scan).await?? })
 }
 
-/// Scans the repositories that follow `after` until the deadline, and always at least one.
+/// Scans the repositories that follow `after` for `BATCH_DURATION`, and always at least one.
 fn scan_batch(
     read: impl Fn() -> Result<View, StateError>,
     prefix: &str,
     below: bool,
     proposed: Option<&Retention>,
     after: String,
-    deadline: Instant,
 ) -> Result<PreviewRetentionResponse, StateError> {
     let mut response = PreviewRetentionResponse { next: after, ..PreviewRetentionResponse::default() };
     let mut listed = 0;
+    let mut evicted = plan_evictions(&read()?, prefix, proposed)?;
+    let deadline = clock::now() + BATCH_DURATION;
     loop {
         let view = read()?;
         response.revision = view.revision().0;
@@ -134,8 +138,9 @@ fn scan_batch(
         let (rule_prefix, _) = view.retention(&repository)?;
         drop(view);
         if proposed.is_none() || rule_prefix.len() <= prefix.len() {
-            let found =
-                expiring_to_api(&repository, scan_retention(&read, &repository, proposed, LISTED_PER_REPOSITORY_MAX)?);
+            let mut found = scan_retention(&read, &repository, proposed, LISTED_PER_REPOSITORY_MAX)?;
+            add_evicted(&read()?, &repository, evicted.remove(&repository).unwrap_or_default(), &mut found)?;
+            let found = expiring_to_api(&repository, found);
             listed += found.tags.len() + found.manifests.len();
             if !found.tags.is_empty() || !found.manifests.is_empty() || found.untagged > 0 {
                 response.repositories.push(found);
@@ -147,6 +152,42 @@ fn scan_batch(
             return Ok(response);
         }
     }
+}
+
+/// Returns the manifests that size and age limits would evict under a prefix.
+fn plan_evictions(
+    view: &View,
+    prefix: &str,
+    proposed: Option<&Retention>,
+) -> Result<BTreeMap<RepositoryName, Vec<Digest>>, StateError> {
+    let rules = match proposed {
+        Some(proposed) => Vec::from_iter(EvictionRule::of_retention(prefix, proposed)),
+        None => view.eviction_rules()?,
+    };
+    let mut evicted = BTreeMap::<_, Vec<_>>::new();
+    for rule in rules.iter().filter(|rule| covers(prefix, &rule.prefix) || covers(&rule.prefix, prefix)) {
+        for eviction in view.plan_eviction(rule, proposed)? {
+            evicted.entry(eviction.repository).or_default().extend(eviction.manifests);
+        }
+    }
+    Ok(evicted)
+}
+
+fn add_evicted(
+    view: &View,
+    repository: &RepositoryName,
+    manifests: Vec<Digest>,
+    found: &mut RetentionCandidates,
+) -> Result<(), StateError> {
+    for digest in manifests.into_iter().take(LISTED_PER_REPOSITORY_MAX) {
+        found.tags.retain(|(_, row)| row.digest != digest);
+        found.untagged.retain(|manifest| manifest.digest != digest);
+        for tag in view.tags_of(repository, &digest, LISTED_PER_REPOSITORY_MAX.saturating_sub(found.tags.len()))? {
+            found.tags.extend(view.tag(repository, &tag)?.map(|row| (tag, row)));
+        }
+        found.untagged.push(UntaggedManifest { digest, since_ms: None, is_expired: true });
+    }
+    Ok(())
 }
 
 fn expiring_to_api(repository: &RepositoryName, found: RetentionCandidates) -> ExpiringRepository {

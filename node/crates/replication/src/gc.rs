@@ -2,6 +2,7 @@
 
 pub(crate) mod collector;
 pub(crate) mod condemned;
+pub(crate) mod eviction;
 mod grace;
 mod retention;
 pub(crate) mod trash;

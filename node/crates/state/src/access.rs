@@ -5,9 +5,11 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
 
+use domain::network::address_bits;
 use domain::role::robot_owner;
-use domain::{RepositoryName, Revision, Role};
+use domain::{Network, RepositoryName, Revision, Role};
 
 use crate::rows::{Actions, EndedSessions, Grant, Permissions, Policy, Principal, SsoIssuer, TagFilter};
 
@@ -15,6 +17,8 @@ use crate::rows::{Actions, EndedSessions, Grant, Permissions, Policy, Principal,
 pub const ALL_CLIENTS: &str = "*";
 /// Marks a grantee as a group.
 pub const GROUP_PREFIX: char = '@';
+/// Marks a grantee as all clients in a network, including anonymous ones. Such a grant can only allow pulls.
+pub const NETWORK_PREFIX: &str = "net:";
 /// Marks an actor as a registry client. The client's name follows, and is empty for anonymous clients. `apply`
 /// authorizes the writes of such actors again.
 const CLIENT_ACTOR_PREFIX: &str = "user:";
@@ -47,9 +51,26 @@ pub fn covers(prefix: &str, other: &str) -> bool {
     prefix.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// True for a principal name, `@group` or `*`.
+/// True for a principal name, `@group`, `net:CIDR` or `*`.
 pub fn is_grantee(text: &str) -> bool {
-    text == ALL_CLIENTS || domain::role::is_operator_name(text.strip_prefix(GROUP_PREFIX).unwrap_or(text))
+    text == ALL_CLIENTS
+        || grantee_network(text).is_some_and(|network| network_grantee(network) == text)
+        || domain::role::is_operator_name(text.strip_prefix(GROUP_PREFIX).unwrap_or(text))
+}
+
+/// Returns the only spelling of a network that `apply` accepts as a grantee.
+pub fn network_grantee(network: Network) -> String {
+    format!("{NETWORK_PREFIX}{network}")
+}
+
+pub fn grantee_network(grantee: &str) -> Option<Network> {
+    grantee.strip_prefix(NETWORK_PREFIX)?.parse().ok()
+}
+
+/// True if one of a prefix's grants is to a network that contains the address.
+fn has_network_grant(grants: &BTreeMap<String, Grant>, address: IpAddr) -> bool {
+    let mut networks = grants.keys().filter_map(|grantee| grantee_network(grantee));
+    networks.any(|network| (network.parts().0..=network.last()).contains(&address_bits(address)))
 }
 
 /// Whether a grant lets clients write without logging in.
@@ -219,6 +240,18 @@ impl AccessControl {
             |prefixes: &BTreeSet<String>, prefix: &str| Policy::prefixes(prefix).any(|above| prefixes.contains(above));
         let narrower = granted.iter().filter(|prefix| is_covered(&owner_prefixes, prefix));
         narrower.chain(owner_prefixes.iter().filter(|prefix| is_covered(&granted, prefix))).cloned().collect()
+    }
+
+    /// True if a network grant lets any client at this address pull. [`AccessControl::permissions`] ignores those.
+    pub fn network_may_pull(&self, address: IpAddr, repository: &RepositoryName) -> bool {
+        let mut grants = Policy::prefixes(repository.as_str()).filter_map(|prefix| self.grants.get(prefix));
+        grants.any(|grants| has_network_grant(grants, address))
+    }
+
+    /// Returns the prefixes that network grants open to this address.
+    pub fn network_prefixes(&self, address: IpAddr) -> BTreeSet<String> {
+        let granted = self.grants.iter().filter(|(_, grants)| has_network_grant(grants, address));
+        granted.map(|(prefix, _)| prefix.clone()).collect()
     }
 
     /// Returns the prefixes under which the user may manage grants. `""` covers all repositories.

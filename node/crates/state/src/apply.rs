@@ -16,7 +16,6 @@ mod dedup;
 mod dns;
 mod events;
 mod gc;
-pub(crate) mod glob;
 mod identity;
 mod legacy;
 mod links;
@@ -26,6 +25,7 @@ mod placement;
 mod pulls;
 mod quota;
 mod regions;
+pub(crate) mod remote;
 mod replicas;
 pub(crate) mod retention;
 mod roles;
@@ -36,10 +36,11 @@ pub(crate) mod trash;
 mod validate_put;
 mod webhooks;
 
-use domain::{RegionId, Revision};
+use domain::{RegionId, RepositoryName, Revision};
 
 use self::regions::JoinAttempt;
-use crate::command::{Command, LegacyInput, Proposal, PutManifest};
+use self::remote::ingest::{check_imported_put, check_writer};
+use crate::command::{Command, Ingest, LegacyInput, Proposal, PutManifest};
 use crate::level::{AUDIT_LEVEL, LEGACY_RULES, MIGRATED_INCARNATION, Rules, rules};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal};
 use crate::rows::{EventData, Meta};
@@ -139,10 +140,22 @@ pub(crate) fn dry_run_put(
     state: &impl ReadState,
     put: &PutManifest,
     origin_region: RegionId,
+    ingest: Option<&Ingest>,
 ) -> Result<Option<Refusal>, Error> {
     let Some(meta) = state.meta()? else { return Ok(Some(Refusal::Uninitialized)) };
     let rules = rules(meta.format_level).ok_or(Error::UnsupportedLevel { active: meta.format_level })?;
-    match validate_put::validate_put(state, put, origin_region, rules) {
+    into_refusal(check_writer(state, &put.repository, ingest).and_then(|job| {
+        job.iter().try_for_each(|job| check_imported_put(state, job, put))?;
+        validate_put::validate_put(state, put, origin_region, rules, ingest)
+    }))
+}
+
+pub(crate) fn push_refusal(state: &impl ReadState, repository: &RepositoryName) -> Result<Option<Refusal>, Error> {
+    into_refusal(check_writer(state, repository, None))
+}
+
+fn into_refusal<T>(result: Result<T, ApplyError>) -> Result<Option<Refusal>, Error> {
+    match result {
         Ok(_) => Ok(None),
         Err(ApplyError::Refused(refusal)) => Ok(Some(refusal)),
         Err(ApplyError::Storage(error)) => Err(error),
@@ -206,7 +219,7 @@ impl ApplyContext<'_> {
         {
             return Err(Refusal::Precondition { current: None }.into());
         }
-        self.dispatch(command)
+        self.dispatch_checked(command)
     }
 
     fn dispatch(&mut self, command: &Command) -> ApplyResult {
@@ -260,6 +273,7 @@ impl ApplyContext<'_> {
             Command::RecordPulls { manifests } => self.record_pulls(manifests),
             Command::Auth(change) => self.change_auth(change),
             Command::Trash(change) => self.change_trash(change),
+            Command::Remote(change) => self.change_remote(change),
             Command::Consensus(change) => self.change_consensus(*change),
             Command::Dns(change) => self.change_dns(change),
             Command::SetCertificate(row) => self.set_certificate(row),

@@ -10,6 +10,7 @@ mod identity;
 mod level;
 mod proposal;
 mod pulls;
+mod remote;
 mod summary;
 mod trash;
 
@@ -29,6 +30,9 @@ pub use self::events::{Arrival, DeliveryReport, EventsChange, WebhookChange};
 pub use self::identity::{IdentityChange, NO_EXPIRY, SsoLink};
 pub use self::proposal::{LegacyInput, Proposal, ProposalSource};
 pub use self::pulls::PullReport;
+pub use self::remote::{
+    Eviction, EvictionRule, ImportReport, Ingest, KeyChanges, MirrorReport, PassSummary, RemoteChange, WorkerChange,
+};
 pub use self::summary::CommandSummary;
 pub use self::trash::TrashChange;
 use crate::rows::{Certificate, Placement, Quota, Retention};
@@ -136,6 +140,8 @@ pub struct SetPolicy {
     /// How long deleted content can be restored, in cluster time. 0 turns the trash off.
     pub trash_ms: Option<u64>,
     pub inherit: Inherit,
+    /// Whether to accept Docker schema 1 manifests.
+    pub schema1: Option<bool>,
 }
 
 /// The settings that a prefix takes from its parent again. Each takes precedence over a new value.
@@ -144,6 +150,7 @@ pub struct Inherit {
     pub placement: bool,
     pub retention: bool,
     pub trash: bool,
+    pub schema1: bool,
 }
 
 /// Retention candidates in one repository. `apply` rechecks each of them.
@@ -328,7 +335,7 @@ pub enum Command {
     CountUsage { prefix: String },
     /// Deletes tags and manifests that the retention policy no longer keeps.
     Expire(ExpireRequest),
-    /// Records manifest pulls for retention policies that depend on them.
+    /// Records manifest pulls for eviction and for retention policies that depend on them, oldest first.
     RecordPulls {
         /// At most `limits::REPORT_DIGESTS_MAX`.
         manifests: Vec<(RepositoryName, Digest)>,
@@ -352,6 +359,8 @@ pub enum Command {
     Events(EventsChange),
     /// Deletes, restores or purges images or a repository.
     Trash(TrashChange),
+    /// Changes an upstream, an import or a push mirror, or evicts images.
+    Remote(RemoteChange),
     /// Replaces the TLS certificate that all regions serve. Compare-and-set on its `changed` field.
     SetCertificate(Box<Certificate>),
     /// Activates a format level. Refused unless every node supports it. Does nothing if the level is already active.

@@ -4,6 +4,8 @@ use std::fmt;
 
 use domain::{RegionId, RepositoryName, Tag};
 
+use crate::rows::RemoteKind;
+
 /// Something that operators read and change as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Resource {
@@ -21,6 +23,8 @@ pub enum Resource {
     Region(RegionId),
     Repository(RepositoryName),
     Tag(RepositoryName, Tag),
+    /// An upstream, import or mirror, by name.
+    Remote(RemoteKind, String),
 }
 
 /// A hash of a resource's settings. It is equal on all nodes, and does not change with usage or progress.

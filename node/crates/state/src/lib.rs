@@ -16,6 +16,7 @@
 //! outcome                results and refusals of commands
 //! access                 effective permissions of registry clients
 //! rows, codec, level     row types; binary value encoding; format levels and their limits
+//! glob                   matches tags and repository names
 //! ```
 
 pub mod access;
@@ -23,6 +24,7 @@ pub mod apply;
 pub mod codec;
 pub mod command;
 mod condition;
+mod glob;
 pub mod level;
 pub mod migrate;
 pub mod outcome;
@@ -36,7 +38,7 @@ pub use command::Command;
 pub use condition::{Condition, Resource, Version};
 pub use level::{
     AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, FORMAT_LEVEL, IDENTITY_LEVEL, LEASE_LEVEL, MANAGEMENT_LEVEL,
-    PULL_REPORTS_PER_WINDOW, SAFEGUARDS_LEVEL, WEBHOOK_GAPS_LEVEL,
+    PULL_REPORTS_PER_WINDOW, REMOTE_LEVEL, SAFEGUARDS_LEVEL, WEBHOOK_GAPS_LEVEL,
 };
 pub use outcome::Outcome;
 pub use table::journal::{ContentKey, Journal};

@@ -3,9 +3,12 @@
 //! Outcomes are stored in the state, so they must not contain prose: a reworded message would make two releases
 //! diverge. The messages in this file are only rendered for logs and API responses, and are never stored.
 
+mod remote;
+
 use domain::units::format_duration_ms;
 use domain::{Boot, Digest, NodeId, RegionId, ReplicaId, Revision, StoreId};
 
+pub use self::remote::RemoteRefusal;
 use crate::rows::RegionState;
 
 /// The result of a command. It is recorded under the request id, even if the command was refused.
@@ -94,6 +97,8 @@ pub enum Refusal {
     Denied,
     #[error(transparent)]
     Invalid(#[from] InvalidCommand),
+    #[error(transparent)]
+    Remote(#[from] RemoteRefusal),
 }
 
 /// A command's arguments are invalid or conflict with the current state.
@@ -185,7 +190,7 @@ pub enum InvalidCommand {
     /// No placement move is in progress, or its cursor has advanced.
     #[error("no placement change is in progress at this cursor")]
     StaleMoveCursor,
-    #[error("a retention policy must keep at least one tag, and its durations must be greater than zero")]
+    #[error("a retention policy must keep at least one tag, and its durations and size must be greater than zero")]
     ZeroRetention,
     #[error("unknown token: it was already used, was revoked or never existed; create a new token")]
     UnknownToken,
@@ -201,7 +206,7 @@ pub enum InvalidCommand {
     UnknownOperator,
     #[error("the lifetime must be between 1ms and {}", format_duration_ms(*.at_most_ms))]
     Lifetime { at_most_ms: u64 },
-    #[error("invalid grantee: use a user or robot name, `@GROUP` or `*`")]
+    #[error("invalid grantee: use a user or robot name, `@GROUP`, `net:CIDR` or `*`")]
     Grantee,
     #[error("user or robot not found")]
     UnknownPrincipal,
@@ -289,6 +294,16 @@ pub enum LimitKind {
     DnsTxtRecords,
     #[display("bytes of TXT records for one name")]
     DnsTxtBytes,
+    #[display("upstreams, imports or mirrors")]
+    Remotes,
+    #[display("bytes in a remote registry's settings or credentials")]
+    RemoteBytes,
+    #[display("name mappings, filters or allowed destinations")]
+    RemoteRules,
+    #[display("bytes in a progress report")]
+    ReportBytes,
+    #[display("cursors and problems in one report")]
+    ReportChanges,
 }
 
 /// A resource that a quota limits.

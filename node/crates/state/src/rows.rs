@@ -8,8 +8,10 @@ mod consensus;
 mod dns;
 mod events;
 mod identity;
+mod name_map;
 mod pulls;
 mod quota;
+mod remote;
 mod retention;
 mod shared_bucket;
 mod trash;
@@ -31,8 +33,12 @@ pub use events::{
     Attempt, Deliveries, DeliveryProgress, Egress, Event, EventData, EventLog, EventOrigin, Subscription, Webhook,
 };
 pub use identity::{EndedSessions, SsoIssuer, SsoUser};
+pub use name_map::NameMap;
 pub use pulls::{Pulls, RegionPulls, RepositoryPulls};
 pub use quota::{Quota, QuotaRow, Usage, UsageCursor};
+pub use remote::{
+    EvictionLimits, ImportJob, ImportPhase, PushMirror, Remote, RemoteKind, TagOwnership, Upstream, WorkerClaim,
+};
 pub use retention::{Removal, RemovedItem, Retention, RetentionRow};
 pub use shared_bucket::{FailureDomains, ReplicaAccess};
 pub use trash::{Deletion, TagSample, TrashAction, TrashReport, TrashUsage};

@@ -19,6 +19,7 @@ pub(crate) mod journal;
 pub(crate) mod placement;
 pub(crate) mod pulls;
 pub(crate) mod read;
+pub(crate) mod remote;
 pub(crate) mod retention;
 pub(crate) mod shared_bucket;
 pub(crate) mod space;

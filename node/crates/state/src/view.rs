@@ -8,11 +8,13 @@ mod auth;
 mod cluster;
 mod dns;
 mod events;
+mod eviction;
 #[cfg(any(test, feature = "simulated"))]
 #[allow(clippy::unwrap_used, reason = "the checker panics on the first violated invariant")]
 pub(crate) mod invariants;
 mod inventory;
 mod pulls;
+mod remote;
 mod retention;
 mod trash;
 
@@ -23,6 +25,7 @@ use domain::{Algorithm, Digest, RegionId, RepositoryName, Revision, StoreId, Tag
 use kv::database::{Entry, Snapshot, prefix_end};
 
 pub use events::ImagePresence;
+pub use eviction::CacheUsage;
 pub use inventory::{Content, is_immutable, tag_subject};
 pub use retention::{RetentionCandidates, UntaggedManifest, scan_retention};
 pub use trash::{TrashScanStep, TrashedImage};
@@ -37,6 +40,7 @@ use crate::table::cluster::HashRow;
 use crate::table::content::{ChildKind, CondemnedRow, HeldRow, ReferrerRow, TagMoveRow};
 use crate::table::hash::StateHasher;
 use crate::table::read::{Direction, ReadState, decode, parse_key};
+use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{self, KeyBuilder, KeyPart, Space};
 pub use crate::table::trash::TrashJob;
 
@@ -237,7 +241,7 @@ impl View {
     /// Returns the refusal that `apply` would give on this state, if any. This lets a push wait for durability without
     /// sending its body through the log.
     pub fn dry_run_put(&self, put: &PutManifest, origin_region: RegionId) -> Result<Option<Refusal>, Error> {
-        Ok(apply::dry_run_put(&self.rows, put, origin_region)?)
+        self.dry_run_ingest(put, origin_region, None)
     }
     /// Iterates over a subject's referrers after `last`, in digest order. Reads lazily, because annotations can be
     /// megabytes.
@@ -336,10 +340,14 @@ impl View {
     /// Lists garbage that has been unreferenced since before cluster time `before_ms`, up to `limit` items of each
     /// kind.
     pub fn gc_candidates(&self, before_ms: u64, limit: usize) -> Result<GcCandidates, Error> {
+        let tags_before_ms = match self.rows.deleted_tag_ms_min()? {
+            0 => before_ms,
+            age_ms => before_ms.min(self.meta()?.map_or(0, |meta| meta.cluster_time_ms).saturating_sub(age_ms)),
+        };
         Ok(GcCandidates {
             links: self.list_before(Space::IdleLinks, before_ms, limit)?,
             blobs: self.list_before(Space::IdleBlobs, before_ms, limit)?,
-            tags: self.list_before(Space::DeletedTags, before_ms, limit)?,
+            tags: self.list_before(Space::DeletedTags, tags_before_ms, limit)?,
         })
     }
 }

@@ -15,6 +15,7 @@ mod invalid;
 mod legacy;
 mod outcome;
 mod pulls;
+mod remote;
 mod retention;
 mod trash;
 

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, oneshot};
 use tracing::{debug, info, warn};
 
 use super::grace::TickHistory;
-use super::retention;
+use super::{eviction, retention};
 use crate::context::Context;
 use crate::context::cluster::{Cluster as _, blocking};
 use crate::metadata::Metadata;
@@ -106,7 +106,11 @@ pub(crate) async fn run(context: Context, metadata: Metadata, schedule: Arc<GcSc
         } else {
             Err("this node's deprecated gc.grace setting differs from the cluster's grace period".into())
         };
-        let result = collected.and(retention::run(&metadata, is_requested).await).map_err(|error| error.to_string());
+        let mut result = collected.and(retention::run(&metadata, is_requested).await);
+        if is_requested {
+            result = result.and(eviction::enforce_all(&metadata).await.map(drop));
+        }
+        let result = result.map_err(|error| error.to_string());
         if let Err(error) = &result {
             debug!(%error, "garbage collection or retention failed; will continue on the next run");
         }

@@ -5,11 +5,12 @@ use domain::role::{is_operator_name, is_user_robot_name, robot_owner};
 use domain::{Digest, RepositoryName, Tag};
 
 use super::roles::is_content_change;
-use super::{ApplyContext, ApplyError, ApplyResult, check_limit, glob, names};
-use crate::access::{effective_permissions, grantees, is_grantee};
+use super::{ApplyContext, ApplyError, ApplyResult, check_limit, names};
+use crate::access::{effective_permissions, grantee_network, grantees, is_grantee};
 use crate::command::{AuthChange, Command, NO_EXPIRY, SetPrincipal};
-use crate::level::{IDENTITY_LEVEL, MANAGEMENT_LEVEL, SAFEGUARDS_LEVEL};
-use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal};
+use crate::glob;
+use crate::level::{IDENTITY_LEVEL, MANAGEMENT_LEVEL, REMOTE_LEVEL, SAFEGUARDS_LEVEL};
+use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal, RemoteRefusal};
 use crate::rows::{Actions, Grant, Permissions, Policy, Principal, TagFilter};
 use crate::table::Error;
 use crate::table::access::{GrantAuthor, PrincipalRow};
@@ -65,6 +66,16 @@ impl ApplyContext<'_> {
         };
         self.state.put(key, &row)?;
         Ok(Outcome::Done)
+    }
+
+    pub(super) fn rehash_password(&mut self, name: &str, before: &str, after: &str) -> Result<(), Error> {
+        let key = space::principal(name);
+        match self.state.row::<PrincipalRow>(&key)? {
+            Some(row) if row.credential == before && Principal::is_bcrypt(before) => {
+                self.state.put(key, &PrincipalRow { credential: after.to_owned(), ..row })
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn remove_principal(&mut self, name: &str) -> ApplyResult {
@@ -125,7 +136,8 @@ impl ApplyContext<'_> {
             return Err(InvalidCommand::Prefix.into());
         }
         let owner = self.robot_owner(grantee);
-        if owner.is_none() && !is_grantee(grantee) {
+        let is_network = grantee_network(grantee).is_some();
+        if (owner.is_none() && !is_grantee(grantee)) || (is_network && self.meta.format_level < REMOTE_LEVEL) {
             return Err(InvalidCommand::Grantee.into());
         }
         let key = space::grant(prefix, grantee);
@@ -134,6 +146,9 @@ impl ApplyContext<'_> {
             self.state.delete(key)?;
             return Ok(Outcome::Done);
         };
+        if is_network && grant.actions != PULL {
+            return Err(RemoteRefusal::NetworkGrant.into());
+        }
         self.check_globs(&grant.tags)?;
         let has_safeguards = self.meta.format_level >= SAFEGUARDS_LEVEL;
         if has_safeguards && grant.actions.admin && !grant.tags.is_empty() {

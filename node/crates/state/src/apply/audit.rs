@@ -12,7 +12,7 @@ use domain::token::OIDC_PREFIX;
 use super::{ApplyContext, ApplyError, ApplyResult};
 use crate::command::{
     AuthChange, Command, ConsensusChange, DnsChange, EventsChange, IdentityChange, LoginFailures, ProposalSource,
-    SetPolicy, SetPrincipal, TrashChange, WebhookChange,
+    RemoteChange, SetPolicy, SetPrincipal, TrashChange, WebhookChange,
 };
 use crate::level::AUDIT_LEVEL;
 use crate::outcome::Outcome;
@@ -114,7 +114,7 @@ fn describe_consensus<E>(
 impl ApplyContext<'_> {
     /// Appends the audit record for a successful command.
     pub(super) fn write_audit(&mut self, outcome: &Outcome) -> Result<(), Error> {
-        if self.meta.format_level < AUDIT_LEVEL {
+        if self.meta.format_level < AUDIT_LEVEL || self.ingest().is_some() {
             return Ok(());
         }
         let Some(AuditRecord { action, target, details }) = self.describe_command(&self.proposal.command, outcome)?
@@ -208,6 +208,7 @@ impl ApplyContext<'_> {
             Command::RaiseFormat { level } => AuditRecord::new("format.raise", level),
             Command::SetCertificate(row) => describe_certificate(row),
             Command::Trash(change) => return Ok(describe_trash(change, outcome)),
+            Command::Remote(change) => return Ok(describe_remote(change)),
             Command::Events(change) => return Ok(describe_events(change)),
             Command::Auth(change) => return self.describe_auth(change),
             Command::Consensus(change) => return describe_consensus(*change, region),
@@ -289,6 +290,7 @@ impl ApplyContext<'_> {
                 record.with_optional("groups", groups).with_optional("ttl-ms", *ttl_ms)
             }
             AuthChange::RemovePrincipal { name } => AuditRecord::new("user.remove", name),
+            AuthChange::RehashPassword { name, .. } => AuditRecord::new("user.rehash", name),
             AuthChange::Grant { prefix, grantee, grant } => {
                 let target = prefix_or_all(prefix);
                 match grant {
@@ -339,6 +341,11 @@ impl ApplyContext<'_> {
 }
 
 fn describe_identity(change: &IdentityChange) -> Option<AuditRecord> {
+    let (action, target, details) = change.describe();
+    change.is_audited().then(|| AuditRecord { details, ..AuditRecord::new(action, target) })
+}
+
+fn describe_remote(change: &RemoteChange) -> Option<AuditRecord> {
     let (action, target, details) = change.describe();
     change.is_audited().then(|| AuditRecord { details, ..AuditRecord::new(action, target) })
 }
@@ -411,6 +418,8 @@ fn describe_policy(change: &SetPolicy) -> AuditRecord {
     let mut record = AuditRecord::new("policy.set", prefix_or_all(prefix))
         .with_optional("durability", durability)
         .with_optional("sparse", *sparse)
+        .with_optional("schema1", change.schema1)
+        .with_optional("inherit-schema1", change.inherit.schema1.then_some(true))
         .with_optional("immutable-tags", immutable_tags.as_ref().map(|globs| globs.join(" ")))
         .with_optional("gc-grace-ms", *gc_grace_ms)
         .with_optional("trash-ms", change.trash_ms)
@@ -432,14 +441,15 @@ fn describe_policy(change: &SetPolicy) -> AuditRecord {
             .with_optional("tags", *tags)
             .with_optional("repositories", *repositories);
     }
-    if let Some(Retention { last, pushed_ms, pulled_ms, matching, untagged_ms }) = retention {
+    if let Some(Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }) = retention {
         record = record
             .with("retention", "set")
             .with_optional("last", *last)
             .with_optional("pushed-ms", *pushed_ms)
             .with_optional("pulled-ms", *pulled_ms)
             .with_list("matching", matching)
-            .with_optional("untagged-ms", *untagged_ms);
+            .with_optional("untagged-ms", *untagged_ms)
+            .with_optional("size-bytes", *size_bytes);
     }
     record
 }

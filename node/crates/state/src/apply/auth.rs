@@ -62,6 +62,7 @@ impl ApplyContext<'_> {
                 self.state.put(space::root(Space::SigningKey), &SealedSecret(key.to_vec()))?
             }
             AuthChange::SetPrincipal(set) => return self.set_principal(set),
+            AuthChange::RehashPassword { name, before, after } => self.rehash_password(name, before, after)?,
             AuthChange::RemovePrincipal { name } => return self.remove_principal(name),
             AuthChange::Grant { prefix, grantee, grant } => return self.set_grant(prefix, grantee, grant.as_ref()),
             AuthChange::SetAuditRetention(retention) => return self.set_audit_retention(*retention),

@@ -4,13 +4,15 @@ use domain::event::{Kind, Position};
 use domain::{Durability, JoinAttemptId, NodeId, RegionId, Revision};
 
 use super::trash::PERIOD_MS_MAX;
-use super::{ApplyContext, ApplyError, ApplyResult, check_limit, glob, names};
+use super::{ApplyContext, ApplyError, ApplyResult, check_limit, names};
 use crate::command::{NewNode, SetPolicy};
+use crate::glob;
 use crate::level::{AUDIT_LEVEL, EVENTS_LEVEL, MANAGEMENT_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SAFEGUARDS_LEVEL};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
 use crate::rows::{EventData, Meta, Placement, Policy, RegionState};
 use crate::table::cluster::{Marker, NodeRow, RegionRow, TimeMark};
 use crate::table::read::ReadState;
+use crate::table::remote::{FlagRow, schema1_key};
 use crate::table::space::{self, Space};
 use crate::table::trash::{PeriodRow, period_key};
 use crate::table::{Batch, Error};
@@ -77,6 +79,7 @@ impl ApplyContext<'_> {
             self.prune_audit()?;
         }
         self.prune_events()?;
+        self.summarize_imports()?;
         self.write_meta()?;
         Ok(Outcome::Done)
     }
@@ -172,6 +175,11 @@ impl ApplyContext<'_> {
         } else if let Some(period_ms) = change.trash_ms {
             self.state.put(period_key(prefix), &PeriodRow(period_ms))?;
         }
+        if inherit.schema1 {
+            self.state.delete(schema1_key(prefix))?;
+        } else if let Some(is_accepted) = change.schema1 {
+            self.state.put(schema1_key(prefix), &FlagRow(is_accepted))?;
+        }
         if let Some(quota) = quota {
             self.set_quota(prefix, *quota)?;
         }
@@ -222,7 +230,13 @@ impl ApplyContext<'_> {
         if let Some(inherited) = &inherited {
             self.check_placement(prefix, inherited, None)?;
         }
-        for key in [space::policy(prefix), space::quota(prefix), space::retention(prefix), period_key(prefix)] {
+        for key in [
+            space::policy(prefix),
+            space::quota(prefix),
+            space::retention(prefix),
+            period_key(prefix),
+            schema1_key(prefix),
+        ] {
             self.state.delete(key)?;
         }
         if let Some(inherited) = inherited {

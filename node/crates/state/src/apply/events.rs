@@ -5,7 +5,7 @@
 //! tag. Replication also uses pending tags to prioritize the backlog, so they are written even if `region-ready` events
 //! are disabled.
 
-use domain::event::{Kind, Position};
+use domain::event::{Kind, Kinds, Position};
 use domain::{NodeId, RegionId, RepositoryName, Revision, Tag};
 
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
@@ -64,7 +64,7 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         let mut log = event_log(self.state)?;
-        events.retain(|event| log.recorded_kinds().contains(event.kind));
+        events.retain(|event| log.recorded_kinds().union(Kinds::ALWAYS).contains(event.kind));
         if events.is_empty() {
             return Ok(());
         }

@@ -10,6 +10,7 @@ use crate::outcome::Outcome;
 use crate::rows::RemovedItem;
 use crate::table::content::DeletedTagRow;
 use crate::table::read::{Direction, ReadState, decode, parse_key};
+use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{self, KeyBuilder, Space};
 use crate::table::{Batch, Error};
 
@@ -60,7 +61,8 @@ impl ApplyContext<'_> {
 
     /// Deletes the history of tags that were deleted more than one grace period ago, oldest first.
     fn prune_deleted_tags(&mut self, changes_before: u64) -> Result<(), Error> {
-        let Some(cutoff_ms) = self.now_ms().checked_sub(self.meta.gc_grace_ms) else { return Ok(()) };
+        let age_ms = self.meta.gc_grace_ms.max(self.state.deleted_tag_ms_min()?);
+        let Some(cutoff_ms) = self.now_ms().checked_sub(age_ms) else { return Ok(()) };
         let first = space::root(Space::DeletedTags);
         let end = KeyBuilder::new(Space::DeletedTags).u64(cutoff_ms.saturating_add(1)).build();
         let rows_changed = |state: &Batch| usize::try_from(state.changes() - changes_before).unwrap_or(usize::MAX);

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use domain::event::Kind;
+use domain::media_type::is_schema1;
 use domain::{Digest, RepositoryName, Revision};
 
 use super::tags::check_mutable;
 use super::validate_put::{ValidatedPut, validate_put};
 use super::{ApplyContext, ApplyError, ApplyResult};
-use crate::access::display_actor;
 use crate::command::PutManifest;
 use crate::level::{AUDIT_LEVEL, SAFEGUARDS_LEVEL};
 use crate::outcome::{Outcome, Refusal};
@@ -16,12 +16,15 @@ use crate::rows::{EventData, Manifest, Policy};
 use crate::table::Error;
 use crate::table::content::{BodyRow, ChildKind, ReferrerRow};
 use crate::table::read::ReadState;
+use crate::table::remote::{Tombstone, last_use_key};
 use crate::table::space;
 use crate::table::trash::Item;
 
 impl ApplyContext<'_> {
     pub(super) fn put_manifest(&mut self, put: &PutManifest) -> ApplyResult {
-        let mut validated = validate_put(self.state, put, self.proposal.region, self.rules)?;
+        let stored = self.with_stored_envelope(put)?;
+        let put = stored.as_ref().unwrap_or(put);
+        let mut validated = validate_put(self.state, put, self.proposal.region, self.rules, self.ingest())?;
         if let Some(legacy) = self.legacy {
             validated.annotations.clone_from(&legacy.annotations);
         }
@@ -32,6 +35,7 @@ impl ApplyContext<'_> {
         // Validation is complete. The command cannot be refused after this point.
         let mut revision = self.store_manifest(put, &validated)?;
         self.protect_children(put)?;
+        self.record_use(&put.repository, &put.digest)?;
         let event = |kind| EventData {
             media_type: put.media_type.clone(),
             size: Some(put.body.len() as u64),
@@ -46,7 +50,10 @@ impl ApplyContext<'_> {
         for (tag, before) in &validated.tags {
             let moved = match before {
                 Some(row) if row.digest == put.digest => {
-                    self.renew(space::tag_renewal(&put.repository, tag))?;
+                    // A renewal marks the tag as written by a client.
+                    if self.ingest().is_none() {
+                        self.renew(space::tag_renewal(&put.repository, tag))?;
+                    }
                     row.revision
                 }
                 _ => {
@@ -59,6 +66,16 @@ impl ApplyContext<'_> {
             revision = revision.max(moved);
         }
         Ok(Outcome::ManifestPut { revision })
+    }
+
+    /// A schema 1 digest excludes the signatures, so a repeated push can have other bytes. The first ones stay.
+    fn with_stored_envelope(&self, put: &PutManifest) -> Result<Option<PutManifest>, Error> {
+        if !is_schema1(&put.media_type) {
+            return Ok(None);
+        }
+        let stored =
+            self.state.manifest(&put.repository, &put.digest)?.zip(self.state.body(&put.repository, &put.digest)?);
+        Ok(stored.map(|(row, BodyRow { body, .. })| PutManifest { media_type: row.media_type, body, ..put.clone() }))
     }
 
     /// Checks a push of existing bytes under a new media type. That changes what every tag of the manifest serves, so
@@ -92,14 +109,15 @@ impl ApplyContext<'_> {
             return Ok(row.revision);
         }
         let (size, subject) = (put.body.len() as u64, put.subject.map(|subject| subject.digest));
+        let (pushed_at_ms, actor) = self.authorship();
         let row = Manifest {
             media_type: put.media_type.clone(),
             size,
             subject,
             artifact_type: put.artifact_type.clone(),
             revision: self.index,
-            pushed_at_ms: self.proposal.wall_ms,
-            actor: display_actor(&self.proposal.actor),
+            pushed_at_ms,
+            actor,
             region: self.proposal.region,
         };
         self.state.put(space::manifest(repository, &put.digest), &row)?;
@@ -244,6 +262,8 @@ impl ApplyContext<'_> {
         }
         self.state.delete(space::manifest(repository, digest))?;
         self.state.delete(space::body(repository, digest))?;
+        self.state.delete(last_use_key(repository, digest))?;
+        self.add_tombstone(repository, Tombstone::Manifest(digest))?;
         self.change_repository(repository, |row| row.manifests -= 1)?;
         self.count_manifest(repository, digest, -i128::from(row.size))?;
         let event = EventData::for_content(Kind::ManifestDeleted, repository, digest);

@@ -11,13 +11,15 @@ use std::collections::BTreeSet;
 use domain::injected::{Bug, is_active};
 use domain::{Digest, RepositoryName, Revision, Tag};
 
-use super::{ApplyContext, ApplyError, ApplyResult, check_limit, glob};
+use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
 use crate::command::ExpireRequest;
+use crate::glob;
 use crate::level::{PULL_REPORTS_PER_WINDOW, QUOTA_LEVEL, SAFEGUARDS_LEVEL};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
 use crate::rows::{Manifest, Meta, RemovedItem, Retention, RetentionRow, TagRow};
 use crate::table::Error;
 use crate::table::read::{ReadState, decode, parse_key};
+use crate::table::remote::ReadRemotes as _;
 use crate::table::retention::{AgeRow, RemovalRow, RenewalRow, TimestampRow};
 use crate::table::space::{self, Space};
 
@@ -43,7 +45,7 @@ pub(crate) struct RetentionEvaluator {
 ///
 /// Cluster time only advances at ticks, so an event's timestamp can be up to a minute early. Its age therefore counts
 /// from the next tick.
-fn expired_before(state: &impl ReadState, meta: Option<&Meta>, age_ms: u64) -> Result<u64, Error> {
+pub(crate) fn expired_before(state: &impl ReadState, meta: Option<&Meta>, age_ms: u64) -> Result<u64, Error> {
     let Some(meta) = meta else { return Ok(0) };
     if meta.format_level < SAFEGUARDS_LEVEL {
         return Ok((meta.cluster_time_ms + 1).saturating_sub(age_ms));
@@ -74,6 +76,7 @@ impl RetentionEvaluator {
         let has_safeguards = meta.as_ref().is_some_and(|meta| meta.format_level >= SAFEGUARDS_LEVEL);
         let (_, effective) = state.effective_retention(repository.as_str())?;
         let RetentionRow { retention, pulls_tracked_since_ms } = match proposed {
+            _ if state.retention_suspended_by(repository)?.is_some() => RetentionRow::default(),
             None => effective,
             Some(proposed) => RetentionRow {
                 retention: proposed.clone(),
@@ -215,10 +218,10 @@ pub(crate) fn is_referenced(
 impl ApplyContext<'_> {
     /// Refuses a policy that would delete everything, exceeds a limit or has invalid globs.
     pub(super) fn check_retention(&self, retention: &Retention) -> Result<(), ApplyError> {
-        let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms } = retention;
+        let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = retention;
         check_limit(LimitKind::RetainedTags, last.map_or(0, |last| last as usize), self.rules.retained_tags_max)?;
-        let times = [pushed_ms, pulled_ms, untagged_ms];
-        if *last == Some(0) || times.into_iter().flatten().any(|time_ms| *time_ms == 0) {
+        let limits = [pushed_ms, pulled_ms, untagged_ms, size_bytes];
+        if *last == Some(0) || limits.contains(&&Some(0)) {
             return Err(InvalidCommand::ZeroRetention.into());
         }
         self.check_policy_globs(matching)
@@ -288,6 +291,7 @@ impl ApplyContext<'_> {
     pub(super) fn record_pulls(&mut self, manifests: &[(RepositoryName, Digest)]) -> ApplyResult {
         check_limit(LimitKind::Replicas, manifests.len(), self.rules.report_replicas_max)?;
         for (repository, digest) in manifests {
+            self.record_use(repository, digest)?;
             let (_, row) = self.state.effective_retention(repository.as_str())?;
             if row.retention.pulled_ms.is_some() && self.state.manifest(repository, digest)?.is_some() {
                 self.state.put(space::pull(repository, digest), &TimestampRow(self.now_ms()))?;

@@ -3,15 +3,16 @@
 use domain::event::Kind;
 use domain::{Digest, RepositoryName, Tag};
 
-use super::{ApplyContext, ApplyError, ApplyResult, glob};
-use crate::access::display_actor;
+use super::{ApplyContext, ApplyError, ApplyResult};
 use crate::command::Precondition;
+use crate::glob;
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{EventData, Policy, TagRow};
 use crate::table::Error;
 use crate::table::cluster::Marker;
 use crate::table::content::{DeletedTagRow, TagMoveRow};
 use crate::table::read::{ReadState, decode};
+use crate::table::remote::Tombstone;
 use crate::table::space;
 use crate::table::trash::Item;
 
@@ -32,7 +33,7 @@ impl ApplyContext<'_> {
         before: Option<&TagRow>,
         to: Option<&Digest>,
     ) -> Result<(), Error> {
-        let (at_ms, actor, region) = (self.proposal.wall_ms, display_actor(&self.proposal.actor), self.proposal.region);
+        let ((at_ms, actor), region) = (self.authorship(), self.proposal.region);
         if let Some(before) = before {
             self.state.delete(space::tagged(repository, &before.digest, tag))?;
             self.reset_untagged_mark(repository, &before.digest, None)?;
@@ -57,12 +58,13 @@ impl ApplyContext<'_> {
             (None, Some(_)) => self.change_repository(repository, |row| row.tags += 1)?,
             (Some(before), None) => {
                 self.change_repository(repository, |row| row.tags -= 1)?;
+                self.add_tombstone(repository, Tombstone::Tag(tag))?;
                 let deleted = EventData::for_content(Kind::TagDeleted, repository, &before.digest);
                 self.events.push(EventData { tag: Some(tag.clone()), ..deleted });
             }
             (None, None) | (Some(_), Some(_)) => {}
         }
-        self.update_pending_tag(repository, tag, to.is_some())?;
+        self.update_pending_tag(repository, tag, to.is_some() && !self.is_bulk_import())?;
         self.append_history(repository, tag, TagMoveRow { number: 0, digest: to.copied(), at_ms, actor, region })
     }
 

@@ -7,17 +7,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 
 use domain::injected::{Bug, is_active};
+use domain::manifest::UNKNOWN_SIZE;
+use domain::media_type::is_schema1;
 use domain::{Digest, Durability, RegionId, Tag};
 
 use super::retention::companion_subject;
 use super::tags::check_mutable;
 use super::{ApplyError, check_limit, quota};
-use crate::command::PutManifest;
+use crate::command::{Ingest, PutManifest};
 use crate::level::{Rules, SAFEGUARDS_LEVEL};
-use crate::outcome::{InvalidCommand, LimitKind, Refusal};
+use crate::outcome::{InvalidCommand, LimitKind, Refusal, RemoteRefusal};
 use crate::rows::{Holder, Manifest, Placement, Policy, RegionState, TagRow, Usage};
 use crate::table::content::ChildKind;
 use crate::table::read::ReadState;
+use crate::table::remote::ReadRemotes as _;
 use crate::table::{space, trash};
 
 /// A manifest child, resolved against the repository.
@@ -48,11 +51,17 @@ pub(super) fn validate_put(
     put: &PutManifest,
     origin_region: RegionId,
     rules: &Rules,
+    ingest: Option<&Ingest>,
 ) -> Result<ValidatedPut, ApplyError> {
     check_limits(put, rules)?;
     let annotations = annotations(put)?;
     let has_safeguards = state.meta()?.is_some_and(|meta| meta.format_level >= SAFEGUARDS_LEVEL);
-    let (prefix, policy) = state.effective_policy(put.repository.as_str())?;
+    if is_schema1(&put.media_type) && !state.accepts_schema1(put.repository.as_str())? {
+        return Err(RemoteRefusal::Schema1 { repository: put.repository.to_string() }.into());
+    }
+    let (prefix, mut policy) = state.effective_policy(put.repository.as_str())?;
+    let is_on_demand = ingest.is_some_and(Ingest::is_on_demand);
+    policy.sparse |= is_on_demand;
     let children = resolve_children(state, put, &policy, rules)?;
     let mut tags = CurrentTags::new();
     for tag in &put.tags {
@@ -77,7 +86,10 @@ pub(super) fn validate_put(
     let added = Usage { bytes, manifests: u64::from(existing.is_none()), tags: new_tags, repositories: 0 };
     quota::check(state, &put.repository, &added)?;
     let (_, placement) = state.effective_placement(put.repository.as_str())?;
-    check_durability(state, &children, policy.durability, &placement, origin_region)?;
+    // Such a manifest needs no children at all, and a pull is waiting for it.
+    if !is_on_demand {
+        check_durability(state, &children, policy.durability, &placement, origin_region)?;
+    }
     Ok(ValidatedPut { children, tags, existing, annotations })
 }
 
@@ -122,11 +134,13 @@ fn resolve_children(
         let is_trashed = !linked && state.contains_key(&trash::link_key(&put.repository, &digest))?;
         let holders = if linked || is_trashed { state.holders(&digest)? } else { Vec::new() };
         if !holders.is_empty() {
-            size_check.compare(digest, declared, state.blob(&digest)?.map(|blob| blob.size));
+            if declared != UNKNOWN_SIZE || !is_schema1(&put.media_type) {
+                size_check.compare(digest, declared, state.blob(&digest)?.map(|blob| blob.size));
+            }
             let kind = ChildKind { manifest, blob: true, missing: false };
             children.push(ResolvedChild { digest, kind, holders: Some(holders), is_trashed });
         } else if let Some(row) = row {
-            size_check.compare(digest, declared, Some(row.size));
+            size_check.compare(digest, declared, fixed_size(&row));
             let kind = ChildKind { manifest, blob: linked, missing: false };
             children.push(ResolvedChild { digest, kind, holders: None, is_trashed: false });
         } else if exempt || policy.sparse || is_active(Bug::AcceptWithoutBlobs) {
@@ -146,13 +160,18 @@ fn resolve_children(
     }
     if let Some(subject) = &put.subject {
         let actual = state.manifest(&put.repository, &subject.digest)?;
-        size_check.compare(subject.digest, subject.size, actual.map(|row| row.size));
+        size_check.compare(subject.digest, subject.size, actual.as_ref().and_then(fixed_size));
     }
     match size_check {
         // Sparse repositories mirror third-party manifests, so they also accept wrong sizes.
         SizeCheck(Some(refusal)) if !policy.sparse && rules.should_check_sizes => Err(refusal.into()),
         SizeCheck(_) => Ok(children),
     }
+}
+
+/// `None` for schema 1, where the size depends on signatures that the digest does not cover.
+fn fixed_size(row: &Manifest) -> Option<u64> {
+    (!is_schema1(&row.media_type)).then_some(row.size)
 }
 
 /// Remembers the first descriptor with a wrong size. Clients verify sizes, so they could never pull such an image.

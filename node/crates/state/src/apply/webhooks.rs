@@ -4,7 +4,7 @@
 //! revokes the claim, so that the owner reloads the webhook from the state.
 
 use domain::NodeId;
-use domain::event::{Kinds, Position};
+use domain::event::{Kind, Kinds, Position};
 
 use super::{ApplyContext, ApplyError, check_limit, names};
 use crate::command::{DeliveryReport, WebhookChange};
@@ -14,7 +14,12 @@ use crate::rows::{Deliveries, Egress, Subscription, Webhook};
 use crate::table::Error;
 use crate::table::events::{deliveries_key, event_log, webhook_key, webhooks};
 use crate::table::read::ReadState;
+use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{self, Space};
+
+/// The events that push mirrors follow.
+const MIRRORED_KINDS: &[Kind] =
+    &[Kind::ManifestPushed, Kind::ManifestDeleted, Kind::TagMoved, Kind::TagDeleted, Kind::RepositoryDeleted];
 
 impl ApplyContext<'_> {
     pub(super) fn set_egress(&mut self, egress: &Egress) -> Result<(), ApplyError> {
@@ -101,10 +106,11 @@ impl ApplyContext<'_> {
         self.check_globs(tags)
     }
 
-    /// Updates the set of event kinds that webhooks subscribe to, so that those kinds are recorded.
-    fn update_subscribed_kinds(&mut self) -> Result<(), Error> {
+    /// Updates the set of event kinds that webhooks and mirrors subscribe to, so that those kinds are recorded.
+    pub(super) fn update_subscribed_kinds(&mut self) -> Result<(), Error> {
+        let mirrored = Kinds::from_slice(if self.state.has_rows(Space::Mirrors)? { MIRRORED_KINDS } else { &[] });
         let kinds = webhooks(self.state)?.into_iter().map(|(_, hook)| hook.subscription.kinds);
-        self.change_event_log(|log| log.subscribed = kinds.fold(Kinds::default(), Kinds::union))
+        self.change_event_log(|log| log.subscribed = kinds.fold(mirrored, Kinds::union))
     }
 
     pub(super) fn claim_webhooks(&mut self, node: NodeId, names: &[String]) -> Result<(), ApplyError> {

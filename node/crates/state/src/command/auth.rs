@@ -85,6 +85,9 @@ pub enum AuthChange {
     SetSigningKey(Bytes),
     /// Creates or updates a user or robot.
     SetPrincipal(SetPrincipal),
+    /// Replaces a bcrypt hash with a stronger hash of the same password, if it still equals `before`. Sessions and
+    /// tokens stay valid. Requires format level 13.
+    RehashPassword { name: String, before: String, after: String },
     /// Deletes a user or robot and its grants.
     RemovePrincipal { name: String },
     /// Sets a grantee's permissions under a prefix.

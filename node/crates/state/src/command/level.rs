@@ -3,9 +3,9 @@
 use super::{AuthChange, Command, EventsChange, SetPolicy, WebhookChange};
 use crate::level::{
     AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, IDENTITY_LEVEL, LEASE_LEVEL, MANAGEMENT_LEVEL, PLACEMENT_LEVEL,
-    QUOTA_LEVEL, SAFEGUARDS_LEVEL, SHARED_BUCKET_LEVEL, WEBHOOK_GAPS_LEVEL,
+    QUOTA_LEVEL, REMOTE_LEVEL, SAFEGUARDS_LEVEL, SHARED_BUCKET_LEVEL, WEBHOOK_GAPS_LEVEL,
 };
-use crate::rows::Grant;
+use crate::rows::Principal;
 
 impl SetPolicy {
     fn needs_safeguards(&self) -> bool {
@@ -17,6 +17,21 @@ impl SetPolicy {
 }
 
 impl Command {
+    /// True if an older command uses something that was added with caches and imports.
+    fn needs_remote_level(&self) -> bool {
+        match self {
+            Command::SetPolicy(change) => {
+                change.schema1.is_some()
+                    || change.inherit.schema1
+                    || change.retention.as_ref().is_some_and(|retention| retention.size_bytes.is_some())
+            }
+            Command::PutManifest(put) => domain::media_type::is_schema1(&put.media_type),
+            Command::Auth(AuthChange::SetPrincipal(set)) => set.credential.as_deref().is_some_and(Principal::is_bcrypt),
+            Command::Auth(AuthChange::RehashPassword { .. }) => true,
+            _ => false,
+        }
+    }
+
     /// True if an older command uses a setting or an event kind that was added with the trash.
     fn needs_trash(&self) -> bool {
         let kinds = match self {
@@ -34,6 +49,8 @@ impl Command {
     /// it, because older releases cannot decode it.
     pub fn level(&self) -> u32 {
         match self {
+Command::Remote(_) => REMOTE_LEVEL,
+_ if self.needs_remote_level() => REMOTE_LEVEL,
             _ if self.needs_trash() => MANAGEMENT_LEVEL,
             Command::RecordBlob { is_repair: true, .. } => SAFEGUARDS_LEVEL,
             Command::SetPolicy(change) if change.needs_safeguards() => SAFEGUARDS_LEVEL,
@@ -61,9 +78,7 @@ impl Command {
             Command::CountPulls(_) | Command::Trash(_) | Command::Auth(AuthChange::Identity(_)) => MANAGEMENT_LEVEL,
             Command::Auth(AuthChange::BindOidc { .. } | AuthChange::LogIn { .. }) => IDENTITY_LEVEL,
             // Older releases would ignore `admin` and grant only the other actions.
-            Command::Auth(AuthChange::Grant { grant: Some(Grant { actions, .. }), .. }) if actions.admin => {
-                IDENTITY_LEVEL
-            }
+Command::Auth(AuthChange::Grant { grant: Some(grant), .. }) if grant.actions.admin => IDENTITY_LEVEL,
             Command::Auth(_) | Command::AdmitNode { token: Some(_), .. } => AUTH_LEVEL,
             Command::CancelDecommission { .. }
             | Command::AdvancePlacementMove { .. }
@@ -101,9 +116,9 @@ impl Command {
             | Command::ForgetStore { .. }
             | Command::SetPolicy(_)
             | Command::SetNodeAddress { .. }
-            | Command::RaiseFormat { .. } => 1,
+            | Command::RaiseFormat { .. }
             // Allowed at any level, because no other node is left to decode it.
-            Command::Recover { .. } => 1,
+            | Command::Recover { .. } => 1,
         }
     }
 
@@ -150,6 +165,7 @@ impl Command {
             | Command::SetCertificate(_)
             | Command::CountPulls(_)
             | Command::Trash(_)
+            | Command::Remote(_)
             | Command::SetPolicy(_) => false,
         }
     }

@@ -2,9 +2,9 @@
 
 use domain::{RegionId, RequestId, Revision};
 
-use super::Command;
+use super::{Command, Ingest};
 use crate::condition::Condition;
-use crate::level::MANAGEMENT_LEVEL;
+use crate::level::{MANAGEMENT_LEVEL, REMOTE_LEVEL};
 
 /// A command with its request metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,9 @@ pub struct Proposal {
 impl Proposal {
     /// The lowest format level at which every node understands the proposal.
     pub fn level(&self) -> u32 {
-        self.command.level().max(if self.source.condition.is_some() || self.source.uses_role {
+        self.command.level().max(if self.source.ingest.is_some() {
+            REMOTE_LEVEL
+        } else if self.source.condition.is_some() || self.source.uses_role {
             MANAGEMENT_LEVEL
         } else {
             0
@@ -45,6 +47,8 @@ pub struct ProposalSource {
     pub condition: Option<Condition>,
     /// The request came through the management API, and relies on the actor's role instead of their grants.
     pub uses_role: bool,
+    /// Set if the content comes from another registry.
+    pub ingest: Option<Ingest>,
 }
 
 /// The extra fields of a log entry from the first release (cc11a46).

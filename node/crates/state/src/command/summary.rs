@@ -8,7 +8,7 @@ use domain::{Digest, RepositoryName};
 
 use super::{
     AuthChange, Command, ConsensusChange, DnsChange, EventsChange, ExpireRequest, NewNode, Precondition, PutManifest,
-    ReplicaRef, SetPolicy, SetPrincipal, StoreClaim, WebhookChange, ZoneSettings,
+    RemoteChange, ReplicaRef, SetPolicy, SetPrincipal, StoreClaim, WebhookChange, ZoneSettings,
 };
 use crate::rows::{AuditRetention, Grant, Placement, Quota, Retention, TokenPurpose};
 
@@ -79,6 +79,7 @@ fn policy(policy: &SetPolicy) -> Fields {
         prefix: policy.prefix,
         durability: list(policy.durability),
         sparse: list(policy.sparse),
+        schema1: list(policy.schema1),
         immutable_tags: list(policy.immutable_tags.iter().flatten()),
         gc_grace_ms: list(policy.gc_grace_ms),
         trash_ms: list(policy.trash_ms),
@@ -99,10 +100,14 @@ fn quota(quota: &Quota) -> Vec<String> {
 }
 
 fn retention(retention: &Retention) -> Vec<String> {
-    let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms } = retention;
+    let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = retention;
     let times = [("pushed_ms", *pushed_ms), ("pulled_ms", *pulled_ms), ("untagged_ms", *untagged_ms)];
     let globs = matching.iter().map(|glob| format!("matching={glob}"));
-    pairs(&[("last", last.map(u64::from))]).into_iter().chain(pairs(&times)).chain(globs).collect()
+    pairs(&[("last", last.map(u64::from)), ("size_bytes", *size_bytes)])
+        .into_iter()
+        .chain(pairs(&times))
+        .chain(globs)
+        .collect()
 }
 
 fn expire(expire: &ExpireRequest) -> Fields {
@@ -128,6 +133,11 @@ fn consensus(change: ConsensusChange) -> (&'static str, Fields) {
             ("set_leader_placement", fields![mode: leader.name(), region_id: list(leader.pinned_region())])
         }
     }
+}
+
+fn remote(change: &RemoteChange) -> (&'static str, Fields) {
+    let (action, name, details) = change.describe();
+    ("remote", [fields![action: action, name: name], details].concat())
 }
 
 fn dns(change: &DnsChange) -> (&'static str, Fields) {
@@ -217,6 +227,7 @@ fn auth(change: &AuthChange) -> (&'static str, Fields) {
             ("set_principal", fields![name: name, groups: list(groups.iter().flatten()), ttl_ms: list(ttl_ms)])
         }
         AuthChange::RemovePrincipal { name } => ("remove_principal", fields![name: name]),
+        AuthChange::RehashPassword { name, .. } => ("rehash_password", fields![name: name]),
         AuthChange::SetAuditRetention(AuditRetention { records, age_ms }) => {
             ("keep_audit", fields![records: records, age_ms: age_ms])
         }
@@ -305,6 +316,7 @@ impl Command {
             Command::Dns(change) => dns(change),
             Command::SetCertificate(row) => ("set_certificate", fields![acme: row.directory, failures: row.failures]),
             Command::Trash(change) => change.summary(),
+            Command::Remote(change) => remote(change),
             Command::Events(change) => events(change),
             Command::RaiseFormat { level } => ("raise_format", fields![level: level]),
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use domain::Revision;
 use domain::role::robot_owner;
-use domain::token::{PASSWORD_HASH_PREFIX, ROBOT_HASH_PREFIX};
+use domain::token::{BCRYPT_HASH_PREFIX, PASSWORD_HASH_PREFIX, ROBOT_HASH_PREFIX};
 
 use super::identity::SsoUser;
 
@@ -33,7 +33,9 @@ impl Principal {
     /// False for robots and CI identities, which cannot change permissions without a role.
     pub fn is_user(&self) -> bool {
         robot_owner(&self.name).is_none()
-            && (self.credential.starts_with(PASSWORD_HASH_PREFIX) || self.credential == Self::NO_PASSWORD)
+            && (self.credential.starts_with(PASSWORD_HASH_PREFIX)
+                || Self::is_bcrypt(&self.credential)
+                || self.credential == Self::NO_PASSWORD)
     }
 
     /// The assigned groups, followed by those that only the issuer gives.
@@ -45,6 +47,11 @@ impl Principal {
     /// False for a user without a password whom no issuer has confirmed recently.
     pub fn has_active_robots(&self, now_ms: u64) -> bool {
         self.credential != Self::NO_PASSWORD || self.sso.as_ref().is_some_and(|user| now_ms < user.robots_until_ms)
+    }
+
+    /// True for a password hash from an `htpasswd` file.
+    pub fn is_bcrypt(credential: &str) -> bool {
+        credential.starts_with(BCRYPT_HASH_PREFIX)
     }
 
     /// True if `credential` is the hash of a robot secret.

@@ -17,7 +17,7 @@ pub struct EventData {
     pub size: Option<u64>,
     /// The tag's digest before the move.
     pub previous: Option<Digest>,
-    /// Depending on the kind: a region name, a policy prefix, or the source repository of a mount.
+    /// Depending on the kind: a region name, a policy prefix, an import, an upstream, or the source of a mount.
     pub name: String,
     /// The manifest was pushed with tags, whose events follow this one.
     pub is_tagged: bool,

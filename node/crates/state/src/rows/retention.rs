@@ -16,6 +16,9 @@ pub struct Retention {
     pub matching: Vec<String>,
     /// Keeps unreferenced manifests for this period. `None` keeps them forever.
     pub untagged_ms: Option<u64>,
+    /// Evicts the least recently used images while the repositories under the policy together exceed this size. Of the
+    /// other rules, only `matching` protects against that.
+    pub size_bytes: Option<u64>,
 }
 
 impl Retention {

@@ -1,7 +1,7 @@
 //! What each command may change, based on the command alone.
 
 use super::{Key, ReadScope, hash_keys};
-use crate::command::{AuthChange, Command, ExpireRequest, TrashChange};
+use crate::command::{AuthChange, Command, ExpireRequest, RemoteChange, TrashChange, WorkerChange};
 
 /// The changes that a command may make to the answers of scoped reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +56,7 @@ impl WriteScope {
                 Self::new([Key::Manifests(repository), Key::AnyLink(repository)])
             }
             Command::Trash(change) => Self::of_trash(change),
+            Command::Remote(change) => Self::of_remote(change),
             Command::ReplicasDeleted { .. }
             | Command::AdvanceBackfill { .. }
             | Command::AdvancePlacementMove { .. }
@@ -82,6 +83,21 @@ impl WriteScope {
             | Command::Auth(_)
             | Command::Recover { .. }
             | Command::RaiseFormat { .. } => Self::everything(),
+        }
+    }
+
+    fn of_remote(change: &RemoteChange) -> Self {
+        match change {
+            RemoteChange::Evict(eviction) => {
+                Self::new([Key::Catalog, Key::Manifests(&eviction.repository), Key::AnyLink(&eviction.repository)])
+            }
+            RemoteChange::ReportGone { .. }
+            | RemoteChange::ReportImport(_)
+            | RemoteChange::ReportMirror(_)
+            | RemoteChange::Import(_, WorkerChange::Claim { .. })
+            | RemoteChange::Mirror(_, WorkerChange::Claim { .. })
+            | RemoteChange::AdvanceCleanup => Self::background(),
+            _ => Self::everything(),
         }
     }
 

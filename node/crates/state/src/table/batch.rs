@@ -63,7 +63,11 @@ const CLUSTER_SPACES: &[Space] = &[
     Space::Sessions,
     Space::Webhooks,
     Space::Certificate,
+    Space::Upstreams,
+    Space::Schema1,
 ];
+
+const REMOTE_SPACES: [Space; 4] = [Space::Upstreams, Space::Imports, Space::Mirrors, Space::Caches];
 
 /// Summarizes what a batch changed, so that the caller can wake the right watchers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,6 +82,8 @@ pub struct ChangeSummary {
     pub meta: bool,
     /// Regions, nodes, stores or policies changed (counters do not count).
     pub cluster: bool,
+    /// An upstream, import or mirror changed, or made progress.
+    pub remotes: bool,
     /// Set if a tick carried a hash that differs from this node's hash at the same index.
     pub divergence: Option<Divergence>,
 }
@@ -226,6 +232,7 @@ impl Batch {
     fn track_change(&mut self, key: &[u8]) -> Result<(), Error> {
         let Some(&space) = key.first() else { return Ok(()) };
         self.space_cache.get_mut().remove(&space);
+        self.summary.remotes |= REMOTE_SPACES.iter().any(|&remote| remote as u8 == space);
         if space == Space::Wanted as u8 {
             self.summary.wanted.insert(parse_key(key, 1)?);
         } else if space == Space::Condemned as u8 {

@@ -259,6 +259,7 @@ fn retention_rows(lines: &mut GoldenLines) {
         pulled_ms: Some(2_000),
         matching: vec!["v*".to_owned()],
         untagged_ms: Some(3_000),
+        size_bytes: None,
     };
     let row = RetentionRow { retention, pulls_tracked_since_ms: Some(60_000) };
     lines.row("retention", &space::retention("team"), &row);

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use domain::{Digest, NodeId, RegionId, RepositoryName, Revision, StoreId, Tag};
+use domain::{Digest, Durability, NodeId, RegionId, RepositoryName, Revision, StoreId, Tag};
 use kv::database::{Entry, Snapshot, prefix_end};
 
 use super::cluster::{BlobTotals, NodeRow, RegionCounters, RegionRow, StoreRow};
 use super::content::{BodyRow, HeldRow, HolderRow, WantedRow};
 use super::placement::BlobPlacementRow;
+use super::remote::ReadRemotes as _;
 use super::retention::AgeRow;
 use super::shared_bucket::{Buckets, SharedBucketRow};
 use super::space::{self, KeyBuilder, KeyPart, Space};
@@ -251,7 +252,14 @@ pub(crate) trait ReadState {
     }
 
     fn effective_policy(&self, name: &str) -> Result<(String, Policy), Error> {
-        self.effective(name, space::policy)
+        let (prefix, policy) = self.effective(name, space::policy)?;
+        Ok(match self.active_cache_of(name)? {
+            // A cache inherits neither durability nor immutable tags, because its upstream has the original.
+            Some((cache, _)) if cache.len() > prefix.len() => {
+                (cache, Policy { durability: Durability::Local, ..Policy::default() })
+            }
+            _ => (prefix, policy),
+        })
     }
 
     fn effective_placement(&self, name: &str) -> Result<(String, Placement), Error> {

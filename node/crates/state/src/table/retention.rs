@@ -45,8 +45,55 @@ impl Row for QuotaRow {
     }
 }
 
-impl_row!(RetentionRow { retention, pulls_tracked_since_ms });
-impl_row!(Retention { last, pushed_ms, pulled_ms, matching, untagged_ms });
+/// Omits `size_bytes`, which version 2 of [`RetentionRow`] appends.
+impl Row for Retention {
+    fn write(&self, writer: &mut Writer) {
+        let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes: _ } = self;
+        last.write_field(writer);
+        pushed_ms.write_field(writer);
+        pulled_ms.write_field(writer);
+        matching.write_field(writer);
+        untagged_ms.write_field(writer);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Retention {
+            last: Field::read_field(reader)?,
+            pushed_ms: Field::read_field(reader)?,
+            pulled_ms: Field::read_field(reader)?,
+            matching: Field::read_field(reader)?,
+            untagged_ms: Field::read_field(reader)?,
+            size_bytes: None,
+        })
+    }
+}
+
+impl Row for RetentionRow {
+    fn version(&self) -> u8 {
+        if self.retention.size_bytes.is_some() { 2 } else { 1 }
+    }
+
+    fn read_later_version(version: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        if version != 2 {
+            return Err(crate::codec::UNKNOWN_VERSION);
+        }
+        let mut row = Self::read(reader)?;
+        row.retention.size_bytes = Some(reader.u64()?);
+        Ok(row)
+    }
+
+    fn write(&self, writer: &mut Writer) {
+        self.retention.write(writer);
+        self.pulls_tracked_since_ms.write_field(writer);
+        if let Some(size_bytes) = self.retention.size_bytes {
+            writer.u64(size_bytes);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(RetentionRow { retention: Retention::read(reader)?, pulls_tracked_since_ms: Field::read_field(reader)? })
+    }
+}
 
 /// A timestamp in milliseconds of cluster time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -189,6 +189,28 @@ pub(crate) enum Space {
     SsoUsers = 0x82,
     /// `account` → sessions that ended before they expired.
     EndedSessions = 0x83,
+    /// `name` → upstream.
+    Upstreams = 0x90,
+    /// `name` → import job.
+    Imports = 0x91,
+    /// `name` → push mirror.
+    Mirrors = 0x92,
+    /// `prefix` → its upstream and eviction totals.
+    Caches = 0x93,
+    /// `name` → id and phase of an unfinished job.
+    ActiveImports = 0x94,
+    /// See [`super::remote::Section`].
+    ImportRecords = 0x95,
+    /// `repository ‖ job` → empty. Present until a summary event reports the change.
+    ImportChanges = 0x96,
+    /// `key prefix in ImportRecords` → empty. Present until those records are deleted.
+    ImportCleanup = 0x97,
+    /// `repository ‖ digest` → last pull or push, if eviction needs it.
+    LastUses = 0x98,
+    /// `{}` → the newest value written to `LastUses`.
+    NewestUse = 0x99,
+    /// `prefix` → whether schema 1 manifests are accepted.
+    Schema1 = 0x9a,
 }
 
 pub(crate) struct KeyBuilder(Vec<u8>);

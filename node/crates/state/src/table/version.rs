@@ -3,11 +3,12 @@
 use super::access::PrincipalRow;
 use super::cluster::RegionRow;
 use super::read::ReadState;
+use super::remote::{ReadRemotes as _, schema1_key};
 use super::space::{self, Space};
 use super::{Error, events};
 use crate::codec::Row as _;
 use crate::condition::{Resource, Version};
-use crate::rows::{QuotaRow, RetentionRow, Usage, Webhook};
+use crate::rows::{QuotaRow, RemoteKind, RetentionRow, Usage, Webhook};
 
 /// The encoded settings of a resource. It exists if any of them does.
 type Parts = Vec<Option<Vec<u8>>>;
@@ -47,18 +48,32 @@ fn parts(state: &impl ReadState, resource: &Resource) -> Result<Parts, Error> {
         }
         Resource::Repository(name) => vec![state.value(&space::repository(name))?],
         Resource::Tag(repository, tag) => vec![state.value(&space::tag(repository, tag))?],
+        Resource::Remote(kind, name) => {
+            let settings = match kind {
+                RemoteKind::Upstream => state.upstream(name)?.map(|row| (row.changed, [0, 0])),
+                RemoteKind::Import => {
+                    state.import(name)?.map(|row| (row.changed, [row.is_paused.into(), row.phase as u8]))
+                }
+                RemoteKind::Mirror => state.mirror(name)?.map(|row| (row.changed, [row.is_paused.into(), 0])),
+            };
+            vec![settings.map(|(changed, flags)| [&changed.0.to_be_bytes()[..], &flags].concat())]
+        }
     })
 }
 
 fn policy_parts(state: &impl ReadState, prefix: &str) -> Result<Parts, Error> {
     let quota = state.row::<QuotaRow>(&space::quota(prefix))?;
     let retention = state.row::<RetentionRow>(&space::retention(prefix))?;
-    Ok(vec![
+    let size = retention.as_ref().and_then(|row| row.retention.size_bytes).map(|bytes| bytes.to_be_bytes().to_vec());
+    let mut parts = vec![
         state.value(&space::policy(prefix))?,
         state.value(&space::placement(prefix))?,
         quota.map(|row| QuotaRow { used: Usage::default(), cursor: None, ..row }.encode()),
         retention.map(|row| row.retention.encode()),
         state.value(&super::trash::period_key(prefix))?,
         state.meta()?.filter(|_| prefix.is_empty()).map(|meta| meta.gc_grace_ms.to_be_bytes().to_vec()),
-    ])
+    ];
+    // Later settings count only if they are set, so that earlier versions stay the same.
+    parts.extend([size, state.value(&schema1_key(prefix))?].into_iter().filter(Option::is_some));
+    Ok(parts)
 }

@@ -7,7 +7,8 @@ use domain::{Digest, RegionId, RepositoryName, Revision, Tag};
 
 use super::{Error, View};
 use crate::access::covers;
-use crate::apply::glob;
+use crate::command::Ingest;
+use crate::glob;
 use crate::rows::{Deliveries, Egress, Event, EventData, EventLog, Subscription, Webhook};
 use crate::table::events::{
     EventsRow, PendingTagRow, deliveries_key, event_log, events_after, pending_tag_key, pending_tags_prefix,
@@ -21,6 +22,8 @@ use crate::table::space::{self, KeyBuilder, Space};
 pub enum ImagePresence {
     /// The region has every blob of the image that was pushed.
     Complete,
+    /// The region has everything that a cache or a fallback has fetched so far, but that is not the whole image.
+    Partial,
     /// Some blobs have not arrived yet. Lists the first of them.
     Missing(Vec<Digest>),
     /// The image will never be complete in this region, because it is placed elsewhere or a child manifest was deleted.
@@ -176,6 +179,10 @@ impl View {
                 }
             }
         }
-        Ok(if missing.is_empty() { ImagePresence::Complete } else { ImagePresence::Missing(missing) })
+        if !missing.is_empty() {
+            return Ok(ImagePresence::Missing(missing));
+        }
+        let is_partial = Ingest::is_actor(&row.actor) && self.is_partial(repository, &row.digest)?;
+        Ok(if is_partial { ImagePresence::Partial } else { ImagePresence::Complete })
     }
 }

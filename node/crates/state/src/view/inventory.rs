@@ -3,8 +3,8 @@
 use domain::{Algorithm, Digest, RepositoryName, Revision, Tag};
 
 use super::{Error, View};
-use crate::apply::glob;
 use crate::apply::retention::companion_subject;
+use crate::glob;
 use crate::rows::{Blob, Link, Manifest, Policy, TagRow};
 use crate::table::TABLE;
 use crate::table::journal::{CONTENT_SPACES, ContentKey};

@@ -35,12 +35,20 @@ impl View {
     pub fn retentions(&self) -> Result<Vec<(String, RetentionRow)>, Error> {
         Ok(self.rows.all(Space::Retentions)?)
     }
-    /// Returns the shortest duration in any retention policy, or the shortest period of an entry in the trash.
+    /// Returns the shortest duration in any retention policy, eviction rule or trash entry.
     pub fn shortest_retention_ms(&self) -> Result<Option<u64>, Error> {
         let times = |(_, row): (String, RetentionRow)| {
             [row.retention.pushed_ms, row.retention.pulled_ms, row.retention.untagged_ms]
         };
-        Ok(self.retentions()?.into_iter().flat_map(times).flatten().chain(self.next_trash_period(0)?).min())
+        let unused = self.eviction_rules()?.into_iter().map(|rule| rule.limits.unused_ms);
+        Ok(self
+            .retentions()?
+            .into_iter()
+            .flat_map(times)
+            .chain(unused)
+            .flatten()
+            .chain(self.next_trash_period(0)?)
+            .min())
     }
     /// Returns a repository's effective retention policy and the prefix that it is set on.
     pub fn retention(&self, repository: &RepositoryName) -> Result<(String, RetentionRow), Error> {

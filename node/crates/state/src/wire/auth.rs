@@ -19,6 +19,7 @@ pub(super) fn auth_change(value: &AuthChange) -> log::Trust {
         }),
         AuthChange::Identity(change) => Kind::Identity(identity_change(change)),
         AuthChange::RotateSecrets => Kind::RenewSecrets(true),
+        AuthChange::RehashPassword { name, before, after } => rehash(name, before, after),
         AuthChange::AuditOnly { action, target } => {
             Kind::Note(log::Note { action: action.clone(), target: target.clone() })
         }
@@ -69,17 +70,22 @@ pub(super) fn auth_change(value: &AuthChange) -> log::Trust {
             })
         }
         AuthChange::RemovePrincipal { name } => Kind::RemovePrincipal(name.clone()),
-        AuthChange::Grant { prefix, grantee, grant } => {
-            let Grant { actions: Actions { pull, push, delete, admin }, tags } = grant.clone().unwrap_or_default();
-            let (prefix, grantee) = (prefix.clone(), grantee.clone());
-            Kind::Grant(log::SetGrant { prefix, grantee, pull, push, delete, tags, admin })
-        }
+        AuthChange::Grant { prefix, grantee, grant } => set_grant(prefix, grantee, grant.clone().unwrap_or_default()),
         AuthChange::SetAuditRetention(AuditRetention { records, age_ms }) => {
             Kind::KeepAudit(log::KeepAudit { records: *records, age_ms: *age_ms })
         }
         AuthChange::FailedLogins(failures) => Kind::FailedLogins(failed_logins(failures)),
     };
     log::Trust { kind: Some(kind) }
+}
+
+fn set_grant(prefix: &str, grantee: &str, grant: Grant) -> Kind {
+    let Grant { actions: Actions { pull, push, delete, admin }, tags } = grant;
+    Kind::Grant(log::SetGrant { prefix: prefix.into(), grantee: grantee.into(), pull, push, delete, tags, admin })
+}
+
+fn rehash(name: &str, before: &str, after: &str) -> Kind {
+    Kind::RehashPassword(log::RehashPassword { name: name.into(), before: before.into(), after: after.into() })
 }
 
 fn failed_logins(failures: &[LoginFailures]) -> log::FailedLogins {
@@ -135,6 +141,9 @@ pub(super) fn read_auth_change(log::Trust { kind }: log::Trust) -> Result<AuthCh
         }
         Kind::Identity(change) => AuthChange::Identity(read_identity_change(change)?),
         Kind::RenewSecrets(_) => AuthChange::RotateSecrets,
+        Kind::RehashPassword(log::RehashPassword { name, before, after }) => {
+            AuthChange::RehashPassword { name, before, after }
+        }
         Kind::Note(log::Note { action, target }) => AuthChange::AuditOnly { action, target },
         Kind::ReplaceAuthority(log::ReplaceAuthority { certificate, sealed_key, known_since: exposed_since }) => {
             AuthChange::RotateCa { certificate, sealed_key, exposed_since: Revision(exposed_since) }

@@ -31,6 +31,7 @@ pub(super) fn proposal(value: &Proposal) -> log::Proposal {
         region: region.0,
         address: source.address.clone(),
         uses_role: source.uses_role,
+        ingest: source.ingest.clone().map(super::remote::ingest),
         request_id: source.request.clone(),
         condition: source.condition.as_ref().map(super::condition::condition),
         command: Some(encode_command(command)),
@@ -38,8 +39,19 @@ pub(super) fn proposal(value: &Proposal) -> log::Proposal {
 }
 
 pub(super) fn read_proposal(message: log::Proposal) -> Result<Proposal, Error> {
-    let log::Proposal { request, as_of, wall_ms, actor, region, address, request_id, condition, uses_role, command } =
-        message;
+    let log::Proposal {
+        request,
+        as_of,
+        wall_ms,
+        actor,
+        region,
+        address,
+        request_id,
+        condition,
+        uses_role,
+        ingest,
+        command,
+    } = message;
     Ok(Proposal {
         request: RequestId(array(&request, "request")?),
         as_of: Revision(as_of),
@@ -50,6 +62,7 @@ pub(super) fn read_proposal(message: log::Proposal) -> Result<Proposal, Error> {
             address,
             request: request_id,
             uses_role,
+            ingest: ingest.map(super::remote::read_ingest).transpose()?,
             condition: condition.map(super::condition::read_condition).transpose()?,
         },
         // Protobuf skips unknown fields, so a command from a newer release decodes as `None`.
@@ -160,6 +173,7 @@ fn encode_other_command(command: &Command) -> Kind {
         Command::SetCertificate(row) => Kind::SetCertificate(certificate(row)),
         Command::Events(change) => Kind::Events(events(change)),
         Command::Trash(change) => Kind::Trash(super::trash::change(change)),
+        Command::Remote(change) => Kind::Remote(super::remote::change(change)),
         Command::Consensus(change) => Kind::Consensus(super::consensus::change(*change)),
         Command::Dns(change) => Kind::Dns(dns(change)),
         Command::Recover { node, incarnation } => {
@@ -206,6 +220,7 @@ fn set_policy(set: &SetPolicy) -> log::SetPolicy {
         remove,
         trash_ms,
         inherit,
+        schema1,
     } = set;
     log::SetPolicy {
         prefix: prefix.clone(),
@@ -221,6 +236,8 @@ fn set_policy(set: &SetPolicy) -> log::SetPolicy {
         inherit_placement: inherit.placement,
         inherit_retention: inherit.retention,
         inherit_trash: inherit.trash,
+        schema1: *schema1,
+        inherit_schema1: inherit.schema1,
     }
 }
 
@@ -238,10 +255,12 @@ fn read_set_policy(message: log::SetPolicy) -> Result<SetPolicy, Error> {
         retention: retention.map(read_retention),
         remove: message.remove,
         trash_ms: message.trash_ms,
+        schema1: message.schema1,
         inherit: Inherit {
             placement: message.inherit_placement,
             retention: message.inherit_retention,
             trash: message.inherit_trash,
+            schema1: message.inherit_schema1,
         },
     })
 }
@@ -343,6 +362,9 @@ fn read_command(kind: Kind) -> Result<Command, Error> {
         Kind::Held(report) => {
             read_report(report).map(|(claim, replicas)| Command::ReplicasStored { claim, replicas })?
         }
+        Kind::HeldAgain(report) => {
+            read_report(report).map(|(claim, replicas)| Command::ReplicasRecovered { claim, replicas })?
+        }
         Kind::Lost(report) => read_report(report).map(|(claim, replicas)| Command::ReplicasLost { claim, replicas })?,
         Kind::Deleted(report) => {
             read_report(report).map(|(claim, replicas)| Command::ReplicasDeleted { claim, replicas })?
@@ -405,6 +427,7 @@ fn read_other_command(kind: Kind) -> Result<Command, Error> {
         Kind::SetCertificate(row) => Command::SetCertificate(Box::new(read_certificate(row))),
         Kind::Events(change) => Command::Events(read_events(change)?),
         Kind::Trash(change) => Command::Trash(super::trash::read_change(change)?),
+        Kind::Remote(change) => Command::Remote(super::remote::read_change(change)?),
         Kind::Consensus(change) => Command::Consensus(super::consensus::read_change(change)?),
         Kind::Dns(change) => Command::Dns(read_dns(change)?),
         Kind::Trust(change) => Command::Auth(read_auth_change(change)?),
@@ -412,9 +435,6 @@ fn read_other_command(kind: Kind) -> Result<Command, Error> {
         Kind::CallOffDeparture(region) => Command::CancelDecommission { region: RegionId(region) },
         Kind::AdvanceMove(log::AdvanceMove { from }) => {
             Command::AdvancePlacementMove { from: from.as_ref().map(read_named_digest).transpose()? }
-        }
-        Kind::HeldAgain(report) => {
-            read_report(report).map(|(claim, replicas)| Command::ReplicasRecovered { claim, replicas })?
         }
         Kind::CountUsage(prefix) => Command::CountUsage { prefix },
         Kind::Expire(requested) => Command::Expire(read_expire(requested)?),
@@ -428,6 +448,7 @@ fn read_other_command(kind: Kind) -> Result<Command, Error> {
         | Kind::OpenStore(_)
         | Kind::RecordBlob(_)
         | Kind::Held(_)
+        | Kind::HeldAgain(_)
         | Kind::Lost(_)
         | Kind::Deleted(_)
         | Kind::MountBlob(_)

@@ -187,6 +187,11 @@ fn limit_kind(value: LimitKind) -> log::Counted {
         LimitKind::DnsNetworks => log::Counted::DnsNetworks,
         LimitKind::DnsTxtRecords => log::Counted::DnsTexts,
         LimitKind::DnsTxtBytes => log::Counted::DnsTextBytes,
+        LimitKind::Remotes => log::Counted::Remotes,
+        LimitKind::RemoteBytes => log::Counted::RemoteBytes,
+        LimitKind::RemoteRules => log::Counted::RemoteRules,
+        LimitKind::ReportBytes => log::Counted::ReportBytes,
+        LimitKind::ReportChanges => log::Counted::ReportChanges,
     }
 }
 
@@ -221,6 +226,11 @@ fn read_limit_kind(value: i32) -> Result<LimitKind, Error> {
         Ok(log::Counted::DnsNetworks) => Ok(LimitKind::DnsNetworks),
         Ok(log::Counted::DnsTexts) => Ok(LimitKind::DnsTxtRecords),
         Ok(log::Counted::DnsTextBytes) => Ok(LimitKind::DnsTxtBytes),
+        Ok(log::Counted::Remotes) => Ok(LimitKind::Remotes),
+        Ok(log::Counted::RemoteBytes) => Ok(LimitKind::RemoteBytes),
+        Ok(log::Counted::RemoteRules) => Ok(LimitKind::RemoteRules),
+        Ok(log::Counted::ReportBytes) => Ok(LimitKind::ReportBytes),
+        Ok(log::Counted::ReportChanges) => Ok(LimitKind::ReportChanges),
         Ok(log::Counted::Unspecified) | Err(_) => Err(invalid_field("counted")),
     }
 }

@@ -56,6 +56,7 @@ fn encode_refusal(value: &Refusal) -> log::Refusal {
         Refusal::Referenced => Kind::Referenced(log::Nothing {}),
         Refusal::Fenced => Kind::Fenced(log::Nothing {}),
         Refusal::Denied => Kind::Denied(log::Nothing {}),
+        Refusal::Remote(reason) => Kind::Remote(super::remote::refusal(reason.clone())),
         Refusal::LastReplicas { count, bytes, digests: sample } => {
             Kind::LastCopies(log::LastCopies { count: *count, bytes: *bytes, digests: digests(sample) })
         }
@@ -124,6 +125,7 @@ fn read_refusal(log::Refusal { kind }: log::Refusal) -> Result<Refusal, Error> {
         Kind::Referenced(log::Nothing {}) => Refusal::Referenced,
         Kind::Fenced(log::Nothing {}) => Refusal::Fenced,
         Kind::Denied(log::Nothing {}) => Refusal::Denied,
+        Kind::Remote(reason) => Refusal::Remote(super::remote::read_refusal(reason)?),
         Kind::LastCopies(log::LastCopies { count, bytes, digests }) => {
             Refusal::LastReplicas { count, bytes, digests: read_digests(&digests)? }
         }

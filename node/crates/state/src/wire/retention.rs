@@ -19,13 +19,13 @@ pub(super) fn read_quota(message: log::Quota) -> Quota {
 }
 
 pub(super) fn retention(value: &Retention) -> log::Retention {
-    let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms } = value.clone();
-    log::Retention { last, pushed_ms, pulled_ms, matching, untagged_ms }
+    let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = value.clone();
+    log::Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }
 }
 
 pub(super) fn read_retention(message: log::Retention) -> Retention {
-    let log::Retention { last, pushed_ms, pulled_ms, matching, untagged_ms } = message;
-    Retention { last, pushed_ms, pulled_ms, matching, untagged_ms }
+    let log::Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = message;
+    Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }
 }
 
 pub(super) fn expire(value: &ExpireRequest) -> log::Expire {

@@ -313,13 +313,14 @@ fn retention_command() -> impl Strategy<Value = Command> {
         tags,
         repositories,
     });
-    let retention = (any::<Option<u32>>(), bound(), bound(), any::<Vec<String>>(), bound()).prop_map(
-        |(last, pushed_ms, pulled_ms, matching, untagged_ms)| Retention {
+    let retention = (any::<Option<u32>>(), bound(), bound(), any::<Vec<String>>(), bound(), bound()).prop_map(
+        |(last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes)| Retention {
             last,
             pushed_ms,
             pulled_ms,
             matching,
             untagged_ms,
+            size_bytes,
         },
     );
     let set = (any::<String>(), prop::option::of(quota), prop::option::of(retention));

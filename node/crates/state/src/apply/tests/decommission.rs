@@ -344,6 +344,7 @@ fn leaving_region_does_not_count_for_durability() {
         remove: false,
         trash_ms: None,
         inherit: Default::default(),
+        schema1: None,
         prefix: String::new(),
         durability: Some(Durability::AtLeast(3)),
         sparse: None,

@@ -485,6 +485,7 @@ impl CommandGenerator {
             pulled_ms: time(&mut self.rng),
             matching: if self.rng.one_in(4) { vec!["rc".to_owned()] } else { Vec::new() },
             untagged_ms: time(&mut self.rng),
+            size_bytes: self.rng.one_in(3).then_some(4_000),
         };
         self.rng.one_in(4).then_some(retention)
     }

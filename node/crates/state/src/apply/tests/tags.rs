@@ -87,6 +87,7 @@ fn immutable_tag_cannot_be_moved_or_deleted() {
         remove: false,
         trash_ms: None,
         inherit: Default::default(),
+        schema1: None,
         prefix: "r".to_owned(),
         durability: None,
         sparse: None,

@@ -15,7 +15,7 @@ use crate::table::trash::{self, CountRow, EntryRow, Item, TrashedManifest};
 use crate::table::{Batch, Error, space};
 
 impl ApplyContext<'_> {
-    pub(super) fn graph<'a>(&'a self, repository: &'a RepositoryName) -> Graph<'a, Batch> {
+    pub(in crate::apply) fn graph<'a>(&'a self, repository: &'a RepositoryName) -> Graph<'a, Batch> {
         Graph { state: self.state, repository }
     }
 
@@ -159,7 +159,7 @@ impl ApplyContext<'_> {
     }
 
     /// The usage row exists only while the repository has trash.
-    pub(super) fn change_trash_usage(
+    pub(in crate::apply) fn change_trash_usage(
         &mut self,
         repository: &RepositoryName,
         change: impl FnOnce(&mut TrashUsage),

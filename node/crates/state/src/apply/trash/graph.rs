@@ -7,6 +7,7 @@ use crate::rows::{Manifest, TrashUsage};
 use crate::table::Error;
 use crate::table::content::BodyRow;
 use crate::table::read::{ReadState, parse_key};
+use crate::table::remote::ReadRemotes as _;
 use crate::table::retention::RenewalRow;
 use crate::table::space::{self, KeyBuilder, Space};
 use crate::table::trash::{self, EntryRow, Index, Item, PeriodRow, TrashedManifest};
@@ -40,7 +41,8 @@ impl Node {
 impl<S: ReadState> Graph<'_, S> {
     pub(crate) fn period_ms(&self) -> Result<u64, Error> {
         let (_, PeriodRow(period_ms)) = self.state.effective(self.repository.as_str(), trash::period_key)?;
-        Ok(period_ms)
+        // Cached content can be fetched again.
+        Ok(if self.state.active_cache_of(self.repository.as_str())?.is_some() { 0 } else { period_ms })
     }
 
     pub(crate) fn usage(&self) -> Result<TrashUsage, Error> {

@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::graph::{Graph, Node};
+use crate::apply::ApplyContext;
 use crate::apply::retention::last_push;
-use crate::apply::{ApplyContext, glob};
+use crate::glob;
 use crate::rows::{Deletion, RemovedItem, TagRow, TrashReport};
 use crate::table::Error;
 use crate::table::read::ReadState;

@@ -158,6 +158,7 @@ impl ApplyContext<'_> {
         let tagged: BTreeSet<&Digest> = plan.tags.values().collect();
         for digest in plan.manifests.iter().rev() {
             self.restore_manifest(repository, digest, tagged.contains(digest))?;
+            self.record_use(repository, digest)?;
         }
         for (tag, digest) in &plan.tags {
             let Some(entry) = self.graph(repository).entry(&Item::tag(digest, tag))? else { continue };

@@ -129,6 +129,7 @@ fn cluster() -> Vec<(&'static str, Command)> {
                 remove: false,
                 trash_ms: None,
                 inherit: Default::default(),
+                schema1: None,
                 prefix: "team".to_owned(),
                 durability: Some(Durability::All),
                 sparse: Some(false),
@@ -285,6 +286,7 @@ fn quota_and_retention() -> SetPolicy {
         pulled_ms: Some(2_000),
         matching: vec!["v*".to_owned()],
         untagged_ms: Some(3_000),
+        size_bytes: None,
     };
     let quota = Quota { bytes: Some(1 << 33), manifests: None, tags: Some(0), repositories: None };
     let prefix = "team".to_owned();
@@ -443,7 +445,7 @@ fn next_refusal(refusal: &Refusal) -> Option<(&'static str, Refusal)> {
         }
         // `next_invalid` covers the variants of `Refusal::Invalid`.
         Refusal::QuotaExceeded { .. } => ("denied", Refusal::Denied),
-        Refusal::Denied | Refusal::Invalid(_) => return None,
+        Refusal::Denied | Refusal::Invalid(_) | Refusal::Remote(_) => return None,
     })
 }
 

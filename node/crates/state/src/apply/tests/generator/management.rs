@@ -21,10 +21,12 @@ impl CommandGenerator {
             1..=3 => Command::Auth(AuthChange::Identity(self.identity(view))),
             4 => Command::SetPolicy(SetPolicy {
                 trash_ms: Some([0, 200_000, 900_000, 3_000_000][self.rng.below(4)]),
+                schema1: Some(!self.rng.one_in(3)),
                 inherit: Inherit {
                     placement: self.rng.one_in(3),
                     retention: self.rng.one_in(6),
                     trash: self.rng.one_in(4),
+                    schema1: self.rng.one_in(4),
                 },
                 ..policy(["", "team", "a"][self.rng.below(3)])
             }),

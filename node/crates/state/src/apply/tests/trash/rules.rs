@@ -96,7 +96,10 @@ fn inherited_settings_follow_the_parent_again() {
     let mut fixture = with_trash(Fixture::three_regions());
     fixture.set(SetPolicy { trash_ms: Some(0), retention: Some(Default::default()), ..placed_in(2) });
     (1..20).for_each(|blob| fixture.record("r", blob, 2));
-    fixture.set(SetPolicy { inherit: Inherit { placement: true, retention: true, trash: true }, ..policy("r") });
+    fixture.set(SetPolicy {
+        inherit: Inherit { placement: true, retention: true, trash: true, schema1: true },
+        ..policy("r")
+    });
     fixture.run_ok(Command::AdvancePlacementMove { from: fixture.view().placement_move().unwrap().unwrap().last });
     fixture.assert_invariants();
     let view = fixture.view();

@@ -5,7 +5,7 @@
 const LENGTH_MAX: usize = 128;
 
 /// True if the glob is non-empty and contains only tag characters, `*` and `?`.
-pub(super) fn is_well_formed(glob: &str) -> bool {
+pub(crate) fn is_well_formed(glob: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-*?".contains(&byte);
     !glob.is_empty() && glob.bytes().all(is_allowed)
 }

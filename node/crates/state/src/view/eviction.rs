@@ -1,0 +1,223 @@
+//! Measures caches and prefixes with a size limit, and finds the images to evict from them.
+
+mod plan;
+
+use std::collections::BTreeMap;
+
+use domain::{Digest, RepositoryName};
+
+use self::plan::{Content, Node, Recency};
+use super::{Error, View};
+use crate::apply::remote::eviction::{is_pinned, matching_globs, subjects};
+use crate::apply::retention::{companion_subject, expired_before};
+use crate::command::{Eviction, EvictionRule};
+use crate::level::PULL_REPORTS_PER_WINDOW;
+use crate::rows::{EvictionLimits, Manifest, RegionPulls, Retention};
+use crate::table::pulls::image_key;
+use crate::table::read::ReadState;
+use crate::table::remote::ReadRemotes as _;
+use crate::table::space::{KeyBuilder, Space};
+
+/// The longest cluster time for which a pull goes unreported because it leaves the order of use unchanged.
+const USE_RESOLUTION_MS_MAX: u64 = 600_000;
+
+/// The content under a cache's prefix.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CacheUsage {
+    pub repositories: u64,
+    pub manifests: u64,
+    pub tags: u64,
+    /// Manifests and distinct blobs.
+    pub bytes: u64,
+    /// Totals since the upstream was added.
+    pub evicted_manifests: u64,
+    pub evicted_bytes: u64,
+}
+
+fn use_resolution_ms(limits: EvictionLimits) -> u64 {
+    (limits.unused_ms.unwrap_or(u64::MAX) / PULL_REPORTS_PER_WINDOW).min(USE_RESOLUTION_MS_MAX)
+}
+
+impl View {
+    fn repositories_at(&self, prefix: &str) -> Result<Vec<RepositoryName>, Error> {
+        let mut names = Vec::new();
+        while let Some(next) = self.next_repository_under(prefix, names.last().map(RepositoryName::as_str))? {
+            names.push(next);
+        }
+        Ok(names)
+    }
+
+    fn manifest_rows(&self, repository: &RepositoryName) -> Result<Vec<(Digest, Manifest)>, Error> {
+        Ok(self.rows.list(&KeyBuilder::new(Space::Manifests).repository(repository).build(), None, usize::MAX)?)
+    }
+
+    fn blob_size(&self, digest: &Digest) -> Result<u64, Error> {
+        Ok(self.blob(digest)?.map_or(0, |blob| blob.size))
+    }
+
+    /// Reads every manifest and link under the prefix, so use `spawn_blocking`.
+    pub fn cache_usage(&self, prefix: &str) -> Result<CacheUsage, Error> {
+        let (_, cache) = self.rows.cache_of(prefix)?.unwrap_or_default();
+        let (evicted_manifests, evicted_bytes) = (cache.evicted_manifests, cache.evicted_bytes);
+        let mut usage = CacheUsage { evicted_manifests, evicted_bytes, ..CacheUsage::default() };
+        let mut blobs = BTreeMap::new();
+        for repository in self.repositories_at(prefix)? {
+            let Some(row) = self.repository(&repository)? else { continue };
+            usage.repositories += 1;
+            usage.manifests += row.manifests;
+            usage.tags += row.tags;
+            usage.bytes += self.manifest_rows(&repository)?.iter().map(|(_, row)| row.size).sum::<u64>();
+            for (digest, _) in self.links(&repository, None, usize::MAX)?.iter().filter(|(_, link)| link.present) {
+                blobs.insert(*digest, self.blob_size(digest)?);
+            }
+        }
+        Ok(CacheUsage { bytes: usage.bytes + blobs.values().sum::<u64>(), ..usage })
+    }
+
+    /// Returns a rule for each upstream, even one without limits, and for each retention policy with a size limit.
+    pub fn eviction_rules(&self) -> Result<Vec<EvictionRule>, Error> {
+        let caches = self.rows.caches()?.into_iter().filter(|(_, cache)| cache.upstream.is_some());
+        let caches = caches.map(|(prefix, cache)| EvictionRule { prefix, limits: cache.limits });
+        let policies = self.retentions()?.into_iter();
+        Ok(caches
+            .chain(policies.filter_map(|(prefix, row)| EvictionRule::of_retention(&prefix, &row.retention)))
+            .collect())
+    }
+
+    /// Selects the pulls that a `RecordPulls` command must carry. `pulls` is in order of time, oldest first.
+    ///
+    /// Eviction needs none of them if they repeat the most recent uses, so polling one tag adds no log entries.
+    pub fn pulls_to_report(
+        &self,
+        pulls: Vec<(RepositoryName, Digest)>,
+    ) -> Result<Vec<(RepositoryName, Digest)>, Error> {
+        let now_ms = self.meta()?.map_or(0, |meta| meta.cluster_time_ms);
+        let (mut expected, mut is_repetition, mut selected) = (self.rows.newest_use()?.number, true, Vec::new());
+        for (repository, digest) in pulls.into_iter().rev() {
+            let rules = self.rows.eviction_rules_of(&repository)?;
+            let resolution_ms = rules.iter().map(|rule| use_resolution_ms(rule.limits)).min();
+            let (window_ms, recorded_ms) =
+                (self.retention(&repository)?.1.retention.pulled_ms, self.pulled_at(&repository, &digest)?);
+            let is_due = window_ms.is_some_and(|window_ms| {
+                recorded_ms.is_none_or(|at_ms| at_ms + window_ms / PULL_REPORTS_PER_WINDOW <= now_ms)
+            });
+            if let Some(resolution_ms) = resolution_ms {
+                let used = self.rows.last_use(&repository, &digest)?;
+                is_repetition &= !is_due
+                    && used.is_some_and(|used| used.number == expected && now_ms <= used.since_ms + resolution_ms);
+                expected = expected.saturating_sub(1);
+            }
+            if is_due || resolution_ms.is_some() {
+                selected.push((is_due, (repository, digest)));
+            }
+        }
+        Ok(selected.into_iter().rev().filter(|(is_due, _)| *is_due || !is_repetition).map(|(_, pull)| pull).collect())
+    }
+
+    /// Returns what must be evicted to satisfy a rule, by repository. With `proposed`, the rule comes from that policy,
+    /// which is not set yet. Reads all content under the rule, so use `spawn_blocking`.
+    pub fn plan_eviction(&self, rule: &EvictionRule, proposed: Option<&Retention>) -> Result<Vec<Eviction>, Error> {
+        let bytes_max = rule.limits.size_bytes.unwrap_or(u64::MAX);
+        let expired_ms = match rule.limits.unused_ms {
+            Some(age_ms) => expired_before(&self.rows, self.meta()?.as_ref(), age_ms)?,
+            None if rule.limits.size_bytes.is_none() => return Ok(Vec::new()),
+            None => 0,
+        };
+        let expired_ms = expired_ms.saturating_sub(use_resolution_ms(rule.limits));
+        let (mut content, mut origins, mut evictions) = (Content::default(), Vec::new(), Vec::new());
+        let last_use = self.rows.newest_use()?.number;
+        for repository in self.repositories_at(&rule.prefix)? {
+            let Some(matching) = self.globs_if_covered(rule, proposed, &repository)? else { continue };
+            let digests = self.load_manifests(&repository, &matching, expired_ms, &mut content)?;
+            origins.extend(digests.into_iter().map(|digest| (evictions.len(), digest)));
+            let blobs = self.idle_cached_blobs(&repository)?;
+            evictions.push(Eviction { repository, rule: rule.clone(), last_use, manifests: Vec::new(), blobs });
+        }
+        let idle =
+            evictions.iter().flat_map(|eviction| &eviction.blobs).filter(|blob| !content.blobs.contains_key(blob));
+        if content.bytes() + idle.map(|blob| self.blob_size(blob)).sum::<Result<u64, _>>()? <= bytes_max {
+            evictions.iter_mut().for_each(|eviction| eviction.blobs.clear());
+        }
+        for (eviction, digest) in content.select(bytes_max).into_iter().map(|at| origins[at]) {
+            evictions[eviction].manifests.push(digest);
+        }
+        evictions.retain(|eviction| !eviction.manifests.is_empty() || !eviction.blobs.is_empty());
+        Ok(evictions)
+    }
+
+    /// Returns the globs of the tags to keep, or `None` if the repository does not count towards the rule.
+    fn globs_if_covered(
+        &self,
+        rule: &EvictionRule,
+        proposed: Option<&Retention>,
+        repository: &RepositoryName,
+    ) -> Result<Option<Vec<String>>, Error> {
+        let (is_covered, globs) = match proposed {
+            None => (self.rows.eviction_rules_of(repository)?.contains(rule), matching_globs(&self.rows, repository)?),
+            Some(proposed) => {
+                let is_inherited = self.retention(repository)?.0.len() <= rule.prefix.len();
+                (is_inherited && self.rows.counts_for_size_limit(&rule.prefix, repository)?, proposed.matching.clone())
+            }
+        };
+        Ok((is_covered && self.rows.retention_suspended_by(repository)?.is_none()).then_some(globs))
+    }
+
+    fn idle_cached_blobs(&self, repository: &RepositoryName) -> Result<Vec<Digest>, Error> {
+        if self.rows.active_cache_of(repository.as_str())?.is_none() {
+            return Ok(Vec::new());
+        }
+        let links = self.links(repository, None, usize::MAX)?.into_iter();
+        Ok(links.filter(|(_, link)| link.references == 0).map(|(digest, _)| digest).collect())
+    }
+
+    /// Appends a repository's manifests to `content`, and returns their digests in the same order.
+    fn load_manifests(
+        &self,
+        repository: &RepositoryName,
+        matching: &[String],
+        expired_ms: u64,
+        content: &mut Content,
+    ) -> Result<Vec<Digest>, Error> {
+        let rows = self.manifest_rows(repository)?;
+        let positions: BTreeMap<Digest, usize> =
+            rows.iter().map(|(digest, _)| *digest).zip(content.nodes.len()..).collect();
+        for (digest, row) in &rows {
+            let tags = self.rows.tags_of(repository, digest)?;
+            let owners =
+                Vec::from_iter(subjects(digest, row, &tags).iter().filter_map(|image| positions.get(image).copied()));
+            // A signature shares the fate of its image, unless it has a tag of its own.
+            let (recency, is_expired) = if !owners.is_empty() && tags.iter().all(|tag| companion_subject(tag).is_some())
+            {
+                (Recency::default(), true)
+            } else {
+                let since_ms = self.rows.last_use(repository, digest)?.unwrap_or_default().since_ms;
+                (self.recency(repository, digest, row)?, since_ms < expired_ms)
+            };
+            let is_pinned = is_pinned(&self.rows, repository, matching, &tags)?;
+            content.nodes.push(Node { size: row.size, recency, is_expired, is_pinned, owners, blobs: Vec::new() });
+        }
+        let children = KeyBuilder::new(Space::Children).repository(repository).build();
+        for (child, parent) in self.rows.keys::<(Digest, Digest)>(&children, None, usize::MAX)? {
+            let Some(&parent) = positions.get(&parent) else { continue };
+            if let Some(&at) = positions.get(&child) {
+                content.nodes[at].owners.push(parent);
+            } else if self.link(repository, &child)?.is_some_and(|link| link.present) {
+                content.blobs.entry(child).or_insert((self.blob_size(&child)?, 0)).1 += 1;
+                content.nodes[parent].blobs.push(child);
+            }
+        }
+        Ok(rows.into_iter().map(|(digest, _)| digest).collect())
+    }
+
+    /// Push times and pull statistics cover the uses from before a rule was set.
+    fn recency(&self, repository: &RepositoryName, digest: &Digest, row: &Manifest) -> Result<Recency, Error> {
+        let RegionPulls(regions) = self.rows.row(&image_key(repository, digest))?.unwrap_or_default();
+        let pulled_ms = regions.iter().map(|(_, pulls)| pulls.last_pull_ms.max(pulls.last_check_ms));
+        let mut at_ms = pulled_ms.fold(row.pushed_at_ms, u64::max);
+        for tag in self.rows.tags_of(repository, digest)? {
+            at_ms = at_ms.max(self.tag(repository, &tag)?.map_or(0, |row| row.at_ms));
+        }
+        let used = self.rows.last_use(repository, digest)?;
+        Ok(used.map_or((at_ms, row.revision.0), |used| (at_ms.max(used.at_ms), used.number)))
+    }
+}
