@@ -1,5 +1,7 @@
 //! GET, HEAD and DELETE of blobs, including range requests and redirects to the bucket.
 
+mod cold;
+
 use std::net::IpAddr;
 
 use axum::body::Body;
@@ -9,8 +11,8 @@ use domain::{ByteRange, Digest, RepositoryName};
 use futures_util::{StreamExt, stream};
 use http::response::Builder;
 use http::{HeaderValue, Method, Response, StatusCode, header};
-use registry::Consistency;
 use registry::blob::{BlobInfo, ReadError};
+use registry::{AsOf, Consistency};
 
 use super::byteranges::{MultipartLayout, content_range};
 use super::error::{ApiError, HttpResult};
@@ -50,18 +52,22 @@ fn revocable_download(request: &RequestContext, name: &RepositoryName, response:
 
 /// Serves GET and HEAD.
 async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) -> HttpResult {
-    let blob = match request.method {
-        Method::HEAD => request.registry().blob_head(name, digest, request.read_options).await?,
-        _ => request.registry().blob_find(name, digest, request.read_options).await?,
+    let found = match request.method {
+        Method::HEAD => request.registry().blob_head(name, digest, request.read_options).await,
+        _ => request.registry().blob_find(name, digest, request.read_options).await,
     };
-    let response = blob_headers(request, digest, &blob);
+    let blob = match found {
+        Ok(blob) => blob,
+        Err(miss) => return Box::pin(cold::get(request, name, digest, miss)).await,
+    };
+    let response = blob_headers(request, digest, blob.as_of);
     headers::if_match(&request.headers, &digest)?;
     if headers::if_none_match(&request.headers, &headers::etag(&digest)) {
         return headers::not_modified(response);
     }
     let size = blob.row.size;
     if request.is_head() {
-        return full_response(request, response, digest, blob).await;
+        return full_response(request, name, response, digest, blob).await;
     }
     if should_redirect(request, size)
         && let Some(address) = request.registry().blob_presigned_url(digest).await
@@ -69,9 +75,9 @@ async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) ->
         return redirect(request, digest, &blob, address);
     }
     match requested_ranges(request, &digest, size) {
-        RangeSelection::Full => full_response(request, response, digest, blob).await,
+        RangeSelection::Full => full_response(request, name, response, digest, blob).await,
         RangeSelection::One(range) => {
-            let body = read(request, digest, &blob, range).await?;
+            let body = read(request, name, digest, &blob, range).await?;
             let response = response
                 .status(StatusCode::PARTIAL_CONTENT)
                 .header(header::CONTENT_TYPE, "application/octet-stream")
@@ -80,19 +86,21 @@ async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) ->
             headers::finish(response, body)
         }
         RangeSelection::Many(ranges) => match MultipartLayout::new(&digest, size, &ranges) {
-            Some(layout) => multipart_response(request, response, digest, blob, layout).await,
-            None => full_response(request, response, digest, blob).await,
+            Some(layout) => multipart_response(request, name, response, digest, blob, layout).await,
+            None => full_response(request, name, response, digest, blob).await,
         },
-        RangeSelection::Unsatisfiable => {
-            // This response must not be cached, so it omits the blob's caching headers.
-            let response = headers::with_as_of(Response::builder(), blob.as_of, request.registry().region())
-                .status(StatusCode::RANGE_NOT_SATISFIABLE)
-                .header(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"))
-                .header(header::CONTENT_RANGE, format!("bytes */{size}"))
-                .header(header::CONTENT_LENGTH, 0);
-            headers::finish(response, Body::empty())
-        }
+        RangeSelection::Unsatisfiable => unsatisfiable(request, blob.as_of, size),
     }
+}
+
+fn unsatisfiable(request: &RequestContext, as_of: AsOf, size: u64) -> HttpResult {
+    // This response must not be cached, so it omits the blob's caching headers.
+    let response = headers::with_as_of(Response::builder(), as_of, request.registry().region())
+        .status(StatusCode::RANGE_NOT_SATISFIABLE)
+        .header(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"))
+        .header(header::CONTENT_RANGE, format!("bytes */{size}"))
+        .header(header::CONTENT_LENGTH, 0);
+    headers::finish(response, Body::empty())
 }
 
 /// Whether to redirect the client to the bucket. Requests with `If-Range` are served here, because the bucket uses
@@ -127,10 +135,17 @@ fn requested_ranges(request: &RequestContext, digest: &Digest, size: u64) -> Ran
     }
 }
 
-async fn full_response(request: &RequestContext, response: Builder, digest: Digest, blob: BlobInfo) -> HttpResult {
+async fn full_response(
+    request: &RequestContext,
+    name: &RepositoryName,
+    response: Builder,
+    digest: Digest,
+    blob: BlobInfo,
+) -> HttpResult {
     let size = blob.row.size;
     let range = ByteRange { start: 0, end: size };
-    let body = if size == 0 || request.is_head() { Body::empty() } else { read(request, digest, &blob, range).await? };
+    let body =
+        if size == 0 || request.is_head() { Body::empty() } else { read(request, name, digest, &blob, range).await? };
     let response = response.header(header::CONTENT_TYPE, "application/octet-stream");
     headers::finish(response.header(header::CONTENT_LENGTH, size), body)
 }
@@ -139,6 +154,7 @@ async fn full_response(request: &RequestContext, response: Builder, digest: Dige
 /// truncated body.
 async fn multipart_response(
     request: &RequestContext,
+    name: &RepositoryName,
     response: Builder,
     digest: Digest,
     blob: BlobInfo,
@@ -148,19 +164,19 @@ async fn multipart_response(
         .status(StatusCode::PARTIAL_CONTENT)
         .header(header::CONTENT_TYPE, layout.content_type())
         .header(header::CONTENT_LENGTH, layout.content_length());
-    let registry = request.registry().clone();
+    let (blobs, name) = (request.cache().blobs().clone(), name.clone());
     let mut first = match layout.parts.first() {
-        Some((_, range)) => Some(registry.blob_read(digest, blob.row.clone(), *range).await?),
+        Some((_, range)) => Some(blobs.read(&name, digest, blob.row.clone(), *range).await?),
         None => None,
     };
     let end = Bytes::from(layout.end);
     let parts = layout.parts.into_iter().map(move |(head, range)| (head, range, first.take()));
     let parts = stream::iter(parts).then(move |(head, range, opened)| {
-        let (registry, row) = (registry.clone(), blob.row.clone());
+        let (blobs, name, row) = (blobs.clone(), name.clone(), blob.row.clone());
         async move {
             let body = match opened {
                 Some(body) => body,
-                None => match registry.blob_read(digest, row, range).await {
+                None => match blobs.read(&name, digest, row, range).await {
                     Ok(body) => body,
                     Err(ReadError::Fetch(error)) => stream::iter([Err(error)]).boxed(),
                     Err(error @ (ReadError::Unknown { .. } | ReadError::Read(_))) => {
@@ -176,8 +192,14 @@ async fn multipart_response(
     headers::finish(response, Body::from_stream(body))
 }
 
-async fn read(request: &RequestContext, digest: Digest, blob: &BlobInfo, range: ByteRange) -> Result<Body, ApiError> {
-    let body = request.registry().blob_read(digest, blob.row.clone(), range).await?;
+async fn read(
+    request: &RequestContext,
+    name: &RepositoryName,
+    digest: Digest,
+    blob: &BlobInfo,
+    range: ByteRange,
+) -> Result<Body, ApiError> {
+    let body = request.cache().blobs().read(name, digest, blob.row.clone(), range).await?;
     // Capture the request id, because the body streams after the request's scope has ended.
     let id = runtime::correlation::current().map(tracing::field::display);
     Ok(Body::from_stream(body.inspect(move |piece| {
@@ -189,9 +211,9 @@ async fn read(request: &RequestContext, digest: Digest, blob: &BlobInfo, range: 
 }
 
 /// The headers common to full and partial blob responses.
-fn blob_headers(request: &RequestContext, digest: Digest, blob: &BlobInfo) -> Builder {
+fn blob_headers(request: &RequestContext, digest: Digest, as_of: AsOf) -> Builder {
     let response = headers::response_with_etag(&headers::etag(&digest))
         .header(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"))
         .header(header::CACHE_CONTROL, HeaderValue::from_static("max-age=31536000"));
-    headers::with_as_of(response, blob.as_of, request.registry().region())
+    headers::with_as_of(response, as_of, request.registry().region())
 }

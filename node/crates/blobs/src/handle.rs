@@ -23,7 +23,7 @@ use crate::read::{OpenReplica, ReadBudgets};
 use crate::sketch::{self, Sketch};
 use crate::store::{Config, OpenError, Store};
 use crate::transfer::Transfers;
-pub use crate::transfer::{Ingest, StagedReader, StagedReplica};
+pub use crate::transfer::{Ingest, Spool, SpoolReader, StagedReader, StagedReplica, VerifiedSpool};
 pub use crate::upload::UploadReader;
 use crate::upload::{AppendRequest, Uploads};
 use crate::{maintenance, read, replicas, transfer, upload};
@@ -256,7 +256,16 @@ impl Handle {
     }
     /// Creates a file for the bytes of an upload that is running in another region.
     pub async fn stage_replica(&self) -> Result<StagedReplica, UploadError> {
-        StagedReplica::create(&self.transfers).await
+        StagedReplica::create(&self.transfers, None).await
+    }
+    /// Creates a file for a blob from another registry, if the disk has space for `size` bytes.
+    pub async fn spool(&self, digest: Digest, size: u64) -> Result<Spool, UploadError> {
+        Spool::create(&self.transfers, digest, size).await.map_err(|error| self.with_space_details(error))
+    }
+    /// Reads the start of a written range: up to one chunk within the client memory budget, or a small slice beyond it.
+    pub async fn read_spool(&self, reader: &SpoolReader, range: ByteRange) -> Result<Bytes, ReadError> {
+        let (block, bytes) = self.reads.clients.take_block(range.bytes());
+        Ok(reader.read(ByteRange { start: range.start, end: range.start + bytes }, block).await?)
     }
     /// Whether [`Handle::ingest`] would find bytes of this blob to resume from.
     pub async fn has_partial_transfer(&self, digest: Digest) -> bool {

@@ -2,7 +2,7 @@
 
 use consensus::ProposeError;
 use domain::{RegionName, Revision};
-use state::outcome::{QuotaResource, Refusal};
+use state::outcome::{QuotaResource, Refusal, RemoteRefusal};
 use state::view::{self, Freshness, View};
 
 /// The revision that a response reflects.
@@ -77,6 +77,9 @@ pub enum WriteFault {
     /// The client lacks permission, possibly because it was just revoked. The write was not applied. HTTP 403.
     #[error("permission denied for this operation")]
     Denied,
+    /// The repository belongs to a pull-through cache, or to an import before its cut-over. HTTP 403.
+    #[error("{detail}")]
+    ReadOnly { detail: String },
     /// Refused for a reason that no client can cause. HTTP 500.
     #[error("the write was refused: {detail}")]
     Internal { detail: String },
@@ -153,6 +156,11 @@ impl WriteFault {
             | Refusal::TooOld
             | Refusal::Fenced
             | Refusal::NotYetDurable { .. } => WriteFault::Unavailable(Unavailable { detail, ..context.clone() }),
+            Refusal::Remote(
+                RemoteRefusal::CacheReadOnly { .. }
+                | RemoteRefusal::ImportReadOnly { .. }
+                | RemoteRefusal::Purging { .. },
+            ) => WriteFault::ReadOnly { detail },
             Refusal::Denied => WriteFault::Denied,
             &Refusal::QuotaExceeded { ref prefix, resource, used, requested, allowed } => {
                 let prefix = prefix.clone();
@@ -166,6 +174,7 @@ impl WriteFault {
             | Refusal::Immutable { .. }
             | Refusal::Referenced
             | Refusal::LastReplicas { .. }
+            | Refusal::Remote(_)
             | Refusal::Invalid(_) => WriteFault::Internal { detail },
         }
     }

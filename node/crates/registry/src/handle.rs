@@ -21,6 +21,7 @@ use crate::blob::{self, Blobs};
 use crate::condition::Condition;
 use crate::fault::{AsOf, ReadFault};
 use crate::history::{self, HistoryEntry, Rollback};
+use crate::ingest::Ingester;
 use crate::listing::{self, Page, PageRequest};
 use crate::logins::FailedLogins;
 use crate::manifest::{self, Manifests, PutOutcome, PutRequest};
@@ -68,7 +69,8 @@ struct Inner {
     metadata: MetadataClient,
     replication: replication::Handle,
     blobs: Blobs,
-    manifests: Manifests,
+    manifests: Arc<Manifests>,
+    ingester: Ingester,
     uploads: Uploads,
     logins: FailedLogins,
     pull_counts: Arc<PullCounter>,
@@ -99,17 +101,39 @@ impl Handle {
             move || pulls.clone().run(metadata.clone(), tasks.clone())
         });
         let pull_counts = PullCounter::start(metadata.clone(), pull_count_interval, &tasks);
-        let uploads =
-            Uploads::start(metadata.clone(), blobs.clone(), replication.clone(), tasks, requests, owner_wait_max);
+        let uploads = Uploads::start(
+            metadata.clone(),
+            blobs.clone(),
+            replication.clone(),
+            tasks.clone(),
+            requests,
+            owner_wait_max,
+        );
         let manifests =
             Manifests::new(metadata.clone(), replication.clone(), durability_wait_max, serve_stale_head, pulls);
+        let manifests = Arc::new(manifests);
+        let ingester = Ingester {
+            metadata: metadata.clone(),
+            store: blobs.clone(),
+            replication: replication.clone(),
+            manifests: manifests.clone(),
+            pins: uploads.pins(),
+            tasks,
+        };
         let blobs = Blobs::new(metadata.clone(), blobs, replication.clone());
-        Handle { inner: Arc::new(Inner { metadata, replication, blobs, manifests, uploads, logins, pull_counts }) }
+        Handle {
+            inner: Arc::new(Inner { metadata, replication, blobs, manifests, ingester, uploads, logins, pull_counts }),
+        }
     }
 
     /// Registers the gRPC service that receives forwarded requests for this node's upload sessions.
     pub fn add_services(&self, routes: &mut tonic::service::RoutesBuilder) {
         self.inner.uploads.add_services(routes);
+    }
+
+    /// Writes on behalf of an upstream or an import job.
+    pub fn ingest(&self) -> &Ingester {
+        &self.inner.ingester
     }
 
     pub fn node(&self) -> NodeId {
@@ -370,6 +394,22 @@ impl Handle {
         is_head: bool,
     ) -> Result<manifest::StoredManifest, manifest::GetError> {
         self.inner.manifests.get(repository, reference, options, is_head).await
+    }
+
+    /// Like [`Handle::manifest`], but a miss is not confirmed with a quorum, and so must not be reported as 404.
+    pub async fn manifest_if_stored(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+        options: ReadOptions,
+        is_head: bool,
+    ) -> Result<Option<manifest::StoredManifest>, ReadFault> {
+        self.inner.manifests.get_if_stored(repository, reference, options, is_head).await
+    }
+
+    /// A view in which the repository's manifests and tags have the requested consistency.
+    pub async fn repository_view(&self, name: &RepositoryName, options: ReadOptions) -> Result<state::View, ReadFault> {
+        self.inner.manifests.view(name, options).await
     }
 
     /// Counts a client's successful request for a manifest.

@@ -8,12 +8,13 @@ use bytes::Bytes;
 use consensus::Origin;
 use domain::digest::Algorithm;
 use domain::manifest as document;
+use domain::media_type::is_schema1;
 use domain::{Digest, Reference, RepositoryName, Revision, Tag};
 use ring::digest as hash;
 use runtime::DurationHistogram;
 use state::View;
 use state::command::{Command, ManifestChild, Precondition, PutManifest};
-use state::outcome::{InvalidCommand, LimitKind, Refusal};
+use state::outcome::{InvalidCommand, LimitKind, Refusal, RemoteRefusal};
 use state::scope::ReadTarget;
 
 use crate::condition::{Condition, current_text};
@@ -36,6 +37,9 @@ pub enum PutError {
     /// HTTP 400, or 413 if the manifest is too large.
     #[error(transparent)]
     Invalid(#[from] document::Error),
+    /// The repository's policy does not accept schema 1 manifests. HTTP 400.
+    #[error("{}", RemoteRefusal::Schema1 { repository: repository.to_string() })]
+    Schema1 { repository: RepositoryName },
     /// The body does not hash to the digest in the URL. HTTP 400.
     #[error("content hashes to `{actual}`, not to `{expected}`")]
     Digest { expected: Digest, actual: Digest },
@@ -189,11 +193,17 @@ impl Manifests {
     /// Stores a manifest and moves its tags.
     pub(crate) async fn put(&self, put: PutRequest) -> Result<PutOutcome, PutError> {
         let PutRequest { repository, reference, tags, body, content_type, condition, origin, wait_policy } = put;
+        if origin.ingest.is_none() {
+            self.metadata.check_writable(&repository).await?;
+        }
         let algorithm = match &reference {
             Reference::Digest(digest) => digest.algorithm(),
             Reference::Tag(_) => Algorithm::Sha256,
         };
         let (parsed, actual, body) = parse_and_hash(body, content_type, algorithm).await?;
+        if is_schema1(&parsed.media_type) && self.metadata.reads.format_level() < state::REMOTE_LEVEL {
+            return Err(PutError::Schema1 { repository });
+        }
         let (tags_to_set, echoed_tags) = match reference {
             Reference::Digest(expected) if expected != actual => return Err(PutError::Digest { expected, actual }),
             Reference::Digest(_) => (tags.clone(), tags),
@@ -291,6 +301,7 @@ fn put_error(refusal: Refusal, repository: &RepositoryName, context: &Unavailabl
     match refusal {
         Refusal::UnknownDigests { digests } => PutError::Missing { repository: repository.clone(), digests },
         Refusal::SizeMismatch { digest, declared, actual } => PutError::Size { digest, stated: declared, held: actual },
+        Refusal::Remote(RemoteRefusal::Schema1 { .. }) => PutError::Schema1 { repository: repository.clone() },
         Refusal::Precondition { current } => PutError::Precondition { current },
         Refusal::Immutable { tag, prefix } => PutError::Immutable { tag, prefix },
         Refusal::Invalid(InvalidCommand::TooMany { kind: LimitKind::TagsPerManifest, allowed, .. }) => {
@@ -300,7 +311,7 @@ fn put_error(refusal: Refusal, repository: &RepositoryName, context: &Unavailabl
     }
 }
 
-fn build_command(
+pub(crate) fn build_command(
     repository: RepositoryName,
     parsed: document::Manifest,
     digest: Digest,
@@ -327,7 +338,7 @@ fn build_command(
     }
 }
 
-async fn parse_and_hash(
+pub(crate) async fn parse_and_hash(
     body: Bytes,
     content_type: Option<String>,
     algorithm: Algorithm,
@@ -335,7 +346,7 @@ async fn parse_and_hash(
     let large = body.len() >= BLOCKING_BYTES_MIN;
     let work = move || {
         let parsed = document::parse(&body, content_type.as_deref())?;
-        Ok::<_, document::Error>((parsed, compute_digest(algorithm, &body), body))
+        Ok::<_, document::Error>((parsed, document::digest_of(algorithm, &body), body))
     };
     Ok(if large { blocking(work).await?? } else { work()? })
 }

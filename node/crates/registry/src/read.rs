@@ -170,6 +170,15 @@ impl MetadataClient {
         result.map_err(|have| WriteFault::NotYetDurable { revision, have, need })
     }
 
+    /// Refuses a push to a read-only repository before any data is sent. The state machine has the final say.
+    pub(crate) async fn check_writable(&self, repository: &RepositoryName) -> Result<(), WriteFault> {
+        let refusal_in = |view: View| view.push_refusal(repository).ok().flatten();
+        let Some(local) = self.reads.local_view().ok().and_then(refusal_in) else { return Ok(()) };
+        // The local state may lack a cut-over that was already acknowledged.
+        let refusal = self.view(ReadConsistency::Linearizable, None).await.map_or(Some(local), refusal_in);
+        refusal.map_or(Ok(()), |refusal| Err(WriteFault::from_refusal(&refusal, &self.unavailable(""))))
+    }
+
     /// The locally applied revision, which is only read when paginating.
     fn applied_revision_for(&self, options: ReadOptions) -> Result<Revision, ReadFault> {
         Ok(if options.after.is_some() { self.reads.local_view()?.revision() } else { Revision(0) })

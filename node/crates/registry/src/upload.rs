@@ -6,7 +6,7 @@
 
 mod local;
 mod model;
-mod pins;
+pub(crate) mod pins;
 mod reclaimable_body;
 mod remote;
 mod routing;
@@ -73,6 +73,10 @@ impl Uploads {
         routes.add_service(server::service(self.local.clone()));
     }
 
+    pub(crate) fn pins(&self) -> pins::Pins {
+        self.local.pins.clone()
+    }
+
     fn node(&self) -> NodeId {
         self.metadata.reads.identity().node
     }
@@ -115,6 +119,7 @@ impl Uploads {
 
     /// Opens a session on this node.
     pub(crate) async fn create(&self, repository: &RepositoryName, client: &Client) -> Result<Session, Error> {
+        self.metadata.check_writable(repository).await?;
         self.check_accepts_uploads().await?;
         let created = self.blobs.create_upload_for_client(repository.clone(), Some(client.clone())).await;
         let key = created.map_err(|error| map_upload_error(error, self.metadata.region()))?;
@@ -170,6 +175,7 @@ impl Uploads {
         origin: Origin,
         client: &Client,
     ) -> Result<MountOutcome, Error> {
+        self.metadata.check_writable(repository).await?;
         if !self.is_mountable(digest, from.as_ref()).await? || self.replication.is_last_replica_corrupt(digest).await {
             return self.create(repository, client).await.map(MountOutcome::Session);
         }

@@ -3,6 +3,7 @@
 
 pub(crate) mod backlog;
 mod commit;
+pub(crate) mod deferred;
 mod fair_queue;
 pub(crate) mod fetcher;
 pub(crate) mod inflight;

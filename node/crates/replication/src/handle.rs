@@ -21,6 +21,7 @@ use crate::context::cluster::Cluster;
 use crate::durability::DurabilityWaiter;
 pub use crate::eager::{EagerUpload, EagerUploads, RunningPush, UploadRequest};
 use crate::fetch::backlog;
+pub use crate::fetch::deferred::DeferredFetch;
 use crate::fetch::fetcher::Fetcher;
 pub use crate::gc::collector::GcSchedule;
 use crate::gc::{collector, condemned};
@@ -159,6 +160,8 @@ impl Handle {
         supervise(tasks, "collector", inputs, |(context, meta, schedule)| collector::run(context, meta, schedule));
         let inputs = (context.clone(), metadata.clone());
         supervise(tasks, "trash", inputs, |(context, metadata)| crate::gc::trash::run(context, metadata));
+        let inputs = (context.clone(), metadata.clone());
+        supervise(tasks, "eviction", inputs, |(context, metadata)| crate::gc::eviction::run(context, metadata));
         let inputs = (context.clone(), backlog_stats.clone());
         supervise(tasks, "backlog stats", inputs, |(context, stats)| backlog_stats::run(context, stats));
         let inputs = (context.clone(), reporter.in_doubt_pins.clone());
@@ -228,6 +231,11 @@ impl Handle {
         deadline: Instant,
     ) -> DurabilityStatus {
         self.services.durability.wait_until(digests, requirement, respond_by, deadline).await
+    }
+
+    /// Keeps the backlog from fetching a blob that is already arriving.
+    pub fn defer_fetch(&self, digest: Digest) -> DeferredFetch {
+        self.services.fetcher.deferred.insert(digest)
     }
 
     /// Replication of uploads that are still running.

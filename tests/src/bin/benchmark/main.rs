@@ -2,12 +2,14 @@
 //!
 //! ```text
 //! wide_area, one_region, console  the sections
+//! cache                           the section on the pull-through cache
 //! servers                         Longshore and the servers that it is compared with
 //! load                            load from `cluster-cli bench`
 //! tools                           builds, finds and runs programs
 //! options, report                 the command line; statistics and Markdown
 //! ```
 
+mod cache;
 mod console;
 mod load;
 mod one_region;
@@ -60,6 +62,7 @@ async fn run(options: &Options) -> Result<(), String> {
     let has = |section| options.sections.contains(&section);
     let clients = if has(Section::WideArea) { Some(wide_area::push_clients(options).await) } else { None };
     let registries = if has(Section::OneRegion) { Some(one_region::registries(options).await) } else { None };
+    let cache_tools = if has(Section::Cache) { cache::tools(options).await } else { None };
     // This section is first, because the files that the others delete would slow its pushes.
     if let Some(registries) = registries {
         one_region::compare(options, "One region", registries).await?;
@@ -69,6 +72,9 @@ async fn run(options: &Options) -> Result<(), String> {
     }
     if has(Section::Tls) {
         one_region::compare(options, "TLS and authentication", one_region::with_and_without_tls()).await?;
+    }
+    if let Some(tools) = cache_tools {
+        cache::measure(options, &tools).await?;
     }
     if has(Section::Console) {
         console::measure(options).await?;

@@ -15,6 +15,8 @@ pub(crate) enum Section {
     Console,
     /// The cost of TLS and authentication
     Tls,
+    /// Cold and warm pulls through the pull-through cache
+    Cache,
 }
 
 /// Runs the benchmarks of docs/benchmarks.md on loopback. Prints Markdown tables to stdout, and progress to stderr.

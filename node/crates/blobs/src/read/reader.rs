@@ -16,7 +16,7 @@ use runtime::threads::JobHandle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::replica::{OpenReplica, Pieces, slice_chunk};
-use crate::buffers::{BufferPool, with_permit};
+use crate::buffers::{Block, BufferPool, with_permit};
 use crate::hash::chunk_range;
 use crate::model::{ByteStream, ReadError, ReplicaDescriptor};
 use crate::store::Store;
@@ -54,6 +54,19 @@ impl ReadBudget {
     /// None if the budget is exhausted.
     pub(crate) fn try_reserve(&self, bytes: u64) -> Option<ReadReservation> {
         self.try_acquire(bytes).map(ReadReservation)
+    }
+
+    /// Returns a buffer, and how many of `wanted` bytes may be read into it.
+    pub(crate) fn take_block(&self, wanted: u64) -> (Block, u64) {
+        let block_bytes = self.buffers.block_bytes() as u64;
+        let permit = if wanted > SLICE_BYTES { self.try_acquire(block_bytes) } else { None };
+        let Some(permit) = permit else {
+            let bytes = wanted.min(SLICE_BYTES);
+            return (self.buffers.take_for(bytes as usize), bytes);
+        };
+        let mut block = self.buffers.take();
+        block.permit = Some(permit);
+        (block, wanted.min(block_bytes))
     }
 
     /// Charges an external read of one chunk to the budget. If the budget is exhausted, returns only the first slice,

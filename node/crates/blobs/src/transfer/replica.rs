@@ -5,7 +5,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,16 +19,22 @@ use crate::writeback::Writeback;
 
 /// The staging file. It is deleted on drop, or at the next start after a crash.
 pub struct StagedReplica {
-    transfers: Arc<Transfers>,
-    name: TemporaryName,
-    file: Arc<OpenFile>,
-    writeback: Writeback,
-    length: u64,
+    pub(super) transfers: Arc<Transfers>,
+    pub(super) name: TemporaryName,
+    pub(super) file: Arc<OpenFile>,
+    pub(super) writeback: Writeback,
+    pub(super) length: u64,
 }
 
-struct TemporaryName {
+pub(super) struct TemporaryName {
     store: Arc<Store>,
     path: PathBuf,
+}
+
+impl TemporaryName {
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
 }
 
 impl Drop for TemporaryName {
@@ -39,11 +45,16 @@ impl Drop for TemporaryName {
 }
 
 impl StagedReplica {
-    pub(crate) async fn create(transfers: &Arc<Transfers>) -> Result<Self, UploadError> {
+    /// Fails if the disk has no space for `size` bytes.
+    pub(crate) async fn create(transfers: &Arc<Transfers>, size: Option<u64>) -> Result<Self, UploadError> {
         let store = &transfers.store;
         let name = TemporaryName { store: Arc::clone(store), path: store.layout.replica(runtime::random::copy_id()) };
         // Move the name into the job, so that the file is deleted even if the caller is cancelled meanwhile.
-        let (file, name) = store.run_io(move |_| Ok((File::create_new(&name.path)?, name))).await?;
+        let created = store.run(move |store| {
+            size.map_or(Ok(()), |size| store.disk.admit(size))?;
+            Ok::<_, UploadError>((File::create_new(&name.path)?, name))
+        });
+        let (file, name) = created.await??;
         let file = Arc::new(OpenFile::from(file));
         let writeback = Writeback::new(&store.threads, &file);
         Ok(StagedReplica { transfers: Arc::clone(transfers), name, file, writeback, length: 0 })

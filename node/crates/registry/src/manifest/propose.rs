@@ -21,12 +21,10 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 const TAG_MOVE_RETRIES_MAX: u32 = 32;
 
 impl Manifests {
-    /// Retries until the manifest's blobs meet the durability policy or the deadline passes. With `matches_any`, any
-    /// existing digest satisfies the precondition.
     pub(super) async fn propose_put(
         &self,
         origin: Origin,
-        mut command: PutManifest,
+        command: PutManifest,
         repository: RepositoryName,
         matches_any: bool,
         wait_policy: &WaitPolicy,
@@ -34,6 +32,20 @@ impl Manifests {
         if origin.is_dry_run {
             return self.dry_run_put(origin, command, &repository).await;
         }
+        let outcome = self.propose_when_durable(origin, command, matches_any, wait_policy).await?;
+        outcome.map_err(|refusal| put_error(refusal, &repository, &self.metadata.unavailable("")))
+    }
+
+    /// Retries until the manifest's blobs meet the durability policy or the deadline passes. With `matches_any`, any
+    /// existing digest satisfies the precondition.
+    pub(crate) async fn propose_when_durable(
+        &self,
+        origin: Origin,
+        mut command: PutManifest,
+        matches_any: bool,
+        wait_policy: &WaitPolicy,
+    ) -> Result<Result<Revision, Refusal>, PutError> {
+        let repository = command.repository.clone();
         let deadline = clock::now() + self.durability_wait_max;
         let respond_by = clock::now() + self.metadata.wait_max();
         let mut backoff = Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX);
@@ -41,7 +53,7 @@ impl Manifests {
         loop {
             // A wait ends when the last replica report is in the log, and the put then follows that report without
             // waiting for its commit. If the state machine refuses that attempt, later ones rely on applied state.
-            let predicted = if waits == 1 { None } else { self.predict_not_durable(&command).await? };
+            let predicted = if waits == 1 { None } else { self.predict_not_durable(&origin, &command).await? };
             let refusal = match predicted {
                 Some(refusal) => refusal,
                 None => {
@@ -50,9 +62,9 @@ impl Manifests {
                         Ok(applied) => {
                             self.metadata.await_durable(&repository, applied.revision).await?;
                             let Outcome::ManifestPut { revision } = applied.outcome else {
-                                return Ok(applied.revision);
+                                return Ok(Ok(applied.revision));
                             };
-                            return Ok(revision);
+                            return Ok(Ok(revision));
                         }
                         Err(error) => fault::extract_refusal(error, &self.metadata.unavailable(""))?,
                     }
@@ -81,7 +93,7 @@ impl Manifests {
                         digests.push(current);
                     }
                 }
-                other => return Err(put_error(other, &repository, &self.metadata.unavailable(""))),
+                other => return Ok(Err(other)),
             }
         }
     }
@@ -105,16 +117,16 @@ impl Manifests {
 
     /// Predicts from local state whether the put would be refused as not yet durable. The state machine still has the
     /// final say. The prediction avoids replicating the full manifest through the Raft log twice.
-    async fn predict_not_durable(&self, command: &PutManifest) -> Result<Option<Refusal>, ReadFault> {
+    async fn predict_not_durable(&self, origin: &Origin, command: &PutManifest) -> Result<Option<Refusal>, ReadFault> {
         let metadata = &self.metadata;
         // Without quorum the proposal fails fast with a better error. A single region has no replication to wait for.
         if !metadata.reads.quorum().has_quorum || metadata.reads.region_count()? < 2 {
             return Ok(None);
         }
         let view = metadata.reads.local_view()?;
-        let (put, region) = (command.clone(), metadata.reads.identity().region);
+        let (put, ingest, region) = (command.clone(), origin.ingest.clone(), metadata.reads.identity().region);
         // This reads every child, every tag in the put and all existing tags of the manifest.
-        let refusal = blocking(move || view.dry_run_put(&put, region)).await??;
+        let refusal = blocking(move || view.dry_run_ingest(&put, region, ingest.as_ref())).await??;
         Ok(refusal.filter(|refusal| matches!(refusal, Refusal::NotYetDurable { .. })))
     }
 

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use domain::Digest;
 use domain::injected::{Bug, is_active};
+use domain::manifest::digest_of;
 use parking_lot::Mutex;
 
-use super::{BLOCKING_BYTES_MIN, Manifests, compute_digest};
+use super::{BLOCKING_BYTES_MIN, Manifests};
 use crate::fault::ReadFault;
 use crate::read::blocking;
 
@@ -36,7 +37,7 @@ impl BodyVerifier {
         if let Some(cached) = cached.filter(|cached| *cached == body) {
             return Some(cached);
         }
-        if compute_digest(digest.algorithm(), &body) != *digest && !is_active(Bug::TrustState) {
+        if digest_of(digest.algorithm(), &body) != *digest && !is_active(Bug::TrustState) {
             return None;
         }
         if body.len() < BLOCKING_BYTES_MIN {
@@ -90,7 +91,7 @@ mod tests {
         let verifier = BodyVerifier::default();
         for algorithm in [Algorithm::Sha256, Algorithm::Sha512] {
             let body = Bytes::from_static(b"a manifest");
-            let digest = compute_digest(algorithm, &body);
+            let digest = digest_of(algorithm, &body);
             let corrupt = Bytes::from_static(b"a manifesT");
             assert_eq!(verifier.check(&digest, corrupt.clone()), None, "corruption detected on a cache miss");
             for _ in 0..2 {
@@ -105,12 +106,12 @@ mod tests {
         let verifier = BodyVerifier::default();
         for number in 0..400_u32 {
             let body = Bytes::from([&number.to_be_bytes()[..], &[7; 20_000]].concat());
-            let digest = compute_digest(Algorithm::Sha256, &body);
+            let digest = digest_of(Algorithm::Sha256, &body);
             assert!(verifier.check(&digest, body.clone()).is_some());
             assert!(verifier.cache.lock().bodies.contains_key(&digest));
         }
         let large = Bytes::from(vec![7; BLOCKING_BYTES_MIN]);
-        assert!(verifier.check(&compute_digest(Algorithm::Sha256, &large), large).is_some());
+        assert!(verifier.check(&digest_of(Algorithm::Sha256, &large), large).is_some());
         let cache = verifier.cache.lock();
         assert!(cache.bytes <= CACHE_BYTES_MAX && cache.bodies.values().map(Bytes::len).sum::<usize>() == cache.bytes);
     }

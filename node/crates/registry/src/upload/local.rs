@@ -59,7 +59,7 @@ pub(super) struct LocalSessions {
     metadata: MetadataClient,
     blobs: blobs::Handle,
     tasks: Tasks,
-    pins: Pins,
+    pub(super) pins: Pins,
     locks: SessionLocks,
     /// The digest that each recent session completed with, or `None` if it was cancelled or failed permanently. A
     /// closing PUT for a finished session may succeed only if it retries the successful one. For an evicted session, as
@@ -195,8 +195,8 @@ impl LocalSessions {
             let request = CloseRequest { body, ..request };
             let finished = local.finish(id, repository.clone(), request).await;
             local.eager.end(id.key);
-            if matches!(finished, Err(Error::Write(WriteFault::Quota(_)))) {
-                // Keeping over-quota uploads for a retry would fill the disk.
+            if matches!(finished, Err(Error::Write(WriteFault::Quota(_) | WriteFault::ReadOnly { .. }))) {
+                // Keeping these uploads for a retry would fill the disk.
                 local.abandon(id, &repository).await;
             }
             local.record_outcome(id, digest, finished.as_ref().err()).await;

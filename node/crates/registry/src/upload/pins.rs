@@ -28,7 +28,7 @@ const PROPOSAL_EXPIRY_MS: u64 = domain::limits::DEDUPLICATION_WINDOW_MS * 2;
 
 /// The pins, by session. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pins {
+pub(crate) struct Pins {
     entries: Arc<Mutex<HashMap<SessionKey, PinEntry>>>,
 }
 
@@ -42,7 +42,7 @@ struct PinEntry {
 }
 
 impl Pins {
-    pub(super) fn hold(&self, session: SessionKey, pin: Pin, now_ms: u64) {
+    pub(crate) fn hold(&self, session: SessionKey, pin: Pin, now_ms: u64) {
         let mut entries = self.entries.lock();
         let in_doubt = entries.get(&session).is_some_and(|before| before.in_doubt);
         // One pin per session is enough, because a retry pins the same replica.
@@ -57,7 +57,7 @@ impl Pins {
 
     /// Called when the latest proposal was applied or refused, or none will follow. Keeps the pin if an earlier
     /// proposal is in doubt.
-    pub(super) fn release_unless_in_doubt(&self, session: SessionKey) {
+    pub(crate) fn release_unless_in_doubt(&self, session: SessionKey) {
         let mut entries = self.entries.lock();
         if entries.get(&session).is_some_and(|entry| !entry.in_doubt) {
             entries.remove(&session);
@@ -113,7 +113,7 @@ fn time_ms(view: &View) -> Result<u64, view::Error> {
 
 /// Deletes a replica unless `view` records it. The proposal's outcome must be final in `view`. After an error, the
 /// sweep for orphaned replicas cleans up.
-pub(super) async fn delete_if_unrecorded(blobs: &blobs::Handle, view: &View, digest: Digest, copy: ReplicaId) {
+pub(crate) async fn delete_if_unrecorded(blobs: &blobs::Handle, view: &View, digest: Digest, copy: ReplicaId) {
     // Claiming the removal prevents new proposals. It fails while the replica is pinned.
     let Some(removal) = blobs.claim_removal(digest, copy) else { return };
     let removed = match view.replica_in(&digest, blobs.store()) {

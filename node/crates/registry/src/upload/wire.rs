@@ -138,7 +138,7 @@ fn write_failure(error: Error) -> Kind {
             Kind::WriteUnknown(wire::Empty {})
         }
         Error::Write(WriteFault::Quota(exceeded)) => Kind::Quota(write_exceeded(*exceeded)),
-        Error::Write(WriteFault::Denied) => Kind::Denied(wire::Empty {}),
+        Error::Write(WriteFault::Denied | WriteFault::ReadOnly { .. }) => Kind::Denied(wire::Empty {}),
         Error::Write(WriteFault::Internal { detail }) => Kind::WriteInternal(detail),
         Error::Read(ReadFault::Unavailable(cause)) => Kind::ReadUnavailable(write_cause(cause)),
         Error::Read(ReadFault::Internal { detail }) => Kind::ReadInternal(detail),

@@ -99,7 +99,10 @@ async fn round(fetcher: &Arc<Fetcher>, window: &mut Window) -> Result<Option<u64
     let bucket_peers = peers.iter().filter(|peer| peer.shares_bucket).map(|peer| peer.node).collect();
     candidates.retain_mut(|candidate| {
         fetcher.retries.lock().remove_skipped(&candidate.digest, &mut candidate.holders);
-        !fetcher.defer_to_bucket_peer(&bucket_peers, &candidate.digest) && !fetcher.defer_to_relay(candidate)
+        let is_arriving = candidate.urgency == Urgency::Backlog && fetcher.deferred.contains(&candidate.digest);
+        !is_arriving
+            && !fetcher.defer_to_bucket_peer(&bucket_peers, &candidate.digest)
+            && !fetcher.defer_to_relay(candidate)
     });
     let has_deferred = candidates.len() < candidate_count;
     fetcher.peers.refresh(candidates.iter().flat_map(|candidate| &candidate.holders).unique());

@@ -11,6 +11,7 @@ use runtime::DurationHistogram;
 use state::view;
 use tokio::sync::{Notify, Semaphore};
 
+use super::deferred::DeferredFetches;
 use super::inflight::InflightFetches;
 use super::lag::LagTracker;
 use super::plan::{Candidate, Urgency};
@@ -52,6 +53,7 @@ pub(crate) struct Counters {
 }
 
 pub(crate) struct Fetcher {
+    pub(crate) deferred: DeferredFetches,
     pub(crate) context: Context,
     pub(crate) peers: Arc<Peers>,
     pub(crate) health: Arc<ReplicaHealth>,
@@ -85,6 +87,7 @@ impl Fetcher {
         reporter: Arc<Reporter>,
     ) -> Arc<Self> {
         Arc::new(Fetcher {
+            deferred: DeferredFetches::default(),
             peers,
             health,
             reporter,

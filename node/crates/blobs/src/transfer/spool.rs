@@ -1,0 +1,191 @@
+//! Stages a blob from another registry. Only its digest is known, so nothing is verified before the last byte. Unlike
+//! an upload session, a spool does not survive a restart, and readers can follow it as it grows.
+
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use domain::{ByteRange, Digest};
+use futures_util::StreamExt as _;
+use futures_util::stream::BoxStream;
+use ring::digest::Context;
+use tokio::sync::watch;
+
+use super::replica::StagedReplica;
+use super::transfers::Transfers;
+use crate::buffers::Block;
+use crate::disk::{OpenFile, WriteError};
+use crate::hash::{self, ChunkHasher, ChunkHashes};
+use crate::model::{CommittedBlob, UploadError};
+use crate::pins::Pin;
+use crate::pipeline::PipelineStage;
+use crate::replicas::write_chunk_hashes;
+use crate::store::Store;
+
+/// Limits on what is collected from the source while the previous batch is being written.
+const BATCH_BYTES_MAX: u64 = 512 * 1024;
+const BATCH_PIECES_MAX: usize = 256;
+
+/// A growing file of unverified bytes. It is deleted on drop, or at the next start after a crash.
+pub struct Spool {
+    staged: StagedReplica,
+    digest: Digest,
+    hashing: PipelineStage<Context>,
+    writing: PipelineStage<ChunkHasher>,
+    written: watch::Sender<u64>,
+}
+
+impl Spool {
+    pub(crate) async fn create(transfers: &Arc<Transfers>, digest: Digest, size: u64) -> Result<Self, UploadError> {
+        let store = &transfers.store;
+        Ok(Spool {
+            staged: StagedReplica::create(transfers, Some(size)).await?,
+            digest,
+            hashing: PipelineStage::new(hash::context(digest.algorithm()), &store.hash_permits, &store.threads),
+            writing: PipelineStage::new(ChunkHasher::default(), &store.write_permits, &store.threads),
+            written: watch::Sender::new(0),
+        })
+    }
+
+    /// The bytes appended so far.
+    pub fn length(&self) -> u64 {
+        self.staged.length
+    }
+
+    /// A reader that stays valid after the spool is committed or dropped.
+    pub fn reader(&self) -> SpoolReader {
+        let (store, file) = (Arc::clone(&self.staged.transfers.store), Arc::clone(&self.staged.file));
+        SpoolReader { store, file, written: self.written.subscribe() }
+    }
+
+    /// Appends a body. If the body fails, the inner result has its error and another body may continue at
+    /// [`Spool::length`]. After an outer error or cancellation, the spool must be dropped. `Length` means that it would
+    /// exceed `length_max`.
+    pub async fn append<E>(
+        &mut self,
+        mut body: BoxStream<'_, Result<Bytes, E>>,
+        length_max: u64,
+    ) -> Result<Result<(), E>, UploadError> {
+        let (mut batch, mut length) = (Vec::new(), self.length());
+        loop {
+            let has_room = length - self.length() < BATCH_BYTES_MAX && batch.len() < BATCH_PIECES_MAX;
+            // Bytes are written as soon as the disk is idle, so a slow source delays no reader, and a fast one gets
+            // large batches.
+            tokio::select! {
+                biased;
+                piece = body.next(), if has_room => match piece.transpose() {
+                    Ok(Some(bytes)) => {
+                        length += bytes.len() as u64;
+                        if length > length_max {
+                            return Err(UploadError::Length { expected: length_max, given: length });
+                        }
+                        batch.push(bytes);
+                    }
+                    end => return self.write(batch).await.map(|()| end.map(drop)),
+                },
+                idle = async { self.hashing.flush().await?; self.writing.flush().await }, if !batch.is_empty() => {
+                    idle?;
+                    self.write(std::mem::take(&mut batch)).await?;
+                }
+            }
+        }
+    }
+
+    async fn write(&mut self, batch: Vec<Bytes>) -> Result<(), UploadError> {
+        let bytes: u64 = batch.iter().map(|piece| piece.len() as u64).sum();
+        if bytes == 0 {
+            return Ok(());
+        }
+        let (hashed, written, mut offset) = (batch.clone(), self.written.clone(), self.length());
+        let (store, file) = (Arc::clone(&self.staged.transfers.store), Arc::clone(&self.staged.file));
+        let hash = move |context: &mut Context| {
+            hashed.iter().for_each(|piece| context.update(piece));
+            Ok(())
+        };
+        let write = move |hasher: &mut ChunkHasher| -> Result<(), WriteError> {
+            store.disk.admit(bytes)?;
+            for piece in &batch {
+                file.write_all_at(piece, offset)?;
+                offset += piece.len() as u64;
+            }
+            written.send_replace(offset);
+            batch.iter().for_each(|piece| hasher.update(piece));
+            Ok(())
+        };
+        self.hashing.push(hash).await?;
+        self.writing.push(write).await?;
+        self.staged.length += bytes;
+        Ok(self.staged.writeback.record_write_throttled(bytes).await?)
+    }
+
+    /// Compares the bytes with the digest. Does not wait for a sync.
+    pub async fn verify(self) -> Result<VerifiedSpool, UploadError> {
+        let Spool { staged, digest, hashing, writing, .. } = self;
+        let ((context, hashed), (hasher, written)) = tokio::join!(hashing.finish(), writing.finish());
+        written.and(hashed)?;
+        let (context, hasher) = context.zip(hasher).ok_or(UploadError::Stopping)?;
+        let actual = hash::finish(digest.algorithm(), context);
+        if actual != digest {
+            return Err(UploadError::DigestMismatch { expected: digest, actual });
+        }
+        let (root, hashes) = hasher.finish();
+        let blob = CommittedBlob { digest, size: staged.length, root, copy: runtime::random::copy_id() };
+        Ok(VerifiedSpool { staged, blob, hashes })
+    }
+}
+
+/// A spool whose bytes match their digest. It is deleted on drop.
+pub struct VerifiedSpool {
+    staged: StagedReplica,
+    blob: CommittedBlob,
+    hashes: ChunkHashes,
+}
+
+impl VerifiedSpool {
+    /// The replica that [`VerifiedSpool::commit`] creates.
+    pub fn blob(&self) -> CommittedBlob {
+        self.blob
+    }
+
+    /// Makes the bytes a durable replica. The caller must hold the pin until its Raft proposal is resolved.
+    pub async fn commit(self) -> Result<Pin, UploadError> {
+        let VerifiedSpool { staged: StagedReplica { transfers, name, writeback, .. }, blob, hashes } = self;
+        let store = &transfers.store;
+        writeback.finish(true).await?;
+        let pin = store.pins.pin(blob.digest, blob.copy).ok_or(UploadError::Unknown)?;
+        write_chunk_hashes(store, blob.digest, blob.copy, &hashes).await?;
+        store.run_io(move |store| store.commit_staged(name.path(), &blob)).await?;
+        Ok(pin)
+    }
+
+    /// Hands the bytes to replication, which then need not fetch them from another region.
+    pub async fn keep_for_transfer(self) -> io::Result<()> {
+        self.staged.keep_for(self.blob.digest).await
+    }
+}
+
+/// Follows a spool. See [`crate::Handle::read_spool`].
+#[derive(Clone)]
+pub struct SpoolReader {
+    store: Arc<Store>,
+    file: Arc<OpenFile>,
+    written: watch::Receiver<u64>,
+}
+
+impl SpoolReader {
+    /// Waits until the file is longer than `offset`, and returns its length. None if it stopped growing before that.
+    pub async fn wait_beyond(&mut self, offset: u64) -> Option<u64> {
+        self.written.wait_for(|written| *written > offset).await.map(|written| *written).ok()
+    }
+
+    /// Reads `range` into a block that is large enough.
+    pub(crate) async fn read(&self, range: ByteRange, mut block: Block) -> io::Result<Bytes> {
+        let (file, length) = (Arc::clone(&self.file), usize::try_from(range.bytes()).map_err(io::Error::other)?);
+        let read = self.store.run_io(move |_| {
+            block.fill(length, |buffer| file.read_exact_at(buffer, range.start))?;
+            Ok(block.freeze())
+        });
+        read.await
+    }
+}

@@ -1,0 +1,110 @@
+//! A client's view of a blob that is being fetched.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use blobs::handle::ByteStream;
+use domain::{ByteRange, Digest, ReplicaId};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use runtime::clock::{self, Instant};
+use tokio::time::timeout_at;
+
+use super::context::{self, Context};
+use super::error::Error;
+use super::flight::Flight;
+use super::{fetch, reader};
+use crate::health::increment;
+use crate::source::Source;
+
+/// How long a response's status waits for the source.
+pub(super) const RESPONSE_WAIT: Duration = Duration::from_secs(15);
+
+/// A blob that the source has confirmed.
+pub struct ColdBlob {
+    context: Arc<Context>,
+    flight: Arc<Flight>,
+    size: u64,
+    /// Set if the disk has no space, so that the blob passes through memory for this client alone.
+    relayed: Option<ByteStream<Error>>,
+    respond_by: Instant,
+}
+
+impl ColdBlob {
+    pub(super) async fn open(
+        context: &Arc<Context>,
+        source: &Source,
+        digest: Digest,
+        unreadable: Vec<ReplicaId>,
+    ) -> Result<Self, Error> {
+        increment(&source.remote.stats.blob_misses);
+        let respond_by = clock::now() + RESPONSE_WAIT;
+        let flight = fetch::join(context, source, digest, unreadable).await?;
+        let opening = async {
+            match flight.content().await {
+                Err(error @ Error::Storage { .. }) => {
+                    let blob = context::client(source)?.get_blob(&source.remote_name, &digest, None).await?;
+                    increment(&source.remote.stats.not_stored);
+                    Ok((blob.size.ok_or(error)?, Some(blob.body.map_err(Error::from).boxed())))
+                }
+                content => content.map(|(_, size)| (size, None)),
+            }
+        };
+        let (size, relayed) = timeout_at(respond_by, opening).await.map_err(|_| no_answer(source))??;
+        Ok(ColdBlob { context: context.clone(), flight, size, relayed, respond_by })
+    }
+
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
+    pub fn supports_ranges(&self) -> bool {
+        self.relayed.is_none()
+    }
+
+    /// The whole blob streams as it arrives, and ends with an error unless it matches its digest. A client cannot
+    /// verify a part, so a part waits for the check unless the upstream's settings say otherwise.
+    pub async fn read(self, range: ByteRange) -> Result<ByteStream<Error>, Error> {
+        let may_relay = self.flight.source.remote.settings.unverified_ranges;
+        self.stream(range, may_relay).await
+    }
+
+    pub(super) async fn stream(self, range: ByteRange, may_relay: bool) -> Result<ByteStream<Error>, Error> {
+        let ColdBlob { context, flight, size, relayed, respond_by } = self;
+        let is_partial = range.bytes() != size;
+        flight.has_range_readers.fetch_or(is_partial, Ordering::Relaxed);
+        let should_relay = may_relay && !flight.progress.borrow().is_verified;
+        let mut body = match relayed {
+            Some(_) if is_partial => return Err(Error::storage("the disk has no space to verify it")),
+            Some(body) => body,
+            None if is_partial && should_relay => relay_range(&flight, size, range).await?,
+            None => reader::read(context, flight.clone(), range, is_partial),
+        };
+        // An early failure becomes an error status. After the deadline, the client gets the headers and keeps waiting.
+        match timeout_at(respond_by, body.try_next()).await {
+            Ok(Ok(Some(first))) => Ok(stream::iter([Ok(first)]).chain(body).boxed()),
+            Ok(end) => end.map(|_| stream::empty().boxed()),
+            // The headers alone would be a complete response.
+            Err(_) if size == 0 => Err(no_answer(&flight.source)),
+            Err(_) => Ok(body),
+        }
+    }
+}
+
+pub(super) fn no_answer(source: &Source) -> Error {
+    Error::unavailable(format_args!("{} has not answered in time", source.remote))
+}
+
+async fn relay_range(flight: &Flight, size: u64, range: ByteRange) -> Result<ByteStream<Error>, Error> {
+    let client = context::client(&flight.source)?;
+    let blob = client.get_blob_unverified(&flight.source.remote_name, &flight.digest, Some(size), range.start).await?;
+    let limited = stream::try_unfold((blob.body, range.bytes()), |(mut body, remaining)| async move {
+        let piece = if remaining > 0 { body.try_next().await? } else { None };
+        Ok(piece.map(|mut piece| {
+            piece.truncate(usize::try_from(remaining).unwrap_or(usize::MAX));
+            let remaining = remaining - piece.len() as u64;
+            (piece, (body, remaining))
+        }))
+    });
+    Ok(limited.boxed())
+}

@@ -1,0 +1,312 @@
+//! Runs a flight: fills its spool from the cluster, from another flight or from the source, verifies it, and records
+//! the blob. When a node is lost, the next supplier continues at the same offset.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use blobs::handle::{Spool, VerifiedSpool};
+use bytes::Bytes;
+use consensus::ReadConsistency;
+use domain::{ByteRange, Digest, NodeId, ReplicaId, RepositoryName};
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use proto::cache::{FollowRequest, LeaseHolder};
+use registry::ingest::{self, DeferredFetch};
+use runtime::TaskKind;
+use tokio::time::timeout;
+use tokio_util::sync::DropGuard;
+
+use super::context::{self, Context};
+use super::error::Error;
+use super::flight::{Content, Flight, FlightGuard};
+use super::peers::{self, Interruption, Lease, RemoteFlight, lost};
+use super::{reader, stored};
+use crate::health::increment;
+use crate::source::Source;
+
+/// How long a request waits while too many flights are running.
+const SLOT_WAIT: Duration = Duration::from_secs(10);
+const FLIGHT_TIMEOUT: Duration = Duration::from_hours(6);
+/// After losing this many suppliers, a node downloads without a lease.
+const ATTEMPTS_MAX: usize = 8;
+/// The limit for a blob whose size the source reports neither for GET nor for HEAD.
+const UNSIZED_BYTES_MAX: u64 = 1 << 30;
+/// How long a stored blob may take to yield its first bytes before the source is asked.
+pub(super) const STORED_WAIT: Duration = Duration::from_secs(5);
+/// How long an unrecorded blob is kept for further range requests.
+const LINGER: Duration = Duration::from_secs(30);
+
+/// Joins or starts the flight for a blob. A new flight does not rely on the `unreadable` replicas.
+pub(super) async fn join(
+    context: &Arc<Context>,
+    source: &Source,
+    digest: Digest,
+    unreadable: Vec<ReplicaId>,
+) -> Result<Arc<Flight>, Error> {
+    let (flight, guard) = timeout(SLOT_WAIT, context.flights.join(source, digest)).await.map_err(|_| {
+        let detail = "too many downloads are running in this region; retry in a moment".to_owned();
+        Error::RateLimited { detail, retry_after: None }
+    })?;
+    if let Some(guard) = guard {
+        let fetch = Fetch {
+            context: context.clone(),
+            flight: flight.clone(),
+            via: peers::via_node(context, source),
+            unreadable,
+            spool: None,
+            size: None,
+            followed_lease: None,
+            lease: None,
+            deferred: None,
+        };
+        let stopping = context.tasks.token();
+        context.tasks.spawn(TaskKind::Transfer, "fetch blob", async move {
+            stopping.run_until_cancelled(Box::pin(fetch.run(guard))).await;
+        });
+    }
+    Ok(flight)
+}
+
+/// Where the last bytes came from.
+enum Supplier {
+    Source,
+    Cluster,
+    Local(Arc<Flight>),
+    Remote(Box<RemoteFlight>),
+}
+
+struct Fetch {
+    context: Arc<Context>,
+    flight: Arc<Flight>,
+    /// Tried once.
+    via: Option<NodeId>,
+    unreadable: Vec<ReplicaId>,
+    spool: Option<Spool>,
+    /// The size that readers were told.
+    size: Option<u64>,
+    followed_lease: Option<u64>,
+    lease: Option<DropGuard>,
+    deferred: Option<DeferredFetch>,
+}
+
+impl Fetch {
+    async fn run(mut self, guard: FlightGuard) {
+        let outcome = timeout(FLIGHT_TIMEOUT, self.fetch_and_keep()).await;
+        let outcome = outcome.unwrap_or_else(|_| Err(Error::unavailable("the download took more than 6 hours")));
+        let (context, flight) = (self.context.clone(), &guard.flight);
+        drop(self);
+        let (repo, digest) = (&flight.source.repository, flight.digest);
+        let mut lingering = None;
+        match &outcome {
+            Ok(()) | Err(Error::NotFound) => {}
+            Err(error @ Error::NotKept { .. }) => {
+                increment(&flight.source.remote.stats.not_stored);
+                tracing::info!(%repo, %digest, %error, "blob served without being cached");
+                lingering = context.lingering.try_acquire().ok();
+            }
+            Err(error) => {
+                increment(&flight.source.remote.stats.errors);
+                tracing::warn!(code = "upstream_blob_failed", %repo, %digest, %error, "could not fetch blob");
+            }
+        }
+        let lingering = lingering.filter(|_| flight.has_range_readers.load(Ordering::Relaxed));
+        if lingering.is_none() {
+            guard.unlist();
+        }
+        flight.progress.send_modify(|progress| progress.outcome = Some(outcome));
+        if lingering.is_some() {
+            tokio::time::sleep(LINGER).await;
+        }
+    }
+
+    async fn fetch_and_keep(&mut self) -> Result<(), Error> {
+        let supplier = self.fill().await?;
+        let Some(spool) = self.spool.take() else { return Ok(()) };
+        let (content, size) = (Content::Spool(spool.reader()), spool.length());
+        if let Some(expected) = self.size.filter(|expected| *expected != size) {
+            return Err(Error::Invalid { detail: format!("it has {size} bytes, but {expected} were announced") });
+        }
+        let spool = spool.verify().await?;
+        self.publish_verified(content, size);
+        self.keep(spool, supplier).await.map_err(|error| Error::NotKept { detail: error.to_string() })
+    }
+
+    fn publish_verified(&self, content: Content, size: u64) {
+        self.flight.progress.send_modify(|progress| {
+            (progress.content, progress.is_verified) = (Some((content, size)), true);
+        });
+    }
+
+    fn offset(&self) -> u64 {
+        self.spool.as_ref().map_or(0, Spool::length)
+    }
+
+    async fn fill(&mut self) -> Result<Supplier, Error> {
+        for _ in 0..ATTEMPTS_MAX {
+            let result = self.try_cluster().await;
+            if !matches!(result, Ok(Some(_))) {
+                self.flight.progress.send_modify(|progress| progress.is_following = false);
+            }
+            match result {
+                Ok(Some(supplier)) => return Ok(supplier),
+                Ok(None) => break,
+                Err(Interruption::Failed(error)) => return Err(error),
+                Err(Interruption::PeerLost(detail)) => {
+                    tracing::debug!(digest = %self.flight.digest, detail, "blob transfer interrupted; will resume");
+                }
+            }
+        }
+        self.download().await.map(|()| Supplier::Source)
+    }
+
+    /// Gets the remaining bytes within the cluster. None if this node must download them.
+    async fn try_cluster(&mut self) -> Result<Option<Supplier>, Interruption> {
+        if self.read_stored().await? {
+            return Ok(Some(Supplier::Cluster));
+        }
+        if let Some(node) = self.via.take() {
+            let request =
+                FollowRequest { should_start: true, ..peers::request(&self.flight.source, self.flight.digest) };
+            return self.follow_remote(node, request).await.map(Some);
+        }
+        if self.lease.is_none() {
+            match peers::acquire(&self.context, &self.flight, self.followed_lease).await {
+                Lease::Granted(guard) => self.lease = Some(guard),
+                Lease::Held(holder) => return self.follow_holder(holder).await.map(Some),
+            }
+        }
+        // The previous holder may have recorded the blob just before it released the lease.
+        catch_up(&self.context).await;
+        Ok(self.read_stored().await?.then_some(Supplier::Cluster))
+    }
+
+    fn untried_replicas(&self) -> Result<Vec<ReplicaId>, state::view::Error> {
+        let holders = self.context.reads.local_view()?.holders(&self.flight.digest)?;
+        Ok(holders.iter().map(|holder| holder.replica).filter(|replica| !self.unreadable.contains(replica)).collect())
+    }
+
+    /// Returns false if the cluster has no replica for this repository.
+    async fn read_stored(&mut self) -> Result<bool, Interruption> {
+        let (digest, replicas) = (self.flight.digest, self.untried_replicas()?);
+        if replicas.is_empty() || !stored::link(&self.context, &self.flight).await? {
+            return Ok(false);
+        }
+        let Some(row) = self.context.reads.local_view()?.blob(&digest)? else { return Ok(false) };
+        self.unreadable.extend(replicas);
+        let (start, size) = (self.offset(), row.size);
+        let opening = self.context.registry.blob_read(digest, row.clone(), ByteRange { start, end: size });
+        let body = timeout(STORED_WAIT, opening).await.map_err(lost)?.map_err(lost)?;
+        if self.spool.is_some() {
+            // Readers already have unverified bytes, so the rest must go through the same digest check.
+            self.append(Some(size), body.map_err(lost).boxed()).await?;
+        } else {
+            self.publish_verified(Content::Stored(row), size);
+        }
+        Ok(true)
+    }
+
+    async fn follow_holder(&mut self, holder: LeaseHolder) -> Result<Supplier, Interruption> {
+        self.followed_lease = Some(holder.id);
+        let (mut source, digest, node) = (self.flight.source.clone(), self.flight.digest, NodeId(holder.node));
+        let is_same_repository = holder.repository == source.repository.as_str();
+        if !is_same_repository {
+            // The source decides which of its repositories contain the blob.
+            peers::head(&self.context, &source, digest).await?;
+            source.repository = RepositoryName::parse(&holder.repository).map_err(lost)?;
+        }
+        let followed = if node == self.context.reads.identity().node {
+            self.follow_local(&source).await
+        } else {
+            self.follow_remote(node, peers::request(&source, digest)).await
+        };
+        match followed {
+            Err(Interruption::Failed(error)) if !is_same_repository && self.spool.is_none() => Err(lost(error)),
+            other => other,
+        }
+    }
+
+    /// Follows this node's flight for another repository.
+    async fn follow_local(&mut self, source: &Source) -> Result<Supplier, Interruption> {
+        self.flight.progress.send_modify(|progress| progress.is_following = true);
+        let other = self.context.flights.find(source, self.flight.digest);
+        let other = other.filter(|other| !other.progress.borrow().is_following).ok_or_else(|| lost("it has ended"))?;
+        let (_, size) = other.content().await?;
+        let body =
+            reader::read(self.context.clone(), other.clone(), ByteRange { start: self.offset(), end: size }, false);
+        self.append(Some(size), body.map_err(Interruption::Failed).boxed()).await?;
+        Ok(Supplier::Local(other))
+    }
+
+    async fn follow_remote(&mut self, node: NodeId, request: FollowRequest) -> Result<Supplier, Interruption> {
+        self.flight.progress.send_modify(|progress| progress.is_following = true);
+        // A slow source must not delay the replication of a blob that was pushed.
+        if self.context.reads.local_view()?.blob(&self.flight.digest)?.is_none() {
+            self.deferred = Some(self.context.registry.ingest().defer_fetch(self.flight.digest));
+        }
+        let offset = self.offset();
+        let (mut remote, size) = RemoteFlight::open(&self.context, node, FollowRequest { offset, ..request }).await?;
+        self.append(Some(size), remote.body(size.saturating_sub(offset))).await?;
+        Ok(Supplier::Remote(Box::new(remote)))
+    }
+
+    async fn download(&mut self) -> Result<(), Error> {
+        let (flight, offset) = (self.flight.clone(), self.offset());
+        let (client, name) = (context::client(&flight.source)?, &flight.source.remote_name);
+        let blob = client.get_blob_unverified(name, &flight.digest, self.size, offset).await?;
+        let counted = blob.body.inspect_ok(|bytes| {
+            flight.source.remote.stats.blob_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        });
+        self.append(blob.size, counted.map_err(Error::from).boxed()).await
+    }
+
+    async fn append<E: From<Error>>(
+        &mut self,
+        size: Option<u64>,
+        body: BoxStream<'_, Result<Bytes, E>>,
+    ) -> Result<(), E> {
+        let spool = match &mut self.spool {
+            Some(spool) => spool,
+            empty => {
+                let spool =
+                    self.context.store.spool(self.flight.digest, size.unwrap_or(0)).await.map_err(Error::from)?;
+                self.size = size;
+                let content = size.map(|size| (Content::Spool(spool.reader()), size));
+                self.flight.progress.send_modify(|progress| progress.content = content);
+                empty.insert(spool)
+            }
+        };
+        spool.append(body, self.size.unwrap_or(UNSIZED_BYTES_MAX)).await.map_err(Error::from)?
+    }
+
+    /// Records the blob, unless its supplier has done so.
+    async fn keep(&mut self, spool: VerifiedSpool, supplier: Supplier) -> Result<(), ingest::Error> {
+        let (context, flight) = (self.context.clone(), self.flight.clone());
+        let (source, digest, ingester) = (&flight.source, flight.digest, context.registry.ingest());
+        match supplier {
+            Supplier::Source => return ingester.record_blob(source.origin(), &source.repository, spool).await,
+            Supplier::Cluster => return Ok(()),
+            Supplier::Local(other) => drop(other.recorded().await),
+            Supplier::Remote(remote) => remote.wait_for_end().await,
+        }
+        catch_up(&context).await;
+        let is_recorded = !self.untried_replicas()?.is_empty()
+            && (ingester.blob_size(&source.repository, &digest)?.is_some()
+                || ingester.link_blob(source.origin(), None, &source.repository, digest).await?);
+        if !is_recorded {
+            return ingester.record_blob(source.origin(), &source.repository, spool).await;
+        }
+        let is_wanted = context.reads.local_view()?.is_wanted(context.reads.identity().region, &digest)?;
+        if is_wanted && let Err(error) = spool.keep_for_transfer().await {
+            tracing::debug!(%digest, %error, "could not keep a followed blob; replication will fetch it");
+        }
+        Ok(())
+    }
+}
+
+/// Applies all acknowledged writes. Stale state costs at most a download, so a failure is ignored.
+pub(super) async fn catch_up(context: &Context) {
+    if context.reads.quorum().has_quorum {
+        drop(timeout(Duration::from_secs(2), context.reads.view(ReadConsistency::Linearizable, None)).await);
+    }
+}

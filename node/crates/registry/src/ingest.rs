@@ -1,0 +1,259 @@
+//! Writes content that comes from another registry or an archive. These are the commands of a push; the origin tells
+//! the state machine which upstream or import job they belong to.
+
+use std::sync::Arc;
+
+use blobs::handle::{ByteStream, CommittedBlob, SessionKey, UploadError, VerifiedSpool};
+use bytes::Bytes;
+use consensus::{Origin, ProposeError};
+use domain::{Digest, Reference, RepositoryName, Revision, Tag};
+pub use replication::handle::{DeferredFetch, FetchError};
+use runtime::{TaskKind, Tasks};
+use state::command::Command;
+use state::outcome::Refusal;
+use state::view;
+
+use crate::blob;
+use crate::condition::Condition;
+use crate::manifest::{self, Manifests, PutError, WaitPolicy};
+use crate::read::MetadataClient;
+use crate::upload::pins::{self, Pins};
+
+/// The limit for a blob whose size is not known in advance.
+const UNSIZED_BYTES_MAX: u64 = 128 << 30;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("{0}")]
+    Refused(Refusal),
+    /// The caller's byte stream failed.
+    #[error("{detail}")]
+    Source { detail: String },
+    /// A wrong digest or length, or an invalid manifest.
+    #[error("{detail}")]
+    Content { detail: String },
+    /// The disk is full or failing, or the bucket rejects writes.
+    #[error("{detail}")]
+    Storage { detail: String },
+    /// The write may or may not have been applied. Repeating it is safe.
+    #[error("{detail}")]
+    Unavailable { detail: String },
+}
+
+impl Error {
+    pub fn is_retryable(&self) -> bool {
+        !matches!(self, Error::Refused(_) | Error::Content { .. })
+    }
+
+    fn unavailable(detail: impl ToString) -> Self {
+        Error::Unavailable { detail: detail.to_string() }
+    }
+}
+
+impl From<UploadError> for Error {
+    fn from(error: UploadError) -> Self {
+        let detail = error.to_string();
+        match error {
+            UploadError::DigestMismatch { .. } | UploadError::Length { .. } => Error::Content { detail },
+            _ => Error::Storage { detail },
+        }
+    }
+}
+
+impl From<ProposeError> for Error {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::Refused(refusal) => Error::Refused(refusal),
+            other => Error::unavailable(other),
+        }
+    }
+}
+
+impl From<view::Error> for Error {
+    fn from(error: view::Error) -> Self {
+        Error::unavailable(error)
+    }
+}
+
+impl From<PutError> for Error {
+    fn from(error: PutError) -> Self {
+        match error {
+            PutError::Invalid(_) | PutError::Digest { .. } => Error::Content { detail: error.to_string() },
+            other => Error::unavailable(other),
+        }
+    }
+}
+
+/// A manifest to store under its digest and, optionally, tags.
+#[derive(Clone, Debug)]
+pub struct Manifest {
+    pub repository: RepositoryName,
+    pub digest: Digest,
+    pub body: Bytes,
+    pub content_type: Option<String>,
+    pub tags: Vec<Tag>,
+    /// [`Condition::Present`] is not checked.
+    pub condition: Option<Condition>,
+}
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Ingester {
+    pub(crate) metadata: MetadataClient,
+    pub(crate) store: blobs::Handle,
+    pub(crate) replication: replication::Handle,
+    pub(crate) manifests: Arc<Manifests>,
+    pub(crate) pins: Pins,
+    pub(crate) tasks: Tasks,
+}
+
+impl Ingester {
+    /// Verifies, stores and records a blob, and returns its size.
+    pub async fn store_blob(
+        &self,
+        origin: Origin,
+        repository: &RepositoryName,
+        digest: Digest,
+        size: Option<u64>,
+        body: ByteStream<String>,
+    ) -> Result<u64, Error> {
+        let mut spool = self.store.spool(digest, size.unwrap_or(0)).await?;
+        spool.append(body, size.unwrap_or(UNSIZED_BYTES_MAX)).await?.map_err(|detail| Error::Source { detail })?;
+        let given = spool.length();
+        if let Some(expected) = size.filter(|expected| *expected != given) {
+            return Err(UploadError::Length { expected, given }.into());
+        }
+        self.record_blob(origin, repository, spool.verify().await?).await?;
+        Ok(given)
+    }
+
+    /// Stores and records verified bytes. Completes even if the caller is cancelled, so that no pin is lost.
+    pub async fn record_blob(
+        &self,
+        origin: Origin,
+        repository: &RepositoryName,
+        spool: VerifiedSpool,
+    ) -> Result<(), Error> {
+        let work = self.clone().commit_and_propose(origin, repository.clone(), spool);
+        let recorded = self.tasks.run_to_completion(TaskKind::Transfer, "record blob", work).await;
+        recorded.unwrap_or_else(|| Err(ProposeError::Unknown.into()))
+    }
+
+    async fn commit_and_propose(
+        self,
+        origin: Origin,
+        repository: RepositoryName,
+        spool: VerifiedSpool,
+    ) -> Result<(), Error> {
+        let MetadataClient { reads, writes, .. } = &self.metadata;
+        if !reads.wait_for_quorum().await {
+            return Err(Error::unavailable(reads.no_quorum_reason()));
+        }
+        let claim = writes.claim().ok_or_else(|| Error::unavailable("the region's blob store is not open yet"))?;
+        let blob @ CommittedBlob { digest, size, root, copy: replica } = spool.blob();
+        let is_repair = self.replication.is_last_replica_corrupt(digest).await;
+        let command =
+            Command::RecordBlob { repository: repository.clone(), digest, size, root, claim, replica, is_repair };
+        // A cache at its quota would otherwise write a replica and a log entry for every pull.
+        let has_quota = !reads.local_view()?.quotas_of(&repository)?.is_empty();
+        if has_quota
+            && let Err(error @ ProposeError::Refused(Refusal::QuotaExceeded { .. })) =
+                writes.propose(Origin { is_dry_run: true, ..origin.clone() }, command.clone()).await
+        {
+            return Err(error.into());
+        }
+        let pin = spool.commit().await?;
+        // No session has this key, so a pin in doubt expires with the deduplication window.
+        let key = SessionKey(runtime::random::bytes());
+        self.pins.hold(key, pin, reads.local_view()?.meta()?.map_or(0, |meta| meta.cluster_time_ms));
+        let is_import = matches!(origin.ingest, Some(state::command::Ingest::Import { .. }));
+        // An import's next manifest waits for the other replicas.
+        let should_push = is_import && reads.region_count()? > 1;
+        let push = should_push.then(|| self.replication.eager_uploads().push(key, &repository, blob));
+        let result = writes.propose(origin, command).await;
+        if !matches!(result, Err(ProposeError::Unknown)) {
+            self.pins.release_unless_in_doubt(key);
+        }
+        if let Err(error) = result {
+            pins::delete_if_unrecorded(&self.store, &reads.local_view()?, digest, replica).await;
+            return Err(error.into());
+        }
+        if let Some(push) = push {
+            push.detach();
+        }
+        Ok(())
+    }
+
+    /// Links a blob that the cluster holds. Returns false if it must be downloaded instead. The caller must know that
+    /// the source has these bytes, or a source could expose any blob by naming its digest.
+    pub async fn link_blob(
+        &self,
+        origin: Origin,
+        from: Option<&RepositoryName>,
+        to: &RepositoryName,
+        digest: Digest,
+    ) -> Result<bool, Error> {
+        let is_held = !self.metadata.reads.local_view()?.holders(&digest)?.is_empty();
+        if !is_held || self.replication.is_last_replica_corrupt(digest).await {
+            return Ok(false);
+        }
+        self.propose_if_known(origin, Command::MountBlob { from: from.cloned(), to: to.clone(), digest }).await
+    }
+
+    /// The size of a blob that a new manifest of the repository can rely on, according to the local state.
+    pub fn blob_size(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, Error> {
+        Ok(blob::find_reusable(&self.metadata.reads.local_view()?, repository, digest)?.map(|row| row.size))
+    }
+
+    /// Keeps background replication from fetching a blob that is already arriving.
+    pub fn defer_fetch(&self, digest: Digest) -> DeferredFetch {
+        self.replication.defer_fetch(digest)
+    }
+
+    /// Verifies and stores a manifest. Waits for its blobs to be durable for as long as a push would.
+    pub async fn put_manifest(&self, origin: Origin, manifest: Manifest) -> Result<Revision, Error> {
+        let Manifest { repository, digest, body, content_type, tags, condition } = manifest;
+        let (parsed, actual, body) = manifest::parse_and_hash(body, content_type, digest.algorithm()).await?;
+        if actual != digest {
+            return Err(PutError::Digest { expected: digest, actual }.into());
+        }
+        let precondition = condition.and_then(Condition::into_precondition);
+        let command = manifest::build_command(repository, parsed, digest, body, tags, precondition);
+        self.manifests
+            .propose_when_durable(origin, command, false, &WaitPolicy::always())
+            .await?
+            .map_err(Error::Refused)
+    }
+
+    /// Deletes a tag or a manifest. Returns false if it does not exist.
+    pub async fn delete(
+        &self,
+        origin: Origin,
+        repository: &RepositoryName,
+        reference: &Reference,
+        condition: Option<Condition>,
+    ) -> Result<bool, Error> {
+        let repository = repository.clone();
+        let command = match reference.clone() {
+            Reference::Tag(tag) => {
+                Command::DeleteTag { repository, tag, precondition: condition.and_then(Condition::into_precondition) }
+            }
+            Reference::Digest(digest) if condition.is_some_and(|condition| !condition.holds(&digest)) => {
+                return Err(Error::Refused(Refusal::Precondition { current: Some(digest) }));
+            }
+            Reference::Digest(digest) => Command::DeleteManifest { repository, digest },
+        };
+        self.propose_if_known(origin, command).await
+    }
+
+    /// Returns false if the command's object does not exist.
+    async fn propose_if_known(&self, origin: Origin, command: Command) -> Result<bool, Error> {
+        match self.metadata.writes.propose(origin, command).await {
+            Ok(_) => Ok(true),
+            Err(ProposeError::Refused(
+                Refusal::UnknownRepository | Refusal::UnknownManifest | Refusal::UnknownDigests { .. },
+            )) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

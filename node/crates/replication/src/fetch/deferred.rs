@@ -1,0 +1,29 @@
+//! The blobs that the backlog skips, because the pull-through cache is already copying them from another region.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+use domain::Digest;
+use parking_lot::Mutex;
+
+/// Defers the background fetch of a blob until it is dropped. Pulls and durability waits are not affected.
+pub struct DeferredFetch {
+    _alive: Arc<()>,
+}
+
+#[derive(Default)]
+pub(crate) struct DeferredFetches(Mutex<HashMap<Digest, Weak<()>>>);
+
+impl DeferredFetches {
+    pub(crate) fn insert(&self, digest: Digest) -> DeferredFetch {
+        let mut deferred = self.0.lock();
+        deferred.retain(|_, alive| alive.strong_count() > 0);
+        let alive = deferred.get(&digest).and_then(Weak::upgrade).unwrap_or_default();
+        deferred.insert(digest, Arc::downgrade(&alive));
+        DeferredFetch { _alive: alive }
+    }
+
+    pub(crate) fn contains(&self, digest: &Digest) -> bool {
+        self.0.lock().get(digest).is_some_and(|alive| alive.strong_count() > 0)
+    }
+}
