@@ -102,7 +102,11 @@ impl OidcVerifier {
     pub fn new(ca_file: Option<PathBuf>, tasks: Tasks) -> OidcVerifier {
         OidcVerifier {
             // Security control: issuer-metadata-address
-            fetcher: Arc::new(KeyFetcher { ca_file, is_forbidden: events::is_always_blocked, https: OnceCell::new() }),
+            fetcher: Arc::new(KeyFetcher {
+                ca_file,
+                is_forbidden: tls::egress::is_always_blocked,
+                https: OnceCell::new(),
+            }),
             issuers: Mutex::default(),
             login_limiter: RateLimiter::for_changes(),
             private_clients: Mutex::default(),

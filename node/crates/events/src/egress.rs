@@ -8,43 +8,17 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use domain::Network;
 use domain::network::address_bits;
 use futures_util::future::join_all;
 use http::Uri;
 use state::rows::Egress;
 use tls::Route;
+use tls::egress::{ALWAYS_ALLOWED_PORTS, allows_all_networks, is_allowed, is_always_blocked};
 
-const ALWAYS_ALLOWED_PORTS: [u16; 2] = [443, 8443];
 /// Timeout for resolving the address of a cluster node.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 const PROXY_DNS_HINT: &str = "the node checks a receiver's addresses before it uses the proxy. To leave that to the \
      proxy for https:// receivers, run `cluster-cli webhook allow --network ::/0`";
-
-/// Networks that operators cannot allow: "this host", link-local, cloud metadata services, multicast, and IPv6
-/// addresses that embed an IPv4 address (RFC 6890).
-const ALWAYS_BLOCKED: &[&str] = &[
-    "0.0.0.0/8",
-    "169.254.0.0/16",
-    "100.100.100.200",
-    "168.63.129.16",
-    "192.0.0.0/24",
-    "224.0.0.0/3",
-    "::/96",
-    "::ffff:0:0:0/96",
-    "64:ff9b::/32",
-    "2001::/32",
-    "2002::/16",
-    "fd00:ec2::/32",
-    "fd20:ce::254",
-    "fe80::/10",
-    "ff00::/8",
-];
-/// Allowed only if the allowlist covers the address. The same applies to all IPv6 addresses outside [`GLOBAL`].
-const PRIVATE: &[&str] = &["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "198.18.0.0/15"];
-const GLOBAL: &[&str] = &["0.0.0.0/0", "2000::/3"];
-/// Allowed only by an allowlist entry that contains nothing but loopback addresses.
-const LOOPBACK: &[&str] = &["127.0.0.0/8", "::1"];
 
 /// The reason why a webhook destination is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -117,7 +91,7 @@ impl Target {
             Err(error) if route == Route::Direct => return Err(error),
             // Leaving resolution to the proxy is safe here: no metadata service has a certificate for the name, and the
             // operator has allowed every private address.
-            Err(_) if self.is_encrypted && allows_all_networks(egress) => Vec::new(),
+            Err(_) if self.is_encrypted && allows_all_networks(&egress.networks) => Vec::new(),
             Err(error) => return Err(io::Error::new(error.kind(), format!("{error}; {PROXY_DNS_HINT}"))),
         };
         addresses.iter().try_for_each(check).map_err(io::Error::other)?;
@@ -137,35 +111,11 @@ fn is_host_name(host: &str) -> bool {
         && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
 }
 
-fn network_contains(network: Network, address: u128) -> bool {
-    (network.parts().0..=network.last()).contains(&address)
-}
-
-fn allows_all_networks(egress: &Egress) -> bool {
-    egress.networks.iter().any(|network| network_contains(*network, 0) && network_contains(*network, u128::MAX))
-}
-
-fn is_in_any(networks: &[&str], address: u128) -> bool {
-    networks.iter().any(|text| network_contains(text.parse().expect("built-in networks are valid"), address))
-}
-
-/// True for addresses that a node never contacts on a user's behalf: link-local, multicast, reserved or a cloud
-/// metadata service.
-pub fn is_always_blocked(address: IpAddr) -> bool {
-    !address.to_canonical().is_loopback() && is_in_any(ALWAYS_BLOCKED, address_bits(address))
-}
-
 fn check_address(destination: SocketAddr, egress: &Egress, nodes: &[SocketAddr]) -> Result<(), EgressError> {
     let (address, bits) = (destination.ip().to_canonical(), address_bits(destination.ip()));
-    let mut listed = egress.networks.iter().filter(|network| network_contains(**network, bits));
-    let is_allowed = if address.is_loopback() {
-        listed.any(|network| is_in_any(LOOPBACK, network.parts().0) && is_in_any(LOOPBACK, network.last()))
-    } else if is_in_any(ALWAYS_BLOCKED, bits) {
+    if is_always_blocked(address) {
         return Err(EgressError::BlockedAddress(address));
-    } else {
-        // Security control: webhook-private-address
-        (is_in_any(GLOBAL, bits) && !is_in_any(PRIVATE, bits)) || listed.next().is_some()
-    };
+    }
     // Nodes and receivers on one machine share the loopback addresses, so only the port distinguishes them.
     let is_node = |node: &SocketAddr| {
         if address.is_loopback() { node.port() == destination.port() } else { address_bits(node.ip()) == bits }
@@ -173,12 +123,14 @@ fn check_address(destination: SocketAddr, egress: &Egress, nodes: &[SocketAddr])
     if nodes.iter().any(is_node) {
         return Err(EgressError::ClusterNode(destination));
     }
-    if is_allowed { Ok(()) } else { Err(EgressError::PrivateAddress(address)) }
+    if is_allowed(address, &egress.networks) { Ok(()) } else { Err(EgressError::PrivateAddress(address)) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const LOOPBACK: &[&str] = &["127.0.0.0/8", "::1"];
 
     fn allows(networks: &[&str], address: &str) -> bool {
         let networks = networks.iter().map(|text| text.parse().unwrap()).collect();

@@ -1,0 +1,134 @@
+//! A response from a remote registry: bounded reads of its body, and the error that its status stands for.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode};
+use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
+use runtime::clock;
+use tls::{Url, WebBody};
+
+use crate::error::{Error, ErrorKind, printable};
+use crate::parse::{self, Challenge};
+use crate::usage::Usage;
+
+const ERROR_BODY_BYTES_MAX: usize = 16 * 1024;
+const ERROR_BODY_WAIT_MAX: Duration = Duration::from_millis(500);
+const RETRY_AFTER_S_MAX: u64 = 600;
+const CHALLENGE_BYTES_MAX: usize = 8 * 1024;
+
+pub(crate) struct Response {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: WebBody,
+    /// The URL that answered, after redirects.
+    pub(crate) url: Url,
+    /// A redirect led to another origin.
+    pub(crate) is_foreign: bool,
+    pub(crate) timeout: Duration,
+    pub(crate) usage: Arc<Mutex<Usage>>,
+}
+
+impl Response {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    fn header_values(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.headers.get_all(name).iter().filter_map(|value| std::str::from_utf8(value.as_bytes()).ok())
+    }
+
+    pub(crate) fn content_length(&self) -> Option<u64> {
+        self.header("content-length")?.parse().ok()
+    }
+
+    /// The challenge of a 401, preferring Bearer. A redirect's target cannot ask for credentials.
+    pub(crate) fn challenge(&self) -> Option<Challenge> {
+        if self.status != StatusCode::UNAUTHORIZED || self.is_foreign {
+            return None;
+        }
+        let headers = self.header_values("www-authenticate").filter(|value| value.len() <= CHALLENGE_BYTES_MAX);
+        headers.flat_map(parse::challenges).min_by_key(|challenge| *challenge == Challenge::Basic)
+    }
+
+    pub(crate) fn location(&self) -> Result<Url, Error> {
+        let url = self.header("location").and_then(|target| self.url.join(target).ok());
+        url.ok_or_else(|| self.invalid(format!("{} without a valid Location header", self.status)))
+    }
+
+    pub(crate) fn next_page(&self) -> Result<Option<Url>, Error> {
+        let target = self.header_values("link").find_map(parse::next_link);
+        target.map(|target| self.url.join(target).map_err(|_| self.invalid("an invalid Link header"))).transpose()
+    }
+
+    /// Errors name only the host, because the path or query of a signed URL is secret.
+    pub(crate) fn error(&self, kind: ErrorKind, what: impl Display) -> Error {
+        Error::new(kind, format!("{} {what}", printable(self.url.authority(), 260)))
+    }
+
+    pub(crate) fn invalid(&self, what: impl Display) -> Error {
+        self.error(ErrorKind::Invalid, format!("sent {what}"))
+    }
+
+    /// The next bytes of the body. The caller sets the deadline.
+    pub(crate) async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
+        let frame = self.body.frame().await.transpose();
+        let frame = frame.map_err(|_| self.error(ErrorKind::Unavailable, "closed the connection during a response"))?;
+        let chunk = frame.and_then(|frame| frame.into_data().ok());
+        self.usage.lock().counters.bytes_received += chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
+        Ok(chunk)
+    }
+
+    /// Reads the whole body. `what` names it in errors, such as "a manifest".
+    pub(crate) async fn read(&mut self, what: &str, bytes_max: usize) -> Result<Bytes, Error> {
+        let (deadline, mut body) = (clock::now() + self.timeout, Vec::new());
+        let is_declared_too_large = self.content_length() > Some(bytes_max as u64);
+        while !is_declared_too_large && body.len() <= bytes_max {
+            let Ok(chunk) = tokio::time::timeout_at(deadline, self.chunk()).await else {
+                return Err(self.error(ErrorKind::Unavailable, format!("took over {:?} to send {what}", self.timeout)));
+            };
+            let Some(chunk) = chunk? else { return Ok(body.into()) };
+            body.extend_from_slice(&chunk);
+        }
+        Err(self.invalid(format!("{what} that exceeds the limit of {bytes_max} bytes")))
+    }
+
+    /// Reads a short body if it arrives promptly, which also keeps the connection reusable.
+    pub(crate) async fn drain(&mut self) -> Bytes {
+        self.timeout = ERROR_BODY_WAIT_MAX;
+        self.read("an error", ERROR_BODY_BYTES_MAX).await.unwrap_or_default()
+    }
+
+    /// Describes an unsuccessful response. The server's own text is left out if it repeats any of `secrets`.
+    pub(crate) async fn into_error(mut self, secrets: &[String]) -> Error {
+        let status = self.status.as_u16();
+        let body = serde_json::from_slice::<serde_json::Value>(&self.drain().await).unwrap_or_default();
+        // Encoding both sides again makes their escapes comparable.
+        let body = body.to_string();
+        let is_repeated = |secret: &String| body.contains(serde_json::json!(secret).to_string().trim_matches('"'));
+        let text = parse::error_text(body.as_bytes());
+        let is_shown = !text.is_empty() && !self.is_foreign && !secrets.iter().any(is_repeated);
+        let text = if is_shown { format!(" ({text})") } else { String::new() };
+        let kind = match status {
+            401 | 403 => ErrorKind::Denied,
+            404 => ErrorKind::NotFound,
+            429 => ErrorKind::RateLimited,
+            508 => ErrorKind::Misconfigured,
+            408 | 500.. => ErrorKind::Unavailable,
+            400.. => ErrorKind::Rejected,
+            _ => ErrorKind::Invalid,
+        };
+        let what = match status {
+            508 => {
+                "leads back to this cluster; give the other registry a host name of its own, and use that".to_owned()
+            }
+            _ => format!("answered {}{text}", self.status),
+        };
+        let seconds = tls::retry_after_s(&self.headers, clock::wall_ms() / 1000);
+        let retry_after = seconds.map(|seconds| Duration::from_secs(seconds.min(RETRY_AFTER_S_MAX)));
+        Error { status: Some(status), retry_after, ..self.error(kind, what) }
+    }
+}

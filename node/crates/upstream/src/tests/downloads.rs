@@ -1,0 +1,143 @@
+//! Manifests and blobs from servers that fail, lie or never finish.
+
+use futures_util::TryStreamExt as _;
+
+use super::*;
+
+const SIZE: usize = 300_000;
+
+fn content() -> Vec<u8> {
+    (0..=250).cycle().take(SIZE).collect()
+}
+
+/// The delivered bytes, and how the stream ended.
+async fn download(client: &Client, size: Option<usize>) -> (Vec<u8>, Result<(), Error>) {
+    let mut bytes = Vec::new();
+    let read = async {
+        let mut blob = client.get_blob(&app(), &digest(&content()), size.map(|size| size as u64)).await?;
+        while let Some(chunk) = blob.body.try_next().await? {
+            bytes.extend(chunk);
+        }
+        Ok(())
+    };
+    let result = read.await;
+    (bytes, result)
+}
+
+fn offset(request: &Received) -> usize {
+    request.header("range").trim_matches(|char: char| !char.is_ascii_digit()).parse().unwrap_or(0)
+}
+
+/// Promises everything from `first`, and sends at most `length` bytes.
+fn part(first: usize, length: usize) -> Reply {
+    let headers = format!("content-length: {}|content-range: bytes {first}-{}/{SIZE}", SIZE - first, SIZE - 1);
+    raw(206, &headers, &content()[first..SIZE.min(first + length)])
+}
+
+#[tokio::test]
+async fn cut_download_resumes_without_repeating_bytes() {
+    let client = Server::start(|request| part(offset(request), 3000)).client();
+    assert!(download(&client, None).await == (content(), Ok(())));
+    assert_eq!(client.counters().bytes_received, SIZE as u64);
+}
+
+#[tokio::test]
+async fn resume_survives_ignored_and_wrong_ranges() {
+    let answers: [fn() -> Reply; 5] = [
+        || reply(200, "", content()),
+        || part(7, SIZE),
+        || part(200_000, SIZE),
+        || reply(206, "", "a"),
+        || reply(416, "", ""),
+    ];
+    for (case, answer) in answers.into_iter().enumerate() {
+        let server = Server::start(move |request| match (request.index, offset(request)) {
+            (0, _) => part(0, 100_000),
+            (_, 0) => reply(200, "", content()),
+            _ => answer(),
+        });
+        assert!(download(&server.client(), None).await == (content(), Ok(())), "case {case}");
+    }
+}
+
+#[tokio::test]
+async fn resumes_without_progress_are_bounded() {
+    let scripts: [fn(&Received) -> Reply; 2] = [|_| part(0, 100_000), |request| part(offset(request), 1)];
+    for script in scripts {
+        let server = Server::start(script);
+        assert_fails(download(&server.client(), None).await.1, ErrorKind::Unavailable, "closed");
+        assert!(server.requests().len() <= 65);
+    }
+}
+
+#[tokio::test]
+async fn blob_without_a_length_is_delivered() {
+    assert!(download(&Server::start(|_| raw(200, "", content())).client(), None).await == (content(), Ok(())));
+}
+
+#[tokio::test]
+async fn wrong_bytes_never_yield_a_complete_blob() {
+    for size in [None, Some(SIZE)] {
+        let (bytes, result) = download(&Server::start(|_| raw(200, "", vec![1; SIZE])).client(), size).await;
+        assert_fails(result, ErrorKind::Invalid, "wrong bytes");
+        assert!(bytes.len() < SIZE);
+    }
+}
+
+#[tokio::test]
+async fn wrong_declared_size_fails_before_the_body() {
+    let client = Server::start(|_| raw(200, "content-length: 9000000000000", "")).client();
+    assert_fails(download(&client, Some(SIZE)).await.1, ErrorKind::Invalid, "should be 300000");
+    assert_fails(download(&client, None).await.1, ErrorKind::Invalid, "1 TiB");
+}
+
+#[tokio::test]
+async fn endless_bodies_end_at_their_size_limits() {
+    let client = Server::start(|_| endless(65_536, Duration::ZERO)).client();
+    assert_fails(download(&client, Some(SIZE)).await.1, ErrorKind::Invalid, "limit of 300000");
+    assert_fails(pull(&client).await, ErrorKind::Invalid, "limit of 4194304");
+    assert_fails(client.tags(&app()).collect().await, ErrorKind::Invalid, "limit of 16777216");
+}
+
+#[tokio::test]
+async fn trickling_bodies_time_out() {
+    let client =
+        Server::start(|_| endless(1, Duration::from_millis(10))).client_with_timeout(Duration::from_millis(200));
+    assert_fails(download(&client, Some(SIZE)).await.1, ErrorKind::Unavailable, "200ms");
+    assert_fails(pull(&client).await, ErrorKind::Unavailable, "200ms");
+}
+
+#[tokio::test]
+async fn redirect_loop_ends() {
+    let server = Server::start(|_| reply(307, "location: /again", ""));
+    assert_fails(pull(&server.client()).await, ErrorKind::Invalid, "10 redirects");
+}
+
+#[tokio::test]
+async fn manifest_must_match_the_requested_or_announced_digest() {
+    for (announced, reference) in [(b"[]", latest()), (b"{}", Reference::Digest(digest(b"[]")))] {
+        let server = Server::start(|_| reply(200, &format!("docker-content-digest: {}", digest(announced)), "{}"));
+        assert_fails(server.client().get_manifest(&app(), &reference).await, ErrorKind::Invalid, "wrong bytes");
+    }
+}
+
+#[tokio::test]
+async fn unhelpful_head_falls_back_to_get() {
+    for status in [200, 405] {
+        let client =
+            Server::start(move |it| if it.is("HEAD") { reply(status, "", "") } else { reply(200, "", "{}") }).client();
+        assert_eq!(client.head_manifest(&app(), &latest()).await.unwrap().digest, digest(b"{}"));
+        assert_eq!(client.head_blob(&app(), &digest(b"{}")).await, Ok(2));
+    }
+}
+
+#[tokio::test]
+async fn retry_after_pauses_manifest_downloads_only() {
+    let headers = "retry-after: 99999999999|ratelimit-limit: 100;w=21600|ratelimit-remaining: 0;w=21600";
+    let server = Server::start(|request| reply(if request.is("GET") { 429 } else { 200 }, headers, "{}"));
+    let client = server.client();
+    assert_eq!(pull(&client).await.unwrap_err().retry_after, Some(Duration::from_secs(600)));
+    assert_fails(pull(&client).await, ErrorKind::RateLimited, "429");
+    assert_eq!((server.requests().len(), client.budget().unwrap().limit), (1, Some(100)));
+    assert_eq!(client.head_blob(&app(), &digest(b"{}")).await, Ok(2));
+}
