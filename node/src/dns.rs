@@ -283,6 +283,7 @@ impl DnsServer {
             serial: u32::try_from(changed.0 & u64::from(u32::MAX)).unwrap_or(0),
             caa_issuers: settings.issuers,
             txt_records: state.dns_txt_records()?,
+            aliases: cache::names::Namespaces::read(&state)?.aliases(),
             keys: keys::open(services)?,
         };
         self.0.lacks_key.store(!zone.keys.iter().all(dns::DnssecKey::can_sign), Ordering::Relaxed);
@@ -371,12 +372,22 @@ impl DnsServer {
     /// so an older view cannot replace a newer one.
     async fn maintain_view(self, services: Arc<Services>, tasks: Tasks) {
         let mut changes = services.metadata.watch(WatchTopic::Cluster);
-
+        let mut remotes = services.metadata.watch(WatchTopic::Remotes);
+        let aliases = || services.cache.names().current().map(|namespaces| namespaces.aliases()).ok();
         loop {
+            let before = aliases();
+            // The topic also reports the progress of imports, which must not rebuild the zone.
+            let aliases_changed = async {
+                while aliases() == before {
+                    remotes.changed().await.ok()?;
+                }
+                Some(())
+            };
             let (dns_server, task_services) = (self.clone(), Arc::clone(&services));
             tokio::task::spawn_blocking(move || dns_server.refresh(&task_services)).await.ok();
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
+                Some(()) = aliases_changed => {}
                 () = self.0.view_outdated.notified() => {}
                 _ = services.metadata.wait_for_removal() => return self.0.view.set(None),
                 () = tasks.cancelled() => return,

@@ -28,6 +28,7 @@ mod listings;
 mod log_path;
 mod management;
 mod manifests;
+mod names;
 mod paging;
 mod pools;
 mod referrers;
@@ -38,6 +39,7 @@ mod surface;
 mod token;
 mod unauthenticated;
 mod uploads;
+mod upstream_warning;
 
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -76,6 +78,7 @@ pub(crate) use endpoint::route_template;
 use error::{ApiError, Code, HttpResult};
 pub(crate) use error::{Overload, RETRY_AFTER_S};
 use fair_share::Holder;
+use names::Mapping;
 use pools::{Pool, RequestPermit};
 
 /// A request that takes longer than this moves to the waiters pool.
@@ -84,6 +87,7 @@ const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_secs(1);
 /// State shared by all handlers.
 struct HttpState {
     registry: Handle,
+    cache: cache::Handle,
     feed: events::Feed,
     limits: Limits,
     tasks: Tasks,
@@ -112,6 +116,10 @@ impl RequestContext {
         &self.shared.registry
     }
 
+    fn cache(&self) -> &cache::Handle {
+        &self.shared.cache
+    }
+
     fn authorizer(&self) -> &auth::Authorizer {
         &self.shared.authorizer
     }
@@ -136,6 +144,7 @@ impl RequestContext {
 /// The registry's routes: everything under `/v2`, plus the token and account endpoints.
 pub fn routes(
     registry: Handle,
+    cache: cache::Handle,
     feed: events::Feed,
     authorizer: Arc<auth::Authorizer>,
     limits: Limits,
@@ -145,7 +154,7 @@ pub fn routes(
     let identity_headers = [(header_names::REGION, region), (header_names::NODE, node.as_str())];
     let parse = |(name, value)| Some((name, HeaderValue::from_str(value).ok()?));
     let identity_headers = identity_headers.into_iter().filter_map(parse).collect();
-    let shared = Arc::new(HttpState { registry, feed, limits, tasks, authorizer, identity_headers });
+    let shared = Arc::new(HttpState { registry, cache, feed, limits, tasks, authorizer, identity_headers });
     Routes::new(move |request| respond(shared.clone(), request))
 }
 
@@ -198,7 +207,9 @@ async fn respond(shared: Arc<HttpState>, request: Request<Body>) -> Response<Bod
     // the response.
     let body = RequestBody::new(body, &parts.headers, shared.limits.settings().body_idle_max, shared.tasks.clone());
     let abandoned = body.abandoned.clone();
-    let mut response = handle_request(&shared, parts, body).await.unwrap_or_else(ApiError::into_response);
+    let mut mapping = Mapping::default();
+    let mut response = handle_request(&shared, parts, body, &mut mapping).await.unwrap_or_else(ApiError::into_response);
+    mapping.restore(response.headers_mut());
     response.headers_mut().insert(header_names::API_VERSION, header_names::API_VERSION_VALUE);
     headers::forbid_rendering(response.headers_mut());
     if abandoned.load(Ordering::Relaxed) {
@@ -243,8 +254,9 @@ fn parse_digest(text: &str) -> Result<Digest, ApiError> {
     Digest::parse(text).map_err(|error| ApiError::bad_request(Code::DigestInvalid, error))
 }
 
-async fn handle_request(shared: &Arc<HttpState>, parts: Parts, body: RequestBody) -> HttpResult {
+async fn handle_request(shared: &Arc<HttpState>, parts: Parts, body: RequestBody, mapping: &mut Mapping) -> HttpResult {
     framing::check(&parts)?;
+    names::refuse_loop(shared, &parts.headers)?;
     let (start, address) = (runtime::clock::now(), request_source::client(&parts.extensions));
     let Path { name, resource } = match Endpoint::resolve(&parts.method, parts.uri.path())? {
         Endpoint::Registry(path) => path,
@@ -255,10 +267,12 @@ async fn handle_request(shared: &Arc<HttpState>, parts: Parts, body: RequestBody
         }
     };
     let name = match name {
-        Some(name) => RepositoryName::parse(&name).map_err(|error| ApiError::bad_request(Code::NameInvalid, error)),
+        Some(name) => RepositoryName::parse(&mapping.resolve(shared, &parts, &address, name).await?)
+            .map_err(|error| ApiError::bad_request(Code::NameInvalid, error)),
         None => Err(ApiError::unknown_path(parts.uri.path())),
     };
-    let authorization = Box::pin(access::authorize(shared, &parts, &address, &resource, name.as_ref().ok()));
+    let both_names = name.as_ref().ok().map(|local| (local, mapping.requested_name()));
+    let authorization = Box::pin(access::authorize(shared, &parts, &address, &resource, both_names));
     let (client, permissions) = shared.limits.unauthenticated().run(&address, authorization).await?;
     let permit = shared.limits.pools().acquire(Pool::for_method(&parts.method), Holder::new(&client, address)).await?;
     // A read is authorized again once its response is ready. Writes are rechecked in `apply`.

@@ -10,6 +10,7 @@ use proto::admin::RemovePrincipalRequest;
 use self::permissions::{Permissions, parse_permissions};
 use self::rpc::{AccessOverview, AccountInfo, GrantInfo, fetch_access, send_require_login};
 use crate::client::{Client, Endpoints, WRITE};
+use crate::commands::grant::NETWORK_PREFIX;
 use crate::failure::Failure;
 use crate::options::{CommonArgs, Output};
 use crate::output::{self, errln, out, outln, print_json, table, units};
@@ -182,6 +183,9 @@ pub(crate) async fn explain(options: AccessExplain) -> Result<(), Failure> {
         outln!("permissions are not enforced because login is disabled: every client has full access");
     }
     let grants = matching_grants(&access, principal, repository.as_str());
+    for network in grants.iter().filter_map(|grant| grant.who.strip_prefix(NETWORK_PREFIX)) {
+        outln!("every client in {network} may pull");
+    }
     if !grants.is_empty() {
         out!("\n{}", grants_table(grants.into_iter(), output::should_use_colour()));
     }
@@ -210,7 +214,7 @@ pub(crate) async fn can_i(options: CanI) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the grants on `repository` that apply to a principal directly, through a group, or through `*`.
+/// Returns the grants on `repository` that apply to a principal directly, or through a group, `*` or a network.
 fn matching_grants<'a>(
     access: &'a AccessOverview,
     principal: Option<&AccountInfo>,
@@ -223,7 +227,7 @@ fn matching_grants<'a>(
         });
         let rest = repository.strip_prefix(&grant.prefix);
         let covers = grant.prefix.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-        covers && (is_grantee || grant.who == "*")
+        covers && (is_grantee || grant.who == "*" || grant.who.starts_with(NETWORK_PREFIX))
     };
     access.grants.iter().filter(applies).collect()
 }

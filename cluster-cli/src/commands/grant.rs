@@ -1,6 +1,7 @@
 //! `grant` and `revoke`: change the permissions on a repository prefix.
 
 use clap::Args;
+use domain::Network;
 use proto::admin::SetGrantRequest;
 
 use crate::client::{Client, Endpoints, WRITE};
@@ -16,12 +17,13 @@ Examples:
   cluster-cli grant @dev pull,push,delete team
   cluster-cli grant ci-app push team/app --tags 'v*'      allow updates only to tags that match v*
   cluster-cli grant '*' pull public                       allow anonymous pulls
+  cluster-cli grant '*' pull hub --network 10.0.0.0/8     allow anonymous pulls only from this network
   cluster-cli grant ada all \"\"                            allow pull, push and delete in every repository
   cluster-cli grant ada admin team                        allow full access to team, including managing its grants
 
 The push permission includes pull. Grants are additive: one grant never removes permissions that another gives.")]
 pub(crate) struct GrantSet {
-    /// User name, robot name, @GROUP, or * for all clients including anonymous ones
+    /// User name, robot name, @GROUP, * for all clients including anonymous ones, or net:CIDR for those in a network
     #[arg(value_name = "GRANTEE")]
     grantee: String,
     /// Comma-separated list of pull, push, delete, all or admin
@@ -33,36 +35,68 @@ pub(crate) struct GrantSet {
     /// Only allow updating and deleting tags that match this glob (repeatable). Default: all tags
     #[arg(long = "tags", value_name = "GLOB")]
     tags: Vec<String>,
+    /// With the grantee *, allow only the clients in this network to pull (repeatable)
+    #[arg(long = "network", value_name = "CIDR", value_delimiter = ',')]
+    networks: Vec<Network>,
     #[command(flatten)]
     endpoints: Endpoints,
 }
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct GrantRevoke {
-    /// User name, robot name, @GROUP or *, as given to `grant`
+    /// User name, robot name, @GROUP, * or net:CIDR, as given to `grant`
     #[arg(value_name = "GRANTEE")]
     grantee: String,
     /// Repository prefix of the grant
     #[arg(value_name = "PREFIX")]
     prefix: String,
+    /// Network of the grant, as given to `grant` (repeatable)
+    #[arg(long = "network", value_name = "CIDR", value_delimiter = ',')]
+    networks: Vec<Network>,
     #[command(flatten)]
     endpoints: Endpoints,
 }
 
-pub(crate) async fn grant(GrantSet { grantee, permissions, prefix, tags, endpoints }: GrantSet) -> Result<(), Failure> {
-    let revision = set_grant(&endpoints, &grantee, &prefix, permissions, tags).await?;
-    outln!("permissions granted at revision {}", units::thousands(revision));
+/// Starts the grantee that stands for all clients in a network.
+pub(crate) const NETWORK_PREFIX: &str = "net:";
+
+/// The stored form of a grantee, which `network` may limit.
+pub(crate) fn canonical_grantee(grantee: &str, network: Option<Network>) -> Result<String, String> {
+    let network = match (grantee.strip_prefix(NETWORK_PREFIX), network) {
+        (None, None) => return Ok(grantee.to_owned()),
+        (Some(text), None) => text.parse::<Network>().map_err(|error| error.to_string())?,
+        (_, Some(network)) if grantee == "*" => network,
+        (_, Some(_)) => return Err("only a grant to * can be limited to a network".to_owned()),
+    };
+    Ok(format!("{NETWORK_PREFIX}{network}"))
+}
+
+/// Each network has a grant of its own.
+fn grantees(grantee: &str, networks: &[Network]) -> Result<Vec<String>, Failure> {
+    let networks = networks.iter().copied().map(Some).chain(networks.is_empty().then_some(None));
+    let grantees: Result<_, _> = networks.map(|network| canonical_grantee(grantee, network)).collect();
+    grantees.map_err(|message| Failure::usage(message, "use the grantee '*' with, for example, --network 10.0.0.0/8"))
+}
+
+pub(crate) async fn grant(options: GrantSet) -> Result<(), Failure> {
+    let GrantSet { grantee, permissions, prefix, tags, networks, endpoints } = options;
+    for grantee in grantees(&grantee, &networks)? {
+        let revision = set_grant(&endpoints, &grantee, &prefix, permissions, tags.clone()).await?;
+        outln!("permissions granted at revision {}", units::thousands(revision));
+    }
     Ok(())
 }
 
-pub(crate) async fn revoke(GrantRevoke { grantee, prefix, endpoints }: GrantRevoke) -> Result<(), Failure> {
-    let access = access_for(&endpoints, &grantee).await?;
-    if !access.grants.iter().any(|grant| grant.who == grantee && grant.prefix == prefix) {
-        let hint = "run `cluster-cli access show` to list the grants";
-        return Err(Failure::usage(format!("{grantee} has no grant on prefix `{prefix}`"), hint));
+pub(crate) async fn revoke(GrantRevoke { grantee, prefix, networks, endpoints }: GrantRevoke) -> Result<(), Failure> {
+    for grantee in grantees(&grantee, &networks)? {
+        let access = access_for(&endpoints, &grantee).await?;
+        if !access.grants.iter().any(|grant| grant.who == grantee && grant.prefix == prefix) {
+            let hint = "run `cluster-cli access show` to list the grants";
+            return Err(Failure::usage(format!("{grantee} has no grant on prefix `{prefix}`"), hint));
+        }
+        let revision = set_grant(&endpoints, &grantee, &prefix, Permissions::default(), Vec::new()).await?;
+        outln!("permissions revoked at revision {}", units::thousands(revision));
     }
-    let revision = set_grant(&endpoints, &grantee, &prefix, Permissions::default(), Vec::new()).await?;
-    outln!("permissions revoked at revision {}", units::thousands(revision));
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! Translates an HTTP request for the `auth` crate: its credentials, the access that it requires, and its token realm.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use auth::{AccessRequest, Caller, Client, Credentials, DELETE, PULL, PUSH, RequiredAccess};
@@ -13,21 +14,28 @@ use state::access::AccessControl;
 use super::error::ApiError;
 use super::{HttpState, forwarded, request_source};
 
-/// Returns the client and the permissions used. `name` is the repository, if the path has a valid one.
+/// Returns the client and the permissions used. `name` is the repository, if the path has a valid one, and
+/// the name in the path if that was mapped.
 pub(super) async fn authorize(
     shared: &HttpState,
     parts: &Parts,
     address: &fair_share::Client,
     resource: &Resource,
-    name: Option<&RepositoryName>,
+    name: Option<(&RepositoryName, Option<&str>)>,
 ) -> Result<(Client, Arc<AccessControl>), ApiError> {
     let request = AccessRequest {
         required: required_access(&parts.method, resource),
-        name,
+        name: name.map(|(local, _)| local),
+        requested_name: name.and_then(|(_, requested)| requested),
+        address: parts.extensions.get::<request_source::RequestSource>().map(|source| source.address),
         mount_source: mount_source(parts, resource),
         continues_upload: matches!(resource, Resource::Upload(_)),
     };
-    shared.authorizer.authorize(&caller(parts, address), &request).await.map_err(to_api_error(shared, parts))
+    let mut caller = caller(parts, address);
+    if !matches!(caller.credentials, Credentials::Absent) && is_host_alias(shared, parts) {
+        Box::pin(shared.authorizer.drop_foreign_credentials(&mut caller)).await;
+    }
+    shared.authorizer.authorize(&caller, &request).await.map_err(to_api_error(shared, parts))
 }
 
 pub(super) fn to_api_error(shared: &HttpState, parts: &Parts) -> impl Fn(auth::Error) -> ApiError + Copy {
@@ -81,18 +89,28 @@ fn parse_authorization(headers: &HeaderMap) -> Credentials<'_> {
     }
 }
 
-/// The scheme and host that the client dialled. Using them keeps the token realm the same whichever region responds.
-pub(super) fn origin(parts: &Parts) -> String {
+/// The unvalidated host and port that the client dialled, as a trusted proxy reports them if there is one.
+pub(super) fn dialled_host(parts: &Parts) -> Cow<'_, str> {
     let host = parts.headers.get(header::HOST).and_then(|value| value.to_str().ok());
     let host = host.or_else(|| parts.uri.authority().map(|authority| authority.as_str())).unwrap_or("localhost");
+    let proxy = parts.extensions.get::<request_source::RequestSource>().filter(|source| source.is_proxied);
+    proxy.and_then(|_| forwarded::host(&parts.headers, host)).map_or(Cow::Borrowed(host), Cow::Owned)
+}
+
+/// Whether the client dialled the host alias of an upstream.
+pub(super) fn is_host_alias(shared: &HttpState, parts: &Parts) -> bool {
+    shared.cache.names().current().is_ok_and(|all| !all.is_empty() && all.by_alias(&dialled_host(parts)).is_some())
+}
+
+/// The scheme and host that the client dialled. Using them keeps the token realm the same whichever region responds.
+pub(super) fn origin(parts: &Parts) -> String {
     let source = parts.extensions.get::<request_source::RequestSource>();
     // Plain HTTP would expose the password, and the address that was dialled may not speak TLS.
     if let Some(url) = source.and_then(|source| source.secure_url.as_deref()) {
         // Security control: realm-https
         return url.to_owned();
     }
-    let reported = source.filter(|source| source.is_proxied).and_then(|_| forwarded::host(&parts.headers, host));
-    let host = reported.as_deref().unwrap_or(host);
+    let host = &*dialled_host(parts);
     // Prevents header injection through the host.
     let is_host =
         !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:[]_".contains(&byte));

@@ -29,7 +29,7 @@ impl Holder {
     pub(super) fn new(client: &auth::Client, address: Client) -> Holder {
         let account = match client {
             auth::Client::Unrestricted { .. } => Account::Open,
-            auth::Client::Anonymous(_) => Account::Anonymous,
+            auth::Client::Anonymous(_) | auth::Client::Network(_) => Account::Anonymous,
             auth::Client::Authenticated { name, .. } => Account::Named(robot_owner(name).unwrap_or(name).into()),
         };
         Holder { account, address }

@@ -16,3 +16,4 @@ pub(super) const CHUNK_MIN: HeaderName = HeaderName::from_static("oci-chunk-min-
 pub(super) const SUBJECT: HeaderName = HeaderName::from_static("oci-subject");
 pub(super) const TAG: HeaderName = HeaderName::from_static("oci-tag");
 pub(super) const FILTERS_APPLIED: HeaderName = HeaderName::from_static("oci-filters-applied");
+pub(super) const NAMESPACE: HeaderName = HeaderName::from_static("oci-namespace");

@@ -30,6 +30,8 @@ pub struct Settings {
     pub trusted_proxies: Vec<IpNet>,
     /// `http.public_url`, if it is set.
     pub public_url: Option<Arc<str>>,
+    /// Further values of `ns` that name this registry.
+    pub local_names: Vec<String>,
     /// Client networks that are redirected to the bucket for large blobs.
     pub redirected_networks: Vec<IpNet>,
     /// Also accept plain HTTP on a TLS port.
@@ -53,6 +55,7 @@ impl Default for Settings {
             trusted_proxies: Vec::new(),
             redirected_networks: Vec::new(),
             public_url: None,
+            local_names: Vec::new(),
             plain: false,
             stale_permissions_max: None,
         }

@@ -22,7 +22,11 @@ pub(super) async fn serve(shared: &HttpState, parts: &Parts, body: RequestBody) 
     if parts.method == Method::POST {
         caller.credentials = form_credentials(&form);
     }
+    if access::is_host_alias(shared, parts) {
+        shared.authorizer.drop_foreign_credentials(&mut caller).await;
+    }
     let request = TokenRequest {
+        has_upstreams: shared.cache.names().current().is_ok_and(|namespaces| !namespaces.is_empty()),
         scopes: form.all("scope").flat_map(|text| text.split(' ')).filter(|text| !text.is_empty()).collect(),
         is_refresh_grant: form.get("grant_type") == Some("refresh_token"),
         wants_refresh_token: form.get("offline_token") == Some("true") || form.get("access_type") == Some("offline"),

@@ -36,6 +36,7 @@ static VIEW: LazyLock<ZoneView> = LazyLock::new(|| {
         ttl_s: 30,
         regions_per_answer: 1,
         serial: 1,
+        aliases: vec!["docker-io".to_owned()],
         keys: vec![DnssecKey::generate().0],
         caa_issuers: vec!["ca.example.com".to_owned()],
         txt_records: vec![("long".to_owned(), vec!["text".repeat(200)])],

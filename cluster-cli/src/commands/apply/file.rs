@@ -11,12 +11,23 @@ use super::document::{self, Problem, Table, Value};
 use super::settings::{Destination, Grant, Names, Policy, ResourceId, SECTIONS, Settings, Webhook};
 use crate::commands::access::permissions::parse_permissions;
 use crate::commands::gc::retention::{Retention, retention};
+use crate::commands::grant::{NETWORK_PREFIX, canonical_grantee};
 use crate::commands::policy::args::{Quota, quota};
 use crate::commands::webhook::default_kinds;
 use crate::value_parsers::{bytes, durability, duration_ms, repository};
 
-const POLICY_KEYS: &[&str] =
-    &["prefix", "durability", "sparse", "immutable_tags", "placement", "quota", "retention", "trash", "gc_grace"];
+const POLICY_KEYS: &[&str] = &[
+    "prefix",
+    "durability",
+    "sparse",
+    "schema1",
+    "immutable_tags",
+    "placement",
+    "quota",
+    "retention",
+    "trash",
+    "gc_grace",
+];
 const GROUP_KEYS: &[&str] = &["name", "members"];
 const GRANT_KEYS: &[&str] = &["grantee", "prefix", "permissions", "tags"];
 #[rustfmt::skip]
@@ -86,6 +97,7 @@ fn read_policy(table: &mut Table<'_, '_>, settings: &mut Settings) -> Option<Res
     table.require(&["prefix"]);
     let mut policy = Policy {
         durability: table.value("durability", durability),
+        schema1: table.value("schema1", |text| switch(text, "accept", "refuse")),
         sparse: table.value("sparse", |text| switch(text, "accept", "refuse")),
         immutable_tags: table.list("immutable_tags", word),
         placement: table.list("placement", word),
@@ -125,9 +137,10 @@ fn read_retention(policy: &mut Table<'_, '_>) -> Option<Retention> {
     let mut rules = if matches!(node.value, Value::Scalar(_)) {
         policy.value("retention", retention)?
     } else {
-        let mut table = Table::open(node, &["last", "pushed", "pulled", "matching", "untagged"], policy.problems)?;
+        let mut table =
+            Table::open(node, &["last", "pushed", "pulled", "matching", "untagged", "size"], policy.problems)?;
         let matching: Vec<String> = table.list("matching", word).unwrap_or_default();
-        if !matching.is_empty() && ["last", "pushed", "pulled"].iter().all(|rule| table.get(rule).is_none()) {
+        if !matching.is_empty() && ["last", "pushed", "pulled", "size"].iter().all(|rule| table.get(rule).is_none()) {
             table.reject("matching", "this only exempts tags from other rules; add last, pushed or pulled");
         }
         Retention {
@@ -136,6 +149,7 @@ fn read_retention(policy: &mut Table<'_, '_>) -> Option<Retention> {
             pulled_ms: table.value("pulled", duration_ms),
             matching,
             untagged_ms: table.value("untagged", duration_ms),
+            size_bytes: table.value("size", bytes),
         }
     };
     rules.matching.sort();
@@ -163,6 +177,10 @@ fn read_grant(table: &mut Table<'_, '_>, settings: &mut Settings) -> Option<Reso
         table.reject("tags", "globs cannot limit `admin`, because an admin can grant any tag; remove them");
     }
     let (prefix, grantee) = table.value("prefix", prefix).zip(table.value("grantee", grantee))?;
+    let exceeds_pull = permissions.is_some_and(|it| it.push || it.delete || it.admin);
+    if grantee.starts_with(NETWORK_PREFIX) && (exceeds_pull || !grant.tags.is_empty()) {
+        table.reject("permissions", "a network can only be granted pull, for all tags");
+    }
     settings.grants.insert((prefix.clone(), grantee.clone()), grant);
     Some(ResourceId::Grant { prefix, grantee })
 }
@@ -264,6 +282,7 @@ fn grantee(text: &str) -> Result<String, String> {
     match text.strip_prefix('@') {
         Some(group) => name(group).map(|_| text.to_owned()),
         None if text == "*" => Ok(text.to_owned()),
+        None if text.starts_with(NETWORK_PREFIX) => canonical_grantee(text, None),
         None => account(text),
     }
 }

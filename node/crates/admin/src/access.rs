@@ -4,11 +4,14 @@ use consensus::Origin;
 use credentials::{Federation, StoredCredential};
 use domain::role::{is_operator_name, is_user_robot_name};
 use domain::token::{OIDC_PREFIX, ROBOT_HASH_PREFIX};
-use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, RESERVED_NAMES, allows_anonymous_writes};
+use state::access::{
+    ALL_CLIENTS, AccessControl, GROUP_PREFIX, NETWORK_PREFIX, RESERVED_NAMES, allows_anonymous_writes, covers,
+    grantee_network,
+};
 use state::command::{AuthChange, IdentityChange, NO_EXPIRY, SetPrincipal};
 use state::outcome::{InvalidCommand, Refusal};
 use state::rows::{Actions, Grant, Principal, TagFilter};
-use state::{AUDIT_LEVEL, Condition, IDENTITY_LEVEL, MANAGEMENT_LEVEL, Resource};
+use state::{AUDIT_LEVEL, Condition, IDENTITY_LEVEL, MANAGEMENT_LEVEL, REMOTE_LEVEL, Resource};
 
 use crate::error::{Error, ErrorKind, VERSION_HINT};
 use crate::parse::parse_repository;
@@ -165,6 +168,18 @@ pub async fn set_grant(
     if is_user_robot_name(&grantee) {
         require_format_level(services, IDENTITY_LEVEL)?;
     }
+    if let Some(text) = grantee.strip_prefix(NETWORK_PREFIX) {
+        require_format_level(services, REMOTE_LEVEL)?;
+        let hint = "use a grantee such as net:10.0.0.0/8";
+        let network = text.parse::<domain::Network>().map_err(|error| Error::invalid(error.to_string(), hint))?;
+        if network.to_string() != text {
+            return Err(Error::invalid(format!("this network must be written as {network}"), hint));
+        }
+        if push || delete || admin || !tags.is_empty() {
+            let message = "a network can only be granted pull, for all tags";
+            return Err(Error::invalid(message, "grant other permissions to a user, robot or group"));
+        }
+    }
     let grant = Grant { actions: Actions { pull, push, delete, admin }, tags };
     if admin && !grant.tags.is_empty() {
         let message = "--tags cannot limit `admin`, because an admin can grant any tag";
@@ -175,13 +190,13 @@ pub async fn set_grant(
         let hint = "ask an owner of the cluster, or grant to a user, robot or group";
         return Err(Error::new(ErrorKind::PermissionDenied, message, hint));
     }
-    let warnings = warnings(&*services.metadata.access()?, &grantee, &grant);
+    let warnings = warnings(&*services.metadata.access()?, &prefix, &grantee, &grant);
     let revision = services.change_auth(origin, AuthChange::Grant { prefix, grantee, grant: Some(grant) }).await?;
     Ok(SetGrantResponse { revision, warnings })
 }
 
 /// Warnings for a grant that probably does not do what the operator intended.
-fn warnings(access: &AccessControl, grantee: &str, grant: &Grant) -> Vec<String> {
+fn warnings(access: &AccessControl, prefix: &str, grantee: &str, grant: &Grant) -> Vec<String> {
     let principals = access.principals();
     let is_group = |name: &str| {
         let mut mapped = access.issuers.values().flat_map(|issuer| &issuer.group_mappings);
@@ -190,6 +205,10 @@ fn warnings(access: &AccessControl, grantee: &str, grant: &Grant) -> Vec<String>
     let is_principal = |name: &str| principals.iter().any(|principal| principal.name == name);
     let unknown = match grantee.strip_prefix(GROUP_PREFIX) {
         _ if grantee == ALL_CLIENTS || grant.actions.is_empty() => None,
+        _ if grantee_network(grantee).is_some() => {
+            let public = access.readable_prefixes(None).into_iter().find(|public| covers(public, prefix));
+            public.map(|public| format!("the grant to * on `{public}` still allows pulls from every network"))
+        }
         Some(group) if is_group(group) => None,
         Some(group) => Some(format!("the group `{group}` has no members; anyone who is added to it gets this grant")),
         None if is_principal(grantee) => None,

@@ -15,11 +15,13 @@ use crate::error::Error;
 use crate::oidc::{OidcVerifier, Verdict};
 use crate::passwords::{LoginOutcome, PasswordVerifier};
 use crate::refresh;
+use crate::rehash::Rehasher;
 use crate::session::{Sessions, is_helper_secret};
 
 pub(crate) struct Authenticator {
     registry: Handle,
     passwords: Arc<PasswordVerifier>,
+    rehasher: Rehasher,
     pub(crate) issuers: Arc<OidcVerifier>,
     pub(crate) sessions: Sessions,
 }
@@ -27,7 +29,8 @@ pub(crate) struct Authenticator {
 impl Authenticator {
     pub(crate) fn new(registry: Handle, issuers: Arc<OidcVerifier>) -> Authenticator {
         let sessions = Sessions::new(registry.clone(), issuers.tasks.clone());
-        Authenticator { registry, passwords: Arc::default(), issuers, sessions }
+        let rehasher = Rehasher::new(registry.clone(), issuers.tasks.clone());
+        Authenticator { registry, rehasher, passwords: Arc::default(), issuers, sessions }
     }
 
     /// Returns `None` if the request's credentials are invalid.
@@ -110,8 +113,9 @@ impl Authenticator {
             let message = "too many wrong passwords from this address; try again in a minute";
             return Err(Error::TooManyLogins(message));
         }
-        let generation = principal.filter(|_| outcome == LoginOutcome::Correct).map(|principal| principal.generation);
-        Ok(generation.map(|generation| Client::Authenticated { name, generation, token: None }))
+        let Some(account) = principal.filter(|_| outcome == LoginOutcome::Correct) else { return Ok(None) };
+        self.rehasher.on_login(account, secret);
+        Ok(Some(Client::Authenticated { name, generation: account.generation, token: None }))
     }
 
     /// The robot that a refresh token was issued to. `None` if it has since been removed, been renewed or expired.

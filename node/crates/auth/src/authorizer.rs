@@ -6,6 +6,7 @@
 //! permission.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use crate::caller::Caller;
 use crate::client::Client;
 use crate::error::Error;
 use crate::oidc::OidcVerifier;
+use crate::passwords::PasswordVerifier;
 use crate::rate_limit::RateLimiter;
 
 /// How long a request waits for a joining region to catch up.
@@ -39,6 +41,8 @@ pub struct Authorizer {
     /// Signs upload ids.
     upload_signer: Signer,
     pub(crate) authenticator: Authenticator,
+    /// Checks passwords on the host aliases of upstreams, with limits of its own.
+    pub(crate) alias_passwords: Arc<PasswordVerifier>,
     /// Limits how often each user may change permissions.
     pub(crate) change_limiter: RateLimiter,
     pub(crate) sso_limiter: RateLimiter<fair_share::Client>,
@@ -63,6 +67,10 @@ pub struct AccessRequest<'a> {
     pub required: RequiredAccess,
     /// If this is `None`, no repository permission is checked, so the request must not access one.
     pub name: Option<&'a RepositoryName>,
+    /// The name in the request's path, if it was mapped to the cached repository `name`.
+    pub requested_name: Option<&'a str>,
+    /// The client's address, for grants to a network.
+    pub address: Option<IpAddr>,
     /// The source repository of a cross-repository blob mount.
     pub mount_source: Option<RepositoryName>,
     /// An upload accepts a recently expired token, because a client cannot refresh it in the middle of a body.
@@ -75,6 +83,7 @@ impl Authorizer {
             registry: registry.clone(),
             upload_signer: registry.signer("upload"),
             authenticator: Authenticator::new(registry.clone(), issuers),
+            alias_passwords: Arc::default(),
             change_limiter: RateLimiter::for_changes(),
             sso_limiter: RateLimiter::new(SSO_STEPS_MAX),
             stale_max,
@@ -179,6 +188,10 @@ impl Authorizer {
             (RequiredAccess::Repository(actions), Some(name)) => (actions, name),
         };
         let is_granted = client.is_allowed(access, name, actions);
+        let by_network = request.address.filter(|_| !is_granted).map(Client::Network);
+        if let Some(client) = by_network.filter(|client| client.is_allowed(access, name, actions)) {
+            return Ok(client);
+        }
         // Security control: bearer-token-scope
         let token_covers =
             |name: &RepositoryName, actions: Actions| client.token().is_none_or(|token| token.covers(name, actions));
@@ -187,8 +200,11 @@ impl Authorizer {
         let source = request.mount_source.as_ref();
         let source = source.filter(|from| access.permissions(client.name(), from).actions.includes(PULL));
         let is_in_scope = token_covers(name, actions) && source.is_none_or(|from| token_covers(from, PULL));
+        let mapped = request.requested_name.filter(|_| actions == PULL).zip(client.token());
         match (is_granted, client.name()) {
-            (true, _) if is_in_scope => Ok(client),
+            (true, _) if is_in_scope || mapped.is_some_and(|(requested, token)| token.covers_mapped(requested)) => {
+                Ok(client)
+            }
             (true, _) => {
                 Err(Error::InsufficientScope { scope: source.map_or_else(scope, |from| mount_scope(name, from)) })
             }
@@ -204,7 +220,7 @@ impl Authorizer {
     pub fn sign_upload_id(&self, client: &Client, id: &str) -> String {
         match client {
             Client::Unrestricted { .. } => id.to_owned(),
-            Client::Anonymous(_) => format!("{id}.{}", self.upload_signer.tag(&[id])),
+            Client::Anonymous(_) | Client::Network(_) => format!("{id}.{}", self.upload_signer.tag(&[id])),
             // The generation locks out a later account with the same name.
             Client::Authenticated { name, generation, .. } => {
                 format!("{id}.{}", self.upload_signer.tag(&[id, name, &generation.to_string()]))
@@ -248,6 +264,19 @@ impl Authorizer {
             return Err(Error::InsufficientScope { scope: mount_scope(to, &from) });
         }
         Ok(Some(Some(from)))
+    }
+
+    /// Like [`Authorizer::readable_prefixes`], with the grants to the networks of `address`.
+    pub fn listable_prefixes(
+        &self,
+        client: &Client,
+        address: Option<IpAddr>,
+    ) -> Result<Option<BTreeSet<String>>, ReadFault> {
+        let Some(mut prefixes) = self.readable_prefixes(client)? else { return Ok(None) };
+        if let Some(address) = address {
+            prefixes.extend(self.registry.access()?.network_prefixes(address));
+        }
+        Ok((!prefixes.contains("")).then_some(prefixes))
     }
 
     /// The prefixes under which this client may read. `None` means all repositories.

@@ -15,6 +15,8 @@ pub(crate) const LIFETIME: Duration = Duration::from_mins(15);
 const UPLOAD_GRACE: Duration = Duration::from_hours(12);
 /// Tolerated clock difference between regions.
 const CLOCK_SKEW_MAX: Duration = Duration::from_mins(1);
+/// Stands in a token in place of the actions, for a name that the client asked to pull but may not.
+pub(crate) const MAPPED_ONLY: &str = "mapped";
 
 /// The claims of a bearer token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +41,12 @@ impl BearerToken {
     /// Whether the token's scope includes `actions` in the repository.
     pub(crate) fn covers(&self, repository: &RepositoryName, actions: Actions) -> bool {
         self.actions(repository.as_str()).includes(actions)
+    }
+
+    /// Whether the scope includes pulls from the cached repository to which `requested` was mapped. Mirror clients ask
+    /// for tokens under the unmapped name.
+    pub(crate) fn covers_mapped(&self, requested: &str) -> bool {
+        self.access.get(requested).is_some_and(|scope| scope == MAPPED_ONLY || parse_actions(scope).pull)
     }
 
     /// The actions in scope for a repository.

@@ -1,5 +1,7 @@
 //! The identity of a registry client, and permission checks on it.
 
+use std::net::IpAddr;
+
 use domain::injected::{Bug, is_active};
 use domain::{RepositoryName, Revision};
 use state::access::AccessControl;
@@ -16,6 +18,8 @@ pub enum Client {
     },
     /// Login is required, but the client has not logged in.
     Anonymous(Option<BearerToken>),
+    /// A pull that only a grant to the network of this address allows. No token carries such a grant elsewhere.
+    Network(IpAddr),
     /// Authenticated with a secret or a token.
     Authenticated {
         name: String,
@@ -32,12 +36,15 @@ impl Client {
 
     pub fn name(&self) -> Option<&str> {
         match self {
-            Client::Unrestricted { .. } | Client::Anonymous(_) => None,
+            Client::Unrestricted { .. } | Client::Anonymous(_) | Client::Network(_) => None,
             Client::Authenticated { name, .. } => Some(name),
         }
     }
 
     pub(crate) fn is_allowed(&self, access: &AccessControl, name: &RepositoryName, actions: Actions) -> bool {
+        if let Client::Network(address) = self {
+            return actions == Actions::PULL && access.network_may_pull(*address, name);
+        }
         let is_trusted = is_active(Bug::TrustToken) && self.token().is_some_and(|token| token.covers(name, actions));
         // Security control: request-grant-check
         access.permissions(self.name(), name).actions.includes(actions) || is_trusted
@@ -46,7 +53,7 @@ impl Client {
     /// The revision at which the secret that authenticated this client was set.
     pub fn generation(&self) -> Option<Revision> {
         match self {
-            Client::Unrestricted { .. } | Client::Anonymous(_) => None,
+            Client::Unrestricted { .. } | Client::Anonymous(_) | Client::Network(_) => None,
             Client::Authenticated { generation, .. } => Some(*generation),
         }
     }
@@ -62,7 +69,7 @@ impl Client {
         let is_live = match self {
             // If login has been enabled since, treat the client as anonymous.
             Client::Unrestricted { .. } => name.is_some(),
-            Client::Anonymous(_) => true,
+            Client::Anonymous(_) | Client::Network(_) => true,
             // Security control: transfer-credential-recheck
             Client::Authenticated { name, generation, .. } => access.is_current(name, *generation),
         };
@@ -82,9 +89,14 @@ impl Client {
         }
     }
 
+    /// False if the client's token shows that it only pulls. This is a hint, not a permission check.
+    pub fn may_be_pushing(&self, name: &RepositoryName) -> bool {
+        self.token().is_none_or(|token| token.covers(name, Actions::PUSH))
+    }
+
     pub(crate) fn token(&self) -> Option<&BearerToken> {
         match self {
-            Client::Unrestricted { .. } => None,
+            Client::Unrestricted { .. } | Client::Network(_) => None,
             Client::Anonymous(token) | Client::Authenticated { token, .. } => token.as_ref(),
         }
     }
@@ -93,7 +105,7 @@ impl Client {
     pub fn actor(&self) -> String {
         match self {
             Client::Unrestricted { is_rechecked: false } => "anonymous".to_owned(),
-            Client::Unrestricted { .. } | Client::Anonymous(_) | Client::Authenticated { .. } => {
+            Client::Unrestricted { .. } | Client::Anonymous(_) | Client::Network(_) | Client::Authenticated { .. } => {
                 state::access::client_actor(self.name().unwrap_or_default())
             }
         }

@@ -4,10 +4,12 @@
 //!
 //! ```text
 //! login, sso                           password login to the console; single sign-on
+//! foreign                              credentials that are meant for another registry
 //! viewer                               the caller of the management API or the console
 //! account, token, revocation           self-service for users; issuing tokens; aborting transfers
 //! authorizer                           permission decisions
 //! authenticator                        verifies every kind of credential
+//! rehash                               replaces imported password hashes
 //! session                              sessions of the console and the credential helper
 //! caller                               a request's unverified credentials and address
 //! client, passwords, oidc              a verified identity; password checks; ID token checks
@@ -22,12 +24,14 @@ mod bearer;
 mod caller;
 mod client;
 mod error;
+mod foreign;
 mod login;
 mod login_slots;
 pub mod oidc;
 mod passwords;
 pub mod rate_limit;
 mod refresh;
+mod rehash;
 mod revocation;
 mod session;
 pub mod sso;

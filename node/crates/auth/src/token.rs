@@ -9,7 +9,7 @@ use runtime::clock;
 use state::access::AccessControl;
 
 use crate::authorizer::Authorizer;
-use crate::bearer::{BearerToken, LIFETIME, format_actions, parse_actions};
+use crate::bearer::{BearerToken, LIFETIME, MAPPED_ONLY, format_actions, parse_actions};
 use crate::caller::{Caller, Credentials};
 use crate::client::Client;
 use crate::error::Error;
@@ -29,6 +29,8 @@ pub struct TokenRequest<'a> {
     /// The OAuth grant type is `refresh_token`.
     pub is_refresh_grant: bool,
     pub wants_refresh_token: bool,
+    /// A name in `scopes` may be the name of a repository at an upstream.
+    pub has_upstreams: bool,
 }
 
 pub struct IssuedTokens {
@@ -57,13 +59,13 @@ impl Authorizer {
         let access = self.registry.access()?;
         let holder = match &client {
             Client::Authenticated { name, generation, .. } => Some((name.clone(), *generation)),
-            Client::Unrestricted { .. } | Client::Anonymous(_) => None,
+            Client::Unrestricted { .. } | Client::Anonymous(_) | Client::Network(_) => None,
         };
         let refresh_token = holder
             .as_ref()
             .filter(|(name, _)| should_issue_refresh_token(&access, name, caller, request))
             .map(|(name, generation)| refresh::issue(&signer, name, *generation, clock::wall_ms() / 1000));
-        let access_token = BearerToken::new(holder, granted_scopes(&access, &client, &request.scopes)).sign(&signer);
+        let access_token = BearerToken::new(holder, granted_scopes(&access, &client, request)).sign(&signer);
         Ok(IssuedTokens { access_token, expires_in: LIFETIME, refresh_token })
     }
 
@@ -101,10 +103,10 @@ fn login_failed(request: &TokenRequest<'_>) -> Error {
 }
 
 /// The intersection of the requested scopes and the client's permissions.
-fn granted_scopes(access: &AccessControl, client: &Client, scopes: &[&str]) -> BTreeMap<String, String> {
+fn granted_scopes(access: &AccessControl, client: &Client, request: &TokenRequest<'_>) -> BTreeMap<String, String> {
     let mut granted: BTreeMap<String, String> = BTreeMap::new();
     let mut bytes = 0;
-    for &scope in scopes.iter().take(SCOPES_MAX) {
+    for &scope in request.scopes.iter().take(SCOPES_MAX) {
         if scope == "registry:catalog:*" {
             // The empty name stands for the catalog, because no repository can have it.
             granted.insert(String::new(), "pull".to_owned());
@@ -124,6 +126,8 @@ fn granted_scopes(access: &AccessControl, client: &Client, scopes: &[&str]) -> B
         bytes += name.len() + "\"\":\"pull,push,delete\",".len();
         if !effective.is_empty() && bytes <= GRANTED_BYTES_MAX {
             granted.insert(name.to_owned(), format_actions(effective));
+        } else if request.has_upstreams && parse_actions(actions).pull && bytes <= GRANTED_BYTES_MAX {
+            granted.insert(name.to_owned(), MAPPED_ONLY.to_owned());
         }
     }
     granted

@@ -122,6 +122,8 @@ struct Answer<'a> {
     code: OptRcode,
     /// Length of the client prefix that this answer is valid for, in IPv6 bits.
     scope: u8,
+    /// The CNAME that leads to `record_set`.
+    alias: Option<&'a RecordSet>,
     record_set: Option<&'a RecordSet>,
     authority: Vec<&'a RecordSet>,
     additional: Vec<&'a RecordSet>,
@@ -131,7 +133,15 @@ struct Answer<'a> {
 
 impl<'a> Answer<'a> {
     fn empty(code: OptRcode) -> Self {
-        Answer { code, scope: 0, record_set: None, authority: Vec::new(), additional: Vec::new(), signing: None }
+        Answer {
+            code,
+            scope: 0,
+            alias: None,
+            record_set: None,
+            authority: Vec::new(),
+            additional: Vec::new(),
+            signing: None,
+        }
     }
 
     fn lookup(query: &Query<'_>, request: &Request<'_>, view: Option<&'a ZoneView>) -> Self {
@@ -147,6 +157,10 @@ impl<'a> Answer<'a> {
         }
         let edns = query.edns.unwrap_or_default();
         let mut answer = Answer::empty(OptRcode::NOERROR);
+        // The apex's DS record is in the parent zone, so this zone must not deny it.
+        let is_followed = rtype != Rtype::DS && name != records.apex && records.get(&name, rtype).is_none();
+        let alias = is_followed.then(|| records.get(&name, Rtype::CNAME)).flatten();
+        let name = if alias.is_some() { records.apex.clone() } else { name };
         if matches!(rtype, Rtype::A | Rtype::AAAA) && name == records.apex {
             let client =
                 edns.subnet.filter(|subnet| subnet.prefix_len > 0).map(|subnet| view.select(subnet.first_address));
@@ -157,7 +171,7 @@ impl<'a> Answer<'a> {
                 .unwrap_or_else(|| view.select(address_bits(request.client)));
             answer.record_set = selection.answer.sets.iter().find(|set| set.rtype == rtype);
         } else {
-            answer.record_set = records.get(&name, rtype);
+            answer.record_set = records.get(&name, rtype).or_else(|| records.get(&name, Rtype::CNAME));
         }
         if answer.record_set.is_none() {
             answer = Answer::empty(if records.contains_name(&name) { OptRcode::NOERROR } else { OptRcode::NXDOMAIN });
@@ -172,7 +186,7 @@ impl<'a> Answer<'a> {
                 answer.authority.extend(records.denial_of_existence(&name));
             }
         }
-        answer
+        Answer { alias, ..answer }
     }
 
     /// Writes the records. If they do not fit, omits them and sets the TC flag so that the client retries over TCP (RFC
@@ -180,7 +194,8 @@ impl<'a> Answer<'a> {
     fn write(&self, mut message: QuestionBuilder<Target>) -> Builder {
         message.header_mut().set_aa(self.record_set.is_some() || !self.authority.is_empty());
         let mut answer = message.answer();
-        let result = self.push_record_sets(&mut answer, self.record_set.as_slice());
+        let result =
+            [self.alias, self.record_set].iter().try_for_each(|set| self.push_record_sets(&mut answer, set.as_slice()));
         let mut authority = answer.authority();
         if result.and_then(|()| self.push_record_sets(&mut authority, &self.authority)).is_err() {
             let mut message = authority.question();

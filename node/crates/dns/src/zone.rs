@@ -35,6 +35,8 @@ pub struct Zone {
     pub caa_issuers: Vec<String>,
     /// TXT values by name, relative to the apex. An empty name means the apex.
     pub txt_records: Vec<(String, Vec<String>)>,
+    /// Names, relative to the apex, that are CNAMEs of the apex unless they have other records.
+    pub aliases: Vec<String>,
     /// The zone is signed if at least one of these keys can sign.
     pub keys: Vec<DnssecKey>,
 }
@@ -97,6 +99,11 @@ impl ZoneRecords {
         for (name, values) in zone.txt_records.iter().filter_map(|(name, values)| Some((qualify(name)?, values))) {
             let data = values.iter().map(|text| encode_character_strings(text));
             records.add(RecordSet::new(&name, Rtype::TXT, negative_ttl_s, data));
+        }
+        for name in zone.aliases.iter().filter_map(|name| qualify(name)).filter(|name| *name != apex) {
+            if records.get(&name, Rtype::ANY).is_none() {
+                records.add(RecordSet::new(&name, Rtype::CNAME, zone.ttl_s, [apex.as_slice().to_vec()]));
+            }
         }
         let name_servers = records.name_servers.iter().map(|server| server.as_slice().to_vec());
         records.add(RecordSet::new(&apex, Rtype::NS, LONG_TTL_S, name_servers));

@@ -123,6 +123,8 @@ impl Notice {
                 let name_key = match kind {
                     Kind::PolicyChanged => "prefix",
                     Kind::BlobMounted => "from",
+                    Kind::RepositoryImported => "import",
+                    Kind::UpstreamTagGone => "upstream",
                     _ => "region",
                 };
                 without_empty_fields(json!({

@@ -37,7 +37,7 @@ pub(crate) fn routes() -> Vec<Route> {
 pub struct Grant {
     /// Empty for all repositories.
     pub prefix: String,
-    /// A user or robot name, `@GROUP`, or `*` for all clients.
+    /// A user or robot name, `@GROUP`, `*` for all clients, or `net:CIDR` for all clients in a network.
     pub grantee: String,
     /// Any of `pull`, `push`, `delete` and `admin`.
     pub permissions: Vec<String>,

@@ -46,6 +46,7 @@ fn zone() -> Zone {
         ttl_s: 30,
         regions_per_answer: 1,
         serial: 7,
+        aliases: Vec::new(),
         keys: Vec::new(),
         caa_issuers: vec!["ca.example.net".to_owned()],
         txt_records: vec![("_acme-challenge".to_owned(), vec!["token".to_owned()])],
@@ -392,6 +393,15 @@ fn nodata_does_not_depend_on_client() {
     let mut regions = regions();
     regions[0].is_eligible = false;
     assert!(from_tokyo.send(&build_view(regions)).answer().is_empty(), "the only region with IPv6 is ineligible");
+}
+
+#[test]
+fn alias_leads_to_the_apex_unless_a_region_has_its_name() {
+    let aliases = ["docker-io", "tokyo"].map(str::to_owned).to_vec();
+    let view = ZoneView::new(Zone { aliases, ..zone() }, regions(), &[], RegionId(1)).unwrap();
+    let answer = |name| TestQuery::new(name, Rtype::A).send(&view).answer();
+    assert_eq!(answer("docker-io.registry.example.com"), ["30 CNAME registry.example.com.", "30 A 192.0.2.1"]);
+    assert_eq!(answer("tokyo.registry.example.com"), ["30 A 198.51.100.1"]);
 }
 
 #[test]

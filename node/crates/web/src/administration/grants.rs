@@ -142,7 +142,8 @@ fn form(request: &PageRequest, title: &str, submit_label: &str) -> Result<(Form,
 
 async fn new_form(request: PageRequest) -> Result<Form, Error> {
     let (form, resource) = form(&request, "Grant access", "Grant access")?;
-    let help = "A user, a robot, `@GROUP`, or `*` for everyone, also without a login.";
+    let help = "A user, a robot, `@GROUP`, or `*` for everyone, also without a login. `net:10.0.0.0/8` lets \
+         everyone in that network pull.";
     Ok(form
         .guard(resource)
         .field(Field::text("grantee", "Grant to").value(request.get("grantee")).required().help(help))
