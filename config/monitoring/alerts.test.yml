@@ -966,3 +966,115 @@ tests:
       - eval_time: 21m
         alertname: LongshoreReadLeaseUnstable
         exp_alerts: []
+
+  - name: LongshoreUpstreamFailing fires
+    interval: 1m
+    input_series:
+      - series: longshore_upstream_failing{job="longshore",region="paris",upstream="docker.io"}
+        values: 1+0x90
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LongshoreUpstreamFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: longshore, upstream: docker.io }
+            exp_annotations:
+              summary: Requests to upstream docker.io fail or are rate limited
+              description: Only cached images can be pulled. Run `cluster-cli upstream status`.
+              runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoreupstreamfailing
+
+  - name: LongshoreUpstreamFailing is silent (one failed request)
+    interval: 1m
+    input_series:
+      - series: longshore_upstream_failing{job="longshore",region="paris",upstream="docker.io"}
+        values: 1+0x10 0+0x80
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LongshoreUpstreamFailing
+        exp_alerts: []
+
+  - name: LongshoreImportFailing fires
+    interval: 1m
+    input_series:
+      - series: longshore_import_failing{job="longshore",region="paris",import="old"}
+        values: 0+0x90
+      - series: longshore_import_failed_images{job="longshore",region="paris",import="old"}
+        values: 2+0x90
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LongshoreImportFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: longshore, import: old }
+            exp_annotations:
+              summary: Import old fails or has failed images
+              description: Run `cluster-cli import status NAME` for the reasons.
+              runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoreimportfailing
+
+  - name: LongshoreImportFailing is silent (a short outage of the source)
+    interval: 1m
+    input_series:
+      - series: longshore_import_failing{job="longshore",region="paris",import="old"}
+        values: 1+0x5 0+0x85
+      - series: longshore_import_failed_images{job="longshore",region="paris",import="old"}
+        values: 0+0x90
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LongshoreImportFailing
+        exp_alerts: []
+
+  - name: LongshoreMirrorFailing fires
+    interval: 1m
+    input_series:
+      - series: longshore_mirror_failing{job="longshore",region="paris",mirror="backup"}
+        values: 1+0x90
+      - series: longshore_mirror_failed_images{job="longshore",region="paris",mirror="backup"}
+        values: 0+0x90
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LongshoreMirrorFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: longshore, mirror: backup }
+            exp_annotations:
+              summary: Mirror backup fails or has failed images
+              description: Run `cluster-cli mirror status NAME` for the reasons.
+              runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoremirrorfailing
+
+  - name: LongshoreMirrorFailing is silent (a short outage of the target)
+    interval: 1m
+    input_series:
+      - series: longshore_mirror_failing{job="longshore",region="paris",mirror="backup"}
+        values: 1+0x5 0+0x85
+      - series: longshore_mirror_failed_images{job="longshore",region="paris",mirror="backup"}
+        values: 0+0x90
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LongshoreMirrorFailing
+        exp_alerts: []
+
+  - name: LongshoreMirrorLagging fires
+    interval: 1m
+    input_series:
+      - series: longshore_mirror_lag_seconds{job="longshore",region="paris",mirror="backup"}
+        values: 0+60x90
+      - series: longshore_mirror_paused{job="longshore",region="paris",mirror="backup"}
+        values: 0+0x90
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LongshoreMirrorLagging
+        exp_alerts:
+          - exp_labels: { severity: warning, job: longshore, mirror: backup }
+            exp_annotations:
+              summary: Mirror backup does not keep up with pushes
+              description: The target lacks recent images. Run `cluster-cli mirror status NAME`.
+              runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoremirrorlagging
+
+  - name: LongshoreMirrorLagging is silent (paused)
+    interval: 1m
+    input_series:
+      - series: longshore_mirror_lag_seconds{job="longshore",region="paris",mirror="backup"}
+        values: 0+60x90
+      - series: longshore_mirror_paused{job="longshore",region="paris",mirror="backup"}
+        values: 1+0x90
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LongshoreMirrorLagging
+        exp_alerts: []

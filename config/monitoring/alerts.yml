@@ -322,3 +322,45 @@ groups:
           summary: Webhook {{ $labels.webhook }} has dead-lettered or expired events
           description: Use `cluster-cli webhook redeliver` or `cluster-cli webhook discard`.
           runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorewebhookeventsundelivered
+
+  - name: longshore-other-registries
+    rules:
+      - alert: LongshoreUpstreamFailing
+        expr: max by (job, upstream) (longshore_upstream_failing) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Requests to upstream {{ $labels.upstream }} fail or are rate limited
+          description: Only cached images can be pulled. Run `cluster-cli upstream status`.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoreupstreamfailing
+
+      - alert: LongshoreImportFailing
+        expr: max by (job, import) (longshore_import_failing + longshore_import_failed_images) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Import {{ $labels.import }} fails or has failed images
+          description: Run `cluster-cli import status NAME` for the reasons.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoreimportfailing
+
+      - alert: LongshoreMirrorFailing
+        expr: max by (job, mirror) (longshore_mirror_failing + longshore_mirror_failed_images) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Mirror {{ $labels.mirror }} fails or has failed images
+          description: Run `cluster-cli mirror status NAME` for the reasons.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoremirrorfailing
+
+      - alert: LongshoreMirrorLagging
+        expr: min by (job, mirror) (longshore_mirror_lag_seconds unless longshore_mirror_paused == 1) > 10
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Mirror {{ $labels.mirror }} does not keep up with pushes
+          description: The target lacks recent images. Run `cluster-cli mirror status NAME`.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoremirrorlagging

@@ -5,6 +5,7 @@ import { accessibilityViolations, Browser } from "./support/browser.js";
 import { Cluster, eventually, PASSWORD } from "./support/cluster.js";
 import { SIGNATURE } from "./support/demo.js";
 import { Registry } from "./support/registry.js";
+import { SOURCE_URL, startSource } from "./support/source.js";
 
 const TAB_STOPS_MAX = 120;
 let cluster, browser, page, paris, tokyo, registry;
@@ -151,4 +152,24 @@ test("a live view shows a tenant's own push, and not another tenant's", async ()
   for (const repository of ["theirs/tool", "mine/tool"]) await registry.image(repository, "v1");
   await eventually("the push is shown", async () => (await tenant.content()).includes("mine/tool"));
   assert.doesNotMatch(await tenant.content(), /theirs/);
+});
+
+test("an import's page shows a new verification live, and the source's error as text", async () => {
+  const error = "<b>quarantined</b>";
+  await startSource(error);
+  await cluster.cli("import", "start", "old", "--from", SOURCE_URL, "--allow-http", "--allow-network", "127.0.0.1");
+  await page.goto(`${paris.url}/console/admin/import?name=old`);
+  await page.getByText(error).first().waitFor();
+  await assert.rejects(cluster.cli("import", "verify", "old"));
+  await page.getByText("1 difference").first().waitFor();
+});
+
+test("the export form downloads a tar file", async () => {
+  await registry.image("archive/app", "v1");
+  await page.goto(`${paris.url}/console/admin/export/new`);
+  await type(page.getByLabel("Namespace"), "archive");
+  const [download] = await Promise.all([page.waitForEvent("download"), page.keyboard.press("Enter")]);
+  assert.equal(await download.failure(), null);
+  await activate("link", "Show progress");
+  await page.getByRole("row", { name: /archive.*Completed/ }).waitFor();
 });

@@ -23,7 +23,12 @@ after(() => Promise.all([cluster.stop(), browser.close()]));
 /** Equal for two URLs that show the same kind of page. */
 function kindOf(address) {
   const { pathname, searchParams } = new URL(address, paris.url);
-  return [pathname, searchParams.get("tab"), searchParams.get("view")].join();
+  // These confirmations have no fields, and differ only in their words.
+  if (/\/(webhook|import|mirror)\/(pause|resume|sync|verify|test|redeliver)$/.test(pathname)) return "confirmation";
+  if (/\/(webhook|import|mirror)\/(delete|remove)$/.test(pathname)) return "removal";
+  // These forms have the same fields for creating and editing.
+  const path = pathname.replace(/\/(webhook|upstream|import|mirror)\/edit$/, "/$1/new");
+  return [path, searchParams.get("tab"), searchParams.get("view")].join();
 }
 
 async function findProblems() {

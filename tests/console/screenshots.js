@@ -18,6 +18,8 @@ try {
     await page.screenshot({ path: `${ROOT}/docs/images/${name}.png`, caret: "initial" });
   };
   await take("webhooks", "/console/admin/webhook?name=chat", "light");
+  await take("import", "/console/admin/import?name=old", "light");
+  await cluster.cli("import", "cancel", "old");
   await cluster.cli("webhook", "remove", "chat");
   await eventually("the cluster is healthy", () => cluster.cli("status", "--check"));
   await take("repositories", PAGES.repositories, "light");

@@ -61,6 +61,13 @@ def optional_features_are_turned_on() -> None:
     serve("127.0.0.1", 8080, Receiver)
     cli("webhook allow --network 127.0.0.1/32 --port 8080 --plain")
     cli("webhook add deploy http://127.0.0.1:8080/ --threshold 2 --backoff 100ms")
+    # Nothing listens at this address. A pause keeps the alerts silent until their fault.
+    remote = "http://127.0.0.1:8081 --allow-http --allow-network 127.0.0.1 --skip-check"
+    cli(f"upstream add hub --url {remote}")
+    cli(f"import start old --prefix old --from {remote}")
+    cli(f"mirror push team {remote}")
+    cli("import pause old")
+    cli("mirror pause team")
     cli("policy set team --quota 10GB")
     cli("robot create ci")
     until("a backup", lambda: query("longshore_backup_last_success_timestamp_seconds > 0"))

@@ -137,6 +137,16 @@ def receiver_rejects_events() -> None:
     cli("webhook redeliver deploy")
 
 
+def other_registries_are_down() -> None:
+    with fires("UpstreamFailing", "ImportFailing", "MirrorFailing", "MirrorLagging"):
+        cli("import resume old")
+        cli("mirror resume team")
+        push("paris", "team/app")
+        request("paris", "GET", "/v2/hub/app/manifests/latest")
+    for command in ["upstream remove hub", "import cancel old", "mirror remove team"]:
+        cli(command)
+
+
 def only_replica_rots() -> None:
     cli("policy set single --durability local --placement paris")
     blob = os.urandom(200_000)
@@ -259,6 +269,7 @@ CHECKS = [
     blob_files_are_deleted,
     disks_and_a_webhook_receiver_fail,
     receiver_rejects_events,
+    other_registries_are_down,
     only_replica_rots,
     connections_use_up_file_descriptors,
     alerts_end_after_the_repairs,

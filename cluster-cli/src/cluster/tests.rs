@@ -97,6 +97,7 @@ pub(crate) fn cluster() -> Cluster {
         format_level: 1,
         timing: None,
         leader_placement: None,
+        remotes: Vec::new(),
         regions: vec![region(1, "paris"), region(2, "virginia"), region(3, "tokyo")],
     }
 }

@@ -122,6 +122,7 @@ fn render_status(name: &str, image: &ImageReplication, colour: bool) -> String {
     let mut page = format!("{name} · {:.19}… · {blobs} · {}\n\n", image.digest, units::bytes(image.bytes));
     let row = |region: &ImageInRegion| {
         let status = match region.complete_ms {
+            Some(_) if image.partial => "partial".into(),
             Some(_) => Cell::styled("complete".to_owned(), Style::Good),
             None if !region.keeps => "on demand".into(),
             None => Cell::styled(units::percent(region.held_bytes, image.bytes), Style::Warn),
@@ -135,6 +136,9 @@ fn render_status(name: &str, image: &ImageReplication, colour: bool) -> String {
         vec![region.region.clone().into(), status, Cell::number(blobs), Cell::number(age)]
     };
     page.push_str(&table::render(&["REGION", "STATUS", "BLOBS", "AGE"], image.regions.iter().map(row), colour));
+    if image.partial {
+        page.push_str("  some platforms or layers have not been fetched; the counts cover the others\n");
+    }
     if image.lost_blobs > 0 {
         let lost = units::count(image.lost_blobs, "blob");
         page.push_str(
@@ -157,6 +161,8 @@ pub(crate) struct ImageReplication {
     pub(crate) lost_blobs: u64,
     /// Number of regions that the durability policy requires.
     pub(crate) copies_needed: u32,
+    /// A cache or an import has fetched only some platforms or layers. The other fields cover those.
+    pub(crate) partial: bool,
 }
 
 /// How much of an image one region stores.
@@ -174,7 +180,7 @@ pub(crate) struct ImageInRegion {
 pub(crate) async fn image_replication(endpoints: &Endpoints, image: &Image) -> Result<ImageReplication, Failure> {
     let Image { repository, reference } = image;
     let request = ImageStatusRequest { repository: repository.to_string(), reference: reference.clone() };
-    let ImageStatusResponse { revision, digest, blobs, bytes, regions, lost_blobs, copies_needed } =
+    let ImageStatusResponse { revision, digest, blobs, bytes, regions, lost_blobs, copies_needed, partial } =
         endpoints.call(READ, &request, Client::image_status).await?;
     let region = |WireInRegion { region, keeps, held_blobs, held_bytes, complete_ms }| ImageInRegion {
         region,
@@ -184,7 +190,7 @@ pub(crate) async fn image_replication(endpoints: &Endpoints, image: &Image) -> R
         complete_ms,
     };
     let regions = regions.into_iter().map(region).collect();
-    Ok(ImageReplication { revision, digest, blobs, bytes, regions, lost_blobs, copies_needed })
+    Ok(ImageReplication { revision, digest, blobs, bytes, regions, lost_blobs, copies_needed, partial })
 }
 
 #[cfg(test)]
@@ -213,6 +219,7 @@ mod tests {
             ],
             lost_blobs: 0,
             copies_needed: 2,
+            partial: false,
         };
         let expected = "\
 team/api:v1 · sha256:3f0011223344… · 4 blobs · 4.00 MB

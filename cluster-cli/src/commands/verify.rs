@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::client::{CallOptions, Client, Endpoints, READ};
 use crate::failure::Failure;
-use crate::options::Output;
+use crate::options::{CommonArgs, Output};
 use crate::output::progress::Progress;
 use crate::output::{outln, units};
 
@@ -60,6 +60,19 @@ pub(crate) async fn verify(options: Verify) -> Result<(), Failure> {
     check_report(&report, options.repair)
 }
 
+/// Checks the repositories under `repo` without reading blob contents.
+pub(super) async fn scan_prefix(
+    repo: String,
+    CommonArgs { endpoints, output }: CommonArgs,
+) -> Result<VerifyReport, Failure> {
+    let (options, progress) = (Verify { repo, deep: false, repair: false, endpoints, output }, Progress::stderr());
+    scan_integrity(&options, |partial, _| progress.show(&summary(partial))).await
+}
+
+pub(super) fn render(report: &VerifyReport) -> String {
+    report.breaks.iter().map(format_problem).chain([summary(report)]).map(|line| line + "\n").collect()
+}
+
 fn format_problem(problem: &IntegrityProblem) -> String {
     let IntegrityProblem { repository, digest, region, what: message } = problem;
     let region = region.as_deref().map_or(String::new(), |region| format!("{region}: "));
@@ -67,8 +80,10 @@ fn format_problem(problem: &IntegrityProblem) -> String {
 }
 
 fn summary(report: &VerifyReport) -> String {
+    let partial =
+        if report.partial == 0 { String::new() } else { format!(" ({} partial)", units::thousands(report.partial)) };
     format!(
-        "{}, {}, {}, {}, {} in all regions: {}",
+        "{}, {}, {}{partial}, {}, {} in all regions: {}",
         units::count(report.repositories, "repository"),
         units::count(report.tags, "tag"),
         units::count(report.manifests, "manifest"),
@@ -78,13 +93,13 @@ fn summary(report: &VerifyReport) -> String {
     )
 }
 
-fn check_report(report: &VerifyReport, repair: bool) -> Result<(), Failure> {
+pub(super) fn check_report(report: &VerifyReport, repair: bool) -> Result<(), Failure> {
     if report.broken > 0 {
         let message = format!("verification found {}", units::count(report.broken, "problem"));
         let hint = if repair {
             "blobs with an intact replica are being repaired; rerun `cluster-cli verify` when the backlog is empty"
         } else {
-            "add --repair to re-replicate missing and corrupt blobs"
+            "run `cluster-cli verify --repair` to re-replicate missing and corrupt blobs"
         };
         return Err(Failure::failed(message, hint));
     }
@@ -101,6 +116,8 @@ pub(crate) struct VerifyReport {
     repositories: u64,
     tags: u64,
     manifests: u64,
+    /// Manifests of which a cache or an import has fetched only some platforms or layers.
+    partial: u64,
     blobs: u64,
     /// Number of blob replicas checked across all regions.
     copies: u64,
@@ -127,6 +144,7 @@ impl VerifyReport {
         self.repositories += page.repositories;
         self.tags += page.tags;
         self.manifests += page.manifests;
+        self.partial += page.partial;
         self.blobs += page.blobs;
         self.copies += page.copies;
         self.broken += page.broken;

@@ -112,6 +112,39 @@ metrics! {
         "Number of times that events expired before delivery, since the last discard, by webhook";
     WEBHOOK_DELIVERED Counter "longshore_webhook_delivered_events" "Events delivered from any region, by webhook";
     WEBHOOK_FAILED Counter "longshore_webhook_failed_attempts" "Failed delivery attempts from any region, by webhook";
+    UPSTREAM_HITS Counter "longshore_upstream_cache_hits"
+        "Requests that this node answered from the cache, by upstream";
+    UPSTREAM_MISSES Counter "longshore_upstream_cache_misses"
+        "Requests to this node for content that was not cached, by upstream";
+    UPSTREAM_STALE Counter "longshore_upstream_stale_responses"
+        "Cached copies served because the upstream failed, by upstream";
+    UPSTREAM_NOT_STORED Counter "longshore_upstream_not_stored"
+        "Manifests and blobs that were served but not kept, for example beyond a quota, by upstream";
+    UPSTREAM_REQUESTS Counter "longshore_upstream_requests" "Requests that this node sent, by upstream";
+    UPSTREAM_ERRORS Counter "longshore_upstream_errors" "Failed requests that this node sent, by upstream";
+    UPSTREAM_DOWNLOADED Counter "longshore_upstream_downloaded_bytes" "Bytes that this node downloaded, by upstream";
+    UPSTREAM_RATE_LIMIT Gauge "longshore_upstream_rate_limit_remaining"
+        "Pulls left, if the upstream has reported a rate limit to this node, by upstream";
+    UPSTREAM_CACHED Gauge "longshore_upstream_cached_bytes" "Size of the cached images, by upstream";
+    UPSTREAM_FAILING Gauge "longshore_upstream_failing"
+        "1 when this node's last request failed or was rate limited, within ten minutes, by upstream";
+    IMPORT_IMAGES Gauge "longshore_import_images" "Images found in the current or last pass, by import";
+    IMPORT_DONE Gauge "longshore_import_processed_images" "Images processed in the current or last pass, by import";
+    IMPORT_FAILED Gauge "longshore_import_failed_images"
+        "Images that the current or last pass could not copy, by import";
+    IMPORT_BYTES Gauge "longshore_import_copied_bytes" "Bytes downloaded in the current or last pass, by import";
+    IMPORT_LAST_PASS Gauge "longshore_import_last_pass_timestamp_seconds"
+        "End of the last pass as a Unix timestamp, or 0 before the first, by import";
+    IMPORT_FAILING Gauge "longshore_import_failing" "1 when the last attempt failed as a whole, by import";
+    MIRROR_PENDING Gauge "longshore_mirror_pending_events" "Events that are not processed yet, by mirror";
+    MIRROR_LAG Gauge "longshore_mirror_lag_seconds" "Age of the oldest pending event, by mirror";
+    MIRROR_MANIFESTS Counter "longshore_mirror_pushed_manifests" "Manifests pushed from any region, by mirror";
+    MIRROR_BYTES Counter "longshore_mirror_pushed_bytes" "Bytes pushed from any region, by mirror";
+    MIRROR_FAILED Gauge "longshore_mirror_failed_images" "Images that could not be pushed, by mirror";
+    MIRROR_FAILING Gauge "longshore_mirror_failing" "1 while pushes to the target fail, by mirror";
+    MIRROR_PAUSED Gauge "longshore_mirror_paused" "1 while an operator has paused the mirror, by mirror";
+    EXPORTS Counter "longshore_exports" "Exports that ended on this node, by result: completed, failed, interrupted";
+    EXPORT_BYTES Counter "longshore_export_sent_bytes" "Bytes that this node sent for exports";
     UPLOADS Gauge "longshore_uploads" "Open upload sessions on this node";
     UPLOADS_MAX Gauge "longshore_uploads_max" "Maximum number of open upload sessions on this node";
     CERTIFICATE_EXPIRY Gauge "longshore_certificate_not_after_seconds"

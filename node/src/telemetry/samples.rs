@@ -2,6 +2,7 @@
 
 mod leases;
 mod quotas;
+mod remotes;
 mod robots;
 
 use std::collections::BTreeMap;
@@ -125,6 +126,7 @@ fn state_samples(services: &Services) -> Result<Vec<(Metric, Value)>, view::Erro
         (names::BACKLOG_AGE, (now_ms.saturating_sub(oldest_ms) / 1_000).into()),
     ];
     list.extend(leases::samples(metadata, &view)?);
+    list.extend(remotes::samples(services, &view)?);
     list.extend(quotas::samples(view.quotas()?));
     list.extend(robots::samples(&metadata.access()?.principals(), now_ms, runtime::clock::wall_ms()));
     Ok(list)

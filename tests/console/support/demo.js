@@ -2,6 +2,7 @@
 import { once } from "node:events";
 import http from "node:http";
 import { Registry } from "./registry.js";
+import { SOURCE_URL, startSource } from "./source.js";
 
 export const SIGNATURE = "application/vnd.dev.sigstore.bundle.v0.3+json";
 export const SBOM = "application/spdx+json";
@@ -22,6 +23,7 @@ export const PAGES = {
   maintenance: "/console/admin/regions",
 };
 
+const REMOTE = `${SOURCE_URL} --allow-http --allow-network 127.0.0.1`;
 const SETTINGS = [
   "policy set payments --quota 2GB --immutable-tags v*",
   "policy set web --quota 500MB --retention last=20,untagged=7d",
@@ -35,6 +37,9 @@ const SETTINGS = [
   "webhook allow --network 127.0.0.0/8 --port 8080 --plain",
   "webhook add deploy http://127.0.0.1:8080/deploy --prefix payments --kind tag-moved",
   "webhook add chat http://127.0.0.1:8080/broken --prefix web --kind tag-moved",
+  `upstream add vendor --size 50GB --url ${REMOTE}`,
+  `import start old --from ${REMOTE}`,
+  `mirror push releases ${REMOTE}`,
 ];
 
 /** Repository, tags and the size of its own layer in MB. */
@@ -73,6 +78,7 @@ export async function fill(cluster, scale = 1000) {
     request.resume().on("end", () => response.writeHead(request.url === "/deploy" ? 204 : 502).end());
   });
   await once(receiver.on("connection", (socket) => socket.unref()).listen(8080, "127.0.0.1").unref(), "listening");
+  await startSource();
   await cluster.addUser("payments-dev", "--group", "payments");
   for (const name of ["web-dev", "auditor"]) await cluster.addUser(name);
   await cluster.cli("policy", "set", "", "--trash", "7d");

@@ -11,6 +11,7 @@ use tests::registry::Registry;
 use tests::{binaries, environment, wait};
 
 use self::visitor::{Visitor, code_after};
+use crate::management_api::fixture::source_with_image;
 
 const PASSWORD: &str = "correct-horse";
 const COMMAND: &str = "Equivalent command";
@@ -81,8 +82,8 @@ impl Site {
 const ACTIONS: &[(&str, &str, &str)] = &[
     ("admin/policies/new", "prefix=team/&size=1.5GB&tags=9&immutable_tags=!latest *&trash=36h&durability=all", ""),
     ("admin/policies/edit?prefix=team", "retention=rules&keep_last=5&keep_matching=v*&keep_untagged=7d", "team"),
-    ("admin/policies/edit?prefix=team", "placement=selected&regions=paris&sparse=true", "team"),
-    ("admin/policies/edit?prefix=team", "placement=&retention=&trash=&size=&tags=&immutable_tags=", ""),
+    ("admin/policies/edit?prefix=team", "placement=selected&regions=paris&sparse=true&schema1=true", "team"),
+    ("admin/policies/edit?prefix=team", "placement=&retention=&trash=&size=&tags=&immutable_tags=&schema1=", ""),
     ("admin/policies/edit?prefix=*", "trash=7d&gc_grace=2d", ""),
     ("admin/policies/remove?prefix=team", "", "team"),
     ("admin/user/new", "name=web-dev&password=correct-horse&groups=web", ""),
@@ -239,4 +240,48 @@ async fn dry_run_names_the_policies_that_override_a_change() {
     let preview = site.admin.preview("admin/policies/new", "prefix=team&immutable_tags=v*").await;
     assert_eq!(code_after(&preview, "keep their own immutable tags"), "team/app");
     site.cluster.finish().await;
+}
+
+/// Like [`ACTIONS`], for other registries.
+#[rustfmt::skip]
+const REMOTE_ACTIONS: &[(&str, &str, &str)] = &[
+    ("upstream/new", "name=hub&SOURCE&allow=app lib/*&size=1.5GB&follow=on", ""),
+    ("upstream/edit?name=hub", "ttl=0s&unused=0s&via=paris", ""),
+    ("upstream/warm?name=hub", "repository=app&reference=v1", ""),
+    ("upstream/remove?name=hub", "keep_images=on", "hub"),
+    ("import/new", "name=old&SOURCE&prefix=old&exclude=tmp/*&every=1h&prune=on", ""),
+    ("import/edit?name=old", "every=&tags=v*", ""),
+    ("import/verify?name=old", "", ""),
+    ("import/cutover?name=old", "", ""),
+    ("import/finish?name=old", "", "old"),
+    ("import/remove?name=old", "", "old"),
+    ("mirror/new", "name=copy&SOURCE&prefix=team&deletes=on", ""),
+    ("mirror/edit?name=copy", "strip_prefix=on", ""),
+    ("mirror/remove?name=copy", "", "copy"),
+];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn printed_commands_for_other_registries_have_the_same_effect_as_the_actions() {
+    let (clicked, typed, source) = tokio::join!(Site::start(), Site::start(), source_with_image());
+    let connection = format!("url={}&plain=on&allow_networks=127.0.0.1", source.url());
+    let settled = async |site: &Site, kind: &str| {
+        wait::until("the work to end", WAIT_TIMEOUT, async || {
+            let page: Value = serde_json::from_str(&site.admin.api(&format!("{kind}s")).await).expect("JSON");
+            let item = &page["items"][0];
+            let fields = ["remote", "settings", "state", "cutover", "cached_bytes"].map(|name| item[name].clone());
+            let is_idle = item["busy"] != true && item["state"] != "syncing";
+            is_idle.then_some((fields, item["verification"].is_null())).ok_or(item.to_string())
+        })
+        .await
+    };
+    for (path, entered, name) in REMOTE_ACTIONS {
+        let kind = path.split('/').next().unwrap();
+        let preview = clicked.admin.preview(&format!("admin/{path}"), &entered.replace("SOURCE", &connection)).await;
+        let (command, before) = (code_after(&preview, COMMAND), settled(&clicked, kind).await);
+        tokio::join!(clicked.admin.confirm(&preview, name), typed.shell(&command));
+        let after = settled(&clicked, kind).await;
+        assert_ne!(after, before, "{path} made no change");
+        assert_eq!(after, settled(&typed, kind).await, "{command}");
+    }
+    tokio::join!(clicked.cluster.finish(), typed.cluster.finish());
 }

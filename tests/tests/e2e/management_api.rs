@@ -2,6 +2,7 @@
 
 mod figures;
 pub(crate) mod fixture;
+mod remotes;
 
 use futures_util::future::join_all;
 use serde_json::Value::Null;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tests::client::HttpRequest;
 use tests::image::Image;
 
-use crate::management_api::fixture::{Api, Fixture, json_of, request, without};
+use crate::management_api::fixture::{Api, Fixture, add_commands, json_of, request, source_with_image, without};
 
 const CALLERS: [&str; 6] = ["anonymous", "other tenant", "pull only", "prefix admin", "role view", "role operate"];
 
@@ -28,6 +28,14 @@ const EXPECTED: &[(&str, [u16; 6], &str)] = &[
     ("operate", [401, 403, 403, 403, 403, 200], "putWebhook deleteWebhook testWebhook pauseWebhook resumeWebhook"),
     ("operate", [401, 403, 403, 403, 403, 200], "redeliverEvents replayEvents discardEvents rotateWebhookSecret"),
     ("operate", [401, 403, 403, 403, 403, 200], "setCordon setPause"),
+    ("view", [401, 403, 403, 403, 200, 200], "listUpstreams getUpstream listImports getImport listMirrors getMirror"),
+    ("view", [401, 403, 403, 403, 200, 200], "listExports"),
+    // The role is not enough without a grant to pull.
+    ("operate", [401, 403, 403, 403, 403, 403], "exportImages"),
+    ("operate", [401, 403, 403, 403, 403, 200], "putUpstream deleteUpstream warmUpstream putImport cancelImport"),
+    ("operate", [401, 403, 403, 403, 403, 200], "planImport syncImport verifyImport cutoverImport finishImport"),
+    ("operate", [401, 403, 403, 403, 403, 200], "pauseImport resumeImport putMirror deleteMirror syncMirror"),
+    ("operate", [401, 403, 403, 403, 403, 200], "pauseMirror resumeMirror"),
 ];
 
 #[tokio::test]
@@ -38,6 +46,10 @@ async fn every_route_admits_only_the_expected_callers() {
         (fixture.add_robot("reader").await, fixture.add_robot("auditor").await, fixture.add_robot("ops").await);
     for command in ["grant reader pull payments", "role set auditor view", "role set ops operate"] {
         fixture.cli.run(command).await;
+    }
+    let source = source_with_image().await;
+    for command in add_commands(&source, "payments") {
+        fixture.cli.run(&command).await;
     }
     let callers = [fixture.anonymous(), other, reader, admin, auditor, operator];
     let operations = fixture.operations("payments").await;

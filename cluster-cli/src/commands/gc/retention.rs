@@ -7,7 +7,7 @@ use crate::client::{Client, Endpoints, READ};
 use crate::failure::Failure;
 use crate::output::progress::Progress;
 use crate::output::units;
-use crate::value_parsers::duration_ms;
+use crate::value_parsers::{bytes, duration_ms};
 
 /// Maximum number of tags, and of manifests, listed per repository in text output.
 const LISTED_MAX: usize = 20;
@@ -22,16 +22,18 @@ pub(crate) struct Retention {
     pub(crate) matching: Vec<String>,
     /// How long unreferenced manifests are kept. `None` means forever.
     pub(crate) untagged_ms: Option<u64>,
+    /// Total size above which the least recently pulled images are evicted.
+    pub(crate) size_bytes: Option<u64>,
 }
 
-/// Parses `last=10,pushed=30d,pulled=90d,matching=v*,untagged=7d` or `none`.
+/// Parses `last=10,pushed=30d,pulled=90d,matching=v*,untagged=7d,size=100GB` or `none`.
 pub(crate) fn retention(text: &str) -> Result<Retention, String> {
     let mut retention = Retention::default();
     if text.eq_ignore_ascii_case("none") {
         return Ok(retention);
     }
     for part in text.split(',').map(str::trim) {
-        let usage = "expected last=N, pushed=30d, pulled=90d, matching=GLOB, untagged=7d or none";
+        let usage = "expected last=N, pushed=30d, pulled=90d, matching=GLOB, untagged=7d, size=100GB or none";
         let (rule, value) = part.split_once('=').ok_or(usage)?;
         match rule {
             "last" => {
@@ -43,11 +45,12 @@ pub(crate) fn retention(text: &str) -> Result<Retention, String> {
             "pulled" => retention.pulled_ms = Some(duration_ms(value)?),
             "matching" => retention.matching.push(value.to_owned()),
             "untagged" => retention.untagged_ms = Some(duration_ms(value)?),
+            "size" => retention.size_bytes = Some(bytes(value)?),
             _ => return Err(usage.to_owned()),
         }
     }
     let deletes_tags = retention.last.is_some() || retention.pushed_ms.is_some() || retention.pulled_ms.is_some();
-    if !retention.matching.is_empty() && !deletes_tags {
+    if !retention.matching.is_empty() && !deletes_tags && retention.size_bytes.is_none() {
         return Err("matching=GLOB only exempts tags from other rules; add last=N, pushed=… or pulled=…".to_owned());
     }
     Ok(retention)
@@ -102,8 +105,8 @@ pub(crate) struct RetentionPreview {
 }
 
 pub(crate) fn retention_to_wire(retention: Retention) -> WireRetention {
-    let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms } = retention;
-    WireRetention { last, pushed_ms, pulled_ms, matching, untagged_ms }
+    let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = retention;
+    WireRetention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }
 }
 
 fn candidates_from_wire(wire: ExpiringRepository) -> RetentionCandidates {
@@ -151,8 +154,12 @@ mod tests {
             pulled_ms: Some(3_600_000),
             matching: vec!["v*".to_owned(), "*-lts".to_owned()],
             untagged_ms: Some(60_000),
+            size_bytes: Some(2_000),
         };
-        assert_eq!(retention("last=10,pushed=1d,pulled=1h,matching=v*,matching=*-lts,untagged=1min"), Ok(expected));
+        assert_eq!(
+            retention("last=10,pushed=1d,pulled=1h,matching=v*,matching=*-lts,untagged=1min,size=2kB"),
+            Ok(expected)
+        );
         assert_eq!(retention("none"), Ok(Retention::default()));
         for invalid in ["", "last=0", "last", "matching=v*", "pushed=soon", "age=3d"] {
             assert!(retention(invalid).is_err(), "{invalid}");

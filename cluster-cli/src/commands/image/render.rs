@@ -55,7 +55,10 @@ fn facts(response: &ShowImageResponse) -> String {
         ("Pulls", units::thousands(image.pulls.unwrap_or_default().pulls)),
         ("Part of", response.parents.join(", ")),
         ("Attached to", response.subject.clone().unwrap_or_default()),
-        ("Missing", problem(response.missing, "reference", " to content that the repository does not have")),
+        (
+            if response.partial { "Not fetched" } else { "Missing" },
+            problem(response.missing, "reference", " to content that the repository does not have"),
+        ),
         ("Lost", problem(response.lost_blobs, "blob", " without a replica in any region; push the image again")),
     ])
 }
@@ -63,7 +66,7 @@ fn facts(response: &ShowImageResponse) -> String {
 fn region_row(ImageRegion { region, state, summary, pulls, .. }: &ImageRegion) -> Vec<Cell> {
     let status = match state.as_str() {
         "complete" => Cell::styled(summary, Style::Good),
-        "not_placed" => Cell::styled(summary, Style::Dim),
+        "not_placed" | "partial" => Cell::styled(summary, Style::Dim),
         "lost" => Cell::styled(summary, Style::Bad),
         "paused" => Cell::styled(format!("{summary} (paused)"), Style::Warn),
         _ => Cell::styled(summary, Style::Warn),

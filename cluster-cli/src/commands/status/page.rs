@@ -6,6 +6,7 @@ use itertools::Itertools as _;
 
 use crate::cluster::{Cluster, Member, Node, PeerLink, Region, RegionState, ScrubProgress, short_cluster_id};
 use crate::commands::latency::{lease, timing};
+use crate::commands::remote;
 use crate::output::table::{Cell, Style, render};
 use crate::output::units::{self, DASH};
 
@@ -19,6 +20,7 @@ pub(crate) fn render_page(cluster: &Cluster, verbose: bool, colour: bool) -> Str
     page.push_str(&render_regions(cluster, colour));
     page.extend(lease::summary_lines(cluster).iter().map(|line| format!("  {}\n", escape(line))));
     page.push_str(&render_versions(cluster));
+    page.push_str(&render_remotes(cluster, colour));
     if verbose {
         page.push('\n');
         page.push_str(&render_nodes(cluster, colour));
@@ -64,6 +66,16 @@ fn render_regions(cluster: &Cluster, colour: bool) -> String {
         ]
     };
     render(&heading, cluster.regions.iter().map(row), colour)
+}
+
+fn render_remotes(cluster: &Cluster, colour: bool) -> String {
+    if cluster.remotes.is_empty() {
+        return String::new();
+    }
+    let rows = cluster.remotes.iter().cloned().map(|line| {
+        vec![line.kind.into(), line.name.into(), remote::state_cell(&line.state), line.url.into(), line.summary.into()]
+    });
+    format!("\n{}", render(&["KIND", "NAME", "STATE", "ADDRESS", "SUMMARY"], rows, colour))
 }
 
 /// One line for each build that is running, with its regions if the builds differ.

@@ -5,7 +5,7 @@ use domain::{RegionId, RegionName};
 use registry::manifest::PutError;
 use registry::{WriteFault, history};
 use serde::Serialize;
-use state::outcome::{InvalidCommand, Refusal};
+use state::outcome::{InvalidCommand, Refusal, RemoteRefusal};
 
 pub(crate) const STATUS_HINT: &str = "run `cluster-cli status` to see regions and nodes";
 pub(crate) const LEADER_HINT: &str = "check the current leader with `cluster-cli status --verbose`, then retry";
@@ -116,10 +116,22 @@ impl From<Refusal> for Error {
                 let message = "the resource has changed since it was read";
                 return Error::new(ErrorKind::PreconditionFailed, message, "read it again, then repeat the change");
             }
+            Refusal::Remote(reason) => (remote_refusal_kind(reason), ""),
             Refusal::Denied => (ErrorKind::PermissionDenied, "ask an operator for the permission"),
             _ => (ErrorKind::Aborted, ""),
         };
         Error::new(kind, refusal, hint)
+    }
+}
+
+fn remote_refusal_kind(reason: &RemoteRefusal) -> ErrorKind {
+    match reason {
+        RemoteRefusal::NotFound(_) => ErrorKind::NotFound,
+        RemoteRefusal::InvalidName
+        | RemoteRefusal::InvalidFilter
+        | RemoteRefusal::InvalidPrefix
+        | RemoteRefusal::ZeroLimit => ErrorKind::InvalidArgument,
+        _ => ErrorKind::FailedPrecondition,
     }
 }
 
@@ -259,7 +271,10 @@ impl From<history::Error> for Error {
             history::Error::Put(PutError::Precondition { .. }) => {
                 Error::unavailable("the tag was changed concurrently", history_hint)
             }
-            history::Error::Put(PutError::Immutable { .. }) => {
+            history::Error::Put(PutError::Write(WriteFault::ReadOnly { .. })) => {
+                Error::precondition(message, "change the tag in the source registry")
+            }
+            history::Error::Put(PutError::Immutable { .. } | PutError::Schema1 { .. }) => {
                 Error::precondition(message, "see the policy with `cluster-cli policy show`")
             }
             history::Error::Put(PutError::TooManyTags { .. }) => {

@@ -88,6 +88,12 @@ impl Monitor {
         Ok(overview)
     }
 
+    /// The latest status of each other node that answers.
+    pub fn peers(&self, view: &View) -> Result<Vec<NodeStatusResponse>, StateError> {
+        self.poller.demand.record();
+        Ok(view.nodes()?.iter().filter_map(|node| self.poller.latest(node.id)?.answer.ok()).collect())
+    }
+
     /// What each region's loss would cost, or `None` until the first scan ends. A call keeps the scans running.
     pub async fn at_risk(&self) -> Option<Arc<Report>> {
         self.scanner.report().await

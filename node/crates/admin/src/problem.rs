@@ -63,6 +63,13 @@ problem_codes! {
         WebhookDeadLetters = "webhook_dead_letters": "A webhook has dead-lettered events.",
         WebhookMissedEvents = "webhook_missed_events": "Events expired before a webhook delivered them.",
         WebhookStalled = "webhook_stalled": "The region that a webhook is bound to is unreachable.",
+        UpstreamFailing = "upstream_failing": "The node's last request to an upstream failed, within ten minutes.",
+        UpstreamRateLimited = "upstream_rate_limited": "An upstream answered the node's last request with 429.",
+        ImportFailing = "import_failing": "An import's last attempt failed as a whole.",
+        ImportIncomplete = "import_incomplete": "An unfinished import could not copy some images.",
+        MirrorFailing = "mirror_failing": "Pushes to a mirror's target fail.",
+        MirrorLagging = "mirror_lagging": "A mirror that is not paused is more than five minutes behind.",
+        MirrorIncomplete = "mirror_incomplete": "A mirror could not push some images.",
     }
 }
 

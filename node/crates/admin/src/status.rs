@@ -14,6 +14,7 @@ use crate::peers::fetch_status;
 use crate::phase::{Phase, PhaseCell, Services};
 use crate::problem::ProblemCode;
 use crate::readiness::HealthSnapshot;
+use crate::remotes::report;
 use crate::trust::trust_anchors;
 use crate::types::{
     ClusterStatusResponse, Coordinates, Link, MemberStatus, NodeStatusResponse, Phase as ApiPhase, Problem,
@@ -82,6 +83,7 @@ fn fill_metadata(status: &mut NodeStatusResponse, services: &Services) {
     let (term, last) = services.metadata.log_end();
     (status.last_log_term, status.last_log_index) = (term, last.0);
     let Ok(view) = services.metadata.local_view() else { return };
+    report::fill_node(status, services, &view);
     if quorum.is_leader {
         let placements = policy::single_replica_warnings(&view).unwrap_or_default();
         status.warnings.extend(placements.into_iter().map(|text| ProblemCode::SingleReplica.with(text)));
@@ -132,6 +134,7 @@ pub async fn cluster_status(phase: &PhaseCell, local: &NodeStatusResponse) -> Re
         member_status(node, answer)
     });
     response.members = join_all(requests).await;
+    response.remotes = report::overview(services, &services.metadata.local_view()?, &response.members)?;
     fill_quorum(&mut response, services, &phase.get());
     Ok(response)
 }

@@ -41,7 +41,9 @@ pub async fn delete_repository(
 
 pub async fn delete_image(services: &Services, origin: Origin, request: DeleteImageRequest) -> OperationResult {
     let target = parse_target(TrashAction::Delete, &request.repository, Some(&request.reference))?;
-    run(services, with_dry_run(origin, request.dry_run), &target, target.change(None)).await
+    let origin = with_dry_run(origin, request.dry_run);
+    fetch_from_source(services, &origin, &target).await?;
+    run(services, origin, &target, target.change(None)).await
 }
 
 pub async fn delete_tags(services: &Services, origin: Origin, request: DeleteTagsRequest) -> OperationResult {
@@ -52,7 +54,31 @@ pub async fn delete_tags(services: &Services, origin: Origin, request: DeleteTag
     let tags: Vec<_> = request.tags.iter().map(|tag| parse_tag(tag)).collect::<Result<_, _>>()?;
     let target = Target { tags: tags.clone(), ..parse_target(TrashAction::Delete, &request.repository, None)? };
     let change = TrashChange::DeleteTags { repository: target.repository.clone(), tags };
-    run(services, with_dry_run(origin, request.dry_run), &target, change).await
+    let origin = with_dry_run(origin, request.dry_run);
+    fetch_from_source(services, &origin, &target).await?;
+    run(services, origin, &target, change).await
+}
+
+/// During a cutover, an image may exist only at the source. Deleting it leaves a tombstone only once it is stored here.
+async fn fetch_from_source(services: &Services, origin: &Origin, target: &Target) -> Result<(), Error> {
+    if origin.is_dry_run {
+        return Ok(());
+    }
+    let references = Vec::from_iter(target.tags.iter().cloned().map(Reference::Tag).chain(target.reference.clone()));
+    for reference in references {
+        if !is_stored(&services.metadata.local_view()?, &target.repository, &reference)? {
+            let stored = services.cache.store_for_deletion(&target.repository, &reference).await;
+            stored.map_err(|error| Error::unavailable(error, "retry when the import's source is reachable"))?;
+        }
+    }
+    Ok(())
+}
+
+fn is_stored(view: &View, repository: &RepositoryName, reference: &Reference) -> Result<bool, Error> {
+    Ok(match reference {
+        Reference::Tag(tag) => view.tag(repository, tag)?.is_some(),
+        Reference::Digest(digest) => view.manifest(repository, digest)?.is_some(),
+    })
 }
 
 pub async fn restore(services: &Services, origin: Origin, request: RestoreTrashRequest) -> OperationResult {

@@ -47,6 +47,14 @@ pub use proto::admin::{
     VerifyResponse, Webhook, WebhookAttempt, WebhookEgress, WebhookSettings, change_sso_request,
     change_webhook_request, check_setting_request, events_request, set_cert_request, set_dns_request,
 };
+pub use proto::admin::{
+    AddMirrorRequest, AddUpstreamRequest, ChangeImportRequest, ChangeMirrorRequest, ChangeRemoteResponse,
+    CutoverImport, ExportRun, FinishImport, ImportSettings, ImportStatus, MirrorSettings, MirrorStatus,
+    PlanImportResponse, RemoteConnection, RemoteOverview, RemoteProblem, RemoteSummary, RemoveUpstreamRequest,
+    ShowImportsRequest, ShowImportsResponse, ShowMirrorsRequest, ShowMirrorsResponse, ShowUpstreamsRequest,
+    ShowUpstreamsResponse, StartImportRequest, UpstreamSettings, UpstreamStatus, WarmUpstreamRequest,
+    WarmUpstreamResponse, change_import_request, change_mirror_request,
+};
 
 #[cfg(test)]
 mod tests {

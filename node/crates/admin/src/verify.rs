@@ -55,6 +55,7 @@ enum PageContent {
 struct ManifestPage {
     digests: Vec<Digest>,
     tags: u64,
+    partial: u64,
     /// Pairs of a manifest and a referenced blob that no longer exists.
     missing_blobs: Vec<(Digest, Digest)>,
 }
@@ -159,16 +160,17 @@ fn read_links(
 }
 
 fn read_manifests(view: &View, repository: &RepositoryName, digests: Vec<Digest>) -> Result<ManifestPage, StateError> {
-    let (mut tags, mut missing_blobs) = (0, Vec::new());
+    let (mut tags, mut partial, mut missing_blobs) = (0, 0, Vec::new());
     for digest in &digests {
         tags += view.tags_of(repository, digest, usize::MAX)?.len() as u64;
+        partial += u64::from(view.is_partly_fetched(repository, digest)?);
         for child in view.children(repository, digest)?.into_iter().filter(|child| child.blob && !child.missing) {
             if view.blob(&child.digest)?.is_none() {
                 missing_blobs.push((*digest, child.digest));
             }
         }
     }
-    Ok(ManifestPage { digests, tags, missing_blobs })
+    Ok(ManifestPage { digests, tags, partial, missing_blobs })
 }
 
 fn read_blobs<'a>(view: &View, digests: impl Iterator<Item = &'a Digest>) -> Result<BlobPage, StateError> {
@@ -205,9 +207,10 @@ impl Batch<'_> {
 
     /// Checks that each manifest matches its digest and that its blobs exist.
     async fn check_manifests(&mut self, repository: &RepositoryName, rows: ManifestPage) {
-        let ManifestPage { digests, tags, missing_blobs } = rows;
+        let ManifestPage { digests, tags, partial, missing_blobs } = rows;
         self.response.manifests += digests.len() as u64;
         self.response.tags += tags;
+        self.response.partial += partial;
         for (digest, blob) in missing_blobs {
             self.report_problem(repository, &digest, "", &format!("references missing blob {blob}"));
         }

@@ -15,7 +15,7 @@ use crate::error::{Code, Error};
 use crate::precondition::Precondition;
 use crate::request::Request;
 use crate::response::{encode, encoded_response, json_response, next_link, set_header};
-use crate::route::Route;
+use crate::route::{BoxedHandler, Responder, Route};
 use crate::router::{self, ROUTES};
 use crate::{input, openapi};
 
@@ -67,8 +67,19 @@ async fn respond(backend: &Arc<Backend>, request: &Request) -> Result<Response<B
     wait_for_consistency(backend, &parts.headers).await?;
     let context = Context::new(backend, viewer, &request.address)?.with_dry_run(input.is_dry_run);
     let context = context.with_precondition(Precondition::from_headers(&parts.headers));
-    let output = call(route, &context, input.fields).await?;
-    Ok(success(route, &context, &parts.uri, output))
+    match &route.handler {
+        Responder::Json(handler) => {
+            let output = call(route, handler, &context, input.fields).await?;
+            Ok(success(route, &context, &parts.uri, output))
+        }
+        Responder::Tar(handler) => {
+            let body = handler(context.with_dry_run(parts.method == Method::HEAD), input.fields).await?;
+            let mut response = encoded_response(StatusCode::OK, body);
+            set_header(&mut response, "content-type", "application/x-tar");
+            set_header(&mut response, "content-disposition", "attachment; filename=\"export.tar\"");
+            Ok(response)
+        }
+    }
 }
 
 fn method_not_allowed(allowed: &str) -> Response<Body> {
@@ -94,11 +105,11 @@ async fn wait_for_consistency(backend: &Backend, headers: &HeaderMap) -> Result<
 }
 
 /// Repeats a change whose resource was changed between reading and writing, unless the client wants to be told.
-async fn call(route: &Route, context: &Context, input: Value) -> Result<Value, Error> {
+async fn call(route: &Route, handler: &BoxedHandler<Value>, context: &Context, input: Value) -> Result<Value, Error> {
     let mut context = context.clone();
     for attempt in 0..ATTEMPTS_MAX {
         let may_be_behind = attempt == 0 && !route.method.is_safe() && context.viewer().name().is_some();
-        match (route.handler)(context.clone(), input.clone()).await {
+        match handler(context.clone(), input.clone()).await {
             Err(error) if error.code == Code::PreconditionFailed && context.precondition.is_empty() => {}
             // Another region may just have given the caller the role or grant.
             Err(error) if may_be_behind && matches!(error.code, Code::PermissionDenied | Code::NotFound) => {

@@ -144,6 +144,7 @@ impl From<WriteFault> for Error {
             WriteFault::OutcomeUnknown | WriteFault::NotYetDurable { .. } => {
                 (Code::OutcomeUnknown, "read the resource to see whether it has changed")
             }
+            WriteFault::ReadOnly { .. } => (Code::PermissionDenied, "make the change in the source registry"),
             WriteFault::Denied => (Code::PermissionDenied, "ask an operator for access"),
             WriteFault::Internal { .. } => (Code::Internal, LOG_HINT),
             // The figures of a quota may include other tenants' repositories.

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::context::AsOf;
 use crate::error::Error;
-use crate::route::{Access, BASE_PATH, Route};
+use crate::route::{Access, BASE_PATH, Responder, Route};
 use crate::schema::{elements, properties};
 
 const DESCRIPTION: &str = "Every node serves this API on the registry's port. Reads use the node's local state, which \
@@ -145,6 +145,9 @@ fn responses(route: &Route, generator: &mut SchemaGenerator) -> Value {
     let errors = ERRORS.map(|(status, name, _)| (status, json!({ "$ref": format!("#/components/responses/{name}") })));
     let mut responses = Value::from_iter(errors);
     responses["200"] = success("Success.");
+    if matches!(route.handler, Responder::Tar(_)) {
+        responses["200"]["content"] = json!({ "application/x-tar": {} });
+    }
     if route.method == Method::PUT {
         responses["201"] = success("The resource was created.");
     }

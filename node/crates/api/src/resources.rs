@@ -4,12 +4,14 @@ mod accounts;
 pub mod audit;
 pub mod deletions;
 pub mod events;
+pub mod export;
 pub mod grants;
 pub mod groups;
 pub mod identity;
 pub mod inventory;
 pub mod policies;
 pub mod regions;
+pub mod remotes;
 pub mod robots;
 pub mod status;
 pub mod trash;
@@ -24,12 +26,14 @@ pub(crate) fn routes() -> Vec<Route> {
         audit::routes(),
         deletions::routes(),
         events::routes(),
+        export::routes(),
         grants::routes(),
         groups::routes(),
         identity::routes(),
         inventory::routes(),
         policies::routes(),
         regions::routes(),
+        remotes::routes(),
         robots::routes(),
         status::routes(),
         trash::routes(),

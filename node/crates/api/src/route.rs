@@ -1,5 +1,6 @@
 //! One entry of the route table, from which both dispatch and the OpenAPI document are generated.
 
+use axum::body::Body;
 use futures_util::future::BoxFuture;
 use http::Method;
 use schemars::generate::SchemaSettings;
@@ -42,7 +43,13 @@ where
     type Future = R;
 }
 
-type JsonHandler = Box<dyn Fn(Context, Value) -> BoxFuture<'static, Result<Value, Error>> + Send + Sync>;
+pub(crate) type BoxedHandler<O> = Box<dyn Fn(Context, Value) -> BoxFuture<'static, Result<O, Error>> + Send + Sync>;
+
+/// A resource function, by the format of its response.
+pub(crate) enum Responder {
+    Json(BoxedHandler<Value>),
+    Tar(BoxedHandler<Body>),
+}
 
 pub struct Route {
     pub(crate) method: Method,
@@ -56,7 +63,7 @@ pub struct Route {
     pub(crate) output: fn(&mut SchemaGenerator) -> Schema,
     /// Fields of the GET response that a PUT accepts and ignores.
     pub(crate) read_only: Vec<String>,
-    pub(crate) handler: JsonHandler,
+    pub(crate) handler: Responder,
 }
 
 macro_rules! constructors {
@@ -76,10 +83,10 @@ macro_rules! constructors {
                 input: input_schema(path, I::json_schema),
                 output: SchemaGenerator::subschema_for::<O>,
                 read_only: Vec::new(),
-                handler: Box::new(move |context, input| Box::pin(async move {
+                handler: Responder::Json(Box::new(move |context, input| Box::pin(async move {
                     let input = serde_json::from_value(input).map_err(|error| Error::invalid(error, SCHEMA_HINT))?;
                     serde_json::to_value(handler(&context, input).await?).map_err(Error::internal)
-                })),
+                }))),
             }
         }
     )*};
@@ -87,6 +94,23 @@ macro_rules! constructors {
 
 impl Route {
     constructors!(get GET, put PUT, post POST, delete DELETE);
+
+    /// A GET that streams a tar file. For a HEAD, the resource function gets a dry run.
+    pub fn tar<I, F>(path: &str, id: &'static str, summary: &'static str, handler: F) -> Route
+    where
+        I: DeserializeOwned + JsonSchema + Send + 'static,
+        F: for<'a> Handler<'a, I, Body>,
+    {
+        let handler = Responder::Tar(Box::new(move |context, input| {
+            Box::pin(async move {
+                let input = serde_json::from_value(input).map_err(|error| Error::invalid(error, SCHEMA_HINT))?;
+                handler(&context, input).await
+            })
+        }));
+        let (input, output) = (input_schema(path, I::json_schema), SchemaGenerator::subschema_for::<()>);
+        let (method, path) = (Method::GET, format!("{BASE_PATH}{path}"));
+        Route { method, path, id, summary, access: Access::Anyone, input, output, read_only: Vec::new(), handler }
+    }
 
     pub fn needs(self, access: Access) -> Route {
         Route { access, ..self }

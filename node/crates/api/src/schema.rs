@@ -69,6 +69,7 @@ fn common_field(name: &str, is_in_path: bool) -> Value {
         "repository" | "webhook" => syntax::REPOSITORY,
         "prefix" if is_in_path => syntax::PATH_PREFIX,
         "prefix" => syntax::PREFIX,
+        "upstream" | "import" | "mirror" => syntax::REMOTE,
         "tag" => syntax::TAG,
         "digest" => syntax::DIGEST,
         "reference" => syntax::REFERENCE,

@@ -27,7 +27,8 @@ impl Syntax {
     }
 }
 
-pub(crate) const ALL: [Syntax; 14] = [
+pub(crate) const ALL: [Syntax; 15] = [
+    REMOTE,
     WINDOW,
     REPOSITORY,
     PREFIX,
@@ -92,9 +93,12 @@ pub(crate) const ACCOUNT: Syntax = Syntax {
     is_valid: |text| is_operator_name(text) || is_user_robot_name(text),
 };
 pub(crate) const GRANTEE: Syntax = Syntax {
-    pattern: "^([*]|(@|[A-Za-z0-9][A-Za-z0-9._@-]{0,63}[+])?[A-Za-z0-9][A-Za-z0-9._@-]{0,63})$",
-    expected: "a user or robot name, @GROUP, or * for all clients",
-    is_valid: |text| state::access::is_grantee(text) || is_user_robot_name(text),
+    pattern: "^([*]|net:[0-9a-f.:/]{1,43}|(@|[A-Za-z0-9][A-Za-z0-9._@-]{0,63}[+])?[A-Za-z0-9][A-Za-z0-9._@-]{0,63})$",
+    expected: "a user or robot name, @GROUP, * for all clients, or a network such as net:10.0.0.0/8",
+    is_valid: |text| match text.strip_prefix(state::access::NETWORK_PREFIX) {
+        Some(rest) => (1..=43).contains(&rest.len()) && rest.bytes().all(|byte| b"0123456789abcdef.:/".contains(&byte)),
+        None => state::access::is_grantee(text) || is_user_robot_name(text),
+    },
 };
 pub(crate) const GLOB: Syntax = Syntax {
     pattern: "^[A-Za-z0-9_.*?-]{1,128}$",
@@ -119,4 +123,15 @@ pub(crate) const EVENT: Syntax = Syntax {
     pattern: "^([0-9a-f-]+/)?[0-9]{1,18}/[0-9]{1,9}$",
     expected: "an event id, or its end such as 128/2",
     is_valid: |text| text.parse::<Position>().is_ok(),
+};
+/// An upstream, an import or a mirror.
+pub(crate) const REMOTE: Syntax = Syntax {
+    pattern: "^[a-z0-9][a-z0-9._:-]{0,127}$",
+    expected: "up to 128 lowercase letters, digits and . _ - :, starting with a letter or digit",
+    is_valid: |text| {
+        let is_alphanumeric = |char: char| char.is_ascii_lowercase() || char.is_ascii_digit();
+        text.len() <= 128
+            && text.starts_with(is_alphanumeric)
+            && text.chars().all(|char| is_alphanumeric(char) || "._:-".contains(char))
+    },
 };

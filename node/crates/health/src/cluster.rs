@@ -65,6 +65,9 @@ pub struct Cluster {
     pub timing: Option<TimingSetting>,
     pub leader_placement: Option<LeaderPlacement>,
     pub regions: Vec<Region>,
+    /// Upstreams, unfinished imports, push mirrors and running exports.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub remotes: Vec<proto::admin::RemoteOverview>,
 }
 
 /// The cluster-wide timing. Nodes with the profile `lan` or `wan` ignore it.

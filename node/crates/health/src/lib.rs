@@ -5,6 +5,7 @@
 //! ```text
 //! verdict, remedies                one sentence about the cluster; the next step for each problem
 //! problems, wire, places           problems and warnings; conversion from gRPC; locations by name
+//! remotes                          wording for upstreams, imports and mirrors
 //! cluster                          status types
 //! leases, units, cloud_regions     read lease states; formatting of figures; locations of cloud regions
 //! ```
@@ -15,6 +16,7 @@ pub mod leases;
 pub mod places;
 pub mod problems;
 pub mod remedies;
+pub mod remotes;
 pub mod units;
 pub mod verdict;
 pub mod wire;

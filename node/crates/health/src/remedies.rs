@@ -5,7 +5,7 @@ pub const FALLBACK: (&str, &str) = ("Needs attention", "Run `cluster-cli doctor`
 
 /// The title and the next step.
 pub fn remedy(code: &str) -> (&'static str, &'static str) {
-    membership_remedy(code).or_else(|| service_remedy(code)).unwrap_or(FALLBACK)
+    membership_remedy(code).or_else(|| service_remedy(code)).or_else(|| remote_remedy(code)).unwrap_or(FALLBACK)
 }
 
 fn membership_remedy(code: &str) -> Option<(&'static str, &'static str)> {
@@ -82,6 +82,30 @@ fn service_remedy(code: &str) -> Option<(&'static str, &'static str)> {
         "shared_bucket" => (
             "Regions share a bucket",
             "To survive the loss of the bucket, keep a replica in a region with other storage.",
+        ),
+        _ => return None,
+    })
+}
+
+fn remote_remedy(code: &str) -> Option<(&'static str, &'static str)> {
+    Some(match code {
+        "upstream_failing" => (
+            "An upstream is failing",
+            "Cached images are still served. Check the address and the login with `cluster-cli upstream status`.",
+        ),
+        "upstream_rate_limited" => {
+            ("An upstream's rate limit is used up", "Wait, or give the upstream an account with a higher limit.")
+        }
+        "import_failing" => ("An import is failing", "Repair the source, or correct the import's connection."),
+        "import_incomplete" => (
+            "Some images were not imported",
+            "`cluster-cli import status NAME` lists them. Repair or exclude them, then run another pass.",
+        ),
+        "mirror_failing" => ("A mirror is failing", "Repair the target, or correct the mirror's connection."),
+        "mirror_lagging" => ("A mirror is behind", "Check that its region is up, and the bandwidth to its target."),
+        "mirror_incomplete" => (
+            "Some images were not mirrored",
+            "`cluster-cli mirror status NAME` lists them. Fix the causes, then run a full sync.",
         ),
         _ => return None,
     })

@@ -47,6 +47,7 @@ pub fn cluster_from_wire(response: ClusterStatusResponse) -> Cluster {
         timing,
         leader_placement,
         regions: regions.collect(),
+        remotes: response.remotes,
     }
 }
 
@@ -105,6 +106,8 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
     };
     #[rustfmt::skip]
     let NodeStatusResponse {
+        upstreams: _,
+        exports: _,
         phase: _, node, region, cluster, version, process_id, uptime_ms, registry_url, peer_address, insecure,
         profile, leader, is_leader, quorum_heard, term, applied, committed, format_level, state_hash,
         state_hash_index, store_open, disk_total_bytes, disk_free_bytes, disk_reserve_bytes, fetches,

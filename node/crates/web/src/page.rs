@@ -12,6 +12,7 @@ pub(crate) enum Nav {
     Policies,
     People,
     Webhooks,
+    Registries,
     Audit,
     RegionSettings,
     #[default]

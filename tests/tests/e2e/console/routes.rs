@@ -7,6 +7,7 @@ use tests::client::HttpResponse;
 use tests::cluster::HttpTransport;
 
 use super::fixture::{Site, Visitor, confirmation, form};
+use crate::management_api::fixture::{add_commands, source_with_image};
 
 /// Who gets the page. No visitor has a grant for anything that the URLs name.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
@@ -42,6 +43,18 @@ const ROUTES: &[(Needs, &str, &str)] = &[
     (Needs::Operate, "/admin/webhook/edit /admin/webhook/delete /admin/webhook/discard", "name=payments-ci"),
     (Needs::Operate, "/admin/webhook/pause /admin/webhook/resume /admin/webhook/redeliver", "name=payments-ci"),
     (Needs::Operate, "/admin/webhook/replay /admin/webhook/rotate /admin/webhook/test", "name=payments-ci"),
+    (Needs::View, "/admin/upstreams /admin/imports /admin/mirrors /admin/exports", ""),
+    (Needs::View, "/admin/upstream /admin/import /admin/mirror", "name=payments"),
+    (Needs::Operate, "/admin/upstream/new /admin/import/new /admin/mirror/new /admin/export/new", "name=new"),
+    (Needs::Operate, "/admin/upstream/edit /admin/upstream/remove /admin/upstream/warm", "name=payments"),
+    (
+        Needs::Operate,
+        "/admin/import/edit /admin/import/remove /admin/import/sync /admin/import/verify",
+        "name=payments",
+    ),
+    (Needs::Operate, "/admin/import/cutover /admin/import/finish /admin/import/pause", "name=payments"),
+    (Needs::Operate, "/admin/import/resume /admin/mirror/edit /admin/mirror/remove", "name=payments"),
+    (Needs::Operate, "/admin/mirror/pause /admin/mirror/resume /admin/mirror/sync", "name=payments"),
     (Needs::Operate, "/admin/regions/cordon /admin/regions/uncordon", "name=paris"),
     (Needs::Operate, "/admin/regions/pause /admin/regions/resume", "name=paris"),
 ];
@@ -88,6 +101,10 @@ async fn add_payments(site: &Site) -> String {
         "webhook add payments-ci http://127.0.0.1:9/ --prefix payments/none --kind tag-moved",
     ] {
         site.cli(command).await;
+    }
+    let source = source_with_image().await;
+    for command in add_commands(&source, "payments") {
+        site.cli(&command).await;
     }
     site.push("payments/api", "1", 2).await.digest
 }

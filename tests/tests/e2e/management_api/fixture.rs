@@ -8,6 +8,7 @@ use tests::image::Image;
 use tests::operator::Operator;
 use tests::receiver::Receiver;
 use tests::registry::Registry;
+use tests::source_registry::SourceRegistry;
 use tests::wait;
 
 use crate::access_control::{PASSWORD, basic};
@@ -63,8 +64,11 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) async fn start(regions: usize) -> Fixture {
-        let (cluster, cli, receiver) =
-            crate::webhooks::start(regions, Options { login: true, ..Options::default() }).await;
+        Fixture::start_with(regions, Options::default()).await
+    }
+
+    pub(crate) async fn start_with(regions: usize, options: Options) -> Fixture {
+        let (cluster, cli, receiver) = crate::webhooks::start(regions, Options { login: true, ..options }).await;
         cli.run("role set tests operate").await;
         Fixture { operator: Api(cluster.at(0)), cluster, cli, receiver }
     }
@@ -116,6 +120,9 @@ impl Fixture {
             ("{group}", "TEAM"),
             ("{grantee}", "@TEAM"),
             ("{webhook}", "TEAM"),
+            ("{upstream}", "TEAM"),
+            ("{import}", "TEAM"),
+            ("{mirror}", "TEAM"),
             ("{tag}", "v1"),
             ("{reference}", "v1"),
             ("{region}", "paris"),
@@ -141,12 +148,37 @@ impl Fixture {
     }
 }
 
+pub(crate) fn source_image() -> Image {
+    Image::new(77, &[100])
+}
+
+/// Another registry, which holds app:v1.
+pub(crate) async fn source_with_image() -> SourceRegistry {
+    let source = SourceRegistry::in_memory().await;
+    source.push_image("app", "v1", &source_image()).await;
+    source
+}
+
+/// Commands that add an upstream, an import and a mirror, and leave them idle.
+pub(crate) fn add_commands(source: &SourceRegistry, name: &str) -> [String; 3] {
+    let remote = format!("{} --allow-http --allow-network 127.0.0.1", source.url());
+    [
+        format!("upstream add {name} --prefix cache --url {remote}"),
+        format!("import start {name} --prefix imported --wait --from {remote}"),
+        format!("mirror push mirrored {remote} --name {name} --wait"),
+    ]
+}
+
 fn body_of(operation: &str) -> Value {
     match operation {
         "putUser" => json!({ "groups": [] }),
         "putGroup" => json!({ "members": ["tests"] }),
         "putGrant" => json!({ "permissions": ["pull"] }),
         "replayEvents" => json!({ "from": 1 }),
+        "putUpstream" => json!({ "settings": { "prefix": "cache", "ttl_ms": 1 } }),
+        "putImport" | "planImport" => json!({ "settings": { "prefix": "imported", "prune": true } }),
+        "putMirror" => json!({ "settings": { "prefix": "mirrored", "deletes": true } }),
+        "warmUpstream" => json!({ "repository": "app", "reference": "v1" }),
         "setCordon" => json!({ "cordoned": true }),
         "setPause" => json!({ "paused": true }),
         _ => json!({}),

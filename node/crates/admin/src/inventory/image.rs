@@ -86,6 +86,7 @@ fn read(
         regions,
         lost_blobs,
         missing: tree.missing.len() as u64,
+        partial: view.is_partly_fetched(&name, &digest)?,
         counting_since_ms: view.pulls_counted_since()?.unwrap_or(0),
         truncated: parents.len() > ITEMS_MAX,
         ..ShowImageResponse::default()

@@ -28,6 +28,7 @@ pub(super) fn by_region(
     let lost = holders.iter().filter(|holders| holders.is_empty()).count() as u64;
     let ((_, placement), pulls) = (view.placement(repository)?, view.image_pulls(repository, &root)?);
     let mut rows = Vec::new();
+    let is_partial = view.is_partly_fetched(repository, &root)?;
     let has_served = |region| pulls.of(region).last_used_ms() > 0;
     let regions = view.regions()?.into_iter().filter(|region| !region.witness || has_served(region.id));
     for region in regions.filter(|region| region.state != RegionState::Leaving) {
@@ -50,6 +51,8 @@ pub(super) fn by_region(
         let remaining = format_size(row.remaining_bytes);
         let (state, summary) = if !is_placed {
             ("not_placed", "not placed here; fetched on demand".to_owned())
+        } else if is_complete && is_partial {
+            ("partial", "partial; has everything that was fetched".to_owned())
         } else if is_complete {
             ("complete", "complete".to_owned())
         } else if lost > 0 {

@@ -83,12 +83,14 @@ fn plan(prefix: &str, old: &PolicySettings, new: PolicySettings) -> (SetPolicyRe
     let dropped = [
         ("placement", old.placement.is_some() && new.placement.is_none()),
         ("retention", old.retention.is_some() && new.retention.is_none()),
+        ("schema1", old.schema1.is_some() && new.schema1.is_none()),
         ("trash", old.trash_ms.is_some() && new.trash_ms.is_none()),
     ];
     let inherit: Vec<String> =
         dropped.iter().filter(|(_, is_dropped)| *is_dropped).map(|(name, _)| name.to_string()).collect();
     let changed = PolicySettings {
         durability: new.durability.filter(|new| Some(new) != old.durability.as_ref()),
+        schema1: new.schema1.filter(|new| Some(*new) != old.schema1),
         sparse: new.sparse.filter(|new| Some(*new) != old.sparse),
         immutable_tags: new.immutable_tags.filter(|new| Some(new) != old.immutable_tags.as_ref()),
         placement: new.placement.filter(|new| Some(new) != old.placement.as_ref()),
@@ -101,6 +103,7 @@ fn plan(prefix: &str, old: &PolicySettings, new: PolicySettings) -> (SetPolicyRe
     let request = SetPolicyRequest {
         prefix: prefix.to_owned(),
         durability: changed.durability,
+        schema1: changed.schema1,
         sparse: changed.sparse,
         immutable_tags: changed.immutable_tags.map(|globs| Globs { globs }),
         placement: changed.placement.map(|regions| PlacementRegions { regions }),

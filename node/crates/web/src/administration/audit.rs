@@ -13,18 +13,22 @@ use crate::ui::{self, Icon};
 /// A longer list of tags appears only in the details of its record.
 const TAGS_BYTES_MAX: usize = 60;
 const FILTERS: [&str; 3] = ["actor", "action", "target"];
-const CATEGORIES: [&str; 13] = [
+const CATEGORIES: [&str; 17] = [
+    "export",
     "grant",
     "group",
     "image",
+    "import",
     "login",
     "manifest",
+    "mirror",
     "policy",
     "region",
     "repository",
     "role",
     "tag",
     "trash",
+    "upstream",
     "user",
     "webhook",
 ];

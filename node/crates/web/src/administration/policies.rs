@@ -40,6 +40,7 @@ fn row(request: &PageRequest, policy: &Policy, regions: &[String]) -> Markup {
             td {
                 (parts::namespace(prefix))
                 @if let Some(ms) = settings.gc_grace_ms { span.sub { "GC grace period " (ui::duration(ms)) } }
+                @if settings.schema1 == Some(true) { span.sub { "Accepts schema 1 manifests" } }
                 @if settings.sparse == Some(true) { span.sub { "Accepts sparse manifests" } }
             }
             td.full-width { (locations(policy, regions)) }
@@ -107,7 +108,9 @@ fn gauge(used: u64, limit: Option<u64>, figure: fn(u64) -> Markup, unit: &str) -
     }
 }
 
-fn retention(RetentionRules { last, pushed_ms, pulled_ms, matching, untagged_ms }: &RetentionRules) -> Markup {
+fn retention(
+    RetentionRules { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }: &RetentionRules,
+) -> Markup {
     let mut kept = Vec::from_iter(last.map(|last| format!("the newest {last}")));
     kept.extend(pushed_ms.map(|ms| format!("those pushed within {}", ui::format_duration(ms))));
     kept.extend(pulled_ms.map(|ms| format!("those pulled within {}", ui::format_duration(ms))));
@@ -120,5 +123,6 @@ fn retention(RetentionRules { last, pushed_ms, pulled_ms, matching, untagged_ms 
             }
         }
         @if let Some(ms) = untagged_ms { span.sub { "untagged for " (ui::duration(*ms)) } }
+        @if let Some(bytes) = size_bytes { span.sub { "evict above " (ui::size(*bytes)) } }
     }
 }

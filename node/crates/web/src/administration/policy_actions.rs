@@ -119,10 +119,11 @@ fn quota_fields(QuotaLimits { bytes, manifests, tags, repositories }: QuotaLimit
     ]
 }
 
-fn retention_fields(rules: Option<&RetentionRules>, inherit: Option<(&str, &str)>) -> [Field; 7] {
+fn retention_fields(rules: Option<&RetentionRules>, inherit: Option<(&str, &str)>) -> [Field; 8] {
     let modes = inherit.into_iter().chain([("none", "Keep everything"), ("rules", "Delete by rules")]);
     let mode = rules.map_or("", |rules| if *rules == RetentionRules::default() { "none" } else { "rules" });
-    let RetentionRules { last, pushed_ms, pulled_ms, matching, untagged_ms } = rules.cloned().unwrap_or_default();
+    let RetentionRules { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } =
+        rules.cloned().unwrap_or_default();
     let period = |name, label, ms: Option<u64>| Field::text(name, label).values(ms.map(exact_duration)).half();
     [
         Field::heading("Retention").help("With rules, a tag is deleted unless one of them keeps it."),
@@ -132,10 +133,15 @@ fn retention_fields(rules: Option<&RetentionRules>, inherit: Option<(&str, &str)
         period("keep_pushed", "Keep tags pushed within", pushed_ms).placeholder("such as 30d"),
         period("keep_pulled", "Keep tags pulled within", pulled_ms).placeholder("such as 90d"),
         period("keep_untagged", "Keep untagged images for", untagged_ms).placeholder("Forever"),
+        Field::text("keep_size", "Evict least recently pulled images above")
+            .values(size_bytes.map(exact_size))
+            .placeholder("No limit")
+            .half(),
     ]
 }
 
 fn protection_fields(settings: &PolicySettings, has_parent: bool) -> Vec<Field> {
+    let schema1_default = if has_parent { INHERIT } else { ("", "Default (refuse)") };
     let sparse = settings.sparse.is_none().then_some(INHERIT).into_iter();
     let mut fields = vec![
         Field::heading("Protection"),
@@ -153,6 +159,10 @@ fn protection_fields(settings: &PolicySettings, has_parent: bool) -> Vec<Field> 
             .values(settings.sparse)
             .help("Manifests that refer to missing content.")
             .half(),
+        Field::select("schema1", "Schema 1 manifests", [schema1_default, ("false", "Refuse"), ("true", "Accept")])
+            .values(settings.schema1)
+            .help("Docker's oldest format. Accept it to keep old images with their digests.")
+            .half(),
     ];
     fields.extend(settings.gc_grace_ms.map(|ms| {
         let help = "How long unreferenced layers are kept.";
@@ -168,9 +178,10 @@ fn read_retention(request: &PageRequest) -> Result<RetentionRules, Error> {
         pulled_ms: input::duration_ms(request, "keep_pulled", "Keep tags pulled within")?,
         matching: input::words(request, "keep_matching"),
         untagged_ms: input::duration_ms(request, "keep_untagged", "Keep untagged images for")?,
+        size_bytes: input::size(request, "keep_size", "Evict least recently pulled images above")?,
     };
     let deletes_tags = rules.last.is_some() || rules.pushed_ms.is_some() || rules.pulled_ms.is_some();
-    if !deletes_tags && (rules.untagged_ms.is_none() || !rules.matching.is_empty()) {
+    if !deletes_tags && rules.size_bytes.is_none() && (rules.untagged_ms.is_none() || !rules.matching.is_empty()) {
         let hint = "enter a number of tags or a period. Matching tags are only exempt from those rules";
         return Err(Error::invalid("the retention rules are incomplete", hint));
     }
@@ -181,6 +192,7 @@ fn read_settings(request: &PageRequest) -> Result<PolicySettings, Error> {
     let immutable_tags = input::words(request, "immutable_tags");
     Ok(PolicySettings {
         durability: request.optional("durability"),
+        schema1: request.get("schema1").parse().ok(),
         sparse: request.get("sparse").parse().ok(),
         immutable_tags: (request.path != NEW || !immutable_tags.is_empty()).then_some(immutable_tags),
         placement: match request.get("placement") {
@@ -240,6 +252,7 @@ async fn override_warnings(request: &PageRequest, prefix: &str, new: &PolicySett
         warning("retention rules", &|own| differs(&old.retention, &new.retention, &own.retention)),
         warning("immutable tags", &|own| differs(&old.immutable_tags, &new.immutable_tags, &own.immutable_tags)),
         warning("trash period", &|own| differs(&old.trash_ms, &new.trash_ms, &own.trash_ms)),
+        warning("rule for schema 1", &|own| differs(&old.schema1, &new.schema1, &own.schema1)),
         warning("rule for sparse manifests", &|own| differs(&old.sparse, &new.sparse, &own.sparse)),
     ];
     Ok(warnings.into_iter().flatten().collect())

@@ -80,7 +80,10 @@ fn notices(shown: &ShowImageResponse) -> Markup {
             @let cause = format!("No region has a replica of {}.", ui::plural(shown.lost_blobs, "blob", "blobs"));
             (ui::notice(Tone::Bad, "Part of this image is lost", &cause, "Push the image again."))
         }
-        @if shown.missing > 0 {
+        @if shown.partial {
+            @let cause = "Its platforms and layers are fetched from the other registry when they are first pulled.";
+            (ui::notice(Tone::Neutral, "Only part of this image is stored here", cause, ""))
+        } @else if shown.missing > 0 {
             @let missing = ui::plural(shown.missing, "manifest or blob", "manifests or blobs");
             @let cause = format!("It references {missing} that the repository does not have.");
             @let next_step = "Push the image again, or restore the deleted parts from the trash.";
@@ -96,7 +99,8 @@ fn figures(shown: &ShowImageResponse, image: &ImageSummary) -> Markup {
     let push = shown.tagged.as_ref().or(image.pushed.as_ref()).cloned().unwrap_or_default();
     let pulls = image.pulls.unwrap_or_default();
     let placed = shown.regions.iter().filter(|region| region.state != "not_placed").count();
-    let complete = shown.regions.iter().filter(|region| region.state == "complete").count();
+    let complete =
+        shown.regions.iter().filter(|region| matches!(region.state.as_str(), "complete" | "partial")).count();
     ui::stats([
         parts::size_stat(shown.size, "other images"),
         ui::stat("Replicas", format!("{complete} of {placed}"), "Regions that have every layer"),

@@ -22,6 +22,8 @@ pub struct PolicySettings {
     pub durability: Option<String>,
     /// Accept manifests that reference missing content. Null copies the parent's value.
     pub sparse: Option<bool>,
+    /// Whether Docker schema 1 manifests are accepted. Null follows the parent, or refuses them.
+    pub schema1: Option<bool>,
     /// Globs of tags that cannot be moved or deleted. Null copies the parent's value.
     #[schemars(length(max = 16), inner(pattern(POLICY_GLOB.pattern)))]
     pub immutable_tags: Option<Vec<String>>,
@@ -65,6 +67,9 @@ pub struct RetentionRules {
     /// Delete untagged, unreferenced manifests after this time.
     #[schemars(range(min = 1))]
     pub untagged_ms: Option<u64>,
+    /// Permanently delete the least recently pulled images while the namespace exceeds this size.
+    #[schemars(range(min = 1))]
+    pub size_bytes: Option<u64>,
 }
 
 /// What counts against a quota.
@@ -102,8 +107,8 @@ pub struct Policy {
 }
 
 impl From<RetentionRules> for admin::types::Retention {
-    fn from(RetentionRules { last, pushed_ms, pulled_ms, matching, untagged_ms }: RetentionRules) -> Self {
-        Self { last, pushed_ms, pulled_ms, matching, untagged_ms }
+    fn from(RetentionRules { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }: RetentionRules) -> Self {
+        Self { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }
     }
 }
 
@@ -129,8 +134,9 @@ impl RetentionRules {
     fn to_option(&self) -> String {
         let periods = [("pushed", self.pushed_ms), ("pulled", self.pulled_ms), ("untagged", self.untagged_ms)];
         let periods = periods.into_iter().filter_map(|(name, ms)| Some(format!("{name}={}", exact_duration(ms?))));
+        let size = self.size_bytes.map(|bytes| format!("size={}", exact_size(bytes)));
         let globs = self.matching.iter().map(|glob| format!("matching={glob}"));
-        list_or("none", self.last.iter().map(|last| format!("last={last}")).chain(periods).chain(globs))
+        list_or("none", self.last.iter().map(|last| format!("last={last}")).chain(periods).chain(size).chain(globs))
     }
 }
 
@@ -139,6 +145,7 @@ impl PolicySettings {
         let cleared = self.immutable_tags.as_ref().filter(|globs| globs.is_empty()).map(|_| String::new());
         Settings::default()
             .with("durability", &self.durability)
+            .with("schema1", self.schema1.map(|is_accepted| if is_accepted { "accept" } else { "refuse" }))
             .with("sparse", self.sparse.map(|is_accepted| if is_accepted { "accept" } else { "refuse" }))
             .with("immutable-tags", self.immutable_tags.iter().flatten().chain(&cleared))
             .with("placement", self.placement.as_ref().map(|regions| list_or("everywhere", regions.iter())))
@@ -181,8 +188,8 @@ impl PolicyRows {
             (prefix, listed.map(|region| region.name.to_string()).sorted().collect())
         };
         let rules = |(prefix, row): (String, rows::RetentionRow)| {
-            let rows::Retention { last, pushed_ms, pulled_ms, matching, untagged_ms } = row.retention;
-            (prefix, RetentionRules { last, pushed_ms, pulled_ms, matching, untagged_ms })
+            let rows::Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = row.retention;
+            (prefix, RetentionRules { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes })
         };
         Ok(PolicyRows {
             policies: view.policies()?.into_iter().collect(),
@@ -209,6 +216,7 @@ impl PolicyRows {
             |rows::Quota { bytes, manifests, tags, repositories }| QuotaLimits { bytes, manifests, tags, repositories };
         let settings = PolicySettings {
             durability: Some(row.durability.to_string()),
+            schema1: view.schema1_policies()?.into_iter().find_map(|(own, value)| (own == prefix).then_some(value)),
             sparse: Some(row.sparse),
             immutable_tags: Some(row.immutable_tags.clone()),
             placement: self.placements.get(prefix).cloned(),

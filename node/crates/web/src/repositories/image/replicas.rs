@@ -23,6 +23,7 @@ pub(super) fn card(request: &PageRequest, regions: &[ImageRegion]) -> Markup {
 fn tile(region: &ImageRegion, outage: Option<&Outage>) -> Markup {
     let (tone, state, explanation) = match region.state.as_str() {
         "complete" => (Tone::Good, "Complete", ""),
+        "partial" => (Tone::Neutral, "Partial", "It has everything that was fetched."),
         "paused" => (Tone::Paused, "Paused", "Replication continues when an operator resumes it."),
         "not_placed" => (Tone::Neutral, "Not stored here", "The policy places this repository in other regions."),
         "lost" => (Tone::Bad, "Lost", "No region has the rest. Push the image again."),

@@ -1,0 +1,170 @@
+//! `import`: copies another registry into the cluster, and cuts over to the copy.
+
+pub(crate) mod args;
+mod render;
+
+use proto::admin::change_import_request::Change;
+use proto::admin::{
+    ChangeImportRequest, ChangeRemoteResponse, CutoverImport, FinishImport, ImportStatus, ShowImportsRequest,
+};
+use serde::Serialize;
+
+use self::args::{ImportCommand, ImportStart};
+use super::remote::follow::{self, Job as _};
+use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, print_change, warn};
+use super::user::import::Accounts;
+use super::verify::{self, VerifyReport};
+use crate::client::{Client, READ};
+use crate::failure::Failure;
+use crate::options::CommonArgs;
+use crate::output::progress::Progress;
+use crate::output::shell_word;
+use crate::output::units::count;
+
+/// The JSON output of `import verify`.
+#[derive(Serialize)]
+struct Verified<'a> {
+    #[serde(flatten)]
+    status: &'a ImportStatus,
+    integrity: &'a VerifyReport,
+}
+
+pub(crate) async fn run(command: ImportCommand) -> Result<(), Failure> {
+    let (import, change, outcome) = match command {
+        ImportCommand::Start(options) => return start(*options).await,
+        ImportCommand::List(common) | ImportCommand::Status { name: None, common, .. } => return list(common).await,
+        ImportCommand::Status { name: Some(name), wait, watch, common } => {
+            let import = Named { name, common };
+            if watch {
+                return follow::watch(import.common.output, async || fetch(&import).await).await;
+            }
+            return if wait { wait_for_pass(&import).await } else { fetch(&import).await?.print(import.common.output) };
+        }
+        ImportCommand::Verify(import) => return compare(&import).await,
+        ImportCommand::Finish { import, force } => return finish(&import, force).await,
+        ImportCommand::Sync { import, wait: true } => {
+            warn(&send(&import, Change::Sync(true)).await?.warnings);
+            return wait_for_pass(&import).await;
+        }
+        ImportCommand::Sync { import, wait: false } => (import, Change::Sync(true), "will run another pass"),
+        ImportCommand::Cutover { import, source_url } => {
+            let change = Change::Cutover(CutoverImport { source_url: or_empty(source_url) });
+            (import, change, "is cut over: its repositories accept pushes, and you can switch DNS")
+        }
+        ImportCommand::Pause(import) => (import, Change::Pause(true), "is paused"),
+        ImportCommand::Resume(import) => (import, Change::Pause(false), "is resumed"),
+        ImportCommand::Cancel(import) => (import, Change::Cancel(true), "is removed; the images that it copied remain"),
+    };
+    let change = send(&import, change).await?;
+    print_change(import.common.output, &import.name, &change, &format!("import {} {outcome}", import.name))
+}
+
+async fn send(Named { name, common }: &Named, change: Change) -> Result<ChangeRemoteResponse, Failure> {
+    let request = ChangeImportRequest { name: name.clone(), change: Some(change) };
+    common.endpoints.call(CONNECT, &request, Client::change_import).await
+}
+
+async fn fetch(Named { name, common }: &Named) -> Result<ImportStatus, Failure> {
+    let request = ShowImportsRequest { name: name.clone() };
+    let imports = common.endpoints.clone().quiet().call(READ, &request, Client::show_imports).await?.imports;
+    imports.into_iter().find(|import| import.name == *name).ok_or_else(|| not_found("import", name))
+}
+
+async fn wait(import: &Named) -> Result<ImportStatus, Failure> {
+    follow::wait(async || fetch(import).await).await
+}
+
+async fn list(common: CommonArgs) -> Result<(), Failure> {
+    let imports = common.endpoints.call(READ, &ShowImportsRequest::default(), Client::show_imports).await?.imports;
+    common.output.print_each(&imports, |colour| match imports.as_slice() {
+        [] => "there are no imports; start one with `cluster-cli import start NAME --from SOURCE`\n".to_owned(),
+        imports => render::list(imports, colour),
+    })
+}
+
+async fn start(options: ImportStart) -> Result<(), Failure> {
+    let ImportStart { htpasswd, dry_run, wait, common, .. } = options.clone();
+    let request = options.into_request()?;
+    let accounts = htpasswd.as_deref().map(Accounts::read).transpose()?;
+    let import = Named { name: request.name.clone(), common };
+    let CommonArgs { endpoints, output } = &import.common;
+    if dry_run {
+        let progress = Progress::stderr();
+        progress.show("reading the source");
+        let plan = endpoints.call(TRANSFER, &request, Client::plan_import).await?;
+        drop(progress);
+        warn(&plan.warnings);
+        output.print(&plan, |colour| render::plan(&plan, colour))?;
+    } else if wait {
+        warn(&endpoints.call(CONNECT, &request, Client::start_import).await?.warnings);
+    } else {
+        let (change, name) = (endpoints.call(CONNECT, &request, Client::start_import).await?, shell_word(&import.name));
+        let text = format!("import {name} has started; follow it with `cluster-cli import status {name} --wait`");
+        print_change(*output, &import.name, &change, &text)?;
+    }
+    let created = match accounts {
+        Some(accounts) => accounts.create(endpoints, &[], dry_run).await?.into_result(),
+        None => Ok(()),
+    };
+    if wait && !dry_run { created.and(wait_for_pass(&import).await) } else { created }
+}
+
+/// Fails if the work that was waited for did not run to its end.
+fn check_completed(status: &ImportStatus) -> Result<(), Failure> {
+    let name = shell_word(&status.name);
+    let (problem, hint) = match status.state.as_str() {
+        "paused" => ("is paused".to_owned(), format!("run `cluster-cli import resume {name}`")),
+        "failing" if status.busy => (
+            format!("is failing: {}", status.last_error),
+            format!("fix the cause; the import keeps retrying until `cluster-cli import cancel {name}`"),
+        ),
+        "failing" => (format!("failed: {}", status.last_error), retry_hint(status)),
+        _ => return Ok(()),
+    };
+    Err(Failure::failed(format!("import {name} {problem}"), hint))
+}
+
+fn retry_hint(status: &ImportStatus) -> String {
+    format!("fix any reported cause, then run `cluster-cli import sync {} --wait`", shell_word(&status.name))
+}
+
+async fn wait_for_pass(import: &Named) -> Result<(), Failure> {
+    let status = wait(import).await?;
+    status.print(import.common.output)?;
+    check_completed(&status)?;
+    match status.progress.unwrap_or_default().images_failed {
+        0 => Ok(()),
+        failed => {
+            Err(Failure::failed(format!("{} could not be imported", count(failed, "image")), retry_hint(&status)))
+        }
+    }
+}
+
+async fn compare(import: &Named) -> Result<(), Failure> {
+    warn(&send(import, Change::Verify(true)).await?.warnings);
+    let status = wait(import).await?;
+    check_completed(&status)?;
+    let incomplete = || Failure::failed(format!("the verification did not run: {}", status.last_error), "retry");
+    let differences = status.verification.as_ref().ok_or_else(incomplete)?.difference_count;
+    let prefix = status.settings.as_ref().map(|settings| &settings.prefix);
+    let integrity = verify::scan_prefix(or_empty(prefix), import.common.clone()).await?;
+    let text = |_| render::verification(&status) + &verify::render(&integrity);
+    import.common.output.print(&Verified { status: &status, integrity: &integrity }, text)?;
+    if differences > 0 {
+        let message = format!("verification found {}", count(differences, "difference"));
+        return Err(Failure::failed(message, retry_hint(&status)));
+    }
+    verify::check_report(&integrity, false)
+}
+
+async fn finish(import: &Named, force: bool) -> Result<(), Failure> {
+    warn(&send(import, Change::Finish(FinishImport { force })).await?.warnings);
+    let status = wait(import).await?;
+    import.common.output.print(&status, |colour| status.render(colour) + &render::verification(&status))?;
+    if status.state == "finished" || status.state == "paused" {
+        return check_completed(&status);
+    }
+    let cause = if status.last_error.is_empty() { "it differs from the source" } else { &status.last_error };
+    let hint = "fix the cause and run this command again, or add --force to detach the source anyway";
+    Err(Failure::failed(format!("import {} is not finished: {cause}", status.name), hint))
+}

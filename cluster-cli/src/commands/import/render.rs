@@ -1,0 +1,94 @@
+//! Text output of `import`.
+
+use health::remotes::{import_settings, import_summary, untagged_visibility, url};
+use proto::admin::{ImportStatus, ImportVerification, PlanImportResponse, PlannedRepository};
+
+use crate::commands::remote::follow::Job;
+use crate::commands::remote::{or_empty, render_facts, render_problems, state_cell, time};
+use crate::output::table::{self, Cell};
+use crate::output::units::{bytes, count, thousands};
+
+impl Job for ImportStatus {
+    fn state(&self) -> &str {
+        &self.state
+    }
+
+    fn is_busy(&self) -> bool {
+        self.busy
+    }
+
+    fn progress(&self) -> (String, u64, u64) {
+        let progress = self.progress.unwrap_or_default();
+        (import_summary(self), progress.images_done, progress.images_total)
+    }
+
+    fn render(&self, colour: bool) -> String {
+        let progress = self.progress.unwrap_or_default();
+        let verified = |result: &ImportVerification| {
+            format!("{}, {}", time(result.at_ms), count(result.difference_count, "difference"))
+        };
+        let has_fallback = self.cutover && self.state != "finished";
+        let mut facts = import_settings(self);
+        facts.extend([
+            ("Cut over", or_empty(has_fallback.then_some("pushes are accepted; reads fall back to the source"))),
+            ("Progress", import_summary(self)),
+            ("Repositories", [progress.repositories_done, progress.repositories_total].map(thousands).join("/")),
+            (
+                "Copied in this pass",
+                [count(progress.images_copied, "image"), count(progress.blobs_copied, "blob")].join(", "),
+            ),
+            ("Pruned", or_empty((progress.tags_pruned > 0).then(|| count(progress.tags_pruned, "tag")))),
+            ("Completed passes", thousands(self.passes)),
+            ("Last pass", time(self.last_pass_ms)),
+            ("Next pass", time(self.next_pass_ms)),
+            ("Verified", or_empty(self.verification.as_ref().map(verified))),
+            ("Last error", self.last_error.clone()),
+        ]);
+        render_facts(&format!("import {}", self.name), &self.state, facts, colour)
+            + &render_problems(&self.problems, progress.images_failed + progress.conflicts)
+    }
+}
+
+pub(super) fn list(imports: &[ImportStatus], colour: bool) -> String {
+    let row = |import: &ImportStatus| {
+        vec![
+            Cell::from(&import.name),
+            url(&import.remote).into(),
+            state_cell(&import.state),
+            if import.cutover { "yes" } else { "no" }.into(),
+            Cell::from(&import.region),
+            import_summary(import).into(),
+        ]
+    };
+    table::render(&["NAME", "SOURCE", "STATE", "CUT OVER", "REGION", "PROGRESS"], imports.iter().map(row), colour)
+}
+
+pub(super) fn verification(import: &ImportStatus) -> String {
+    let Some(result) = &import.verification else { return String::new() };
+    format!(
+        "{}compared {} in {} with the source: {}\nuntagged manifests are {}\n",
+        render_problems(&result.differences, result.difference_count),
+        count(result.images, "image"),
+        count(result.repositories, "repository"),
+        count(result.difference_count, "difference"),
+        untagged_visibility(import.untagged_visible),
+    )
+}
+
+pub(super) fn plan(plan: &PlanImportResponse, colour: bool) -> String {
+    let row = |planned: &PlannedRepository| {
+        vec![Cell::from(&planned.source), Cell::from(&planned.repository), Cell::number(thousands(planned.tags))]
+    };
+    let omitted = plan.repositories.saturating_sub(plan.planned.len() as u64);
+    format!(
+        "{}{}{}would import {} in {}, and download {} ({})\nuntagged manifests are {}\ndry run: nothing was changed\n",
+        table::render(&["SOURCE", "REPOSITORY", "TAGS"], plan.planned.iter().map(row), colour),
+        or_empty((omitted > 0).then(|| format!("  and {} more\n", thousands(omitted)))),
+        render_problems(&plan.problems, 0),
+        count(plan.tags, "tag"),
+        count(plan.repositories, "repository"),
+        count(plan.blobs, "blob"),
+        bytes(plan.bytes),
+        untagged_visibility(plan.untagged_visible),
+    )
+}

@@ -1,0 +1,44 @@
+//! Downloads the images under a prefix as an OCI layout in a tar file.
+
+use std::sync::Arc;
+
+use admin::export::{Options, export, to_tar};
+use admin::visibility::Visibility;
+use axum::body::Body;
+use domain::Role;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::route::{Access, Route};
+use crate::syntax::describe_prefix;
+
+pub(crate) fn routes() -> Vec<Route> {
+    let summary = "Download the images under a prefix that the caller may pull, as an OCI layout";
+    vec![Route::tar("/export", "exportImages", summary, download).needs(Access::Operate)]
+}
+
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
+pub struct ExportImages {
+    pub prefix: Option<String>,
+    /// Export what exists of images that lack a blob or a child manifest.
+    pub allow_incomplete: Option<bool>,
+}
+
+pub async fn download(context: &Context, input: ExportImages) -> Result<Body, Error> {
+    context.require_role(Role::Operate)?;
+    let (viewer, prefix) = (context.viewer(), input.prefix.unwrap_or_default());
+    // A role shows metadata, but allows no pulls by itself.
+    if !Visibility::of(Arc::clone(viewer.access()), viewer.name()).covers(&prefix) {
+        let message = format!("an export needs permission to pull from {}", describe_prefix(&prefix));
+        return Err(context.denied(message, "grant this account pull on the prefix"));
+    }
+    let allow_incomplete = input.allow_incomplete.unwrap_or_default();
+    let options = Options { prefix, allow_incomplete, dry_run: context.is_dry_run(), ..Options::default() };
+    let parts = export(context.services(), viewer.origin(&context.address), options).await.map_err(|mut error| {
+        error.hint = error.hint.replace("--allow-incomplete", "allow_incomplete=true");
+        error
+    })?;
+    Ok(Body::from_stream(to_tar(parts)))
+}

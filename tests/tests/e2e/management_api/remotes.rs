@@ -1,0 +1,146 @@
+//! Upstreams, imports, mirrors and exports in the API, in `status` and in the metrics.
+
+use serde_json::Value::Null;
+use serde_json::{Value, json};
+use tests::cluster::{Options, WAIT_TIMEOUT};
+use tests::image::Image;
+use tests::metrics::metric;
+use tests::source_registry::{Auth, Fault, Match, SourceRegistry};
+use tests::wait;
+
+use super::fixture::{Fixture, add_commands, request, source_image, source_with_image};
+use super::run_printed;
+
+const PATHS: [&str; 3] = ["/upstreams/old", "/imports/old", "/mirrors/old"];
+const WARNINGS: [&str; 3] = ["upstream_failing", "import_failing", "mirror_failing"];
+
+/// A body for each of [`PATHS`].
+fn body(source: &SourceRegistry, path: &str) -> Value {
+    let connection = json!({ "url": source.url(), "plain": true, "allow_networks": ["127.0.0.1"] });
+    json!({ "connection": connection, "settings": { "prefix": path[1..] } })
+}
+
+async fn start_with_remotes(regions: usize) -> (Fixture, SourceRegistry) {
+    let options = Options { allowed: WARNINGS.into(), ..Options::default() };
+    let (fixture, source) = (Fixture::start_with(regions, options).await, source_with_image().await);
+    for command in add_commands(&source, "old") {
+        fixture.cli.run(&command).await;
+    }
+    (fixture, source)
+}
+
+#[tokio::test]
+async fn put_changes_nothing_after_the_command_of_its_dry_run() {
+    let (fixture, source) = (Fixture::start(1).await, source_with_image().await);
+    let api = &fixture.operator;
+    for path in PATHS {
+        let plan = api.call(200, &format!("PUT {path}?dry_run=true"), body(&source, path)).await;
+        api.call(404, &format!("GET {path}"), Null).await;
+        run_printed(&fixture, &plan);
+        for body in [body(&source, path), api.get(path).await] {
+            let repeated = api.call(200, &format!("PUT {path}"), body).await;
+            assert_eq!(repeated["changed"], false, "{repeated}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn etag_follows_settings_but_not_progress() {
+    let (fixture, source) = (Fixture::start(1).await, source_with_image().await);
+    for (path, wait) in PATHS.into_iter().zip(["upstream list", "import status old --wait", "mirror status old --wait"])
+    {
+        let mut body = body(&source, path);
+        let etag = fixture.operator.create(path, body.clone()).await["etag"].to_string();
+        fixture.cli.run(wait).await;
+        body["settings"]["via"] = "paris".into();
+        let edit = request(&format!("PUT {path}"), &body).header("if-match", &etag);
+        assert_eq!(fixture.operator.expect(200, edit.clone()).await["details"], json!(["via: not set -> paris"]));
+        fixture.operator.expect(412, edit).await;
+    }
+}
+
+#[tokio::test]
+async fn only_an_owner_reaches_beyond_the_allowlist() {
+    let (fixture, source) = (Fixture::start(1).await, source_with_image().await);
+    fixture.cli.run("webhook forbid --network 127.0.0.1").await;
+    for path in PATHS {
+        fixture.operator.call(403, &format!("PUT {path}"), body(&source, path)).await;
+    }
+    fixture.operator.call(403, "POST /imports/old/plan", body(&source, "/old")).await;
+    assert_eq!(source.count(Match::any()), 0);
+    fixture.cli.run(&add_commands(&source, "old")[0]).await;
+}
+
+#[tokio::test]
+async fn stored_password_cannot_be_read_or_sent_elsewhere() {
+    let (fixture, source, other) = (Fixture::start(1).await, source_with_image().await, source_with_image().await);
+    let api = &fixture.operator;
+    source.set_auth(Auth::basic("ci:hidden-secret"));
+    for path in PATHS {
+        let mut body = body(&source, path);
+        body["connection"]["username"] = "ci".into();
+        body["connection"]["password"] = "hidden-secret".into();
+        let shown = json!([api.create(path, body).await, api.get(path).await, api.get("/audit").await]);
+        assert!(!shown.to_string().contains("hidden-secret"), "{shown}");
+    }
+    api.call(403, "POST /imports/old/cutover", json!({ "source_url": other.url() })).await;
+    api.call(403, "POST /imports/old/plan", json!({ "settings": { "gitlab_api": other.url() } })).await;
+    assert_eq!(other.count(Match::any()), 0);
+}
+
+#[tokio::test]
+async fn failing_registry_is_a_warning_and_a_metric() {
+    let (fixture, source) = start_with_remotes(1).await;
+    source.inject(Match::any(), Fault::Status(503));
+    assert!(fixture.operator.0.pull_image("cache/app", "v1", &source_image()).await.is_err());
+    fixture.operator.0.push_image("mirrored/app", "v1", &Image::new(1, &[10])).await.unwrap();
+    fixture.cli.run("import sync old").await;
+    wait::until("three warnings", WAIT_TIMEOUT, async || {
+        let status = fixture.cli.json("status --check").await?.remove(0);
+        let is_listed = |code: &&str| status["warnings"].to_string().contains(code);
+        WARNINGS.iter().all(is_listed).then_some(()).ok_or(status["remotes"].to_string())
+    })
+    .await;
+    for kind in ["upstream", "import", "mirror"] {
+        let series = format!("longshore_{kind}_failing{{{kind}=\"old\"}}");
+        assert_eq!(metric(&fixture.cluster.regions[0], &series).await, Ok(1), "{series}");
+    }
+}
+
+#[tokio::test]
+async fn activity_of_other_regions_is_included() {
+    let (fixture, _source) = start_with_remotes(2).await;
+    let other = fixture.cluster.at(1);
+    for _ in 0..2 {
+        other.pull_image("cache/app", "v1", &source_image()).await.unwrap();
+    }
+    assert_eq!(other.send(request("GET /export?prefix=imported", &Null)).await.unwrap().status, 200);
+    let hits = fixture.cli.json("upstream status old").await.unwrap()[0]["activity"]["hits"].take();
+    assert!(hits.as_u64() > Some(0), "{hits}");
+    wait::until("the other region's report", WAIT_TIMEOUT, async || {
+        let (upstream, exports) =
+            (fixture.operator.get("/upstreams/old").await, fixture.operator.get("/exports").await);
+        let is_reported = upstream["activity"]["hits"] == hits && exports["items"][0]["state"] == "completed";
+        is_reported.then_some(()).ok_or(format!("{upstream} {exports}"))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn waiting_for_a_paused_mirror_fails_with_the_command_that_resumes_it() {
+    let (fixture, _source) = start_with_remotes(1).await;
+    fixture.operator.call(200, "POST /mirrors/old/pause", Null).await;
+    let error = fixture.cli.try_run("mirror status old --wait").await.unwrap_err();
+    assert!(error.contains("`cluster-cli mirror resume old`"), "{error}");
+}
+
+#[tokio::test]
+async fn operator_deletes_a_tag_that_only_the_source_of_a_cutover_has() {
+    let (fixture, source) = start_with_remotes(1).await;
+    fixture.cli.run("import cutover old").await;
+    fixture.cli.run("import status old --wait").await;
+    source.push_image("app", "late", &source_image()).await;
+    fixture.cli.run("tags delete imported/app late").await;
+    fixture.cli.run("import finish old").await;
+    fixture.operator.call(404, "GET /repositories/imported%2Fapp/images/late", Null).await;
+}
