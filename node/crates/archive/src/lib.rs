@@ -1,1 +1,22 @@
-//! Layer 1: image formats on disk.
+//! Layer 1: image formats on disk, for imports and exports. All I/O blocks.
+//!
+//! Each module depends only on modules listed below it:
+//!
+//! ```text
+//! destination        writes and resumes an export
+//! tree               reads an untrusted directory or tar file
+//! tarball            the tar format
+//! index, inventory   the names in an OCI layout; lists of digests
+//! layout, storage    paths in an OCI layout, and in the storage of CNCF distribution
+//! slice, verify      a range of a file; digest checks
+//! ```
+
+pub mod destination;
+pub mod index;
+pub mod inventory;
+pub mod layout;
+pub mod slice;
+pub mod storage;
+pub mod tarball;
+pub mod tree;
+mod verify;

@@ -1,0 +1,36 @@
+//! Checks content against its digest.
+
+use domain::limits::MANIFEST_BYTES_MAX;
+use domain::manifest::digest_of;
+use domain::{Algorithm, Digest};
+use ring::digest::{Context, SHA256, SHA512};
+
+pub(crate) struct Verifier {
+    expected: Digest,
+    context: Context,
+    /// Kept while it could be a signed schema 1 manifest, whose digest covers only the payload.
+    body: Option<Vec<u8>>,
+}
+
+impl Verifier {
+    pub(crate) fn new(expected: Digest) -> Verifier {
+        let algorithm = match expected.algorithm() {
+            Algorithm::Sha256 => &SHA256,
+            Algorithm::Sha512 => &SHA512,
+        };
+        Verifier { expected, context: Context::new(algorithm), body: Some(Vec::new()) }
+    }
+
+    pub(crate) fn update(&mut self, bytes: &[u8]) {
+        self.context.update(bytes);
+        match &mut self.body {
+            Some(body) if body.len() + bytes.len() <= MANIFEST_BYTES_MAX => body.extend_from_slice(bytes),
+            _ => self.body = None,
+        }
+    }
+
+    pub(crate) fn matches(&self) -> bool {
+        self.context.clone().finish().as_ref() == self.expected.raw()
+            || self.body.as_ref().is_some_and(|body| digest_of(self.expected.algorithm(), body) == self.expected)
+    }
+}
