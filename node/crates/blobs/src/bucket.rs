@@ -16,6 +16,7 @@
 //!
 //! ```text
 //! folder           named objects outside a blob store
+//! reader           read-only access to the bucket of another registry
 //! ownership        which store a bucket belongs to
 //! capabilities     saved probe results, and the settings derived from them
 //! check            the list of probes, and how they are run
@@ -50,6 +51,7 @@ mod ownership;
 mod parts;
 mod probe;
 mod profile;
+mod reader;
 mod xml;
 
 use std::collections::BTreeSet;
@@ -94,6 +96,7 @@ use object::ObjectSource;
 use object_keys::{Entry, ObjectKeys, SINGLE_BYTES_MAX};
 pub(crate) use ownership::OwnershipError;
 pub use ownership::format;
+pub use reader::BucketReader;
 
 /// Memory limit for data in flight to the bucket, across all uploads.
 const UPLOAD_MIB_MAX: u32 = 48;

@@ -1,0 +1,158 @@
+//! Reads a directory, a tar file or a bucket in the same way, with deadlines and off the async threads.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::slice::Slice;
+use archive::tree::{Subdirectory, Tree};
+use blobs::BucketReader;
+use bytes::Bytes;
+use domain::units::format_size;
+use futures_util::{StreamExt as _, stream};
+use tokio::sync::Semaphore;
+
+use crate::source::{BlobStream, SourceError};
+
+const CHUNK_BYTES: u64 = 1 << 20;
+const CHUNKS_IN_FLIGHT: usize = 3;
+const READ_TIMEOUT: Duration = Duration::from_mins(1);
+/// A call to a hung mount keeps its thread after the deadline, so their number is limited.
+static THREADS: Semaphore = Semaphore::const_new(32);
+
+#[derive(Clone)]
+pub(super) enum Medium {
+    Local(Arc<Tree>),
+    Bucket(BucketReader),
+}
+
+#[derive(Clone)]
+pub(super) struct Files {
+    pub(super) medium: Medium,
+    /// Precedes every path. It is empty or ends with a slash.
+    pub(super) root: String,
+}
+
+enum Content {
+    Local(Slice),
+    Bucket(BucketReader),
+}
+
+pub(super) struct File {
+    content: Content,
+    path: String,
+    /// Names the file in errors.
+    label: String,
+    pub(super) size: u64,
+    pub(super) modified_ms: Option<u64>,
+}
+
+pub(super) async fn blocking<T: Send + 'static>(
+    deadline: Duration,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let running = async {
+        let permit = THREADS.acquire().await.map_err(io::Error::other)?;
+        tokio::task::spawn_blocking(move || (work(), permit).0).await?
+    };
+    tokio::time::timeout(deadline, running).await?
+}
+
+pub(super) fn describe(label: &str, error: &io::Error) -> SourceError {
+    let message = format!("cannot read {label}: {error}");
+    match error.kind() {
+        ErrorKind::NotFound | ErrorKind::NotADirectory => SourceError::NotFound(format!("{label} is missing")),
+        ErrorKind::PermissionDenied => SourceError::Permanent(format!("{message}; give the node read access")),
+        ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::InvalidFilename => {
+            SourceError::Permanent(message)
+        }
+        _ => SourceError::Transient(message),
+    }
+}
+
+/// For a file whose absence means damage, as opposed to a deletion.
+pub(super) fn required(error: SourceError) -> SourceError {
+    match error {
+        SourceError::NotFound(message) => SourceError::Permanent(message),
+        other => other,
+    }
+}
+
+pub(super) fn optional<T>(result: Result<T, SourceError>) -> Result<Option<T>, SourceError> {
+    match result {
+        Err(SourceError::NotFound(_)) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+impl Files {
+    pub(super) fn below(&self, root: &str) -> Files {
+        Files { medium: self.medium.clone(), root: format!("{}{root}", self.root) }
+    }
+
+    /// `what` says what the file holds, such as `blob sha256:…`.
+    pub(super) async fn open(&self, what: &str, path: &str) -> Result<File, SourceError> {
+        let path = format!("{}{path}", self.root);
+        let label = format!("{what} ({path})");
+        let opened = match self.medium.clone() {
+            Medium::Local(tree) => {
+                let path = path.clone();
+                let slice = blocking(READ_TIMEOUT, move || tree.file(&path)).await;
+                slice.map(|slice| ((slice.size, slice.modified_ms), Content::Local(slice)))
+            }
+            Medium::Bucket(bucket) => bucket.stat(&path).await.map(|status| (status, Content::Bucket(bucket))),
+        };
+        let ((size, modified_ms), content) = opened.map_err(|error| describe(&label, &error))?;
+        Ok(File { content, path, label, size, modified_ms })
+    }
+
+    pub(super) async fn has(&self, path: &str) -> Result<bool, SourceError> {
+        Ok(optional(self.open("a file", path).await)?.is_some())
+    }
+
+    /// Empty if the directory does not exist.
+    pub(super) async fn subdirectories(&self, path: &str) -> Result<Vec<Subdirectory>, SourceError> {
+        let path = format!("{}{path}", self.root).trim_end_matches('/').to_owned();
+        let label = if path.is_empty() { "the source".to_owned() } else { format!("the directory {path}") };
+        let listed = match self.medium.clone() {
+            Medium::Local(tree) => blocking(READ_TIMEOUT, move || tree.subdirectories(&path)).await,
+            Medium::Bucket(bucket) => (bucket.subdirectories(&path).await)
+                .map(|names| names.into_iter().map(|name| Subdirectory { name, is_link: false }).collect()),
+        };
+        Ok(optional(listed.map_err(|error| describe(&label, &error)))?.unwrap_or_default())
+    }
+}
+
+impl File {
+    async fn read_at(&self, offset: u64, length: u64) -> Result<Bytes, SourceError> {
+        let result = match &self.content {
+            _ if length == 0 => Ok(Bytes::new()),
+            Content::Local(slice) => {
+                let slice = slice.clone();
+                blocking(READ_TIMEOUT, move || slice.read_at(offset, length)).await.map(Bytes::from)
+            }
+            Content::Bucket(bucket) => bucket.read(&self.path, offset..self.size.min(offset + length)).await,
+        };
+        result.map_err(|error| describe(&self.label, &error))
+    }
+
+    pub(super) async fn read(&self, bytes_max: u64) -> Result<Bytes, SourceError> {
+        if self.size > bytes_max {
+            return Err(self.invalid(&format!("it is larger than the limit of {}", format_size(bytes_max))));
+        }
+        self.read_at(0, self.size).await
+    }
+
+    pub(super) fn invalid(&self, reason: &dyn std::fmt::Display) -> SourceError {
+        SourceError::Permanent(format!("{} is invalid: {reason}", self.label))
+    }
+
+    pub(super) fn into_stream(self) -> BlobStream {
+        let file = Arc::new(self);
+        let chunks = stream::iter((0..file.size).step_by(CHUNK_BYTES as usize)).map(move |offset| {
+            let file = Arc::clone(&file);
+            async move { file.read_at(offset, CHUNK_BYTES).await }
+        });
+        chunks.buffered(CHUNKS_IN_FLIGHT).boxed()
+    }
+}

@@ -1,0 +1,117 @@
+//! An OCI layout as the source of an import.
+
+use std::collections::BTreeMap;
+
+use archive::index::{self, Repository, Target};
+use archive::inventory::parse_base;
+use archive::layout::{BASE_FILE, DOCUMENT_BYTES_MAX, INDEX_FILE, blob_path};
+use domain::limits::MANIFEST_BYTES_MAX;
+use domain::{Blake3Root, Digest, Reference, RepositoryName, Tag};
+use tokio::task::{JoinError, spawn_blocking};
+
+use super::files::{File, Files, optional, required};
+use crate::source::{BlobStream, Reply, Source, SourceError, SourceKind, SourceManifest};
+
+pub(super) struct Layout {
+    files: Files,
+    repositories: BTreeMap<String, Repository>,
+    /// The blobs that an incremental export omits.
+    base: BTreeMap<Digest, Blake3Root>,
+}
+
+impl Layout {
+    pub(super) async fn open(files: Files, default_repository: String) -> Result<Layout, SourceError> {
+        let stopped = |error: JoinError| SourceError::Transient(error.to_string());
+        let file = files.open("the layout's index", INDEX_FILE).await?;
+        let body = file.read(DOCUMENT_BYTES_MAX).await?;
+        let parsed = spawn_blocking(move || index::parse(&body, &default_repository)).await.map_err(stopped)?;
+        let repositories = parsed.map_err(|error| file.invalid(&error))?;
+        if repositories.is_empty() {
+            return Err(file.invalid(&"it lists no images"));
+        }
+        let mut base = BTreeMap::new();
+        if let Some(file) = optional(files.open("the list of omitted blobs", BASE_FILE).await)? {
+            let body = file.read(DOCUMENT_BYTES_MAX).await?;
+            let parsed = spawn_blocking(move || parse_base(&String::from_utf8_lossy(&body))).await.map_err(stopped)?;
+            base = parsed.map_err(|error| file.invalid(&error))?;
+        }
+        Ok(Layout { files, repositories, base })
+    }
+
+    fn repository(&self, name: &RepositoryName) -> Result<&Repository, SourceError> {
+        let found = self.repositories.get(name.as_str());
+        found.ok_or_else(|| SourceError::NotFound(format!("the layout has no repository `{name}`")))
+    }
+
+    fn tag(&self, name: &RepositoryName, tag: &Tag) -> Result<(Digest, &Target), SourceError> {
+        let mut targets = self.repository(name)?.tags.get(tag.as_str()).into_iter().flatten();
+        match (targets.next(), targets.next()) {
+            (None, _) => Err(SourceError::NotFound(format!("the layout has no image `{name}:{tag}`"))),
+            (Some((digest, target)), None) => Ok((*digest, target)),
+            (Some((first, _)), Some((second, _))) => Err(SourceError::Permanent(format!(
+                "{INDEX_FILE} gives the name `{name}:{tag}` to both {first} and {second}; rename one of them"
+            ))),
+        }
+    }
+
+    async fn open_blob(&self, digest: &Digest) -> Result<File, SourceError> {
+        match self.files.open(&format!("blob {digest}"), &blob_path(digest)).await {
+            Err(SourceError::NotFound(_)) if self.base.contains_key(digest) => Err(SourceError::NotFound(format!(
+                "this incremental export omits blob {digest}; import the export that it is based on first"
+            ))),
+            result => result,
+        }
+    }
+}
+
+impl Source for Layout {
+    fn kind(&self) -> SourceKind {
+        SourceKind::Layout
+    }
+
+    fn is_delta(&self) -> bool {
+        !self.base.is_empty()
+    }
+
+    fn omitted_root(&self, digest: &Digest) -> Option<Blake3Root> {
+        self.base.get(digest).copied()
+    }
+
+    fn repositories(&self) -> Reply<'_, Vec<String>> {
+        Box::pin(async { Ok(self.repositories.keys().cloned().collect()) })
+    }
+
+    fn tags<'a>(&'a self, repository: &'a RepositoryName) -> Reply<'a, Vec<String>> {
+        Box::pin(async { Ok(self.repository(repository)?.tags.keys().cloned().collect()) })
+    }
+
+    fn manifests<'a>(&'a self, repository: &'a RepositoryName) -> Reply<'a, Vec<Digest>> {
+        Box::pin(async { Ok(self.repository(repository)?.manifests.keys().copied().collect()) })
+    }
+
+    fn resolve<'a>(&'a self, repository: &'a RepositoryName, tag: &'a Tag) -> Reply<'a, Digest> {
+        Box::pin(async { Ok(self.tag(repository, tag)?.0) })
+    }
+
+    fn manifest<'a>(&'a self, repository: &'a RepositoryName, reference: &'a Reference) -> Reply<'a, SourceManifest> {
+        Box::pin(async move {
+            let (digest, target) = match reference {
+                Reference::Tag(tag) => self.tag(repository, tag).map(|(digest, target)| (digest, Some(target)))?,
+                Reference::Digest(digest) => (*digest, self.repository(repository)?.manifests.get(digest)),
+            };
+            let file = self.files.open(&format!("manifest {digest}"), &blob_path(&digest)).await;
+            let file = if target.is_some() { file.map_err(required)? } else { file? };
+            let Target { media_type, pushed_at_ms } = target.cloned().unwrap_or_default();
+            let body = file.read(MANIFEST_BYTES_MAX as u64).await?;
+            Ok(SourceManifest { digest, body, media_type, modified_ms: pushed_at_ms })
+        })
+    }
+
+    fn blob_size<'a>(&'a self, _repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, u64> {
+        Box::pin(async { Ok(self.open_blob(digest).await?.size) })
+    }
+
+    fn blob<'a>(&'a self, _repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, BlobStream> {
+        Box::pin(async { Ok(self.open_blob(digest).await?.into_stream()) })
+    }
+}

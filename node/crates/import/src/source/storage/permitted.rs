@@ -1,0 +1,151 @@
+//! The directories and buckets that this node's configuration lets imports read.
+
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::tree::Tree;
+use blobs::{BucketConfig, BucketReader};
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::detect::detect;
+use super::files::{Medium, blocking, describe};
+use crate::source::{Source, SourceError};
+
+/// Opening a tar file reads all of its headers.
+const OPEN_TIMEOUT: Duration = Duration::from_mins(10);
+
+#[derive(Clone, Debug, Default)]
+struct Permitted {
+    directories: Vec<PathBuf>,
+    buckets: Vec<BucketConfig>,
+}
+
+/// Clones share their settings, so that a reload reaches all of them.
+#[derive(Clone, Debug, Default)]
+pub struct NodeSources(Arc<Mutex<Permitted>>);
+
+fn is_bucket(location: &str) -> bool {
+    !location.starts_with('/') && location.contains("://")
+}
+
+/// Removes `..` without reading the disk.
+fn normalize(path: &Path) -> PathBuf {
+    let mut normal = PathBuf::new();
+    for component in path.components() {
+        if component == Component::ParentDir {
+            normal.pop();
+        } else {
+            normal.push(component);
+        }
+    }
+    normal
+}
+
+impl Permitted {
+    fn bucket(&self, location: &str) -> Option<BucketConfig> {
+        let covers = |bucket: &&BucketConfig| {
+            let rest = location.strip_prefix(bucket.url.trim_end_matches('/'));
+            rest.is_some_and(|rest| rest.is_empty() || (rest.starts_with('/') && rest.split('/').all(|it| it != "..")))
+        };
+        Some(BucketConfig { url: location.to_owned(), ..self.buckets.iter().find(covers)?.clone() })
+    }
+
+    fn has_directory(&self, location: &str) -> bool {
+        self.directories.iter().any(|directory| normalize(Path::new(location)).starts_with(normalize(directory)))
+    }
+
+    /// The lines keep what is already permitted.
+    fn refusal(&self, location: &str) -> String {
+        let (key, mut values): (_, Vec<_>) = if is_bucket(location) {
+            ("buckets", self.buckets.iter().map(|bucket| bucket.url.clone()).collect())
+        } else {
+            ("directories", self.directories.iter().map(|path| path.display().to_string()).collect())
+        };
+        values.push(location.to_owned());
+        // A JSON list of strings is valid TOML.
+        let mut lines = format!("[import]\n{key} = {}", Value::from(values));
+        if is_bucket(location) && self.buckets.is_empty() {
+            lines += "\nbucket_endpoint = \"https://s3.example.com\"  # the object store's URL\n\
+                      bucket_credentials = \"/etc/longshore/import-credentials\"  # a file with its keys";
+        }
+        format!(
+            "import.{key} of this node does not permit {location}; put these lines in its configuration file, then \
+             run `cluster-cli node reload`:\n{lines}"
+        )
+    }
+
+    /// Blocks. A location that is not permitted is not touched, so the error does not reveal whether it exists.
+    fn connect(&self, location: &str) -> Result<Medium, SourceError> {
+        if let Some(config) = self.bucket(location) {
+            let failed = |reason: String| SourceError::Permanent(reason.replace("storage.bucket", "import.bucket"));
+            return BucketReader::connect(&config).map(Medium::Bucket).map_err(failed);
+        }
+        if !is_bucket(location) && !location.starts_with('/') {
+            return Err(SourceError::Permanent(format!("{location} is not an absolute path on the node's machine")));
+        }
+        if !self.has_directory(location) {
+            return Err(SourceError::Permanent(self.refusal(location)));
+        }
+        let failed = |error| match describe(location, &error) {
+            SourceError::NotFound(_) => SourceError::Permanent(format!(
+                "{location} does not exist on the node's machine; copy or mount it there"
+            )),
+            other => other,
+        };
+        let path = normalize(Path::new(location)).canonicalize().map_err(failed)?;
+        if !self.directories.iter().any(|directory| directory.canonicalize().is_ok_and(|root| path.starts_with(root))) {
+            let refusal = self.refusal(&path.to_string_lossy());
+            return Err(SourceError::Permanent(format!("{location} leads through a symbolic link, and {refusal}")));
+        }
+        Ok(Medium::Local(Arc::new(Tree::open(&path).map_err(failed)?)))
+    }
+}
+
+impl NodeSources {
+    /// Sources that are already open stay so until their pass ends.
+    pub fn set(&self, directories: Vec<PathBuf>, buckets: Vec<BucketConfig>) {
+        *self.0.lock() = Permitted { directories, buckets };
+    }
+
+    /// Compares names only. [`NodeSources::open`] also resolves symbolic links.
+    pub fn permits(&self, location: &str) -> bool {
+        let permitted = self.0.lock();
+        permitted.bucket(location).is_some() || permitted.has_directory(location)
+    }
+
+    /// `default_repository` receives the entries of a layout that name no repository.
+    pub async fn open(&self, location: &str, default_repository: Option<&str>) -> Result<Arc<dyn Source>, SourceError> {
+        let (permitted, owned) = (self.0.lock().clone(), location.to_owned());
+        let medium = blocking(OPEN_TIMEOUT, move || Ok(permitted.connect(&owned))).await;
+        let medium = medium.map_err(|error| describe(location, &error))??;
+        Box::pin(detect(medium, location, default_repository.unwrap_or("image"))).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sources() -> NodeSources {
+        let sources = NodeSources::default();
+        sources.set(vec!["/srv/old".into()], vec![BucketConfig { url: "s3://old/a/".into(), ..Default::default() }]);
+        sources
+    }
+
+    #[test]
+    fn permission_covers_whole_path_components() {
+        for location in ["/srv/old", "/srv/old/a.tar", "/srv/new/../old", "s3://old/a", "s3://old/a/b"] {
+            assert!(sources().permits(location), "{location}");
+        }
+        for location in ["/srv", "/srv/older", "/srv/old/..", "srv/old", "s3://old", "s3://old/ab", "s3://old/a/../b"] {
+            assert!(!sources().permits(location), "{location}");
+        }
+    }
+
+    #[test]
+    fn refusal_quotes_the_location_and_keeps_other_entries() {
+        assert!(sources().0.lock().refusal("/a\"b").ends_with(r#"directories = ["/srv/old","/a\"b"]"#));
+    }
+}
