@@ -6,11 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use ring::hmac;
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::ports::Ports;
 use test_support::skip::{Requirement, skip};
 
 use crate::certificate;
+use crate::client::{Client, HttpRequest, Payload};
 use crate::config::quoted;
 use crate::environment::isolate;
 
@@ -151,6 +154,22 @@ impl MinioServer {
 
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Writes the object `BUCKET/KEY` with a presigned URL of signature version 2, the simplest that MinIO accepts.
+    pub async fn put(&self, path: &str, content: &[u8]) {
+        let (key, expires) = (hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, SECRET.as_bytes()), "9999999999");
+        let signature = BASE64_STANDARD.encode(hmac::sign(&key, format!("PUT\n\n\n{expires}\n/{path}").as_bytes()));
+        let query = [("AWSAccessKeyId", USER), ("Expires", expires), ("Signature", &signature)];
+        let url = format!("/{path}?{}", serde_urlencoded::to_string(query).expect("pairs of strings"));
+        let request = HttpRequest::new(http::Method::PUT, url).payload(Payload::Literal(content.to_vec().into()));
+        // MinIO listens before it is ready.
+        crate::wait::until("MinIO to accept an object", Duration::from_mins(1), || async {
+            let response = Client::new(self.address.to_string()).send(request.clone()).await;
+            let response = response.map_err(|error| format!("{error:?}"))?;
+            if response.status.is_success() { Ok(()) } else { Err(response.text()) }
+        })
+        .await;
     }
 
     /// Node settings that store blobs in `bucket` under `prefix`.

@@ -16,23 +16,23 @@ pub(super) struct Distribution(pub(super) Files);
 
 impl Distribution {
     /// Returns the link's target, and the time of the push that wrote it.
-    async fn link(&self, what: &str, path: &str) -> Result<(Digest, Option<u64>), SourceError> {
-        let file = self.0.open(&format!("the link to {what}"), path).await?;
+    async fn link(&self, path: &str) -> Result<(Digest, Option<u64>), SourceError> {
+        let file = self.0.open(path).await?;
         let target = storage::parse_link(&file.read(LINK_BYTES_MAX).await?);
         Ok((target.ok_or_else(|| file.invalid(&"it does not contain a digest"))?, file.modified_ms))
     }
 
     async fn tag(&self, repository: &RepositoryName, tag: &Tag) -> Result<(Digest, Option<u64>), SourceError> {
-        self.link(&format!("tag {tag}"), &storage::tag_link(repository, tag)).await
+        self.link(&storage::tag_link(repository, tag)).await
     }
 
-    async fn follow(&self, what: &str, link: &str) -> Result<(File, Option<u64>), SourceError> {
-        let (target, linked_ms) = self.link(what, link).await?;
-        Ok((self.0.open(what, &storage::blob(&target)).await.map_err(required)?, linked_ms))
+    async fn follow(&self, link: &str) -> Result<(File, Option<u64>), SourceError> {
+        let (target, linked_ms) = self.link(link).await?;
+        Ok((self.0.open(&storage::blob(&target)).await.map_err(required)?, linked_ms))
     }
 
     async fn open_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<File, SourceError> {
-        Ok(self.follow(&format!("blob {digest}"), &storage::layer_link(repository, digest)).await?.0)
+        Ok(self.follow(&storage::layer_link(repository, digest)).await?.0)
     }
 
     /// A directory that cannot be searched is returned as a repository, so that it is reported and the rest is copied.
@@ -124,7 +124,7 @@ impl Source for Distribution {
                 Reference::Tag(tag) => self.tag(repository, tag).await?,
                 Reference::Digest(digest) => (*digest, None),
             };
-            let found = self.follow(&format!("manifest {digest}"), &storage::revision_link(repository, &digest)).await;
+            let found = self.follow(&storage::revision_link(repository, &digest)).await;
             let (file, pushed_ms) =
                 if matches!(reference, Reference::Tag(_)) { found.map_err(required)? } else { found? };
             let body = file.read(MANIFEST_BYTES_MAX as u64).await?;

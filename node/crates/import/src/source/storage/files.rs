@@ -41,8 +41,6 @@ enum Content {
 pub(super) struct File {
     content: Content,
     path: String,
-    /// Names the file in errors.
-    label: String,
     pub(super) size: u64,
     pub(super) modified_ms: Option<u64>,
 }
@@ -78,6 +76,14 @@ pub(super) fn required(error: SourceError) -> SourceError {
     }
 }
 
+/// Adds the digest, because the caller may know only a tag.
+pub(super) fn missing_manifest(digest: &domain::Digest, error: SourceError) -> SourceError {
+    match error {
+        SourceError::NotFound(_) => SourceError::Permanent(format!("{digest} is listed, but its file is missing")),
+        other => other,
+    }
+}
+
 pub(super) fn optional<T>(result: Result<T, SourceError>) -> Result<Option<T>, SourceError> {
     match result {
         Err(SourceError::NotFound(_)) => Ok(None),
@@ -90,10 +96,8 @@ impl Files {
         Files { medium: self.medium.clone(), root: format!("{}{root}", self.root) }
     }
 
-    /// `what` says what the file holds, such as `blob sha256:…`.
-    pub(super) async fn open(&self, what: &str, path: &str) -> Result<File, SourceError> {
+    pub(super) async fn open(&self, path: &str) -> Result<File, SourceError> {
         let path = format!("{}{path}", self.root);
-        let label = format!("{what} ({path})");
         let opened = match self.medium.clone() {
             Medium::Local(tree) => {
                 let path = path.clone();
@@ -102,12 +106,12 @@ impl Files {
             }
             Medium::Bucket(bucket) => bucket.stat(&path).await.map(|status| (status, Content::Bucket(bucket))),
         };
-        let ((size, modified_ms), content) = opened.map_err(|error| describe(&label, &error))?;
-        Ok(File { content, path, label, size, modified_ms })
+        let ((size, modified_ms), content) = opened.map_err(|error| describe(&path, &error))?;
+        Ok(File { content, path, size, modified_ms })
     }
 
     pub(super) async fn has(&self, path: &str) -> Result<bool, SourceError> {
-        Ok(optional(self.open("a file", path).await)?.is_some())
+        Ok(optional(self.open(path).await)?.is_some())
     }
 
     /// Empty if the directory does not exist.
@@ -133,7 +137,7 @@ impl File {
             }
             Content::Bucket(bucket) => bucket.read(&self.path, offset..self.size.min(offset + length)).await,
         };
-        result.map_err(|error| describe(&self.label, &error))
+        result.map_err(|error| describe(&self.path, &error))
     }
 
     pub(super) async fn read(&self, bytes_max: u64) -> Result<Bytes, SourceError> {
@@ -144,7 +148,7 @@ impl File {
     }
 
     pub(super) fn invalid(&self, reason: &dyn std::fmt::Display) -> SourceError {
-        SourceError::Permanent(format!("{} is invalid: {reason}", self.label))
+        SourceError::Permanent(format!("{} is invalid: {reason}", self.path))
     }
 
     pub(super) fn into_stream(self) -> BlobStream {

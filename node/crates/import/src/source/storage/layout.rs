@@ -9,7 +9,7 @@ use domain::limits::MANIFEST_BYTES_MAX;
 use domain::{Blake3Root, Digest, Reference, RepositoryName, Tag};
 use tokio::task::{JoinError, spawn_blocking};
 
-use super::files::{File, Files, optional, required};
+use super::files::{Files, missing_manifest, optional};
 use crate::source::{BlobStream, Reply, Source, SourceError, SourceKind, SourceManifest};
 
 pub(super) struct Layout {
@@ -22,7 +22,7 @@ pub(super) struct Layout {
 impl Layout {
     pub(super) async fn open(files: Files, default_repository: String) -> Result<Layout, SourceError> {
         let stopped = |error: JoinError| SourceError::Transient(error.to_string());
-        let file = files.open("the layout's index", INDEX_FILE).await?;
+        let file = files.open(INDEX_FILE).await?;
         let body = file.read(DOCUMENT_BYTES_MAX).await?;
         let parsed = spawn_blocking(move || index::parse(&body, &default_repository)).await.map_err(stopped)?;
         let repositories = parsed.map_err(|error| file.invalid(&error))?;
@@ -30,7 +30,7 @@ impl Layout {
             return Err(file.invalid(&"it lists no images"));
         }
         let mut base = BTreeMap::new();
-        if let Some(file) = optional(files.open("the list of omitted blobs", BASE_FILE).await)? {
+        if let Some(file) = optional(files.open(BASE_FILE).await)? {
             let body = file.read(DOCUMENT_BYTES_MAX).await?;
             let parsed = spawn_blocking(move || parse_base(&String::from_utf8_lossy(&body))).await.map_err(stopped)?;
             base = parsed.map_err(|error| file.invalid(&error))?;
@@ -51,15 +51,6 @@ impl Layout {
             (Some((first, _)), Some((second, _))) => Err(SourceError::Permanent(format!(
                 "{INDEX_FILE} gives the name `{name}:{tag}` to both {first} and {second}; rename one of them"
             ))),
-        }
-    }
-
-    async fn open_blob(&self, digest: &Digest) -> Result<File, SourceError> {
-        match self.files.open(&format!("blob {digest}"), &blob_path(digest)).await {
-            Err(SourceError::NotFound(_)) if self.base.contains_key(digest) => Err(SourceError::NotFound(format!(
-                "this incremental export omits blob {digest}; import the export that it is based on first"
-            ))),
-            result => result,
         }
     }
 }
@@ -99,8 +90,8 @@ impl Source for Layout {
                 Reference::Tag(tag) => self.tag(repository, tag).map(|(digest, target)| (digest, Some(target)))?,
                 Reference::Digest(digest) => (*digest, self.repository(repository)?.manifests.get(digest)),
             };
-            let file = self.files.open(&format!("manifest {digest}"), &blob_path(&digest)).await;
-            let file = if target.is_some() { file.map_err(required)? } else { file? };
+            let file = self.files.open(&blob_path(&digest)).await;
+            let file = if target.is_some() { file.map_err(|error| missing_manifest(&digest, error))? } else { file? };
             let Target { media_type, pushed_at_ms } = target.cloned().unwrap_or_default();
             let body = file.read(MANIFEST_BYTES_MAX as u64).await?;
             Ok(SourceManifest { digest, body, media_type, modified_ms: pushed_at_ms })
@@ -108,10 +99,10 @@ impl Source for Layout {
     }
 
     fn blob_size<'a>(&'a self, _repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, u64> {
-        Box::pin(async { Ok(self.open_blob(digest).await?.size) })
+        Box::pin(async { Ok(self.files.open(&blob_path(digest)).await?.size) })
     }
 
     fn blob<'a>(&'a self, _repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, BlobStream> {
-        Box::pin(async { Ok(self.open_blob(digest).await?.into_stream()) })
+        Box::pin(async { Ok(self.files.open(&blob_path(digest)).await?.into_stream()) })
     }
 }
