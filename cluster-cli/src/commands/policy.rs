@@ -8,7 +8,7 @@ pub(crate) mod rpc;
 use itertools::Itertools as _;
 use proto::admin::{Places, SetPolicyRequest, SurveyPolicyRequest};
 
-use self::args::{PolicyCommand, PolicyExplain, PolicyRemove, PolicySet, PolicyShow, Quota, Sparse};
+use self::args::{Admission, PolicyCommand, PolicyExplain, PolicyRemove, PolicySet, PolicyShow, Quota};
 use self::placement::{placement_report, render_scan};
 use self::rpc::{Policy, PolicyChange, PolicyList, QuotaStatus, fetch_policies, set_policy};
 use crate::client::{Client, WRITE};
@@ -36,13 +36,14 @@ async fn set(options: PolicySet) -> Result<(), Failure> {
     let placement = placement.map(|regions| regions.into_iter().filter(|name| name != EVERYWHERE).collect::<Vec<_>>());
     let change = PolicyChange {
         durability,
-        sparse: sparse.map(|sparse| sparse == Sparse::Accept),
+        sparse: sparse.map(|sparse| sparse == Admission::Accept),
         // An empty glob on the command line clears the list.
         immutable_tags: immutable_tags.map(|globs| globs.into_iter().filter(|glob| !glob.is_empty()).collect()),
         gc_grace_ms: options.gc_grace,
         placement,
         quota: options.quota,
         retention: options.retention,
+        schema1: options.schema1.map(|rule| rule == Admission::Accept),
         trash_ms: options.trash,
         inherit: options.inherit,
     };
@@ -119,7 +120,26 @@ fn describe_change(change: &PolicyChange) -> String {
     let retention = retention.as_ref().map(describe_retention);
     let trash = change.trash_ms.map(describe_trash);
     let inherit = (!change.inherit.is_empty()).then(|| format!("inherited {}", change.inherit.join(" and ")));
-    [durability, sparse, immutable, grace, placement, quota, retention, trash, inherit].into_iter().flatten().join(", ")
+    let schema1 = change.schema1.map(describe_schema1);
+    [durability, sparse, schema1, immutable, grace, placement, quota, retention, trash, inherit]
+        .into_iter()
+        .flatten()
+        .join(", ")
+}
+
+fn describe_schema1(accepts: bool) -> String {
+    format!("schema 1 manifests {}", if accepts { "accepted" } else { "refused" })
+}
+
+/// Renders the rules for schema 1. Returns an empty string if no prefix accepts it.
+fn schema1_table(policies: &[Policy], colour: bool) -> String {
+    if policies.iter().all(|policy| policy.schema1 != Some(true)) {
+        return String::new();
+    }
+    let row =
+        |policy: &Policy| Some(vec![describe_prefix(&policy.prefix).into(), describe_schema1(policy.schema1?).into()]);
+    let rows: Vec<_> = policies.iter().filter_map(row).collect();
+    format!("\n{}", table::render(&["SCHEMA 1", ""], rows, colour))
 }
 
 fn describe_trash(period_ms: u64) -> String {
@@ -149,17 +169,17 @@ fn describe_quota(quota: &Quota) -> String {
 }
 
 fn describe_retention(retention: &Retention) -> String {
-    let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms } = retention;
+    let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = retention;
     let last = last.map(|last| format!("the newest {last}"));
     let pushed = pushed_ms.map(|ms| format!("pushed within {}", units::duration_ms(ms)));
     let pulled = pulled_ms.map(|ms| format!("pulled within {}", units::duration_ms(ms)));
     let matching = matching.iter().map(|glob| format!("`{glob}`"));
     let rules: Vec<String> = [last, pushed, pulled].into_iter().flatten().chain(matching).collect();
     let tags = if rules.is_empty() { "keep all tags".to_owned() } else { format!("keep tags: {}", rules.join(", ")) };
-    match untagged_ms {
-        None => tags,
-        Some(ms) => format!("{tags}; keep untagged manifests for {}", units::duration_ms(*ms)),
-    }
+    let untagged = untagged_ms.map(|ms| format!("keep untagged manifests for {}", units::duration_ms(ms)));
+    let size = size_bytes.map(|bytes| format!("evict the least recently pulled images above {}", units::bytes(bytes)));
+    let tags = (!rules.is_empty() || size.is_none()).then_some(tags);
+    [tags, untagged, size].into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
 /// Renders quotas and their usage. Returns an empty string if there are no quotas.
@@ -204,6 +224,7 @@ async fn show(PolicyShow { repository, endpoints, output }: PolicyShow) -> Resul
     let colour = output::should_use_colour();
     out!("{}", policies_table(&policies, colour));
     out!("{}{}", quotas_table(&policies, colour), retentions_table(&policies, colour));
+    out!("{}", schema1_table(&policies, colour));
     out!("{}", trash_table(&policies, colour));
     if let Some(prefix) = moving_prefix {
         outln!("  a placement change for {} is in progress", describe_prefix(&prefix));
@@ -274,6 +295,7 @@ mod tests {
             retention: None,
             trash_ms: None,
             trash_prefix: None,
+            schema1: None,
             retention_prefix: None,
         };
         let expected = "
@@ -304,6 +326,7 @@ mod tests {
             retention: Some(Retention { last: Some(2), ..Retention::default() }),
             trash_ms: None,
             trash_prefix: None,
+            schema1: None,
             retention_prefix: Some(String::new()),
         };
         let expected = "

@@ -52,6 +52,9 @@ pub fn check(bytes: &[u8]) {
         })
         .collect();
     let read = read(body, header);
+    if read.as_ref().is_ok_and(|(manifest, _)| domain::media_type::is_schema1(&manifest.media_type)) {
+        return super::schema1::check(body);
+    }
     match &read {
         Ok(value) => {
             assert_bounds(value, body);

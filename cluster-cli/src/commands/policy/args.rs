@@ -71,7 +71,10 @@ pub(crate) struct PolicySet {
     pub(crate) durability: Option<Durability>,
     /// Whether to accept sparse manifests, which reference blobs or manifests that are not in the repository
     #[arg(long, group = "settings", value_enum, ignore_case = true)]
-    pub(crate) sparse: Option<Sparse>,
+    pub(crate) sparse: Option<Admission>,
+    /// Whether to accept Docker schema 1 manifests, so that old images keep their digests
+    #[arg(long, group = "settings", value_enum, ignore_case = true)]
+    pub(crate) schema1: Option<Admission>,
     /// Prevent matching tags from being overwritten or deleted (repeatable). Replaces the current list; "" clears it.
     /// In a glob, * matches any characters and ? matches one. A leading ! excludes tags, as in '*' with '!latest'
     #[arg(long, group = "settings", value_name = "GLOB")]
@@ -89,7 +92,8 @@ pub(crate) struct PolicySet {
     #[arg(long, group = "settings", value_name = "SIZE,…", value_parser = quota)]
     pub(crate) quota: Option<Quota>,
     /// Keep tags that match any rule and delete the rest: last=N (most recent), pushed=30d or pulled=90d (within that
-    /// period), matching=GLOB. untagged=7d deletes unreferenced manifests after that period. `none` keeps everything
+    /// period), matching=GLOB. untagged=7d deletes unreferenced manifests after that period. size=100GB permanently
+    /// deletes the least recently pulled images above that size. `none` keeps everything
     #[arg(long, group = "settings", value_name = "RULE,…", value_parser = retention)]
     pub(crate) retention: Option<Retention>,
     /// Keep deleted images, tags and repositories restorable for this long (1s to 365d), or `off`. Applies to later
@@ -98,7 +102,7 @@ pub(crate) struct PolicySet {
     pub(crate) trash: Option<u64>,
     /// Take these settings from the parent prefix again
     #[arg(long, group = "settings", value_name = "SETTING,…", value_delimiter = ',')]
-    #[arg(value_parser = ["placement", "retention", "trash"])]
+    #[arg(value_parser = ["placement", "retention", "trash", "schema1"])]
     pub(crate) inherit: Vec<String>,
     /// Also update longer prefixes that have their own policy
     #[arg(long)]
@@ -125,12 +129,12 @@ pub(crate) struct PolicyRemove {
     pub(crate) endpoints: Endpoints,
 }
 
-/// How to handle a manifest that references missing blobs or manifests.
+/// How to handle a kind of manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Sparse {
-    /// Store sparse manifests
+pub(crate) enum Admission {
+    /// Store such manifests
     Accept,
-    /// Reject sparse manifests
+    /// Reject such manifests
     Refuse,
 }
 

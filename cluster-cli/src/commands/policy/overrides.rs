@@ -26,6 +26,7 @@ fn find_overrides(policies: &[Policy], prefix: &str, change: &PolicyChange) -> V
         let has_own_trash = policy.trash_prefix.as_ref() == Some(&policy.prefix);
         let overridden = PolicyChange {
             durability: change.durability.filter(|new| new.to_string() != policy.durability),
+            schema1: change.schema1.filter(|new| policy.schema1 == Some(!new)),
             sparse: change.sparse.filter(|new| *new != policy.sparse),
             immutable_tags: change.immutable_tags.clone().filter(|new| set(new) != set(&policy.immutable_tags)),
             placement: change.placement.clone().filter(|new| has_own_placement && set(new) != set(&policy.placement)),

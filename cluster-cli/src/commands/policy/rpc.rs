@@ -3,7 +3,8 @@
 use domain::{Durability, RepositoryName};
 use proto::admin::{
     Globs, ListTrashRequest, Places, Policy as WirePolicy, Quota as WireQuota, QuotaInForce as WireQuotaStatus,
-    Retention as WireRetention, SetPolicyRequest, ShowPoliciesRequest, ShowPoliciesResponse, Usage as WireUsage,
+    Retention as WireRetention, SetPolicyRequest, ShowMirrorsRequest, ShowPoliciesRequest, ShowPoliciesResponse,
+    Usage as WireUsage,
 };
 use serde::Serialize;
 
@@ -18,6 +19,8 @@ pub(crate) struct Policy {
     pub(crate) prefix: String,
     pub(crate) durability: String,
     pub(crate) sparse: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) schema1: Option<bool>,
     pub(crate) immutable_tags: Vec<String>,
     /// A registry-wide setting, present only on the policy of the empty prefix.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -55,6 +58,7 @@ pub(crate) struct QuotaStatus {
 pub(crate) struct PolicyChange {
     pub(crate) durability: Option<Durability>,
     pub(crate) sparse: Option<bool>,
+    pub(crate) schema1: Option<bool>,
     pub(crate) immutable_tags: Option<Vec<String>>,
     pub(crate) gc_grace_ms: Option<u64>,
     /// Region names. Empty means all regions.
@@ -76,12 +80,13 @@ pub(crate) struct Usage {
 
 fn policy_from_wire(policy: WirePolicy) -> Policy {
     let retention = policy.retention.map(|wire| {
-        let WireRetention { last, pushed_ms, pulled_ms, matching, untagged_ms } = wire;
-        Retention { last, pushed_ms, pulled_ms, matching, untagged_ms }
+        let WireRetention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = wire;
+        Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }
     });
     Policy {
         prefix: policy.prefix,
         durability: policy.durability,
+        schema1: policy.schema1,
         sparse: policy.sparse,
         immutable_tags: policy.immutable_tags,
         gc_grace_ms: policy.gc_grace_ms,
@@ -121,12 +126,16 @@ pub(crate) async fn set_policy(endpoints: &Endpoints, prefix: &str, change: Poli
         retention: retention.map(retention_to_wire),
         remove: false,
         trash_ms: change.trash_ms,
+        schema1: change.schema1,
         inherit: change.inherit,
     };
     let send = async |client: &mut Client, request: SetPolicyRequest| {
         if request.trash_ms.is_some() || !request.inherit.is_empty() {
             // An older node would ignore these fields and report success, but it rejects this call.
             client.list_trash(ListTrashRequest { limit: 1, ..Default::default() }).await?;
+        }
+        if request.schema1.is_some() {
+            client.show_mirrors(ShowMirrorsRequest::default()).await?;
         }
         client.set_policy(request).await
     };

@@ -67,8 +67,9 @@ fn parse_inherit(request: &SetPolicyRequest) -> Result<Inherit, Error> {
             "placement" if request.placement.is_none() => inherit.placement = true,
             "retention" if request.retention.is_none() => inherit.retention = true,
             "trash" if request.trash_ms.is_none() => inherit.trash = true,
+            "schema1" if request.schema1.is_none() => inherit.schema1 = true,
             _ => {
-                let hint = "inherit placement, retention or trash, and do not set it in the same request";
+                let hint = "inherit placement, retention, trash or schema1, and do not set it in the same request";
                 return Err(Error::invalid(format!("cannot inherit `{name:.100}`"), hint));
             }
         }
@@ -104,6 +105,7 @@ pub async fn set(services: &Services, origin: Origin, request: SetPolicyRequest)
         remove,
         trash_ms,
         inherit,
+        schema1: request.schema1,
     };
     let applied = services.metadata.propose(origin, Command::SetPolicy(change.clone())).await;
     let revision = applied.map_err(|error| explain_refusal(services, error, &change))?.revision.0;
@@ -184,6 +186,7 @@ pub fn policies(
     let regions = view.regions()?;
     let quotas = name.map_or_else(|| view.quotas(), |name| view.quotas_of(name))?;
     let retentions: BTreeMap<String, RetentionRow> = view.retentions()?.into_iter().collect();
+    let schema1: BTreeMap<String, bool> = view.schema1_policies()?.into_iter().collect();
     let show = |(prefix, policy): (String, state::rows::Policy)| {
         let state::rows::Policy { durability, sparse, immutable_tags } = policy;
         // For a single repository, the placement may come from a longer prefix than the rest of the policy.
@@ -208,6 +211,7 @@ pub fn policies(
             placement_prefix: placement.map(|(prefix, _)| prefix.clone()).unwrap_or_default(),
             trash_ms,
             trash_prefix,
+            schema1: if name.is_some() { Some(view.accepts_schema1(path)?) } else { schema1.get(path).copied() },
             prefix,
         })
     };

@@ -76,6 +76,10 @@ named! {
         ClusterRecovered = 14 "cluster-recovered",
         /// A repository was deleted and has left the catalog.
         RepositoryDeleted = 15 "repository-deleted",
+        /// An import changed a repository. This replaces the events for its manifests and tags.
+        RepositoryImported = 16 "repository-imported",
+        /// An upstream no longer has a tag that the cache still serves.
+        UpstreamTagGone = 17 "upstream-tag-gone",
     }
 }
 
@@ -120,6 +124,8 @@ pub struct Kinds(pub u32);
 impl Kinds {
     /// The kinds recorded by default: all kinds of format level 8 except blob mounts and blob deletions.
     pub const DEFAULT: Kinds = Kinds(0x7fcf);
+    /// The kinds that are recorded regardless of the settings.
+    pub const ALWAYS: Kinds = Kinds(1 << Kind::RepositoryImported as u32 | 1 << Kind::UpstreamTagGone as u32);
 
     pub fn from_slice(kinds: &[Kind]) -> Kinds {
         Kinds(kinds.iter().fold(0, |bits, kind| bits | 1 << *kind as u32))
@@ -179,7 +185,8 @@ mod tests {
 
     #[test]
     fn blob_events_and_later_kinds_are_off_by_default() {
-        let off: Vec<_> = Kind::ALL.iter().filter(|kind| !Kinds::DEFAULT.contains(**kind)).collect();
+        let off: Vec<_> =
+            Kind::ALL.iter().filter(|kind| !Kinds::DEFAULT.union(Kinds::ALWAYS).contains(**kind)).collect();
         assert_eq!(off, [&Kind::BlobMounted, &Kind::BlobDeleted, &Kind::RepositoryDeleted]);
     }
 

@@ -5,28 +5,30 @@
 //! and annotations, because the body is stored verbatim. No input causes a panic or unbounded recursion. Allocations
 //! stay below the maximum body size, except for strings that contain escapes.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ops::Range;
 
-use crate::Digest;
 use crate::digest::{self, truncate_input};
 use crate::limits::{MANIFEST_BYTES_MAX, MANIFEST_CHILDREN_MAX, MEDIA_TYPE_BYTES_MAX};
-use crate::media_type::{
-    DOCKER_LIST, DOCKER_MANIFEST, DOCKER_SCHEMA_1, DOCKER_SCHEMA_1_SIGNED, OCI_INDEX, OCI_MANIFEST,
-    is_non_distributable,
-};
+use crate::media_type::{DOCKER_LIST, DOCKER_MANIFEST, OCI_INDEX, OCI_MANIFEST, is_non_distributable, is_schema1};
+use crate::{Algorithm, Digest};
 
 mod document;
 mod object;
+mod schema1;
 
 use document::{Annotations, Descriptor, Document, SchemaVersion, Text};
 use object::Object;
+
+/// The size of a schema 1 layer, which its manifest does not declare.
+pub const UNKNOWN_SIZE: u64 = u64::MAX;
 
 /// A config, layer or index entry that a manifest references.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Child {
     pub digest: Digest,
-    /// The size in bytes that the descriptor declares.
+    /// The size in bytes that the descriptor declares, or [`UNKNOWN_SIZE`].
     pub size: u64,
     /// True for a non-distributable layer with `urls`, whose blob need not be in the registry.
     pub is_external: bool,
@@ -66,7 +68,7 @@ pub enum Error {
     },
     #[error("manifest has no media type; set the Content-Type header or the mediaType field")]
     NoType,
-    /// Only OCI and Docker schema 2 manifests and indexes are supported.
+    /// Only OCI and Docker manifests and indexes are supported.
     #[error("unsupported manifest media type `{given}`")]
     UnsupportedType {
         /// The input, truncated.
@@ -77,8 +79,7 @@ pub enum Error {
     /// Invalid, truncated or too deeply nested JSON, or a duplicate or wrongly typed field.
     #[error("invalid manifest JSON: {detail}")]
     Json { detail: String },
-    /// Detected by media type or `schemaVersion`. Unsupported because a schema 1 digest is not the hash of the body.
-    #[error("this is a Docker schema 1 manifest, which is not supported; push the image as schema 2 or OCI")]
+    #[error("this is a Docker schema 1 manifest, but it is labelled with another media type")]
     Schema1,
     #[error("schemaVersion is {given}, only 2 is supported")]
     SchemaVersion {
@@ -122,14 +123,18 @@ pub fn parse(body: &[u8], content_type: Option<&str>) -> Result<Manifest, Error>
         return Err(Error::TooLarge { given: body.len() });
     }
     let header = content_type.map(essence).filter(|text| !text.is_empty());
-    if let Some(header) = &header {
+    // Clients and registries from before schema 2 use plain JSON as the type.
+    let other_type = header.as_deref().filter(|header| !is_schema1(header) && *header != "application/json");
+    if let Some(header) = other_type {
         supported_type(header)?;
     }
     // serde_json accepts invalid UTF-8 in ignored values, but other parsers reject it (RFC 8259 §8.1).
     let text = std::str::from_utf8(body).map_err(|error| Error::Json { detail: error.to_string() })?;
     let Object(document) = serde_json::from_str::<Object<Document<'_>>>(text).map_err(json_error)?;
     match document.schema_version {
+        _ if header.as_deref().is_some_and(is_schema1) => return Ok(schema1::parse(text)?.0),
         Some(SchemaVersion(Ok(2))) => {}
+        Some(SchemaVersion(Ok(1))) if other_type.is_none() => return Ok(schema1::parse(text)?.0),
         Some(SchemaVersion(Ok(1))) => return Err(Error::Schema1),
         Some(SchemaVersion(Ok(other))) => return Err(Error::SchemaVersion { given: other.to_string() }),
         Some(SchemaVersion(Err(description))) => return Err(Error::SchemaVersion { given: description.to_owned() }),
@@ -155,6 +160,22 @@ pub fn parse(body: &[u8], content_type: Option<&str>) -> Result<Manifest, Error>
     };
     let annotations = annotation_range(text, &document.annotations);
     Ok(Manifest { media_type: media_type.to_owned(), children, subject, artifact_type, annotations })
+}
+
+/// The bytes that a manifest's digest covers: the whole body, except for the signatures of a schema 1 manifest.
+pub fn payload(body: &[u8]) -> Cow<'_, [u8]> {
+    let parsed = std::str::from_utf8(body).ok().and_then(|text| schema1::parse(text).ok());
+    parsed.map_or(Cow::Borrowed(body), |(_, payload)| payload)
+}
+
+/// The digest of a manifest. Not for blobs, see [`payload`].
+pub fn digest_of(algorithm: Algorithm, body: &[u8]) -> Digest {
+    let function = match algorithm {
+        Algorithm::Sha256 => &ring::digest::SHA256,
+        Algorithm::Sha512 => &ring::digest::SHA512,
+    };
+    let hash = ring::digest::digest(function, &payload(body));
+    Digest::from_raw(algorithm, hash.as_ref()).expect("the hash length matches its algorithm")
 }
 
 /// The entries of an index, for referrers stored under a fallback tag. Empty for anything that is not an index.
@@ -191,9 +212,6 @@ pub fn essence(content_type: &str) -> String {
 }
 
 fn supported_type(text: &str) -> Result<&'static str, Error> {
-    if [DOCKER_SCHEMA_1, DOCKER_SCHEMA_1_SIGNED].contains(&text) {
-        return Err(Error::Schema1);
-    }
     [OCI_MANIFEST, OCI_INDEX, DOCKER_MANIFEST, DOCKER_LIST]
         .into_iter()
         .find(|supported| *supported == text)

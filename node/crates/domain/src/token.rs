@@ -9,6 +9,8 @@ pub const OIDC_PREFIX: &str = "oidc:";
 pub const ROBOT_HASH_PREFIX: &str = "sha256:";
 /// Prefix of a stored password hash.
 pub const PASSWORD_HASH_PREFIX: &str = "$argon2";
+/// Prefix of a password hash from an `htpasswd` file.
+pub const BCRYPT_HASH_PREFIX: &str = "$2";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenKind {

@@ -66,6 +66,9 @@ pub(super) struct Document {
     pub(super) config: Option<Descriptor>,
     #[serde(deserialize_with = "or_default")]
     pub(super) layers: Vec<Descriptor>,
+    /// The layers of a schema 1 image, topmost first.
+    #[serde(deserialize_with = "or_default")]
+    fs_layers: Vec<Schema1Layer>,
     /// `None` unless this is an index.
     #[serde(deserialize_with = "or_default")]
     pub(super) manifests: Option<Vec<Descriptor>>,
@@ -73,9 +76,18 @@ pub(super) struct Document {
     pub(super) annotations: Annotations,
 }
 
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Schema1Layer {
+    blob_sum: String,
+}
+
 impl Document {
     pub(super) fn parse(body: &[u8]) -> Document {
-        serde_json::from_slice(body).unwrap_or_default()
+        let mut document: Document = serde_json::from_slice(body).unwrap_or_default();
+        let describe = |layer: &Schema1Layer| Descriptor { digest: layer.blob_sum.clone(), ..Descriptor::default() };
+        document.layers.extend(document.fs_layers.iter().rev().map(describe));
+        document
     }
 
     /// The config blob, if it is of a type that names a platform.
@@ -100,6 +112,7 @@ impl Document {
             Some((kind, _)) => kind,
             None if self.manifests.is_some() => "index",
             None if self.artifact_type.is_none() && self.image_config().is_some() => "image",
+            None if !self.fs_layers.is_empty() => "image",
             None => "artifact",
         }
     }

@@ -52,12 +52,11 @@ fn media_type_defaults_to_body_and_must_match_header() {
 }
 
 #[test]
-fn schema_1_gets_specific_error() {
+fn schema_1_under_another_type_is_rejected() {
     let body = r#"{"schemaVersion":1,"fsLayers":[]}"#;
-    for kind in [DOCKER_MANIFEST, OCI_MANIFEST, DOCKER_SCHEMA_1, DOCKER_SCHEMA_1_SIGNED] {
+    for kind in [DOCKER_MANIFEST, OCI_MANIFEST] {
         assert_eq!(read(body, kind), Err(Error::Schema1), "{kind}");
     }
-    assert_eq!(parse(body.as_bytes(), None), Err(Error::Schema1));
 }
 
 #[test]
