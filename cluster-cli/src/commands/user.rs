@@ -1,5 +1,7 @@
 //! `user`: manages registry users, who log in with a password.
 
+pub(crate) mod import;
+
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 
 use clap::{Args, Subcommand};
@@ -22,6 +24,8 @@ pub(crate) enum UserCommand {
     List(CommonArgs),
     /// Create a user who logs in with a password
     Add(UserAdd),
+    /// Create users from the htpasswd file of another registry
+    Import(import::UserImport),
     /// Change a user's password and invalidate tokens issued for the old one
     Passwd(UserPasswd),
     /// Replace the group memberships of a user or robot
@@ -79,6 +83,7 @@ pub(crate) async fn run(command: UserCommand) -> Result<(), Failure> {
     match command {
         UserCommand::List(options) => list_principals(options, false).await,
         UserCommand::Add(options) => add_user(options).await,
+        UserCommand::Import(options) => import::run(options).await,
         UserCommand::Passwd(options) => set_password(options).await,
         UserCommand::Groups(options) => set_groups(options).await,
         UserCommand::Remove(options) => remove_principal(options).await,

@@ -2,6 +2,7 @@
 //! them. This is the only crate that uses argon2.
 //!
 //! ```text
+//! htpasswd      parses the account files of other registries
 //! secret        hashes and verifies passwords and robot secrets
 //! federation    accounts that authenticate with OIDC ID tokens
 //! oidc          verifies ID tokens from external issuers
@@ -11,6 +12,7 @@
 //! ```
 
 mod federation;
+pub mod htpasswd;
 pub mod oidc;
 mod pkce;
 mod secret;

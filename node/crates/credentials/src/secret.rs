@@ -1,5 +1,7 @@
 //! Hashes and verifies user passwords and robot secrets.
 
+use std::ops::RangeInclusive;
+
 use argon2::password_hash::phc::PasswordHash;
 use argon2::{Algorithm, Argon2, Params, PasswordHasher as _, PasswordVerifier as _, Version};
 use domain::digest::encode_hex;
@@ -14,6 +16,16 @@ const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
 /// A fixed prefix lets secret scanners detect leaked robot secrets.
 const ROBOT_SECRET_PREFIX: &str = "lsr1-";
+/// Each step doubles the time of a login attempt. The highest cost takes about a second.
+pub(crate) const BCRYPT_COSTS: RangeInclusive<u32> = 4..=14;
+/// bcrypt ignores the rest of a password.
+const BCRYPT_PASSWORD_BYTES: usize = 72;
+
+/// `None` unless `hash` is a well-formed bcrypt hash.
+pub(crate) fn bcrypt_cost(hash: &str) -> Option<u32> {
+    let is_supported = hash.is_ascii() && ["$2a$", "$2b$", "$2y$"].iter().any(|prefix| hash.starts_with(prefix));
+    is_supported.then(|| hash.parse::<bcrypt::HashParts>())?.ok().map(|parts| parts.get_cost())
+}
 
 fn argon2() -> Argon2<'static> {
     let parameters = Params::new(MEMORY_KIB, PASSES, 1, None).expect("the argon2 parameters are valid");
@@ -49,6 +61,17 @@ impl StoredCredential<'_> {
         !self.0.starts_with(ROBOT_HASH_PREFIX) && !self.0.starts_with(OIDC_PREFIX)
     }
 
+    /// True for a password hash that was imported from an `htpasswd` file.
+    pub fn is_bcrypt(&self) -> bool {
+        bcrypt_cost(self.0).is_some_and(|cost| BCRYPT_COSTS.contains(&cost))
+    }
+
+    /// True if the hash should be replaced by that of `password`, which matched it. bcrypt cannot tell a very long
+    /// password, or one that repeats after a NUL, from the real one.
+    pub fn should_rehash(&self, password: &str) -> bool {
+        self.is_bcrypt() && password.len() < BCRYPT_PASSWORD_BYTES && !password.contains('\0')
+    }
+
     /// True if the credential is well-formed.
     pub fn is_valid(&self) -> bool {
         if self.0.starts_with(OIDC_PREFIX) {
@@ -56,6 +79,7 @@ impl StoredCredential<'_> {
         }
         match self.0.strip_prefix(ROBOT_HASH_PREFIX) {
             Some(hash) => hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()),
+            None if self.is_bcrypt() => true,
             None => PasswordHash::new(self.0).is_ok_and(|hash| hash.algorithm.as_str() == "argon2id"),
         }
     }
@@ -67,6 +91,9 @@ impl StoredCredential<'_> {
             // Security control: robot-secret-match
             return hash_robot_secret(secret) == self.0;
         }
+        if self.is_bcrypt() {
+            return bcrypt::verify(secret, self.0).unwrap_or(false);
+        }
         PasswordHash::new(self.0).is_ok_and(|hash| argon2().verify_password(secret.as_bytes(), &hash).is_ok())
     }
 }
@@ -74,6 +101,17 @@ impl StoredCredential<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn truncated_bcrypt_password_is_not_rehashed() {
+        let long = "x".repeat(80);
+        for (password, should_rehash) in [("short", true), (&long, false)] {
+            let hash = bcrypt::hash(password, 4).expect("the cost is valid");
+            let stored = StoredCredential(&hash);
+            assert!(stored.is_valid() && stored.matches_secret(password) && !stored.matches_secret("x"));
+            assert_eq!(stored.should_rehash(password), should_rehash);
+        }
+    }
 
     #[test]
     fn hash_matches_only_its_secret() {

@@ -1,0 +1,127 @@
+//! `user import`: creates users from an `htpasswd` file.
+
+use std::collections::HashSet;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use credentials::htpasswd::{self, Account, FILE_BYTES_MAX};
+use serde::Serialize;
+
+use crate::client::Endpoints;
+use crate::commands::access::rpc::{PrincipalChange, fetch_access, set_principal};
+use crate::failure::{Exit, Failure};
+use crate::options::CommonArgs;
+use crate::output::{errln, print_json, shell_word};
+
+const LISTED_FAILURES_MAX: usize = 50;
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  cluster-cli user import /etc/docker/registry/htpasswd --group migrated
+
+Users keep their passwords. Existing accounts are not changed, and no permissions are granted. Lines that cannot be
+imported are listed, and the exit code is then 1.")]
+pub(crate) struct UserImport {
+    /// File with bcrypt hashes, at most 4 MiB
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Add the new users to this group (repeatable)
+    #[arg(long = "group", value_name = "GROUP")]
+    groups: Vec<String>,
+    /// Check the file without creating users
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+pub(crate) async fn run(UserImport { file, groups, dry_run, common }: UserImport) -> Result<(), Failure> {
+    let report = Accounts::read(&file)?.create(&common.endpoints, &groups, dry_run).await?;
+    if common.output.json {
+        print_json(&report)?;
+    }
+    report.into_result()
+}
+
+/// The content of an `htpasswd` file that has at least one entry.
+pub(crate) struct Accounts(Vec<u8>);
+
+#[derive(Default, Serialize)]
+pub(crate) struct Report {
+    created: Vec<String>,
+    existing: Vec<String>,
+    failed: Vec<FailedLine>,
+}
+
+#[derive(Serialize)]
+struct FailedLine {
+    line: usize,
+    reason: String,
+}
+
+impl Accounts {
+    pub(crate) fn read(path: &Path) -> Result<Accounts, Failure> {
+        let (mut bytes, hint) = (Vec::new(), "name the htpasswd file of the old registry");
+        let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
+        let problem = if read.map_err(|error| Failure::io("read", path, &error, hint))? > FILE_BYTES_MAX {
+            "is larger than 4 MiB"
+        } else if bytes.contains(&0) {
+            "is not UTF-8 text"
+        } else if htpasswd::parse(&bytes).is_empty() {
+            "has no accounts"
+        } else {
+            return Ok(Accounts(bytes));
+        };
+        Err(Failure::usage(format!("{} {problem}", path.display()), hint))
+    }
+
+    /// Creates the users that do not exist, and prints a summary on stderr.
+    pub(crate) async fn create(
+        &self,
+        endpoints: &Endpoints,
+        groups: &[String],
+        dry_run: bool,
+    ) -> Result<Report, Failure> {
+        let accounts = fetch_access(endpoints, None).await?.principals;
+        let existing: HashSet<_> = accounts.iter().map(|account| account.name.as_str()).collect();
+        let mut report = Report::default();
+        for (line, entry) in htpasswd::parse(&self.0) {
+            match entry {
+                Err(error) => report.failed.push(FailedLine { line, reason: error.to_string() }),
+                Ok(Account { name, .. }) if existing.contains(name) => report.existing.push(name.to_owned()),
+                Ok(Account { name, .. }) if dry_run => report.created.push(name.to_owned()),
+                Ok(Account { name, hash }) => {
+                    let (stored_credential, groups) = (hash.to_owned(), Some(groups.to_vec()));
+                    let change = PrincipalChange { is_new: true, stored_credential, groups, ttl_ms: None };
+                    match set_principal(endpoints, name, change).await {
+                        Ok(_) => report.created.push(name.to_owned()),
+                        Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
+                        Err(failure) => report.failed.push(FailedLine { line, reason: failure.message }),
+                    }
+                }
+            }
+        }
+        let verb = if dry_run { "to create" } else { "created" };
+        errln!("users: {} {verb}, {} already existed", report.created.len(), report.existing.len());
+        if let Some(first) = report.created.first().filter(|_| !dry_run) {
+            let grantee = groups.first().map_or_else(|| first.clone(), |group| format!("@{group}"));
+            errln!("next: cluster-cli grant {} push PREFIX", shell_word(&grantee));
+        }
+        Ok(report)
+    }
+}
+
+impl Report {
+    pub(crate) fn into_result(self) -> Result<(), Failure> {
+        if self.failed.is_empty() {
+            return Ok(());
+        }
+        let listed = self.failed.iter().take(LISTED_FAILURES_MAX);
+        let details = listed.map(|FailedLine { line, reason }| format!("line {line}: {reason}")).collect();
+        let message = format!("{} of the htpasswd entries cannot be imported", self.failed.len());
+        Err(Failure::failed(message, "create those accounts with `cluster-cli user add NAME`").with_details(details))
+    }
+}

@@ -1,0 +1,56 @@
+//! Accounts from an `htpasswd` file keep their passwords.
+
+use http::Method;
+use tests::client::{HttpRequest, basic};
+use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::operator::Operator;
+use tests::registry::Registry;
+use tests::wait;
+
+/// The hash of `old-password`.
+const HASH: &str = "$2y$04$abcdefghijklmnopqrstuuveB/Znz.STtZLfF6DgdZEaGheh0dHTu";
+
+async fn import(cluster: &Cluster, file: String, flags: &str) -> Result<String, String> {
+    let path = cluster.directory().join("htpasswd");
+    std::fs::write(&path, file).expect("the file is written");
+    Operator(cluster.regions[0].endpoint()).try_run(&format!("user import {} {flags}", path.display())).await
+}
+
+async fn can_log_in(cluster: &Cluster, login: &str) -> bool {
+    let registry = Registry::at(cluster.regions[0].registry()).with_authorization(basic(login));
+    registry.send(HttpRequest::new(Method::GET, "/v2/")).await.expect("a response").status.is_success()
+}
+
+#[tokio::test]
+async fn imported_password_works_before_and_after_its_rehash() {
+    let mut cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
+    import(&cluster, format!("payments-dev:{HASH}\r\n"), "--dry-run").await.expect("a valid file");
+    assert!(!can_log_in(&cluster, "payments-dev:old-password").await);
+    import(&cluster, format!("payments-dev:{HASH}\r\n"), "--group old").await.expect("a valid file");
+    assert!(!can_log_in(&cluster, "payments-dev:wrong").await);
+    assert!(can_log_in(&cluster, "payments-dev:old-password").await);
+    let operator = Operator(cluster.regions[0].endpoint());
+    wait::until("the rehash", WAIT_TIMEOUT, || async {
+        let audit = operator.run("audit").await;
+        if audit.contains("rehash") { Ok(()) } else { Err(audit) }
+    })
+    .await;
+    // The restart empties the cache of verified passwords.
+    cluster.stop(0).await;
+    cluster.restart(0);
+    cluster.await_ready().await;
+    assert!(can_log_in(&cluster, "payments-dev:old-password").await);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn bad_lines_and_existing_accounts_are_skipped() {
+    let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
+    Operator(cluster.regions[0].endpoint()).run("robot create ci").await;
+    let file = format!("ci:{HASH}\nlegacy:plain-secret\npayments-dev:{HASH}\n");
+    let error = import(&cluster, file, "--group old").await.expect_err("one line is not bcrypt");
+    assert!(error.contains("line 2") && !error.contains("line 1") && !error.contains("plain-secret"), "{error}");
+    assert!(can_log_in(&cluster, "payments-dev:old-password").await);
+    assert!(!can_log_in(&cluster, "ci:old-password").await);
+    cluster.finish().await;
+}
