@@ -1,1 +1,33 @@
-//! Layer 7: push replication.
+//! Layer 7: push replication, which keeps another registry equal to a prefix of this one.
+//!
+//! Events say only *which* tag or manifest to look at. The worker always sends its current value, so work can be
+//! repeated, merged and resumed on another node.
+//!
+//! ```text
+//! handle              operators' commands and the status
+//! supervisor          claims mirrors and runs their workers
+//! worker              follows events, runs full syncs, retries and reports
+//! scan                lists the items of a full sync
+//! target              makes one tag or manifest at the target equal to the local one
+//! blobs               uploads and mounts
+//! image, overwrite    an image in push order; whether a tag at the target may change
+//! progress            the worker's checkpoint
+//! item                units of work, and the events that cause them
+//! context             handles to the other subsystems
+//! settings            options and names at the target
+//! ```
+
+mod blobs;
+mod context;
+mod handle;
+mod image;
+mod item;
+mod overwrite;
+mod progress;
+mod scan;
+mod settings;
+mod supervisor;
+mod target;
+mod worker;
+
+pub use handle::Handle;

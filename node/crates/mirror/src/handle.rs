@@ -1,0 +1,123 @@
+//! The crate's public API: operators' commands and the status of each mirror.
+
+use consensus::{Origin, ReadConsistency};
+use futures_util::FutureExt as _;
+use proto::admin::change_mirror_request::Change;
+use proto::admin::{
+    AddMirrorRequest, ChangeMirrorRequest, ChangeRemoteResponse, MirrorSettings, MirrorStatus, RemoteProblem,
+};
+use registry::remote::{self, OperationError, Remotes};
+use runtime::{Tasks, clock};
+use state::command::{RemoteChange, WorkerChange};
+use state::rows::{PushMirror, RemoteKind};
+use state::{View, view};
+
+use crate::context::Context;
+use crate::progress::{Failure, Progress};
+use crate::settings::Settings;
+use crate::supervisor;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Handle {
+    context: Context,
+}
+
+impl Handle {
+    pub fn start(metadata: &consensus::Handle, registry: registry::Handle, remotes: Remotes, tasks: &Tasks) -> Handle {
+        let context = Context { reads: metadata.reads.clone(), writes: metadata.writes.clone(), registry, remotes };
+        tasks.supervise("push replication", {
+            let (context, shutdown) = (context.clone(), tasks.token());
+            move || shutdown.clone().run_until_cancelled_owned(supervisor::run(context.clone())).map(drop)
+        });
+        Handle { context }
+    }
+
+    pub async fn add(&self, origin: Origin, request: AddMirrorRequest) -> Result<ChangeRemoteResponse, OperationError> {
+        let AddMirrorRequest { name, connection, settings, replace } = request;
+        let MirrorSettings { prefix, deletes, via, strip_prefix } = settings.unwrap_or_default();
+        let view = self.context.reads.view(ReadConsistency::Linearizable, None).await?;
+        let stored = view.mirror(&name)?;
+        if stored.is_some() && !replace {
+            let message = format!("mirror `{name}` already exists; change it with --replace, or choose another --name");
+            return Err(OperationError::Conflict(message));
+        }
+        if !via.is_empty() && !view.regions()?.iter().any(|region| region.name.as_str() == via) {
+            return Err(OperationError::invalid(format!("unknown region `{via:.64}`"), "cluster-cli regions"));
+        }
+        let is_empty = view.next_repository_under(&prefix, None)?.is_none();
+        let warnings = Vec::from_iter(is_empty.then(|| "the prefix has no repositories yet".to_owned()));
+        drop(view);
+        let changed = stored.as_ref().map(|row| row.changed).unwrap_or_default();
+        let remote = match (connection, stored) {
+            (None, Some(stored)) => stored.remote,
+            (connection, _) => {
+                let spec = connection.unwrap_or_default().into();
+                self.context.remotes.prepare(&RemoteKind::Mirror.sealing_context(&name), spec).await?
+            }
+        };
+        let settings = serde_json::to_vec(&Settings { deletes, strip_prefix, via }).expect("the settings are JSON");
+        let row = PushMirror { name, prefix, remote, settings, changed, ..PushMirror::default() };
+        let revision = self.context.propose(origin, RemoteChange::SetMirror(Box::new(row))).await?.0;
+        Ok(ChangeRemoteResponse { revision, warnings })
+    }
+
+    pub async fn change(
+        &self,
+        origin: Origin,
+        request: ChangeMirrorRequest,
+    ) -> Result<ChangeRemoteResponse, OperationError> {
+        let change = match request.change {
+            Some(Change::Pause(is_paused)) => WorkerChange::Pause(is_paused),
+            Some(Change::Sync(true)) => WorkerChange::RequestPass,
+            Some(Change::Remove(true)) => WorkerChange::Remove,
+            _ => return Err(OperationError::invalid("the request names no change", "set pause, sync or remove")),
+        };
+        let revision = self.context.propose(origin, RemoteChange::Mirror(request.name, change)).await?.0;
+        Ok(ChangeRemoteResponse { revision, warnings: Vec::new() })
+    }
+
+    /// The status of one mirror or of all, as their workers last reported it.
+    pub fn statuses(&self, view: &View, name: Option<&str>) -> Result<Vec<MirrorStatus>, view::Error> {
+        let rows = view.mirrors()?.into_iter().filter(|row| name.is_none_or(|name| row.name == name));
+        rows.map(|row| status(view, row)).collect()
+    }
+}
+
+fn status(view: &View, row: PushMirror) -> Result<MirrorStatus, view::Error> {
+    let (progress, Settings { deletes, strip_prefix, via }) = (Progress::of(&row), Settings::of(&row));
+    let state = if row.is_paused {
+        "paused"
+    } else if !progress.error.is_empty() {
+        "failing"
+    } else if progress.is_syncing(row.resyncs) || row.cursor < view.event_log()?.dropped {
+        "syncing"
+    } else {
+        "active"
+    };
+    let owner = view.nodes()?.into_iter().find(|node| Some(node.id) == row.claim.owner).map(|node| node.region);
+    let region = view.regions()?.into_iter().find(|region| Some(region.id) == owner);
+    let oldest = view.events(row.cursor, 1)?.pop();
+    let problem = |Failure { repository, reference, reason }| RemoteProblem {
+        repository,
+        reference,
+        kind: "failed".into(),
+        reason,
+    };
+    Ok(MirrorStatus {
+        name: row.name,
+        remote: Some(remote::summary(&row.remote)),
+        settings: Some(MirrorSettings { prefix: row.prefix, deletes, via, strip_prefix }),
+        state: state.to_owned(),
+        region: region.map(|region| region.name.to_string()).unwrap_or_default(),
+        pending_events: view.count_events(row.cursor)?,
+        lag_seconds: oldest.map_or(0, |event| clock::wall_ms().saturating_sub(event.origin.at_ms) / 1000),
+        manifests_pushed: progress.manifests,
+        blobs_pushed: progress.blobs,
+        bytes_pushed: progress.bytes,
+        deleted: progress.deleted,
+        last_error: progress.error,
+        failed_images: progress.failures.into_iter().map(problem).collect(),
+        last_full_sync_ms: progress.synced_at_ms,
+    })
+}

@@ -1,0 +1,220 @@
+//! Runs one claimed mirror. Pages of events alternate with pages of a full sync, so that neither starves the other.
+//!
+//! An outage of the target stalls the mirror without moving its cursor. An image that fails on a healthy target is
+//! listed and retried later.
+
+use std::time::Duration;
+
+use consensus::{Origin, WatchTopic};
+use domain::RepositoryName;
+use domain::event::Position;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use parking_lot::Mutex;
+use runtime::Backoff;
+use runtime::clock;
+use state::command::{MirrorReport, RemoteChange};
+use state::rows::PushMirror;
+use tokio::time::sleep;
+use upstream::{Catalog, ErrorKind};
+
+use crate::context::{Context, Error};
+use crate::item::{self, Changes, Item};
+use crate::progress::{Failure, ScanPosition, bounded_reason};
+use crate::scan;
+use crate::target::Target;
+
+const EVENTS_PER_PAGE: usize = 250;
+const CONCURRENT_ITEMS: usize = 8;
+/// Attempts before an item is listed as failed.
+const ATTEMPTS_MAX: u32 = 3;
+const FIRST_DELAY: Duration = Duration::from_millis(200);
+const OUTAGE_DELAY_MAX: Duration = Duration::from_secs(10);
+const RETRY_DELAY_MAX: Duration = Duration::from_mins(10);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// An idle worker reads events at most this often.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+struct Worker {
+    target: Target,
+    cursor: Mutex<Position>,
+}
+
+/// Runs until the future is dropped.
+pub(crate) async fn run(context: Context, row: PushMirror) {
+    let worker = Worker { cursor: row.cursor.into(), target: Target::new(context, row) };
+    tokio::join!(worker.replicate().boxed(), worker.report());
+}
+
+impl Worker {
+    async fn report(&self) {
+        let Target { context, row, progress, .. } = &self.target;
+        let mut stored = (row.cursor, row.progress.clone());
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            let current = (*self.cursor.lock(), progress.lock().encode());
+            if current != stored {
+                let (cursor, progress) = current.clone();
+                let report = MirrorReport { name: row.name.clone(), fence: row.claim.fence, cursor, progress };
+                match context.propose(Origin::system(), RemoteChange::ReportMirror(report)).await {
+                    Ok(_) => stored = current,
+                    Err(error) => tracing::debug!(%error, "failed to store a mirror's progress; will retry"),
+                }
+            }
+        }
+    }
+
+    async fn replicate(&self) {
+        let Target { context, row, progress, .. } = &self.target;
+        let mut applied = context.reads.watch(WatchTopic::Applied);
+        let [mut outage, mut retries] = [OUTAGE_DELAY_MAX, RETRY_DELAY_MAX].map(|max| Backoff::new(FIRST_DELAY, max));
+        let mut retry_at = clock::now();
+        loop {
+            let should_retry = clock::now() >= retry_at;
+            let result = self.step(should_retry).await;
+            let reason = result.as_ref().err().map(bounded_reason).unwrap_or_default();
+            let was_healthy = std::mem::replace(&mut progress.lock().error, reason).is_empty();
+            if progress.lock().failures.is_empty() {
+                retries.reset();
+                retry_at = retry_at.min(clock::now() + IDLE_INTERVAL);
+            }
+            if should_retry {
+                retry_at = clock::now() + IDLE_INTERVAL + retries.next_delay();
+            }
+            match result {
+                Ok(true) => outage.reset(),
+                Ok(false) => {
+                    sleep(POLL_INTERVAL).await;
+                    let _timed_out = tokio::time::timeout(IDLE_INTERVAL, applied.changed()).await;
+                }
+                Err(error) => {
+                    if was_healthy {
+                        tracing::warn!(code = "mirror_stalled", mirror = row.name, %error, "push replication stalled; will retry");
+                    }
+                    sleep(outage.next_delay()).await;
+                }
+            }
+        }
+    }
+
+    /// Returns true if more work may be waiting.
+    async fn step(&self, should_retry: bool) -> Result<bool, Error> {
+        let Target { context, row, progress, .. } = &self.target;
+        if !progress.lock().error.is_empty() {
+            context.client(row)?.ping().await?;
+        }
+        let has_more_events = self.follow_events().await?;
+        let resyncs = context.reads.local_view()?.mirror(&row.name)?.ok_or(Error::Fenced)?.resyncs;
+        if should_retry || resyncs != progress.lock().resyncs {
+            self.retry_failures().await?;
+        }
+        progress.lock().start_full_sync_if_due(resyncs, clock::wall_ms());
+        let Some(position) = progress.lock().scan.clone() else { return Ok(has_more_events) };
+        let next = self.sync_page(position).await?;
+        if next.is_none() {
+            self.sync_deleted_repositories().await?;
+            progress.lock().synced_at_ms = clock::wall_ms();
+        }
+        progress.lock().scan = next;
+        Ok(true)
+    }
+
+    async fn follow_events(&self) -> Result<bool, Error> {
+        let (cursor, prefix) = (*self.cursor.lock(), self.target.row.prefix.clone());
+        let page = self.target.context.read(move |view| {
+            // After a gap, the remaining events still name deleted manifests, which a full sync cannot find.
+            let dropped = view.event_log()?.dropped;
+            let events = view.events(cursor, EVENTS_PER_PAGE)?;
+            let end = events.last().map_or(cursor.max(dropped), |event| event.position);
+            let is_full = events.len() == EVENTS_PER_PAGE;
+            let mut changes = item::changes(events.into_iter().map(|event| event.data), &prefix, &view.upstreams()?);
+            changes.needs_full_sync |= cursor < dropped;
+            Ok((changes, end, is_full))
+        });
+        let (Changes { pushes, deletions, repositories, needs_full_sync }, end, is_full) = page.await?;
+        self.sync_all(pushes).await?;
+        for repository in repositories {
+            let mut next = Some(ScanPosition::Tag { repository: repository.to_string(), last: None });
+            while let Some(position) = next.filter(|next| !matches!(next, ScanPosition::Repository(_))) {
+                next = self.sync_page(position).await?;
+            }
+        }
+        self.sync_all(deletions).await?;
+        self.target.progress.lock().is_full_sync_due |= needs_full_sync;
+        *self.cursor.lock() = end;
+        Ok(is_full)
+    }
+
+    async fn retry_failures(&self) -> Result<(), Error> {
+        let Target { row, progress, .. } = &self.target;
+        // The operator may have changed the prefix.
+        progress.lock().failures.retain(|failure| state::access::covers(&row.prefix, &failure.repository));
+        let items: Vec<_> = progress.lock().failures.iter().filter_map(Failure::item).collect();
+        self.sync_all(items).await?;
+        let mut progress = progress.lock();
+        progress.is_full_sync_due |= progress.has_unlisted_failures && progress.scan.is_none();
+        Ok(())
+    }
+
+    async fn sync_page(&self, position: ScanPosition) -> Result<Option<ScanPosition>, Error> {
+        let prefix = self.target.row.prefix.clone();
+        let page = self.target.context.read(move |view| Ok(scan::page(view, &prefix, position)?)).await?;
+        let Some((items, next)) = page else { return Ok(None) };
+        self.sync_all(items).await?;
+        Ok(Some(next))
+    }
+
+    /// Only the target's catalog still names the repositories that were deleted here. Not every target has one.
+    async fn sync_deleted_repositories(&self) -> Result<(), Error> {
+        let Target { context, row, names, deletes: true, .. } = &self.target else { return Ok(()) };
+        let listed = match context.client(row)?.repositories(&Catalog::Registry).collect().await {
+            Ok(listed) => listed,
+            Err(error) => return self.check_health(&error).await,
+        };
+        let listed: Vec<RepositoryName> = listed.iter().filter_map(|name| names.to_local(name)).collect();
+        let prefix = row.prefix.clone();
+        let deleted = context.read(move |view| {
+            let (caches, mut deleted) = (view.upstreams()?, Vec::new());
+            for repository in listed {
+                if item::is_replicated(&prefix, &caches, &repository) && view.repository(&repository)?.is_none() {
+                    deleted.push(Item { repository, reference: None });
+                }
+            }
+            Ok(deleted)
+        });
+        self.sync_all(deleted.await?).await
+    }
+
+    async fn sync_all(&self, items: Vec<Item>) -> Result<(), Error> {
+        let mut results = stream::iter(items).map(|item| self.sync(item).boxed()).buffer_unordered(CONCURRENT_ITEMS);
+        while results.next().await.transpose()?.is_some() {}
+        Ok(())
+    }
+
+    /// Fails only if the cause is not specific to the item.
+    async fn sync(&self, item: Item) -> Result<(), Error> {
+        let mut backoff = Backoff::new(FIRST_DELAY, OUTAGE_DELAY_MAX);
+        let reason = loop {
+            let Err(error) = self.target.sync(&item).await else { break None };
+            let is_transient = match &error {
+                Error::Target(cause) => self.check_health(cause).await.map(|()| cause.is_retryable())?,
+                Error::Image(_) => true,
+                Error::State(_) | Error::Read(_) | Error::Fenced => return Err(error),
+            };
+            if !is_transient || backoff.attempts() + 1 >= ATTEMPTS_MAX {
+                break Some(bounded_reason(&error));
+            }
+            sleep(backoff.next_delay()).await;
+        };
+        self.target.progress.lock().record(&item, reason);
+        Ok(())
+    }
+
+    /// After a failed request, tells an outage from a problem with that request.
+    async fn check_health(&self, cause: &upstream::Error) -> Result<(), Error> {
+        if cause.kind == ErrorKind::RateLimited {
+            return Err(cause.clone().into());
+        }
+        Ok(self.target.context.client(&self.target.row)?.ping().await?)
+    }
+}

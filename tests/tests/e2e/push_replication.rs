@@ -1,0 +1,212 @@
+//! A push mirror keeps another registry equal to a prefix.
+
+use http::{Method, StatusCode};
+use serde_json::Value;
+use tests::client::HttpRequest;
+use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::image::{Image, Manifest};
+use tests::operator::Operator;
+use tests::source_registry::{Fault, Match, SourceRegistry, referrer};
+use tests::wait;
+
+const LOOPBACK: &str = "--allow-http --allow-network 127.0.0.0/8";
+
+struct Setup {
+    cluster: Cluster,
+    target: SourceRegistry,
+    /// The region that gets the pushes and commands: the last one.
+    region: usize,
+}
+
+impl Setup {
+    async fn start(regions: usize) -> Setup {
+        let options =
+            Options { allowed: vec!["mirror_stalled", "mirror_failing", "mirror_images_failed"], ..Options::default() };
+        Setup {
+            cluster: Cluster::start(regions, options).await,
+            target: SourceRegistry::start().await,
+            region: regions - 1,
+        }
+    }
+
+    fn operator(&self) -> Operator {
+        Operator(self.cluster.regions[self.region].endpoint())
+    }
+
+    /// `suffix` follows the URL: a path, or flags.
+    async fn add_mirror(&self, suffix: &str) {
+        self.operator().run(&format!("mirror push team {}{suffix} {LOOPBACK}", self.target.url())).await;
+    }
+
+    async fn push(&self, repository: &str, tag: &str, seed: u64) -> Image {
+        let image = Image::new(seed, &[2_000]);
+        self.cluster.at(self.region).push_image(repository, tag, &image).await.expect("the push succeeds");
+        image
+    }
+
+    async fn delete(&self, reference: &str) {
+        let request = HttpRequest::new(Method::DELETE, format!("/v2/team/app/manifests/{reference}"));
+        self.cluster.at(self.region).expect(request, StatusCode::ACCEPTED).await.expect("the deletion succeeds");
+    }
+
+    async fn await_status(&self, holds: impl Fn(&Value) -> bool) -> Value {
+        wait::until("the mirror's status", WAIT_TIMEOUT, || async {
+            let status = self.operator().json("mirror status team").await?.remove(0);
+            if holds(&status) { Ok(status) } else { Err(status.to_string()) }
+        })
+        .await
+    }
+
+    async fn settle(&self) -> Value {
+        self.await_status(|status| {
+            status["state"] == "active" && status["pending_events"] == 0 && status["failed_images"][0].is_null()
+        })
+        .await
+    }
+
+    async fn assert_pullable(&self, repository: &str, reference: &str, image: &Image) {
+        self.target.direct().pull_image(repository, reference, image).await.expect("the target has the image");
+    }
+}
+
+#[tokio::test]
+async fn existing_images_are_pushed_once_with_their_children() {
+    let setup = Setup::start(1).await;
+    let untagged = Image::new(2, &[2_000]).manifest.digest;
+    let (shared, child) = (setup.push("team/app", "v1", 1).await, setup.push("team/app", &untagged, 2).await);
+    let index = Manifest::index(&[&child.manifest]);
+    setup.cluster.at(0).put_manifest("team/app", "multi", &index).await.expect("the push succeeds");
+    setup.push("team/web", "v1", 1).await;
+    setup.push("teams/app", "v1", 3).await;
+    setup.add_mirror("/backup").await;
+    assert_eq!(setup.settle().await["blobs_pushed"], 4, "shared blobs are mounted");
+    setup.assert_pullable("backup/web", "v1", &shared).await;
+    setup.assert_pullable("backup/app", &untagged, &child).await;
+    assert_eq!(setup.target.digest("backup/app", "multi").await, Some(index.digest));
+    setup.target.clear_log();
+    setup.operator().run("mirror sync team --wait").await;
+    assert!(setup.target.count(Match::manifests().head()) > 0);
+    assert_eq!(setup.target.count(Match::any().method(Method::PUT)), 0);
+    setup.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn converges_after_outage_and_leader_change() {
+    let mut setup = Setup::start(3).await;
+    setup.add_mirror("").await;
+    setup.settle().await;
+    setup.target.set_down(true);
+    setup.push("team/app", "latest", 1).await;
+    let newest = setup.push("team/app", "latest", 2).await;
+    setup.await_status(|status| status["state"] == "failing" && status["pending_events"] != 0).await;
+    setup.cluster.await_empty_backlog(WAIT_TIMEOUT).await;
+    let leader = setup.cluster.leader().await;
+    setup.cluster.kill(leader);
+    setup.region = (leader + 1) % 3;
+    setup.target.set_down(false);
+    setup.settle().await;
+    setup.assert_pullable("team/app", "latest", &newest).await;
+    setup.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn converges_after_event_gap() {
+    let setup = Setup::start(1).await;
+    for (repository, tag) in [("team/app", "kept"), ("team/app", "deleted"), ("team/old", "v1")] {
+        setup.push(repository, tag, 1).await;
+    }
+    setup.target.push_image("team/app", "theirs", &Image::new(9, &[100])).await;
+    setup.add_mirror(" --deletes").await;
+    setup.settle().await;
+    setup.operator().run("mirror pause team").await;
+    setup.operator().run("events --keep-events 1").await;
+    setup.delete("deleted").await;
+    setup.operator().run("repo delete team/old --yes").await;
+    setup.push("team/app", "new", 2).await;
+    for seed in 3..15 {
+        setup.push("other", "latest", seed).await;
+    }
+    setup.operator().run("mirror resume team").await;
+    setup.settle().await;
+    assert_eq!(setup.target.tags("team/app").await, ["kept", "new", "theirs"]);
+    assert_eq!(setup.target.digest("team/old", "v1").await, None);
+    setup.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn deletions_are_opt_in_and_spare_other_tags() {
+    let setup = Setup::start(1).await;
+    setup.target.set_tag_deletion(false);
+    setup.push("team/app", "a", 1).await;
+    setup.push("team/app", "b", 1).await;
+    setup.add_mirror("").await;
+    setup.settle().await;
+    setup.delete("a").await;
+    setup.settle().await;
+    assert_eq!(setup.target.tags("team/app").await, ["a", "b"]);
+    setup.add_mirror(" --deletes --replace").await;
+    setup.settle().await;
+    assert_eq!(setup.target.tags("team/app").await, ["b"]);
+    setup.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn referrers_tag_follows_pushes_and_deletions() {
+    let setup = Setup::start(1).await;
+    setup.target.set_referrers_api(false);
+    setup.add_mirror(" --deletes").await;
+    let subject = setup.push("team/app", "v1", 1).await.manifest;
+    let [first, second] = [2, 3].map(|seed| referrer(&subject, seed));
+    for image in [&first, &second] {
+        setup.cluster.at(0).push_image("team/app", &image.manifest.digest, image).await.expect("the push succeeds");
+    }
+    setup.settle().await;
+    assert_eq!(setup.target.referrers("team/app", &subject.digest).await.len(), 2);
+    setup.delete(&first.manifest.digest).await;
+    setup.settle().await;
+    assert_eq!(setup.target.referrers("team/app", &subject.digest).await, [second.manifest.digest]);
+    setup.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn refused_image_blocks_nothing_and_is_retried() {
+    let setup = Setup::start(1).await;
+    setup.target.inject(Match::manifests().method(Method::PUT).reference("bad"), Fault::Status(500));
+    let (bad, good) = (setup.push("team/app", "bad", 1).await, setup.push("team/web", "good", 2).await);
+    setup.add_mirror("").await;
+    let status = setup.await_status(|status| status["state"] == "active").await;
+    assert_eq!(status["failed_images"][0]["reference"], "bad");
+    setup.assert_pullable("team/web", "good", &good).await;
+    setup.target.clear_faults();
+    setup.settle().await;
+    setup.assert_pullable("team/app", "bad", &bad).await;
+    setup.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn imported_tag_does_not_overwrite_a_later_push_to_the_source() {
+    let setup = Setup::start(1).await;
+    setup.target.push_image("team/app", "latest", &Image::new(1, &[100])).await;
+    setup.operator().run(&format!("import start old --from {} {LOOPBACK} --wait", setup.target.url())).await;
+    setup.operator().run("import cutover old").await;
+    setup.operator().run("import pause old").await;
+    let (late, local) = (Image::new(2, &[100]), setup.push("team/app", "local", 3).await);
+    setup.target.push_image("team/app", "latest", &late).await;
+    setup.add_mirror(" --deletes").await;
+    setup.settle().await;
+    setup.assert_pullable("team/app", "latest", &late).await;
+    setup.assert_pullable("team/app", "local", &local).await;
+    setup.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn sparse_manifest_cannot_send_a_private_blob() {
+    let setup = Setup::start(1).await;
+    let private = setup.push("private/app", "v1", 1).await;
+    setup.operator().run("policy set team --sparse accept").await;
+    setup.cluster.at(0).put_manifest("team/app", "v1", &private.manifest).await.expect("the push succeeds");
+    setup.add_mirror("").await;
+    setup.target.await_requests(Match::manifests().method(Method::PUT), 1).await;
+    assert_eq!(setup.target.count(Match::uploads()), 0);
+    setup.cluster.finish().await;
+}
