@@ -1,1 +1,31 @@
-//! Layer 7: imports from other registries.
+//! Layer 7: imports from other registries, OCI layouts and the storage of CNCF distribution.
+//!
+//! An operator's command only changes the job's row. Some node then claims the job, does the work that is due, and
+//! reports its progress into the same row. Content is written with the commands of an ordinary push.
+//!
+//! ```text
+//! handle                 public API: start, dry run, changes and status
+//! scheduler, status      which node runs a job; what operators see
+//! worker                 one claim: a pass, a verification, and reports on them
+//! pass                   one walk over the source, which copies, plans or verifies
+//! services               the handles to the rest of the node
+//! job, tally             a decoded row and the work that is due; the counts and problems of a pass
+//! settings, progress     the stored encodings
+//! failure                which errors are retried
+//! source                 the kinds of sources
+//! ```
+
+mod failure;
+mod handle;
+mod job;
+mod pass;
+mod progress;
+mod scheduler;
+mod services;
+mod settings;
+pub mod source;
+mod status;
+mod tally;
+mod worker;
+
+pub use handle::Handle;

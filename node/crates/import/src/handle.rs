@@ -1,0 +1,182 @@
+//! The operator's view of imports. Changes only record a request, which a worker then carries out.
+
+mod start;
+
+use std::sync::Arc;
+
+use consensus::{Origin, ReadConsistency};
+use futures_util::FutureExt as _;
+use proto::admin::change_import_request::Change;
+use proto::admin::{ChangeImportRequest, ChangeRemoteResponse, ImportStatus};
+use registry::remote::{OperationError, RemoteSpec, Remotes};
+use runtime::Tasks;
+use state::View;
+use state::command::{RemoteChange, WorkerChange};
+use state::outcome::RemoteRefusal;
+use state::rows::{ImportJob, ImportPhase, RemoteKind};
+use tokio::sync::Semaphore;
+
+use crate::job::{Job, encode};
+use crate::services::{Services, is_storage};
+use crate::settings::Check;
+use crate::source::SourceKind;
+use crate::source::storage::NodeSources;
+use crate::{scheduler, status, tally};
+
+/// Dry runs that one node runs at once.
+const DRY_RUNS_MAX: usize = 4;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Handle {
+    services: Arc<Services>,
+    dry_runs: Arc<Semaphore>,
+}
+
+impl Handle {
+    /// Starts this node's scheduler.
+    pub fn new(
+        metadata: &consensus::Handle,
+        registry: &registry::Handle,
+        remotes: Remotes,
+        sources: NodeSources,
+        tasks: &Tasks,
+    ) -> Handle {
+        let (reads, writes, ingester) = (metadata.reads.clone(), metadata.writes.clone(), registry.ingest().clone());
+        let (services, shutdown) = (Arc::new(Services { reads, writes, ingester, remotes, sources }), tasks.token());
+        let handle = Handle { services: services.clone(), dry_runs: Arc::new(Semaphore::new(DRY_RUNS_MAX)) };
+        tasks.supervise("imports", move || {
+            shutdown.clone().run_until_cancelled_owned(scheduler::run(services.clone())).map(drop)
+        });
+        handle
+    }
+
+    /// Describes one job with its problems, or all jobs without them.
+    pub fn statuses(&self, view: &View, name: Option<&str>) -> Result<Vec<ImportStatus>, state::view::Error> {
+        let rows = match name {
+            Some(name) => view.import(name)?.into_iter().collect(),
+            None => view.imports()?,
+        };
+        rows.into_iter().map(|row| status::describe(view, &Job::decode(row)?, name.is_some())).collect()
+    }
+
+    pub async fn change(
+        &self,
+        origin: Origin,
+        request: ChangeImportRequest,
+    ) -> Result<ChangeRemoteResponse, OperationError> {
+        let ChangeImportRequest { name, change } = request;
+        let Some(job) = self.find(&name).await? else {
+            let name = tally::printable(&name, 128);
+            let message = format!("import `{name}` not found; `cluster-cli import list` shows the existing ones");
+            return Err(OperationError::NotFound(message));
+        };
+        let change = match change {
+            Some(Change::Cancel(true)) => RemoteChange::Import(name, WorkerChange::Remove),
+            // Repeating `finish` after a lost response succeeds.
+            Some(Change::Finish(_)) if job.is_finished() => {
+                let revision = self.services.reads.local_view()?.revision().0;
+                return Ok(ChangeRemoteResponse { revision, warnings: Vec::new() });
+            }
+            Some(_) if job.is_finished() => return Err(OperationError::Conflict(RemoteRefusal::Finished.to_string())),
+            Some(Change::Pause(is_paused)) => RemoteChange::Import(name, WorkerChange::Pause(is_paused)),
+            Some(Change::Cutover(cutover)) => return Box::pin(self.cut_over(origin, job, cutover.source_url)).await,
+            Some(Change::Finish(finish)) if finish.force && job.row.is_paused => {
+                RemoteChange::SetImportPhase { name, phase: ImportPhase::Finished }
+            }
+            Some(_) if job.row.is_paused => return Err(OperationError::Conflict(paused_message(&name))),
+            Some(Change::Sync(true)) => RemoteChange::Import(name, WorkerChange::RequestPass),
+            Some(Change::Verify(true)) => request_check(job, Check::Verify),
+            Some(Change::Finish(finish)) if finish.force => request_check(job, Check::ForceFinish),
+            Some(Change::Finish(_)) => request_check(job, Check::Finish),
+            _ => {
+                let hint = "set one of pause, cancel, sync, verify, cutover and finish";
+                return Err(OperationError::invalid("the request has no change", hint));
+            }
+        };
+        Ok(ChangeRemoteResponse { revision: self.services.propose(origin, change).await?.0, warnings: Vec::new() })
+    }
+
+    async fn find(&self, name: &str) -> Result<Option<Job>, OperationError> {
+        let view = self.services.reads.view(ReadConsistency::Linearizable, None).await?;
+        Ok(view.import(name)?.map(Job::decode).transpose()?)
+    }
+
+    async fn cut_over(
+        &self,
+        mut origin: Origin,
+        mut job: Job,
+        url: String,
+    ) -> Result<ChangeRemoteResponse, OperationError> {
+        let (name, before) = (job.row.name.clone(), job.row.remote.url.clone());
+        if !url.is_empty() {
+            if job.settings.kind != SourceKind::Registry {
+                let hint = format!(
+                    "first switch it to the registry with `cluster-cli import start {name} --from URL --replace`"
+                );
+                return Err(OperationError::invalid("--source-url needs an import that reads a registry", hint));
+            }
+            let context = RemoteKind::Import.sealing_context(&name);
+            let mut spec = RemoteSpec { url, ..self.services.remotes.spec(&context, &job.row.remote)? };
+            // A token service on the registry's own host moves with it.
+            if host(&spec.realm) == host(&before) {
+                spec.realm.clear();
+            }
+            job.row.remote = self.services.remotes.prepare(&context, spec).await?;
+            self.services.propose(origin.clone(), set_job(&job)).await?;
+            origin.condition = None;
+        }
+        let change = RemoteChange::SetImportPhase { name, phase: ImportPhase::Cutover };
+        let revision = self.services.propose(origin, change).await?.0;
+        Ok(ChangeRemoteResponse { revision, warnings: cutover_warnings(&job, &before) })
+    }
+}
+
+fn host(url: &str) -> &str {
+    url.split('/').nth(2).unwrap_or_default()
+}
+
+fn paused_message(name: &str) -> String {
+    format!("the import is paused; run `cluster-cli import resume {name}`")
+}
+
+fn cutover_warnings(job: &Job, url_before: &str) -> Vec<String> {
+    let (name, remote, old_host) = (&job.row.name, &job.row.remote, host(url_before));
+    let mut warnings = Vec::new();
+    if is_storage(&remote.url) {
+        warnings.push("reads cannot fall back to a directory or bucket, so only copied images can be pulled".into());
+    } else if host(&remote.url) == old_host {
+        warnings.push(format!(
+            "reads fall back to {old_host}; if that name will move to this registry, first run `cluster-cli import \
+             cutover {name} --source-url URL` with a second name for the source"
+        ));
+    } else if host(&remote.realm) == old_host {
+        warnings.push(format!(
+            "the source's token service is still at {old_host}; move it to the second name before you switch DNS"
+        ));
+    }
+    if job.progress.passes == 0 || job.progress.counts.failed > 0 {
+        warnings.push(format!("not all images are copied yet; see `cluster-cli import status {name}`"));
+    }
+    warnings
+}
+
+fn request_check(mut job: Job, check: Check) -> RemoteChange {
+    if check == Check::Verify {
+        // A running `finish` verifies too, and must not be called off.
+        job.settings.check = job.open_check().unwrap_or(check);
+    } else {
+        job.settings.check = check;
+        job.settings.generation += 1;
+    }
+    job.settings.checks += 1;
+    set_job(&job)
+}
+
+fn set_job(job: &Job) -> RemoteChange {
+    let ImportJob { name, remote, names, overwrites, changed, .. } = job.row.clone();
+    let (settings, moves_imported_tags) = (encode(&job.settings), job.settings.kind == SourceKind::Layout);
+    let row =
+        ImportJob { name, remote, names, moves_imported_tags, overwrites, settings, changed, ..Default::default() };
+    RemoteChange::SetImport(Box::new(row))
+}

@@ -1,0 +1,174 @@
+//! Validates a request to start an import, and then stores it or carries out a dry run.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::Origin;
+use parking_lot::Mutex;
+use proto::admin::{ChangeRemoteResponse, PlanImportResponse, PlannedRepository, RemoteConnection, StartImportRequest};
+use registry::remote::OperationError;
+use state::rows::{ImportJob, Remote, RemoteKind};
+
+use super::{DRY_RUNS_MAX, Handle, paused_message, set_job};
+use crate::job::Job;
+use crate::pass::{ListedRepository, Mode, Pass};
+use crate::scheduler::takes_pushes;
+use crate::services::is_storage;
+use crate::settings::{Options, parse_names};
+use crate::source::SourceKind;
+use crate::tally::{self, LISTED_MAX, Tally, printable};
+
+/// A listing that takes longer is left to the worker.
+const FIRST_LISTING_TIMEOUT: Duration = Duration::from_secs(5);
+const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(55 * 60);
+
+/// Source errors carry their own advice.
+fn unusable(error: impl std::fmt::Display) -> OperationError {
+    OperationError::invalid(error.to_string(), "")
+}
+
+impl Handle {
+    /// Creates or changes a job, and requests a pass.
+    pub async fn start(
+        &self,
+        origin: Origin,
+        request: StartImportRequest,
+    ) -> Result<ChangeRemoteResponse, OperationError> {
+        let should_list = !request.connection.as_ref().is_some_and(|connection| connection.skip_check);
+        let mut job = Box::pin(self.build_job(origin.clone(), request)).await?;
+        let pass = self.open_plan(&mut job, Arc::default()).await?;
+        if should_list
+            && let Ok(Err(failure)) = tokio::time::timeout(FIRST_LISTING_TIMEOUT, pass.select_repositories()).await
+            && failure.is_permanent()
+        {
+            return Err(unusable(failure));
+        }
+        let revision = self.services.propose(origin, set_job(&job)).await?.0;
+        let warnings = job.row.is_paused.then(|| paused_message(&job.row.name)).into_iter().collect();
+        Ok(ChangeRemoteResponse { revision, warnings })
+    }
+
+    /// Reads the source's listings and manifests, and changes nothing.
+    pub async fn plan(&self, request: StartImportRequest) -> Result<PlanImportResponse, OperationError> {
+        let busy = |_| OperationError::Conflict(format!("this node already runs {DRY_RUNS_MAX} dry runs; retry later"));
+        let _permit = self.dry_runs.try_acquire().map_err(busy)?;
+        let mut job =
+            Box::pin(self.build_job(Origin::system(), StartImportRequest { replace: true, ..request })).await?;
+        let tally: Arc<Mutex<Tally>> = Arc::default();
+        let pass = self.open_plan(&mut job, tally.clone()).await?;
+        let late = |_| OperationError::invalid("the dry run exceeded 55 minutes", "select less with --include");
+        let listed = tokio::time::timeout(DRY_RUN_TIMEOUT, pass.run()).await.map_err(late)?.map_err(unusable)?;
+        let Tally { counts, problems, .. } = std::mem::take(&mut *tally.lock());
+        let (problems, problem_count) = (tally::to_messages(problems), counts.failed + counts.conflicts);
+        let warnings = [
+            (counts.pruned > 0).then(|| format!("tags that would be pruned: {}", counts.pruned)),
+            (problem_count > LISTED_MAX as u64).then(|| format!("{LISTED_MAX} of {problem_count} problems are listed")),
+        ];
+        let to_planned = |listed: &ListedRepository| PlannedRepository {
+            source: listed.source.to_string(),
+            repository: listed.target.to_string(),
+            tags: listed.tags,
+        };
+        Ok(PlanImportResponse {
+            source_kind: job.settings.kind.name().to_owned(),
+            repositories: counts.repositories,
+            tags: listed.iter().map(|listed| listed.tags).sum(),
+            blobs: counts.blobs,
+            bytes: counts.bytes,
+            untagged_visible: job.settings.kind.lists_untagged(),
+            planned: listed.iter().take(LISTED_MAX).map(to_planned).collect(),
+            problems,
+            warnings: warnings.into_iter().flatten().collect(),
+        })
+    }
+
+    /// Opens the source on this node, and records its kind in the job.
+    async fn open_plan(&self, job: &mut Job, tally: Arc<Mutex<Tally>>) -> Result<Arc<Pass>, OperationError> {
+        let source = self.services.open(job).await.map_err(unusable)?;
+        job.settings.kind = source.kind();
+        job.settings.home_node = is_storage(&job.row.remote.url).then(|| self.services.reads.identity().node.0);
+        job.row.moves_imported_tags = source.kind() == SourceKind::Layout;
+        Ok(Pass::new(self.services.clone(), job.clone(), source, Mode::Plan, tally))
+    }
+
+    async fn build_job(&self, origin: Origin, request: StartImportRequest) -> Result<Job, OperationError> {
+        let StartImportRequest { name, connection, settings, replace } = request;
+        let given = settings.unwrap_or_default();
+        let (options, names) = (Options::parse(&given)?, parse_names(&given)?);
+        let existing = self.find(&name).await?.filter(|job| !job.is_finished());
+        self.check_region(&options.via)?;
+        let created = domain::Revision(u64::MAX);
+        let new_job = || Job { row: ImportJob { name, created, ..ImportJob::default() }, ..Job::default() };
+        let mut job = existing.clone().unwrap_or_else(new_job);
+        (job.row.names, job.row.overwrites, job.settings.options) = (names, given.overwrite, options);
+        job.settings.generation += 1;
+        // Checks the name, the filters, the caller's role and the format level before the source is contacted.
+        self.services.propose(Origin { is_dry_run: true, ..origin }, set_job(&job)).await?;
+        let connection = connection.unwrap_or_default();
+        if let Some(existing) = &existing
+            && keeps_connection(&job.row.remote, &connection)
+        {
+            check_login_reuse(existing, &job)?;
+        } else {
+            job.row.remote = self.connect(&job, connection).await?;
+        }
+        if existing.is_some_and(|existing| !replace && !is_repetition(&existing, &job)) {
+            return Err(OperationError::Conflict(format!(
+                "import `{0}` already exists with another source or other settings; add --replace to change it, or \
+                 run `cluster-cli import sync {0}` for another pass",
+                job.row.name
+            )));
+        }
+        Ok(job)
+    }
+
+    async fn connect(&self, job: &Job, connection: RemoteConnection) -> Result<Remote, OperationError> {
+        let url = connection.url.clone();
+        let has_login = !connection.username.is_empty() || !connection.credential_helper.is_empty();
+        if url.is_empty() {
+            Err(OperationError::invalid("the import has no source", "pass --from with a URL, a path or s3://BUCKET"))
+        } else if !is_storage(&url) {
+            self.services.remotes.prepare(&RemoteKind::Import.sealing_context(&job.row.name), connection.into()).await
+        } else if has_login || job.settings.options.uses_gitlab() {
+            let hint = "omit them; a bucket's credentials belong in the [import] section of the node's configuration";
+            Err(OperationError::invalid("a login and the GitLab options apply only to a registry", hint))
+        } else {
+            Ok(Remote { url, ..Remote::default() })
+        }
+    }
+
+    fn check_region(&self, via: &str) -> Result<(), OperationError> {
+        let regions = self.services.reads.local_view()?.regions()?;
+        let names: Vec<_> = regions.iter().filter(|region| takes_pushes(region)).map(|row| row.name.as_str()).collect();
+        if via.is_empty() || names.contains(&via) {
+            return Ok(());
+        }
+        let message = format!("--via: `{}` is not a region that stores images", printable(via, 64));
+        Err(OperationError::invalid(message, format!("use one of {}", names.join(", "))))
+    }
+}
+
+/// True if a request repeats the job's command, possibly with the next export of a series.
+fn is_repetition(old: &Job, new: &Job) -> bool {
+    let (before, after) = (&old.row.remote, &new.row.remote);
+    let is_next_export = old.settings.kind == SourceKind::Layout && is_storage(&after.url);
+    (before.url == after.url || is_next_export)
+        && (&before.username, &before.credential_helper) == (&after.username, &after.credential_helper)
+        && old.settings.options.to_message(&old.row) == new.settings.options.to_message(&new.row)
+}
+
+/// True if the request has no connection, or only repeats the address.
+fn keeps_connection(stored: &Remote, given: &RemoteConnection) -> bool {
+    ["", &stored.url].iter().any(|url| *given == RemoteConnection { url: (*url).into(), ..Default::default() })
+}
+
+/// The GitLab API receives the password, so only someone who knows the password may change its address.
+fn check_login_reuse(old: &Job, new: &Job) -> Result<(), OperationError> {
+    let (remote, api) = (&old.row.remote, &new.settings.options.gitlab_api);
+    let has_login = !remote.username.is_empty() || !remote.credential_helper.is_empty();
+    if has_login && !api.is_empty() && *api != old.settings.options.gitlab_api {
+        let message = "the stored login is not sent to a new --gitlab-api address";
+        return Err(OperationError::invalid(message, "pass --from and the login again"));
+    }
+    Ok(())
+}

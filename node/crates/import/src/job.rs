@@ -1,0 +1,112 @@
+//! A job's row with its settings and progress decoded, and the work that they call for.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use state::rows::{ImportJob, ImportPhase};
+use state::view::Error;
+
+use crate::progress::{PassRequest, Progress};
+use crate::settings::{Check, Settings};
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "encoding", rename_all = "snake_case")]
+enum Versioned<T> {
+    V1(T),
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(&Versioned::V1(value)).expect("plain structures serialize")
+}
+
+fn decode<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<T, Error> {
+    if bytes.is_empty() {
+        return Ok(T::default());
+    }
+    let invalid = |error| Error { detail: format!("an import's row cannot be decoded: {error}") };
+    serde_json::from_slice(bytes).map(|Versioned::V1(value)| value).map_err(invalid)
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Job {
+    pub(crate) row: ImportJob,
+    pub(crate) settings: Settings,
+    pub(crate) progress: Progress,
+}
+
+impl Job {
+    pub(crate) fn decode(row: ImportJob) -> Result<Job, Error> {
+        Ok(Job { settings: decode(&row.settings)?, progress: decode(&row.progress)?, row })
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        self.row.phase == ImportPhase::Finished
+    }
+
+    pub(crate) fn pass_request(&self) -> PassRequest {
+        PassRequest { generation: self.settings.generation, syncs: self.row.passes_requested }
+    }
+
+    /// True if a pass was requested or has begun, and has not ended.
+    pub(crate) fn has_open_pass(&self) -> bool {
+        self.progress.served != self.pass_request() || self.progress.serving.is_some()
+    }
+
+    pub(crate) fn open_check(&self) -> Option<Check> {
+        (self.settings.checks != self.progress.checks_served).then_some(self.settings.check)
+    }
+
+    /// True if a worker has claimed the job and has not ended by itself. It may have crashed.
+    pub(crate) fn has_worker(&self) -> bool {
+        self.row.claim.owner.is_some() && self.row.claim.fence.0 != self.progress.released_fence
+    }
+
+    /// True if the operator has asked for something since the last worker ended.
+    pub(crate) fn has_new_request(&self) -> bool {
+        self.row.claim.owner.is_none() || self.progress.serving.unwrap_or(self.progress.served) != self.pass_request()
+    }
+
+    /// The Unix time from which the job needs a worker. 0 means at once.
+    pub(crate) fn due_ms(&self) -> Option<u64> {
+        let every_ms = self.settings.options.every_ms;
+        if self.is_finished() || self.row.is_paused {
+            None
+        } else if self.has_worker() || self.open_check().is_some() {
+            Some(0)
+        } else if self.has_open_pass() {
+            Some(if self.has_new_request() { 0 } else { self.progress.retry_ms })
+        } else {
+            (every_ms > 0).then(|| self.progress.ended_ms + every_ms)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_settings_keep_their_meaning() {
+        let stored = br#"{"encoding":"v1","every_ms":5000,"kind":"layout","checks":2,"check":"force_finish"}"#;
+        let job = Job::decode(ImportJob { settings: stored.to_vec(), ..ImportJob::default() }).unwrap();
+        assert_eq!((job.settings.options.every_ms, job.open_check()), (5000, Some(Check::ForceFinish)));
+        assert_eq!(decode::<Settings>(&encode(&job.settings)).unwrap(), job.settings);
+    }
+
+    #[test]
+    fn scheduled_pass_is_due_one_period_after_the_last() {
+        let mut job = Job::default();
+        assert_eq!(job.due_ms(), None);
+        (job.progress.ended_ms, job.settings.options.every_ms) = (7000, 1000);
+        assert_eq!(job.due_ms(), Some(8000));
+    }
+
+    #[test]
+    fn sync_overrides_the_backoff_of_a_failed_pass() {
+        let mut job = Job::default();
+        job.row.claim.owner = Some(domain::NodeId(1));
+        (job.progress.serving, job.progress.retry_ms) = (Some(job.pass_request()), 9000);
+        assert_eq!(job.due_ms(), Some(9000));
+        job.row.passes_requested += 1;
+        assert_eq!(job.due_ms(), Some(0));
+    }
+}

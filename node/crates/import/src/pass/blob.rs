@@ -1,0 +1,184 @@
+//! Brings a blob into a repository, downloading it at most once per job.
+//!
+//! Knowing a digest must not give access to a blob. A blob that the cluster holds is therefore linked only if the
+//! source has proved that it has the bytes, and confirms that they belong to the repository.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Weak};
+
+use domain::manifest::{Child, UNKNOWN_SIZE};
+use domain::{Digest, RepositoryName};
+use futures_util::StreamExt as _;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedMutexGuard, Semaphore};
+
+use super::listing::Repository;
+use super::{Mode, Pass, Step};
+use crate::failure::Failure;
+use crate::source::{SourceError, SourceKind};
+
+/// Each download of a larger blob holds megabytes of buffers, so fewer of them run at once.
+const SMALL_BYTES_MAX: u64 = 1 << 20;
+const SMALL_PER_LARGE: usize = 4;
+const BROKEN_MAX: usize = 10_000;
+/// A dry run may count further blobs more than once.
+const PLANNED_MAX: usize = 3_000_000;
+
+/// A blob in one repository, or in any.
+type LockKey = (Digest, Option<RepositoryName>);
+
+pub(super) struct Transfers {
+    locks: Mutex<HashMap<LockKey, Weak<tokio::sync::Mutex<()>>>>,
+    small: Semaphore,
+    large: Semaphore,
+    /// Keeps a corrupt base layer from being downloaded for every image. The key includes the declared size.
+    broken: Mutex<HashMap<(RepositoryName, Digest, u64), Failure>>,
+    /// The first bytes of the digests that a dry run has counted.
+    planned: Mutex<HashSet<[u8; 8]>>,
+}
+
+impl Transfers {
+    pub(super) fn new(concurrency: usize) -> Self {
+        let (small, large) = (Semaphore::new(concurrency), Semaphore::new(concurrency.div_ceil(SMALL_PER_LARGE)));
+        Transfers { locks: Mutex::default(), small, large, broken: Mutex::default(), planned: Mutex::default() }
+    }
+
+    fn lock(&self, key: LockKey) -> impl Future<Output = OwnedMutexGuard<()>> + use<> {
+        let mut locks = self.locks.lock();
+        if locks.len() == locks.capacity() {
+            locks.retain(|_, lock| lock.strong_count() > 0);
+        }
+        let lock = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(key, Arc::downgrade(&lock));
+        lock.lock_owned()
+    }
+}
+
+impl Pass {
+    /// Returns true if the blob was added to the repository.
+    pub(super) fn visit_blob<'a>(&'a self, repository: &'a Repository, child: Child) -> Step<'a, bool> {
+        Box::pin(async move {
+            if self.has_blob(repository, &child.digest)? {
+                return Ok(false);
+            }
+            let result = match self.mode {
+                Mode::Copy => Box::pin(self.copy_blob(repository, &child)).await,
+                Mode::Plan => self.plan_blob(repository, &child).await.map(|()| false),
+                Mode::Verify => match self.source.blob_size(&repository.source, &child.digest).await {
+                    Err(error) if self.source.omitted_root(&child.digest).is_none() => Err(error.into()),
+                    _ => Err(Failure::Permanent("missing here".to_owned())),
+                },
+            };
+            match result {
+                Err(Failure::Missing(_)) if self.source.omitted_root(&child.digest).is_some() => {
+                    Err(Failure::MissingBase(format!(
+                        "the incremental export omits blob {} of `{}`, which this registry lacks; import its base \
+                         export first",
+                        child.digest, repository.source
+                    )))
+                }
+                // A foreign layer is copied only if the source itself holds it. Its URLs are never followed.
+                Err(Failure::Missing(_)) if child.is_external => Ok(false),
+                other => other.map_err(|failure| failure.about(format_args!("blob {}", child.digest))),
+            }
+        })
+    }
+
+    fn has_blob(&self, repository: &Repository, digest: &Digest) -> Result<bool, Failure> {
+        Ok(self.services.ingester.blob_size(&repository.target, digest)?.is_some())
+    }
+
+    async fn copy_blob(&self, repository: &Repository, child: &Child) -> Result<bool, Failure> {
+        let _in_repository = self.transfers.lock((child.digest, Some(repository.target.clone()))).await;
+        if self.has_blob(repository, &child.digest)? {
+            return Ok(true);
+        }
+        let key = (repository.target.clone(), child.digest, child.size);
+        if let Some(failure) = self.transfers.broken.lock().get(&key) {
+            return Err(failure.clone());
+        }
+        let result = self.link_or_download(repository, child).await;
+        if let Some(failure) = result.as_ref().err().filter(|failure| failure.is_permanent()) {
+            let mut broken = self.transfers.broken.lock();
+            if broken.len() == BROKEN_MAX {
+                broken.clear();
+            }
+            broken.insert(key, failure.clone());
+        }
+        result.map(|()| true)
+    }
+
+    async fn link_or_download(&self, repository: &Repository, child: &Child) -> Result<(), Failure> {
+        let only_download = self.transfers.lock((child.digest, None)).await;
+        if self.is_linkable(&child.digest)? {
+            drop(only_download);
+            self.confirm(repository, &child.digest).await?;
+            if self.services.ingester.link_blob(self.origin(None), None, &repository.target, child.digest).await? {
+                return Ok(());
+            }
+        }
+        Box::pin(self.download(repository, child)).await
+    }
+
+    /// True if the cluster holds the blob, and the source has proved that it has the bytes or is trusted.
+    fn is_linkable(&self, digest: &Digest) -> Result<bool, Failure> {
+        let view = self.view()?;
+        let Some(blob) = view.blob(digest)? else { return Ok(false) };
+        let is_proved =
+            view.import_supplied(&self.job.row, digest)? || self.source.omitted_root(digest) == Some(blob.root);
+        Ok((is_proved || self.job.settings.options.link_existing) && !view.holders(digest)?.is_empty())
+    }
+
+    /// Keeps one repository of the source from claiming the layers of another. A layout has no such boundaries.
+    async fn confirm(&self, repository: &Repository, digest: &Digest) -> Result<(), Failure> {
+        if self.source.kind() != SourceKind::Layout {
+            self.source.blob_size(&repository.source, digest).await?;
+        }
+        Ok(())
+    }
+
+    async fn download(&self, repository: &Repository, child: &Child) -> Result<(), Failure> {
+        let slots = if child.size <= SMALL_BYTES_MAX { &self.transfers.small } else { &self.transfers.large };
+        let _slot = slots.acquire().await;
+        // The store passes on only the text of a stream's error.
+        let source_error: Arc<Mutex<Option<SourceError>>> = Arc::default();
+        let (tally, last_error) = (self.tally.clone(), source_error.clone());
+        let body = self.source.blob(&repository.source, &child.digest).await?.map(move |chunk| {
+            let chunk = chunk.map_err(|error| last_error.lock().insert(error).to_string())?;
+            tally.lock().bytes_received += chunk.len() as u64;
+            Ok(chunk)
+        });
+        let (origin, size) = (self.origin(None), Some(child.size).filter(|size| *size != UNKNOWN_SIZE));
+        let stored = self.services.ingester.store_blob(origin, &repository.target, child.digest, size, Box::pin(body));
+        let size = stored.await.map_err(|error| match (source_error.lock().take(), error) {
+            (Some(error), _) => Failure::from(error),
+            // One blob that is too large for the disk, or claims to be, must not stop the others.
+            (None, registry::ingest::Error::Storage { detail }) if child.size > SMALL_BYTES_MAX => {
+                Failure::Permanent(detail)
+            }
+            (None, error) => error.into(),
+        })?;
+        let counts = &mut self.tally.lock().counts;
+        counts.blobs += 1;
+        counts.bytes += size;
+        Ok(())
+    }
+
+    async fn plan_blob(&self, repository: &Repository, child: &Child) -> Result<(), Failure> {
+        if self.is_linkable(&child.digest)? {
+            return Ok(());
+        }
+        let key = child.digest.raw().first_chunk().copied().unwrap_or_default();
+        if self.transfers.planned.lock().contains(&key) {
+            return Ok(());
+        }
+        let size = self.source.blob_size(&repository.source, &child.digest).await?;
+        let mut planned = self.transfers.planned.lock();
+        if planned.len() == PLANNED_MAX || planned.insert(key) {
+            let counts = &mut self.tally.lock().counts;
+            counts.blobs += 1;
+            counts.bytes = counts.bytes.saturating_add(size);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,297 @@
+//! Copies or checks one image: its blobs, child manifests, manifest, referrers and tag, in that order.
+
+use std::collections::HashSet;
+
+use domain::manifest::Child;
+use domain::media_type::is_schema1;
+use domain::{Digest, Reference, Tag};
+use futures_util::{StreamExt as _, stream};
+use registry::{Condition, ingest};
+use state::outcome::RemoteRefusal;
+use state::rows::{TagOwnership, TagRow};
+use tokio_util::sync::CancellationToken;
+
+use super::document::Document;
+use super::listing::{Entry, Repository};
+use super::{Mode, Pass, Step};
+use crate::failure::Failure;
+use crate::source::SourceManifest;
+use crate::tally::ProblemKind;
+
+/// Levels of indexes above a manifest.
+const DEPTH_MAX: usize = 8;
+/// Child manifests and referrers of one image.
+const MANIFESTS_MAX: usize = 10_000;
+/// Blobs of one manifest that are copied at once.
+const BLOBS_AT_ONCE: usize = 8;
+const DELETED: &str = "it was deleted in this registry, so the import does not restore it";
+
+struct ImageWalk<'a> {
+    pass: &'a Pass,
+    repository: &'a Repository,
+    /// Child manifests and referrers so far, including those that failed.
+    visits: usize,
+    complete: HashSet<Digest>,
+    known_referrers: HashSet<Reference>,
+    pending_referrers: Vec<Reference>,
+    writes: u64,
+}
+
+/// A manifest whose children are stored, and what remains to be written for it.
+struct Prepared {
+    document: Document,
+    needs_put: bool,
+    /// The tag to set, and the value that it must still have.
+    tag: Option<(Tag, Condition)>,
+}
+
+/// Returns true if anything was written. The last write waits for `turn`.
+pub(super) async fn visit(
+    pass: &Pass,
+    repository: &Repository,
+    entry: &Entry,
+    turn: Option<&CancellationToken>,
+) -> Result<bool, Failure> {
+    let (complete, known_referrers, pending_referrers) = Default::default();
+    let mut walk = ImageWalk { pass, repository, visits: 0, complete, known_referrers, pending_referrers, writes: 0 };
+    let Some(mut root) = walk.prepare(&entry.reference).await? else { return Ok(false) };
+    root.document.modified_ms = entry.modified_ms.or(root.document.modified_ms);
+    if !walk.pending_referrers.is_empty() {
+        // A client that sees the tag must also find its signatures.
+        walk.put(&root.document, std::mem::take(&mut root.needs_put), None).await?;
+        walk.visit_referrers().await?;
+    }
+    if let Some(turn) = turn {
+        turn.cancelled().await;
+    }
+    walk.put(&root.document, root.needs_put, root.tag).await?;
+    Ok(walk.writes > 0)
+}
+
+impl ImageWalk<'_> {
+    /// Returns `None` if there is nothing to copy.
+    fn prepare<'a>(&'a mut self, reference: &'a Reference) -> Step<'a, Option<Prepared>> {
+        Box::pin(async move {
+            let selected = match reference {
+                Reference::Tag(tag) => self.select_tag(tag).await?,
+                Reference::Digest(digest) if self.is_deleted(digest)? => None,
+                Reference::Digest(digest) => Some(self.load(*digest).await?),
+            };
+            let Some(mut prepared) = selected else { return Ok(None) };
+            self.visit_children(&mut prepared, 0).await?;
+            Ok(Some(prepared))
+        })
+    }
+
+    async fn select_tag(&self, tag: &Tag) -> Result<Option<Prepared>, Failure> {
+        let (pass, Repository { source, target, .. }) = (self.pass, self.repository);
+        // The local tag is read before the source's, and the put is conditional on it, so a tag never moves back.
+        let (ownership, local) = {
+            let view = pass.view()?;
+            (view.tag_ownership(&pass.job.row, target, tag)?, view.tag(target, tag)?)
+        };
+        if ownership == TagOwnership::Deleted {
+            self.report_conflict(tag, DELETED);
+            return Ok(None);
+        }
+        // A new tag needs its manifest anyway. For any other, the digest suffices and costs no pull.
+        let (digest, fetched) = if local.is_none() && pass.mode != Mode::Verify {
+            let document = Document::fetch(&*pass.source, source, &Reference::Tag(tag.clone())).await?;
+            (document.digest, Some(document))
+        } else {
+            let about = |error| Failure::from(error).about(format_args!("manifest {tag}"));
+            (pass.source.resolve(source, tag).await.map_err(about)?, None)
+        };
+        if self.is_deleted(&digest)? {
+            self.report_conflict(tag, DELETED);
+            return Ok(None);
+        }
+        let tag = self.decide_tag(tag, ownership, local, digest)?.map(|condition| (tag.clone(), condition));
+        Ok(Some(match fetched {
+            Some(document) => Prepared { document, needs_put: pass.view()?.manifest(target, &digest)?.is_none(), tag },
+            None => Prepared { tag, ..self.load(digest).await? },
+        }))
+    }
+
+    /// Returns the condition under which to set the tag, or `None` to leave it.
+    fn decide_tag(
+        &self,
+        tag: &Tag,
+        ownership: TagOwnership,
+        local: Option<TagRow>,
+        digest: Digest,
+    ) -> Result<Option<Condition>, Failure> {
+        let is_verifying = self.pass.mode == Mode::Verify;
+        let local = match local {
+            None if is_verifying => return Err(Failure::Permanent(format!("missing here; the source has {digest}"))),
+            None => return Ok(Some(Condition::Absent)),
+            Some(local) if local.digest == digest => return Ok(None),
+            Some(local) => local,
+        };
+        let difference = format!("the tag is {} here and {digest} at the source", local.digest);
+        let reason = match ownership {
+            // That is what a cut-over is for, so it is no difference.
+            TagOwnership::Local if local.revision > self.pass.job.row.created => {
+                format!("{difference}; it was pushed here after the import started, so it stays")
+            }
+            TagOwnership::Local => {
+                let reason = format!("{difference}; it is older than the import, and only --overwrite moves it");
+                if is_verifying {
+                    return Err(Failure::Permanent(reason));
+                }
+                reason
+            }
+            _ if is_verifying => return Err(Failure::Permanent(difference)),
+            _ => return Ok(Some(Condition::Matches(vec![local.digest]))),
+        };
+        self.report_conflict(tag, &reason);
+        Ok(None)
+    }
+
+    /// Reads a manifest from the target repository, or else from the source.
+    async fn load(&self, digest: Digest) -> Result<Prepared, Failure> {
+        let Repository { source, target, .. } = self.repository;
+        let stored = {
+            let view = self.pass.view()?;
+            view.manifest(target, &digest)?.zip(view.manifest_body(target, &digest)?)
+        };
+        if let Some((row, body)) = stored {
+            let stored = SourceManifest { digest, body, media_type: Some(row.media_type), modified_ms: None };
+            return Ok(Prepared { document: Document::read(stored).await?, needs_put: false, tag: None });
+        }
+        let document = Document::fetch(&*self.pass.source, source, &Reference::Digest(digest)).await?;
+        if self.pass.mode == Mode::Verify {
+            return Err(Failure::Permanent(format!("manifest {digest} is missing here")));
+        }
+        Ok(Prepared { document, needs_put: true, tag: None })
+    }
+
+    /// Also visits the children of a stored manifest, because the fallback of a cut-over may have left it partial.
+    async fn visit_children(&mut self, parent: &mut Prepared, depth: usize) -> Result<(), Failure> {
+        let (pass, repository, document, writes) = (self.pass, self.repository, &parent.document, self.writes);
+        if is_schema1(&document.media_type)
+            && parent.needs_put
+            && !pass.view()?.accepts_schema1(repository.target.as_str())?
+        {
+            let refusal = RemoteRefusal::Schema1 { repository: repository.target.to_string() };
+            return Err(Failure::Permanent(refusal.to_string()));
+        }
+        // Every child is tried: a cancelled download would be repeated, and intact platforms are worth keeping.
+        let mut outcome = Ok(());
+        let blobs = stream::iter(document.blobs.clone()).map(|child| pass.visit_blob(repository, child));
+        let mut blobs = blobs.buffer_unordered(BLOBS_AT_ONCE);
+        while let Some(result) = blobs.next().await {
+            self.writes += u64::from(result == Ok(true));
+            self.merge(&mut outcome, result.map(drop))?;
+        }
+        for child in &document.manifests {
+            let result = self.visit_child(child, depth + 1).await;
+            self.merge(&mut outcome, result)?;
+            if outcome.as_ref().is_err_and(|failure| !failure.is_permanent()) {
+                break;
+            }
+        }
+        outcome?;
+        parent.needs_put |= self.writes > writes;
+        self.queue_referrers(document.digest).await
+    }
+
+    /// Keeps the first failure among a manifest's children. A sparse prefix tolerates those that the source lacks.
+    fn merge(&self, outcome: &mut Result<(), Failure>, result: Result<(), Failure>) -> Result<(), Failure> {
+        match result {
+            Err(Failure::Missing(_)) if self.pass.view()?.policy(&self.repository.target)?.1.sparse => {}
+            Err(failure @ (Failure::Outage(_) | Failure::MissingBase(_))) => return Err(failure),
+            Err(failure) if outcome.is_ok() => *outcome = Err(failure),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn visit_child<'a>(&'a mut self, child: &'a Child, depth: usize) -> Step<'a, ()> {
+        Box::pin(async move {
+            if self.complete.contains(&child.digest) || self.is_deleted(&child.digest)? {
+                return Ok(());
+            }
+            if depth > DEPTH_MAX {
+                return Err(Failure::Permanent(format!("its indexes are nested more than {DEPTH_MAX} levels deep")));
+            }
+            self.count_visit()?;
+            let mut prepared = self.load(child.digest).await?;
+            self.visit_children(&mut prepared, depth).await?;
+            self.put(&prepared.document, prepared.needs_put, None).await
+        })
+    }
+
+    fn count_visit(&mut self) -> Result<(), Failure> {
+        self.visits += 1;
+        if self.visits > MANIFESTS_MAX {
+            return Err(Failure::Permanent(format!("it has more than {MANIFESTS_MAX} child manifests and referrers")));
+        }
+        Ok(())
+    }
+
+    async fn queue_referrers(&mut self, subject: Digest) -> Result<(), Failure> {
+        let repository = self.repository;
+        let about = |error| Failure::from(error).about(format_args!("the referrers list of {subject}"));
+        let listed = self.pass.source.referrers(&repository.source, &subject).await.map_err(about)?;
+        let attached = repository.attachments.get(&subject).into_iter().flatten().cloned();
+        for referrer in listed.into_iter().map(Reference::Digest).chain(attached) {
+            if self.known_referrers.insert(referrer.clone()) {
+                self.count_visit()?;
+                self.pending_referrers.push(referrer);
+            }
+        }
+        Ok(())
+    }
+
+    /// A broken referrer is reported by itself, and does not hold back its subject.
+    async fn visit_referrers(&mut self) -> Result<(), Failure> {
+        while let Some(referrer) = self.pending_referrers.pop() {
+            let result = match self.prepare(&referrer).await {
+                Ok(Some(Prepared { document, needs_put, tag })) => self.put(&document, needs_put, tag).await,
+                other => other.map(drop),
+            };
+            match result {
+                Err(Failure::Missing(reason) | Failure::Permanent(reason)) if self.visits <= MANIFESTS_MAX => {
+                    let target = self.repository.target.as_str();
+                    self.pass.report_failure(target, &referrer.to_string(), &format!("referrer: {reason}"));
+                }
+                other => other?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn put(&mut self, document: &Document, is_new: bool, tag: Option<(Tag, Condition)>) -> Result<(), Failure> {
+        let (pass, has_tag) = (self.pass, tag.is_some());
+        if pass.mode == Mode::Copy && (is_new || has_tag) {
+            let (tag, condition) = tag.unzip();
+            let manifest = ingest::Manifest {
+                repository: self.repository.target.clone(),
+                digest: document.digest,
+                body: document.body.clone(),
+                content_type: Some(document.media_type.clone()),
+                tags: tag.into_iter().collect(),
+                condition,
+            };
+            Box::pin(pass.services.ingester.put_manifest(pass.origin(document.modified_ms), manifest)).await?;
+            self.writes += 1;
+            let counts = &mut pass.tally.lock().counts;
+            counts.manifests += u64::from(is_new);
+            counts.tags += u64::from(has_tag);
+        }
+        self.complete.insert(document.digest);
+        Ok(())
+    }
+
+    fn is_deleted(&self, digest: &Digest) -> Result<bool, Failure> {
+        let (view, job, target) = (self.pass.view()?, &self.pass.job.row, &self.repository.target);
+        Ok(view.is_repository_deleted(job, target)? || view.is_manifest_deleted(job, target, digest)?)
+    }
+
+    fn report_conflict(&self, tag: &Tag, reason: &str) {
+        if self.pass.mode != Mode::Verify {
+            self.pass.tally.lock().report(ProblemKind::Conflict, self.repository.target.as_str(), tag.as_str(), reason);
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Lists the repositories and images of a source, and applies the job's filters and names.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use domain::{Digest, Reference, RepositoryName, Tag};
+use futures_util::{StreamExt as _, stream};
+use state::view::tag_subject;
+
+use super::document::Document;
+use super::{Pass, Step};
+use crate::failure::Failure;
+use crate::progress::Position;
+use crate::source::{ENTRIES_MAX, REPOSITORIES_MAX};
+
+/// Entries that stay in memory after the listing. Further repositories are listed again when their turn comes.
+const ENTRIES_KEPT_MAX: u64 = 50_000;
+/// Repositories that are listed at once, and manifests that each of them reads at once.
+const LISTINGS_MAX: usize = 8;
+
+pub(crate) struct ListedRepository {
+    pub(crate) source: RepositoryName,
+    pub(crate) target: RepositoryName,
+    pub(crate) tags: u64,
+    pub(super) images: u64,
+    pub(super) has_failed: bool,
+    contents: Option<Contents>,
+}
+
+/// Signatures and other referrers that a tag filter leaves out, by subject. They are copied if their subject is.
+type Attachments = HashMap<Digest, Vec<Reference>>;
+
+#[derive(Default)]
+struct Contents {
+    entries: Vec<Entry>,
+    attachments: Attachments,
+}
+
+pub(super) struct Repository {
+    pub(super) source: RepositoryName,
+    pub(super) target: RepositoryName,
+    pub(super) attachments: Attachments,
+}
+
+/// A tag, or a manifest that no tag reaches.
+pub(super) struct Entry {
+    pub(super) reference: Reference,
+    pub(super) modified_ms: Option<u64>,
+}
+
+impl Entry {
+    pub(super) fn new(reference: Reference) -> Entry {
+        Entry { reference, modified_ms: None }
+    }
+
+    pub(super) fn position(&self, repository: &RepositoryName) -> Position {
+        let (repository, reference) = (repository.to_string(), self.reference.to_string());
+        Position { repository, modified_ms: self.modified_ms, reference }
+    }
+}
+
+impl Pass {
+    /// Returns the local name of each selected repository.
+    pub(crate) async fn select_repositories(&self) -> Result<BTreeMap<RepositoryName, RepositoryName>, Failure> {
+        let (given, map) = (&self.job.settings.options.repositories, &self.job.row.names);
+        let mut names = if given.is_empty() { self.source.repositories().await? } else { given.clone() };
+        names.sort();
+        names.dedup();
+        let (total, mut sources) = (names.len(), BTreeMap::new());
+        for name in &names {
+            tokio::task::coop::consume_budget().await;
+            match (RepositoryName::parse(name), map.to_local(name)) {
+                _ if !map.selects(name) => {}
+                (Err(error), _) => self.report_failure(name, "", &error.to_string()),
+                (_, None) => self.report_failure(name, "", "its local name is empty or too long; change --map"),
+                (Ok(source), Some(target)) => {
+                    // The fallback of a cut-over prefers the same one.
+                    let is_listed = |other: &RepositoryName| names.binary_search(&other.to_string()).is_ok();
+                    match map.sources(&target).into_iter().find(is_listed).filter(|first| *first != source) {
+                        Some(first) => {
+                            self.report_failure(name, "", &format!("`{first}` also maps to `{target}`; change --map"));
+                        }
+                        None => drop(sources.insert(source, target)),
+                    }
+                }
+            }
+        }
+        Err(Failure::Permanent(match sources.len() {
+            0 if total == 0 => "the source lists no repositories; check its location and the account".to_owned(),
+            0 => format!("none of the source's {total} repositories is selected; check --include, --exclude and --map"),
+            1..=REPOSITORIES_MAX => return Ok(sources),
+            _ => format!("the source has more than {REPOSITORIES_MAX} repositories; split the import with --include"),
+        }))
+    }
+
+    pub(super) async fn list(&self) -> Result<Vec<ListedRepository>, Failure> {
+        let names = self.retry(&|| Box::pin(self.select_repositories())).await?;
+        self.tally.lock().counts.repositories = names.len() as u64;
+        let listings = stream::iter(names).map(|(source, target)| self.list_repository(source, target));
+        let mut listings = listings.buffered(LISTINGS_MAX.min(self.job.settings.options.concurrency()));
+        let (mut listed, mut images) = (Vec::new(), 0);
+        while let Some(mut repository) = listings.next().await.transpose()? {
+            images += repository.images;
+            if images > ENTRIES_KEPT_MAX && repository.images > 0 {
+                repository.contents = None;
+            }
+            listed.push(repository);
+            let counts = &mut self.tally.lock().counts;
+            counts.images = counts.images.max(images);
+        }
+        let mut tally = self.tally.lock();
+        if images == 0 {
+            let cause = tally.problems.values().next().map_or("check --tag and the account's permissions", |text| text);
+            return Err(Failure::Permanent(format!(
+                "the source lists no images in the selected repositories: {cause}"
+            )));
+        }
+        (tally.counts.images, tally.counts.is_listed) = (images, true);
+        Ok(listed)
+    }
+
+    fn list_repository(&self, source: RepositoryName, target: RepositoryName) -> Step<'_, ListedRepository> {
+        Box::pin(async move {
+            let result = self.retry(&|| Box::pin(self.read_contents(&source, &target))).await;
+            let contents = self.park(target.as_str(), "", result)?;
+            let (has_failed, contents) = (contents.is_none(), contents.unwrap_or_default());
+            let tags = contents.entries.iter().filter(|entry| matches!(entry.reference, Reference::Tag(_))).count();
+            let (tags, images) = (tags as u64, contents.entries.len() as u64);
+            Ok(ListedRepository { source, target, tags, images, has_failed, contents: Some(contents) })
+        })
+    }
+
+    pub(super) async fn take_entries(
+        &self,
+        listed: &mut ListedRepository,
+    ) -> Result<(Arc<Repository>, Vec<Entry>), Failure> {
+        let (source, target) = (listed.source.clone(), listed.target.clone());
+        if listed.contents.is_none() {
+            *listed = self.list_repository(source.clone(), target.clone()).await?;
+        }
+        let Contents { entries, attachments } = listed.contents.take().unwrap_or_default();
+        Ok((Arc::new(Repository { source, target, attachments }), entries))
+    }
+
+    /// Returns sorted, distinct names.
+    pub(super) async fn list_tags(&self, source: &RepositoryName) -> Result<Vec<String>, Failure> {
+        let mut tags = match self.source.tags(source).await.map_err(Failure::from) {
+            // distribution's catalog includes repositories that never had a tag, and answers 404 for their tags.
+            Err(Failure::Missing(_)) if self.job.settings.options.repositories.is_empty() => Vec::new(),
+            result => result?,
+        };
+        if tags.len() > ENTRIES_MAX {
+            return Err(Failure::Permanent(format!("the repository has more than {ENTRIES_MAX} tags")));
+        }
+        tags.sort();
+        tags.dedup();
+        Ok(tags)
+    }
+
+    async fn read_contents(&self, source: &RepositoryName, target: &RepositoryName) -> Result<Contents, Failure> {
+        let mut contents = Contents::default();
+        for name in self.list_tags(source).await? {
+            tokio::task::coop::consume_budget().await;
+            match (Tag::parse(&name), self.job.settings.options.selects_tag(&name)) {
+                (Ok(tag), true) => contents.entries.push(Entry::new(Reference::Tag(tag))),
+                (Ok(tag), false) => {
+                    if let Some(subject) = tag_subject(&tag) {
+                        contents.attachments.entry(subject).or_default().push(Reference::Tag(tag));
+                    }
+                }
+                (Err(error), true) => self.report_failure(target.as_str(), &name, &error.to_string()),
+                (Err(_), false) => {}
+            }
+        }
+        if self.source.kind().lists_untagged() {
+            self.add_times_and_untagged(source, &mut contents).await?;
+            contents.entries.sort_by_cached_key(|entry| (entry.modified_ms, entry.reference.to_string()));
+        }
+        Ok(contents)
+    }
+
+    async fn add_times_and_untagged(&self, source: &RepositoryName, contents: &mut Contents) -> Result<(), Failure> {
+        let mut untagged: HashSet<Digest> = self.source.manifests(source).await?.into_iter().collect();
+        let tags = stream::iter(std::mem::take(&mut contents.entries));
+        let mut tags = tags.map(|entry| self.inspect(source, entry.reference)).buffered(LISTINGS_MAX);
+        while let Some((reference, document)) = tags.next().await.transpose()? {
+            if let Some(document) = &document {
+                untagged.remove(&document.digest);
+            }
+            contents.entries.push(Entry { reference, modified_ms: document.as_ref().and_then(|it| it.modified_ms) });
+            for child in document.iter().flat_map(|document| &document.manifests) {
+                untagged.remove(&child.digest);
+            }
+        }
+        let untagged = untagged.into_iter().map(Reference::Digest);
+        if self.job.settings.options.tags.is_empty() {
+            contents.entries.extend(untagged.map(Entry::new));
+            return Ok(());
+        }
+        let mut others = stream::iter(untagged).map(|digest| self.inspect(source, digest)).buffered(LISTINGS_MAX);
+        while let Some((reference, document)) = others.next().await.transpose()? {
+            if let Some(subject) = document.and_then(|document| document.subject) {
+                contents.attachments.entry(subject).or_default().push(reference);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns no document for a broken manifest, which is reported when its turn comes.
+    fn inspect<'a>(&'a self, source: &'a RepositoryName, name: Reference) -> Step<'a, (Reference, Option<Document>)> {
+        Box::pin(async move {
+            match self.retry(&|| Box::pin(Document::fetch(&*self.source, source, &name))).await {
+                Err(failure) if !failure.is_confined_to_image() => Err(failure),
+                result => Ok((name, result.ok())),
+            }
+        })
+    }
+}

@@ -1,0 +1,153 @@
+//! Finds imported tags that the source no longer has, and deletes or reports them.
+
+use std::collections::HashMap;
+
+use domain::{Digest, Reference, RepositoryName, Tag};
+use futures_util::{StreamExt as _, stream};
+use registry::Condition;
+use state::command::Ingest;
+use state::view::tag_subject;
+
+use super::{ListedRepository, Mode, Pass, Step};
+use crate::failure::Failure;
+use crate::source::{ENTRIES_MAX, REPOSITORIES_MAX, SourceError};
+use crate::tally::ProblemKind;
+
+const PAGE_ROWS: usize = 1000;
+/// Further tags are left to the next pass.
+const REMOVED_MAX: usize = 100_000;
+
+struct RemovedTag {
+    source: RepositoryName,
+    target: RepositoryName,
+    tag: Tag,
+    digest: Digest,
+}
+
+#[derive(Default)]
+struct Comparison {
+    imported: u64,
+    removed: u64,
+    tags: Vec<RemovedTag>,
+}
+
+/// Rounds up, so that a small mirror can prune one tag.
+fn is_within_limit(removed: u64, imported: u64, percent: u32) -> bool {
+    removed <= (imported * u64::from(percent)).div_ceil(100)
+}
+
+impl Pass {
+    pub(super) async fn handle_removed_tags(&self, listed: &[ListedRepository]) -> Result<(), Failure> {
+        let options = &self.job.settings.options;
+        let is_complete = !self.source.is_delta() && !listed.iter().any(|repository| repository.has_failed);
+        if !is_complete || !(options.prune || self.mode == Mode::Verify) {
+            return Ok(());
+        }
+        let Comparison { imported, removed, tags } = self.compare_tags(listed).await?;
+        if self.mode != Mode::Verify && !is_within_limit(removed, imported, options.prune_max_percent) {
+            return Err(Failure::Permanent(format!(
+                "nothing was pruned: the source no longer lists {removed} of {imported} imported tags, which is more \
+                 than {}%; check the source, or raise --prune-max",
+                options.prune_max_percent
+            )));
+        }
+        let mut steps = stream::iter(tags).map(|tag| self.handle_tag(tag)).buffer_unordered(options.concurrency());
+        while steps.next().await.transpose()?.is_some() {}
+        Ok(())
+    }
+
+    async fn compare_tags(&self, listed: &[ListedRepository]) -> Result<Comparison, Failure> {
+        let sources: HashMap<_, _> = listed.iter().map(|listed| (&listed.target, &listed.source)).collect();
+        let (job, mut comparison) = (self.job.row.clone(), Comparison::default());
+        let has_catalog = self.job.settings.options.repositories.is_empty();
+        for target in self.services.scan(move |view| view.import_repositories(&job, None, REPOSITORIES_MAX)).await? {
+            let (source, names) = match (sources.get(&target), self.job.row.names.to_source(&target)) {
+                (Some(&source), _) => (source.clone(), self.retry(&|| Box::pin(self.list_tags(source))).await?),
+                (None, Some(source)) if has_catalog => (source, Vec::new()),
+                // The job's filters no longer select it.
+                (None, _) => continue,
+            };
+            for (tag, digest) in self.imported_tags(target.clone()).await? {
+                comparison.imported += 1;
+                if names.binary_search_by(|name| name.as_str().cmp(tag.as_str())).is_err() {
+                    comparison.removed += 1;
+                    if comparison.tags.len() < REMOVED_MAX {
+                        comparison.tags.push(RemovedTag {
+                            source: source.clone(),
+                            target: target.clone(),
+                            tag,
+                            digest,
+                        });
+                    }
+                }
+            }
+        }
+        Ok(comparison)
+    }
+
+    /// The selected tags that this job set last.
+    async fn imported_tags(&self, repository: RepositoryName) -> Result<Vec<(Tag, Digest)>, Failure> {
+        let (mut imported, mut last) = (Vec::new(), None);
+        loop {
+            let (repository, after): (_, Option<String>) = (repository.clone(), last);
+            let page = self.services.scan(move |view| view.tags(&repository, after.as_deref(), PAGE_ROWS)).await?;
+            last = page.get(PAGE_ROWS - 1).map(|(tag, _)| tag.to_string());
+            for (tag, row) in page {
+                let is_selected = self.job.settings.options.selects_tag(tag.as_str()) || tag_subject(&tag).is_some();
+                if is_selected && Ingest::job_of(&row.actor) == Some(&self.job.row.name) {
+                    imported.push((tag, row.digest));
+                }
+            }
+            if last.is_none() || imported.len() >= ENTRIES_MAX {
+                return Ok(imported);
+            }
+        }
+    }
+
+    fn handle_tag(&self, removed: RemovedTag) -> Step<'_, Option<()>> {
+        Box::pin(async move {
+            let result = self.retry(&|| Box::pin(self.prune(&removed))).await;
+            self.park(removed.target.as_str(), removed.tag.as_str(), result)
+        })
+    }
+
+    async fn prune(&self, removed: &RemovedTag) -> Result<(), Failure> {
+        let RemovedTag { source, target, tag, digest } = removed;
+        if !self.job.settings.options.prune {
+            let reason = "the source no longer lists this tag; it stays here because the import has no --prune";
+            self.tally.lock().report(ProblemKind::Extra, target.as_str(), tag.as_str(), reason);
+            return Ok(());
+        }
+        // A listing can be stale or truncated, so the source must confirm each removal.
+        match self.source.resolve(source, tag).await {
+            Err(SourceError::NotFound(_)) => {}
+            other => return Ok(other.map(drop)?),
+        }
+        let is_pruned = match self.mode {
+            Mode::Verify => return Err(Failure::Permanent("the source no longer has this tag".to_owned())),
+            Mode::Plan => true,
+            Mode::Copy => {
+                let (tag, condition) = (Reference::Tag(tag.clone()), Some(Condition::Matches(vec![*digest])));
+                let deleted = self.services.ingester.delete(self.origin(None), target, &tag, condition).await;
+                match deleted.map_err(Failure::from) {
+                    // A client has pushed or deleted the tag meanwhile.
+                    Err(Failure::Transient(_)) => false,
+                    other => other?,
+                }
+            }
+        };
+        self.tally.lock().counts.pruned += u64::from(is_pruned);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_is_a_share_rounded_up() {
+        let cases = [(1, 2), (2, 2), (25, 100), (26, 100)];
+        assert_eq!(cases.map(|(removed, imported)| is_within_limit(removed, imported, 25)), [true, false, true, false]);
+    }
+}

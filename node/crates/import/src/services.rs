@@ -1,0 +1,61 @@
+//! The parts of the node that imports use.
+
+use std::sync::Arc;
+
+use consensus::{Origin, ProposeError};
+use domain::Revision;
+use registry::ingest::Ingester;
+use registry::remote::Remotes;
+use state::command::RemoteChange;
+use state::rows::RemoteKind;
+use state::view::Error;
+use state::{Command, View};
+use upstream::Catalog;
+
+use crate::job::Job;
+use crate::source::remote::RegistrySource;
+use crate::source::storage::NodeSources;
+use crate::source::{Source, SourceError};
+
+pub(crate) struct Services {
+    pub(crate) reads: consensus::Reads,
+    pub(crate) writes: consensus::Writes,
+    pub(crate) ingester: Ingester,
+    pub(crate) remotes: Remotes,
+    pub(crate) sources: NodeSources,
+}
+
+/// True for a path or a bucket, as opposed to a registry.
+pub(crate) fn is_storage(location: &str) -> bool {
+    location.starts_with(['/', '.']) || location.starts_with("s3://")
+}
+
+impl Services {
+    pub(crate) async fn open(&self, job: &Job) -> Result<Arc<dyn Source>, SourceError> {
+        let (remote, options) = (&job.row.remote, &job.settings.options);
+        if is_storage(&remote.url) {
+            let default_repository = options.repositories.first().unwrap_or(&job.row.name);
+            return self.sources.open(&remote.url, Some(default_repository)).await;
+        }
+        let catalog = if options.uses_gitlab() {
+            Catalog::GitLab { api: options.gitlab_api.clone(), path: options.gitlab_path.clone() }
+        } else {
+            Catalog::Registry
+        };
+        let client = self.remotes.client(&RemoteKind::Import.sealing_context(&job.row.name), remote)?;
+        Ok(Arc::new(RegistrySource::new(client, catalog)))
+    }
+
+    pub(crate) async fn propose(&self, origin: Origin, change: RemoteChange) -> Result<Revision, ProposeError> {
+        Ok(Box::pin(self.writes.propose(origin, Command::Remote(change))).await?.revision)
+    }
+
+    /// Reads the local state on the blocking thread pool.
+    pub(crate) async fn scan<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&View) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let view = self.reads.local_view()?;
+        tokio::task::spawn_blocking(move || work(&view)).await.map_err(|error| Error { detail: error.to_string() })?
+    }
+}

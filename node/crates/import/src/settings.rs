@@ -1,0 +1,206 @@
+//! What the operator has asked of a job, validated and stored as JSON in the job's row.
+
+use domain::{RepositoryName, Tag};
+use proto::admin::ImportSettings;
+use registry::remote::OperationError;
+use serde::{Deserialize, Serialize};
+use state::rows::{ImportJob, NameMap};
+
+use crate::source::SourceKind;
+
+const CONCURRENCY_DEFAULT: u32 = 32;
+const CONCURRENCY_MAX: u32 = 128;
+const PRUNE_PERCENT_DEFAULT: u32 = 25;
+const EVERY_MS: std::ops::RangeInclusive<u64> = 1000..=365 * 86_400_000;
+const FILTERS_MAX: usize = 32;
+const NAME_LIST_BYTES_MAX: usize = 200 * 1024;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Settings {
+    /// The fallback in crate `cache` reads `via` and `repositories` from the stored JSON.
+    #[serde(flatten)]
+    pub(crate) options: Options,
+    pub(crate) kind: SourceKind,
+    /// The node that opened a directory or bucket when the job was started.
+    pub(crate) home_node: Option<u64>,
+    /// Counts the changes that need a new pass.
+    pub(crate) generation: u64,
+    /// Counts the requests for `verify` and `finish`.
+    pub(crate) checks: u64,
+    /// The latest of them.
+    pub(crate) check: Check,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Check {
+    #[default]
+    Verify,
+    Finish,
+    ForceFinish,
+}
+
+/// The fields of [`ImportSettings`] that the state machine does not read.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Options {
+    pub(crate) tags: Vec<String>,
+    /// Sorted.
+    pub(crate) repositories: Vec<String>,
+    pub(crate) gitlab_api: String,
+    pub(crate) gitlab_path: String,
+    pub(crate) every_ms: u64,
+    pub(crate) prune: bool,
+    pub(crate) prune_max_percent: u32,
+    pub(crate) via: String,
+    pub(crate) concurrency: u32,
+    pub(crate) link_existing: bool,
+}
+
+impl Options {
+    pub(crate) fn parse(given: &ImportSettings) -> Result<Options, OperationError> {
+        let mut repositories = given.repositories.clone();
+        repositories.sort();
+        repositories.dedup();
+        let options = Options {
+            tags: given.tags.clone(),
+            repositories,
+            gitlab_api: given.gitlab_api.clone(),
+            gitlab_path: given.gitlab_path.clone(),
+            every_ms: given.every_ms,
+            prune: given.prune,
+            prune_max_percent: given.prune_max_percent.unwrap_or(PRUNE_PERCENT_DEFAULT),
+            via: given.via.clone(),
+            concurrency: if given.concurrency == 0 { CONCURRENCY_DEFAULT } else { given.concurrency },
+            link_existing: given.link_existing,
+        };
+        options.validate()?;
+        Ok(options)
+    }
+
+    fn validate(&self) -> Result<(), OperationError> {
+        let require = |holds: bool, message: &str, hint: &str| {
+            if holds { Ok(()) } else { Err(OperationError::invalid(message, hint)) }
+        };
+        let is_glob = |glob: &String| Tag::parse(&glob.replace(['*', '?'], "x")).is_ok();
+        let list_bytes: usize = self.repositories.iter().map(|name| name.len() + 3).sum();
+        require(self.concurrency <= CONCURRENCY_MAX, "--concurrency is too high", "use 1 to 128")?;
+        require((1..=100).contains(&self.prune_max_percent), "--prune-max is out of range", "use 1 to 100")?;
+        require(self.every_ms == 0 || EVERY_MS.contains(&self.every_ms), "--every is out of range", "use 1s to 365d")?;
+        require(self.tags.len() <= FILTERS_MAX, "there are too many --tag filters", "use at most 32")?;
+        require(
+            self.tags.iter().all(is_glob),
+            "a --tag filter is invalid",
+            "use a tag with `*` and `?`, as in `v1.*`",
+        )?;
+        require(list_bytes <= NAME_LIST_BYTES_MAX, "the repository list exceeds 200 KiB", "use several imports")?;
+        require(
+            self.gitlab_api.is_empty() || upstream::parse::registry_url(&self.gitlab_api).is_ok(),
+            "--gitlab-api is invalid",
+            "use a URL without credentials, such as https://gitlab.example.com",
+        )?;
+        require(
+            self.repositories.is_empty() || !self.uses_gitlab(),
+            "both a repository list and the GitLab API were given",
+            "use one of them, or select repositories with --include",
+        )?;
+        self.repositories.iter().try_for_each(|name| check_name("--repository", name))
+    }
+
+    pub(crate) fn uses_gitlab(&self) -> bool {
+        !self.gitlab_api.is_empty() || !self.gitlab_path.is_empty()
+    }
+
+    pub(crate) fn selects_tag(&self, tag: &str) -> bool {
+        self.tags.is_empty() || state::glob::selects(&self.tags, tag)
+    }
+
+    pub(crate) fn concurrency(&self) -> usize {
+        self.concurrency.max(1) as usize
+    }
+
+    pub(crate) fn to_message(&self, row: &ImportJob) -> ImportSettings {
+        let (options, names) = (self.clone(), row.names.clone());
+        ImportSettings {
+            prefix: names.prefix,
+            map: names.renames.iter().map(|(from, to)| format!("{from}={to}")).collect(),
+            include: names.include,
+            exclude: names.exclude,
+            overwrite: row.overwrites,
+            tags: options.tags,
+            repositories: options.repositories,
+            gitlab_api: options.gitlab_api,
+            gitlab_path: options.gitlab_path,
+            every_ms: options.every_ms,
+            prune: options.prune,
+            prune_max_percent: Some(options.prune_max_percent),
+            via: options.via,
+            concurrency: options.concurrency,
+            link_existing: options.link_existing,
+        }
+    }
+}
+
+/// The state machine validates the filters and their number.
+pub(crate) fn parse_names(given: &ImportSettings) -> Result<NameMap, OperationError> {
+    let mut renames = std::collections::BTreeMap::new();
+    for rename in &given.map {
+        let invalid = || OperationError::invalid("--map has no `=`", "use SOURCE=LOCAL, such as library=base");
+        let (from, to) = rename.split_once('=').ok_or_else(invalid)?;
+        if renames.insert(parse_prefix("--map", from)?, parse_prefix("--map", to)?).is_some() {
+            return Err(OperationError::invalid(format!("--map renames `{from}` twice"), "remove one of the two"));
+        }
+    }
+    Ok(NameMap {
+        prefix: parse_prefix("--prefix", &given.prefix)?,
+        renames: renames.into_iter().collect(),
+        include: given.include.clone(),
+        exclude: given.exclude.clone(),
+    })
+}
+
+fn parse_prefix(flag: &str, text: &str) -> Result<String, OperationError> {
+    let prefix = text.strip_suffix('/').unwrap_or(text);
+    if !prefix.is_empty() {
+        check_name(flag, prefix)?;
+    }
+    Ok(prefix.to_owned())
+}
+
+fn check_name(flag: &str, name: &str) -> Result<(), OperationError> {
+    let hint = "use a lower-case path without a host or a tag, such as team/app";
+    RepositoryName::parse(name).map(drop).map_err(|error| OperationError::invalid(format!("{flag}: {error}"), hint))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn invalid_option_is_named() {
+        let base = ImportSettings::default;
+        for (flag, given) in [
+            ("--concurrency", ImportSettings { concurrency: 129, ..base() }),
+            ("--every", ImportSettings { every_ms: 999, ..base() }),
+            ("--prune-max", ImportSettings { prune_max_percent: Some(101), ..base() }),
+            ("--tag", ImportSettings { tags: vec!["a/b".into()], ..base() }),
+            ("--repository", ImportSettings { repositories: vec!["app:v1".into()], ..base() }),
+            ("--gitlab-api", ImportSettings { gitlab_api: "https://ci:secret@example.com".into(), ..base() }),
+        ] {
+            assert!(Options::parse(&given).unwrap_err().to_string().contains(flag), "{flag}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn reported_names_parse_to_the_same_mapping(map in prop::collection::vec("[ab/]{0,3}=?[aB/=]{0,2}", 0..3)) {
+            if let Ok(names) = parse_names(&ImportSettings { map, ..ImportSettings::default() }) {
+                let row = ImportJob { names, ..ImportJob::default() };
+                prop_assert_eq!(parse_names(&Options::default().to_message(&row)).unwrap(), row.names);
+            }
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! What an import reads from: a registry, an OCI layout, or the storage of CNCF distribution.
+//!
+//! Sources are untrusted. The caller validates every name, and hashes every manifest and blob.
+
+pub(crate) mod remote;
+pub mod storage;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use domain::{Blake3Root, Digest, Reference, RepositoryName, Tag};
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+
+/// Maximum repositories in a source.
+pub const REPOSITORIES_MAX: usize = 100_000;
+/// Maximum tags, and maximum manifests, in one repository of a source.
+pub const ENTRIES_MAX: usize = 1_000_000;
+
+pub type Reply<'a, T> = BoxFuture<'a, Result<T, SourceError>>;
+pub type BlobStream = BoxStream<'static, Result<Bytes, SourceError>>;
+
+/// Each message names the object and the cause.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SourceError {
+    #[error("{0}")]
+    NotFound(String),
+    /// The content is invalid or access is denied, so an immediate retry would fail too.
+    #[error("{0}")]
+    Permanent(String),
+    #[error("{0}")]
+    Transient(String),
+    #[error("{message}")]
+    RateLimited { message: String, retry_after: Option<Duration> },
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SourceKind {
+    #[default]
+    Registry,
+    Layout,
+    Storage,
+}
+
+impl SourceKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            SourceKind::Registry => "registry",
+            SourceKind::Layout => "layout",
+            SourceKind::Storage => "storage",
+        }
+    }
+
+    /// The distribution API cannot list manifests that have no tag.
+    pub fn lists_untagged(self) -> bool {
+        self != SourceKind::Registry
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct SourceManifest {
+    /// The digest under which the source holds it.
+    pub digest: Digest,
+    pub body: Bytes,
+    /// If `None`, the caller infers it from the body.
+    pub media_type: Option<String>,
+    /// When the tag or manifest was pushed, in milliseconds since the Unix epoch.
+    pub modified_ms: Option<u64>,
+}
+
+/// Opened once per pass, and called concurrently. Every call has a deadline and leaves the source unchanged.
+pub trait Source: Send + Sync {
+    fn kind(&self) -> SourceKind;
+
+    /// True if the source omits content that the cluster is expected to hold. The import then checks every image
+    /// before it writes anything.
+    fn is_delta(&self) -> bool {
+        false
+    }
+
+    /// The BLAKE3 root of a blob that a delta omits. It proves that the delta's author had the bytes.
+    fn omitted_root(&self, _digest: &Digest) -> Option<Blake3Root> {
+        None
+    }
+
+    /// Fails if the whole source is down, which tells an outage from a broken image.
+    fn ping(&self) -> Reply<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// All repository names in any order, including invalid ones.
+    fn repositories(&self) -> Reply<'_, Vec<String>>;
+
+    /// All tags in any order, including invalid ones.
+    fn tags<'a>(&'a self, repository: &'a RepositoryName) -> Reply<'a, Vec<String>>;
+
+    /// The manifests to copy even if no tag reaches them. It may include tagged manifests.
+    fn manifests<'a>(&'a self, repository: &'a RepositoryName) -> Reply<'a, Vec<Digest>>;
+
+    /// The digest that a tag has now.
+    fn resolve<'a>(&'a self, repository: &'a RepositoryName, tag: &'a Tag) -> Reply<'a, Digest>;
+
+    /// Reads at most [`domain::limits::MANIFEST_BYTES_MAX`] bytes.
+    fn manifest<'a>(&'a self, repository: &'a RepositoryName, reference: &'a Reference) -> Reply<'a, SourceManifest>;
+
+    /// The referrers of `subject` that neither a tag nor [`Source::manifests`] reaches.
+    fn referrers<'a>(&'a self, _repository: &'a RepositoryName, _subject: &'a Digest) -> Reply<'a, Vec<Digest>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// `NotFound` unless the blob belongs to this repository.
+    fn blob_size<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, u64>;
+
+    /// `NotFound` unless the blob belongs to this repository.
+    fn blob<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, BlobStream>;
+}

@@ -1,0 +1,85 @@
+//! Describes jobs to operators, from the replicated state alone.
+
+use proto::admin::{ImportProgress, ImportStatus, ImportVerification};
+use state::View;
+use state::rows::ImportPhase;
+use state::view::Error;
+
+use crate::job::Job;
+use crate::progress::Stage;
+use crate::settings::Check;
+use crate::tally::{self, ProblemKind};
+
+pub(crate) fn describe(view: &View, job: &Job, with_problems: bool) -> Result<ImportStatus, Error> {
+    let Job { row, settings, progress } = job;
+    let list = |kinds| if with_problems { tally::load(view, row, kinds).map(tally::to_messages) } else { Ok(vec![]) };
+    let node = row.claim.owner.map(|node| view.node(node)).transpose()?.flatten();
+    let region = node.map(|node| view.region(node.region)).transpose()?.flatten();
+    let differences = list(ProblemKind::OF_VERIFICATION)?;
+    Ok(ImportStatus {
+        name: row.name.clone(),
+        remote: Some(registry::remote::summary(&row.remote)),
+        settings: Some(settings.options.to_message(row)),
+        source_kind: settings.kind.name().to_owned(),
+        state: state(job).to_owned(),
+        busy: is_busy(job),
+        cutover: row.phase == ImportPhase::Cutover,
+        region: region.map(|region| region.name.to_string()).unwrap_or_default(),
+        progress: Some(describe_progress(job)),
+        passes: progress.passes,
+        last_pass_ms: progress.completed_ms,
+        next_pass_ms: job.due_ms().unwrap_or(0),
+        untagged_visible: settings.kind.lists_untagged(),
+        last_error: progress.error.clone(),
+        waiting: if job.has_worker() { progress.waiting.clone() } else { String::new() },
+        problems: list(ProblemKind::OF_PASS)?,
+        verification: progress.verification.map(|verification| ImportVerification {
+            at_ms: verification.at_ms,
+            repositories: verification.counts.repositories,
+            images: verification.counts.images,
+            difference_count: verification.counts.differences,
+            differences,
+        }),
+    })
+}
+
+fn is_busy(job: &Job) -> bool {
+    !job.is_finished() && (job.has_open_pass() || job.open_check().is_some())
+}
+
+fn state(job: &Job) -> &'static str {
+    match job.open_check() {
+        _ if job.is_finished() => "finished",
+        _ if job.row.is_paused => "paused",
+        Some(Check::Finish | Check::ForceFinish) => "finishing",
+        Some(Check::Verify) if !job.has_open_pass() => "verifying",
+        _ if is_busy(job) && !job.has_worker() && job.has_new_request() => "pending",
+        _ if !job.progress.error.is_empty() => "failing",
+        _ if !is_busy(job) => "copied",
+        _ if job.progress.stage == Stage::Copying && job.progress.counts.is_listed => "copying",
+        _ => "listing",
+    }
+}
+
+fn describe_progress(job: &Job) -> ImportProgress {
+    let (progress, counts) = (&job.progress, &job.progress.counts);
+    let current = if progress.stage == Stage::Verifying { &progress.verifying } else { counts };
+    let rate = if job.has_worker() || !job.has_open_pass() { progress.rate } else { Default::default() };
+    ImportProgress {
+        repositories_done: current.repositories_done,
+        repositories_total: current.repositories,
+        images_done: current.images_done,
+        images_total: current.images,
+        images_copied: counts.images_copied,
+        images_failed: counts.failed,
+        conflicts: counts.conflicts,
+        tags_pruned: counts.pruned,
+        blobs_copied: counts.blobs,
+        bytes_copied: counts.bytes,
+        bytes_per_second: rate.bytes_per_second,
+        images_per_second: rate.images_per_second,
+        eta_seconds: rate.eta_seconds,
+        started_ms: progress.started_ms,
+        updated_ms: progress.updated_ms,
+    }
+}

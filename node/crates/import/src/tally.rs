@@ -1,0 +1,135 @@
+//! The counts and problems of a running pass. A problem is stored as a row whose value is its reason.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use proto::admin::RemoteProblem;
+use runtime::clock::Instant;
+use state::View;
+use state::rows::ImportJob;
+
+use crate::progress::{Counts, Position};
+
+/// Problems that are listed per kind. Further ones are only counted.
+pub(crate) const LISTED_MAX: usize = 1000;
+const REASON_BYTES_MAX: usize = 600;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProblemKind {
+    Failed,
+    /// A local push or deletion takes precedence over the source.
+    Conflict,
+    Difference,
+    /// An imported tag that the source no longer has, in a job that does not prune.
+    Extra,
+}
+
+impl ProblemKind {
+    pub(crate) const OF_PASS: [ProblemKind; 2] = [ProblemKind::Failed, ProblemKind::Conflict];
+    pub(crate) const OF_VERIFICATION: [ProblemKind; 2] = [ProblemKind::Difference, ProblemKind::Extra];
+
+    fn name(self) -> &'static str {
+        match self {
+            ProblemKind::Failed => "failed",
+            ProblemKind::Conflict => "conflict",
+            ProblemKind::Difference => "difference",
+            ProblemKind::Extra => "extra",
+        }
+    }
+
+    /// Names may be invalid ones from the source. Escaping keeps the separator out of them.
+    fn key(self, repository: &str, reference: &str) -> String {
+        format!("{}\t{}\t{}", self.name(), printable(repository, 255), printable(reference, 135))
+    }
+
+    fn count(self, counts: &mut Counts) -> &mut u64 {
+        match self {
+            ProblemKind::Failed => &mut counts.failed,
+            ProblemKind::Conflict => &mut counts.conflicts,
+            ProblemKind::Difference => &mut counts.differences,
+            ProblemKind::Extra => &mut counts.extra,
+        }
+    }
+}
+
+/// Reasons by key.
+pub(crate) type Problems = BTreeMap<String, String>;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Tally {
+    pub(crate) counts: Counts,
+    pub(crate) problems: Problems,
+    pub(crate) checkpoint: Option<Position>,
+    /// This worker's share of the pass, including unfinished downloads.
+    pub(crate) images_visited: u64,
+    pub(crate) bytes_received: u64,
+    /// Why a step waits, and until when.
+    pub(crate) waiting: Option<(String, Instant)>,
+}
+
+impl Tally {
+    pub(crate) fn report(&mut self, kind: ProblemKind, repository: &str, reference: &str, reason: &str) {
+        let (key, count) = (kind.key(repository, reference), kind.count(&mut self.counts));
+        if let Entry::Vacant(entry) = self.problems.entry(key) {
+            *count += 1;
+            if *count <= LISTED_MAX as u64 {
+                entry.insert(printable(reason, REASON_BYTES_MAX));
+            }
+        }
+    }
+
+    /// Withdraws a failure that an earlier attempt of this pass reported.
+    pub(crate) fn withdraw(&mut self, repository: &str, reference: &str) {
+        if self.counts.failed > 0 && self.problems.remove(&ProblemKind::Failed.key(repository, reference)).is_some() {
+            self.counts.failed -= 1;
+        }
+    }
+}
+
+pub(crate) fn printable(text: &str, bytes_max: usize) -> String {
+    let escaped = domain::text::escape(text);
+    escaped[..escaped.floor_char_boundary(bytes_max)].to_owned()
+}
+
+pub(crate) fn load(view: &View, job: &ImportJob, kinds: [ProblemKind; 2]) -> Result<Problems, state::view::Error> {
+    let mut problems = Problems::new();
+    for kind in kinds {
+        let rows = view.import_problems(job, Some(kind.name()), 2 * LISTED_MAX)?.into_iter();
+        let rows = rows.take_while(|(key, _)| key.starts_with(kind.name()));
+        problems.extend(rows.map(|(key, reason)| (key, String::from_utf8_lossy(&reason).into_owned())));
+    }
+    Ok(problems)
+}
+
+/// Lists the problems that need action first.
+pub(crate) fn to_messages(problems: Problems) -> Vec<RemoteProblem> {
+    let to_message = |(key, reason): (String, String)| {
+        let mut parts = key.split('\t');
+        let [kind, repository, reference] = std::array::from_fn(|_| parts.next().unwrap_or_default().to_owned());
+        RemoteProblem { repository, reference, kind, reason }
+    };
+    let mut messages: Vec<_> = problems.into_iter().map(to_message).collect();
+    messages.sort_by_key(|problem| problem.kind == ProblemKind::Conflict.name());
+    messages.truncate(LISTED_MAX);
+    messages
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn problems_beyond_the_limit_are_only_counted() {
+        let mut tally = Tally::default();
+        (0..1500).for_each(|number| tally.report(ProblemKind::Failed, "app", &number.to_string(), "broken"));
+        assert_eq!((tally.counts.failed, tally.problems.len()), (1500, LISTED_MAX));
+    }
+
+    #[test]
+    fn text_from_the_source_is_escaped_and_bounded() {
+        let mut tally = Tally::default();
+        tally.report(ProblemKind::Failed, "a\tb", "v\n1", &"é".repeat(5000));
+        let problem = &to_messages(tally.problems)[0];
+        assert_eq!((&*problem.repository, &*problem.reference, problem.reason.len()), ("a\\tb", "v\\n1", 600));
+    }
+}

@@ -1,0 +1,219 @@
+//! Claims a job, runs the work that is due, and reports on it. Every write carries the claim's fence, so a worker that
+//! was replaced changes nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::{Origin, ProposeError, ReadConsistency, WatchTopic};
+use parking_lot::Mutex;
+use registry::remote::OperationError;
+use runtime::clock;
+use state::command::{ImportReport, KeyChanges, PassSummary, RemoteChange, WorkerChange};
+use state::rows::{ImportJob, ImportPhase};
+
+use crate::failure::{Failure, backoff};
+use crate::job::{Job, encode};
+use crate::pass::{Mode, Pass};
+use crate::progress::{Counts, Rate, RateMeter, Sample, Stage, Verification};
+use crate::services::Services;
+use crate::settings::Check;
+use crate::tally::{self, ProblemKind, Problems, Tally, printable};
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Lets a report outlast an election, so that running downloads continue.
+const REPORT_ATTEMPTS_MAX: u32 = 10;
+const ERROR_BYTES_MAX: usize = 2000;
+
+struct Worker {
+    services: Arc<Services>,
+    job: Job,
+    /// Problem rows for the next report.
+    unreported: KeyChanges,
+    summary: Option<PassSummary>,
+}
+
+/// After an error the job is still due, and some node claims it again.
+pub(crate) async fn run(services: Arc<Services>, seen: ImportJob) -> Result<(), OperationError> {
+    let claim = WorkerChange::Claim { node: services.reads.identity().node, replaces: seen.claim.fence };
+    let fence = services.propose(Origin::system(), RemoteChange::Import(seen.name.clone(), claim)).await?;
+    let mut changes = services.reads.watch(WatchTopic::Remotes);
+    let row = services.reads.view(ReadConsistency::Local, Some(fence)).await?.import(&seen.name)?;
+    let is_claimed = |row: &ImportJob| row.claim.fence == fence && row.phase != ImportPhase::Finished;
+    let Some(row) = row.filter(is_claimed) else { return Ok(()) };
+    let worker = Worker { services: services.clone(), job: Job::decode(row)?, unreported: Vec::new(), summary: None };
+    let mut work = Box::pin(worker.work());
+    loop {
+        tokio::select! {
+            result = &mut work => return result,
+            Ok(()) = changes.changed() => {
+                if !services.reads.local_view()?.import(&seen.name)?.as_ref().is_some_and(is_claimed) {
+                    return Ok(());
+                }
+            }
+        }
+    }
+}
+
+impl Worker {
+    async fn work(mut self) -> Result<(), OperationError> {
+        let (check, mut outcome) = (self.job.open_check(), Ok(()));
+        if self.job.has_open_pass() || (check.is_none() && self.job.settings.options.every_ms > 0) {
+            outcome = self.copy().await?;
+        }
+        if let Some(check) = check {
+            self.job.progress.verification = None;
+            if outcome.is_ok() {
+                outcome = self.verify().await?;
+            }
+            let is_equal = self.job.progress.verification.is_some_and(|result| result.counts.differences == 0);
+            if check == Check::ForceFinish || (check == Check::Finish && is_equal) {
+                self.conclude(outcome);
+                self.report().await?;
+                let finish = RemoteChange::SetImportPhase { name: self.job.row.name, phase: ImportPhase::Finished };
+                return Ok(self.services.propose(Origin::system(), finish).await.map(drop)?);
+            }
+            self.job.progress.checks_served = self.job.settings.checks;
+        }
+        self.conclude(outcome);
+        self.job.progress.released_fence = self.job.row.claim.fence.0;
+        self.report().await
+    }
+
+    fn conclude(&mut self, outcome: Result<(), Failure>) {
+        let progress = &mut self.job.progress;
+        (progress.stage, progress.waiting, progress.rate.eta_seconds) = (Stage::Idle, String::new(), None);
+        let Err(failure) = outcome else {
+            (progress.error, progress.failures, progress.retry_ms) = (String::new(), 0, 0);
+            return;
+        };
+        progress.error = printable(&failure.to_string(), ERROR_BYTES_MAX);
+        progress.failures = progress.failures.saturating_add(1);
+        progress.retry_ms = clock::wall_ms() + backoff(Duration::from_secs(1), progress.failures).as_secs() * 1000;
+        tracing::warn!(
+            code = "import_failed",
+            import = self.job.row.name,
+            error = progress.error,
+            "import pass failed"
+        );
+    }
+
+    async fn copy(&mut self) -> Result<Result<(), Failure>, OperationError> {
+        let (request, stored) = (self.job.pass_request(), self.load_problems(ProblemKind::OF_PASS).await?);
+        let (progress, mut tally) = (&mut self.job.progress, Tally::default());
+        if progress.serving.replace(request) == Some(request) {
+            tally.counts = Counts { is_listed: false, ..progress.counts };
+            (tally.checkpoint, tally.problems) = (progress.checkpoint.clone(), stored.clone());
+        } else {
+            (progress.started_ms, progress.error) = (clock::wall_ms(), String::new());
+        }
+        progress.stage = Stage::Copying;
+        let outcome = self.run_pass(Mode::Copy, tally, stored).await?;
+        let progress = &mut self.job.progress;
+        let Counts { manifests, tags, pruned, bytes, failed, images_done: images, .. } = progress.counts;
+        if outcome.as_ref().err().is_none_or(Failure::is_permanent) {
+            (progress.serving, progress.checkpoint) = (None, None);
+            (progress.served, progress.ended_ms) = (request, clock::wall_ms());
+            self.summary = Some(PassSummary { serves: request.syncs, manifests, tags, pruned, bytes });
+        }
+        if outcome.is_ok() {
+            (progress.passes, progress.completed_ms) = (progress.passes + 1, progress.ended_ms);
+            let elapsed_ms = progress.ended_ms.saturating_sub(progress.started_ms);
+            progress.rate = Rate::between(Sample::default(), Sample { elapsed_ms, images, bytes }, 0);
+            tracing::info!(import = self.job.row.name, images, tags, bytes, pruned, failed, "import pass completed");
+        }
+        Ok(outcome)
+    }
+
+    async fn verify(&mut self) -> Result<Result<(), Failure>, OperationError> {
+        let (stored, rate) = (self.load_problems(ProblemKind::OF_VERIFICATION).await?, self.job.progress.rate);
+        (self.job.progress.stage, self.job.progress.error) = (Stage::Verifying, String::new());
+        let outcome = self.run_pass(Mode::Verify, Tally::default(), stored).await?;
+        let progress = &mut self.job.progress;
+        let verification = Verification { at_ms: clock::wall_ms(), counts: progress.verifying };
+        (progress.verification, progress.rate) = (outcome.is_ok().then_some(verification), rate);
+        Ok(outcome)
+    }
+
+    async fn load_problems(&self, kinds: [ProblemKind; 2]) -> Result<Problems, OperationError> {
+        let row = self.job.row.clone();
+        Ok(self.services.scan(move |view| tally::load(view, &row, kinds)).await?)
+    }
+
+    /// Runs a pass in its own task, and reports on it meanwhile. `stored` mirrors the problem rows.
+    async fn run_pass(
+        &mut self,
+        mode: Mode,
+        tally: Tally,
+        mut stored: Problems,
+    ) -> Result<Result<(), Failure>, OperationError> {
+        let tally = Arc::new(Mutex::new(tally));
+        let (services, job, shared) = (self.services.clone(), self.job.clone(), tally.clone());
+        let mut pass = tokio::task::JoinSet::new();
+        pass.spawn(async move {
+            // The source opened when the job was started, so it may open later or on another node.
+            let source = services.open(&job).await.map_err(|error| Failure::Outage(error.to_string()))?;
+            Pass::new(services, job, source, mode, shared).run().await.map(drop)
+        });
+        let (started, mut meter, mut ended) = (clock::now(), RateMeter::default(), None);
+        loop {
+            let now = tally.lock().clone();
+            let (elapsed_ms, images, bytes) = (clock::elapsed_ms(started), now.images_visited, now.bytes_received);
+            let images_left = now.counts.images.saturating_sub(now.counts.images_done);
+            self.job.progress.rate = meter.measure(Sample { elapsed_ms, images, bytes }, images_left);
+            self.record(mode, now, &mut stored);
+            if let Some(outcome) = ended {
+                return Ok(outcome);
+            }
+            self.report().await?;
+            let joined = tokio::time::timeout(REPORT_INTERVAL, pass.join_next()).await.ok().flatten();
+            ended = joined.map(|result| result.unwrap_or_else(|error| Err(Failure::Outage(error.to_string()))));
+        }
+    }
+
+    fn record(&mut self, mode: Mode, tally: Tally, stored: &mut Problems) {
+        let progress = &mut self.job.progress;
+        let waiting = tally.waiting.filter(|(_, until)| *until > clock::now());
+        progress.waiting = waiting.map(|(reason, _)| printable(&reason, ERROR_BYTES_MAX)).unwrap_or_default();
+        if tally.counts.is_listed {
+            progress.error.clear();
+        }
+        if mode == Mode::Copy {
+            (progress.counts, progress.checkpoint) = (tally.counts, tally.checkpoint);
+        } else {
+            progress.verifying = tally.counts;
+        }
+        let removed = stored.keys().filter(|key| !tally.problems.contains_key(*key));
+        self.unreported.extend(removed.map(|key| (key.clone(), None)));
+        let added = tally.problems.iter().filter(|(key, reason)| stored.get(*key) != Some(reason));
+        self.unreported.extend(added.map(|(key, reason)| (key.clone(), Some(reason.clone().into_bytes()))));
+        *stored = tally.problems;
+    }
+
+    /// The new progress goes into the last command, so that no checkpoint passes a problem that is not stored.
+    async fn report(&mut self) -> Result<(), OperationError> {
+        while self.unreported.len() > ImportReport::CHANGES_MAX {
+            let problems = self.unreported.drain(..ImportReport::CHANGES_MAX).collect();
+            self.send(problems, None).await?;
+        }
+        self.job.progress.heartbeat += 1;
+        self.job.progress.updated_ms = clock::wall_ms();
+        self.job.row.progress = encode(&self.job.progress);
+        let (problems, summary) = (std::mem::take(&mut self.unreported), self.summary.take());
+        Ok(self.send(problems, summary).await?)
+    }
+
+    async fn send(&self, problems: KeyChanges, pass: Option<PassSummary>) -> Result<(), ProposeError> {
+        let row = &self.job.row;
+        let (name, fence, progress) = (row.name.clone(), row.claim.fence, row.progress.clone());
+        let report = ImportReport { name, fence, progress, problems, pass };
+        let change = RemoteChange::ReportImport(Box::new(report));
+        for _ in 1..REPORT_ATTEMPTS_MAX {
+            match self.services.propose(Origin::system(), change.clone()).await {
+                // A report whose outcome is unknown could overtake later ones. Only a new claim rules that out.
+                Err(ProposeError::Busy | ProposeError::Unavailable { .. }) => tokio::time::sleep(REPORT_INTERVAL).await,
+                result => return result.map(drop),
+            }
+        }
+        self.services.propose(Origin::system(), change).await.map(drop)
+    }
+}
