@@ -8,7 +8,7 @@ use domain::{Digest, Revision, content_range};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use itertools::Itertools as _;
 use registry::manifest::{GetError, PutError};
-use registry::{QuotaExceeded, ReadFault, WriteFault, blob, listing, manifest, referrers, upload};
+use registry::{QuotaExceeded, ReadFault, WriteFault, blob, listing, manifest, upload};
 use replication::handle::FetchError;
 use serde_json::{Value, json};
 
@@ -272,7 +272,7 @@ impl From<WriteFault> for ApiError {
                 });
                 ApiError::denied(&fault).with_detail(detail)
             }
-            WriteFault::Denied => ApiError::denied(&fault),
+            WriteFault::Denied | WriteFault::ReadOnly { .. } => ApiError::denied(&fault),
             WriteFault::Internal { .. } => ApiError::internal(&fault),
         }
     }
@@ -385,6 +385,7 @@ impl From<PutError> for ApiError {
                 let entries = digests.iter().map(entry).collect();
                 ApiError { entries, ..ApiError::bad_request(Code::ManifestBlobUnknown, "") }
             }
+            PutError::Schema1 { .. } => ApiError::bad_request(Code::ManifestInvalid, &error),
             PutError::Size { digest, stated, held } => {
                 let detail = json!({ "digest": digest.to_string(), "stated": stated, "held": held });
                 ApiError::bad_request(Code::ManifestInvalid, &error).with_detail(detail)
@@ -444,11 +445,7 @@ impl From<listing::Error> for ApiError {
     }
 }
 
-impl From<referrers::Error> for ApiError {
-    fn from(error: referrers::Error) -> Self {
-        error.0.into()
-    }
-}
+mod upstream;
 
 #[cfg(test)]
 mod tests;

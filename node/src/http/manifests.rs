@@ -4,19 +4,20 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
+use cache::ManifestRequest;
 use domain::limits::{MANIFEST_BYTES_MAX, TAGS_PER_PUT_MAX};
 use domain::query::Query;
 use domain::{Reference, RepositoryName, Tag, manifest, reference};
 use http::{Method, Response, StatusCode, header};
 use itertools::Itertools as _;
 use registry::PullKind;
-use registry::manifest::{PutRequest, WaitPolicy};
+use registry::manifest::{PutRequest, StoredManifest, WaitPolicy};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::body::{CollectError, RequestBody};
 use super::error::{ApiError, Code, HttpResult, Overload};
 use super::pools::RequestPermit;
-use super::{RequestContext, header_names, headers};
+use super::{RequestContext, header_names, headers, upstream_warning};
 
 /// Maximum number of `tag` parameters, including duplicates.
 const TAG_VALUES_MAX: usize = 1000;
@@ -47,7 +48,16 @@ pub(super) async fn serve(
 }
 
 async fn get(request: &RequestContext, name: RepositoryName, reference: &Reference) -> HttpResult {
-    let manifest = request.registry().manifest(&name, reference, request.read_options, request.is_head()).await?;
+    let (options, is_head) = (request.read_options, request.is_head());
+    let may_be_pushing = is_head && request.client.may_be_pushing(&name);
+    let served = request
+        .cache()
+        .manifest(ManifestRequest { repository: &name, reference, options, is_head, may_be_pushing })
+        .await?;
+    upstream_warning::add(respond(request, name, served.value), served.warning)
+}
+
+fn respond(request: &RequestContext, name: RepositoryName, manifest: StoredManifest) -> HttpResult {
     let tag = headers::etag(&manifest.digest);
     let response = headers::response_with_etag(&tag);
     let response = headers::with_as_of(response, manifest.as_of, request.registry().region());
@@ -79,7 +89,7 @@ async fn put(request: &RequestContext, name: RepositoryName, reference: Referenc
     let budget_max = request.shared.limits.settings().manifest_bytes_max;
     let wait_policy = WaitPolicy::new(move || may_wait(&budget, budget_max, held, &permit));
     let put = PutRequest { repository: name, reference, tags, body, content_type, condition, origin, wait_policy };
-    let stored = request.permit.run_write(request.registry().manifest_put(put)).await?;
+    let stored = request.permit.run_write(request.cache().manifest_put(put)).await?;
     drop(permits);
     let mut response = Response::builder()
         .status(StatusCode::CREATED)
@@ -98,7 +108,7 @@ async fn put(request: &RequestContext, name: RepositoryName, reference: Referenc
 
 async fn delete(request: &RequestContext, name: RepositoryName, reference: &Reference) -> HttpResult {
     let condition = headers::condition(&request.headers)?;
-    let deleting = request.registry().manifest_delete(&name, reference, condition, request.origin());
+    let deleting = request.cache().manifest_delete(&name, reference, condition, request.origin());
     request.accepted(request.permit.run_write(deleting).await?)
 }
 

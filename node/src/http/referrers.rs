@@ -1,5 +1,6 @@
 //! The OCI referrers API, which lists the manifests that refer to a subject as an image index.
 
+use cache::Served;
 use domain::{Digest, RepositoryName, media_type};
 use http::HeaderValue;
 use registry::referrers::ReferrersQuery;
@@ -8,9 +9,9 @@ use serde_json::value::RawValue;
 use state::rows::Referrer;
 
 use super::error::{ApiError, HttpResult};
-use super::{RequestContext, header_names, json_page, paging, parse_digest};
+use super::{RequestContext, header_names, json_page, paging, parse_digest, upstream_warning};
 
-/// `GET /v2/NAME/referrers/DIGEST`: never 404.
+/// `GET /v2/NAME/referrers/DIGEST`: an unknown repository or subject has an empty list.
 pub(super) async fn list(request: &RequestContext, name: RepositoryName, digest: &str) -> HttpResult {
     let subject = parse_digest(digest)?;
     let filter = request.query.get("artifactType").filter(|text| !text.is_empty()).map(str::to_owned);
@@ -20,7 +21,7 @@ pub(super) async fn list(request: &RequestContext, name: RepositoryName, digest:
     let path = format!("/v2/{name}/referrers/{subject}");
     let query = ReferrersQuery { repository: name, subject, artifact_type: filter.clone(), last, rows: page.rows };
     let read_options = paging::with_previous_revision(&request.query, request.read_options);
-    let page = request.registry().referrers(query, read_options).await?;
+    let Served { value: page, warning } = request.cache().referrers(query, read_options).await?;
     let as_of = page.as_of;
     let link = page.next.map(|next| paging::link(&path, &request.query, &next.to_string(), as_of.revision));
     let index = index(page.rows).map_err(|error| ApiError::internal(&error))?;
@@ -28,7 +29,7 @@ pub(super) async fn list(request: &RequestContext, name: RepositoryName, digest:
     if filter.is_some() {
         response.headers_mut().insert(header_names::FILTERS_APPLIED, HeaderValue::from_static("artifactType"));
     }
-    Ok(response)
+    upstream_warning::add(Ok(response), warning)
 }
 
 #[derive(Serialize)]

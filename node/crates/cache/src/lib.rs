@@ -1,1 +1,30 @@
-//! Layer 7: the pull-through cache.
+//! Layer 7: the pull-through cache, and reads from the old registry during a cut-over.
+//!
+//! Cached content is ordinary replicated content, written with [`state::command::Ingest`]. Everything else in this
+//! crate is in memory, and losing it only costs requests to the source.
+//!
+//! ```text
+//! handle              public API: manifests, lists, writes during a cut-over, and the operator's commands
+//! lookup              asks a source about manifests and lists, once for the cluster
+//! blob                downloads blobs once for the cluster, and streams them meanwhile
+//! names               maps the names that mirror clients use to repositories
+//! source              the upstream or cut-over source of a repository
+//! answer              queries, answers and their lifetimes
+//! settings, health    an upstream's settings; failures, backoff and counters
+//! platform            selects the entries of an index
+//! ```
+
+mod answer;
+pub mod blob;
+mod handle;
+mod health;
+mod lookup;
+pub mod names;
+mod platform;
+mod settings;
+pub mod source;
+
+pub use handle::{Error, Handle, ManifestRequest, Served, Warning};
+pub use health::{Failure, FailureKind, Stats};
+pub use settings::Settings;
+pub use source::{Remote, Source, Sources};

@@ -29,7 +29,7 @@ pub struct PageRequest {
 }
 
 impl PageRequest {
-    fn limit(&self) -> usize {
+    pub fn limit(&self) -> usize {
         // Security control: page-size-limit
         self.rows.unwrap_or(PAGE_ROWS_MAX).min(PAGE_ROWS_MAX)
     }
@@ -62,7 +62,7 @@ impl LookupResult for Tags {
 }
 
 /// Truncates a read of `limit + 1` rows to one page. Also returns whether another page follows.
-pub(crate) fn truncate_page<T>(mut rows: Vec<T>, limit: usize) -> (Vec<T>, bool) {
+pub fn truncate_page<T>(mut rows: Vec<T>, limit: usize) -> (Vec<T>, bool) {
     let has_more = rows.len() > limit && limit > 0;
     rows.truncate(limit);
     (rows, has_more)

@@ -1,11 +1,12 @@
-//! Records manifest pulls for retention policies that keep recently pulled images.
+//! Records manifest pulls for eviction, and for retention policies that keep recently pulled images.
 //!
 //! Pulls are buffered in memory and proposed in batches, early if the buffer fills up. A manifest is reported again
-//! only after a fraction of the retention period has passed. A crash loses the last two seconds of pulls.
+//! only after a fraction of the retention period has passed, or if its pull changes the order of eviction.
+//! A crash loses the last two seconds of pulls.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use consensus::{Origin, WatchTopic};
@@ -26,8 +27,11 @@ use crate::read::{MetadataClient, blocking};
 const PENDING_MAX: usize = 20_000;
 const INTERVAL_MS_MIN: u64 = 200;
 const INTERVAL_MS_MAX: u64 = 2_000;
+/// Eviction waits slightly longer than this for reports.
+const EVICTION_INTERVAL_MS: u64 = 1_000;
 
-type Manifests = HashSet<(RepositoryName, Digest)>;
+/// The sequence number of each manifest's last pull.
+type Manifests = HashMap<(RepositoryName, Digest), u64>;
 
 /// The manifests pulled since the last report.
 #[derive(Clone, Default)]
@@ -37,21 +41,22 @@ pub(crate) struct PullTracker {
 
 #[derive(Default)]
 struct Inner {
-    /// True if any retention policy uses pull times.
+    /// True if any retention policy or cache uses pull times.
     is_enabled: AtomicBool,
+    sequence: AtomicU64,
     pending: Mutex<Manifests>,
     flush: Notify,
 }
 
 impl PullTracker {
-    /// Does nothing unless a retention policy uses pull times.
+    /// Does nothing unless a retention policy or cache uses pull times.
     pub(crate) fn record(&self, repository: &RepositoryName, digest: Digest) {
         if !self.inner.is_enabled.load(Ordering::Relaxed) {
             return;
         }
         let mut pending = self.inner.pending.lock();
         if pending.len() < PENDING_MAX {
-            pending.insert((repository.clone(), digest));
+            pending.insert((repository.clone(), digest), self.inner.sequence.fetch_add(1, Ordering::Relaxed));
         }
         if pending.len() >= PENDING_MAX / 2 {
             self.inner.flush.notify_one();
@@ -64,9 +69,9 @@ impl PullTracker {
         let mut last = clock::now();
         loop {
             let shortest_ms =
-                metadata.reads.local_view().and_then(|view| shortest_retention_ms(&view)).unwrap_or_default();
+                metadata.reads.local_view().and_then(|view| report_interval_ms(&view)).unwrap_or_default();
             self.inner.is_enabled.store(shortest_ms.is_some(), Ordering::Relaxed);
-            let interval_ms = shortest_ms.map_or(INTERVAL_MS_MAX, |ms| ms / PULL_REPORTS_PER_WINDOW);
+            let interval_ms = shortest_ms.unwrap_or(INTERVAL_MS_MAX);
             let due = last + Duration::from_millis(interval_ms.clamp(INTERVAL_MS_MIN, INTERVAL_MS_MAX));
             tokio::select! {
                 () = tasks.cancelled() => return,
@@ -99,22 +104,16 @@ impl PullTracker {
     }
 }
 
-/// The shortest period for which any retention policy keeps pulled manifests.
-fn shortest_retention_ms(view: &View) -> Result<Option<u64>, Error> {
-    Ok(view.retentions()?.iter().filter_map(|(_, row)| row.retention.pulled_ms).min())
+/// The shortest interval that any retention policy or eviction rule needs. `None` if none uses pull times.
+fn report_interval_ms(view: &View) -> Result<Option<u64>, Error> {
+    let rules = view.eviction_rules()?;
+    let periods = view.retentions()?.into_iter().filter_map(|(_, row)| row.retention.pulled_ms);
+    let periods = periods.chain(rules.iter().filter_map(|rule| rule.limits.unused_ms));
+    Ok(periods.map(|ms| ms / PULL_REPORTS_PER_WINDOW).chain(rules.first().map(|_| EVICTION_INTERVAL_MS)).min())
 }
 
-/// Selects the manifests whose recorded pull time is missing or outdated.
 fn select_due(view: &View, pending: Manifests) -> Result<Vec<(RepositoryName, Digest)>, Error> {
-    let now_ms = view.meta()?.map_or(0, |meta| meta.cluster_time_ms);
-    let mut due = Vec::new();
-    for (repository, digest) in pending {
-        let (_, row) = view.retention(&repository)?;
-        let Some(pulled_ms) = row.retention.pulled_ms else { continue };
-        let recorded_ms = view.pulled_at(&repository, &digest)?;
-        if recorded_ms.is_none_or(|at_ms| at_ms + pulled_ms / PULL_REPORTS_PER_WINDOW <= now_ms) {
-            due.push((repository, digest));
-        }
-    }
-    Ok(due)
+    let mut pulls = Vec::from_iter(pending);
+    pulls.sort_by_key(|(_, sequence)| *sequence);
+    view.pulls_to_report(pulls.into_iter().map(|(manifest, _)| manifest).collect())
 }

@@ -35,6 +35,18 @@ pub struct ReferrersQuery {
     pub rows: Option<usize>,
 }
 
+impl ReferrersQuery {
+    pub fn limit(&self) -> usize {
+        self.rows.unwrap_or(PAGE_ROWS_MAX).min(PAGE_ROWS_MAX)
+    }
+
+    /// True if the row follows the cursor and passes the filter.
+    pub fn selects(&self, row: &Referrer) -> bool {
+        self.last.is_none_or(|last| row.digest > last)
+            && (self.artifact_type.is_none() || self.artifact_type == row.artifact_type)
+    }
+}
+
 /// A page of referrers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
@@ -53,7 +65,7 @@ pub(crate) async fn list(
 ) -> Result<Page, Error> {
     let repository = query.repository.clone();
     let find = move |view: &View| {
-        let (rows, next) = read_page(view, &query)?;
+        let (rows, next) = read_page(view, &query, Vec::new(), true)?;
         Ok((!rows.is_empty() || next.is_some()).then_some((rows, next)))
     };
     let (found, as_of) = metadata.query_of(ReadTarget::Manifests(&repository), options, find).await?;
@@ -61,11 +73,29 @@ pub(crate) async fn list(
     Ok(Page { rows, next, as_of })
 }
 
+/// A page of another registry's referrers, with the stored ones if `lists_stored`. `remote` holds the first rows that
+/// the query selects: one more than its limit, or all. Blocking.
+pub fn merged_page(
+    view: &View,
+    query: &ReferrersQuery,
+    remote: Vec<Referrer>,
+    lists_stored: bool,
+) -> Result<Page, view::Error> {
+    let (rows, next) = read_page(view, query, remote, lists_stored)?;
+    Ok(Page { rows, next, as_of: AsOf::from_view(view) })
+}
+
 /// Returns a page and the next cursor. Apart from skipped rows, it reads only one row more than it returns.
-fn read_page(view: &View, query: &ReferrersQuery) -> Result<(Vec<Referrer>, Option<Digest>), view::Error> {
-    let mut page = PageBuilder::new(query.rows.unwrap_or(PAGE_ROWS_MAX).min(PAGE_ROWS_MAX));
-    let mut fallback_entries = read_fallback_index(view, query)?;
-    for row in view.referrers(&query.repository, &query.subject, query.last.as_ref())? {
+fn read_page(
+    view: &View,
+    query: &ReferrersQuery,
+    remote: Vec<Referrer>,
+    lists_stored: bool,
+) -> Result<(Vec<Referrer>, Option<Digest>), view::Error> {
+    let mut page = PageBuilder::new(query.limit());
+    let mut fallback_entries = if lists_stored { read_fallback_index(view, query)? } else { BTreeMap::new() };
+    fallback_entries.extend(remote.into_iter().map(|row| (row.digest, row)));
+    for row in view.referrers(&query.repository, &query.subject, query.last.as_ref())?.take_while(|_| lists_stored) {
         let row = row?;
         // Merge in the fallback entries that sort earlier. A digest in both sources is listed once.
         while let Some(entry) = fallback_entries.first_entry().filter(|entry| *entry.key() < row.digest) {
@@ -74,8 +104,7 @@ fn read_page(view: &View, query: &ReferrersQuery) -> Result<(Vec<Referrer>, Opti
             }
         }
         fallback_entries.remove(&row.digest);
-        let matches_filter = query.artifact_type.is_none() || query.artifact_type == row.artifact_type;
-        if !(if matches_filter { page.try_push(row) } else { page.skip(&row) }) {
+        if !(if query.selects(&row) { page.try_push(row) } else { page.skip(&row) }) {
             return Ok(page.finish_with_cursor());
         }
     }
@@ -146,7 +175,7 @@ fn read_fallback_index(view: &View, query: &ReferrersQuery) -> Result<BTreeMap<D
     let Some(tag) = view.tag(&query.repository, &tag)? else { return Ok(fallback_entries) };
     let Some(index) = view.manifest_body(&query.repository, &tag.digest)? else { return Ok(fallback_entries) };
     let entries = distinct(manifest::index_entries(&index), query.last.as_ref());
-    let limit = query.rows.unwrap_or(PAGE_ROWS_MAX).min(PAGE_ROWS_MAX);
+    let limit = query.limit();
     for entry in entries.into_values() {
         // Each entry costs a lookup, and one extra entry is enough to show that another page follows.
         if fallback_entries.len() > limit {

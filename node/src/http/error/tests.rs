@@ -154,7 +154,7 @@ fn maps_listing_errors() {
         false,
     );
     check(listing::Error::Read(ReadFault::Unavailable(partitioned())), 503, "UNAVAILABLE", true);
-    check(referrers::Error(ReadFault::Unavailable(partitioned())), 503, "UNAVAILABLE", true);
+    check(cache::Error::Read(ReadFault::Unavailable(partitioned())), 503, "UNAVAILABLE", true);
 }
 
 #[test]

@@ -48,24 +48,52 @@ impl Manifests {
         let target = ReadTarget::Manifests(repository);
         let (found, view) =
             self.metadata.lookup_with_view(target, options, |view| look_up(view, repository, reference)).await?;
-        let as_of = AsOf::from_view(&view);
-        let (repository, revision) = (repository.clone(), as_of.revision);
+        let revision = view.revision();
         match found {
-            Lookup::Found(digest, row) => {
-                let Manifest { media_type, size, .. } = *row;
-                // HEAD counts as a pull, because it is all that containerd sends for a cached image.
-                self.pulls.record(&repository, digest);
-                let body = if is_head {
-                    Bytes::new()
-                } else {
-                    let read = read_body(view, repository, digest, size).await?;
-                    self.verify_body(digest, read).await?
-                };
-                Ok(StoredManifest { digest, media_type, size, body, as_of })
+            Lookup::Found(digest, row) => Ok(self.load(view, repository, digest, *row, is_head).await?),
+            Lookup::NoManifest => {
+                Err(GetError::Unknown { repository: repository.clone(), reference: reference.clone(), revision })
             }
-            Lookup::NoManifest => Err(GetError::Unknown { repository, reference: reference.clone(), revision }),
-            Lookup::NoRepository => Err(GetError::UnknownRepository { repository, revision }),
+            Lookup::NoRepository => Err(GetError::UnknownRepository { repository: repository.clone(), revision }),
         }
+    }
+
+    /// Like [`Manifests::get`], but does not confirm a miss with a linearizable read.
+    pub(crate) async fn get_if_stored(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+        options: ReadOptions,
+        is_head: bool,
+    ) -> Result<Option<StoredManifest>, ReadFault> {
+        let options = if is_head && !self.serve_stale_head { options.strict() } else { options };
+        let view = self.view(repository, options).await?;
+        let Lookup::Found(digest, row) = look_up(&view, repository, reference)? else { return Ok(None) };
+        self.load(view, repository, digest, *row, is_head).await.map(Some)
+    }
+
+    pub(crate) async fn view(&self, repository: &RepositoryName, options: ReadOptions) -> Result<View, ReadFault> {
+        self.metadata.view_of(ReadTarget::Manifests(repository), options.level(), options.min_revision).await
+    }
+
+    async fn load(
+        &self,
+        view: View,
+        repository: &RepositoryName,
+        digest: Digest,
+        row: Manifest,
+        is_head: bool,
+    ) -> Result<StoredManifest, ReadFault> {
+        let (Manifest { media_type, size, .. }, as_of) = (row, AsOf::from_view(&view));
+        // HEAD counts as a pull, because it is all that containerd sends for a cached image.
+        self.pulls.record(repository, digest);
+        let body = if is_head {
+            Bytes::new()
+        } else {
+            let read = read_body(view, repository.clone(), digest, size).await?;
+            self.verify_body(digest, read).await?
+        };
+        Ok(StoredManifest { digest, media_type, size, body, as_of })
     }
 }
 

@@ -1,0 +1,145 @@
+//! The crate's public API. Requests for repositories without a source go straight to the registry.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use consensus::{Reads, Writes};
+use domain::{Reference, RepositoryName, Revision};
+use parking_lot::Mutex;
+use registry::manifest::{DeleteError, GetError, PutError};
+use registry::remote::Remotes;
+use registry::{ReadFault, listing};
+use runtime::Tasks;
+
+use crate::blob::Blobs;
+use crate::health::Failure;
+use crate::lookup::Lookups;
+use crate::names::Names;
+use crate::source::{Route, Source, Sources};
+
+mod cutover;
+mod lists;
+mod manifests;
+mod status;
+mod upstreams;
+mod warm;
+
+pub use manifests::ManifestRequest;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// HTTP 404 NAME_UNKNOWN.
+    #[error(
+        "`{repository}` is not among the repositories that upstream `{upstream}` allows; ask an operator to add it"
+    )]
+    Excluded { repository: RepositoryName, upstream: String },
+    /// HTTP 404 MANIFEST_UNKNOWN.
+    #[error("`{reference}` is not known in `{repository}` at upstream `{upstream}`")]
+    Unknown { repository: RepositoryName, reference: Reference, upstream: String },
+    #[error(transparent)]
+    Source(#[from] Failure),
+    #[error(transparent)]
+    Get(#[from] GetError),
+    #[error(transparent)]
+    Put(#[from] PutError),
+    #[error(transparent)]
+    Delete(#[from] DeleteError),
+    #[error(transparent)]
+    List(#[from] listing::Error),
+    #[error(transparent)]
+    Read(#[from] ReadFault),
+}
+
+impl From<state::view::Error> for Error {
+    fn from(error: state::view::Error) -> Self {
+        Error::Read(error.into())
+    }
+}
+
+/// Why a response may differ from the source's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Warning {
+    /// The source could not be asked.
+    Stale,
+    /// The source answered 404.
+    Gone,
+}
+
+#[derive(Debug)]
+pub struct Served<T> {
+    pub value: T,
+    pub warning: Option<Warning>,
+}
+
+impl<T> From<T> for Served<T> {
+    fn from(value: T) -> Self {
+        Served { value, warning: None }
+    }
+}
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Handle {
+    reads: Reads,
+    writes: Writes,
+    registry: registry::Handle,
+    remotes: Remotes,
+    sources: Sources,
+    names: Arc<Names>,
+    blobs: Blobs,
+    lookups: Arc<Lookups>,
+    /// The last measured size of each cache, by prefix.
+    usage: Arc<Mutex<HashMap<String, status::Usage>>>,
+    /// The revision of that measurement. Locked while one runs.
+    measured: Arc<tokio::sync::Mutex<Revision>>,
+}
+
+impl Handle {
+    pub fn start(
+        metadata: &consensus::Handle,
+        registry: registry::Handle,
+        store: blobs::Handle,
+        remotes: Remotes,
+        tasks: &Tasks,
+    ) -> Self {
+        let (reads, writes, peers) = (metadata.reads.clone(), metadata.writes.clone(), metadata.peers.clone());
+        let sources = Sources::new(reads.clone(), remotes.clone());
+        let blobs = Blobs::new(sources.clone(), registry.clone(), store, reads.clone(), peers, tasks.clone());
+        let lookups = Arc::new(Lookups::new(metadata, registry.clone(), blobs.clone(), tasks.clone()));
+        let (usage, measured) = (Arc::default(), Arc::default());
+        let names = Arc::new(Names::new(reads.clone()));
+        let handle = Handle { reads, writes, registry, remotes, sources, names, blobs, lookups, usage, measured };
+        tasks.supervise("cache usage", {
+            let (handle, tasks) = (handle.clone(), tasks.clone());
+            move || handle.clone().measure_periodically(tasks.clone())
+        });
+        handle
+    }
+
+    pub fn add_services(&self, routes: &mut tonic::service::RoutesBuilder) {
+        self.blobs.add_services(routes);
+        self.lookups.add_service(self.sources.clone(), routes);
+    }
+
+    pub fn sources(&self) -> &Sources {
+        &self.sources
+    }
+
+    pub fn names(&self) -> &Names {
+        &self.names
+    }
+
+    pub fn blobs(&self) -> &Blobs {
+        &self.blobs
+    }
+
+    fn source(&self, repository: &RepositoryName) -> Result<Option<Source>, Error> {
+        match self.sources.route(repository)? {
+            Route::Local => Ok(None),
+            Route::Remote(source) => Ok(Some(source)),
+            Route::Excluded(remote) => {
+                Err(Error::Excluded { repository: repository.clone(), upstream: remote.name.clone() })
+            }
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Tag lists and referrers: the source's list, merged with what this cluster stores, without what it has deleted.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use domain::{Reference, RepositoryName, Tag};
+use registry::listing::{self, Page, PageRequest};
+use registry::referrers::{self, ReferrersQuery};
+use registry::{AsOf, ReadFault, ReadOptions};
+use runtime::clock;
+use state::{View, view};
+
+use super::{Error, Handle, Served, Warning};
+use crate::answer::{Answer, Found, Mode, Query};
+use crate::health::increment;
+use crate::source::Source;
+
+/// Pages after the first reuse an expired list for this long, instead of downloading all of it again.
+const PAGING_GRACE: Duration = Duration::from_mins(1);
+/// The first download of a tag list gets this many timeouts, because the stored tags may be a small part of it.
+const FIRST_LIST_TIMEOUTS: u32 = 3;
+
+impl Handle {
+    pub async fn tags(
+        &self,
+        repository: &RepositoryName,
+        page: PageRequest,
+        options: ReadOptions,
+    ) -> Result<Served<Page<String>>, Error> {
+        let source = match self.source(repository)? {
+            Some(source) => source,
+            None => match self.registry.tags(repository, page.clone(), options).await {
+                Ok(page) => return Ok(page.into()),
+                // Confirming the miss may have applied the entry that adds a source.
+                Err(error) => self.source(repository)?.ok_or(error)?,
+            },
+        };
+        let is_stored = self.registry.repository_view(repository, options).await?.repository(repository)?.is_some();
+        let answer = self.list(&source, Query::Tags, is_stored, page.last.is_some()).await;
+        let warning = warning(&source, &answer);
+        let remote = match (answer.found, answer.failure) {
+            (Found::Tags(tags), _) => tags,
+            _ if is_stored => [].into(),
+            (_, Some(failure)) => return Err(failure.into()),
+            (_, None) => return Ok(self.registry.tags(repository, page, options).await?.into()),
+        };
+        let view = self.registry.repository_view(repository, options).await?;
+        let value = blocking(move || tag_page(&view, &source, &remote, lists_stored(&source, warning), &page)).await?;
+        Ok(Served { value, warning })
+    }
+
+    pub async fn referrers(
+        &self,
+        query: ReferrersQuery,
+        options: ReadOptions,
+    ) -> Result<Served<referrers::Page>, Error> {
+        let source = match self.source(&query.repository)? {
+            Some(source) => source,
+            None => {
+                let page = self.registry.referrers(query.clone(), options).await.map_err(|error| error.0)?;
+                let Some(source) = self.source(&query.repository)? else { return Ok(page.into()) };
+                source
+            }
+        };
+        // Clients probe this API before they push a referrer, so a dead source of a cut-over must not fail it.
+        let is_stored = source.is_fallback()
+            || has_attachments(&self.registry.repository_view(&query.repository, options).await?, &query)?;
+        let answer = self.list(&source, Query::Referrers(query.subject), is_stored, query.last.is_some()).await;
+        let warning = warning(&source, &answer);
+        let remote = match (answer.found, answer.failure) {
+            (Found::Referrers(rows), _) => rows,
+            (_, Some(failure)) if !is_stored => return Err(failure.into()),
+            _ => [].into(),
+        };
+        let view = self.registry.repository_view(&query.repository, options).await?;
+        let read = move || {
+            let mut rows = Vec::new();
+            for row in remote.iter().filter(|row| query.selects(row)) {
+                if rows.len() > query.limit() {
+                    break;
+                }
+                if !source.is_overridden(&view, &Reference::Digest(row.digest))? {
+                    rows.push(row.clone());
+                }
+            }
+            referrers::merged_page(&view, &query, rows, lists_stored(&source, warning))
+        };
+        Ok(Served { value: blocking(read).await?, warning })
+    }
+
+    async fn list(&self, source: &Source, query: Query, is_stored: bool, is_later_page: bool) -> Answer {
+        let earlier = self.lookups.last_answer(source, &query);
+        let timeout = source.remote.settings.timeout();
+        let timeout = match earlier.filter(|answer| matches!(answer.found, Found::Tags(_) | Found::Referrers(_))) {
+            Some(answer) if is_later_page && clock::now() < answer.expires + PAGING_GRACE => return answer,
+            Some(_) => Some(timeout),
+            None if query == Query::Tags => is_stored.then_some(timeout * FIRST_LIST_TIMEOUTS),
+            None => is_stored.then_some(timeout),
+        };
+        let answer = self.lookups.ask(source, &query, Mode::Cached, timeout).await;
+        if answer.failure.is_some() && timeout.is_some() {
+            increment(&source.remote.stats.stale);
+        }
+        answer
+    }
+}
+
+fn warning(source: &Source, answer: &Answer) -> Option<Warning> {
+    if answer.failure.is_some() {
+        return Some(Warning::Stale);
+    }
+    (answer.found == Found::Missing && !source.is_fallback()).then_some(Warning::Gone)
+}
+
+/// With `--gone follow`, a current list from the upstream is complete.
+fn lists_stored(source: &Source, warning: Option<Warning>) -> bool {
+    !source.remote.settings.follows_deletions || warning == Some(Warning::Stale)
+}
+
+/// True if a referrer or a signature tag of the subject is stored. Otherwise an empty list would claim that the image
+/// is unsigned, which only the upstream knows.
+fn has_attachments(view: &View, query: &ReferrersQuery) -> Result<bool, view::Error> {
+    Ok(view.referrers(&query.repository, &query.subject, None)?.next().is_some()
+        || !view.attached_tags(&query.repository, &query.subject, 1)?.is_empty())
+}
+
+fn tag_page(
+    view: &View,
+    source: &Source,
+    remote: &[Tag],
+    lists_stored: bool,
+    page: &PageRequest,
+) -> Result<Page<String>, view::Error> {
+    let (last, limit) = (page.last.as_deref(), page.limit());
+    let mut tags = BTreeSet::new();
+    for tag in &remote[remote.partition_point(|tag| Some(tag.as_str()) <= last)..] {
+        if tags.len() > limit {
+            break;
+        }
+        if !source.is_overridden(view, &Reference::Tag(tag.clone()))? {
+            tags.insert(tag.to_string());
+        }
+    }
+    if lists_stored {
+        tags.extend(view.tags(&source.repository, last, limit + 1)?.into_iter().map(|(tag, _)| tag.to_string()));
+    }
+    let (rows, has_more) = listing::truncate_page(Vec::from_iter(tags), limit);
+    Ok(Page { rows, has_more, as_of: AsOf::from_view(view) })
+}
+
+async fn blocking<T: Send + 'static>(
+    read: impl FnOnce() -> Result<T, view::Error> + Send + 'static,
+) -> Result<T, Error> {
+    Ok(tokio::task::spawn_blocking(read).await.map_err(|error| ReadFault::Internal { detail: error.to_string() })??)
+}

@@ -1,0 +1,114 @@
+//! Serves manifests through the cache. A cached digest or a recently checked tag needs only local state.
+
+use bytes::Bytes;
+use domain::{Reference, RepositoryName, Revision};
+use registry::manifest::StoredManifest;
+use registry::{AsOf, ReadOptions};
+
+use super::{Error, Handle, Served, Warning};
+use crate::answer::{Answer, Content, Found, Mode, Query};
+use crate::health::{Failure, increment};
+use crate::source::Source;
+
+/// A GET or HEAD of a manifest.
+#[derive(Clone, Copy)]
+pub struct ManifestRequest<'a> {
+    pub repository: &'a RepositoryName,
+    pub reference: &'a Reference,
+    pub options: ReadOptions,
+    pub is_head: bool,
+    /// The client may be checking whether it has to push the manifest.
+    pub may_be_pushing: bool,
+}
+
+impl Handle {
+    pub async fn manifest(&self, request: ManifestRequest<'_>) -> Result<Served<StoredManifest>, Error> {
+        let source = match self.source(request.repository)? {
+            Some(source) => source,
+            None => match self.read_confirmed(request).await {
+                Ok(manifest) => return Ok(manifest),
+                // Confirming the miss may have applied the entry that adds a source.
+                Err(error) => self.source(request.repository)?.ok_or(error)?,
+            },
+        };
+        if source.is_fallback() {
+            return Box::pin(self.manifest_with_fallback(&source, request)).await;
+        }
+        Box::pin(self.cached_manifest(&source, request)).await
+    }
+
+    async fn cached_manifest(
+        &self,
+        source: &Source,
+        request: ManifestRequest<'_>,
+    ) -> Result<Served<StoredManifest>, Error> {
+        let (settings, stats) = (&source.remote.settings, &source.remote.stats);
+        let mut cached = self.read_stored(request, None).await?;
+        increment(if cached.is_some() { &stats.hits } else { &stats.misses });
+        if let Some(manifest) = cached.take_if(|_| matches!(request.reference, Reference::Digest(_))) {
+            return Ok(manifest.into());
+        }
+        let query = Query::Manifest(request.reference.clone());
+        // The second round replaces an answer whose manifest has since been evicted or deleted.
+        for mode in [Mode::Cached, Mode::Refresh] {
+            let timeout = cached.is_some().then(|| settings.timeout());
+            let Answer { found, failure, revision, .. } = self.lookups.ask(source, &query, mode, timeout).await;
+            match (found, failure, cached.take()) {
+                (_, Some(_), Some(value)) => {
+                    increment(&stats.stale);
+                    return Ok(Served { value, warning: Some(Warning::Stale) });
+                }
+                (Found::Unstored(content), failure, _) => {
+                    let value = self.unstored(content, request);
+                    return Ok(Served { value, warning: failure.map(|_| Warning::Stale) });
+                }
+                (_, Some(failure), None) => return Err(failure.into()),
+                (Found::Stored(digest), None, Some(value)) if value.digest == digest => return Ok(value.into()),
+                (Found::Missing, None, mut kept) => {
+                    if kept.is_some() && settings.follows_deletions {
+                        kept = self.read_stored(request, Some(revision)).await?;
+                    }
+                    let value = kept.ok_or_else(|| unknown(source, request.reference))?;
+                    return Ok(Served { value, warning: Some(Warning::Gone) });
+                }
+                (_, None, _) => {
+                    if let Some(value) = self.read_stored(request, Some(revision)).await? {
+                        return Ok(value.into());
+                    }
+                }
+            }
+        }
+        Err(Failure::other("the manifest was evicted as soon as it was cached; retry").into())
+    }
+
+    /// Reads the replicated state at `revision` or later. A miss is not confirmed with a quorum.
+    pub(super) async fn read_stored(
+        &self,
+        request: ManifestRequest<'_>,
+        revision: Option<Revision>,
+    ) -> Result<Option<StoredManifest>, Error> {
+        let options = ReadOptions { min_revision: request.options.min_revision.max(revision), ..request.options };
+        Ok(self.registry.manifest_if_stored(request.repository, request.reference, options, request.is_head).await?)
+    }
+
+    /// Reads the manifest as if its repository had no source.
+    pub(super) async fn read_confirmed(&self, request: ManifestRequest<'_>) -> Result<Served<StoredManifest>, Error> {
+        Ok(self
+            .registry
+            .manifest(request.repository, request.reference, request.options, request.is_head)
+            .await?
+            .into())
+    }
+
+    pub(super) fn unstored(&self, content: Content, request: ManifestRequest<'_>) -> StoredManifest {
+        let (Content { digest, media_type, body }, revisions) = (content, self.registry.revisions());
+        let as_of = AsOf { revision: revisions.applied, stale: !revisions.is_current };
+        let size = body.len() as u64;
+        StoredManifest { digest, media_type, size, body: if request.is_head { Bytes::new() } else { body }, as_of }
+    }
+}
+
+pub(super) fn unknown(source: &Source, reference: &Reference) -> Error {
+    let (repository, upstream) = (source.remote_name.clone(), source.remote.name.clone());
+    Error::Unknown { repository, reference: reference.clone(), upstream }
+}

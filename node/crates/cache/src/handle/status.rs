@@ -1,0 +1,105 @@
+//! Reports each upstream's settings and size, and this node's activity.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use proto::admin::{UpstreamActivity, UpstreamStatus};
+use runtime::Tasks;
+use state::rows::Upstream;
+use state::{View, view};
+
+use super::Handle;
+use crate::health::FailureKind;
+use crate::settings::Settings;
+use crate::source::Remote;
+
+const MEASURE_INTERVAL: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Usage {
+    repositories: u64,
+    bytes: u64,
+}
+
+impl Handle {
+    /// All upstreams, or only `name`. The sizes are those of the last [`Handle::refresh_usage`].
+    pub fn statuses(&self, view: &View, name: Option<&str>) -> Result<Vec<UpstreamStatus>, view::Error> {
+        let remotes = self.sources.upstreams().unwrap_or_default();
+        let names = self.names.current()?;
+        let status = |row: Upstream| {
+            let is_own_alias = |label: &String| names.by_alias(&format!("{label}.")) == names.by_ns(&row.name);
+            let remote = remotes.iter().find(|remote| remote.name == row.name);
+            let usage = self.usage.lock().get(&row.prefix).copied().unwrap_or_default();
+            UpstreamStatus {
+                remote: Some(registry::remote::summary(&row.remote)),
+                settings: Some(Settings::decode(&row.settings).into_message(&row)),
+                state: remote.map_or("ok", |remote| state(remote)).to_owned(),
+                alias: names.aliases().into_iter().find(is_own_alias).unwrap_or_default(),
+                repositories: usage.repositories,
+                cached_bytes: usage.bytes,
+                activity: Some(remote.map(|remote| activity(remote)).unwrap_or_default()),
+                name: row.name,
+            }
+        };
+        Ok(view.upstreams()?.into_iter().filter(|row| name.is_none_or(|name| row.name == name)).map(status).collect())
+    }
+
+    /// Measures the caches, unless the state is unchanged. After a read error the previous sizes stay.
+    pub async fn refresh_usage(&self) {
+        let mut measured = self.measured.lock().await;
+        let Some(view) = self.reads.local_view().ok().filter(|view| view.revision() != *measured) else { return };
+        let revision = view.revision();
+        if let Ok(Ok(usage)) = tokio::task::spawn_blocking(move || measure(&view)).await {
+            *self.usage.lock() = usage;
+            *measured = revision;
+        }
+    }
+
+    pub(super) async fn measure_periodically(self, tasks: Tasks) {
+        loop {
+            self.refresh_usage().await;
+            if tokio::time::timeout(MEASURE_INTERVAL, tasks.cancelled()).await.is_ok() {
+                return;
+            }
+        }
+    }
+}
+
+fn measure(view: &View) -> Result<HashMap<String, Usage>, view::Error> {
+    let measure = |row: Upstream| {
+        let usage = view.cache_usage(&row.prefix)?;
+        Ok((row.prefix, Usage { repositories: usage.repositories, bytes: usage.bytes }))
+    };
+    view.upstreams()?.into_iter().map(measure).collect()
+}
+
+fn state(remote: &Remote) -> &'static str {
+    match remote.health.lock().current_failure().map(|failure| failure.kind) {
+        None => "ok",
+        Some(FailureKind::RateLimited) => "rate-limited",
+        Some(_) => "failing",
+    }
+}
+
+fn activity(remote: &Remote) -> UpstreamActivity {
+    let (stats, client) = (&remote.stats, remote.client().ok());
+    let counters = client.as_ref().map(upstream::Client::counters).unwrap_or_default();
+    let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+    let health = remote.health.lock();
+    let last_failure = health.last_failure.as_ref().map(|(at_ms, failure)| (*at_ms, failure.to_string()));
+    let (last_error_ms, last_error) = last_failure.unwrap_or_default();
+    UpstreamActivity {
+        hits: load(&stats.hits) + load(&stats.blob_hits),
+        misses: load(&stats.misses) + load(&stats.blob_misses),
+        stale: load(&stats.stale),
+        not_stored: load(&stats.not_stored),
+        requests: counters.requests,
+        errors: load(&stats.errors),
+        downloaded_bytes: load(&stats.blob_bytes),
+        rate_limit_remaining: client.and_then(|client| client.budget()).map(|budget| budget.remaining),
+        last_success_ms: health.last_success_ms,
+        last_error_ms,
+        last_error,
+    }
+}

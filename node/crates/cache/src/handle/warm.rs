@@ -1,0 +1,200 @@
+//! Fetches an image into the cache before clients need it.
+
+use std::collections::{BTreeSet, HashSet};
+use std::time::Duration;
+
+use consensus::{Origin, ReadConsistency};
+use domain::text::escape;
+use domain::{Digest, Reference, RepositoryName};
+use futures_util::{StreamExt as _, stream};
+use proto::admin::{WarmUpstreamRequest, WarmUpstreamResponse};
+use registry::ReadOptions;
+use registry::manifest::StoredManifest;
+use registry::remote::OperationError;
+use upstream::ErrorKind;
+
+use super::Handle;
+use super::manifests::unknown;
+use crate::answer::{Answer, Found, Mode, Query};
+use crate::blob;
+use crate::health::FailureKind;
+use crate::lookup::parse;
+use crate::platform::{self, Platform};
+use crate::source::Source;
+
+const MANIFESTS_MAX: usize = 1000;
+const BLOBS_MAX: usize = 10_000;
+const PLATFORMS_MAX: usize = 64;
+const DOWNLOADS_MAX: usize = 4;
+/// Shorter than the CLI's deadline.
+const WARM_TIMEOUT: Duration = Duration::from_mins(55);
+
+/// What the manifests read so far refer to.
+#[derive(Default)]
+struct Plan {
+    wanted: Vec<Platform>,
+    offered: Vec<Platform>,
+    manifests: HashSet<Digest>,
+    unread: Vec<Digest>,
+    blobs: BTreeSet<Digest>,
+    bytes: u64,
+}
+
+impl Plan {
+    fn selects(&self, offered: &Platform) -> bool {
+        self.wanted.is_empty() || self.wanted.iter().any(|wanted| wanted.matches(offered))
+    }
+
+    async fn add(&mut self, manifest: StoredManifest) -> Result<(), OperationError> {
+        let parsed = parse(manifest.body.clone(), Some(manifest.media_type)).await.map_err(invalid_image)?;
+        let children = parsed.children.iter().filter(|child| !child.is_external);
+        let mut blobs: HashSet<Digest> = children.map(|child| child.digest).collect();
+        for entry in platform::entries(&manifest.body).map_err(invalid_image)? {
+            let Some(digest) = entry.manifest() else { continue };
+            blobs.remove(&digest);
+            if entry.platform.as_ref().is_none_or(|offered| self.selects(offered)) && self.manifests.insert(digest) {
+                self.unread.push(digest);
+            }
+            self.offered.extend(entry.platform);
+        }
+        self.blobs.extend(blobs);
+        self.bytes += manifest.size;
+        if self.manifests.len().max(self.offered.len()) > MANIFESTS_MAX || self.blobs.len() > BLOBS_MAX {
+            let message = format!("the image has more than {MANIFESTS_MAX} manifests or {BLOBS_MAX} blobs");
+            return Err(OperationError::invalid(message, "warm its parts by digest"));
+        }
+        Ok(())
+    }
+
+    /// The selected platforms. Fails if the index lacks one that was asked for.
+    fn platforms(&self) -> Result<Vec<String>, OperationError> {
+        let names = |only_selected: bool| {
+            let offered = self.offered.iter().filter(|offered| !only_selected || self.selects(offered));
+            // BuildKit lists attestations under this name.
+            Vec::from_iter(
+                offered.map(Platform::name).filter(|name| name != "unknown/unknown").collect::<BTreeSet<_>>(),
+            )
+        };
+        match self.wanted.iter().find(|wanted| !self.offered.iter().any(|offered| wanted.matches(offered))) {
+            Some(missing) if !self.offered.is_empty() => Err(OperationError::invalid(
+                format!("the image has no platform {}", missing.name()),
+                format!("use one of: {:.1000}", names(false).join(", ")),
+            )),
+            _ => Ok(names(true)),
+        }
+    }
+}
+
+impl Handle {
+    /// A dry run only validates the request.
+    pub async fn warm(
+        &self,
+        origin: Origin,
+        request: WarmUpstreamRequest,
+    ) -> Result<WarmUpstreamResponse, OperationError> {
+        let reference = if request.reference.is_empty() { "latest" } else { &request.reference };
+        let reference = Reference::parse(reference).map_err(|error| OperationError::invalid(error, ""))?;
+        let wanted = parse_platforms(&request.platforms)?;
+        self.reads.view(ReadConsistency::Linearizable, None).await.map(drop)?;
+        let source = self.upstream_source(&request.repository)?;
+        if origin.is_dry_run {
+            return Ok(WarmUpstreamResponse { repository: source.repository.to_string(), ..Default::default() });
+        }
+        let result = tokio::time::timeout(WARM_TIMEOUT, self.warm_image(&source, reference, wanted)).await;
+        result.map_err(|_| unavailable("the download takes too long; run the command again to continue it"))?
+    }
+
+    fn upstream_source(&self, name: &str) -> Result<Source, OperationError> {
+        let completed = self.names.current()?.complete(name);
+        let repository = RepositoryName::parse(completed.as_deref().unwrap_or(name));
+        let repository = repository.map_err(|error| OperationError::invalid(error, ""))?;
+        let source = self.source(&repository).map_err(|error| OperationError::invalid(error, ""))?;
+        source.filter(|source| !source.is_fallback()).ok_or_else(|| {
+            let message = format!("`{repository}` is not under the prefix of an upstream");
+            OperationError::invalid(message, "`cluster-cli upstream list` shows the prefixes")
+        })
+    }
+
+    async fn warm_image(
+        &self,
+        source: &Source,
+        reference: Reference,
+        wanted: Vec<Platform>,
+    ) -> Result<WarmUpstreamResponse, OperationError> {
+        let root = self.warm_manifest(source, reference).await?;
+        let digest = root.digest;
+        let mut plan = Plan { wanted, manifests: [digest].into(), ..Plan::default() };
+        plan.add(root).await?;
+        while let Some(child) = plan.unread.pop() {
+            plan.add(self.warm_manifest(source, Reference::Digest(child)).await?).await?;
+        }
+        let (platforms, blobs) = (plan.platforms()?, plan.blobs.len() as u64);
+        let downloads = stream::iter(plan.blobs).map(|digest| self.warm_blob(source, digest));
+        let mut downloads = downloads.buffer_unordered(DOWNLOADS_MAX);
+        while let Some(size) = downloads.next().await {
+            plan.bytes += size?;
+        }
+        Ok(WarmUpstreamResponse {
+            repository: source.repository.to_string(),
+            digest: digest.to_string(),
+            platforms,
+            manifests: plan.manifests.len() as u64,
+            blobs,
+            bytes: plan.bytes,
+        })
+    }
+
+    async fn warm_blob(&self, source: &Source, digest: Digest) -> Result<u64, OperationError> {
+        self.blobs.ensure(source, digest).await.map_err(|error| {
+            let message = format!("cannot cache blob {digest}: {error}");
+            match error {
+                blob::Error::NotKept { .. } => OperationError::Conflict(message),
+                blob::Error::NotFound | blob::Error::Invalid { .. } => invalid_image(message),
+                _ => unavailable(message),
+            }
+        })
+    }
+
+    async fn warm_manifest(&self, source: &Source, reference: Reference) -> Result<StoredManifest, OperationError> {
+        match self.lookups.ask(source, &Query::Manifest(reference.clone()), Mode::Warm, None).await {
+            Answer { failure: Some(failure), .. } if failure.kind == FailureKind::RateLimited => {
+                Err(upstream::Error::new(ErrorKind::RateLimited, failure).into())
+            }
+            Answer { failure: Some(failure), .. } => Err(unavailable(failure)),
+            Answer { found: Found::Missing, .. } => {
+                Err(OperationError::NotFound(unknown(source, &reference).to_string()))
+            }
+            Answer { found: Found::Stored(_), revision, .. } => {
+                // The read counts as a pull, so that the image is not the first to be evicted.
+                let options = ReadOptions { min_revision: Some(revision), ..ReadOptions::default() };
+                self.registry.manifest(&source.repository, &reference, options, false).await.map_err(unavailable)
+            }
+            _ => Err(OperationError::Conflict(format!(
+                "`{reference}` was fetched but could not be stored; check the quota of `{}` and `cluster-cli status`",
+                source.repository
+            ))),
+        }
+    }
+}
+
+fn parse_platforms(texts: &[String]) -> Result<Vec<Platform>, OperationError> {
+    if texts.len() > PLATFORMS_MAX {
+        return Err(OperationError::invalid(
+            format!("more than {PLATFORMS_MAX} platforms"),
+            "omit --platform to fetch all",
+        ));
+    }
+    let invalid = |text: &str| {
+        let message = format!("invalid platform `{:.100}`", escape(text));
+        OperationError::invalid(message, "use OS/ARCHITECTURE[/VARIANT], such as linux/arm64")
+    };
+    texts.iter().map(|text| Platform::parse(text).ok_or_else(|| invalid(text))).collect()
+}
+
+fn unavailable(error: impl std::fmt::Display) -> OperationError {
+    upstream::Error::new(ErrorKind::Unavailable, error).into()
+}
+
+fn invalid_image(error: impl std::fmt::Display) -> OperationError {
+    upstream::Error::new(ErrorKind::Invalid, error).into()
+}

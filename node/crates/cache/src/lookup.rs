@@ -1,0 +1,155 @@
+//! Looks up manifests, tag lists and referrers at a source, once for the whole cluster.
+//!
+//! One node coordinates: the leader, or the node of the `--via` region. The others forward their queries to it, and
+//! reuse each answer for as long as the coordinator does. All of this is in memory. A node that cannot reach the
+//! coordinator asks the source itself. That costs a duplicate request but never correctness, because tags only move by
+//! compare-and-set.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::{PeerChannels, Reads, Writes};
+use domain::{Digest, RepositoryName};
+use parking_lot::Mutex;
+use runtime::{Tasks, clock};
+
+use crate::answer::{Answer, Mode, Query};
+use crate::blob::Blobs;
+use crate::health::FailureKind;
+use crate::source::Source;
+
+mod copy;
+mod fetch;
+mod lists;
+mod memo;
+mod peer;
+mod wire;
+
+pub(crate) use copy::parse;
+use memo::{Memo, Path, Pending};
+
+/// How long a request without a cached copy waits. This leaves time to return a specific error.
+const COLD_WAIT: Duration = Duration::from_secs(15);
+
+pub(crate) struct Lookups {
+    reads: Reads,
+    writes: Writes,
+    peers: PeerChannels,
+    registry: registry::Handle,
+    blobs: Blobs,
+    tasks: Tasks,
+    memo: Arc<Memo>,
+    /// Images that are being copied from the source of a cut-over.
+    copying: Mutex<HashSet<(RepositoryName, Digest)>>,
+}
+
+impl Lookups {
+    pub(crate) fn new(metadata: &consensus::Handle, registry: registry::Handle, blobs: Blobs, tasks: Tasks) -> Self {
+        Lookups {
+            reads: metadata.reads.clone(),
+            writes: metadata.writes.clone(),
+            peers: metadata.peers.clone(),
+            registry,
+            blobs,
+            memo: Memo::new(tasks.clone()),
+            tasks,
+            copying: Mutex::default(),
+        }
+    }
+
+    /// The last answer that this node has seen, which may have expired.
+    pub(crate) fn last_answer(&self, source: &Source, query: &Query) -> Option<Answer> {
+        self.memo.get(source, query)
+    }
+
+    /// A caller that has a copy to serve passes a `timeout`, and does not wait at all during a backoff. The lookup
+    /// continues after the timeout, so that a slow source still updates the cache.
+    pub(crate) async fn ask(
+        self: &Arc<Self>,
+        source: &Source,
+        query: &Query,
+        mode: Mode,
+        timeout: Option<Duration>,
+    ) -> Answer {
+        let asked = clock::now();
+        let earlier = match self.memo.get(source, query) {
+            Some(answer) if mode == Mode::Cached && asked < answer.expires => return answer,
+            earlier => earlier,
+        };
+        if let Some(failure) = timeout.and_then(|_| source.backing_off()) {
+            return Answer::failed(failure).or_earlier(earlier);
+        }
+        loop {
+            let pending = self.start(source, query, mode);
+            let started = pending.started;
+            let deadline = timeout.map_or(asked + COLD_WAIT, |timeout| started + timeout).min(asked + COLD_WAIT);
+            let Ok(answer) = tokio::time::timeout_at(deadline, pending.wait()).await else {
+                // A long list is slow at a healthy source too.
+                let is_news = deadline > asked && *query != Query::Tags;
+                let failure = if is_news { source.record_timeout() } else { source.timeout_failure() };
+                return Answer::failed(failure).or_earlier(earlier);
+            };
+            if is_recent_enough(&answer, started, asked) {
+                return answer;
+            }
+        }
+    }
+
+    fn start(self: &Arc<Self>, source: &Source, query: &Query, mode: Mode) -> Pending {
+        let Some(node) = self.coordinator(source) else { return self.start_direct(source, query, mode) };
+        let owned = (self.clone(), source.clone(), query.clone());
+        let work = async move {
+            let (lookups, source, query) = owned;
+            let Some(answer) = lookups.forward(node, &source, &query, mode).await else {
+                return lookups.ask_directly(&source, &query, mode).await;
+            };
+            match &answer.failure {
+                // The leader's region may be the only one without a route to the source.
+                Some(failure) if failure.kind == FailureKind::Unreachable && source.via().is_none() => {
+                    return lookups.ask_directly(&source, &query, mode).await.or_earlier(Some(answer));
+                }
+                Some(_) => {}
+                None => source.remote.health.lock().end_backoff(),
+            }
+            answer
+        };
+        self.memo.join(source, query, mode, Path::Forwarded, Box::pin(work))
+    }
+
+    fn start_direct(self: &Arc<Self>, source: &Source, query: &Query, mode: Mode) -> Pending {
+        let work = self.clone().fetch(source.clone(), query.clone(), mode);
+        self.memo.join(source, query, mode, Path::Direct, work)
+    }
+
+    async fn ask_directly(self: &Arc<Self>, source: &Source, query: &Query, mode: Mode) -> Answer {
+        let asked = clock::now();
+        loop {
+            let pending = self.start_direct(source, query, mode);
+            let (started, answer) = (pending.started, pending.wait().await);
+            if is_recent_enough(&answer, started, asked) {
+                return answer;
+            }
+        }
+    }
+}
+
+/// A lookup that was already running may have missed a push that preceded the request. The next one cannot.
+fn is_recent_enough(answer: &Answer, started: clock::Instant, asked: clock::Instant) -> bool {
+    answer.failure.is_some() || asked <= started.max(answer.expires)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::answer::Found;
+
+    #[test]
+    fn running_lookup_answers_later_requests_only_within_its_lifetime() {
+        let (started, second) = (clock::now(), Duration::from_secs(1));
+        let answer = |lifetime| Answer::new(Found::Missing, started + lifetime);
+        assert!(is_recent_enough(&answer(Duration::ZERO), started, started));
+        assert!(!is_recent_enough(&answer(Duration::ZERO), started, started + second));
+        assert!(is_recent_enough(&answer(second * 2), started, started + second));
+    }
+}

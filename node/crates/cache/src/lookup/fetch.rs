@@ -1,0 +1,273 @@
+//! Asks the source from this node, and stores the manifests that it returns.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::Origin;
+use domain::{Digest, Reference, Tag};
+use futures_util::future::BoxFuture;
+use registry::{Condition, ReadOptions, ingest};
+use runtime::clock;
+use state::command::{Command, RemoteChange};
+use state::outcome::{Refusal, RemoteRefusal};
+use tokio::time::timeout;
+use upstream::ErrorKind;
+
+use super::{Lookups, lists, parse};
+use crate::answer::{Answer, Content, Found, Mode, Query, failure_lifetime};
+use crate::health::{Failure, FailureKind, increment};
+use crate::source::Source;
+
+/// Deadline of a whole lookup, including all pages of a list.
+pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_mins(1);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+const GET_TIMEOUT: Duration = Duration::from_secs(20);
+/// A manifest whose write takes longer is served without waiting for it.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a manifest that could not be stored is served from memory.
+const BODY_LIFETIME: Duration = Duration::from_hours(1);
+
+impl Lookups {
+    pub(super) fn fetch(self: Arc<Self>, source: Source, query: Query, mode: Mode) -> BoxFuture<'static, Answer> {
+        Box::pin(async move {
+            let (started, settings) = (clock::now(), &source.remote.settings);
+            let can_serve_stale = mode == Mode::Cached && !source.is_fallback() && self.has_copy(&source, &query);
+            let backoff = source.backing_off();
+            let result = match backoff.filter(|failure| can_serve_stale || failure.kind == FailureKind::LoginRejected) {
+                Some(failure) => Err(failure),
+                None => match timeout(LOOKUP_TIMEOUT, self.find(&source, &query, mode)).await {
+                    Ok(Err(failure)) if failure.kind == FailureKind::LoginRejected => {
+                        Err(check_login(&source, failure).await)
+                    }
+                    result => result.unwrap_or_else(|_| Err(source.record_timeout())),
+                },
+            };
+            let found = match result {
+                Ok(found) => found,
+                Err(failure) if can_serve_stale => {
+                    let expires = clock::now() + failure_lifetime(&failure, settings);
+                    return Answer { expires, ..Answer::failed(failure) };
+                }
+                Err(failure) => return Answer::failed(failure),
+            };
+            let lifetime = match (&query, &found) {
+                (Query::Body(_), Found::Unstored(_)) => BODY_LIFETIME,
+                (Query::Body(_), _) => Duration::ZERO,
+                _ => found.lifetime(settings, self.has_copy(&source, &query)),
+            };
+            match self.reads.local_view() {
+                Ok(view) => Answer { revision: view.revision(), ..Answer::new(found, started + lifetime) },
+                Err(error) => Answer::failed(error.into()),
+            }
+        })
+    }
+
+    /// True if a client can be served although the lookup fails.
+    fn has_copy(&self, source: &Source, query: &Query) -> bool {
+        match query {
+            Query::Manifest(Reference::Tag(tag)) => self
+                .reads
+                .local_view()
+                .and_then(|view| view.tag(&source.repository, tag))
+                .is_ok_and(|row| row.is_some()),
+            Query::Manifest(Reference::Digest(_)) | Query::Body(_) => false,
+            Query::Tags | Query::Referrers(_) => {
+                let earlier = self.memo.get(source, query);
+                earlier.is_some_and(|answer| matches!(answer.found, Found::Tags(_) | Found::Referrers(_)))
+            }
+        }
+    }
+
+    async fn find(self: &Arc<Self>, source: &Source, query: &Query, mode: Mode) -> Result<Found, Failure> {
+        match query {
+            Query::Manifest(Reference::Tag(tag)) => self.find_tag(source, tag, mode).await,
+            Query::Manifest(Reference::Digest(digest)) if self.is_stored(source, digest)? => Ok(Found::Stored(*digest)),
+            Query::Manifest(Reference::Digest(digest)) => match self.body(source, *digest, mode).await? {
+                Some(content) => self.keep(source, content, None).await,
+                None => Ok(Found::Missing),
+            },
+            Query::Body(digest) => {
+                Ok(self.read_or_download(source, *digest).await?.map_or(Found::Missing, Found::Unstored))
+            }
+            Query::Tags => lists::tags(source).await,
+            Query::Referrers(subject) => {
+                timeout(GET_TIMEOUT, lists::referrers(source, subject)).await.map_err(|_| source.record_timeout())?
+            }
+        }
+    }
+
+    async fn find_tag(self: &Arc<Self>, source: &Source, tag: &Tag, mode: Mode) -> Result<Found, Failure> {
+        // The write is conditional on a read that precedes the source's answer, so tags never move back.
+        let view = self.registry.repository_view(&source.repository, ReadOptions::default()).await;
+        let before = view.map_err(Failure::other)?.tag(&source.repository, tag)?.map(|row| row.digest);
+        let reference = Reference::Tag(tag.clone());
+        let content = match head(source, &reference).await? {
+            None => None,
+            Some(digest) if Some(digest) == before => return Ok(Found::Stored(digest)),
+            Some(digest) => match self.body(source, digest, mode).await? {
+                Some(content) => Some(content),
+                // The tag has moved again, or the source serves this manifest only by tag.
+                None => download(source, &reference).await?,
+            },
+        };
+        let Some(content) = content else {
+            if let Some(digest) = before.filter(|_| !source.is_fallback() && self.reads.quorum().has_quorum) {
+                let _timed_out = timeout(WRITE_TIMEOUT, self.handle_gone(source, tag, digest)).await;
+            }
+            return Ok(Found::Missing);
+        };
+        let condition = before.map_or(Condition::Absent, |digest| Condition::Matches(vec![digest]));
+        self.keep(source, content, Some((tag.clone(), condition))).await
+    }
+
+    /// Deletes or reports a cached tag that the upstream no longer has.
+    async fn handle_gone(&self, source: &Source, tag: &Tag, digest: Digest) {
+        let (repository, reference) = (source.repository.clone(), Reference::Tag(tag.clone()));
+        let error = if source.remote.settings.follows_deletions {
+            let condition = Some(Condition::Matches(vec![digest]));
+            let deleted = self.registry.ingest().delete(source.origin(), &repository, &reference, condition).await;
+            deleted.err().map(|error| error.to_string())
+        } else if self.memo.get(source, &Query::Manifest(reference)).is_none_or(|last| last.found != Found::Missing) {
+            let report = Command::Remote(RemoteChange::ReportGone { repository, tag: tag.clone() });
+            self.writes.propose(Origin::system(), report).await.err().map(|error| error.to_string())
+        } else {
+            None
+        };
+        if let Some(error) = error {
+            tracing::debug!(repository = %source.repository, %tag, error, "could not record an upstream deletion");
+        }
+    }
+
+    fn is_stored(&self, source: &Source, digest: &Digest) -> Result<bool, Failure> {
+        Ok(self.reads.local_view()?.manifest(&source.repository, digest)?.is_some())
+    }
+
+    /// Returns a manifest without storing it. Concurrent callers share one download.
+    pub(super) async fn body(
+        self: &Arc<Self>,
+        source: &Source,
+        digest: Digest,
+        mode: Mode,
+    ) -> Result<Option<Content>, Failure> {
+        if mode == Mode::Warm && !self.is_stored(source, &digest)? {
+            check_reserve(source, digest).await?;
+        }
+        let query = Query::Body(digest);
+        // A push during a cut-over arrives at any node, not only at the coordinator.
+        let answer = if source.is_fallback() {
+            self.ask(source, &query, Mode::Cached, None).await
+        } else {
+            self.ask_directly(source, &query, Mode::Cached).await
+        };
+        match answer {
+            Answer { found: Found::Unstored(content), .. } => Ok(Some(content)),
+            Answer { failure, .. } => failure.map_or(Ok(None), Err),
+        }
+    }
+
+    /// Reads only this repository. The same digest in another one may be private.
+    async fn read_or_download(&self, source: &Source, digest: Digest) -> Result<Option<Content>, Failure> {
+        let reference = Reference::Digest(digest);
+        if self.is_stored(source, &digest)?
+            && let Ok(stored) =
+                self.registry.manifest(&source.repository, &reference, ReadOptions::default(), false).await
+        {
+            return Ok(Some(Content { digest, media_type: stored.media_type, body: stored.body }));
+        }
+        download(source, &reference).await
+    }
+
+    /// Stores a manifest if possible. Without a quorum or beyond a quota it is only served.
+    async fn keep(
+        self: &Arc<Self>,
+        source: &Source,
+        content: Content,
+        tag: Option<(Tag, Condition)>,
+    ) -> Result<Found, Failure> {
+        let is_stored = if !self.reads.quorum().has_quorum {
+            false
+        } else if source.is_fallback() {
+            self.copy_in_background(source, &content, tag).await
+        } else {
+            match timeout(WRITE_TIMEOUT, self.put(source, &content, tag)).await {
+                Ok(Ok(())) => true,
+                // A concurrent lookup moved the tag. Readers use the stored tag, whatever its digest.
+                Ok(Err(ingest::Error::Refused(Refusal::Precondition { current: Some(current) }))) => {
+                    return Ok(Found::Stored(current));
+                }
+                Ok(Err(ingest::Error::Refused(Refusal::Remote(refusal @ RemoteRefusal::Schema1 { .. })))) => {
+                    return Err(Failure::other(refusal));
+                }
+                Ok(Err(error)) => {
+                    tracing::info!(repository = %source.repository, %error, "serving a manifest without caching it");
+                    false
+                }
+                Err(_) => false,
+            }
+        };
+        if is_stored {
+            return Ok(Found::Stored(content.digest));
+        }
+        increment(&source.remote.stats.not_stored);
+        Ok(Found::Unstored(content))
+    }
+
+    pub(crate) async fn put(
+        &self,
+        source: &Source,
+        content: &Content,
+        tag: Option<(Tag, Condition)>,
+    ) -> Result<(), ingest::Error> {
+        let (tag, condition) = tag.unzip();
+        let manifest = ingest::Manifest {
+            repository: source.repository.clone(),
+            digest: content.digest,
+            body: content.body.clone(),
+            content_type: Some(content.media_type.clone()),
+            tags: tag.into_iter().collect(),
+            condition,
+        };
+        Box::pin(self.registry.ingest().put_manifest(source.origin(), manifest)).await?;
+        self.memo.forget(source, &Query::Body(content.digest));
+        Ok(())
+    }
+}
+
+async fn head(source: &Source, reference: &Reference) -> Result<Option<Digest>, Failure> {
+    let client = source.client()?;
+    let result = timeout(HEAD_TIMEOUT, Box::pin(client.head_manifest(&source.remote_name, reference))).await;
+    Ok(source.observe(result.map_err(|_| source.record_timeout())?)?.map(|head| head.digest))
+}
+
+async fn download(source: &Source, reference: &Reference) -> Result<Option<Content>, Failure> {
+    let client = source.client()?;
+    let result = timeout(GET_TIMEOUT, Box::pin(client.get_manifest(&source.remote_name, reference))).await;
+    let Some(manifest) = source.observe(result.map_err(|_| source.record_timeout())?)? else { return Ok(None) };
+    let parsed = parse(manifest.body.clone(), manifest.media_type).await;
+    let parsed = parsed.map_err(|error| source.record_failure(&upstream::Error::new(ErrorKind::Invalid, error)))?;
+    Ok(Some(Content { digest: manifest.digest, media_type: parsed.media_type, body: manifest.body }))
+}
+
+/// Fails if a download would use the part of the rate limit that is reserved for clients.
+async fn check_reserve(source: &Source, digest: Digest) -> Result<(), Failure> {
+    // HEAD is free, and returns the current budget.
+    head(source, &Reference::Digest(digest)).await?;
+    if !source.is_below_reserve() {
+        return Ok(());
+    }
+    let message = format!(
+        "the rest of the rate limit of {} is reserved for pulls; retry later, or lower its --reserve",
+        source.remote
+    );
+    Err(Failure::new(FailureKind::RateLimited, message))
+}
+
+/// Some registries answer 401 for a single repository. That must not suspend requests for the others.
+async fn check_login(source: &Source, failure: Failure) -> Failure {
+    let Ok(client) = source.client() else { return failure };
+    if !matches!(timeout(source.remote.settings.timeout(), Box::pin(client.ping())).await, Ok(Ok(()))) {
+        return failure;
+    }
+    source.remote.health.lock().end_backoff();
+    Failure { kind: FailureKind::Failed, ..failure }
+}

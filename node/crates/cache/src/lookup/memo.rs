@@ -1,0 +1,169 @@
+//! Remembers recent answers within a memory limit, and lets concurrent requests share one lookup.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use domain::{RepositoryName, Revision};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use runtime::clock::{self, Instant};
+use runtime::{TaskKind, Tasks};
+use tokio::sync::watch;
+
+use crate::answer::{Answer, Mode, Query};
+use crate::health::{Failure, FailureKind};
+use crate::source::Source;
+
+/// The size of each of the two generations.
+const GENERATION_BYTES_MAX: usize = 24 * 1024 * 1024;
+/// Estimated size of a key and an answer without its content.
+const ENTRY_BYTES: usize = 768;
+
+/// The revision identifies the remote and its settings. The repository keeps one name's content from another's readers.
+type Key = (Revision, RepositoryName, Query);
+
+fn key(source: &Source, query: &Query) -> Key {
+    (source.remote.changed, source.repository.clone(), query.clone())
+}
+
+/// Approximates least-recently-used eviction: an entry is dropped if it goes unused while a generation fills up.
+#[derive(Default)]
+struct Generations {
+    young: HashMap<Key, Answer>,
+    young_bytes: usize,
+    old: HashMap<Key, Answer>,
+}
+
+impl Generations {
+    fn get(&mut self, key: &Key) -> Option<Answer> {
+        if let Some(answer) = self.young.get(key) {
+            return Some(answer.clone());
+        }
+        let answer = self.old.remove(key)?;
+        self.insert(key.clone(), answer.clone());
+        Some(answer)
+    }
+
+    fn insert(&mut self, key: Key, answer: Answer) {
+        self.remove(&key);
+        let bytes = ENTRY_BYTES + answer.found.bytes();
+        if self.young_bytes + bytes > GENERATION_BYTES_MAX {
+            (self.old, self.young_bytes) = (std::mem::take(&mut self.young), 0);
+        }
+        self.young_bytes += bytes;
+        self.young.insert(key, answer);
+    }
+
+    fn remove(&mut self, key: &Key) {
+        self.old.remove(key);
+        if let Some(answer) = self.young.remove(key) {
+            self.young_bytes -= ENTRY_BYTES + answer.found.bytes();
+        }
+    }
+}
+
+/// Forwarded and direct lookups are never shared, or two nodes that forward to each other would wait forever.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Path {
+    Direct,
+    Forwarded,
+}
+
+/// A lookup in progress.
+#[derive(Clone)]
+pub(super) struct Pending {
+    pub(super) started: Instant,
+    answer: watch::Receiver<Option<Answer>>,
+}
+
+impl Pending {
+    fn ready(answer: Answer) -> Self {
+        Pending { started: clock::now(), answer: watch::channel(Some(answer)).1 }
+    }
+
+    pub(super) async fn wait(mut self) -> Answer {
+        let answer = self.answer.wait_for(Option::is_some).await.ok().and_then(|answer| answer.clone());
+        answer.unwrap_or_else(|| Answer::failed(Failure::new(FailureKind::Unreachable, "the node is stopping; retry")))
+    }
+}
+
+pub(super) struct Memo {
+    answers: Mutex<Generations>,
+    /// Locked before `answers`.
+    pending: Mutex<HashMap<(Key, Mode, Path), Pending>>,
+    tasks: Tasks,
+}
+
+impl Memo {
+    pub(super) fn new(tasks: Tasks) -> Arc<Self> {
+        Arc::new(Memo { answers: Mutex::default(), pending: Mutex::default(), tasks })
+    }
+
+    /// The last answer, which may have expired.
+    pub(super) fn get(&self, source: &Source, query: &Query) -> Option<Answer> {
+        self.answers.lock().get(&key(source, query))
+    }
+
+    pub(super) fn forget(&self, source: &Source, query: &Query) {
+        self.answers.lock().remove(&key(source, query));
+    }
+
+    /// Starts `work`, unless the answer is known or the same lookup is running. It continues without its callers.
+    pub(super) fn join(
+        self: &Arc<Self>,
+        source: &Source,
+        query: &Query,
+        mode: Mode,
+        path: Path,
+        work: BoxFuture<'static, Answer>,
+    ) -> Pending {
+        let (id, started) = ((key(source, query), mode, path), clock::now());
+        let mut running = self.pending.lock();
+        let earlier = self.answers.lock().get(&id.0);
+        if let Some(answer) = earlier.as_ref().filter(|answer| mode == Mode::Cached && started < answer.expires) {
+            return Pending::ready(answer.clone());
+        }
+        // A closed channel belongs to a lookup that panicked.
+        if let Some(pending) = running.get(&id).filter(|pending| pending.answer.has_changed().is_ok()) {
+            return pending.clone();
+        }
+        let Ok(permit) = source.remote.lookups.clone().try_acquire_owned() else {
+            let message = format!("too many requests are waiting for {}; retry shortly", source.remote);
+            return Pending::ready(Answer::failed(Failure::new(FailureKind::RateLimited, message)).or_earlier(earlier));
+        };
+        let (sender, answer) = watch::channel(None);
+        let (pending, memo) = (Pending { started, answer }, self.clone());
+        running.insert(id.clone(), pending.clone());
+        self.tasks.spawn(TaskKind::Transfer, "upstream lookup", async move {
+            let Some(answer) = memo.tasks.token().run_until_cancelled(work).await else { return };
+            let answer = answer.or_earlier(earlier);
+            memo.answers.lock().insert(id.0.clone(), answer.clone());
+            memo.pending.lock().remove(&id);
+            drop(permit);
+            sender.send_replace(Some(answer));
+        });
+        pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use domain::Digest;
+
+    use super::*;
+    use crate::answer::{Content, Found};
+
+    #[test]
+    fn memory_is_bounded_and_used_answers_stay() {
+        let key = |number| (Revision(number), RepositoryName::parse("app").unwrap(), Query::Tags);
+        let body = Bytes::from(vec![0; 1 << 20]);
+        let content = Content { digest: Digest::Sha256([0; 32]), media_type: String::new(), body };
+        let mut answers = Generations::default();
+        for number in 0..500 {
+            answers.insert(key(number), Answer::new(Found::Unstored(content.clone()), clock::now()));
+            assert!(answers.get(&key(0)).is_some());
+            assert!((answers.young.len() + answers.old.len()) << 20 <= 2 * GENERATION_BYTES_MAX);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Chooses the coordinator, forwards queries to it, and answers those of other nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::{ChannelClass, ReadConsistency, RequestIdInterceptor};
+use domain::{NodeId, RegionName, Revision};
+use proto::cache::lookups_client::LookupsClient;
+use proto::cache::lookups_server::{self, LookupsServer};
+use proto::cache::{LookupReply, LookupRequest};
+use runtime::clock;
+use tonic::{Request, Response, Status};
+
+use super::fetch::LOOKUP_TIMEOUT;
+use super::{Lookups, wire};
+use crate::answer::{Answer, LIST_BYTES_MAX, Mode, Query};
+use crate::source::{Source, Sources};
+
+const REPLY_BYTES_MAX: usize = LIST_BYTES_MAX + 64 * 1024;
+/// How often a waiting node checks that the coordinator is still alive.
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Lookups {
+    /// `None` if this node asks the source itself. Answers from the source of a cut-over are never reused, so the
+    /// leader would only add a round trip.
+    pub(super) fn coordinator(&self, source: &Source) -> Option<NodeId> {
+        let quorum = self.reads.quorum();
+        let leader = quorum.leader.filter(|_| quorum.has_quorum && !source.is_fallback());
+        let node = source.via().and_then(|region| self.node_of(region)).or(leader)?;
+        (node != self.reads.identity().node).then_some(node)
+    }
+
+    fn node_of(&self, region: &str) -> Option<NodeId> {
+        let view = self.reads.local_view().ok()?;
+        let region = view.region_by_name(&RegionName::parse(region).ok()?).ok()??;
+        view.nodes().ok()?.iter().filter(|node| node.region == region.id && !node.removed).map(|node| node.id).max()
+    }
+
+    /// `None` if the coordinator does not answer.
+    pub(super) async fn forward(&self, node: NodeId, source: &Source, query: &Query, mode: Mode) -> Option<Answer> {
+        let channel = RequestIdInterceptor::wrap(self.peers.channel(node, ChannelClass::Forward)?);
+        let mut client = LookupsClient::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
+        let (request, sent) = (wire::request(source, query, mode), clock::now());
+        let mut probe = client.clone();
+        let lost = async {
+            while sent.elapsed() <= LOOKUP_TIMEOUT {
+                tokio::time::sleep(LIVENESS_INTERVAL).await;
+                if tokio::time::timeout(LIVENESS_TIMEOUT, probe.lookup(LookupRequest::default())).await.is_err() {
+                    return;
+                }
+            }
+        };
+        let reply = tokio::select! {
+            reply = client.lookup(request) => reply,
+            () = lost => Err(Status::unavailable("no response")),
+        };
+        let reply = reply.inspect_err(|error| tracing::debug!(%node, %error, "could not forward an upstream lookup"));
+        wire::read_reply(reply.ok()?.into_inner(), sent)
+    }
+
+    pub(crate) fn add_service(self: &Arc<Self>, sources: Sources, routes: &mut tonic::service::RoutesBuilder) {
+        routes.add_service(LookupsServer::new(Server { lookups: self.clone(), sources }));
+    }
+}
+
+struct Server {
+    lookups: Arc<Lookups>,
+    sources: Sources,
+}
+
+#[tonic::async_trait]
+impl lookups_server::Lookups for Server {
+    async fn lookup(&self, request: Request<LookupRequest>) -> Result<Response<LookupReply>, Status> {
+        if request.get_ref().query.is_none() {
+            return Ok(Response::new(LookupReply::default()));
+        }
+        let changed = Revision(request.get_ref().settings_revision);
+        let (repository, query, mode) =
+            wire::read_request(request.into_inner()).ok_or_else(|| Status::invalid_argument("malformed lookup"))?;
+        let caught_up = self.lookups.reads.view(ReadConsistency::Local, Some(changed)).await.map(drop);
+        caught_up.map_err(|error| Status::unavailable(error.to_string()))?;
+        let source = self.sources.resolve(&repository).ok().flatten();
+        let source = source.ok_or_else(|| Status::failed_precondition("the repository has no source"))?;
+        let answer = self.lookups.ask_directly(&source, &query, mode).await;
+        Ok(Response::new(wire::reply(answer, clock::now())))
+    }
+}

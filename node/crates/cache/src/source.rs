@@ -1,0 +1,175 @@
+//! The source of a local repository: an upstream of the cache, or the old registry during a cut-over.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use consensus::Origin;
+use domain::{Reference, RepositoryName, Revision};
+use parking_lot::Mutex;
+use registry::remote::Remotes;
+use runtime::clock;
+use state::command::Ingest;
+use state::rows::{self, ImportJob, NameMap, RemoteKind, TagOwnership};
+use state::{View, view};
+use tokio::sync::Semaphore;
+
+use crate::health::{Failure, FailureKind, Health, Stats, increment};
+use crate::settings::Settings;
+
+mod table;
+
+pub(crate) use table::Route;
+pub use table::Sources;
+
+/// Another registry. An operator's change replaces this value, which ends any backoff.
+pub struct Remote {
+    pub name: String,
+    pub prefix: String,
+    pub settings: Settings,
+    pub stats: Arc<Stats>,
+    /// The revision of the operator's last change. No two remotes have the same.
+    pub(crate) changed: Revision,
+    pub(crate) health: Mutex<Health>,
+    /// Limits concurrent lookups for each remote, so that one that hangs cannot block the others.
+    pub(crate) lookups: Arc<Semaphore>,
+    /// Set during a cut-over.
+    job: Option<ImportJob>,
+    names: NameMap,
+    /// If not empty, the only names that may be fetched.
+    repositories: BTreeSet<String>,
+    /// Selects tags with the globs of an import's `--tag`.
+    tags: NameMap,
+    connection: rows::Remote,
+    clients: Remotes,
+}
+
+impl Remote {
+    fn kind(&self) -> RemoteKind {
+        if self.job.is_some() { RemoteKind::Import } else { RemoteKind::Upstream }
+    }
+
+    pub(crate) fn client(&self) -> Result<upstream::Client, upstream::Error> {
+        self.clients.client(&self.kind().sealing_context(&self.name), &self.connection)
+    }
+}
+
+impl fmt::Display for Remote {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.job.is_some() { "the source of import" } else { "upstream" };
+        write!(formatter, "{kind} `{}`", self.name)
+    }
+}
+
+/// One repository of a [`Remote`].
+#[derive(Clone)]
+pub struct Source {
+    /// The local name.
+    pub repository: RepositoryName,
+    pub remote_name: RepositoryName,
+    pub remote: Arc<Remote>,
+}
+
+impl Source {
+    pub fn is_fallback(&self) -> bool {
+        self.remote.job.is_some()
+    }
+
+    /// The author of the writes that store this source's content.
+    pub fn origin(&self) -> Origin {
+        let name = self.remote.name.clone();
+        Origin::ingest(if self.is_fallback() {
+            Ingest::Fallback { job: name }
+        } else {
+            Ingest::Cache { upstream: name }
+        })
+    }
+
+    pub fn client(&self) -> Result<upstream::Client, Failure> {
+        self.remote.client().map_err(|error| self.record_failure(&error))
+    }
+
+    /// The name of the region that should contact the source.
+    pub fn via(&self) -> Option<&str> {
+        self.remote.settings.via.as_deref()
+    }
+
+    /// A recent failure, while requests that have another answer should leave the source alone.
+    pub fn backing_off(&self) -> Option<Failure> {
+        self.remote.health.lock().backing_off(clock::now())
+    }
+
+    pub fn record_failure(&self, error: &upstream::Error) -> Failure {
+        let message = format!("cannot fetch `{}` from {}: {error}", self.remote_name, self.remote);
+        let failure = Failure { kind: error.into(), message, retry_after: error.retry_after };
+        // A mistyped name says nothing about the source's health.
+        if !error.is_not_found() && !error.is_repository_hidden() {
+            self.record(&failure);
+        }
+        failure
+    }
+
+    pub(crate) fn record_timeout(&self) -> Failure {
+        let failure = self.timeout_failure();
+        self.record(&failure);
+        failure
+    }
+
+    pub(crate) fn timeout_failure(&self) -> Failure {
+        let message = format!("cannot fetch `{}` from {}: timed out; retry later", self.remote_name, self.remote);
+        Failure::new(FailureKind::Unreachable, message)
+    }
+
+    fn record(&self, failure: &Failure) {
+        increment(&self.remote.stats.errors);
+        let mut health = self.remote.health.lock();
+        if health.current_failure().is_none() {
+            tracing::warn!(code = "upstream_failed", error = %failure, "request to another registry failed");
+        }
+        health.back_off(failure, clock::now());
+        health.last_failure = Some((clock::wall_ms().max(health.last_success_ms + 1), failure.clone()));
+    }
+
+    pub fn record_success(&self) {
+        let mut health = self.remote.health.lock();
+        if health.current_failure().is_some() {
+            tracing::info!(name = self.remote.name, "another registry responds again");
+        }
+        health.end_backoff();
+        health.last_success_ms = clock::wall_ms().max(health.last_failure.as_ref().map_or(0, |(at_ms, _)| at_ms + 1));
+    }
+
+    /// Records the result of a request. `None` if the source does not have the item.
+    pub(crate) fn observe<T>(&self, result: Result<T, upstream::Error>) -> Result<Option<T>, Failure> {
+        let found = match result {
+            Ok(value) => Some(value),
+            // Many registries deny access to unknown repositories, which includes all that are new since the cut-over.
+            Err(error) if error.is_not_found() || (self.is_fallback() && error.is_repository_hidden()) => None,
+            Err(error) => return Err(self.record_failure(&error)),
+        };
+        self.record_success();
+        Ok(found)
+    }
+
+    /// True if the rest of the source's rate limit should be left to clients.
+    pub(crate) fn is_below_reserve(&self) -> bool {
+        let Some(budget) = self.remote.client().ok().and_then(|client| client.budget()) else { return false };
+        self.remote.settings.reserve.map_or_else(|| budget.is_below_reserve(), |reserve| budget.remaining <= reserve)
+    }
+
+    /// True if a local push, a deletion or a tag filter takes precedence over the source of a cut-over.
+    pub(crate) fn is_overridden(&self, view: &View, reference: &Reference) -> Result<bool, view::Error> {
+        let Some(job) = &self.remote.job else { return Ok(false) };
+        match reference {
+            Reference::Digest(digest) => Ok(view.is_manifest_deleted(job, &self.repository, digest)?
+                || view.is_repository_deleted(job, &self.repository)?),
+            Reference::Tag(tag) if !self.remote.tags.selects(tag.as_str()) && view::tag_subject(tag).is_none() => {
+                Ok(true)
+            }
+            Reference::Tag(tag) => {
+                let ownership = view.tag_ownership(job, &self.repository, tag)?;
+                Ok(matches!(ownership, TagOwnership::Local | TagOwnership::Deleted))
+            }
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The rows of the manual's freshness table.
+
+use http::Method;
+use tests::cluster::WAIT_TIMEOUT;
+use tests::source_registry::{Fault, Match};
+use tests::wait;
+
+use super::{Fixture, TAG, assert_serves, image, json};
+
+#[tokio::test]
+async fn recent_tag_and_cached_digest_need_no_upstream() {
+    let fixture = Fixture::cache("").await;
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+    fixture.source.push_image("app", "v1", &image(2)).await;
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+    assert_serves(&fixture.get(&format!("hub/app/manifests/{}", image(1).manifest.digest)).await, &image(1), "");
+    assert_eq!(fixture.manifest_requests(), (1, 1));
+}
+
+#[tokio::test]
+async fn unchanged_tag_costs_one_head_and_no_log_entry() {
+    let fixture = Fixture::cache("--ttl 0s").await;
+    // Ticks and pull reports also advance the revision, but not between every two requests.
+    wait::until("two checks at one revision", WAIT_TIMEOUT, || async {
+        let first = fixture.get(TAG).await;
+        fixture.source.clear_log();
+        let second = fixture.get(TAG).await;
+        assert_eq!(fixture.manifest_requests(), (1, 0));
+        let third = fixture.get(TAG).await;
+        let revisions = [first, second, third].map(|it| it.header("longshore-revision").parse::<u64>().unwrap());
+        if revisions[0] == revisions[2] { Ok(()) } else { Err(format!("{revisions:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn moved_tag_is_fetched_by_digest_after_its_ttl() {
+    let fixture = Fixture::cache("--ttl 200ms").await;
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+    fixture.source.push_image("app", "v1", &image(2)).await;
+    fixture.await_current(TAG, &image(2)).await;
+    assert_eq!(fixture.source.count(Match::manifests().get().reference(&image(2).manifest.digest)), 1);
+}
+
+#[tokio::test]
+async fn slow_check_does_not_move_a_tag_back() {
+    let fixture = Fixture::cache("").await;
+    let gate = fixture.source.hold_once(Match::manifests().head(), 0);
+    tokio::join!(fixture.get(TAG), async {
+        gate.reached().await;
+        fixture.source.push_image("app", "v1", &image(2)).await;
+        fixture.run("upstream warm hub/app:v1").await;
+        gate.release();
+    });
+    assert_serves(&fixture.get(TAG).await, &image(2), "");
+}
+
+#[tokio::test]
+async fn failing_upstream_gives_the_cached_copy_and_never_404() {
+    let fixture = Fixture::cache("").await;
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+    for (fault, status) in
+        [(Fault::Status(500), 503), (Fault::Reset, 503), (Fault::Status(401), 503), (Fault::Status(429), 429)]
+    {
+        fixture.configure("").await;
+        fixture.source.inject(Match::manifests(), fault);
+        assert_serves(&fixture.get(TAG).await, &image(1), "stale");
+        for method in [Method::GET, Method::HEAD] {
+            let response = fixture.send(0, method, "hub/app/manifests/uncached").await;
+            assert!(response.status == status && !response.header("retry-after").is_empty(), "{response:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn check_that_times_out_still_updates_the_cache() {
+    let fixture = Fixture::cache("").await;
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+    fixture.configure("--timeout 100ms").await;
+    fixture.source.push_image("app", "v1", &image(2)).await;
+    let gate = fixture.source.hold(Match::manifests().head(), 0);
+    assert_serves(&fixture.get(TAG).await, &image(1), "stale");
+    gate.release();
+    fixture.await_current(TAG, &image(2)).await;
+    assert_eq!(fixture.manifest_requests(), (1, 1));
+}
+
+#[tokio::test]
+async fn failure_suspends_the_checks_of_other_tags() {
+    let fixture = Fixture::cache("--ttl 0s").await;
+    let tags = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    for tag in tags {
+        fixture.source.put_manifest("app", tag, &image(1).manifest).await;
+        assert_serves(&fixture.get(&format!("hub/app/manifests/{tag}")).await, &image(1), "");
+    }
+    fixture.source.clear_log();
+    fixture.source.inject(Match::manifests(), Fault::Status(503));
+    for tag in tags {
+        assert_serves(&fixture.get(&format!("hub/app/manifests/{tag}")).await, &image(1), "stale");
+    }
+    assert!(fixture.manifest_requests().0 < tags.len());
+    fixture.source.clear_faults();
+    fixture.await_current("hub/app/manifests/a", &image(1)).await;
+}
+
+#[tokio::test]
+async fn deleted_tag_is_served_with_a_warning_and_one_event() {
+    let fixture = Fixture::cache("--ttl 0s").await;
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+    fixture.source.delete_tag("app", "v1").await;
+    for _ in 0..3 {
+        assert_serves(&fixture.get(TAG).await, &image(1), "gone");
+    }
+    let events = json(&fixture.get("_events?kind=upstream-tag-gone").await);
+    assert_eq!(events["events"].as_array().map(Vec::len), Some(1), "{events}");
+}
+
+#[tokio::test]
+async fn gone_follow_deletes_the_tag() {
+    let fixture = Fixture::cache("--ttl 0s --gone follow").await;
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+    fixture.source.delete_tag("app", "v1").await;
+    assert_eq!(fixture.get(TAG).await.status, 404);
+    fixture.configure("--gone keep").await;
+    assert_eq!(fixture.get(TAG).await.status, 404);
+}
+
+#[tokio::test]
+async fn upstream_404_is_remembered() {
+    let fixture = Fixture::cache("").await;
+    for _ in 0..3 {
+        assert_eq!(fixture.get("hub/app/manifests/v2").await.code(), "MANIFEST_UNKNOWN");
+    }
+    assert_eq!(fixture.manifest_requests(), (1, 0));
+}
+
+#[tokio::test]
+async fn corrupt_manifest_is_neither_served_nor_stored() {
+    let fixture = Fixture::cache("").await;
+    fixture.source.inject_times(Match::manifests().get(), 1, Fault::Flip(40));
+    assert_eq!(fixture.get(TAG).await.status, 503);
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+}
+
+#[tokio::test]
+async fn deleting_a_cached_manifest_makes_the_next_pull_fetch_it() {
+    let fixture = Fixture::cache("").await;
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+    let path = format!("hub/app/manifests/{}", image(1).manifest.digest);
+    assert_eq!(fixture.send(0, Method::DELETE, &path).await.status, 202);
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+    assert_eq!(fixture.manifest_requests(), (2, 2));
+}
+
+#[tokio::test]
+async fn one_denied_repository_does_not_block_the_others() {
+    let fixture = Fixture::cache("").await;
+    fixture.source.inject(Match::manifests().repository("denied"), Fault::Status(401));
+    assert_eq!(fixture.get("hub/denied/manifests/v1").await.status, 503);
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+}

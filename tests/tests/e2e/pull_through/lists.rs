@@ -1,0 +1,55 @@
+//! Tag lists and referrers through the cache.
+
+use tests::source_registry::{Fault, Match};
+
+use super::{Fixture, TAG, assert_serves, image, sorted_digests};
+
+#[tokio::test]
+async fn tag_list_has_upstream_and_cached_tags_in_pages() {
+    let fixture = Fixture::cache("").await;
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+    fixture.source.delete_tag("app", "v1").await;
+    for tag in ["z", "B", "a", "v2"] {
+        fixture.source.push_image("app", tag, &image(2)).await;
+    }
+    assert_eq!(fixture.list("hub/app/tags/list?n=2").await, ["B", "a", "v1", "v2", "z"]);
+    assert_eq!(fixture.source.count(Match::tags()), 1);
+    assert_eq!(fixture.get("hub/unknown/tags/list").await.code(), "NAME_UNKNOWN");
+}
+
+#[tokio::test]
+async fn outage_gives_the_last_list_and_never_an_empty_one() {
+    let fixture = Fixture::cache("--ttl 0s").await;
+    assert_eq!(fixture.list("hub/app/tags/list").await, ["v1"]);
+    fixture.source.inject(Match::any(), Fault::Status(502));
+    assert!(fixture.get("hub/app/tags/list").await.is_marked_stale());
+    assert_eq!(fixture.list("hub/app/tags/list").await, ["v1"]);
+    assert_eq!(fixture.get("hub/other/tags/list").await.status, 503);
+    assert_eq!(fixture.get(&format!("hub/app/referrers/{}", image(1).manifest.digest)).await.status, 503);
+}
+
+#[tokio::test]
+async fn referrers_come_from_the_api_or_the_referrers_tag() {
+    let fixture = Fixture::cache("").await;
+    for (repository, has_api) in [("api", true), ("tag", false)] {
+        fixture.source.set_referrers_api(has_api);
+        fixture.source.push_image(repository, "v1", &image(1)).await;
+        let first = fixture.source.push_referrer(repository, &image(1).manifest, 2).await;
+        let second = fixture.source.push_referrer(repository, &image(1).manifest, 3).await;
+        assert_serves(&fixture.get(&format!("hub/{repository}/manifests/{}", first.manifest.digest)).await, &first, "");
+        let path = format!("hub/{repository}/referrers/{}", image(1).manifest.digest);
+        assert_eq!(fixture.list(&format!("{path}?n=1")).await, sorted_digests(&[&first, &second]));
+        assert!(fixture.list(&format!("{path}?artifactType=other")).await.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn pulled_signature_is_found_with_the_upstream_stopped() {
+    let fixture = Fixture::cache("").await;
+    let signature = fixture.source.push_referrer("app", &image(1).manifest, 2).await;
+    fixture.run(&format!("upstream warm hub/app@{}", signature.manifest.digest)).await;
+    fixture.source.set_down(true);
+    let listed = fixture.list(&format!("hub/app/referrers/{}", image(1).manifest.digest)).await;
+    assert_eq!(listed, sorted_digests(&[&signature]));
+    fixture.cluster.at(0).pull_image("hub/app", &listed[0], &signature).await.unwrap();
+}
