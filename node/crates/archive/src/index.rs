@@ -121,12 +121,16 @@ impl Annotations {
         let reference = self.reference.as_deref().filter(|text| !text.is_empty());
         // regctl writes `ocidir://PATH:TAG` if the image came from another layout.
         let image = self.image.as_deref().filter(|text| !text.is_empty() && !text.contains("://"));
-        let (repository, tag) = match image.or(reference.filter(|text| text.contains(['/', ':', '@']))) {
-            Some(text) if self.repository.is_none() && Digest::parse(text).is_ok() => (None, None),
-            Some(text) => split_reference(text),
-            None => (None, reference),
+        let Some(text) = image.or(reference.filter(|text| text.contains(['/', ':', '@']))) else {
+            return (self.repository.as_deref(), reference);
         };
-        (self.repository.as_deref().or(repository), tag)
+        let (repository, tag) = split_reference(text);
+        match self.repository.as_deref() {
+            // containerd keeps annotations when it renames an image.
+            Some(exact) if text.split([':', '@']).next() == Some(exact) => (Some(exact), tag),
+            _ if Digest::parse(text).is_ok() => (None, None),
+            _ => (repository, tag),
+        }
     }
 }
 
@@ -225,6 +229,7 @@ mod tests {
             (json!({ REFERENCE: "v1", IMAGE: "example.com/team/app:v1" }), "team/app", Some("v1")),
             (json!({ REFERENCE: "v1", IMAGE: "ocidir://images:v1" }), "default", Some("v1")),
             (json!({ IMAGE: digest(0).to_string() }), "default", None),
+            (json!({ IMAGE: "renamed:v1", "vnd.longshore.repository": "app" }), "renamed", Some("v1")),
             (Value::Null, "default", None),
         ] {
             let (name, content) = parse_annotated(&[annotations]).pop_first().unwrap();

@@ -42,9 +42,8 @@ struct LimitedReader<'a, R> {
 impl<R: Read> Read for LimitedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.inner.read(buffer)?;
-        let remaining = self.remaining.get().checked_sub(length as u64);
-        self.remaining.set(remaining.ok_or_else(|| invalid("a header is larger than 1 MiB"))?);
-        Ok(length)
+        self.remaining.set(self.remaining.get().saturating_sub(length as u64));
+        if self.remaining.get() == 0 { Err(io::ErrorKind::InvalidData.into()) } else { Ok(length) }
     }
 }
 
@@ -75,7 +74,10 @@ pub(crate) fn scan_into(mut reader: impl Read + Seek, members: &mut BTreeMap<Str
     for (count, entry) in archive.entries_with_seek()?.enumerate() {
         let entry = entry.map_err(|error| match error.raw_os_error() {
             Some(_) => error,
-            None => invalid(format!("it is not a tar file, or it is damaged: {:.80}", escape(&error.to_string()))),
+            None if remaining.get() == 0 => invalid("a header in the tar file is larger than 1 MiB"),
+            // The library's message quotes the file, which may be anything that the node can read.
+            None if count == 0 => invalid("it is not a tar file"),
+            None => invalid(format!("the tar file is damaged or truncated after member {count}; copy it again")),
         })?;
         if count == MEMBERS_MAX {
             return Err(invalid(format!("the tar file has more than {MEMBERS_MAX} members; extract it first")));
@@ -179,6 +181,11 @@ mod tests {
     #[test]
     fn truncated_member_is_named() {
         assert!(error_of(&header("layer", 9 << 30).unwrap()).contains("truncated in `layer`"));
+    }
+
+    #[test]
+    fn error_does_not_quote_another_kind_of_file() {
+        assert_eq!(error_of("password".repeat(100).as_bytes()), "it is not a tar file");
     }
 
     #[test]
