@@ -31,7 +31,7 @@ function kindOf(address) {
   return [path, searchParams.get("tab"), searchParams.get("view")].join();
 }
 
-async function findProblems() {
+async function findProblems(page) {
   const problems = await accessibilityViolations(page);
   const isColourOnly = (badges) => badges.some((badge) => !badge.textContent.trim() || !badge.querySelector("svg"));
   if (await page.locator(".badge").evaluateAll(isColourOnly)) problems.push("a state has no word or no shape");
@@ -45,15 +45,22 @@ test("every kind of page that a link leads to is accessible, light and dark, and
   const queue = [...Object.values(PAGES), "/console/no-such-page"];
   const seen = new Set(queue.map(kindOf));
   const problems = [];
-  for (const address of queue) {
+  const visit = async (page, address) => {
     assert.ok(queue.length < PAGES_MAX);
     const response = await page.goto(paris.url + address);
     assert.ok(response.status() < 500 && (response.status() === 404) === address.includes("no-such"), address);
     assert.match(response.headers()["content-security-policy"], /^default-src 'none';(?!.*unsafe)/);
-    problems.push(...(await findProblems()).map((problem) => `${address}: ${problem}`));
+    problems.push(...(await findProblems(page)).map((problem) => `${address}: ${problem}`));
     const links = await page.locator("a[href^='/console']").evaluateAll((all) => all.map((link) => link.getAttribute("href")));
     queue.push(...links.filter((link) => !seen.has(kindOf(link)) && seen.add(kindOf(link))));
-  }
+  };
+  let visited = 0;
+  const crawl = async (page) => {
+    while (visited < queue.length) await visit(page, queue[visited++]);
+  };
+  const second = await browser.logIn(paris);
+  await Promise.all([page, second].map(crawl));
+  await second.close();
   context.diagnostic(`${queue.length} pages`);
   assert.deepEqual(problems, []);
   assert.ok(seen.has(kindOf("/console/tag/rollback")), "the links to actions were followed");
@@ -110,5 +117,5 @@ test("a node without a cluster names the commands that create or join one", asyn
   const response = await page.goto((await cluster.addNode("sydney")).url);
   assert.equal(response.status(), 503);
   assert.match(await page.locator("main").innerText(), /cluster-cli init/);
-  assert.deepEqual(await findProblems(), []);
+  assert.deepEqual(await findProblems(page), []);
 });

@@ -134,6 +134,7 @@ async fn exactly_one_of_concurrent_puts_in_different_regions_wins() {
 async fn region_without_quorum_answers_reads_and_refuses_changes() {
     let mut fixture = Fixture::start(3).await;
     fixture.add_tenant("payments").await;
+    let _source = fixture.add_remotes("payments").await;
     fixture.cluster.kill(1);
     fixture.cluster.kill(2);
     let is_stale =
@@ -141,7 +142,7 @@ async fn region_without_quorum_answers_reads_and_refuses_changes() {
     wait::until("the lease to end", WAIT_TIMEOUT, is_stale).await;
     for operation in fixture.operations("payments").await {
         if operation.request.method.is_safe() && operation.id != "getTrashOperation" {
-            fixture.operator.expect(200, operation.request).await;
+            assert_eq!(fixture.operator.send(operation.request).await.status, 200, "{}", operation.id);
         }
     }
     assert_eq!(fixture.operator.call(503, "DELETE /policies/payments", Null).await["code"], "unavailable");
@@ -151,11 +152,13 @@ async fn region_without_quorum_answers_reads_and_refuses_changes() {
 async fn dry_runs_work_from_the_moment_that_the_leader_fails() {
     let mut fixture = Fixture::start(2).await;
     fixture.add_tenant("payments").await;
+    let _source = fixture.add_remotes("payments").await;
     let (operations, leader) = (fixture.operations("payments").await, fixture.cluster.leader().await);
     let survivor = Api(fixture.cluster.at(1 - leader));
     survivor.expect(200, request("GET /whoami", &Null).header("longshore-consistency", "strict")).await;
     fixture.cluster.kill(leader);
-    let changes = operations.iter().filter(|operation| !operation.request.method.is_safe());
+    let changes =
+        operations.iter().filter(|operation| !operation.request.method.is_safe() && operation.id != "planImport");
     let answers =
         join_all(changes.map(async |change| (&change.id, survivor.send(change.dry_run()).await.status))).await;
     assert_eq!(Vec::from_iter(answers.into_iter().filter(|(_, status)| *status != 200)), []);

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tests::client::HttpRequest;
 use tests::image::Image;
 
-use crate::management_api::fixture::{Api, Fixture, add_commands, json_of, request, source_with_image, without};
+use crate::management_api::fixture::{Api, Fixture, json_of, request, without};
 
 const CALLERS: [&str; 6] = ["anonymous", "other tenant", "pull only", "prefix admin", "role view", "role operate"];
 
@@ -47,10 +47,7 @@ async fn every_route_admits_only_the_expected_callers() {
     for command in ["grant reader pull payments", "role set auditor view", "role set ops operate"] {
         fixture.cli.run(command).await;
     }
-    let source = source_with_image().await;
-    for command in add_commands(&source, "payments") {
-        fixture.cli.run(&command).await;
-    }
+    let _source = fixture.add_remotes("payments").await;
     let callers = [fixture.anonymous(), other, reader, admin, auditor, operator];
     let operations = fixture.operations("payments").await;
     let listed: BTreeSet<_> = EXPECTED.iter().flat_map(|(_, _, ids)| ids.split(' ')).collect();

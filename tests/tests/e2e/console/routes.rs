@@ -141,7 +141,8 @@ async fn every_route_answers_each_role_as_listed() {
         let query = query.replace("DIGEST", &digest);
         let url = format!("/console{path}?{query}");
         for (has, visitor) in &visitors {
-            let is_refused_change = needs == Needs::Operate && *has < needs;
+            // The export form changes nothing, and so takes no POST.
+            let is_refused_change = needs == Needs::Operate && *has < needs && path != "/admin/export/new";
             let response =
                 if is_refused_change { attempt_change(visitor, &url, &query).await } else { visitor.get(&url).await };
             assert_security_headers(&url, &response);

@@ -64,11 +64,8 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) async fn start(regions: usize) -> Fixture {
-        Fixture::start_with(regions, Options::default()).await
-    }
-
-    pub(crate) async fn start_with(regions: usize, options: Options) -> Fixture {
-        let (cluster, cli, receiver) = crate::webhooks::start(regions, Options { login: true, ..options }).await;
+        let (cluster, cli, receiver) =
+            crate::webhooks::start(regions, Options { login: true, ..Options::default() }).await;
         cli.run("role set tests operate").await;
         Fixture { operator: Api(cluster.at(0)), cluster, cli, receiver }
     }
@@ -104,6 +101,15 @@ impl Fixture {
 
         self.operator.call(200, &format!("DELETE /repositories/{team}/api/images/old"), Value::Null).await;
         self.login(&format!("{team}-dev"), PASSWORD)
+    }
+
+    /// Runs [`add_commands`]. The other registry listens until it is dropped.
+    pub(crate) async fn add_remotes(&self, name: &str) -> SourceRegistry {
+        let source = source_with_image().await;
+        for command in add_commands(&source, name) {
+            self.cli.run(&command).await;
+        }
+        source
     }
 
     pub(crate) async fn await_delivered(&self) {

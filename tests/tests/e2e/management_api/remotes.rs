@@ -2,7 +2,7 @@
 
 use serde_json::Value::Null;
 use serde_json::{Value, json};
-use tests::cluster::{Options, WAIT_TIMEOUT};
+use tests::cluster::WAIT_TIMEOUT;
 use tests::image::Image;
 use tests::metrics::metric;
 use tests::source_registry::{Auth, Fault, Match, SourceRegistry};
@@ -21,11 +21,8 @@ fn body(source: &SourceRegistry, path: &str) -> Value {
 }
 
 async fn start_with_remotes(regions: usize) -> (Fixture, SourceRegistry) {
-    let options = Options { allowed: WARNINGS.into(), ..Options::default() };
-    let (fixture, source) = (Fixture::start_with(regions, options).await, source_with_image().await);
-    for command in add_commands(&source, "old") {
-        fixture.cli.run(&command).await;
-    }
+    let fixture = Fixture::start(regions).await;
+    let source = fixture.add_remotes("old").await;
     (fixture, source)
 }
 

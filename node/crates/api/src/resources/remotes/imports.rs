@@ -19,6 +19,10 @@ use crate::paging::{Listing, Page};
 use crate::route::Route;
 use crate::settings::Settings;
 
+// The status fills these in, so they count as not set when settings are compared.
+const CONCURRENCY_DEFAULT: u32 = 32;
+const PRUNE_PERCENT_DEFAULT: u32 = 25;
+
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/imports", "listImports", "List imports", list),
@@ -99,11 +103,14 @@ fn options(settings: &ImportSettings) -> Settings {
         .with("gitlab-path", non_empty(&settings.gitlab_path))
         .with("every", (settings.every_ms > 0).then(|| exact_duration(settings.every_ms)))
         .with_flag("prune", settings.prune)
-        .with("prune-max", settings.prune_max_percent.filter(|_| settings.prune))
+        .with(
+            "prune-max",
+            settings.prune_max_percent.filter(|percent| settings.prune && *percent != PRUNE_PERCENT_DEFAULT),
+        )
         .with_flag("overwrite", settings.overwrite)
         .with_flag("link-existing", settings.link_existing)
         .with("via", non_empty(&settings.via))
-        .with("concurrency", (settings.concurrency > 0).then_some(settings.concurrency))
+        .with("concurrency", Some(settings.concurrency).filter(|count| ![0, CONCURRENCY_DEFAULT].contains(count)))
 }
 
 async fn prepare(context: &Context, input: PutImport) -> Result<(Write, Put, StartImportRequest), Error> {
