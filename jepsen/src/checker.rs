@@ -5,6 +5,7 @@
 //! without faults or with too few requests is inconclusive.
 
 mod authorization;
+mod cutover;
 pub(crate) mod display;
 mod images;
 mod leases;
@@ -18,10 +19,12 @@ mod write_order;
 
 use serde::{Deserialize, Serialize};
 
-use crate::coverage::{RELEVANT_REQUESTS_MIN, REQUESTS_MIN, SAMPLES_MIN, UPLOADS_MIN, faults_for};
+use crate::coverage::{
+    CUTOVER_WRITES_MIN, CUTOVERS_MIN, RELEVANT_REQUESTS_MIN, REQUESTS_MIN, SAMPLES_MIN, UPLOADS_MIN, faults_for,
+};
 use crate::invariant::Invariant;
 use crate::journal::{Finding, Injection, Journal, RecoveryKind};
-use crate::observations::{GRACE, InvalidResponseKind, Observations, Push, UnreferencedBlob};
+use crate::observations::{Completion, GRACE, InvalidResponseKind, Observations, Push, UnreferencedBlob};
 
 pub(crate) use self::leases::count_leased_reads;
 pub(crate) use self::samples::{count_authorization, count_history, count_policies, count_states, count_upload};
@@ -156,6 +159,7 @@ pub(crate) fn check_all(journal: &Journal, observations: &Observations) -> Vec<V
     verdicts.push(check_policies(observations, builder()));
     verdicts.push(check_authorization(observations, builder()));
     verdicts.push(check_webhooks(observations, builder()));
+    verdicts.push(check_cutovers(observations, builder()));
     verdicts.push(check_dns_failover(builder()));
     verdicts.push(check_liveness(journal, observations, builder()));
     verdicts.push(check_responses(observations, builder()));
@@ -376,6 +380,30 @@ fn check_webhooks(observations: &Observations, builder: VerdictBuilder) -> Verdi
         format!("{} events to each of {} webhooks{duplicates}", format_count(events), observations.hooks.len()),
         checked.err(),
     )
+}
+
+fn check_cutovers(observations: &Observations, builder: VerdictBuilder) -> Verdict {
+    let cutovers = &observations.cutovers;
+    let tags = cutovers.iter().flat_map(|cutover| cutover.tags.values());
+    let pulls = tags.clone().map(|tag| tag.pulls.len()).sum();
+    let writes = tags.flat_map(|tag| &tag.cluster_writes).filter(|write| write.attempt.completion == Completion::Done);
+    let (pushes, deletions): (Vec<_>, Vec<_>) = writes.partition(|write| write.digest.is_some());
+    builder
+        .needs(cutovers.len(), CUTOVERS_MIN, "cut-overs")
+        .needs(pushes.len(), CUTOVER_WRITES_MIN, "pushes")
+        .needs(deletions.len(), CUTOVER_WRITES_MIN, "deletions")
+        .build(
+            Invariant::Cutover,
+            "A cut-over fails no pull, loses no acknowledged push and brings back no deleted tag",
+            format!(
+                "{} cut-overs with {} pulls, {} pushes and {} deletions",
+                format_count(cutovers.len()),
+                format_count(pulls),
+                format_count(pushes.len()),
+                format_count(deletions.len())
+            ),
+            cutovers.iter().find_map(|cutover| cutover::find_violation(cutover, &observations.regions)),
+        )
 }
 
 /// The nemesis checks DNS failover itself, and reports violations as journal findings.

@@ -18,6 +18,9 @@ pub(crate) const RELEVANT_REQUESTS_MIN: usize = 300;
 /// Minimum number of rarer samples, such as images and list pages.
 pub(crate) const SAMPLES_MIN: usize = 20;
 pub(crate) const UPLOADS_MIN: usize = 8;
+pub(crate) const CUTOVERS_MIN: usize = 1;
+/// Applies to acknowledged pushes and to acknowledged deletions.
+pub(crate) const CUTOVER_WRITES_MIN: usize = 5;
 
 /// A kind of observation of which the checker needs a minimum number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +39,9 @@ pub(crate) enum Sample {
     CollectedBlobs,
     AuthorizedRequests,
     DeniedRequests,
+    Cutovers,
+    CutoverPushes,
+    CutoverDeletions,
 }
 
 impl Sample {
@@ -54,6 +60,8 @@ impl Sample {
             | Sample::RetentionChecks
             | Sample::DeniedRequests => SAMPLES_MIN,
             Sample::CrossRegionUploads => UPLOADS_MIN,
+            Sample::Cutovers => CUTOVERS_MIN,
+            Sample::CutoverPushes | Sample::CutoverDeletions => CUTOVER_WRITES_MIN,
             Sample::QuotaRefusals | Sample::CollectedBlobs => 1,
         }
     }
@@ -74,6 +82,9 @@ impl Sample {
             Sample::CollectedBlobs => "garbage-collected blobs",
             Sample::AuthorizedRequests => "authorized requests",
             Sample::DeniedRequests => "denied requests",
+            Sample::Cutovers => "cut-overs",
+            Sample::CutoverPushes => "pushes during a cut-over",
+            Sample::CutoverDeletions => "deletions during a cut-over",
         }
     }
 }
@@ -94,6 +105,7 @@ const fn samples_for(invariant: Invariant) -> &'static [Sample] {
         Invariant::GarbageCollection => &[Sample::AcknowledgedImages, Sample::CollectedBlobs],
         Invariant::Policies => &[Sample::RetentionChecks, Sample::QuotaRefusals],
         Invariant::ResumableUploads => &[Sample::CrossRegionUploads],
+        Invariant::Cutover => &[Sample::Cutovers, Sample::CutoverPushes, Sample::CutoverDeletions],
         Invariant::StateAgreement => &[Sample::StateComparisons],
         Invariant::Authorization => &[Sample::AuthorizedRequests, Sample::DeniedRequests],
         Invariant::MembershipChanges | Invariant::ClockIndependence | Invariant::DnsFailover => &[],

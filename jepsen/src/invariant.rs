@@ -26,11 +26,12 @@ pub(crate) enum Invariant {
     WebhookDelivery,
     DnsFailover,
     ReadLeases,
+    Cutover,
 }
 
 impl Invariant {
     /// Every invariant, in the order of reports.
-    pub(crate) const ALL: [Invariant; 20] = [
+    pub(crate) const ALL: [Invariant; 21] = [
         Invariant::DocumentedResponses,
         Invariant::LinearizableTags,
         Invariant::WriteOrder,
@@ -51,6 +52,7 @@ impl Invariant {
         Invariant::WebhookDelivery,
         Invariant::DnsFailover,
         Invariant::ReadLeases,
+        Invariant::Cutover,
     ];
 
     /// The number in the documentation. Two independent checks share number 1.
@@ -75,6 +77,7 @@ impl Invariant {
             Invariant::WebhookDelivery => 16,
             Invariant::DnsFailover => 17,
             Invariant::ReadLeases => 18,
+            Invariant::Cutover => 19,
         }
     }
 

@@ -3,6 +3,8 @@
 //!
 //! The records are saved as `told.json`. The serialized names are fixed, so that saved runs can be checked again.
 
+pub(crate) mod cutover;
+
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -49,6 +51,7 @@ pub(crate) struct Observations {
     /// The tag events in the final feed. `hooks` has the events that each webhook delivered.
     pub(crate) events: Vec<serde_json::Value>,
     pub(crate) hooks: Vec<(String, Vec<serde_json::Value>)>,
+    pub(crate) cutovers: Vec<cutover::Cutover>,
     #[serde(rename = "standings")]
     pub(crate) state_samples: Vec<StateSample>,
     #[serde(rename = "ends")]

@@ -160,7 +160,10 @@ async fn run_phases(
         has_dense_reads: spec.scenario.has_dense_reads,
         shortest_round_trip: testbed.shortest_round_trip,
     };
-    let running = workload::start(endpoints.clone(), plan, clock);
+    let mut running = workload::start(endpoints.clone(), plan, clock);
+    if spec.scenario.has_cutovers {
+        running.add_cutovers(endpoints.clone(), HARNESS_ADDRESS.into(), spec.seed, clock);
+    }
     let mut plan = Plan::new(spec.seed, spec.scenario.rules());
     let faults = async {
         nemesis::run_plan(testbed, canary, &mut plan, begin + spec.seconds * 1_000_000_000).await?;
@@ -195,6 +198,7 @@ async fn run_phases(
 
     let begin = clock.now();
     workload::final_reads(&endpoints, &mut observations, clock).await;
+    workload::pull_migrated_images(&endpoints, &mut observations.cutovers, clock).await;
     if let Some(hooks) = hooks {
         hooks.drain(&mut observations).await?;
     }

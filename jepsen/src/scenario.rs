@@ -42,6 +42,8 @@ pub(crate) struct Scenario {
     pub(crate) shares_bucket: bool,
     /// Adds webhooks with an unreliable receiver.
     pub(crate) has_hooks: bool,
+    /// Adds migrations from other registries.
+    pub(crate) has_cutovers: bool,
     /// Length of the main phase in `jepsen smoke`, or 0 if this is not a smoke scenario.
     pub(crate) smoke_seconds: u64,
     /// The invariants that its workload must test, whatever the faults are.
@@ -96,6 +98,7 @@ const DEFAULTS: Scenario = Scenario {
     has_buckets: false,
     shares_bucket: false,
     has_hooks: false,
+    has_cutovers: false,
     smoke_seconds: 0,
     common_invariants: REGISTRY_INVARIANTS,
     specific_invariants: &[],
@@ -208,6 +211,22 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         has_hooks: true,
         smoke_seconds: 40,
         specific_invariants: &[Invariant::WebhookDelivery, Invariant::MembershipChanges],
+        ..DEFAULTS
+    },
+    Scenario {
+        name: "cutover",
+        about: "imports and cut-overs from another registry during crashes, partitions and log compaction",
+        settings: SHORT_LOG,
+        kinds: &[
+            FaultSpec::Kill,
+            FaultSpec::PowerLoss,
+            FaultSpec::Pause,
+            FaultSpec::Partition(Partition::Split),
+            FaultSpec::TransferLeader,
+        ],
+        has_cutovers: true,
+        smoke_seconds: 40,
+        specific_invariants: &[Invariant::Cutover],
         ..DEFAULTS
     },
     Scenario {
@@ -579,6 +598,7 @@ mod test {
                 let has_workload = match invariant {
                     Invariant::Authorization => scenario.clients == 0,
                     Invariant::WebhookDelivery => scenario.has_hooks,
+                    Invariant::Cutover => scenario.has_cutovers,
                     Invariant::ReadLeases => scenario.has_dense_reads,
                     Invariant::DnsFailover => scenario.has_dns(),
                     Invariant::StateAgreement | Invariant::Liveness => true,

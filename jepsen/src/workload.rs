@@ -5,6 +5,7 @@
 
 mod authorization;
 mod connection;
+mod cutover;
 mod disks;
 mod first_pulls;
 mod policies;
@@ -16,7 +17,7 @@ mod unreferenced;
 mod uploads;
 mod webhooks;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -25,14 +26,17 @@ use tests::content::Random;
 use tokio::task::JoinSet;
 
 use self::connection::Connection;
+use self::cutover::Migrator;
 use self::pushes::{PendingImages, Pusher};
 use self::uploads::Uploader;
 use crate::clock::Clock;
 use crate::coverage::Progress;
+use crate::observations::cutover::Cutover;
 use crate::observations::{
     AccessStep, FirstPull, Observations, PolicyStep, Push, StateSample, UnreferencedBlob, Upload,
 };
 
+pub(crate) use self::cutover::pull_migrated_images;
 pub(crate) use self::disks::inspect_disks;
 pub(crate) use self::read_back::final_reads;
 pub(crate) use self::webhooks::Webhooks;
@@ -76,6 +80,7 @@ enum TaskOutput {
     PolicySteps(Vec<PolicyStep>),
     StateSamples(Vec<StateSample>),
     AccessSteps(Vec<AccessStep>),
+    Cutovers(Vec<Cutover>),
 }
 
 /// Spawns the clients on the current Tokio runtime. They run until they are stopped.
@@ -146,6 +151,19 @@ pub(crate) fn start(regions: Vec<RegionEndpoints>, config: WorkloadConfig, clock
 }
 
 impl Workload {
+    /// Adds migrations from source registries that listen on `source_address`.
+    pub(crate) fn add_cutovers(
+        &mut self,
+        regions: Vec<RegionEndpoints>,
+        source_address: IpAddr,
+        seed: u64,
+        clock: Clock,
+    ) {
+        let migrator = Migrator { regions, source_address, clock, progress: self.progress.clone() };
+        let cutovers = migrator.run(Random::new(seed ^ 2), self.is_stopped.clone());
+        self.tasks.spawn(async move { TaskOutput::Cutovers(cutovers.await) });
+    }
+
     /// The samples that the clients have collected so far.
     pub(crate) fn progress(&self) -> &Progress {
         &self.progress
@@ -184,6 +202,11 @@ impl Workload {
                 TaskOutput::AccessSteps(access_steps) => {
                     observations.access_steps = access_steps;
                     observations.access_steps.len()
+                }
+                TaskOutput::Cutovers(cutovers) => {
+                    observations.cutovers = cutovers;
+                    let tags = observations.cutovers.iter().flat_map(|cutover| cutover.tags.values());
+                    tags.map(|tag| tag.pulls.len() + tag.cluster_writes.len()).sum()
                 }
                 TaskOutput::StateSamples(samples) => {
                     observations.state_samples = samples;
