@@ -66,7 +66,7 @@ impl Handle {
         request: ChangeImportRequest,
     ) -> Result<ChangeRemoteResponse, OperationError> {
         let ChangeImportRequest { name, change } = request;
-        let Some(job) = self.find(&name).await? else {
+        let Some(job) = self.find(&origin, &name).await? else {
             let name = tally::printable(&name, 128);
             let message = format!("import `{name}` not found; `cluster-cli import list` shows the existing ones");
             return Err(OperationError::NotFound(message));
@@ -97,8 +97,9 @@ impl Handle {
         Ok(ChangeRemoteResponse { revision: self.services.propose(origin, change).await?.0, warnings: Vec::new() })
     }
 
-    async fn find(&self, name: &str) -> Result<Option<Job>, OperationError> {
-        let view = self.services.reads.view(ReadConsistency::Linearizable, None).await?;
+    async fn find(&self, origin: &Origin, name: &str) -> Result<Option<Job>, OperationError> {
+        let consistency = if origin.is_dry_run { ReadConsistency::Local } else { ReadConsistency::Linearizable };
+        let view = self.services.reads.view(consistency, None).await?;
         Ok(view.import(name)?.map(Job::decode).transpose()?)
     }
 

@@ -10,7 +10,7 @@ mod listing;
 mod prune;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use consensus::Origin;
@@ -146,7 +146,8 @@ impl Pass {
     ) -> Result<Position, Failure> {
         let position = entry.position(&repository.source);
         self.tally.lock().withdraw(repository.target.as_str(), &position.reference);
-        let result = self.retry(&|| Box::pin(image::visit(&self, &repository, &entry, turn.as_ref()))).await;
+        let first = OnceLock::new();
+        let result = self.retry(&|| Box::pin(image::visit(&self, &repository, &entry, &first, turn.as_ref()))).await;
         let has_changed = self.park(repository.target.as_str(), &position.reference, result)?.unwrap_or(false);
         if let Some(turn) = turn {
             turn.cancelled().await;

@@ -45,6 +45,7 @@ async fn transient_errors_are_retried_within_the_pass() {
     }
     assert_eq!(test.import("").await["problems"], json!([]));
     test.assert_pulls("app", "v1", &image).await;
+    assert_eq!(test.source.count(Match::manifests().get()), 2, "the blob's retry costs no further pull");
     test.cluster.finish().await;
 }
 

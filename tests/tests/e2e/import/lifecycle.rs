@@ -136,3 +136,18 @@ async fn stored_password_is_not_sent_to_a_new_gitlab_address() {
     assert_eq!(test.source.count(Match::redirected()), 0);
     test.cluster.finish().await;
 }
+
+#[tokio::test]
+async fn finish_completes_a_partial_image() {
+    let test = Migration::new().await;
+    let image = Image::new(1, &[1000]);
+    test.source.push_index("app", "v1", &[&image]).await;
+    test.cli.run("policy set app --sparse accept").await;
+    test.source.inject(Match::blobs(), Fault::Status(404));
+    test.import("").await;
+    assert_eq!(test.tags("app").await, ["v1"]);
+    test.source.clear_faults();
+    test.cli.run("import finish old").await;
+    test.assert_pulls("app", &image.manifest.digest, &image).await;
+    test.cluster.finish().await;
+}

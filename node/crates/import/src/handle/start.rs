@@ -95,7 +95,7 @@ impl Handle {
         let StartImportRequest { name, connection, settings, replace } = request;
         let given = settings.unwrap_or_default();
         let (options, names) = (Options::parse(&given)?, parse_names(&given)?);
-        let existing = self.find(&name).await?.filter(|job| !job.is_finished());
+        let existing = self.find(&origin, &name).await?.filter(|job| !job.is_finished());
         self.check_region(&options.via)?;
         let created = domain::Revision(u64::MAX);
         let new_job = || Job { row: ImportJob { name, created, ..ImportJob::default() }, ..Job::default() };

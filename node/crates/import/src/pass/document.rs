@@ -17,7 +17,7 @@ const INLINE_BYTES_MAX: usize = 32 * 1024;
 const MANIFEST_TYPES: [&str; 6] =
     [OCI_MANIFEST, OCI_INDEX, DOCKER_MANIFEST, DOCKER_LIST, DOCKER_SCHEMA_1, DOCKER_SCHEMA_1_SIGNED];
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Document {
     pub(super) digest: Digest,
     pub(super) body: Bytes,

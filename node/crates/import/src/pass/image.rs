@@ -1,6 +1,7 @@
 //! Copies or checks one image: its blobs, child manifests, manifest, referrers and tag, in that order.
 
 use std::collections::HashSet;
+use std::sync::OnceLock;
 
 use domain::manifest::Child;
 use domain::media_type::is_schema1;
@@ -29,6 +30,8 @@ const DELETED: &str = "it was deleted in this registry, so the import does not r
 struct ImageWalk<'a> {
     pass: &'a Pass,
     repository: &'a Repository,
+    /// The first manifest that any attempt fetched. Retries would otherwise spend a scarce rate limit on it.
+    first: &'a OnceLock<Document>,
     /// Child manifests and referrers so far, including those that failed.
     visits: usize,
     complete: HashSet<Digest>,
@@ -50,10 +53,12 @@ pub(super) async fn visit(
     pass: &Pass,
     repository: &Repository,
     entry: &Entry,
+    first: &OnceLock<Document>,
     turn: Option<&CancellationToken>,
 ) -> Result<bool, Failure> {
     let (complete, known_referrers, pending_referrers) = Default::default();
-    let mut walk = ImageWalk { pass, repository, visits: 0, complete, known_referrers, pending_referrers, writes: 0 };
+    let mut walk =
+        ImageWalk { pass, repository, first, visits: 0, complete, known_referrers, pending_referrers, writes: 0 };
     let Some(mut root) = walk.prepare(&entry.reference).await? else { return Ok(false) };
     root.document.modified_ms = entry.modified_ms.or(root.document.modified_ms);
     if !walk.pending_referrers.is_empty() {
@@ -95,8 +100,8 @@ impl ImageWalk<'_> {
             return Ok(None);
         }
         // A new tag needs its manifest anyway. For any other, the digest suffices and costs no pull.
-        let (digest, fetched) = if local.is_none() && pass.mode != Mode::Verify {
-            let document = Document::fetch(&*pass.source, source, &Reference::Tag(tag.clone())).await?;
+        let (digest, fetched) = if local.is_none() && pass.mode != Mode::Verify && self.first.get().is_none() {
+            let document = self.fetch(Reference::Tag(tag.clone())).await?;
             (document.digest, Some(document))
         } else {
             let about = |error| Failure::from(error).about(format_args!("manifest {tag}"));
@@ -150,7 +155,7 @@ impl ImageWalk<'_> {
 
     /// Reads a manifest from the target repository, or else from the source.
     async fn load(&self, digest: Digest) -> Result<Prepared, Failure> {
-        let Repository { source, target, .. } = self.repository;
+        let target = &self.repository.target;
         let stored = {
             let view = self.pass.view()?;
             view.manifest(target, &digest)?.zip(view.manifest_body(target, &digest)?)
@@ -159,11 +164,20 @@ impl ImageWalk<'_> {
             let stored = SourceManifest { digest, body, media_type: Some(row.media_type), modified_ms: None };
             return Ok(Prepared { document: Document::read(stored).await?, needs_put: false, tag: None });
         }
-        let document = Document::fetch(&*self.pass.source, source, &Reference::Digest(digest)).await?;
+        let document = self.fetch(Reference::Digest(digest)).await?;
         if self.pass.mode == Mode::Verify {
             return Err(Failure::Permanent(format!("manifest {digest} is missing here")));
         }
         Ok(Prepared { document, needs_put: true, tag: None })
+    }
+
+    async fn fetch(&self, reference: Reference) -> Result<Document, Failure> {
+        if let Some(first) = self.first.get().filter(|first| reference == Reference::Digest(first.digest)) {
+            return Ok(first.clone());
+        }
+        let document = Document::fetch(&*self.pass.source, &self.repository.source, &reference).await?;
+        self.first.get_or_init(|| document.clone());
+        Ok(document)
     }
 
     /// Also visits the children of a stored manifest, because the fallback of a cut-over may have left it partial.
