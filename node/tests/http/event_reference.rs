@@ -65,7 +65,12 @@ fn example_matches_serialized_event() {
 
 #[test]
 fn every_kind_is_documented_with_its_default() {
-    let kinds = Kind::ALL.iter().map(|kind| (kind.name(), if Kinds::DEFAULT.contains(*kind) { "yes" } else { "no" }));
+    let recorded = |kind| match kind {
+        _ if Kinds::ALWAYS.contains(kind) => "always",
+        _ if Kinds::DEFAULT.contains(kind) => "yes",
+        _ => "no",
+    };
+    let kinds = Kind::ALL.iter().map(|kind| (kind.name(), recorded(*kind)));
     let documented = rows("Kinds").map(|row| (row[0].trim_matches('`'), row[2]));
     assert_eq!(Vec::from_iter(documented), Vec::from_iter(kinds.chain([("gap", "")])));
 }

@@ -53,13 +53,12 @@ fn collect_tree(view: &View, repository: &RepositoryName, root: Digest) -> Resul
     let mut tree = ImageTree { manifests: [root].into(), blobs: BTreeSet::new() };
     let mut pending = vec![root];
     while let Some(manifest) = pending.pop() {
-        for Child { digest, manifest, blob, missing: _ } in view.children(repository, &manifest)? {
-            // Ignore the `missing` flag, because the blob may have been pushed since. A blob that was never pushed
-            // needs no replica.
-            if blob && view.blob(&digest)?.is_some() {
+        for Child { digest, manifest, blob, missing } in view.children(repository, &manifest)? {
+            // A missing child may have arrived since. Until then it needs no replica, even if another repository has it.
+            if blob && view.link(repository, &digest)?.is_some_and(|link| link.present) {
                 tree.blobs.insert(digest);
             }
-            if manifest && view.manifest(repository, &digest)?.is_some() && tree.manifests.insert(digest) {
+            if (manifest || missing) && view.manifest(repository, &digest)?.is_some() && tree.manifests.insert(digest) {
                 pending.push(digest);
             }
         }
@@ -90,6 +89,7 @@ fn count_replicas(
         revision: view.revision().0,
         digest: digest.to_string(),
         blobs: tree.blobs.len() as u64,
+        partial: view.is_partly_fetched(name, &digest)?,
         ..ImageStatusResponse::default()
     };
     let regions = view.regions()?;

@@ -60,7 +60,7 @@ pub(crate) fn matches(glob: &str, text: &str) -> bool {
 }
 
 /// Whether a glob of the list matches, and no exclusion does.
-pub(crate) fn selects(globs: &[String], text: &str) -> bool {
+pub fn selects(globs: &[String], text: &str) -> bool {
     let excludes = |glob: &String| glob.strip_prefix('!').is_some_and(|glob| matches(glob, text));
     globs.iter().any(|glob| !is_exclusion(glob) && matches(glob, text)) && !globs.iter().any(excludes)
 }

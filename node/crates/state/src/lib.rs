@@ -24,7 +24,7 @@ pub mod apply;
 pub mod codec;
 pub mod command;
 mod condition;
-mod glob;
+pub mod glob;
 pub mod level;
 pub mod migrate;
 pub mod outcome;

@@ -302,7 +302,7 @@ pub enum LimitKind {
     RemoteRules,
     #[display("bytes in a progress report")]
     ReportBytes,
-    #[display("cursors and problems in one report")]
+    #[display("problems in one report")]
     ReportChanges,
 }
 

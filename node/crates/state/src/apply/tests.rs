@@ -21,6 +21,7 @@ mod placement;
 mod pulls;
 mod random;
 mod recovery;
+mod remote;
 mod retention;
 mod safeguards;
 mod scope;

@@ -114,7 +114,6 @@ pub struct ImportReport {
     pub name: String,
     pub fence: Revision,
     pub progress: Vec<u8>,
-    pub cursors: KeyChanges,
     /// New problems beyond [`ImportReport::PROBLEMS_MAX`] are dropped.
     pub problems: KeyChanges,
     /// Set when a pass ends.
@@ -123,9 +122,9 @@ pub struct ImportReport {
 
 /// These limits are part of format level 13.
 impl ImportReport {
-    /// Cursors plus problems in one report.
+    /// Problems in one report.
     pub const CHANGES_MAX: usize = 500;
-    /// The key plus the value of one cursor or problem.
+    /// The key plus the value of one problem.
     pub const CHANGE_BYTES_MAX: usize = 4_096;
     /// Stored problems per job.
     pub const PROBLEMS_MAX: u64 = 10_000;

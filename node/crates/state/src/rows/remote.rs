@@ -1,6 +1,6 @@
 //! Other registries: upstreams of the pull-through cache, import jobs and push mirrors (format level 13 and later).
 //!
-//! `settings`, `progress`, cursors and problems are opaque to `apply`. Their encodings belong to the crates that use
+//! `settings`, `progress` and problems are opaque to `apply`. Their encodings belong to the crates that use
 //! them.
 
 use domain::event::Position;

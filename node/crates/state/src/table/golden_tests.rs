@@ -355,6 +355,32 @@ fn consensus_rows(lines: &mut GoldenLines) {
     }
 }
 
+/// Since format level 13. `wire/remote/golden.txt` has the rows that commands carry.
+fn remote_rows(lines: &mut GoldenLines) {
+    use super::identity::named;
+    use super::remote::{self, ActiveImport, CacheRow, FlagRow, LastUse, OpaqueRow, Section, Tombstone};
+    use crate::rows::{EvictionLimits, ImportPhase};
+    let (name, job, image) = (RepositoryName::parse("hub/a").unwrap(), Revision(9), Digest::Sha256([7; 32]));
+    let limits = EvictionLimits { size_bytes: Some(1), unused_ms: Some(2) };
+    let cache =
+        CacheRow { upstream: Some("u".into()), is_purging: false, limits, evicted_manifests: 3, evicted_bytes: 4 };
+    lines.row("cache", &named(Space::Caches, "hub"), &cache);
+    lines.row(
+        "active-import",
+        &named(Space::ActiveImports, "old"),
+        &ActiveImport { created: job, phase: ImportPhase::Copying },
+    );
+    lines.row("import-problem", &Section::Problems.key(job).raw(b"k").build(), &OpaqueRow(vec![1]));
+    lines.row("imported-repository", &remote::imported_key(job, &name), &FlagRow(true));
+    for item in [Tombstone::Repository, Tombstone::Manifest(&image), Tombstone::Tag(&Tag::parse("v1").unwrap())] {
+        lines.row("tombstone", &item.key(job, &name), &Marker);
+    }
+    lines.row("last-use", &remote::last_use_key(&name, &image), &LastUse { number: 1, since_ms: 2, at_ms: 3 });
+    lines.row("schema1", &remote::schema1_key("old"), &FlagRow(true));
+    let retention = Retention { size_bytes: Some(5), ..Retention::default() };
+    lines.row("retention-size", &space::retention("ci"), &RetentionRow { retention, pulls_tracked_since_ms: None });
+}
+
 /// A line of `golden.txt` (name, key, value) never changes; new lines may be added.
 #[test]
 fn rows_match_golden_bytes() {
@@ -366,6 +392,7 @@ fn rows_match_golden_bytes() {
     later_rows(&mut lines);
     trash_rows(&mut lines);
     consensus_rows(&mut lines);
+    remote_rows(&mut lines);
     assert_eq!(lines.0, include_str!("golden.txt"), "\n{}", lines.0);
 }
 

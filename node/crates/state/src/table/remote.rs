@@ -63,15 +63,13 @@ impl_row!(OpaqueRow(_));
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Section {
     /// `key` → opaque value.
-    Cursors = 1,
-    /// `key` → opaque value.
-    Problems = 2,
+    Problems = 1,
     /// `repository` → whether the job created it. Present once the job has written to it.
-    Repositories = 3,
+    Repositories = 2,
     /// See [`Tombstone`].
-    Tombstones = 4,
+    Tombstones = 3,
     /// `digest` → empty. Present once the source has supplied the blob's bytes.
-    Blobs = 5,
+    Blobs = 4,
 }
 
 impl Section {

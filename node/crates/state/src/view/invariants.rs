@@ -1,5 +1,6 @@
 //! Checks the state's invariants by recomputing its indexes and counters from the rows.
 
+mod remote;
 mod trash;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,6 +56,7 @@ pub(crate) fn check(snapshot: Snapshot, store_reopened: bool) {
     check_untagged(&rows);
     check_events(&rows);
     trash::check(&rows);
+    remote::check(&rows);
     let view = View::new(snapshot, Revision(0), Freshness::Local);
     assert_eq!(view.state_hash().unwrap(), view.recompute_hash().unwrap(), "stored and recomputed state hashes differ");
 }

@@ -74,13 +74,14 @@ impl View {
         Ok(self.rows.has_rows(Space::ImportCleanup)?.then_some(RemoteChange::AdvanceCleanup))
     }
 
-    /// Returns the jobs whose sources serve what a repository lacks, each with the repository's name at the source.
+    /// Returns the jobs whose source registries serve what a repository lacks, each with the repository's name there.
     pub fn fallbacks(&self, repository: &RepositoryName) -> Result<Vec<(ImportJob, RepositoryName)>, Error> {
         let mut fallbacks = Vec::new();
         for (name, active) in self.rows.active_imports()? {
             if active.phase == ImportPhase::Cutover
                 && self.rows.active_cache_of(repository.as_str())?.is_none()
                 && let Some(job) = self.import(&name)?
+                && job.remote.url.starts_with("http")
                 && let Some(source) = job.names.to_source(repository)
                 && !self.is_repository_deleted(&job, repository)?
             {
@@ -90,22 +91,9 @@ impl View {
         Ok(fallbacks)
     }
 
-    pub fn import_cursor(&self, job: &ImportJob, key: &str) -> Result<Option<Vec<u8>>, Error> {
-        let row = self.rows.row(&Section::Cursors.key(job.created).raw(key.as_bytes()).build())?;
-        Ok(row.map(|OpaqueRow(value)| value))
-    }
-
-    /// Lists up to `limit` cursors after the key `last`.
-    pub fn import_cursors(&self, job: &ImportJob, last: Option<&str>, limit: usize) -> Result<Records, Error> {
-        self.records(&Section::Cursors.key(job.created).build(), last, limit)
-    }
-
     /// Lists up to `limit` problems after the key `last`.
     pub fn import_problems(&self, job: &ImportJob, last: Option<&str>, limit: usize) -> Result<Records, Error> {
-        self.records(&Section::Problems.key(job.created).build(), last, limit)
-    }
-
-    fn records(&self, prefix: &[u8], last: Option<&str>, limit: usize) -> Result<Records, Error> {
+        let prefix = &Section::Problems.key(job.created).build()[..];
         let rows = self.rows.list(prefix, last.map(|last| [prefix, last.as_bytes()].concat()), limit)?;
         Ok(rows.into_iter().map(|(key, OpaqueRow(value))| (key, value)).collect())
     }
@@ -178,6 +166,12 @@ impl View {
     /// Returns the prefixes that have a setting of their own, sorted.
     pub fn schema1_policies(&self) -> Result<Vec<(String, bool)>, Error> {
         Ok(self.rows.all(Space::Schema1)?.into_iter().map(|(prefix, FlagRow(accepts))| (prefix, accepts)).collect())
+    }
+
+    /// Like [`View::is_partial`], but false for a sparse manifest that a client pushed.
+    pub fn is_partly_fetched(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+        Ok(self.manifest(repository, digest)?.is_some_and(|row| Ingest::is_actor(&row.actor))
+            && self.is_partial(repository, digest)?)
     }
 
     /// True if an image lacks a child at any depth that was never pushed or fetched.

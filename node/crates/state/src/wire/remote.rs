@@ -26,7 +26,7 @@ impl_row!(ImportJob {
 });
 impl_row!(PushMirror { name, prefix, remote, settings, changed, is_paused, claim, cursor, resyncs, progress });
 impl_row!(PassSummary { serves, manifests, tags, pruned, bytes });
-impl_row!(ImportReport { name, fence, progress, cursors, problems, pass });
+impl_row!(ImportReport { name, fence, progress, problems, pass });
 impl_row!(MirrorReport { name, fence, cursor, progress });
 impl_row!(EvictionRule { prefix, limits });
 impl_row!(Eviction { repository, rule, last_use, manifests, blobs });
@@ -203,3 +203,6 @@ pub(super) fn read_refusal(message: log::RemoteRefusal) -> Result<RemoteRefusal,
         _ => return Err(invalid_field("code")),
     })
 }
+
+#[cfg(test)]
+mod tests;

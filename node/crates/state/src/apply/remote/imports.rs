@@ -76,7 +76,7 @@ impl ApplyContext<'_> {
         let mut job = ImportJob { phase, ..unfinished_job(self.state, name)? };
         if phase == ImportPhase::Finished {
             (job.claim, job.is_paused, job.remote.sealed) = (self.revoked_claim(), false, Vec::new());
-            for section in [Section::Cursors, Section::Repositories, Section::Tombstones, Section::Blobs] {
+            for section in [Section::Repositories, Section::Tombstones, Section::Blobs] {
                 self.discard_records(job.created, &[section as u8])?;
             }
             self.summarize_imports()?;
@@ -104,19 +104,15 @@ impl ApplyContext<'_> {
     }
 
     pub(super) fn record_import_report(&mut self, report: &ImportReport) -> Result<(), ApplyError> {
-        let ImportReport { name, fence, progress, cursors, problems, pass } = report;
+        let ImportReport { name, fence, progress, problems, pass } = report;
         check_limit(LimitKind::ReportBytes, progress.len(), PROGRESS_BYTES_MAX)?;
-        check_limit(LimitKind::ReportChanges, cursors.len() + problems.len(), ImportReport::CHANGES_MAX)?;
-        for (key, value) in cursors.iter().chain(problems) {
+        check_limit(LimitKind::ReportChanges, problems.len(), ImportReport::CHANGES_MAX)?;
+        for (key, value) in problems {
             let bytes = key.len() + value.as_ref().map_or(0, Vec::len);
             check_limit(LimitKind::ReportBytes, bytes, ImportReport::CHANGE_BYTES_MAX)?;
         }
         let mut job = ImportJob { progress: progress.clone(), ..unfinished_job(self.state, name)? };
         check_fence(job.claim, *fence)?;
-        for (key, value) in cursors.iter().cloned() {
-            let key = Section::Cursors.key(job.created).raw(key.as_bytes()).build();
-            self.state.set(key, value.map(OpaqueRow).as_ref())?;
-        }
         for (key, value) in problems.iter().cloned() {
             let key = Section::Problems.key(job.created).raw(key.as_bytes()).build();
             let count = job.problems + u64::from(value.is_some()) - u64::from(self.state.contains_key(&key)?);

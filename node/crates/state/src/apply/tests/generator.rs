@@ -2,6 +2,7 @@
 
 mod consensus;
 mod management;
+mod remote;
 
 use std::collections::BTreeSet;
 
@@ -97,8 +98,9 @@ impl CommandGenerator {
 
     pub(super) fn command(&mut self, fixture: &Fixture) -> Command {
         let view = fixture.view();
-        match self.rng.below(127) {
-            124.. => Command::Consensus(self.consensus(&view)),
+        match self.rng.below(152) {
+            127.. => self.remote(&view),
+            124..=126 => Command::Consensus(self.consensus(&view)),
             106..=123 => self.management(&view),
             100..=104 => Command::Events(self.events(&view)),
             105 if self.rng.one_in(3) => {

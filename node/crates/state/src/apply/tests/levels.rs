@@ -30,7 +30,7 @@ macro_rules! recording {
     };
 }
 
-const RECORDINGS: [Recording; 11] = [
+const RECORDINGS: [Recording; 12] = [
     recording!(1..=2, "level-1-2"),
     recording!(3..=3, "level-3"),
     recording!(4..=4, "level-4"),
@@ -41,7 +41,8 @@ const RECORDINGS: [Recording; 11] = [
     recording!(9..=9, "level-9"),
     recording!(10..=10, "level-10"),
     recording!(11..=11, "level-11"),
-    recording!(12..=FORMAT_LEVEL, "level-12"),
+    recording!(12..=12, "level-12"),
+    recording!(13..=FORMAT_LEVEL, "level-13"),
 ];
 
 /// The highest level of any release.

@@ -20,7 +20,7 @@ use crate::wire::{decode_proposal, encode_proposal};
 
 const COMMANDS: usize = 10_000;
 /// Number of command variants other than `Genesis`.
-const COMMAND_KINDS: usize = 35;
+const COMMAND_KINDS: usize = 36;
 
 fn seed() -> u64 {
     let seed = std::env::var("LONGSHORE_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(20_240);
@@ -80,7 +80,7 @@ pub(super) fn recording() -> Vec<Proposal> {
     let mut fixture = Fixture::three_regions();
     fixture.set_grace(200_000);
     let mut generator = CommandGenerator::new(2_030, true);
-    let done = count_by_kind(&write_log(&mut fixture, &mut generator, 3_000));
+    let done = count_by_kind(&write_log(&mut fixture, &mut generator, 4_000));
     assert_eq!(done.len(), COMMAND_KINDS, "every command except Genesis must succeed at least once: {done:?}");
     fixture.log
 }

@@ -28,7 +28,7 @@ fn answer(view: &View, target: ReadTarget<'_>) -> String {
             let grants: BTreeMap<_, _> = access.grants.iter().collect();
             let sessions: BTreeMap<_, _> = access.ended_sessions.iter().collect();
             let accounts = (access.is_login_required, access.principals(), &access.roles, &access.issuers);
-            let cluster = (view.signing_key(), view.policies(), view.nodes(), view.stores());
+            let cluster = (view.signing_key(), view.policies(), view.nodes(), view.stores(), view.remotes());
             format!("{:?}", (grants, sessions, accounts, cluster, view.meta().unwrap().unwrap().gc_grace_ms))
         }
         ReadTarget::Catalog => format!("{:?}", view.repositories(None, 1000)),
@@ -56,7 +56,7 @@ fn answer(view: &View, target: ReadTarget<'_>) -> String {
 #[test]
 fn random_commands_outside_scope_never_change_answer() {
     let first_seed = std::env::var("LONGSHORE_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
-    let (names, digests) = (["a", "team/api", "team/web"].map(repo), (0..60).map(digest).collect::<Vec<_>>());
+    let (names, digests) = (["a", "team/api", "team/web", "hub/a"].map(repo), (0..60).map(digest).collect::<Vec<_>>());
     let mut targets = vec![ReadTarget::Everything, ReadTarget::Settings, ReadTarget::Catalog];
     for name in &names {
         targets.push(ReadTarget::Manifests(name));
@@ -72,7 +72,9 @@ fn random_commands_outside_scope_never_change_answer() {
         drop(view);
         for _ in 0..1_200 {
             let command = generator.command(&fixture);
-            fixture.run(command.clone());
+            let mut proposal = fixture.proposal(command.clone());
+            generator.vary_source(&fixture.view(), &mut proposal);
+            fixture.propose(&proposal);
             let (write, view) = (WriteScope::of(&command), fixture.view());
             for (target, scope, before) in &mut reads {
                 let after = answer(&view, *target);

@@ -1,0 +1,56 @@
+//! Tests of push mirrors.
+
+use domain::event::{Kind, Kinds, Position};
+use domain::{NodeId, Revision};
+
+use crate::apply::tests::fixture::{Fixture, put, repo, tag};
+use crate::command::{Command, EventsChange, MirrorReport, RemoteChange, WorkerChange};
+use crate::outcome::RemoteRefusal;
+use crate::rows::PushMirror;
+
+fn with_mirror() -> Fixture {
+    let mut fixture = Fixture::one_region();
+    fixture
+        .change(RemoteChange::SetMirror(Box::new(PushMirror { name: "copy".into(), ..PushMirror::default() })))
+        .unwrap();
+    fixture
+}
+
+#[test]
+fn only_the_first_claim_can_move_the_cursor() {
+    let mut fixture = with_mirror();
+    let (replaces, cursor) = (Revision(fixture.index), Position::before(Revision(9)));
+    for expected in [Ok(()), Err(RemoteRefusal::StaleClaim)] {
+        let claim = WorkerChange::Claim { node: NodeId(1), replaces };
+        assert_eq!(fixture.change(RemoteChange::Mirror("copy".into(), claim)), expected);
+        let report = MirrorReport { name: "copy".into(), fence: Revision(fixture.index), cursor, progress: Vec::new() };
+        assert_eq!(fixture.change(RemoteChange::ReportMirror(report)), expected);
+    }
+    assert_eq!(fixture.view().mirror("copy").unwrap().unwrap().cursor, cursor);
+}
+
+#[test]
+fn events_that_a_mirror_follows_cannot_be_turned_off() {
+    let mut fixture = with_mirror();
+    fixture.run_ok(Command::Events(EventsChange::SetRetention {
+        events_max: None,
+        age_ms_max: None,
+        kinds: Some(Kinds(0)),
+    }));
+    fixture.put_ok(put("app", 100, &[], &["v1"]));
+    assert_eq!(fixture.event_kinds(), [Kind::ManifestPushed, Kind::TagMoved]);
+}
+
+#[test]
+fn deleted_tag_keeps_its_history_while_a_mirror_exists() {
+    let mut fixture = with_mirror();
+    fixture.set_grace(1_000);
+    fixture.put_ok(put("app", 100, &[], &["v1"]));
+    fixture.run_ok(Command::DeleteTag { repository: repo("app"), tag: tag("v1"), precondition: None });
+    fixture.advance_time(5_000);
+    for (change, expected) in [(WorkerChange::Pause(true), 2), (WorkerChange::Remove, 0)] {
+        fixture.change(RemoteChange::Mirror("copy".into(), change)).unwrap();
+        fixture.run_ok(Command::CollectGarbage { links: Vec::new(), blobs: Vec::new() });
+        assert_eq!(fixture.view().tag_history(&repo("app"), &tag("v1"), 9).unwrap().len(), expected);
+    }
+}
