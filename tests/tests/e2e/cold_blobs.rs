@@ -12,6 +12,7 @@ use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::content::{Content, Sha256};
 use tests::image::Blob;
 use tests::operator::Operator;
+use tests::registry::Registry;
 use tests::source_registry::{Gate, Match, SourceRegistry};
 use tests::wait;
 
@@ -71,12 +72,13 @@ impl Fixture {
 
     /// Returns once the layer's first bytes have arrived.
     async fn begin_pull(&self, region: usize, repository: &str) -> Pull {
-        let opened = self.cluster.at(region).open(self.request(Method::GET, repository)).await;
+        let client = self.cluster.at(region);
+        let opened = client.open(self.request(Method::GET, repository)).await;
         let mut response = opened.expect("the region answers");
         assert!(response.status == StatusCode::OK, "{:?}", response.read_all().await);
         let mut hash = Sha256::default();
         hash.update(&response.next().await.expect("there is a body").expect("the first bytes arrive"));
-        Pull { response, hash, digest: self.layer.digest().to_owned() }
+        Pull { _client: client, response, hash, digest: self.layer.digest().to_owned() }
     }
 
     async fn pull(&self, region: usize, repository: &str) {
@@ -103,6 +105,8 @@ impl Fixture {
 }
 
 struct Pull {
+    /// Owns the connection.
+    _client: Registry,
     response: StreamingResponse,
     hash: Sha256,
     digest: String,

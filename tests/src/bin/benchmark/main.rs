@@ -3,6 +3,7 @@
 //! ```text
 //! wide_area, one_region, console  the sections
 //! cache                           the section on the pull-through cache
+//! import                          the section on imports
 //! servers                         Longshore and the servers that it is compared with
 //! load                            load from `cluster-cli bench`
 //! tools                           builds, finds and runs programs
@@ -11,6 +12,7 @@
 
 mod cache;
 mod console;
+mod import;
 mod load;
 mod one_region;
 mod options;
@@ -62,6 +64,7 @@ async fn run(options: &Options) -> Result<(), String> {
     let has = |section| options.sections.contains(&section);
     let clients = if has(Section::WideArea) { Some(wide_area::push_clients(options).await) } else { None };
     let registries = if has(Section::OneRegion) { Some(one_region::registries(options).await) } else { None };
+    let import_tools = if has(Section::Import) { import::tools(options).await } else { None };
     let cache_tools = if has(Section::Cache) { cache::tools(options).await } else { None };
     // This section is first, because the files that the others delete would slow its pushes.
     if let Some(registries) = registries {
@@ -75,6 +78,9 @@ async fn run(options: &Options) -> Result<(), String> {
     }
     if let Some(tools) = cache_tools {
         cache::measure(options, &tools).await?;
+    }
+    if let Some(tools) = import_tools {
+        import::measure(options, &tools).await?;
     }
     if has(Section::Console) {
         console::measure(options).await?;

@@ -17,6 +17,8 @@ pub(crate) enum Section {
     Tls,
     /// Cold and warm pulls through the pull-through cache
     Cache,
+    /// An import beside `skopeo sync`, and at ten times the size. Always one round
+    Import,
 }
 
 /// Runs the benchmarks of docs/benchmarks.md on loopback. Prints Markdown tables to stdout, and progress to stderr.

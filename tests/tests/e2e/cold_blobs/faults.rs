@@ -116,6 +116,11 @@ async fn response_continues_from_the_upstream_when_the_only_replica_is_corrupt()
 async fn region_without_a_quorum_serves_a_cold_blob_and_records_nothing() {
     let mut fixture = Fixture::start(3).await;
     (1..3).for_each(|region| fixture.cluster.kill(region));
+    wait::until("the quorum to be lost", WAIT_TIMEOUT, || async {
+        let status = fixture.cluster.regions[0].status().await?;
+        if status.has_quorum { Err(format!("{status:?}")) } else { Ok(()) }
+    })
+    .await;
     fixture.pull(0, "hub/app").await;
     assert_eq!(fixture.cluster.regions[0].files("blobs/data").len(), 0);
 }
