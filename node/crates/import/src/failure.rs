@@ -108,7 +108,7 @@ impl RetryBudget {
         RetryBudget { failures: 0, waits: 0, wait_left: wait_max }
     }
 
-    /// The delay before the next attempt, or `None` to give up.
+    /// The delay before the next attempt, or `None` to stop.
     pub(crate) fn next_delay(&mut self, failure: &Failure) -> Option<Duration> {
         match failure {
             Failure::Transient(_) => {

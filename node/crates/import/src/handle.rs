@@ -23,7 +23,7 @@ use crate::source::SourceKind;
 use crate::source::storage::NodeSources;
 use crate::{scheduler, status, tally};
 
-/// Dry runs that one node runs at once.
+/// Dry runs that one node runs concurrently.
 const DRY_RUNS_MAX: usize = 4;
 
 /// Cheap to clone.

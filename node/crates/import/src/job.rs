@@ -65,7 +65,7 @@ impl Job {
         self.row.claim.owner.is_none() || self.progress.serving.unwrap_or(self.progress.served) != self.pass_request()
     }
 
-    /// The Unix time from which the job needs a worker. 0 means at once.
+    /// The Unix time from which the job needs a worker. 0 means immediately.
     pub(crate) fn due_ms(&self) -> Option<u64> {
         let every_ms = self.settings.options.every_ms;
         if self.is_finished() || self.row.is_paused {

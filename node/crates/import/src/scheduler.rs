@@ -18,7 +18,7 @@ use crate::worker;
 const TICK: Duration = Duration::from_millis(250);
 /// A worker that has not reported for this long is replaced.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
-/// Jobs that one node runs at once.
+/// Jobs that one node runs concurrently.
 const WORKERS_MAX: usize = 8;
 
 /// How well a node is placed to run a job.

@@ -17,7 +17,7 @@ use super::{Mode, Pass, Step};
 use crate::failure::Failure;
 use crate::source::{SourceError, SourceKind};
 
-/// Each download of a larger blob holds megabytes of buffers, so fewer of them run at once.
+/// Each download of a larger blob holds megabytes of buffers, so fewer of them run concurrently.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
 const SMALL_PER_LARGE: usize = 4;
 const BROKEN_MAX: usize = 10_000;

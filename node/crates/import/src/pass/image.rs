@@ -23,8 +23,8 @@ use crate::tally::ProblemKind;
 const DEPTH_MAX: usize = 8;
 /// Child manifests and referrers of one image.
 const MANIFESTS_MAX: usize = 10_000;
-/// Blobs of one manifest that are copied at once.
-const BLOBS_AT_ONCE: usize = 8;
+/// Blobs of one manifest that are copied concurrently.
+const CONCURRENT_BLOBS_MAX: usize = 8;
 const DELETED: &str = "it was deleted in this registry, so the import does not restore it";
 
 struct ImageWalk<'a> {
@@ -193,7 +193,7 @@ impl ImageWalk<'_> {
         // Every child is tried: a cancelled download would be repeated, and intact platforms are worth keeping.
         let mut outcome = Ok(());
         let blobs = stream::iter(document.blobs.clone()).map(|child| pass.visit_blob(repository, child));
-        let mut blobs = blobs.buffer_unordered(BLOBS_AT_ONCE);
+        let mut blobs = blobs.buffer_unordered(CONCURRENT_BLOBS_MAX);
         while let Some(result) = blobs.next().await {
             self.writes += u64::from(result == Ok(true));
             self.merge(&mut outcome, result.map(drop))?;

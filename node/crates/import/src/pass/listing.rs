@@ -15,7 +15,7 @@ use crate::source::{ENTRIES_MAX, REPOSITORIES_MAX};
 
 /// Entries that stay in memory after the listing. Further repositories are listed again when their turn comes.
 const ENTRIES_KEPT_MAX: u64 = 50_000;
-/// Repositories that are listed at once, and manifests that each of them reads at once.
+/// Repositories that are listed concurrently, and manifests that each of them reads concurrently.
 const LISTINGS_MAX: usize = 8;
 
 pub(crate) struct ListedRepository {
