@@ -109,7 +109,7 @@ impl Destination {
         self.store.finish(&self.received, documents)
     }
 
-    /// Gives up after a failure. Leaves no files behind unless there is something to resume.
+    /// Ends a failed export. Leaves no files behind unless there is something to resume.
     pub fn abandon(mut self) {
         if self.received.is_empty() && self.partial.is_none() {
             // The caller reports the original failure, and a later run can resume from any leftovers.

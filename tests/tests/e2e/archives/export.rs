@@ -83,7 +83,8 @@ async fn incremental_export_restores_on_top_of_its_base() {
 async fn delta_without_its_base_moves_no_tag() {
     let (source, target) = tokio::join!(Site::start(), Site::start());
     let newer = export_twice(&source, &target).await;
-    let problems = target.import_problems("delta", &target.path("delta")).await;
+    // One image at a time, so that `team/alone`, which needs no base, comes before any missing blob.
+    let problems = target.import_problems("delta", &format!("{} --concurrency 1", target.path("delta"))).await;
     assert!(problems.contains("sha256:") && problems.contains("base"), "{problems}");
     for (repository, _) in newer {
         target.assert_lacks(&format!("{repository}/manifests/v1")).await;
