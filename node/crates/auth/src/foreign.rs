@@ -10,7 +10,7 @@ use crate::session::is_helper_secret;
 impl Authorizer {
     /// Makes the caller anonymous unless its credentials are this registry's.
     ///
-    /// A wrong password is not a failed login here, and locks nobody out of the registry's other host names. It counts
+    /// A wrong password is not a failed login here, and causes no lockout on the registry's other names. It counts
     /// against a separate limit, beyond which no password is checked. Otherwise passwords could be guessed freely.
     pub async fn drop_foreign_credentials(&self, caller: &mut Caller<'_>) {
         if !self.has_local_credentials(caller).await {

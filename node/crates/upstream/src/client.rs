@@ -197,9 +197,18 @@ impl Client {
         if response.status.is_success() {
             return Ok(response);
         }
-        let is_hidden = scope.ends_with(":pull")
-            && matches!(response.challenge(), Some(Challenge::Bearer { error, .. }) if error == "insufficient_scope");
-        Err(Error { is_hidden, ..response.into_error(request.secrets()).await })
+        let challenge = response.challenge().filter(|_| scope.ends_with(":pull") && request.credential.is_some());
+        let error = response.into_error(request.secrets()).await;
+        let is_hidden = match challenge {
+            // Some registries give no reason, so check whether the token itself works.
+            Some(Challenge::Bearer { error, .. }) if error.is_empty() => {
+                let ping = Request { credential: request.credential, ..Request::new(Method::GET, self.api_url("")) };
+                transport.send(&ping).await.is_ok_and(|response| response.status.is_success())
+            }
+            Some(Challenge::Bearer { error, .. }) => error == "insufficient_scope",
+            Some(Challenge::Basic) | None => false,
+        };
+        Err(Error { is_hidden, ..error })
     }
 
     /// Adds the credential for the last known challenge, unless a link or upload location leads to another origin.

@@ -68,7 +68,7 @@ struct Page {
 pub struct Pages {
     client: Client,
     scope: String,
-    /// The URL below which the GitLab API lies. Only its origin receives the access token.
+    /// The base URL of GitLab. Only its origin receives the access token.
     gitlab: Option<Url>,
     /// Pages to fetch, last first, or the error that ended the listing.
     pending: Result<Vec<Page>, Error>,

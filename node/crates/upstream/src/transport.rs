@@ -131,7 +131,7 @@ impl Transport {
             result => result,
         };
         let (head, body) = result.map_err(|error| describe_failure(url, &error))?.into_parts();
-        tracing::debug!(host = url.authority(), method = %request.method, status = head.status.as_u16(), "remote request");
+        tracing::debug!(host = url.authority(), method = %request.method, status = %head.status, "remote request");
         let (url, timeout, usage) = (url.clone(), self.timeout, self.usage.clone());
         if !is_foreign && url.path().starts_with("/v2/") {
             usage.lock().record_budget(&head.headers, clock::now());

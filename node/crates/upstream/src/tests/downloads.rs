@@ -1,4 +1,4 @@
-//! Manifests and blobs from servers that fail, lie or never finish.
+//! Manifests and blobs from servers that fail, send wrong bytes or never finish.
 
 use futures_util::TryStreamExt as _;
 
@@ -28,7 +28,7 @@ fn offset(request: &Received) -> usize {
     request.header("range").trim_matches(|char: char| !char.is_ascii_digit()).parse().unwrap_or(0)
 }
 
-/// Promises everything from `first`, and sends at most `length` bytes.
+/// Announces everything from `first`, and sends at most `length` bytes.
 fn part(first: usize, length: usize) -> Reply {
     let headers = format!("content-length: {}|content-range: bytes {first}-{}/{SIZE}", SIZE - first, SIZE - 1);
     raw(206, &headers, &content()[first..SIZE.min(first + length)])

@@ -52,10 +52,13 @@ async fn rejected_token_is_replaced_with_the_demanded_scope() {
 
 #[tokio::test]
 async fn hidden_repository_differs_from_a_rejected_token() {
-    for (reason, is_hidden) in [("insufficient_scope", true), ("invalid_token", false)] {
+    for (reason, ping, is_hidden) in
+        [("insufficient_scope", 401, true), ("invalid_token", 200, false), ("", 200, true), ("", 401, false)]
+    {
         let realm = realm();
         let demand = format!("{},error={reason}", challenge(&realm));
-        let error = pull(&logged_in(&registry(&realm, move |_| reply(401, &demand, "")).1)).await.unwrap_err();
+        let script = move |request: &Received| reply(if request.is("GET /v2/ ") { ping } else { 401 }, &demand, "");
+        let error = pull(&logged_in(&registry(&realm, script).1)).await.unwrap_err();
         assert_eq!(
             (error.kind, error.is_repository_hidden(), realm.requests().len()),
             (ErrorKind::Denied, is_hidden, 2)
