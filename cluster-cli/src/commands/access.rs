@@ -7,10 +7,9 @@ use clap::{Args, Subcommand};
 use domain::RepositoryName;
 use proto::admin::RemovePrincipalRequest;
 
-use self::permissions::{Permissions, parse_permissions};
+use self::permissions::{NETWORK_PREFIX, Permissions, parse_permissions};
 use self::rpc::{AccessOverview, AccountInfo, GrantInfo, fetch_access, send_require_login};
 use crate::client::{Client, Endpoints, WRITE};
-use crate::commands::grant::NETWORK_PREFIX;
 use crate::failure::Failure;
 use crate::options::{CommonArgs, Output};
 use crate::output::{self, errln, out, outln, print_json, table, units};

@@ -5,7 +5,7 @@ use domain::Network;
 use proto::admin::SetGrantRequest;
 
 use crate::client::{Client, Endpoints, WRITE};
-use crate::commands::access::permissions::{Permissions, parse_permissions};
+use crate::commands::access::permissions::{Permissions, canonical_grantee, parse_permissions};
 use crate::commands::access::rpc::access_for;
 use crate::failure::Failure;
 use crate::output::{errln, outln, units};
@@ -55,20 +55,6 @@ pub(crate) struct GrantRevoke {
     networks: Vec<Network>,
     #[command(flatten)]
     endpoints: Endpoints,
-}
-
-/// Starts the grantee that stands for all clients in a network.
-pub(crate) const NETWORK_PREFIX: &str = "net:";
-
-/// The stored form of a grantee, which `network` may limit.
-pub(crate) fn canonical_grantee(grantee: &str, network: Option<Network>) -> Result<String, String> {
-    let network = match (grantee.strip_prefix(NETWORK_PREFIX), network) {
-        (None, None) => return Ok(grantee.to_owned()),
-        (Some(text), None) => text.parse::<Network>().map_err(|error| error.to_string())?,
-        (_, Some(network)) if grantee == "*" => network,
-        (_, Some(_)) => return Err("only a grant to * can be limited to a network".to_owned()),
-    };
-    Ok(format!("{NETWORK_PREFIX}{network}"))
 }
 
 /// Each network has a grant of its own.

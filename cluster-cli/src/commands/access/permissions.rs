@@ -18,6 +18,20 @@ pub(crate) fn parse_permissions(text: &str) -> Result<Permissions, String> {
     Ok(permissions)
 }
 
+/// Starts the grantee that stands for all clients in a network.
+pub(crate) const NETWORK_PREFIX: &str = "net:";
+
+/// The stored form of a grantee, which `network` may limit.
+pub(crate) fn canonical_grantee(grantee: &str, network: Option<domain::Network>) -> Result<String, String> {
+    let network = match (grantee.strip_prefix(NETWORK_PREFIX), network) {
+        (None, None) => return Ok(grantee.to_owned()),
+        (Some(text), None) => text.parse::<domain::Network>().map_err(|error| error.to_string())?,
+        (_, Some(network)) if grantee == "*" => network,
+        (_, Some(_)) => return Err("only a grant to * can be limited to a network".to_owned()),
+    };
+    Ok(format!("{NETWORK_PREFIX}{network}"))
+}
+
 #[cfg(test)]
 mod tests {
 

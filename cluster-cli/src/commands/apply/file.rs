@@ -9,9 +9,8 @@ use proto::admin::WebhookSettings;
 
 use super::document::{self, Problem, Table, Value};
 use super::settings::{Destination, Grant, Names, Policy, ResourceId, SECTIONS, Settings, Webhook};
-use crate::commands::access::permissions::parse_permissions;
+use crate::commands::access::permissions::{NETWORK_PREFIX, canonical_grantee, parse_permissions};
 use crate::commands::gc::retention::{Retention, retention};
-use crate::commands::grant::{NETWORK_PREFIX, canonical_grantee};
 use crate::commands::policy::args::{Quota, quota};
 use crate::commands::webhook::default_kinds;
 use crate::value_parsers::{bytes, durability, duration_ms, repository};
