@@ -19,8 +19,8 @@ use crate::view::{Freshness, View};
 use crate::wire::{decode_proposal, encode_proposal};
 
 const COMMANDS: usize = 10_000;
-/// Number of command variants other than `Genesis`.
-const COMMAND_KINDS: usize = 36;
+/// Number of command variants other than `Genesis` and `Recover`.
+const COMMAND_KINDS: usize = 37;
 
 fn seed() -> u64 {
     let seed = std::env::var("LONGSHORE_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(20_240);
