@@ -70,7 +70,11 @@ pub(super) fn problems_card(title: &str, problems: &[RemoteProblem], total: u64)
     let shown = &problems[..problems.len().min(PROBLEMS_MAX)];
     let rows = html! {
         @for problem in shown {
-            tr { td { (ui::text(&image(problem))) } td { (ui::chip(&problem.kind)) } td { (ui::text(&problem.reason)) } }
+            tr {
+                td { (ui::text(&image(problem))) }
+                td { (ui::chip(&problem.kind)) }
+                td { (ui::text(&problem.reason)) }
+            }
         }
     };
     let note =

@@ -71,7 +71,8 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     let activity = upstream.activity.clone().unwrap_or_default();
     let image = format!("{}/{}/IMAGE", request.host(), prefix(&upstream));
     let pulls = html! {
-        (ui::count(activity.hits)) " hit, " (ui::count(activity.misses)) " missed, " (ui::count(activity.stale)) " stale"
+        (ui::count(activity.hits)) " hit, " (ui::count(activity.misses)) " missed, "
+        (ui::count(activity.stale)) " stale"
     };
     let body = html! {
         @if upstream.state != "ok" {
@@ -79,7 +80,11 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
             (common::error_notice("The last request to the upstream failed", &activity.last_error, effect))
         }
         (ui::stats([
-            ui::stat("Cached", ui::size(upstream.cached_bytes), ui::plural(upstream.repositories, "repository", "repositories")),
+            ui::stat(
+                "Cached",
+                ui::size(upstream.cached_bytes),
+                ui::plural(upstream.repositories, "repository", "repositories"),
+            ),
             ui::stat("Hit ratio", hit_ratio(&upstream), pulls),
             ui::stat("Downloaded", ui::size(activity.downloaded_bytes), "Since the nodes started"),
             match activity.rate_limit_remaining {
