@@ -157,6 +157,14 @@ impl Source {
         self.remote.settings.reserve.map_or_else(|| budget.is_below_reserve(), |reserve| budget.remaining <= reserve)
     }
 
+    /// True if the cut-over has ended in `view`, whose tombstones may therefore be gone.
+    pub(crate) fn is_detached(&self, view: &View) -> Result<bool, view::Error> {
+        let Some(job) = &self.remote.job else { return Ok(false) };
+        Ok(view
+            .import(&job.name)?
+            .is_none_or(|row| row.created != job.created || row.phase != rows::ImportPhase::Cutover))
+    }
+
     /// True if a local push, a deletion or a tag filter takes precedence over the source of a cut-over.
     pub(crate) fn is_overridden(&self, view: &View, reference: &Reference) -> Result<bool, view::Error> {
         let Some(job) = &self.remote.job else { return Ok(false) };

@@ -180,3 +180,18 @@ async fn fallback_observes_the_filters_of_the_import() {
         );
     }
 }
+
+#[tokio::test]
+async fn region_without_quorum_does_not_report_an_empty_list() {
+    let mut fixture = imported(3).await;
+    fixture.run("import cutover old").await;
+    fixture.cluster.kill(1);
+    fixture.cluster.kill(2);
+    let path = format!("app/referrers/{}", image(1).manifest.digest);
+    wait::until("the quorum to be lost", WAIT_TIMEOUT, || async {
+        let response = fixture.get(&path).await;
+        assert!(!response.header("warning").contains("quorum"), "{response:?}");
+        if response.status == 503 { Ok(()) } else { Err(format!("{response:?}")) }
+    })
+    .await;
+}

@@ -40,7 +40,7 @@ async fn region_without_quorum_fetches_for_itself() {
     fixture.cluster.kill(1);
     fixture.cluster.kill(2);
     for _ in 0..2 {
-        assert_serves(&fixture.get(TAG).await, &image(1), "stale");
+        assert_eq!(fixture.get(TAG).await.body, image(1).manifest.body);
     }
     assert_eq!(fixture.source.count(Match::manifests().get()), 1);
     assert_eq!(fixture.list("hub/app/tags/list").await, ["v1"]);

@@ -30,18 +30,20 @@ impl Handle {
         let timeout = can_do_without.then(|| source.remote.settings.timeout());
         let query = Query::Manifest(request.reference.clone());
         let Answer { found, failure, revision, .. } = self.lookups.ask(source, &query, Mode::Cached, timeout).await;
+        // The lookup or a client may have changed the tag in the meantime.
+        let options = ReadOptions { min_revision: request.options.min_revision.max(Some(revision)), ..request.options };
+        let view = self.registry.repository_view(request.repository, options).await?;
         let warning = match (found, failure) {
-            _ if self.is_overridden(source, request.reference)? => None,
+            _ if source.is_detached(&view)? || source.is_overridden(&view, request.reference)? => None,
             (_, Some(failure)) if !can_do_without => return Err(failure.into()),
             (_, Some(_)) => Some(Warning::Stale),
             (Found::Missing, None) => Some(Warning::Gone),
-            (Found::Unstored(content), None) if !self.is_overridden(source, &Reference::Digest(content.digest))? => {
-                return Ok(self.unstored(content, request).into());
+            (Found::Unstored(content), None) if !source.is_overridden(&view, &Reference::Digest(content.digest))? => {
+                // A stale view may lack a local push or deletion, so the response must carry its warning.
+                return Ok(StoredManifest { as_of: AsOf::from_view(&view), ..self.unstored(content, request) }.into());
             }
             (_, None) => None,
         };
-        // The lookup or a client may have changed the tag in the meantime.
-        let options = ReadOptions { min_revision: request.options.min_revision.max(Some(revision)), ..request.options };
         Ok(Served { warning, ..self.read_confirmed(ManifestRequest { options, ..request }).await? })
     }
 

@@ -45,7 +45,13 @@ impl Handle {
             (_, None) => return Ok(self.registry.tags(repository, page, options).await?.into()),
         };
         let view = self.registry.repository_view(repository, options).await?;
-        let value = blocking(move || tag_page(&view, &source, &remote, lists_stored(&source, warning), &page)).await?;
+        let remote = if source.is_detached(&view)? { [].into() } else { remote };
+        let (needs_quorum, wanted) = (is_unconfirmed(&source, &view), page.clone());
+        let mut value =
+            blocking(move || tag_page(&view, &source, &remote, lists_stored(&source, warning), &wanted)).await?;
+        if needs_quorum && value.rows.is_empty() {
+            value = self.registry.tags(repository, page, options).await?;
+        }
         Ok(Served { value, warning })
     }
 
@@ -73,6 +79,8 @@ impl Handle {
             _ => [].into(),
         };
         let view = self.registry.repository_view(&query.repository, options).await?;
+        let remote = if source.is_detached(&view)? { [].into() } else { remote };
+        let confirmation = is_unconfirmed(&source, &view).then(|| query.clone());
         let read = move || {
             let mut rows = Vec::new();
             for row in remote.iter().filter(|row| query.selects(row)) {
@@ -85,7 +93,11 @@ impl Handle {
             }
             referrers::merged_page(&view, &query, rows, lists_stored(&source, warning))
         };
-        Ok(Served { value: blocking(read).await?, warning })
+        let mut value = blocking(read).await?;
+        if let Some(query) = confirmation.filter(|_| value.rows.is_empty() && value.next.is_none()) {
+            value = self.registry.referrers(query, options).await.map_err(|error| error.0)?;
+        }
+        Ok(Served { value, warning })
     }
 
     async fn list(&self, source: &Source, query: Query, is_stored: bool, is_later_page: bool) -> Answer {
@@ -110,6 +122,11 @@ fn warning(source: &Source, answer: &Answer) -> Option<Warning> {
         return Some(Warning::Stale);
     }
     (answer.found == Found::Missing && !source.is_fallback()).then_some(Warning::Gone)
+}
+
+/// Clients push here during a cut-over, so only a linearizable read can show that a list is empty.
+fn is_unconfirmed(source: &Source, view: &View) -> bool {
+    source.is_fallback() && view.freshness() != view::Freshness::Linearizable
 }
 
 /// With `--gone follow`, a current list from the upstream is complete.

@@ -73,7 +73,7 @@ impl Manifests {
     }
 
     pub(crate) async fn view(&self, repository: &RepositoryName, options: ReadOptions) -> Result<View, ReadFault> {
-        self.metadata.view_of(ReadTarget::Manifests(repository), options.level(), options.min_revision).await
+        Ok(self.metadata.lookup_with_view(ReadTarget::Manifests(repository), options, |_| Ok(Some(()))).await?.1)
     }
 
     async fn load(
