@@ -3,22 +3,26 @@
 //!
 //! A check compares the parser with an oracle: an independent implementation written from the specification. It also
 //! tests that parsed values survive a round trip. The fuzz targets (`tests/fuzz`), the corpus replay
-//! (`tests/tests/corpora.rs`) and the property tests (`tests/tests/parsers.rs`) all run these checks.
+//! (`tests/tests/fuzz_corpora.rs`) and the property tests (`tests/tests/parsers.rs`) all run these checks.
 //!
-//! The fuzz targets compile this module as a separate crate, so it may only depend on `domain`, `dns` and `serde_json`.
+//! The fuzz targets compile this module as a separate crate, so it may only use the dependencies of `tests/fuzz`.
 
 pub mod content_range;
 pub mod countries;
 pub mod digest;
 pub mod dns_query;
 pub mod entity_tag;
+pub mod htpasswd;
 pub mod json;
+pub mod layout;
 pub mod manifest;
 pub mod path;
 pub mod query;
 pub mod range;
 pub mod reference;
+pub mod schema1;
 pub mod upload_id;
+pub mod upstream_response;
 
 /// A check of one input. It panics when the parser and its oracle disagree.
 pub type Check = fn(&[u8]);
@@ -30,12 +34,16 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("digest", digest::check),
     ("dns_query", dns_query::check),
     ("entity_tag", entity_tag::check),
+    ("htpasswd", htpasswd::check),
+    ("layout", layout::check),
     ("manifest", manifest::check),
     ("path", path::check),
     ("query", query::check),
     ("range", range::check),
     ("reference", reference::check),
+    ("schema1", schema1::check),
     ("upload_id", upload_id::check),
+    ("upstream_response", upstream_response::check),
 ];
 
 /// An error message must not echo unbounded input.
