@@ -226,6 +226,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         ],
         has_cutovers: true,
         smoke_seconds: 40,
+        // The fallback slows the default workload, so the run does not wait for its samples.
+        common_invariants: CLUSTER_INVARIANTS,
         specific_invariants: &[Invariant::Cutover],
         ..DEFAULTS
     },

@@ -1,6 +1,7 @@
 //! Migrates one source registry after another, so that faults meet every step: import, cut-over and finish.
 //!
 //! Clients pull throughout. After the cut-over, they write to both registries, as they do while DNS answers expire.
+//! The imports have no filter, so the repositories of the other workloads also fall back to the source.
 
 mod clients;
 
@@ -45,8 +46,9 @@ impl Migrator {
         while !is_stopped.load(Ordering::Relaxed) {
             let job = format!("source-{}", cutovers.len());
             let source = SourceRegistry::start_at(self.source_address).await;
-            source.inject(Match::any(), Fault::Delay(SOURCE_LATENCY));
-            let clients = Clients::new(format!("migrated/{job}"), source, connections.clone(), random.next());
+            let repository = format!("migrated/{job}");
+            source.inject(Match::any().repository(&repository), Fault::Delay(SOURCE_LATENCY));
+            let clients = Clients::new(repository, source, connections.clone(), random.next());
             let is_over = AtomicBool::new(false);
             let migrate = async {
                 let result = self.migrate(&job, &clients).await;
