@@ -90,7 +90,7 @@ async fn via_region_downloads_for_the_others() {
     let gate = fixture.hold();
     drop(fixture.begin_pull(0, "routed/app").await);
     let pull = fixture.begin_pull(1, "routed/app").await;
-    // If the first asker were downloading, its loss would cost another request.
+    // If the first requester were downloading, its loss would cost another request.
     fixture.cluster.kill(0);
     drop(gate);
     pull.finish().await.unwrap();

@@ -1,7 +1,7 @@
 //! Stages a blob from another registry. Only its digest is known, so nothing is verified before the last byte. Unlike
 //! an upload session, a spool does not survive a restart, and readers can follow it as it grows.
 
-use std::io;
+use std::io::{self, IoSliceMut};
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use domain::{ByteRange, Digest};
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use ring::digest::Context;
+use rustix::io::{ReadWriteFlags, preadv2};
 use tokio::sync::watch;
 
 use super::replica::StagedReplica;
@@ -69,12 +70,12 @@ impl Spool {
     ) -> Result<Result<(), E>, UploadError> {
         let (mut batch, mut length) = (Vec::new(), self.length());
         loop {
-            let has_room = length - self.length() < BATCH_BYTES_MAX && batch.len() < BATCH_PIECES_MAX;
+            let has_capacity = length - self.length() < BATCH_BYTES_MAX && batch.len() < BATCH_PIECES_MAX;
             // Bytes are written as soon as the disk is idle, so a slow source delays no reader, and a fast one gets
             // large batches.
             tokio::select! {
                 biased;
-                piece = body.next(), if has_room => match piece.transpose() {
+                piece = body.next(), if has_capacity => match piece.transpose() {
                     Ok(Some(bytes)) => {
                         length += bytes.len() as u64;
                         if length > length_max {
@@ -116,7 +117,7 @@ impl Spool {
         self.hashing.push(hash).await?;
         self.writing.push(write).await?;
         self.staged.length += bytes;
-        Ok(self.staged.writeback.record_write_throttled(bytes).await?)
+        Ok(self.staged.writeback.record_write(bytes).await?)
     }
 
     /// Compares the bytes with the digest. Does not wait for a sync.
@@ -182,6 +183,14 @@ impl SpoolReader {
     /// Reads `range` into a block that is large enough.
     pub(crate) async fn read(&self, range: ByteRange, mut block: Block) -> io::Result<Bytes> {
         let (file, length) = (Arc::clone(&self.file), usize::try_from(range.bytes()).map_err(io::Error::other)?);
+        // The bytes were just written, so they are nearly always in the page cache, and need no thread handoff.
+        let cached = block.fill(length, |buffer| {
+            let read = preadv2(&**file, &mut [IoSliceMut::new(buffer)], range.start, ReadWriteFlags::NOWAIT)?;
+            if read == length { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
+        });
+        if cached.is_ok() {
+            return Ok(block.freeze());
+        }
         let read = self.store.run_io(move |_| {
             block.fill(length, |buffer| file.read_exact_at(buffer, range.start))?;
             Ok(block.freeze())

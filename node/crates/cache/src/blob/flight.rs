@@ -12,7 +12,7 @@ use super::error::Error;
 use crate::source::Source;
 
 const FLIGHTS_MAX: usize = 256;
-/// Leaves room for the others when one source is slow.
+/// Leaves capacity for the others when one source is slow.
 const FLIGHTS_PER_SOURCE_MAX: usize = 128;
 
 /// Identifies an upstream or import job on all nodes. Downloads are shared only under one key, because a source that

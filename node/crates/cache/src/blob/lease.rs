@@ -8,7 +8,7 @@ use proto::cache::LeaseHolder;
 use runtime::clock::Instant;
 
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// Only frees memory. A node that cannot follow the holder takes its lease over at once.
+/// Only frees memory. A node that cannot follow the holder takes its lease over immediately.
 const EXPIRY: Duration = Duration::from_secs(30);
 /// Further leases are granted without being remembered.
 const LEASES_MAX: usize = 16_384;
@@ -19,17 +19,17 @@ pub(super) struct LeaseTable {
 }
 
 impl LeaseTable {
-    /// Returns the holder, which is `asker` if the lease was free, its own, or had the id `replaces`.
+    /// Returns the holder, which is `requester` if the lease was free, its own, or had the id `replaces`.
     pub(super) fn acquire(
         &mut self,
         key: String,
-        asker: LeaseHolder,
+        requester: LeaseHolder,
         replaces: Option<u64>,
         now: Instant,
     ) -> LeaseHolder {
         if let Some((holder, expiry)) = self.leases.get(&key)
             && now < *expiry
-            && holder.id != asker.id
+            && holder.id != requester.id
             && Some(holder.id) != replaces
         {
             return holder.clone();
@@ -39,9 +39,9 @@ impl LeaseTable {
             self.leases.retain(|_, (_, expiry)| now < *expiry);
         }
         if self.leases.len() < LEASES_MAX {
-            self.leases.insert(key, (asker.clone(), now + EXPIRY));
+            self.leases.insert(key, (requester.clone(), now + EXPIRY));
         }
-        asker
+        requester
     }
 
     pub(super) fn release(&mut self, key: &str, id: u64) {

@@ -65,7 +65,7 @@ pub(super) async fn acquire(context: &Arc<Context>, flight: &Flight, replaces: O
     let (node, id) = (context.reads.identity().node.0, u64::from_le_bytes(random::bytes()));
     let holder = Some(LeaseHolder { node, id, repository: flight.source.repository.to_string() });
     let request = AcquireRequest { key: format!("{} {}", flight.source_key, flight.digest), holder, replaces };
-    let asking = async {
+    let requesting = async {
         while context.reads.wait_for_quorum().await {
             if let Some(holder) = ask_leader(context, request.clone()).await {
                 return Some(holder);
@@ -74,7 +74,7 @@ pub(super) async fn acquire(context: &Arc<Context>, flight: &Flight, replaces: O
         }
         None
     };
-    if let Ok(Some(holder)) = timeout(LEADER_WAIT_MAX, asking).await
+    if let Ok(Some(holder)) = timeout(LEADER_WAIT_MAX, requesting).await
         && holder.id != id
     {
         return Lease::Held(holder);
@@ -173,7 +173,7 @@ impl RemoteFlight {
         }))
     }
 
-    /// Waits until the other node has recorded the blob, has given up, or is lost.
+    /// Waits until the other node has recorded the blob, has failed to, or is lost.
     pub(super) async fn wait_for_end(mut self) {
         drop(self.next().await);
     }

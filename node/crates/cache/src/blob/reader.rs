@@ -1,4 +1,4 @@
-//! Streams a flight's blob. Each reader has its own position in the file, so a slow one delays nobody.
+//! Streams a flight's blob. Each reader has its own position in the file, so a slow one delays no other.
 
 use std::sync::Arc;
 

@@ -21,7 +21,7 @@ use crate::source::Source;
 
 pub(super) const REQUEST_BYTES_MAX: usize = 8 * 1024;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Small enough to cross a slow link before the follower gives up.
+/// Small enough to cross a slow link before the follower times out.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) struct Service(pub(super) Arc<Context>);
@@ -48,8 +48,8 @@ impl Flights for Service {
             return Err(Status::unavailable("this node is not the leader"));
         }
         let AcquireRequest { key, holder, replaces } = request.into_inner();
-        let asker = holder.ok_or_else(|| Status::invalid_argument("the request names no holder"))?;
-        Ok(Response::new(self.0.leases.lock().acquire(key, asker, replaces, clock::now())))
+        let requester = holder.ok_or_else(|| Status::invalid_argument("the request names no holder"))?;
+        Ok(Response::new(self.0.leases.lock().acquire(key, requester, replaces, clock::now())))
     }
 
     async fn release(&self, request: Request<ReleaseRequest>) -> Result<Response<ReleaseResponse>, Status> {
