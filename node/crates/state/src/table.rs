@@ -7,6 +7,7 @@ pub(crate) mod access;
 pub(crate) mod audit;
 pub(crate) mod auth;
 pub(crate) mod batch;
+pub(crate) mod cache;
 mod certificate;
 pub(crate) mod cluster;
 mod consensus;

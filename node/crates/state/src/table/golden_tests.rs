@@ -357,8 +357,9 @@ fn consensus_rows(lines: &mut GoldenLines) {
 
 /// Since format level 13. `wire/remote/golden.txt` has the rows that commands carry.
 fn remote_rows(lines: &mut GoldenLines) {
+    use super::cache::CacheRow;
     use super::identity::named;
-    use super::remote::{self, ActiveImport, CacheRow, FlagRow, LastUse, OpaqueRow, Section, Tombstone};
+    use super::remote::{self, ActiveImport, FlagRow, LastUse, OpaqueRow, Section, Tombstone};
     use crate::rows::{EvictionLimits, ImportPhase};
     let (name, job, image) = (RepositoryName::parse("hub/a").unwrap(), Revision(9), Digest::Sha256([7; 32]));
     let limits = EvictionLimits { size_bytes: Some(1), unused_ms: Some(2) };

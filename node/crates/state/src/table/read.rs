@@ -6,10 +6,11 @@ use std::ops::Bound;
 use domain::{Digest, Durability, NodeId, RegionId, RepositoryName, Revision, StoreId, Tag};
 use kv::database::{Entry, Snapshot, prefix_end};
 
+use super::cache::CacheRow;
 use super::cluster::{BlobTotals, NodeRow, RegionCounters, RegionRow, StoreRow};
 use super::content::{BodyRow, HeldRow, HolderRow, WantedRow};
+use super::identity::named;
 use super::placement::BlobPlacementRow;
-use super::remote::ReadRemotes as _;
 use super::retention::AgeRow;
 use super::shared_bucket::{Buckets, SharedBucketRow};
 use super::space::{self, KeyBuilder, KeyPart, Space};
@@ -249,6 +250,24 @@ pub(crate) trait ReadState {
     /// Returns a page of blobs after `last`.
     fn blob_rows(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, Blob)>, Error> {
         self.list(&space::root(Space::Blobs), last.map(space::blob), limit)
+    }
+
+    fn caches(&self) -> Result<Vec<(String, CacheRow)>, Error> {
+        self.all(Space::Caches)
+    }
+
+    /// Returns the cache prefix that covers a name, even if its upstream was removed.
+    fn cache_of(&self, name: &str) -> Result<Option<(String, CacheRow)>, Error> {
+        for prefix in Policy::prefixes(name).filter(|prefix| !prefix.is_empty()) {
+            if let Some(row) = self.row(&named(Space::Caches, prefix))? {
+                return Ok(Some((prefix.to_owned(), row)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn active_cache_of(&self, name: &str) -> Result<Option<(String, CacheRow)>, Error> {
+        Ok(self.cache_of(name)?.filter(|(_, row)| row.upstream.is_some()))
     }
 
     fn effective_policy(&self, name: &str) -> Result<(String, Policy), Error> {

@@ -10,24 +10,10 @@ use super::space::{self, KeyBuilder, Space};
 use crate::access::covers;
 use crate::codec::impl_row;
 use crate::command::EvictionRule;
-use crate::rows::{EvictionLimits, ImportJob, ImportPhase, Policy, PushMirror, Upstream};
+use crate::rows::{ImportJob, ImportPhase, PushMirror, Upstream};
 
 /// A push mirror reads the history of deleted tags to find the deletions that it missed.
 const MIRRORED_HISTORY_MS: u64 = 30 * 86_400_000;
-
-/// A prefix that holds only cached content. These prefixes never overlap.
-///
-/// The row outlives its upstream until a purge ends or something else is written there, so that the upstream can be
-/// added again.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CacheRow {
-    pub(crate) upstream: Option<String>,
-    pub(crate) is_purging: bool,
-    /// A copy of the upstream's limits, because its row can be large.
-    pub(crate) limits: EvictionLimits,
-    pub(crate) evicted_manifests: u64,
-    pub(crate) evicted_bytes: u64,
-}
 
 /// What every write and pull needs to know about an unfinished job, whose own row can be large.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +39,6 @@ pub(crate) struct FlagRow(pub(crate) bool);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OpaqueRow(pub(crate) Vec<u8>);
 
-impl_row!(CacheRow { upstream, is_purging, limits, evicted_manifests, evicted_bytes });
 impl_row!(ActiveImport { created, phase });
 impl_row!(LastUse { number, since_ms, at_ms });
 impl_row!(FlagRow(_));
@@ -129,24 +114,6 @@ pub(crate) trait ReadRemotes: ReadState {
     /// The shortest cluster time for which a deleted tag keeps its history, whatever the grace period.
     fn deleted_tag_ms_min(&self) -> Result<u64, Error> {
         Ok(if self.has_rows(Space::Mirrors)? { MIRRORED_HISTORY_MS } else { 0 })
-    }
-
-    fn caches(&self) -> Result<Vec<(String, CacheRow)>, Error> {
-        self.all(Space::Caches)
-    }
-
-    /// Returns the cache prefix that covers a name, even if its upstream was removed.
-    fn cache_of(&self, name: &str) -> Result<Option<(String, CacheRow)>, Error> {
-        for prefix in Policy::prefixes(name).filter(|prefix| !prefix.is_empty()) {
-            if let Some(row) = self.row(&named(Space::Caches, prefix))? {
-                return Ok(Some((prefix.to_owned(), row)));
-            }
-        }
-        Ok(None)
-    }
-
-    fn active_cache_of(&self, name: &str) -> Result<Option<(String, CacheRow)>, Error> {
-        Ok(self.cache_of(name)?.filter(|(_, row)| row.upstream.is_some()))
     }
 
     fn active_imports(&self) -> Result<Vec<(String, ActiveImport)>, Error> {

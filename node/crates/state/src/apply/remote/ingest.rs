@@ -15,10 +15,11 @@ use crate::level::REMOTE_LEVEL;
 use crate::outcome::{Refusal, RemoteRefusal};
 use crate::rows::{ImportJob, ImportPhase, TagOwnership, TagRow, TrashAction};
 use crate::table::Error;
+use crate::table::cache::CacheRow;
 use crate::table::cluster::Marker;
 use crate::table::identity::named;
 use crate::table::read::ReadState;
-use crate::table::remote::{CacheRow, FlagRow, ReadRemotes as _, Section, Tombstone, imported_key};
+use crate::table::remote::{FlagRow, ReadRemotes as _, Section, Tombstone, imported_key};
 use crate::table::space::{self, KeyBuilder, Space};
 
 /// Manifests, and tags, that are examined when a missing child arrives.

@@ -12,9 +12,10 @@ use crate::apply::{ApplyContext, ApplyError, names};
 use crate::outcome::{Refusal, RemoteRefusal};
 use crate::rows::{EventData, RemoteKind, RemovedItem, Upstream};
 use crate::table::Error;
+use crate::table::cache::CacheRow;
 use crate::table::identity::named;
 use crate::table::read::{ReadState, parse_key};
-use crate::table::remote::{CacheRow, ReadRemotes as _};
+use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{KeyBuilder, Space};
 
 impl ApplyContext<'_> {

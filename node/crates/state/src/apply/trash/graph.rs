@@ -7,7 +7,6 @@ use crate::rows::{Manifest, TrashUsage};
 use crate::table::Error;
 use crate::table::content::BodyRow;
 use crate::table::read::{ReadState, parse_key};
-use crate::table::remote::ReadRemotes as _;
 use crate::table::retention::RenewalRow;
 use crate::table::space::{self, KeyBuilder, Space};
 use crate::table::trash::{self, EntryRow, Index, Item, PeriodRow, TrashedManifest};
