@@ -51,7 +51,7 @@ struct Measurement {
 }
 
 pub(crate) async fn measure(options: &Options, tools: &Tools) -> Result<(), String> {
-    let (scratch, repositories) = (tools::scratch_directory()?, if options.quick { 2 } else { 20 });
+    let (scratch, repositories) = (source_directory()?, if options.quick { 2 } else { 20 });
     let source = Source::start(&tools.distribution, scratch.path(), repositories).await;
     let source = source.map_err(|error| format!("cannot start the source registry: {error}"))?;
     let images = repositories * TAGS_PER_REPOSITORY;
@@ -83,6 +83,13 @@ pub(crate) async fn measure(options: &Options, tools: &Tools) -> Result<(), Stri
     rows.push(Row::new(format!("Verification of {many} tags"), seconds(verified), "–"));
     print_rows("Import", &rows);
     Ok(())
+}
+
+/// Prefers shared memory, because deleting the source's 300,000 files and directories from a disk takes minutes.
+fn source_directory() -> Result<tempfile::TempDir, String> {
+    let has_space = rustix::fs::statvfs("/dev/shm").is_ok_and(|space| space.f_bavail * space.f_frsize > 3072 * MIB);
+    let in_memory = has_space.then(|| tempfile::Builder::new().prefix("longshore-benchmark-").tempdir_in("/dev/shm"));
+    in_memory.and_then(Result::ok).map_or_else(tools::scratch_directory, Ok)
 }
 
 /// The seconds that a `cluster-cli` command takes.
