@@ -181,6 +181,7 @@ impl TestCluster {
             retention: None,
             remove: false,
             trash_ms: None,
+            schema1: None,
             inherit: Default::default(),
         });
         self.nodes[0].metadata.propose(Origin::new("test"), command).await.unwrap();
