@@ -13,10 +13,12 @@ mod dev;
 mod dns;
 mod doctor;
 mod events;
+mod export;
 mod gc;
 mod grant;
 mod group;
 mod image;
+mod import;
 mod init;
 mod join;
 mod latency;
@@ -24,12 +26,14 @@ mod leave;
 mod listing;
 mod login;
 mod manual;
+mod mirror;
 mod node;
 mod operator;
 mod pause;
 mod policy;
 mod recover;
 mod regions;
+mod remote;
 mod repo;
 mod robot;
 mod role;
@@ -43,6 +47,7 @@ mod token;
 mod transfer_leader;
 mod trash;
 mod uploads;
+mod upstream;
 mod usage;
 mod user;
 mod verify;
@@ -64,6 +69,7 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
         "Images and policies",
         &["repo", "tags", "image", "search", "usage", "wait", "trash", "policy", "apply", "gc", "uploads"],
     ),
+    ("Other registries", &["upstream", "import", "mirror", "export"]),
     ("Registry access", &["user", "robot", "group", "grant", "revoke", "role", "sso", "access", "can-i", "explain"]),
     ("Operator access", &["login", "whoami", "operator", "rotate-keys"]),
     ("TLS and DNS", &["cert", "dns"]),
@@ -142,6 +148,15 @@ pub(crate) enum CliCommand {
     /// Manage webhooks
     #[command(subcommand)]
     Webhook(webhook::args::WebhookCommand),
+    /// Manage the pull-through cache of Docker Hub and other registries
+    #[command(subcommand)]
+    Upstream(upstream::UpstreamCommand),
+    /// Migrate from another registry, or copy it on a schedule
+    #[command(subcommand)]
+    Import(import::args::ImportCommand),
+    /// Replicate pushes to another registry
+    #[command(subcommand)]
+    Mirror(mirror::MirrorCommand),
     /// Manage GeoDNS for the registry's hostname
     #[command(subcommand)]
     Dns(dns::args::DnsCommand),
@@ -191,6 +206,8 @@ pub(crate) enum CliCommand {
     Verify(verify::Verify),
     /// Back up the cluster metadata (tags, manifests, policies, blob locations) to a file
     Backup(backup::Backup),
+    /// Write images to an OCI layout, for an air-gapped site or as a backup with blobs
+    Export(export::Export),
     /// Print the steps to recover from a permanent loss of quorum
     Recover(recover::Recover),
     /// Transfer Raft leadership to another region
@@ -249,6 +266,9 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
         CliCommand::Cert(command) => cert::run(command).await,
         CliCommand::Events(options) => events::run(options).await,
         CliCommand::Webhook(command) => webhook::run(command).await,
+        CliCommand::Upstream(command) => upstream::run(command).await,
+        CliCommand::Import(command) => import::run(command).await,
+        CliCommand::Mirror(command) => mirror::run(command).await,
         CliCommand::Leave(options) => leave::leave(options).await,
         CliCommand::Cordon(options) => cordon::set_cordoned(options, true).await,
         CliCommand::Uncordon(options) => cordon::set_cordoned(options, false).await,
@@ -269,6 +289,7 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
         CliCommand::Uploads(command) => uploads::run(command).await,
         CliCommand::Node(command) => node::run(command).await,
         CliCommand::Sync(options) => sync::sync(options).await,
+        CliCommand::Export(options) => export::export(options).await,
         CliCommand::Backup(options) => backup::backup(options).await,
         CliCommand::Recover(options) => recover::recover(options).await,
         CliCommand::Verify(options) => verify::verify(options).await,

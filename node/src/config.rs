@@ -7,6 +7,7 @@ mod bootstrap;
 mod check;
 mod example;
 mod files;
+mod import;
 pub mod keys;
 mod legacy;
 pub mod reader;
@@ -129,6 +130,7 @@ impl Config {
             errors.extend(check::rules(config, &reader));
             warnings.extend(backup::unused_warning(config, &reader));
             errors.extend(backup::rules(config, &reader));
+            errors.extend(import::rules(config, &reader));
             errors.extend(bootstrap::rules(config, &reader));
             let violations = check::newer_rules(config, &reader, with_disk);
             let is_exempt = !violations.is_empty()
@@ -142,6 +144,7 @@ impl Config {
                 LoadMode::Check(seal) => {
                     errors.extend(files::check_optional(config, &reader));
                     errors.extend(backup::check_files(config, &reader));
+                    errors.extend(import::check_files(config, &reader));
                     errors.extend(files::check_seal(config, &reader, seal));
                 }
             }

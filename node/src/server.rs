@@ -60,6 +60,8 @@ pub struct Server {
     seals: SealKeys,
     /// The node's mTLS credentials, once issued.
     keys: Swappable<Option<Keys>>,
+    /// The directories and buckets that imports may read.
+    import_sources: import::source::storage::NodeSources,
     pub(crate) dns_server: DnsServer,
     pub(crate) oidc: Arc<OidcVerifier>,
     /// Routes of the peer listener, excluding the admin API.
@@ -102,7 +104,10 @@ impl Server {
         let status = Arc::clone(&backups);
         metrics.observe_backups(move || (status.last_success_ms(), status.failures(), status.interval()));
         let dns_server = DnsServer::new(dns_settings(&config), phase.clone(), certificate.clone(), &metrics);
+        let import_sources = import::source::storage::NodeSources::default();
+        import_sources.set(config.import.directories.0.clone(), config.import.bucket_configs());
         Arc::new(Server {
+            import_sources,
             oidc: Arc::new(OidcVerifier::new(config.http.issuer_ca_file.clone(), requests.clone())),
             config: Swappable::new(Arc::new(config)),
             source,
@@ -167,6 +172,7 @@ impl Server {
         self.apply_bandwidth();
         let config = self.config();
         self.logs.reconfigure(&config.log);
+        self.import_sources.set(config.import.directories.0.clone(), config.import.bucket_configs());
         self.limits.set(listener_settings(&config));
         if let Some(services) = self.phase.get().services() {
             services.blobs.set_cache_bytes_max(config.storage.cache_bytes.0);
@@ -353,23 +359,46 @@ impl Server {
             self.requests.clone(),
         );
         let events = events::Handle::start(events::Metadata::from(&metadata), &self.tasks);
+        let credential_helpers = self.config().upstream.credential_helpers.0.clone();
+        let remote_settings = upstream::NodeSettings { credential_helpers, ..Default::default() };
+        let remotes = registry::remote::Remotes::new(&metadata, remote_settings);
+        let sources = self.import_sources.clone();
+        let imports = import::Handle::new(&metadata, &registry, remotes.clone(), sources, &self.tasks);
+        let mirrors = mirror::Handle::start(&metadata, registry.clone(), remotes.clone(), &self.tasks);
+        let cache = cache::Handle::start(&metadata, registry.clone(), blobs.clone(), remotes.clone(), &self.tasks);
         let mut routes = tonic::service::Routes::builder();
         metadata.add_services(&mut routes);
         replication.add_services(&mut routes);
         registry.add_services(&mut routes);
+        cache.add_services(&mut routes);
         self.peer_routes.set(routes.routes().into_axum_router());
         let disk_monitor = blob_disk::watch(blobs.clone(), metadata.clone(), self.tasks.token());
         self.tasks.spawn(TaskKind::Worker, "blob-disk", disk_monitor);
         self.tasks.spawn(TaskKind::Worker, "bandwidth hours", Arc::clone(self).follow_bandwidth_schedule());
         self.tasks.spawn(TaskKind::Worker, "fencing", metadata.clone().watch_for_recovery());
-        let services =
-            Arc::new(Services { metadata, blobs, replication, registry, events, inventory: Default::default() });
+        let services = Arc::new(Services {
+            exports: admin::export_activity::Exports::new(self.config().storage.data.clone(), self.tasks.clone()),
+            metadata,
+            blobs,
+            replication,
+            registry,
+            events,
+            cache,
+            imports,
+            mirrors,
+            inventory: Default::default(),
+        });
         self.tasks.spawn(
             TaskKind::Worker,
             "inventory",
             admin::inventory::maintain(services.clone(), self.tasks.token()),
         );
         self.tasks.spawn(TaskKind::Worker, "sso", admin::sso::reseal_secrets(services.clone(), self.tasks.token()));
+        self.tasks.spawn(
+            TaskKind::Worker,
+            "reseal",
+            admin::reseal::remote_secrets(services.clone(), self.tasks.token()),
+        );
         // A node with a persisted removal marker must not serve even briefly, so do not wait for the removal task.
         self.registry_routes.set(match services.metadata.removal() {
             Some(removal) => self.unavailable_routes(&removal.describe(identity.node)),
@@ -394,6 +423,7 @@ impl Server {
         let authorizer = Arc::new(auth::Authorizer::new(registry, self.oidc.clone(), stale_max));
         let routes = http::routes(
             registry.clone(),
+            services.cache.clone(),
             services.events.feed(),
             authorizer.clone(),
             limits.clone(),

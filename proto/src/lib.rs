@@ -32,6 +32,11 @@ mod base64_field;
 pub mod blobs {
     tonic::include_proto!("longshore.blobs.v1");
 }
+/// Coordination of fetches from upstream registries.
+#[cfg(feature = "services")]
+pub mod cache {
+    tonic::include_proto!("longshore.cache.v1");
+}
 /// Encoding of log entries, on disk and on the wire.
 pub mod log {
     include!(concat!(env!("OUT_DIR"), "/longshore.log.v1.rs"));

@@ -32,6 +32,7 @@ pub mod registry;
 pub mod resolver;
 pub mod scale;
 pub mod security_controls;
+pub mod source_registry;
 pub mod stolen_keys;
 pub mod strace;
 pub mod tripwire;

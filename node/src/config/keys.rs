@@ -13,8 +13,9 @@ use super::reload::{ConfigChanges, RELOADABLE_KEYS};
 use super::schema::Preset::{Set, Unset};
 use super::schema::{Key, KeyNames, Section, WrittenValues};
 use super::value::{
-    Addresses, Bandwidth, BootstrapMode, ByteSize, Count, Endpoint, HostPort, HostPorts, Interval, LogFormat, LogLevel,
-    Networks, OtlpProtocol, Ratio, ReadLease, Span, StaleHead, UnixMillis, Url, Value, Via,
+    AbsolutePaths, Addresses, Bandwidth, BootstrapMode, BucketUrls, ByteSize, Count, Endpoint, HostPort, HostPorts,
+    Hosts, Interval, LogFormat, LogLevel, Networks, OtlpProtocol, Programs, Ratio, ReadLease, Span, StaleHead,
+    UnixMillis, Url, Value, Via,
 };
 
 macro_rules! sections {
@@ -310,6 +311,26 @@ sections! {
         bucket_ca_file: Option<PathBuf> = Unset("\"/etc/longshore/minio.crt\"");
     }
 
+    /// The directories and buckets that imports may read on this node (docs/operating/export.md).
+    Import in import {
+        /// Directories and tar files, with everything below them.
+        directories: AbsolutePaths = Set("[]");
+        /// S3 buckets or prefixes, with everything below them. They need `bucket_endpoint` and `bucket_credentials`.
+        buckets: BucketUrls = Set("[]");
+        /// Endpoint URL of the object store.
+        bucket_endpoint: Option<Endpoint> = Unset("\"https://minio.example.com:9000\"");
+        /// Credentials file, in the format of `storage.bucket_credentials`. Listing and reading is enough.
+        bucket_credentials: Option<PathBuf> = Unset("\"/etc/longshore/import-credentials\"");
+        /// The profile to read from that file.
+        bucket_profile: Option<String> = Unset("\"old-registry\"");
+        /// The cloud provider's region of the buckets.
+        bucket_region: Option<String> = Unset("\"eu-west-3\"");
+        /// Put the bucket's name in the host name instead of the path.
+        bucket_virtual_hosted: bool = Set("false");
+        /// CA bundle (PEM) for the object store. Unset: the system trust store.
+        bucket_ca_file: Option<PathBuf> = Unset("\"/etc/longshore/minio.crt\"");
+    }
+
     /// Raft consensus for metadata.
     Raft in raft {
         /// "auto" follows the cluster's timing setting, which a new cluster derives from measured round trips. "lan" (a
@@ -425,6 +446,16 @@ sections! {
         ca_file: Option<PathBuf> = Unset("\"/etc/longshore/otlp-ca.crt\"");
         /// The `service.name` of this node's spans.
         service_name: String = Set("\"longshore\"");
+    }
+
+    /// Connections to other registries, for the pull-through cache, imports and push replication.
+    Upstream in upstream {
+        /// Docker credential helpers that `--credential-helper` may name. "ecr-login" runs
+        /// `docker-credential-ecr-login` from PATH; an absolute path runs that file.
+        credential_helpers: Programs = Set("[]");
+        /// Further host names of this registry, for containerd's `ns` parameter. Once an upstream exists, a request for
+        /// an unknown `ns` gets 404. The dialled host, the DNS zone and the regions' public URLs need no entry.
+        local_names: Hosts = Set("[]");
     }
 
     /// Graceful shutdown.

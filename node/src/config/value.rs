@@ -288,6 +288,35 @@ impl Value for Via {
     }
 }
 
+/// Host names, each with an optional port.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Hosts(pub Vec<String>);
+
+impl Value for Hosts {
+    const NAME: &'static str = "list of hosts";
+    const ACCEPTS: &'static str = "a list of HOST or HOST:PORT such as [\"old.example.com\"] (environment: \"a,b\")";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        let host = |item: &str| item.trim().parse::<http::uri::Authority>().ok().map(|host| host.to_string());
+        raw.items()?.into_iter().map(host).collect::<Option<_>>().map(Hosts)
+    }
+}
+
+/// Program names or absolute paths.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Programs(pub Vec<String>);
+
+impl Value for Programs {
+    const NAME: &'static str = "list of programs";
+    const ACCEPTS: &'static str = "a list of names or absolute paths such as [\"ecr-login\"] (environment: \"a,b\")";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        let is_valid = |item: &&str| item.starts_with('/') || !(item.is_empty() || item.contains(['/', ' ']));
+        let program = |item: &str| Some(item.trim()).filter(is_valid).map(str::to_owned);
+        raw.items()?.into_iter().map(program).collect::<Option<_>>().map(Programs)
+    }
+}
+
 /// A list of CIDR networks. A bare IP address is a network of one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Networks(pub Vec<IpNet>);
@@ -324,6 +353,33 @@ impl Value for PathBuf {
 
     fn read(raw: &RawValue) -> Option<Self> {
         raw.text().filter(|text| !text.is_empty()).map(PathBuf::from)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AbsolutePaths(pub Vec<PathBuf>);
+
+impl Value for AbsolutePaths {
+    const NAME: &'static str = "list of paths";
+    const ACCEPTS: &'static str = "a list of at most 64 absolute paths such as [\"/var/lib/registry\"]";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        let paths: Vec<PathBuf> = raw.items()?.iter().map(|item| item.trim_start().into()).collect();
+        (paths.len() <= 64 && paths.iter().all(|path| path.is_absolute())).then_some(AbsolutePaths(paths))
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BucketUrls(pub Vec<String>);
+
+impl Value for BucketUrls {
+    const NAME: &'static str = "list of URLs";
+    const ACCEPTS: &'static str = "a list of at most 64 buckets such as [\"s3://old-registry/prefix\"]";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        let urls: Vec<String> = raw.items()?.iter().map(|item| item.trim().into()).collect();
+        let is_valid = |url: &str| url.strip_prefix("s3://").is_some_and(|it| it.starts_with(char::is_alphanumeric));
+        (urls.len() <= 64 && urls.iter().all(|url| is_valid(url))).then_some(BucketUrls(urls))
     }
 }
 

@@ -24,6 +24,8 @@ const METADATA: &str = "/longshore.raft.v1.Metadata/";
 const BOOTSTRAP: &str = "/longshore.raft.v1.Birth/";
 const BLOBS: &str = "/longshore.blobs.v1.Blobs/";
 const SESSIONS: &str = "/longshore.sessions.v1.Sessions/";
+const FLIGHTS: &str = "/longshore.cache.v1.Flights/";
+const LOOKUPS: &str = "/longshore.cache.v1.Lookups/";
 const ADMIN: &str = "/longshore.admin.v1.Admin/";
 
 /// Returns `None` for an unknown method.
@@ -48,9 +50,20 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
     if let Some(method) = method_of(SESSIONS) {
         return matches!(method, "Status" | "Cancel" | "Append" | "Close" | "Adopt").then_some(RequiredAccess::Node);
     }
+    if method_of(LOOKUPS) == Some("Lookup") {
+        return Some(RequiredAccess::Node);
+    }
+    if let Some(method) = method_of(FLIGHTS) {
+        return matches!(method, "Acquire" | "Release" | "Follow" | "Head").then_some(RequiredAccess::Node);
+    }
     Some(match method_of(ADMIN)? {
         "Events" | "ShowCert" | "ShowWebhooks" => RequiredAccess::Operator(Role::View),
         "ChangeWebhook" | "CheckSetting" => RequiredAccess::Operator(Role::Operate),
+        // This role can already give an account permission to pull everything.
+        "Export" => RequiredAccess::Operator(Role::Operate),
+        "ShowUpstreams" | "ShowImports" | "ShowMirrors" => RequiredAccess::Operator(Role::View),
+        "AddUpstream" | "RemoveUpstream" | "WarmUpstream" | "StartImport" | "PlanImport" | "ChangeImport"
+        | "AddMirror" | "ChangeMirror" => RequiredAccess::Operator(Role::Operate),
         "SetEvents" | "SetCert" => RequiredAccess::Operator(Role::Own),
         "ListRoles" | "ListSsoIssuers" => RequiredAccess::Operator(Role::View),
         "SetGroup" | "SetConsensus" => RequiredAccess::Operator(Role::Operate),
@@ -116,7 +129,7 @@ mod tests {
     fn methods() -> Vec<String> {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/proto");
         let mut found = Vec::new();
-        for file in ["raft", "blobs", "sessions", "admin"] {
+        for file in ["raft", "blobs", "sessions", "cache", "cache_lookup", "admin"] {
             let text = std::fs::read_to_string(folder.join(format!("{file}.proto"))).expect("read proto file");
             let package = text.lines().find_map(|line| line.strip_prefix("package ")).expect("package declaration");
             let mut service = "";

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use admin::error::Error;
+use admin::export::{self, ExportPart, ExportRequest};
 use admin::{
     access, audit, backup, events, image, inventory, leader, policy, regions, retention, status, sync, tags, trust,
     types, uploads, verify,
@@ -76,6 +77,20 @@ macro_rules! admin_methods {
                 let $services = services.as_deref().map_err(|error| to_status(error.clone()));
                 $operation.map(Response::new).map_err(to_status)
             })*
+
+            type ExportStream = BoxStream<'static, Result<ExportPart, Status>>;
+
+            async fn export(
+                &self,
+                request: Request<tonic::Streaming<ExportRequest>>,
+            ) -> Result<Response<Self::ExportStream>, Status> {
+                let services = self.0.phase.get().require_services().map_err(to_status)?;
+                let origin = Caller::of(&request).origin;
+                let requests = request.into_inner().map_err(|status| Error::invalid(status.message(), "retry"));
+                let options = export::Options::read(Box::pin(requests)).await.map_err(to_status)?;
+                let parts = export::export(&services, origin, options).await;
+                Ok(Response::new(Box::pin(parts.map_err(to_status)?.map_err(to_status))))
+            }
 
             type BackupStream = BoxStream<'static, Result<types::BackupPart, Status>>;
 
@@ -190,6 +205,28 @@ admin_methods! {
     check_setting(CheckSettingRequest) -> CheckSettingResponse =
         admin::check_setting::check(services?, caller.origin, caller.is_owner, request).await;
     show_webhooks(ShowWebhooksRequest) -> ShowWebhooksResponse = events::show(services?).await;
+    add_upstream(AddUpstreamRequest) -> ChangeRemoteResponse =
+        admin::remotes::add_upstream(services?, caller.origin, caller.is_owner, request).await;
+    remove_upstream(RemoveUpstreamRequest) -> ChangeRemoteResponse =
+        admin::remotes::remove_upstream(services?, caller.origin, request).await;
+    warm_upstream(WarmUpstreamRequest) -> WarmUpstreamResponse =
+        admin::remotes::warm(services?, caller.origin, request).await;
+    show_upstreams(ShowUpstreamsRequest) -> ShowUpstreamsResponse =
+        admin::remotes::upstreams(services?, request).await;
+    start_import(StartImportRequest) -> ChangeRemoteResponse =
+        admin::remotes::start_import(services?, caller.origin, caller.is_owner, request).await;
+    plan_import(StartImportRequest) -> PlanImportResponse =
+        admin::remotes::plan_import(services?, caller.is_owner, request).await;
+    change_import(ChangeImportRequest) -> ChangeRemoteResponse =
+        admin::remotes::change_import(services?, caller.origin, caller.is_owner, request).await;
+    show_imports(ShowImportsRequest) -> ShowImportsResponse =
+        admin::remotes::imports(services?, request).await;
+    add_mirror(AddMirrorRequest) -> ChangeRemoteResponse =
+        admin::remotes::add_mirror(services?, caller.origin, caller.is_owner, request).await;
+    change_mirror(ChangeMirrorRequest) -> ChangeRemoteResponse =
+        admin::remotes::change_mirror(services?, caller.origin, request).await;
+    show_mirrors(ShowMirrorsRequest) -> ShowMirrorsResponse =
+        admin::remotes::mirrors(services?, request).await;
     set_cert(SetCertRequest) -> SetCertResponse = cert::set(services?, caller.origin, request).await;
     show_cert(ShowCertRequest) -> ShowCertResponse = cert::show(services?, server.certificate.as_ref()).await;
     set_dns(SetDnsRequest) -> SetDnsResponse = dns::set(services?, caller.origin, request).await;

@@ -153,6 +153,7 @@ fn http_settings(config: &Config) -> http::Settings {
         chunk_bytes_min: config.upload.chunk_bytes_min.map(|size| size.0),
         trusted_proxies: http.trusted_proxies.0.clone(),
         public_url: http.public_url.as_ref().map(|url| url.0.as_str().into()),
+        local_names: config.upstream.local_names.0.clone(),
         redirected_networks: config.storage.bucket_redirect.0.clone(),
         plain: http.plain,
         stale_permissions_max: http.stale_permissions_max.map(|span| span.0),
@@ -206,6 +207,7 @@ mod tests {
             trusted_proxies: vec!["10.0.0.0/8".parse().expect("valid network")],
             redirected_networks: vec!["192.0.2.0/24".parse().expect("valid network")],
             public_url: None,
+            local_names: Vec::new(),
             plain: false,
             stale_permissions_max: Some(Duration::from_hours(1)),
         };

@@ -1,7 +1,7 @@
 //! Accounts from an `htpasswd` file keep their passwords.
 
 use http::Method;
-use tests::client::{HttpRequest, basic};
+use tests::client::{Client, HttpRequest};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::operator::Operator;
 use tests::registry::Registry;
@@ -17,7 +17,7 @@ async fn import(cluster: &Cluster, file: String, flags: &str) -> Result<String, 
 }
 
 async fn can_log_in(cluster: &Cluster, login: &str) -> bool {
-    let registry = Registry::at(cluster.regions[0].registry()).with_authorization(basic(login));
+    let registry = Registry::at(format!("{login}@{}", Client::new(cluster.regions[0].registry()).address()));
     registry.send(HttpRequest::new(Method::GET, "/v2/")).await.expect("a response").status.is_success()
 }
 

@@ -84,6 +84,7 @@ fn policy_fields(policy: &Policy) -> Fields {
     let placement = |regions: &Names| if regions.is_empty() { "everywhere".into() } else { list(regions) };
     present([
         ("durability", policy.durability.map(|durability| durability.to_string().into())),
+        ("schema1", policy.schema1.map(|accepts| if accepts { "accept" } else { "refuse" }.into())),
         ("sparse", policy.sparse.map(|sparse| if sparse { "accept" } else { "refuse" }.into())),
         ("immutable_tags", policy.immutable_tags.as_ref().map(list)),
         ("placement", policy.placement.as_ref().map(placement)),
@@ -94,13 +95,14 @@ fn policy_fields(policy: &Policy) -> Fields {
     ])
 }
 
-fn retention(Retention { last, pushed_ms, pulled_ms, matching, untagged_ms }: &Retention) -> Value {
+fn retention(Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }: &Retention) -> Value {
     let rules = present([
         ("last", last.map(Value::from)),
         ("pushed", pushed_ms.map(duration)),
         ("pulled", pulled_ms.map(duration)),
         ("matching", (!matching.is_empty()).then(|| matching.clone().into())),
         ("untagged", untagged_ms.map(duration)),
+        ("size", size_bytes.map(|bytes| exact_size(bytes).into())),
     ]);
     table(rules).unwrap_or_else(|| "none".into())
 }

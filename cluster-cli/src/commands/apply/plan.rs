@@ -164,6 +164,7 @@ fn policy_warnings(file: &SettingsFile, before: &Policies, after: &Policies) -> 
         }
         let overrides = [
             ("durability", is_override(before, after, prefix, |policy| &policy.durability)),
+            ("schema1", is_override(before, after, prefix, |policy| &policy.schema1)),
             ("sparse", is_override(before, after, prefix, |policy| &policy.sparse)),
             ("immutable_tags", is_override(before, after, prefix, |policy| &policy.immutable_tags)),
             ("placement", is_override(before, after, prefix, |policy| &policy.placement)),

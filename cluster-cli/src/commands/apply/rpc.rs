@@ -85,13 +85,16 @@ fn policy_from_wire(wire: WirePolicy) -> (String, Policy) {
     let regions = wire.regions.into_iter().filter(|region| RegionName::parse(region).is_ok());
     let policy = Policy {
         durability: Durability::parse(&wire.durability).ok(),
+        schema1: wire.schema1,
         sparse: Some(wire.sparse),
         immutable_tags: Some(wire.immutable_tags.into_iter().collect()),
         placement: (wire.placement_prefix == wire.prefix).then(|| regions.collect()),
-        retention: wire.retention.map(|WireRetention { last, pushed_ms, pulled_ms, mut matching, untagged_ms }| {
-            matching.sort();
-            Retention { last, pushed_ms, pulled_ms, matching, untagged_ms }
-        }),
+        retention: wire.retention.map(
+            |WireRetention { last, pushed_ms, pulled_ms, mut matching, untagged_ms, size_bytes }| {
+                matching.sort();
+                Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }
+            },
+        ),
         trash_ms: wire.trash_ms.filter(|_| wire.trash_prefix == wire.prefix),
         quota: Quota { bytes, manifests, tags, repositories },
         gc_grace_ms: wire.gc_grace_ms,

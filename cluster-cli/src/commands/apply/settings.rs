@@ -70,6 +70,7 @@ pub(super) struct Settings {
 pub(super) struct Policy {
     // A cluster stores these three in every policy, so only a file can leave them out.
     pub(super) durability: Option<Durability>,
+    pub(super) schema1: Option<bool>,
     pub(super) sparse: Option<bool>,
     pub(super) immutable_tags: Option<Names>,
     /// Empty means every region.

@@ -111,6 +111,7 @@ fn policy_requests(prefix: &str, current: &Policies, target: &Policies) -> Vec<(
     let dropped = [
         ("placement", old.placement.is_some() && new.placement.is_none()),
         ("retention", old.retention.is_some() && new.retention.is_none()),
+        ("schema1", old.schema1.is_some() && new.schema1.is_none()),
         ("trash", old.trash_ms.is_some() && new.trash_ms.is_none()),
     ];
     let inherit = dropped.iter().filter(|(_, is_dropped)| *is_dropped).map(|(key, _)| (*key).to_owned()).collect();
@@ -128,6 +129,7 @@ fn changed_settings(prefix: &str, old: &Policy, new: &Policy) -> SetPolicyReques
     SetPolicyRequest {
         prefix: prefix.to_owned(),
         durability: changed(&old.durability, &new.durability).map(|durability| durability.to_string()),
+        schema1: changed(&old.schema1, &new.schema1),
         sparse: changed(&old.sparse, &new.sparse),
         immutable_tags: immutable_tags.map(|globs| Globs { globs: Vec::from_iter(globs) }),
         gc_grace_ms: changed(&old.gc_grace_ms, &new.gc_grace_ms),

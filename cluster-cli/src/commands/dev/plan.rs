@@ -125,6 +125,7 @@ impl RegionPlan {
              [http]\nlisten = \"{}\"\ncertificate = {certificate}\nkey = {key}\nplain = true\n\n\
              [operator]\nlisten = \"127.0.0.1:0\"\n\n[peer]\nlisten = \"{}\"\n{insecure}\n[region]\nplace = \"{}\"\n\n\
              [storage]\ndata = {data}\nblobs = {blobs}\nprefixes_ms_max = 0\n\n[raft]\nprofile = \"{profile}\"\n\n\
+             [import]\ndirectories = [\"/\"]\n\n\
              [shutdown]\nlame_duck_ms = 0\nhandover_ms_max = 0\n",
             self.registry_address(),
             self.peer_address(),

@@ -12,18 +12,22 @@
 //! overview                       cluster status that never waits for a peer
 //! sync                           anti-entropy runs
 //! status                         node and cluster status
+//! remotes                        upstreams, imports and push mirrors
 //! latency                        read leases, Raft timing and leader placement
 //! trash                          deletions, restores and purges
 //! policy                         repository policies
 //! regions, join, leader          cordon, pause and decommission; repeated joins; leadership transfer
 //! roles, sso                     roles of registry accounts; single sign-on issuers
+//! reseal                         re-encrypts the credentials of remote registries after a key rotation
 //! access, trust                  users, robots and grants; operators and tokens
 //! inventory                      repositories, images, sizes and search
 //! image, tags, uploads, verify   replicas of an image; tag history; upload sessions; integrity checks
+//! export                         exports to an OCI layout
 //! retention, events, backup      retention and garbage collection; events and webhooks; metadata backups
 //! audit, readiness, peers        the audit log; the readiness decision; calls to other nodes
 //! parse, paging, replica_scan    arguments; paged listings; the search for sole replicas
 //! phase                          the node's lifecycle phase and running services
+//! export_activity                running and recent exports
 //! inventory_index                the in-memory index behind the inventory
 //! error, problem                 errors with hints; codes of status problems
 //! visibility                     the repositories that a caller may see
@@ -36,6 +40,8 @@ pub mod backup;
 pub mod check_setting;
 pub mod error;
 pub mod events;
+pub mod export;
+pub mod export_activity;
 pub mod image;
 pub mod inventory;
 pub mod inventory_index;
@@ -51,7 +57,9 @@ pub mod policy;
 pub mod problem;
 pub mod readiness;
 pub mod regions;
+pub mod remotes;
 mod replica_scan;
+pub mod reseal;
 pub mod retention;
 pub mod roles;
 pub mod sso;

@@ -20,6 +20,14 @@ pub struct Services {
     pub registry: registry::Handle,
     /// Events and webhooks.
     pub events: events::Handle,
+    /// The pull-through cache.
+    pub cache: cache::Handle,
+    /// Imports from other registries and from files.
+    pub imports: import::Handle,
+    /// Push replication to other registries.
+    pub mirrors: mirror::Handle,
+    /// Running and recent exports.
+    pub exports: crate::export_activity::Exports,
     /// The index for listings and search.
     pub inventory: crate::inventory_index::Cache,
 }

@@ -40,8 +40,8 @@ mod upload;
 mod writeback;
 
 pub use bucket::{
-    BucketConfig, BucketFolder, BucketReport, Capability, FolderUpload, check_bucket, format as format_bucket,
-    probe_bucket,
+    BucketConfig, BucketFolder, BucketReader, BucketReport, Capability, FolderUpload, check_bucket,
+    format as format_bucket, probe_bucket,
 };
 pub use disk::Reserve;
 pub use disk::format::{FormatError, can_format, format, identify, make_prefixes, wipe};

@@ -60,6 +60,7 @@ pub fn kind(command: &Command) -> &'static str {
         Command::SetPaused { .. } => "set paused",
         Command::Auth(_) => "auth",
         Command::Trash(_) => "trash",
+        Command::Remote(_) => "remote",
         Command::Consensus(_) => "consensus",
         Command::Dns(_) => "dns",
         Command::SetCertificate(_) => "set certificate",
@@ -339,6 +340,7 @@ fn policy(rng: &mut SeededRng) -> Command {
     Command::SetPolicy(SetPolicy {
         remove: false,
         trash_ms: None,
+        schema1: None,
         inherit: Default::default(),
         prefix: (*rng.pick(&["", "team", "a", "no such/"]).unwrap()).to_owned(),
         durability: rng.pick(&durabilities),

@@ -61,6 +61,7 @@ impl Proposer {
                 request: correlation::current().map(|id| id.to_string()).unwrap_or_default(),
                 condition: origin.condition,
                 uses_role: origin.uses_role,
+                ingest: origin.ingest,
             },
             command,
         }

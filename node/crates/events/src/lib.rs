@@ -25,7 +25,6 @@ mod secrets;
 mod sender;
 mod status;
 
-pub use egress::is_always_blocked;
 pub use feed::{Feed, FeedError, FeedStart, Page};
 pub use handle::{Error, Handle, NewWebhook, WebhookStatus};
 pub use metadata::Metadata;

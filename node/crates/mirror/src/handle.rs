@@ -36,7 +36,8 @@ impl Handle {
     pub async fn add(&self, origin: Origin, request: AddMirrorRequest) -> Result<ChangeRemoteResponse, OperationError> {
         let AddMirrorRequest { name, connection, settings, replace } = request;
         let MirrorSettings { prefix, deletes, via, strip_prefix } = settings.unwrap_or_default();
-        let view = self.context.reads.view(ReadConsistency::Linearizable, None).await?;
+        let consistency = if origin.is_dry_run { ReadConsistency::Local } else { ReadConsistency::Linearizable };
+        let view = self.context.reads.view(consistency, None).await?;
         let stored = view.mirror(&name)?;
         if stored.is_some() && !replace {
             let message = format!("mirror `{name}` already exists; change it with --replace, or choose another --name");

@@ -7,14 +7,17 @@
 //!
 //! ```text
 //! handle                          public API, one method per operation
+//! ingest                          writes on behalf of upstreams and import jobs
 //! history                         tag history and rollback
 //! upload, manifest, referrers     upload sessions; manifests and tags; the referrers API
 //! blob, listing                   blob lookup and deletion; paginated tag and repository lists
 //! deletion                        deletions that wait for durability
 //! pulls, pull_counts, logins      batched reports of pull times for retention, pull statistics and failed logins
+//! remote                          connections to other registries
 //! permissions                     self-service permission changes
 //! read                            metadata reads and their consistency rules
 //! condition, fault, bounded_map   conditional requests, shared errors, a size-limited map
+//! schema1                         signs schema 1 manifests
 //! metadata                        the handles to `consensus`
 //! ```
 
@@ -25,6 +28,7 @@ mod deletion;
 pub mod fault;
 pub mod handle;
 pub mod history;
+pub mod ingest;
 pub mod listing;
 mod logins;
 pub mod manifest;
@@ -34,6 +38,8 @@ mod pull_counts;
 mod pulls;
 pub mod read;
 pub mod referrers;
+pub mod remote;
+pub mod schema1;
 pub mod upload;
 
 pub use condition::Condition;

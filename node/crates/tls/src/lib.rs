@@ -5,7 +5,7 @@
 //! peer                      mTLS between nodes, and from operators
 //! https                     small requests to identity providers
 //! web                       the HTTP client for all outbound requests
-//! proxy                     which requests go through a proxy
+//! proxy, egress             which requests go through a proxy; which addresses they may reach
 //! server, client            TLS for the registry listener, and to external servers
 //! ca                        the cluster's internal certificate authority
 //! token_proof, self_signed  proof of a join or enrollment token; self-signed certificates
@@ -20,6 +20,7 @@ mod ca;
 mod certificate;
 mod client;
 mod dial;
+pub mod egress;
 mod handshake;
 mod https;
 mod key;
@@ -43,6 +44,7 @@ pub use key::{Key, KeyError};
 pub use peer::{Caller, PeerClient, PeerCredentials, PeerServer, PeerTrust, VerifiedServer};
 pub use pem::pem_text;
 pub use protocol::Protocol;
+pub use reqwest::Url;
 pub use seal::ClusterKey;
 pub use self_signed::{SelfSignedCertificate, generate_self_signed};
 pub use server::{ServerStream, TlsServer};

@@ -1,6 +1,7 @@
 //! The origin and result of a proposal.
 
 use domain::Revision;
+use state::command::Ingest;
 use state::outcome::{Outcome, Refusal};
 
 /// The author of a proposal, for the final authorization check and the audit log.
@@ -19,6 +20,8 @@ pub struct Origin {
     pub is_dry_run: bool,
     /// `apply` checks the client's role instead of its grants.
     pub uses_role: bool,
+    /// Set if the content comes from another registry.
+    pub ingest: Option<Ingest>,
 }
 
 impl Origin {
@@ -31,7 +34,14 @@ impl Origin {
             condition: None,
             is_dry_run: false,
             uses_role: false,
+            ingest: None,
         }
+    }
+
+    /// The origin of a write by a cache or an import.
+    pub fn ingest(ingest: Ingest) -> Self {
+        let origin = Origin::new(ingest.actor());
+        Origin { ingest: Some(ingest), ..origin }
     }
 
     /// The origin of commands that the cluster issues itself.

@@ -37,4 +37,6 @@ pub enum WatchTopic {
     Holders,
     /// Regions, nodes, stores or policies.
     Cluster,
+    /// Upstreams, imports or mirrors, including their progress.
+    Remotes,
 }

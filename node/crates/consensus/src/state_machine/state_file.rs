@@ -41,7 +41,7 @@ pub(crate) struct StateFile {
     /// The last applied index.
     pub(crate) applied: watch::Sender<u64>,
     /// The index of the last change of each other topic. See [`StateFile::sender`].
-    watches: [watch::Sender<u64>; 4],
+    watches: [watch::Sender<u64>; 5],
     pub(crate) journal: Arc<Mutex<Journal>>,
     pub(super) local_ids: (NodeId, RegionId, StoreId),
     /// Bytes changed since the last durable commit.
@@ -227,6 +227,7 @@ impl StateFile {
             WatchTopic::Condemned => &self.watches[1],
             WatchTopic::Holders => &self.watches[2],
             WatchTopic::Cluster => &self.watches[3],
+            WatchTopic::Remotes => &self.watches[4],
         }
     }
 
@@ -290,6 +291,7 @@ impl StateFile {
             (WatchTopic::Condemned, touched.condemned.contains(store)),
             (WatchTopic::Holders, touched.holders),
             (WatchTopic::Cluster, touched.cluster),
+            (WatchTopic::Remotes, touched.remotes),
         ];
         for (topic, _) in topics.into_iter().filter(|(_, changed)| *changed) {
             self.sender(topic).send_replace(index);

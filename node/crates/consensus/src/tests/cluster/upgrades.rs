@@ -2,9 +2,8 @@
 
 use domain::NodeId;
 use runtime::Tasks;
-use state::command::ConsensusChange;
+use state::command::RemoteChange;
 use state::outcome::Refusal;
-use state::rows::LeaderPlacement;
 use state::{Command, FORMAT_LEVEL};
 
 use super::{put, wait_for_same_state, write};
@@ -13,7 +12,7 @@ use crate::{Config, Handle, ProposeError, bootstrap};
 
 /// A command that needs the newest level.
 fn newest_level_command() -> Command {
-    Command::Consensus(ConsensusChange::SetLeader(LeaderPlacement::Off))
+    Command::Remote(RemoteChange::AdvanceCleanup)
 }
 
 fn active_level(node: &TestNode) -> u32 {
