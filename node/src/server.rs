@@ -329,21 +329,8 @@ impl Server {
         }
     }
 
-    /// Starts the services that depend on consensus, layer by layer, and routes both listeners to them.
-    async fn start_services(self: &Arc<Self>, metadata: consensus::Handle) -> Result<(), bootstrap::Error> {
-        let identity = metadata.identity().clone();
-        self.logs.set_identity(identity.region_name.as_str(), identity.node.0);
-        self.keys.set(metadata.keys().cloned());
-        if metadata.keys().is_none() {
-            let peer = self.config().peer.listen;
-            tracing::warn!(
-                code = "peer_tls_disabled",
-                %peer,
-                "this cluster does not use mTLS: anyone who can reach a peer port controls it"
-            );
-        }
-        let opened = blobs::Handle::open(blobs_config(&self.config(), identity.cluster), self.tasks.clone()).await;
-        let blobs = opened.map_err(storage_error)?;
+    /// Starts the layers above consensus and the blob store, from the bottom up.
+    fn build_services(&self, metadata: consensus::Handle, blobs: blobs::Handle) -> Services {
         let replication = replication::Handle::start(
             replication_config(&self.config()),
             replication::Metadata::from(&metadata),
@@ -366,17 +353,7 @@ impl Server {
         let imports = import::Handle::new(&metadata, &registry, remotes.clone(), sources, &self.tasks);
         let mirrors = mirror::Handle::start(&metadata, registry.clone(), remotes.clone(), &self.tasks);
         let cache = cache::Handle::start(&metadata, registry.clone(), blobs.clone(), remotes.clone(), &self.tasks);
-        let mut routes = tonic::service::Routes::builder();
-        metadata.add_services(&mut routes);
-        replication.add_services(&mut routes);
-        registry.add_services(&mut routes);
-        cache.add_services(&mut routes);
-        self.peer_routes.set(routes.routes().into_axum_router());
-        let disk_monitor = blob_disk::watch(blobs.clone(), metadata.clone(), self.tasks.token());
-        self.tasks.spawn(TaskKind::Worker, "blob-disk", disk_monitor);
-        self.tasks.spawn(TaskKind::Worker, "bandwidth hours", Arc::clone(self).follow_bandwidth_schedule());
-        self.tasks.spawn(TaskKind::Worker, "fencing", metadata.clone().watch_for_recovery());
-        let services = Arc::new(Services {
+        Services {
             exports: admin::export_activity::Exports::new(self.config().storage.data.clone(), self.tasks.clone()),
             metadata,
             blobs,
@@ -387,7 +364,36 @@ impl Server {
             imports,
             mirrors,
             inventory: Default::default(),
-        });
+        }
+    }
+
+    /// Starts the services that depend on consensus, and routes both listeners to them.
+    async fn start_services(self: &Arc<Self>, metadata: consensus::Handle) -> Result<(), bootstrap::Error> {
+        let identity = metadata.identity().clone();
+        self.logs.set_identity(identity.region_name.as_str(), identity.node.0);
+        self.keys.set(metadata.keys().cloned());
+        if metadata.keys().is_none() {
+            let peer = self.config().peer.listen;
+            tracing::warn!(
+                code = "peer_tls_disabled",
+                %peer,
+                "this cluster does not use mTLS: anyone who can reach a peer port controls it"
+            );
+        }
+        let opened = blobs::Handle::open(blobs_config(&self.config(), identity.cluster), self.tasks.clone()).await;
+        let blobs = opened.map_err(storage_error)?;
+        let services = Arc::new(self.build_services(metadata, blobs));
+        let Services { metadata, blobs, replication, registry, cache, .. } = &*services;
+        let mut routes = tonic::service::Routes::builder();
+        metadata.add_services(&mut routes);
+        replication.add_services(&mut routes);
+        registry.add_services(&mut routes);
+        cache.add_services(&mut routes);
+        self.peer_routes.set(routes.routes().into_axum_router());
+        let disk_monitor = blob_disk::watch(blobs.clone(), metadata.clone(), self.tasks.token());
+        self.tasks.spawn(TaskKind::Worker, "blob-disk", disk_monitor);
+        self.tasks.spawn(TaskKind::Worker, "bandwidth hours", Arc::clone(self).follow_bandwidth_schedule());
+        self.tasks.spawn(TaskKind::Worker, "fencing", metadata.clone().watch_for_recovery());
         self.tasks.spawn(
             TaskKind::Worker,
             "inventory",

@@ -298,8 +298,11 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
     });
     let authorizer = auth::Authorizer::new(&registry, oidc_verifier(&tasks), settings.stale_permissions_max);
     let limits = node::http::Limits::new(settings);
+    let remotes = registry::remote::Remotes::new(&metadata, upstream::NodeSettings::default());
+    let cache = cache::Handle::start(&metadata, registry.clone(), blobs.clone(), remotes, &tasks);
     let routes = node::http::routes(
         registry,
+        cache,
         events::Feed::new(metadata.reads.clone()),
         authorizer.into(),
         limits.clone(),

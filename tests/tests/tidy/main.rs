@@ -192,6 +192,7 @@ const RESTRICTED_PATHS: &[(&str, &[&str])] = &[
             "tests/src/balancer",
             "tests/src/bucket/",
             "tests/src/receiver",
+            "tests/src/source_registry/",
             "tests/tests/e2e/credential_helper/",
             "tests/tests/e2e/traces/",
         ],

@@ -210,6 +210,9 @@ prefixes_ms_max = 0
 [raft]
 profile = \"wan\"
 
+[import]
+directories = [\"/\"]
+
 [shutdown]
 lame_duck_ms = 0
 handover_ms_max = 0

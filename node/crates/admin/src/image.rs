@@ -54,7 +54,7 @@ fn collect_tree(view: &View, repository: &RepositoryName, root: Digest) -> Resul
     let mut pending = vec![root];
     while let Some(manifest) = pending.pop() {
         for Child { digest, manifest, blob, missing } in view.children(repository, &manifest)? {
-            // A missing child may have arrived since. Until then it needs no replica, even if another repository has it.
+            // A missing child may have arrived since. Until then it needs no replica, even if it is stored elsewhere.
             if blob && view.link(repository, &digest)?.is_some_and(|link| link.present) {
                 tree.blobs.insert(digest);
             }

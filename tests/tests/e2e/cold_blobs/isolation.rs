@@ -13,7 +13,7 @@ async fn add_upstream_without_the_layer(fixture: &Fixture) -> SourceRegistry {
     source.push_image("app", "v1", &Image::from_layers(1, std::slice::from_ref(&fixture.layer))).await;
     source.inject(Match::blobs().get(), Fault::Status(404));
     fixture.add_upstream("other", &source, "").await;
-    fixture.cluster.at(0).manifest("other/app", "v1").await.unwrap();
+    fixture.cluster.at(0).manifest("other/app", "v1").await.expect("the manifest is served");
     assert_eq!(fixture.status(Method::HEAD, "other/app").await, StatusCode::OK);
     source
 }

@@ -39,7 +39,7 @@ pub(crate) async fn parse(body: Bytes, media_type: Option<String>) -> Result<man
 }
 
 impl Lookups {
-    /// Returns true if the copy finished at once.
+    /// Returns true if the copy finished immediately.
     pub(super) async fn copy_in_background(
         self: &Arc<Self>,
         source: &Source,

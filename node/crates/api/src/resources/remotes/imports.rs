@@ -1,4 +1,4 @@
-//! Imports. An action returns at once, and `busy` stays true until the work that it started has ended.
+//! Imports. An action returns immediately, and `busy` stays true until the work that it started has ended.
 
 use admin::types::change_import_request::Change as Action;
 use admin::types::{
