@@ -29,6 +29,16 @@ impl Setup {
         }
     }
 
+    /// The target is also the source of a paused import, which has copied `team/app:latest`.
+    async fn cut_over() -> Setup {
+        let setup = Setup::start(1).await;
+        setup.target.push_image("team/app", "latest", &Image::new(1, &[100])).await;
+        setup.operator().run(&format!("import start old --from {} {LOOPBACK} --wait", setup.target.url())).await;
+        setup.operator().run("import cutover old").await;
+        setup.operator().run("import pause old").await;
+        setup
+    }
+
     fn operator(&self) -> Operator {
         Operator(self.cluster.regions[self.region].endpoint())
     }
@@ -185,11 +195,7 @@ async fn refused_image_blocks_nothing_and_is_retried() {
 
 #[tokio::test]
 async fn imported_tag_does_not_overwrite_a_later_push_to_the_source() {
-    let setup = Setup::start(1).await;
-    setup.target.push_image("team/app", "latest", &Image::new(1, &[100])).await;
-    setup.operator().run(&format!("import start old --from {} {LOOPBACK} --wait", setup.target.url())).await;
-    setup.operator().run("import cutover old").await;
-    setup.operator().run("import pause old").await;
+    let setup = Setup::cut_over().await;
     let (late, local) = (Image::new(2, &[100]), setup.push("team/app", "local", 3).await);
     setup.target.push_image("team/app", "latest", &late).await;
     setup.add_mirror(" --deletes").await;
@@ -208,5 +214,33 @@ async fn sparse_manifest_cannot_send_a_private_blob() {
     setup.add_mirror("").await;
     setup.target.await_requests(Match::manifests().method(Method::PUT), 1).await;
     assert_eq!(setup.target.count(Match::uploads()), 0);
+    setup.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn local_tag_waits_until_the_import_has_the_image_that_it_replaces() {
+    let setup = Setup::cut_over().await;
+    let (late, local) = (Image::new(2, &[100]), setup.push("team/app", "latest", 3).await);
+    setup.target.push_image("team/app", "latest", &late).await;
+    setup.add_mirror("").await;
+    setup.await_status(|status| status["state"] == "active").await;
+    setup.assert_pullable("team/app", "latest", &late).await;
+    setup.operator().run("import resume old").await;
+    setup.operator().run("import sync old").await;
+    setup.settle().await;
+    setup.assert_pullable("team/app", "latest", &local).await;
+    setup.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn imported_image_is_sent_anywhere_except_back_to_its_source() {
+    let (setup, image) = (Setup::cut_over().await, Image::new(1, &[100]));
+    setup.target.delete_manifest("team/app", &image.manifest.digest).await;
+    setup.add_mirror("").await;
+    setup.settle().await;
+    assert_eq!(setup.target.digest("team/app", &image.manifest.digest).await, None);
+    setup.add_mirror("/copy --replace").await;
+    setup.settle().await;
+    setup.assert_pullable("copy/app", "latest", &image).await;
     setup.cluster.finish().await;
 }

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blobs::handle::ByteStream;
-use domain::{ByteRange, Digest, RepositoryName};
+use domain::{ByteRange, Digest, ReplicaId, RepositoryName};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use proto::cache::flights_server::FlightsServer;
 use registry::blob::ReadError;
@@ -94,7 +94,7 @@ impl Blobs {
             // After a 404 a pushing client uploads the blob, so pushes do not depend on the source.
             return head_fallback(source, digest).await.ok_or(Error::NotFound);
         }
-        // A local HEAD hides blobs that a pushing client should upload again. Nobody pushes to a cache.
+        // A local HEAD hides blobs that a pushing client should upload again. A cache takes no pushes.
         if let Some(size) = self.linked_size(&source.repository, &digest)? {
             return Ok(size);
         }
@@ -132,15 +132,18 @@ impl Blobs {
         let size = row.size;
         if range.bytes() == size
             && self.0.flights.is_following(&source.repository, digest)
-            && let Some(body) = self.read_flight(&source, digest, (range, size), false).await
+            && let Some(body) = self.read_flight(&source, digest, (range, size), Vec::new()).await
         {
             // The bytes are already on their way to this region.
             return Ok(body);
         }
+        // Listed first, because a failure of this read says nothing about a replica that is repaired meanwhile.
+        let holders = self.0.reads.local_view().and_then(|view| view.holders(&digest)).unwrap_or_default();
+        let tried: Vec<_> = holders.iter().map(|holder| holder.replica).collect();
         let mut opening = std::pin::pin!(self.0.registry.blob_read(digest, row, range));
         let opened = timeout(fetch::STORED_WAIT, &mut opening).await;
         if !matches!(opened, Ok(Ok(_) | Err(ReadError::Fetch(FetchError::Busy { .. }))))
-            && let Some(body) = self.read_flight(&source, digest, (range, size), true).await
+            && let Some(body) = self.read_flight(&source, digest, (range, size), tried.clone()).await
         {
             return Ok(body);
         }
@@ -156,8 +159,8 @@ impl Blobs {
                 stream::iter([Ok(bytes)]).left_stream()
             }
             Err(error) => {
-                let (blobs, source) = (blobs.clone(), source.clone());
-                let again = async move { blobs.read_flight(&source, digest, (rest, size), true).await.ok_or(error) };
+                let (blobs, source, tried) = (blobs.clone(), source.clone(), tried.clone());
+                let again = async move { blobs.read_flight(&source, digest, (rest, size), tried).await.ok_or(error) };
                 stream::once(again).try_flatten().boxed().right_stream()
             }
         });
@@ -170,10 +173,8 @@ impl Blobs {
         source: &Source,
         digest: Digest,
         (range, size): (ByteRange, u64),
-        are_replicas_unreadable: bool,
+        unreadable: Vec<ReplicaId>,
     ) -> Option<ByteStream<FetchError>> {
-        let holders = self.0.reads.local_view().ok()?.holders(&digest).ok()?;
-        let unreadable = holders.iter().filter(|_| are_replicas_unreadable).map(|holder| holder.replica).collect();
         let blob = ColdBlob::open(&self.0, source, digest, unreadable).await.ok().filter(|blob| blob.size() == size)?;
         let body = blob.stream(range, false).await.ok()?;
         Some(body.map_err(move |error| FetchError::Unreachable { digest, detail: error.to_string() }).boxed())

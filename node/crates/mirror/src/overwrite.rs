@@ -1,31 +1,61 @@
-//! Decides whether a tag at the target may change. During a cut-over, clients still push to the target, and their tags
-//! must survive until the import has copied them.
+//! Decides what may change at the target. During a cut-over, clients still push to the target, and their images must
+//! survive until the import has copied them.
 
 use domain::{Digest, RepositoryName, Tag};
+use state::View;
 use state::command::Ingest;
-use state::rows::ImportPhase;
-use state::{View, view};
+use state::rows::{ImportJob, ImportPhase, TagOwnership};
 
-use crate::settings::split_url;
+use crate::context::Error;
+use crate::settings::{Names, split_url};
 
 const HISTORY_MAX: usize = 1_000;
 
-/// True if the local state of a tag, which may be its deletion, replaces `theirs` at the registry `url`.
-pub(crate) fn may_replace(
-    view: &View,
-    url: &str,
-    repository: &RepositoryName,
-    tag: &Tag,
-    theirs: Option<Digest>,
-) -> Result<bool, view::Error> {
-    let history = view.tag_history(repository, tag, HISTORY_MAX)?;
-    let is_former_value = history.iter().any(|entry| entry.digest == theirs);
-    let Some(ours) = view.tag(repository, tag)? else { return Ok(is_former_value) };
-    let job = Ingest::job_of(&ours.actor).map(|name| view.import(name)).transpose()?.flatten();
-    Ok(match job.filter(|job| job.phase != ImportPhase::Finished && job.remote.url.starts_with("http")) {
-        None => true,
-        // The target may be the source, also under another host name.
-        Some(job) if split_url(&job.remote.url).0 != split_url(url).0 => theirs.is_none() || is_former_value,
-        Some(_) => false,
-    })
+/// A local repository and its counterpart at the registry `url`.
+pub(crate) struct Destination<'d> {
+    pub(crate) url: &'d str,
+    pub(crate) local: &'d RepositoryName,
+    pub(crate) remote: &'d RepositoryName,
+}
+
+impl Destination<'_> {
+    /// True if the local state of a tag, which may be its deletion, replaces `theirs`. Fails on a conflict.
+    pub(crate) fn may_replace(&self, view: &View, tag: &Tag, theirs: Option<Digest>) -> Result<bool, Error> {
+        let is_former_value =
+            view.tag_history(self.local, tag, HISTORY_MAX)?.iter().any(|entry| entry.digest == theirs);
+        let Some(ours) = view.tag(self.local, tag)? else { return Ok(is_former_value) };
+        let is_unknown = match theirs {
+            Some(digest) => !is_former_value && view.manifest(self.local, &digest)?.is_none(),
+            None => false,
+        };
+        for job in view.imports()?.iter().filter(|job| job.phase != ImportPhase::Finished) {
+            let (name, is_source) = (job.name.as_str(), self.is_source_of(job));
+            let is_imported = Ingest::job_of(&ours.actor) == Some(name)
+                && view.tag_ownership(job, self.local, tag)? == TagOwnership::Job;
+            if is_imported && is_source {
+                return Ok(false);
+            }
+            // The job may also read the target under another host name, or through its storage.
+            if is_unknown && (is_imported || is_source) {
+                return Err(Error::Image(format!(
+                    "the target's tag points to an image that import `{name}` has not copied; run `cluster-cli import \
+                     sync {name}`, or delete the tag at the target"
+                )));
+            }
+        }
+        Ok(true)
+    }
+
+    /// True if an unfinished import has copied the manifest from the target. If it is missing there, it was deleted.
+    pub(crate) fn is_origin_of(&self, view: &View, digest: &Digest) -> Result<bool, Error> {
+        let actor = view.manifest(self.local, digest)?.map(|row| row.actor).unwrap_or_default();
+        let job = Ingest::job_of(&actor).map(|name| view.import(name)).transpose()?.flatten();
+        Ok(job.is_some_and(|job| job.phase != ImportPhase::Finished && self.is_source_of(&job)))
+    }
+
+    fn is_source_of(&self, job: &ImportJob) -> bool {
+        let listed = Names::new("", &job.remote.url, false).to_local(self.remote.as_str());
+        split_url(&job.remote.url).0 == split_url(self.url).0
+            && listed.is_some_and(|name| job.names.sources(self.local).contains(&name))
+    }
 }

@@ -13,7 +13,7 @@ use crate::blobs::{BlobSender, found};
 use crate::context::{Context, Error};
 use crate::image::{self, LocalManifest};
 use crate::item::Item;
-use crate::overwrite::may_replace;
+use crate::overwrite::Destination;
 use crate::progress::Progress;
 use crate::settings::{Names, Settings};
 
@@ -74,6 +74,10 @@ struct Repository<'t> {
 }
 
 impl Repository<'_> {
+    fn destination(&self) -> Destination<'_> {
+        Destination { url: &self.target.row.remote.url, local: self.local, remote: &self.remote }
+    }
+
     fn local_digest(&self, tag: &Tag) -> Result<Option<Digest>, Error> {
         Ok(self.target.context.reads.local_view()?.tag(self.local, tag)?.map(|row| row.digest))
     }
@@ -103,7 +107,7 @@ impl Repository<'_> {
         if ours.is_none() && theirs == Some(placeholder(tag).0) {
             return self.delete_tag(tag).await;
         }
-        if ours == theirs || !may_replace(&context.reads.local_view()?, &row.remote.url, self.local, tag, theirs)? {
+        if ours == theirs || !self.destination().may_replace(&context.reads.local_view()?, tag, theirs)? {
             return Ok(());
         }
         let Some(digest) = ours else { return self.delete_tag(tag).await };
@@ -133,6 +137,9 @@ impl Repository<'_> {
         let Some(row) = row else {
             return if self.target.deletes { self.delete_manifest(digest).await } else { Ok(()) };
         };
+        if self.destination().is_origin_of(&self.target.context.reads.local_view()?, &digest)? {
+            return Ok(());
+        }
         self.push_image(digest).await?;
         // This runs even if the target had the manifest, because an earlier worker may have stopped in between.
         if let Some(subject) = row.subject

@@ -52,7 +52,8 @@ pub(crate) fn overview(
         add("upstream", upstream_summary(&upstream), url(&upstream.remote), upstream.name, upstream.state);
     }
     for import in services.imports.statuses(view, None)?.into_iter().filter(|import| import.state != "finished") {
-        add("import", import_summary(&import), url(&import.remote), import.name, import.state);
+        let summary = import_summary(&import) + if import.cutover { " · cut over" } else { "" };
+        add("import", summary, url(&import.remote), import.name, import.state);
     }
     for mirror in services.mirrors.statuses(view, None)? {
         add("mirror", mirror_summary(&mirror), url(&mirror.remote), mirror.name, mirror.state);
