@@ -90,13 +90,13 @@ impl Blobs {
         if let Some(Ok((_, size))) = flight.and_then(|flight| flight.content().now_or_never()) {
             return Ok(size);
         }
+        // A local HEAD hides blobs that a pushing client should upload again. A cache takes no pushes.
+        if let Some(size) = self.linked_size(&source.repository, &digest)? {
+            return if source.is_fallback() { Err(Error::NotFound) } else { Ok(size) };
+        }
         if source.is_fallback() {
             // After a 404 a pushing client uploads the blob, so pushes do not depend on the source.
             return head_fallback(source, digest).await.ok_or(Error::NotFound);
-        }
-        // A local HEAD hides blobs that a pushing client should upload again. A cache takes no pushes.
-        if let Some(size) = self.linked_size(&source.repository, &digest)? {
-            return Ok(size);
         }
         timeout(cold::RESPONSE_WAIT, peers::head(&self.0, source, digest)).await.map_err(|_| cold::no_answer(source))?
     }

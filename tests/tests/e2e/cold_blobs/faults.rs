@@ -2,7 +2,7 @@
 
 use http::{Method, StatusCode};
 use tests::cluster::WAIT_TIMEOUT;
-use tests::source_registry::{Fault, Match};
+use tests::source_registry::{Auth, Fault, Match};
 use tests::wait;
 
 use super::Fixture;
@@ -152,4 +152,15 @@ async fn region_with_a_full_disk_relays_the_blob() {
     })
     .await;
     assert_eq!(fixture.cluster.regions[0].files("blobs/data").len(), 0);
+}
+
+#[tokio::test]
+async fn denied_blob_is_not_reported_as_missing() {
+    let fixture = Fixture::start(1).await;
+    fixture.source.set_auth(Auth::anonymous_bearer());
+    fixture.add_upstream("hub", &fixture.source, "--replace").await;
+    fixture.source.inject(Match::tokens(), Fault::Status(403));
+    for method in [Method::GET, Method::HEAD] {
+        assert_eq!(fixture.status(method, "hub/app").await, StatusCode::SERVICE_UNAVAILABLE);
+    }
 }

@@ -159,3 +159,12 @@ async fn one_denied_repository_does_not_block_the_others() {
     assert_eq!(fixture.get("hub/denied/manifests/v1").await.status, 503);
     assert_serves(&fixture.get(TAG).await, &image(1), "");
 }
+
+#[tokio::test]
+async fn immutable_tag_does_not_follow_the_upstream() {
+    let fixture = Fixture::cache("--ttl 0s").await;
+    fixture.run("policy set hub --immutable-tags v*").await;
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+    fixture.source.push_image("app", "v1", &image(2)).await;
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+}

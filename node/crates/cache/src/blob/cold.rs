@@ -13,7 +13,7 @@ use tokio::time::timeout_at;
 use super::context::{self, Context};
 use super::error::Error;
 use super::flight::Flight;
-use super::{fetch, reader};
+use super::{fetch, peers, reader};
 use crate::health::increment;
 use crate::source::Source;
 
@@ -73,11 +73,14 @@ impl ColdBlob {
         let ColdBlob { context, flight, size, relayed, respond_by } = self;
         let is_partial = range.bytes() != size;
         flight.has_range_readers.fetch_or(is_partial, Ordering::Relaxed);
-        let should_relay = may_relay && !flight.progress.borrow().is_verified;
+        let should_relay =
+            may_relay && peers::via_node(&context, &flight.source).is_none() && !flight.progress.borrow().is_verified;
         let mut body = match relayed {
             Some(_) if is_partial => return Err(Error::storage("the disk has no space to verify it")),
             Some(body) => body,
-            None if is_partial && should_relay => relay_range(&flight, size, range).await?,
+            None if is_partial && should_relay => timeout_at(respond_by, relay_range(&flight, size, range))
+                .await
+                .map_err(|_| no_answer(&flight.source))??,
             None => reader::read(context, flight.clone(), range, is_partial),
         };
         // An early failure becomes an error status. After the deadline, the client gets the headers and keeps waiting.

@@ -66,7 +66,7 @@ impl From<upstream::Error> for Error {
     fn from(error: upstream::Error) -> Self {
         let detail = error.to_string();
         match error.kind {
-            _ if error.is_not_found() || error.is_repository_hidden() => Error::NotFound,
+            ErrorKind::NotFound => Error::NotFound,
             ErrorKind::RateLimited => Error::RateLimited { detail, retry_after: error.retry_after },
             ErrorKind::Invalid => Error::Invalid { detail },
             _ => Error::Unavailable { detail },

@@ -253,7 +253,11 @@ impl Fetch {
     async fn download(&mut self) -> Result<(), Error> {
         let (flight, offset) = (self.flight.clone(), self.offset());
         let (client, name) = (context::client(&flight.source)?, &flight.source.remote_name);
-        let blob = client.get_blob_unverified(name, &flight.digest, self.size, offset).await?;
+        let blob = match client.get_blob_unverified(name, &flight.digest, self.size, offset).await {
+            // The repository may have been created here, after the cut-over.
+            Err(error) if flight.source.is_fallback() && error.is_repository_hidden() => return Err(Error::NotFound),
+            other => other?,
+        };
         let counted = blob.body.inspect_ok(|bytes| {
             flight.source.remote.stats.blob_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         });

@@ -114,6 +114,7 @@ impl Lookups {
                     !view.is_partial(&repository, &child.digest)?
                 } else {
                     view.link(&repository, &child.digest)?.is_some_and(|link| link.present)
+                        && !view.holders(&child.digest)?.is_empty()
                 };
                 missing.extend((!is_present).then_some(child));
             }

@@ -10,6 +10,7 @@ use registry::{Condition, ReadOptions, ingest};
 use runtime::clock;
 use state::command::{Command, RemoteChange};
 use state::outcome::{Refusal, RemoteRefusal};
+use state::view::{is_immutable, tag_subject};
 use tokio::time::timeout;
 use upstream::ErrorKind;
 
@@ -100,6 +101,11 @@ impl Lookups {
         // The write is conditional on a read that precedes the source's answer, so tags never move back.
         let view = self.registry.repository_view(&source.repository, ReadOptions::default()).await;
         let before = view.map_err(Failure::other)?.tag(&source.repository, tag)?.map(|row| row.digest);
+        // Signature tags may grow even if they are immutable.
+        let (_, policy) = self.reads.local_view()?.policy(&source.repository)?;
+        if let Some(digest) = before.filter(|_| is_immutable(&policy, tag) && tag_subject(tag).is_none()) {
+            return Ok(Found::Stored(digest));
+        }
         let reference = Reference::Tag(tag.clone());
         let content = match head(source, &reference).await? {
             None => None,
