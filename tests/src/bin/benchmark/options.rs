@@ -26,7 +26,7 @@ pub(crate) enum Section {
 #[command(name = "benchmark")]
 pub(crate) struct Options {
     /// The sections to run
-    #[arg(value_name = "SECTION", default_values = ["wide-area", "one-region", "console"])]
+    #[arg(value_name = "SECTION", default_values = ["wide-area", "one-region", "cache", "import", "console"])]
     pub(crate) sections: Vec<Section>,
     /// A directory with longshore-node and cluster-cli of this version. Default: build them with `cargo dist`
     #[arg(long, value_name = "DIR", value_parser = programs)]
