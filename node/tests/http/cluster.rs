@@ -182,6 +182,7 @@ impl TestCluster {
             remove: false,
             trash_ms: None,
             schema1: None,
+            strict_residency: None,
             inherit: Default::default(),
         });
         self.nodes[0].metadata.propose(Origin::new("test"), command).await.unwrap();

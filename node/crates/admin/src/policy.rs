@@ -106,6 +106,7 @@ pub async fn set(services: &Services, origin: Origin, request: SetPolicyRequest)
         trash_ms,
         inherit,
         schema1: request.schema1,
+        strict_residency: None,
     };
     let applied = services.metadata.propose(origin, Command::SetPolicy(change.clone())).await;
     let revision = applied.map_err(|error| explain_refusal(services, error, &change))?.revision.0;

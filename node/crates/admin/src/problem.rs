@@ -50,14 +50,22 @@ problem_codes! {
     "Degraded, but ready" {
         RepairPaused = "repair_paused": "So many replicas are lost that an operator must confirm the loss.",
         NoIntactReplica = "no_intact_replica": "The only replica of a blob is corrupt. Push it again.",
+        ImagesUnavailable = "images_unavailable": "Tagged images cannot be pulled.",
+        PushesBlocked = "pushes_blocked": "A prefix cannot take pushes.",
         CertificateInvalid = "certificate_invalid": "The TLS certificate is missing, expired or not valid yet.",
-        SecretLost = "secret_lost": "A webhook secret, DNSSEC key or TLS key was not restored from a backup.",
+        SecretLost = "secret_lost": "A secret or key was not restored from a backup.",
         BackupFailing = "backup_failing": "The node's last scheduled backup failed.",
     }
     "Warnings" {
         CertificateExpiring = "certificate_expiring": "The TLS certificate expires soon.",
         CertificateRenewalFailing = "certificate_renewal_failing": "The last ACME order failed.",
         SingleReplica = "single_replica": "Decommissions have reduced a placement to one replica.",
+        DeletionDeferred = "deletion_deferred": "Files are kept because their other replicas are not confirmed.",
+        RestoreUnconfirmed = "restore_unconfirmed": "Unknown files are kept until an operator confirms the restore.",
+        PausedAfterRestore = "paused_after_restore": "A restore or recovery paused a mirror or an import.",
+        RestoreDrill = "restore_drill": "The cluster is a copy for a drill, and contacts nothing outside.",
+        PolicyWeaker = "policy_weaker": "A policy protects less than its parent.",
+        ResidencyPending = "residency_pending": "Blobs of a strict placement are still stored outside it.",
         FencedNodeRunning = "fenced_node_running": "A node from before a recovery is running again.",
         WebhookFailing = "webhook_failing": "Deliveries to a webhook's receiver fail.",
         WebhookDeadLetters = "webhook_dead_letters": "A webhook has dead-lettered events.",

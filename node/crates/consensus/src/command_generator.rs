@@ -341,6 +341,7 @@ fn policy(rng: &mut SeededRng) -> Command {
         remove: false,
         trash_ms: None,
         schema1: None,
+        strict_residency: None,
         inherit: Default::default(),
         prefix: (*rng.pick(&["", "team", "a", "no such/"]).unwrap()).to_owned(),
         durability: rng.pick(&durabilities),

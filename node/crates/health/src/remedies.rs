@@ -5,7 +5,11 @@ pub const FALLBACK: (&str, &str) = ("Needs attention", "Run `cluster-cli doctor`
 
 /// The title and the next step.
 pub fn remedy(code: &str) -> (&'static str, &'static str) {
-    membership_remedy(code).or_else(|| service_remedy(code)).or_else(|| remote_remedy(code)).unwrap_or(FALLBACK)
+    membership_remedy(code)
+        .or_else(|| service_remedy(code))
+        .or_else(|| remote_remedy(code))
+        .or_else(|| safety_remedy(code))
+        .unwrap_or(FALLBACK)
 }
 
 fn membership_remedy(code: &str) -> Option<(&'static str, &'static str)> {
@@ -83,6 +87,39 @@ fn service_remedy(code: &str) -> Option<(&'static str, &'static str)> {
             "Regions share a bucket",
             "To survive the loss of the bucket, keep a replica in a region with other storage.",
         ),
+        _ => return None,
+    })
+}
+
+fn safety_remedy(code: &str) -> Option<(&'static str, &'static str)> {
+    Some(match code {
+        "images_unavailable" => (
+            "Some images cannot be pulled",
+            "Start the regions that store them, or push them again. `cluster-cli verify` lists them.",
+        ),
+        "pushes_blocked" => {
+            ("A prefix cannot take pushes", "Start the regions of its placement, or change its policy.")
+        }
+        "deletion_deferred" => (
+            "Surplus replicas are kept",
+            "Start or repair the regions that should store them. The deletion then continues.",
+        ),
+        "restore_unconfirmed" => (
+            "The restore is not confirmed",
+            "Check that the right backup was restored, then run `cluster-cli recover --confirm`.",
+        ),
+        "paused_after_restore" => (
+            "A restore paused a mirror or an import",
+            "Check that the other registry has nothing newer, then resume it.",
+        ),
+        "restore_drill" => ("This cluster is a restore drill", "Delete its data directory after the drill."),
+        "policy_weaker" => (
+            "A policy is weaker than its parent",
+            "Unless that is intended, run `cluster-cli policy set PREFIX --inherit SETTING`.",
+        ),
+        "residency_pending" => {
+            ("Blobs are still outside a strict placement", "Keep all regions running until the blobs have moved.")
+        }
         _ => return None,
     })
 }

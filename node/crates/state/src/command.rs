@@ -116,8 +116,8 @@ pub struct PutManifest {
     pub precondition: Option<Precondition>,
 }
 
-/// Updates the policy of a prefix. `None` leaves a field unchanged. A new policy starts from the one that the prefix
-/// inherited.
+/// Updates the policy of a prefix. `None` leaves a field unchanged. A new policy follows its parent for every setting
+/// that it does not name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SetPolicy {
     /// Complete path components, or `""` for all repositories.
@@ -142,6 +142,8 @@ pub struct SetPolicy {
     pub inherit: Inherit,
     /// Whether to accept Docker schema 1 manifests.
     pub schema1: Option<bool>,
+    /// Whether blobs must stay inside the placement, even in transit.
+    pub strict_residency: Option<bool>,
 }
 
 /// The settings that a prefix takes from its parent again. Each takes precedence over a new value.
@@ -151,6 +153,10 @@ pub struct Inherit {
     pub retention: bool,
     pub trash: bool,
     pub schema1: bool,
+    pub durability: bool,
+    pub sparse: bool,
+    pub immutable_tags: bool,
+    pub residency: bool,
 }
 
 /// Retention candidates in one repository. `apply` rechecks each of them.

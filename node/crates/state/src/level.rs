@@ -5,7 +5,7 @@
 //! describes the levels and how to add one.
 
 /// Highest format level that this release supports.
-pub const FORMAT_LEVEL: u32 = 13;
+pub const FORMAT_LEVEL: u32 = 14;
 
 /// Adds placements, witnesses, and the handover of last replicas during a decommission.
 pub(crate) const PLACEMENT_LEVEL: u32 = 3;
@@ -45,6 +45,9 @@ pub const LEASE_LEVEL: u32 = 12;
 
 /// Adds upstreams, imports, push mirrors, eviction, schema 1 manifests, bcrypt passwords and network grants.
 pub const REMOTE_LEVEL: u32 = 13;
+
+/// Adds inherited protections, residency, exact restores from the trash, and safeguards for replicas and mirrors.
+pub const SAFETY_LEVEL: u32 = 14;
 
 /// The incarnation of a cluster that was migrated from cc11a46, which only ever had incarnation 1. Nodes of different
 /// incarnations refuse each other, so the two releases never exchange entries that they would apply differently.
@@ -238,7 +241,7 @@ pub(crate) fn rules(level: u32) -> Option<&'static Rules> {
         1..IDENTITY_LEVEL => Some(&LEVEL_1),
         IDENTITY_LEVEL..=SHARED_BUCKET_LEVEL => Some(&LEVEL_6),
         DNS_LEVEL..=WEBHOOK_GAPS_LEVEL => Some(&LEVEL_8),
-        SAFEGUARDS_LEVEL..=REMOTE_LEVEL => Some(&LEVEL_10),
+        SAFEGUARDS_LEVEL..=SAFETY_LEVEL => Some(&LEVEL_10),
         _ => None,
     }
 }

@@ -316,12 +316,24 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Yields `name` and its parent prefixes down to `""`, longest first. The first one that has a policy applies.
+    /// Yields `name` and its parent prefixes down to `""`, longest first.
     pub fn prefixes(name: &str) -> impl Iterator<Item = &str> {
         // Security control: prefix-path-boundary
         let shorter = name.rmatch_indices('/').map(|(at, _)| &name[..at]);
         std::iter::once(name).chain(shorter).chain((!name.is_empty()).then_some(""))
     }
+}
+
+/// The fields of a [`Policy`] that a prefix sets itself. It follows its parent for the others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OwnSettings {
+    pub durability: bool,
+    pub sparse: bool,
+    pub immutable_tags: bool,
+}
+
+impl OwnSettings {
+    pub const ALL: OwnSettings = OwnSettings { durability: true, sparse: true, immutable_tags: true };
 }
 
 /// The regions that store a repository's blobs. Other regions serve pulls by fetch-through.

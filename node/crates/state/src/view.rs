@@ -9,10 +9,12 @@ mod cluster;
 mod dns;
 mod events;
 mod eviction;
+pub mod forecast;
 #[cfg(any(test, feature = "simulated"))]
 #[allow(clippy::unwrap_used, reason = "the checker panics on the first violated invariant")]
 pub(crate) mod invariants;
 mod inventory;
+mod policies;
 mod pulls;
 mod remote;
 mod retention;

@@ -423,6 +423,11 @@ fn describe_policy(change: &SetPolicy) -> AuditRecord {
         .with_optional("immutable-tags", immutable_tags.as_ref().map(|globs| globs.join(" ")))
         .with_optional("gc-grace-ms", *gc_grace_ms)
         .with_optional("trash-ms", change.trash_ms)
+        .with_optional("strict-residency", change.strict_residency)
+        .with_optional("inherit-durability", change.inherit.durability.then_some(true))
+        .with_optional("inherit-sparse", change.inherit.sparse.then_some(true))
+        .with_optional("inherit-immutable-tags", change.inherit.immutable_tags.then_some(true))
+        .with_optional("inherit-residency", change.inherit.residency.then_some(true))
         .with_optional("inherit-placement", change.inherit.placement.then_some(true))
         .with_optional("inherit-retention", change.inherit.retention.then_some(true))
         .with_optional("inherit-trash", change.inherit.trash.then_some(true));

@@ -10,7 +10,7 @@
 //! Changing a prefix's placement starts a move: later commands advance a cursor over the links. A link keeps its old
 //! placement until the cursor reaches it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use domain::injected::{Bug, is_active};
@@ -21,7 +21,7 @@ use super::replicas::BlobInfo;
 use super::{ApplyContext, ApplyError, ApplyResult};
 use crate::level::PLACEMENT_LEVEL;
 use crate::outcome::{InvalidCommand, Outcome};
-use crate::rows::{Blob, Link, Placement, PlacementMove, Policy, RegionState, ReplicaAccess};
+use crate::rows::{Blob, Link, Placement, PlacementMove, RegionState, ReplicaAccess};
 use crate::table::Error;
 use crate::table::content::CondemnedRow;
 use crate::table::placement::BlobPlacementRow;
@@ -148,43 +148,6 @@ impl ApplyContext<'_> {
             }
         }
         self.check_policies_satisfiable(Some((prefix, placement)), durability.map(|new| (prefix, new)), None)
-    }
-
-    /// Checks that, with the given changes, every prefix has enough regions in its placement to meet its durability.
-    pub(super) fn check_policies_satisfiable(
-        &self,
-        placement: Option<(&str, &Placement)>,
-        durability: Option<(&str, Durability)>,
-        leaving: Option<RegionId>,
-    ) -> Result<(), ApplyError> {
-        let mut placements: BTreeMap<String, Placement> = self.state.placements()?.into_iter().collect();
-        let mut durabilities: BTreeMap<String, Durability> =
-            self.state.policies()?.into_iter().map(|(prefix, policy)| (prefix, policy.durability)).collect();
-        placements.extend(placement.map(|(prefix, placement)| (prefix.to_owned(), placement.clone())));
-        durabilities.extend(durability.map(|(prefix, durability)| (prefix.to_owned(), durability)));
-        let decommissioning = self.state.active_decommission()?.map(|(region, _)| region).or(leaving);
-        let (domains, mut staying) = (self.state.failure_domains()?, Vec::new());
-        for (region, row) in self.state.regions()? {
-            if row.state != RegionState::Leaving && Some(region) != decommissioning && !self.state.is_witness(region)? {
-                staying.push(region);
-            }
-        }
-        let scopes: BTreeSet<&String> = placements.keys().chain(durabilities.keys()).collect();
-        for scope in scopes {
-            let required = Policy::prefixes(scope).find_map(|prefix| durabilities.get(prefix));
-            let effective = Policy::prefixes(scope).find_map(|prefix| placements.get(prefix));
-            let eligible =
-                staying.iter().copied().filter(|region| effective.is_none_or(|effective| effective.includes(*region)));
-            let regions = domains.count(eligible);
-            match required {
-                Some(Durability::AtLeast(replicas)) if *replicas > regions => {
-                    return Err(InvalidCommand::NotEnoughRegions { replicas: *replicas, regions }.into());
-                }
-                _ if regions == 0 => return Err(InvalidCommand::EmptyPlacement { prefix: scope.clone() }.into()),
-                _ => {}
-            }
-        }
-        Ok(())
     }
 
     /// Moves the next page of links. The move completes with the last link.

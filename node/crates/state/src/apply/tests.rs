@@ -15,6 +15,7 @@ mod fixture;
 mod gc;
 mod generator;
 mod identity;
+mod inheritance;
 mod levels;
 mod manifests;
 mod placement;

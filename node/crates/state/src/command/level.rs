@@ -3,11 +3,16 @@
 use super::{AuthChange, Command, EventsChange, SetPolicy, WebhookChange};
 use crate::level::{
     AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, IDENTITY_LEVEL, LEASE_LEVEL, MANAGEMENT_LEVEL, PLACEMENT_LEVEL,
-    QUOTA_LEVEL, REMOTE_LEVEL, SAFEGUARDS_LEVEL, SHARED_BUCKET_LEVEL, WEBHOOK_GAPS_LEVEL,
+    QUOTA_LEVEL, REMOTE_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL, SHARED_BUCKET_LEVEL, WEBHOOK_GAPS_LEVEL,
 };
 use crate::rows::Principal;
 
 impl SetPolicy {
+    fn needs_safety_level(&self) -> bool {
+        let super::Inherit { durability, sparse, immutable_tags, residency, .. } = self.inherit;
+        self.strict_residency.is_some() || durability || sparse || immutable_tags || residency
+    }
+
     fn needs_safeguards(&self) -> bool {
         let retention_globs = self.retention.iter().flat_map(|retention| &retention.matching);
         self.remove
@@ -49,8 +54,9 @@ impl Command {
     /// it, because older releases cannot decode it.
     pub fn level(&self) -> u32 {
         match self {
-Command::Remote(_) => REMOTE_LEVEL,
-_ if self.needs_remote_level() => REMOTE_LEVEL,
+            Command::SetPolicy(change) if change.needs_safety_level() => SAFETY_LEVEL,
+            Command::Remote(_) => REMOTE_LEVEL,
+            _ if self.needs_remote_level() => REMOTE_LEVEL,
             _ if self.needs_trash() => MANAGEMENT_LEVEL,
             Command::RecordBlob { is_repair: true, .. } => SAFEGUARDS_LEVEL,
             Command::SetPolicy(change) if change.needs_safeguards() => SAFEGUARDS_LEVEL,
@@ -78,7 +84,7 @@ _ if self.needs_remote_level() => REMOTE_LEVEL,
             Command::CountPulls(_) | Command::Trash(_) | Command::Auth(AuthChange::Identity(_)) => MANAGEMENT_LEVEL,
             Command::Auth(AuthChange::BindOidc { .. } | AuthChange::LogIn { .. }) => IDENTITY_LEVEL,
             // Older releases would ignore `admin` and grant only the other actions.
-Command::Auth(AuthChange::Grant { grant: Some(grant), .. }) if grant.actions.admin => IDENTITY_LEVEL,
+            Command::Auth(AuthChange::Grant { grant: Some(grant), .. }) if grant.actions.admin => IDENTITY_LEVEL,
             Command::Auth(_) | Command::AdmitNode { token: Some(_), .. } => AUTH_LEVEL,
             Command::CancelDecommission { .. }
             | Command::AdvancePlacementMove { .. }

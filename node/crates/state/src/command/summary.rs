@@ -80,6 +80,7 @@ fn policy(policy: &SetPolicy) -> Fields {
         durability: list(policy.durability),
         sparse: list(policy.sparse),
         schema1: list(policy.schema1),
+        strict_residency: list(policy.strict_residency),
         immutable_tags: list(policy.immutable_tags.iter().flatten()),
         gc_grace_ms: list(policy.gc_grace_ms),
         trash_ms: list(policy.trash_ms),

@@ -65,6 +65,8 @@ const CLUSTER_SPACES: &[Space] = &[
     Space::Certificate,
     Space::Upstreams,
     Space::Schema1,
+    Space::OwnSettings,
+    Space::Residencies,
 ];
 
 const REMOTE_SPACES: [Space; 4] = [Space::Upstreams, Space::Imports, Space::Mirrors, Space::Caches];

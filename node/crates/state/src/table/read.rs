@@ -16,10 +16,10 @@ use super::shared_bucket::{Buckets, SharedBucketRow};
 use super::space::{self, KeyBuilder, KeyPart, Space};
 use super::{Error, TABLE};
 use crate::codec::{DecodeError, Reader, Row, UNKNOWN_VERSION};
-use crate::level::FORMAT_LEVEL;
+use crate::level::{FORMAT_LEVEL, SAFETY_LEVEL};
 use crate::rows::{
-    BacklogEntry, Blob, Decommission, FailureDomains, Holder, Link, Manifest, Meta, Placement, PlacementMove, Policy,
-    QuotaRow, ReplicaAccess, Repository, RetentionRow, TagRow,
+    BacklogEntry, Blob, Decommission, FailureDomains, Holder, Link, Manifest, Meta, OwnSettings, Placement,
+    PlacementMove, Policy, QuotaRow, ReplicaAccess, Repository, RetentionRow, TagRow,
 };
 
 /// The key order of a scan.
@@ -270,15 +270,47 @@ pub(crate) trait ReadState {
         Ok(self.cache_of(name)?.filter(|(_, row)| row.upstream.is_some()))
     }
 
+    fn is_level_active(&self, level: u32) -> Result<bool, Error> {
+        Ok(self.meta()?.is_some_and(|meta| meta.format_level >= level))
+    }
+
+    fn own_settings(&self, prefix: &str) -> Result<OwnSettings, Error> {
+        if !self.contains_key(&space::policy(prefix))? {
+            return Ok(OwnSettings::default());
+        }
+        Ok(self.row(&space::own_settings(prefix))?.unwrap_or(OwnSettings::ALL))
+    }
+
+    /// Returns the longest prefix of `name` that has a policy, and that policy with the values that it inherits.
     fn effective_policy(&self, name: &str) -> Result<(String, Policy), Error> {
-        let (prefix, policy) = self.effective(name, space::policy)?;
-        Ok(match self.active_cache_of(name)? {
-            // A cache inherits neither durability nor immutable tags, because its upstream has the original.
-            Some((cache, _)) if cache.len() > prefix.len() => {
-                (cache, Policy { durability: Durability::Local, ..Policy::default() })
-            }
-            _ => (prefix, policy),
-        })
+        let (prefix, policy): (String, Policy) = self.effective(name, space::policy)?;
+        if let Some((cache, _)) = self.active_cache_of(name)?.filter(|(cache, _)| cache.len() > prefix.len()) {
+            return Ok((cache, cache_policy()));
+        }
+        let own: Option<OwnSettings> = if prefix.is_empty() { None } else { self.row(&space::own_settings(&prefix))? };
+        let Some(own) = own else { return Ok((prefix, policy)) };
+        let parent = self.inherited_policy(&prefix)?;
+        let policy = Policy {
+            durability: if own.durability { policy.durability } else { parent.durability },
+            sparse: if own.sparse { policy.sparse } else { parent.sparse },
+            immutable_tags: if own.immutable_tags { policy.immutable_tags } else { parent.immutable_tags },
+        };
+        Ok((prefix, policy))
+    }
+
+    /// Returns the policy that a prefix would have without one of its own.
+    fn inherited_policy(&self, prefix: &str) -> Result<Policy, Error> {
+        if self.active_cache_of(prefix)?.is_some_and(|(cache, _)| cache == prefix) {
+            return Ok(cache_policy());
+        }
+        let Some(parent) = Policy::prefixes(prefix).nth(1) else { return Ok(Policy::default()) };
+        Ok(self.effective_policy(parent)?.1)
+    }
+
+    /// True if `name` is in a cache below `prefix`. The retention and quota of `prefix` are for pushed content only.
+    fn is_exempt_from(&self, prefix: &str, name: &str) -> Result<bool, Error> {
+        let is_in_cache = self.active_cache_of(name)?.is_some_and(|(cache, _)| cache.len() > prefix.len());
+        Ok(is_in_cache && self.is_level_active(SAFETY_LEVEL)?)
     }
 
     fn effective_placement(&self, name: &str) -> Result<(String, Placement), Error> {
@@ -339,7 +371,11 @@ pub(crate) trait ReadState {
     }
 
     fn effective_retention(&self, name: &str) -> Result<(String, RetentionRow), Error> {
-        self.effective(name, space::retention)
+        let (prefix, row): (String, RetentionRow) = self.effective(name, space::retention)?;
+        if row != RetentionRow::default() && self.is_exempt_from(&prefix, name)? {
+            return Ok((String::new(), RetentionRow::default()));
+        }
+        Ok((prefix, row))
     }
 
     /// Returns the newest revision that is known to be at least `age_ms` old.
@@ -378,10 +414,16 @@ pub(crate) trait ReadState {
         Ok(next.filter(|next| next.as_str().starts_with(&below)))
     }
 
-    /// Returns all policies, sorted by prefix.
+    /// Returns all policies, sorted by prefix, with the values that they inherit.
     fn policies(&self) -> Result<Vec<(String, Policy)>, Error> {
-        self.all(Space::Policies)
+        let prefixes: Vec<String> = self.keys(&space::root(Space::Policies), None, usize::MAX)?;
+        prefixes.iter().map(|prefix| self.effective_policy(prefix)).collect()
     }
+}
+
+/// A cache inherits neither durability nor immutable tags, because its upstream has the original.
+fn cache_policy() -> Policy {
+    Policy { durability: Durability::Local, ..Policy::default() }
 }
 
 /// The regions that should store a blob.

@@ -211,6 +211,14 @@ pub(crate) enum Space {
     NewestUse = 0x99,
     /// `prefix` → whether schema 1 manifests are accepted.
     Schema1 = 0x9a,
+    /// `prefix` → which fields of its `Policies` row apply. Without a row, all of them do.
+    OwnSettings = 0xa0,
+    /// `prefix` → whether residency is strict.
+    Residencies = 0xa1,
+    /// `repository ‖ item` → what retention and eviction knew about a trashed item.
+    TrashUndo = 0xa2,
+    /// `repository ‖ digest` → cluster time until which retention and eviction skip a restored manifest.
+    Holds = 0xa3,
 }
 
 pub(crate) struct KeyBuilder(Vec<u8>);
@@ -415,6 +423,14 @@ pub(crate) fn placement(prefix: &str) -> Vec<u8> {
 
 pub(crate) fn policy(prefix: &str) -> Vec<u8> {
     KeyBuilder::new(Space::Policies).raw(prefix.as_bytes()).build()
+}
+
+pub(crate) fn own_settings(prefix: &str) -> Vec<u8> {
+    KeyBuilder::new(Space::OwnSettings).raw(prefix.as_bytes()).build()
+}
+
+pub(crate) fn residency(prefix: &str) -> Vec<u8> {
+    KeyBuilder::new(Space::Residencies).raw(prefix.as_bytes()).build()
 }
 
 pub(crate) fn quota(prefix: &str) -> Vec<u8> {

@@ -75,5 +75,9 @@ fn policy_parts(state: &impl ReadState, prefix: &str) -> Result<Parts, Error> {
     ];
     // Later settings count only if they are set, so that earlier versions stay the same.
     parts.extend([size, state.value(&schema1_key(prefix))?].into_iter().filter(Option::is_some));
+    let newest = [state.value(&space::own_settings(prefix))?, state.value(&space::residency(prefix))?];
+    if newest.iter().any(Option::is_some) {
+        parts.extend(newest);
+    }
     Ok(parts)
 }

@@ -221,6 +221,7 @@ fn set_policy(set: &SetPolicy) -> log::SetPolicy {
         trash_ms,
         inherit,
         schema1,
+        strict_residency,
     } = set;
     log::SetPolicy {
         prefix: prefix.clone(),
@@ -238,6 +239,11 @@ fn set_policy(set: &SetPolicy) -> log::SetPolicy {
         inherit_trash: inherit.trash,
         schema1: *schema1,
         inherit_schema1: inherit.schema1,
+        strict_residency: *strict_residency,
+        inherit_durability: inherit.durability,
+        inherit_sparse: inherit.sparse,
+        inherit_immutable_tags: inherit.immutable_tags,
+        inherit_residency: inherit.residency,
     }
 }
 
@@ -256,11 +262,16 @@ fn read_set_policy(message: log::SetPolicy) -> Result<SetPolicy, Error> {
         remove: message.remove,
         trash_ms: message.trash_ms,
         schema1: message.schema1,
+        strict_residency: message.strict_residency,
         inherit: Inherit {
             placement: message.inherit_placement,
             retention: message.inherit_retention,
             trash: message.inherit_trash,
             schema1: message.inherit_schema1,
+            durability: message.inherit_durability,
+            sparse: message.inherit_sparse,
+            immutable_tags: message.inherit_immutable_tags,
+            residency: message.inherit_residency,
         },
     })
 }

@@ -345,6 +345,7 @@ fn leaving_region_does_not_count_for_durability() {
         trash_ms: None,
         inherit: Default::default(),
         schema1: None,
+        strict_residency: None,
         prefix: String::new(),
         durability: Some(Durability::AtLeast(3)),
         sparse: None,

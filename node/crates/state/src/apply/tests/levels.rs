@@ -42,11 +42,11 @@ const RECORDINGS: [Recording; 12] = [
     recording!(10..=10, "level-10"),
     recording!(11..=11, "level-11"),
     recording!(12..=12, "level-12"),
-    recording!(13..=FORMAT_LEVEL, "level-13"),
+    recording!(13..=13, "level-13"),
 ];
 
 /// The highest level of any release.
-const RELEASED_LEVEL_MAX: u32 = 9;
+const RELEASED_LEVEL_MAX: u32 = 13;
 
 /// Decodes a sequence of length-prefixed proposals.
 fn read_log(mut raw: Bytes) -> Vec<Proposal> {

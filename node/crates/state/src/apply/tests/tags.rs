@@ -88,6 +88,7 @@ fn immutable_tag_cannot_be_moved_or_deleted() {
         trash_ms: None,
         inherit: Default::default(),
         schema1: None,
+        strict_residency: None,
         prefix: "r".to_owned(),
         durability: None,
         sparse: None,

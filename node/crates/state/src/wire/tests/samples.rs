@@ -130,6 +130,7 @@ fn cluster() -> Vec<(&'static str, Command)> {
                 trash_ms: None,
                 inherit: Default::default(),
                 schema1: None,
+                strict_residency: None,
                 prefix: "team".to_owned(),
                 durability: Some(Durability::All),
                 sparse: Some(false),

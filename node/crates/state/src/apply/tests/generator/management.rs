@@ -22,11 +22,16 @@ impl CommandGenerator {
             4 => Command::SetPolicy(SetPolicy {
                 trash_ms: Some([0, 200_000, 900_000, 3_000_000][self.rng.below(4)]),
                 schema1: Some(!self.rng.one_in(3)),
+                strict_residency: self.rng.one_in(4).then(|| self.rng.one_in(2)),
                 inherit: Inherit {
                     placement: self.rng.one_in(3),
                     retention: self.rng.one_in(6),
                     trash: self.rng.one_in(4),
                     schema1: self.rng.one_in(4),
+                    durability: self.rng.one_in(4),
+                    sparse: self.rng.one_in(4),
+                    immutable_tags: self.rng.one_in(4),
+                    residency: self.rng.one_in(4),
                 },
                 ..policy(["", "team", "a"][self.rng.below(3)])
             }),

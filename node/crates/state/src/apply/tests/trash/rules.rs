@@ -97,7 +97,7 @@ fn inherited_settings_follow_the_parent_again() {
     fixture.set(SetPolicy { trash_ms: Some(0), retention: Some(Default::default()), ..placed_in(2) });
     (1..20).for_each(|blob| fixture.record("r", blob, 2));
     fixture.set(SetPolicy {
-        inherit: Inherit { placement: true, retention: true, trash: true, schema1: true },
+        inherit: Inherit { placement: true, retention: true, trash: true, schema1: true, ..Inherit::default() },
         ..policy("r")
     });
     fixture.run_ok(Command::AdvancePlacementMove { from: fixture.view().placement_move().unwrap().unwrap().last });

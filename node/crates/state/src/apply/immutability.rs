@@ -1,0 +1,1 @@
+//! Decides what immutable tags protect.

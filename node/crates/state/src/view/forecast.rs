@@ -1,0 +1,1 @@
+//! Predicts the effect of commands, and what retention and eviction would then delete.
