@@ -127,8 +127,11 @@ async fn report(GcReport { prefix, limit, endpoints, output }: GcReport) -> Resu
 }
 
 fn deletions_table(deletions: &[DeletionRecord], colour: bool) -> String {
-    let row = |DeletionRecord { revision, at_ms, kind, repository, tag, digest, bytes }: &DeletionRecord| {
+    const EVICTED: &str = "evicted by a size limit or from a cache";
+    let row = |DeletionRecord { revision, at_ms, kind, repository, tag, digest, bytes, evicted }: &DeletionRecord| {
         let (item, reason) = match *kind {
+            "tag" if *evicted => (format!("{repository}:{tag}"), EVICTED),
+            "manifest" if *evicted => (repository.clone(), EVICTED),
             "tag" => (format!("{repository}:{tag}"), "tag matched no retention rule"),
             "manifest" => (repository.clone(), "unreferenced manifest"),
             "link" => (repository.clone(), "blob not used by any manifest"),
@@ -154,6 +157,7 @@ pub(crate) struct DeletionRecord {
     digest: String,
     /// Size, if the item is a blob.
     bytes: u64,
+    evicted: bool,
 }
 
 fn deletion_from_wire(removed: Removed) -> DeletionRecord {
@@ -164,8 +168,8 @@ fn deletion_from_wire(removed: Removed) -> DeletionRecord {
         RemovedKind::Blob => "blob",
         RemovedKind::Unspecified => "something newer",
     };
-    let Removed { revision, at_ms, repository, tag, digest, kind: _, bytes } = removed;
-    DeletionRecord { revision, at_ms, kind, repository, tag, digest, bytes }
+    let Removed { revision, at_ms, repository, tag, digest, kind: _, bytes, evicted } = removed;
+    DeletionRecord { revision, at_ms, kind, repository, tag, digest, bytes, evicted }
 }
 
 /// Returns up to `limit` deletions under a prefix, newest first, and the time until the next retention run.
@@ -204,6 +208,7 @@ mod tests {
             tag: tag.to_owned(),
             digest: "sha256:ab".to_owned(),
             bytes: 2_000,
+            evicted: false,
         };
         let expected = "
   REVISION  TIME                 ITEM         REASON                         DIGEST

@@ -222,11 +222,12 @@ pub async fn removals(services: &Services, request: RemovalsRequest) -> Result<R
 
 /// Lists what one step removed under `prefix`. Blobs belong to no repository, so they only appear for the empty prefix.
 fn removal_to_api(step: Removal, prefix: &str) -> Vec<ApiRemoved> {
-    let Removal { revision, at_ms, removed } = step;
+    let Removal { revision, at_ms, removed, is_eviction } = step;
     let entry = |kind: RemovedKind, repository: &str, digest: Digest| ApiRemoved {
         revision: revision.0,
         at_ms,
         kind: kind.into(),
+        evicted: is_eviction,
         repository: repository.to_owned(),
         digest: digest.to_string(),
         ..ApiRemoved::default()

@@ -136,6 +136,11 @@ impl Handle {
         self.store.threads.stalled_for()
     }
 
+    /// True if the replicas take space on the disk that [`Handle::space`] measures.
+    pub fn is_on_disk(&self) -> bool {
+        self.store.bucket.is_none()
+    }
+
     /// The error of the last bucket read, if it failed. The bucket is read at least every 30 s. None for a disk.
     pub fn bucket_read_error(&self) -> Option<String> {
         self.store.backend.read_error()

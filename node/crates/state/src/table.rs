@@ -26,6 +26,7 @@ pub(crate) mod retention;
 pub(crate) mod shared_bucket;
 pub(crate) mod space;
 pub(crate) mod trash;
+pub(crate) mod undo;
 pub(crate) mod version;
 
 pub use batch::{Batch, ChangeSummary, Divergence};

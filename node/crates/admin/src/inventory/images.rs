@@ -7,7 +7,6 @@ use itertools::Itertools as _;
 use proto::admin::{
     ImageSummary, ListImagesRequest, ListImagesResponse, ListTagsRequest, ListTagsResponse, TagSummary,
 };
-use state::view::is_immutable;
 
 use super::page::{Page, PageRequest, SortKey, check_choice, is_match, parse_query};
 use super::query::{self, require_repository};
@@ -39,13 +38,13 @@ pub async fn tags(
             }));
         let tags = items.into_iter().map(|(key, tag)| (key.to_cursor(), tag.clone())).collect_vec();
         drop(index);
-        let ((_, policy), mut summarizer) = (view.policy(&name)?, Summarizer::new(view, &name)?);
+        let mut summarizer = Summarizer::new(view, &name)?;
         let (mut items, mut images) = (Vec::new(), HashMap::new());
         for (cursor, tag) in tags {
             let Some(row) = view.tag(&name, &tag)? else { continue };
             let image = images.remove(&row.digest).map_or_else(|| summarize(&mut summarizer, row.digest), Ok)?;
             images.insert(row.digest, image.clone());
-            let (pushed, immutable) = (Some(summarizer.tag_push(&row)), is_immutable(&policy, &tag));
+            let (pushed, immutable) = (Some(summarizer.tag_push(&row)), view.is_tag_protected(&name, &tag)?);
             items.push(TagSummary { name: tag.to_string(), pushed, immutable, image: Some(image) });
             if summarizer.reader.reads > PAGE_READS_MAX {
                 next = Some(cursor);

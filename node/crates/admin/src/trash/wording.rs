@@ -118,7 +118,7 @@ impl Target {
                 (ErrorKind::NotFound, cause, hint)
             }
             Refusal::Immutable { prefix, .. } => conflict(
-                refusal.to_string(),
+                format!("{refusal}, which also protects the platforms and signatures of its image"),
                 &format!("lift the protection with `cluster-cli policy set '{prefix}' --immutable-tags ''` and retry"),
             ),
             // The quota's usage may include repositories that the caller cannot see.

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use redb::ReadOnlyTable;
 
-use super::overlay::Overlay;
+use super::overlay::{Change, Overlay};
 use super::{Bounds, Error, Hooks, from_redb, prefix_end};
 
 /// A key with its value.
@@ -18,6 +18,7 @@ type Tables = Vec<(&'static str, OpenTable)>;
 
 /// A consistent view of all tables at one commit. Owned, `Send` and `Sync`. Its pages cannot be reused until all
 /// snapshots of that commit are dropped.
+#[derive(Clone)]
 pub struct Snapshot {
     pub(super) view: Arc<ReadView>,
     pub(super) hooks: Hooks,
@@ -83,6 +84,12 @@ impl Snapshot {
             Some(number) => Ok(*number),
             None => read(self).map(|number| *self.view.memo.get_or_init(|| number)),
         }
+    }
+
+    /// Returns a private copy with `changes`, which must be in key order. The database must have only this table.
+    pub fn with_changes(&self, table: &'static str, changes: Vec<Change>) -> Snapshot {
+        let view = self.view.with_overlay(self.view.overlay.with_changes(table, changes));
+        Snapshot { view: Arc::new(view), hooks: self.hooks.clone() }
     }
 
     fn table(&self, name: &str) -> Result<&OpenTable, Error> {

@@ -1,5 +1,5 @@
 //! The leader evicts images from caches and from prefixes with a size limit, purges removed caches, and deletes the
-//! records of ended imports.
+//! records of ended imports. Every node also shrinks the caches before they fill its disk.
 
 use std::time::Duration;
 
@@ -13,8 +13,6 @@ use crate::context::cluster::blocking;
 use crate::metadata::Metadata;
 use crate::model::error::BoxError;
 
-/// Manifests, and blobs, per command. What exceeds the command's row limit is left for the next plan.
-const BATCH_SIZE: usize = 8;
 /// Plans per rule and run. The rest waits for the next run.
 const PLANS_MAX: usize = 100;
 /// Time for the pulls that preceded a plan to reach the log, where they protect their images. Nodes report each second.
@@ -26,6 +24,9 @@ const PAUSE_PER_SCAN: u32 = 20;
 const STEP_PAUSE: Duration = Duration::from_millis(5);
 /// Longest wait for a log entry, after which failed work is retried.
 const IDLE_WAIT_MAX: Duration = Duration::from_secs(30);
+const SPACE_CHECK_PAUSE: Duration = Duration::from_secs(2);
+/// Caches leave a tenth of the disk outside its reserve to pushes, but no more than this.
+const HEADROOM_BYTES_MAX: u64 = 4 << 30;
 
 /// Runs until shutdown.
 pub(crate) async fn run(context: Context, metadata: Metadata) {
@@ -41,7 +42,55 @@ pub(crate) async fn run(context: Context, metadata: Metadata) {
     tokio::select! {
         () = context.tasks.cancelled() => {}
         () = work => {}
+        () = keep_room_for_pushes(&context, &metadata) => {}
     }
+}
+
+async fn keep_room_for_pushes(context: &Context, metadata: &Metadata) {
+    loop {
+        let started = clock::now();
+        if let Err(error) = shrink_caches(context, metadata).await {
+            debug!(%error, "could not shrink the caches; will retry");
+        }
+        let pause = (clock::now() - started) * PAUSE_PER_SCAN;
+        tokio::time::sleep(pause.clamp(SPACE_CHECK_PAUSE, IDLE_WAIT_MAX)).await;
+    }
+}
+
+async fn shrink_caches(context: &Context, metadata: &Metadata) -> Result<(), BoxError> {
+    if !context.blobs.is_on_disk() || metadata.reads.local_view()?.eviction_rules()?.is_empty() {
+        return Ok(());
+    }
+    let space = context.blobs.space();
+    let headroom = (space.total.saturating_sub(space.reserve) / 10).min(HEADROOM_BYTES_MAX);
+    let wanted = space.reserve.saturating_add(headroom);
+    if space.free >= wanted {
+        return Ok(());
+    }
+    // Reading the space starts a new measurement, which includes the previous eviction.
+    tokio::time::sleep(PAUSE_MIN).await;
+    let reclaimable: u64 = context.blobs.reclaimable().iter().map(|(_, bytes)| bytes).sum();
+    let free = context.blobs.space().free + reclaimable;
+    if free >= wanted {
+        return Ok(());
+    }
+    let reads = metadata.reads.clone();
+    let region = reads.identity().region;
+    let plan =
+        move || reads.local_view()?.plan_cache_shrinking(region, space.reserve.saturating_sub(free), wanted - free);
+    let evictions = blocking(plan).await?;
+    if !evictions.is_empty() {
+        info!(free, wanted, "disk is nearly full; evicting cached images");
+    }
+    propose(metadata, &evictions).await
+}
+
+async fn propose(metadata: &Metadata, evictions: &[Eviction]) -> Result<(), BoxError> {
+    for batch in evictions.iter().flat_map(Eviction::batches) {
+        let command = Command::Remote(RemoteChange::Evict(Box::new(batch)));
+        metadata.writes.propose(Origin::new("retention"), command).await?;
+    }
+    Ok(())
 }
 
 async fn run_round(metadata: &Metadata) -> Result<Duration, BoxError> {
@@ -63,6 +112,8 @@ pub(super) async fn enforce_all(metadata: &Metadata) -> Result<Duration, BoxErro
         scan_time += clock::now() - started;
         if !first.is_empty() {
             tokio::time::sleep(REPORT_DELAY).await;
+            // Retention goes first, as in a preview. It may also free enough space.
+            super::retention::run_policy(metadata, &rule.prefix, false).await?;
             enforce(metadata, &rule).await?;
         }
     }
@@ -83,21 +134,10 @@ async fn enforce(metadata: &Metadata, rule: &EvictionRule) -> Result<(), BoxErro
         if evictions.is_empty() || evictions == previous {
             break;
         }
-        for batch in evictions.iter().flat_map(batches) {
-            let command = Command::Remote(RemoteChange::Evict(Box::new(batch)));
-            metadata.writes.propose(Origin::new("retention"), command).await?;
-        }
+        propose(metadata, &evictions).await?;
         let manifests: usize = evictions.iter().map(|eviction| eviction.manifests.len()).sum();
         info!(prefix = rule.prefix, manifests, "eviction proposed");
         previous = evictions;
     }
     Ok(())
-}
-
-fn batches(eviction: &Eviction) -> Vec<Eviction> {
-    let empty = Eviction { manifests: Vec::new(), blobs: Vec::new(), ..eviction.clone() };
-    let manifests =
-        eviction.manifests.chunks(BATCH_SIZE).map(|part| Eviction { manifests: part.to_vec(), ..empty.clone() });
-    let blobs = eviction.blobs.chunks(BATCH_SIZE).map(|part| Eviction { blobs: part.to_vec(), ..empty.clone() });
-    blobs.chain(manifests).collect()
 }

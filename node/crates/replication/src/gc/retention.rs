@@ -3,7 +3,7 @@
 
 use consensus::Origin;
 use domain::RepositoryName;
-use state::command::{Command, ExpireRequest};
+use state::command::Command;
 use state::view::{RetentionCandidates, scan_retention};
 use tracing::info;
 
@@ -11,8 +11,6 @@ use crate::context::cluster::blocking;
 use crate::metadata::Metadata;
 use crate::model::error::BoxError;
 
-/// Tags or manifests per command. Each can touch about ten rows, and a command may touch a thousand.
-const BATCH_SIZE: usize = 64;
 /// Maximum tags, and maximum manifests, returned by one scan of a repository.
 const CANDIDATES_MAX: usize = 10_000;
 /// Maximum scans per repository. The rest waits for the next run.
@@ -21,22 +19,26 @@ const SCANS_MAX: usize = 100;
 /// Scans every repository that has a retention policy. A scheduled run stops when this node is not the leader.
 pub(super) async fn run(metadata: &Metadata, is_requested: bool) -> Result<(), BoxError> {
     for (prefix, row) in metadata.reads.local_view().and_then(|view| view.retentions())? {
-        if !row.retention.can_expire_tags() && row.retention.untagged_ms.is_none() {
-            continue;
+        if row.retention.can_expire() {
+            run_policy(metadata, &prefix, is_requested).await?;
         }
-        let mut last: Option<RepositoryName> = None;
-        while is_requested || metadata.reads.quorum().is_leader {
-            let view = metadata.reads.local_view()?;
-            let next = view.next_repository_under(&prefix, last.as_ref().map(RepositoryName::as_str));
-            let Some(repository) = next? else { break };
-            // A policy with a longer prefix takes precedence.
-            let (effective_prefix, _) = view.retention(&repository)?;
-            drop(view);
-            if effective_prefix == prefix {
-                expire(metadata, &repository).await?;
-            }
-            last = Some(repository);
+    }
+    Ok(())
+}
+
+pub(super) async fn run_policy(metadata: &Metadata, prefix: &str, is_requested: bool) -> Result<(), BoxError> {
+    let mut last: Option<RepositoryName> = None;
+    while is_requested || metadata.reads.quorum().is_leader {
+        let view = metadata.reads.local_view()?;
+        let next = view.next_repository_under(prefix, last.as_ref().map(RepositoryName::as_str));
+        let Some(repository) = next? else { break };
+        // A policy with a longer prefix takes precedence.
+        let (effective_prefix, row) = view.retention(&repository)?;
+        drop(view);
+        if effective_prefix == prefix && row.retention.can_expire() {
+            expire(metadata, &repository).await?;
         }
+        last = Some(repository);
     }
     Ok(())
 }
@@ -51,7 +53,7 @@ async fn expire(metadata: &Metadata, repository: &RepositoryName) -> Result<(), 
         if (candidates.tags.is_empty() && candidates.untagged.is_empty()) || candidates == previous {
             return Ok(());
         }
-        for command in batch_commands(repository, &candidates) {
+        for command in candidates.requests(repository) {
             metadata.writes.propose(Origin::new("retention"), Command::Expire(command)).await?;
         }
         let expired = candidates.untagged.iter().filter(|manifest| manifest.is_expired).count();
@@ -59,19 +61,4 @@ async fn expire(metadata: &Metadata, repository: &RepositoryName) -> Result<(), 
         previous = candidates;
     }
     Ok(())
-}
-
-fn batch_commands(repository: &RepositoryName, candidates: &RetentionCandidates) -> Vec<ExpireRequest> {
-    let empty =
-        ExpireRequest { repository: repository.clone(), newest: Vec::new(), tags: Vec::new(), untagged: Vec::new() };
-    let tags = candidates.tags.chunks(BATCH_SIZE).map(|tags| ExpireRequest {
-        newest: candidates.newest.clone(),
-        tags: tags.iter().map(|(tag, row)| (tag.clone(), row.revision)).collect(),
-        ..empty.clone()
-    });
-    let untagged = candidates.untagged.chunks(BATCH_SIZE).map(|manifests| ExpireRequest {
-        untagged: manifests.iter().map(|manifest| manifest.digest).collect(),
-        ..empty.clone()
-    });
-    tags.chain(untagged).collect()
 }

@@ -5,7 +5,7 @@ use domain::{Durability, JoinAttemptId, NodeId, RegionId, Revision};
 
 use super::{ApplyContext, ApplyResult};
 use crate::command::NewNode;
-use crate::level::{AUDIT_LEVEL, EVENTS_LEVEL, QUOTA_LEVEL, SAFEGUARDS_LEVEL};
+use crate::level::{AUDIT_LEVEL, EVENTS_LEVEL, QUOTA_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{InvalidCommand, Outcome};
 use crate::rows::{Meta, Policy, RegionState};
 use crate::table::cluster::{NodeRow, RegionRow, TimeMark};
@@ -104,6 +104,9 @@ impl ApplyContext<'_> {
             self.change_event_log(|log| (log.dropped, log.newest) = (now, now))?;
         }
         self.write_meta()?;
+        if before < SAFETY_LEVEL {
+            self.state.caches()?.iter().try_for_each(|(prefix, _)| self.recount_quotas_above(prefix))?;
+        }
         Ok(Outcome::Done)
     }
 

@@ -78,7 +78,12 @@ impl ApplyContext<'_> {
             let DeletedTagRow(deletion) = decode(&key, &value)?;
             let history = space::history_prefix(&repository, &tag);
             let newest = self.last_with_prefix(&history)?.map(|(key, _)| parse_key::<u64>(&key, history.len()));
-            if newest.transpose()? == Some(deletion.0) {
+            let is_last_change = newest.transpose()? == Some(deletion.0);
+            if is_last_change && let Some(period_ms) = self.trash_period_of_tag(&repository, &tag)? {
+                // A restored tag can still be rolled back, so check again when its trash entry has expired.
+                let later = space::deleted_tag(self.now_ms() + period_ms, &repository, &tag);
+                self.state.put(later, &DeletedTagRow(deletion))?;
+            } else if is_last_change {
                 let moves = self.state.entries_with_prefix(&history, None, budget - 1)?;
                 let has_more = moves.len() == budget - 1;
                 for (key, _) in moves {

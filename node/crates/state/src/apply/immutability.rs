@@ -1,1 +1,120 @@
-//! Decides what immutable tags protect.
+//! Decides what immutable tags protect: the tag, the platforms of its image, and their signatures and attestations.
+
+use std::collections::BTreeSet;
+
+use domain::{Digest, RepositoryName, Tag};
+
+use super::retention::companion_subject;
+use super::{ApplyError, into_refusal};
+use crate::glob;
+use crate::level::SAFETY_LEVEL;
+use crate::outcome::Refusal;
+use crate::rows::{Manifest, Policy};
+use crate::table::read::ReadState;
+use crate::table::{Error, space};
+
+/// Indexes that are examined above one manifest. Like the list below, it is part of the format level.
+const ANCESTORS_MAX: usize = 1_000;
+/// Words in the artifact types of the signatures and attestations of cosign, Sigstore, Notation and in-toto.
+const SIGNATURE_WORDS: [&str; 8] =
+    ["sig", "signature", "simplesigning", "sigstore", "att", "attestation", "dsse", "toto"];
+
+/// The immutable tags of one repository.
+pub(super) struct Immutability<'a, S> {
+    state: &'a S,
+    repository: &'a RepositoryName,
+    globs: Vec<String>,
+}
+
+/// True if the tag cannot be deleted.
+pub(crate) fn is_tag_protected(state: &impl ReadState, repository: &RepositoryName, tag: &Tag) -> Result<bool, Error> {
+    Ok(into_refusal(Immutability::of(state, repository)?.check_tag_deletion(tag))?.is_some())
+}
+
+impl<'a, S: ReadState> Immutability<'a, S> {
+    pub(super) fn of(state: &'a S, repository: &'a RepositoryName) -> Result<Self, Error> {
+        Ok(Self::new(state, repository, state.effective_policy(repository.as_str())?.1.immutable_tags))
+    }
+
+    pub(super) fn new(state: &'a S, repository: &'a RepositoryName, globs: Vec<String>) -> Self {
+        Immutability { state, repository, globs }
+    }
+
+    pub(super) fn is_off(&self) -> bool {
+        self.globs.is_empty()
+    }
+
+    /// The tag without a suffix lists the referrers for clients that do not use the referrers API.
+    pub(super) fn check_tag_deletion(&self, tag: &Tag) -> Result<(), ApplyError> {
+        self.check_tag(tag, &["", "sig", "att"])
+    }
+
+    /// Attestations, such as scan results, may be replaced by newer ones.
+    pub(super) fn check_tag_move(&self, tag: &Tag) -> Result<(), ApplyError> {
+        self.check_tag(tag, &["", "sig"])
+    }
+
+    fn check_tag(&self, tag: &Tag, protected_suffixes: &[&str]) -> Result<(), ApplyError> {
+        self.check_name(tag)?;
+        let suffix = tag.as_str().split_once('.').map_or("", |(_, suffix)| suffix);
+        self.check_signed_image(companion_subject(tag).filter(|_| protected_suffixes.contains(&suffix)))
+    }
+
+    /// Refuses to change a referrer that signs an immutable image.
+    pub(super) fn check_signature(&self, row: &Manifest) -> Result<(), ApplyError> {
+        let mut words = row.artifact_type.as_deref().unwrap_or_default().split(['/', '.', '+', '-']);
+        let is_signature = words.any(|word| SIGNATURE_WORDS.contains(&word));
+        self.check_signed_image(row.subject.filter(|_| is_signature))
+    }
+
+    fn check_signed_image(&self, image: Option<Digest>) -> Result<(), ApplyError> {
+        let Some(image) = image.filter(|_| !self.is_off()) else { return Ok(()) };
+        if !self.state.is_level_active(SAFETY_LEVEL)? {
+            return Ok(());
+        }
+        self.check_names_of(&image)?;
+        self.check_ancestors(&image)
+    }
+
+    /// Refuses to change a manifest that an immutable tag references through one or more indexes.
+    pub(super) fn check_ancestors(&self, digest: &Digest) -> Result<(), ApplyError> {
+        let mut seen = BTreeSet::from([*digest]);
+        let mut pending = vec![*digest];
+        while let Some(child) = pending.pop().filter(|_| !self.is_off()) {
+            let parents = space::parents_prefix(self.repository, &child);
+            for parent in self.state.keys::<Digest>(&parents, None, ANCESTORS_MAX)? {
+                if !seen.insert(parent) {
+                    continue;
+                }
+                if seen.len() >= ANCESTORS_MAX {
+                    // Too many ancestors to check, and any of them could have an immutable tag.
+                    return Err(Refusal::Referenced.into());
+                }
+                self.check_names_of(&parent)?;
+                pending.push(parent);
+            }
+        }
+        Ok(())
+    }
+
+    fn check_names_of(&self, digest: &Digest) -> Result<(), ApplyError> {
+        self.state.tags_of(self.repository, digest)?.iter().try_for_each(|tag| self.check_name(tag))
+    }
+
+    fn check_name(&self, tag: &Tag) -> Result<(), ApplyError> {
+        if !glob::selects(&self.globs, tag.as_str()) {
+            return Ok(());
+        }
+        Err(Refusal::Immutable { tag: tag.to_string(), prefix: self.source()? }.into())
+    }
+
+    /// The prefix that sets the globs.
+    fn source(&self) -> Result<String, Error> {
+        for prefix in Policy::prefixes(self.repository.as_str()) {
+            if self.state.own_settings(prefix)?.immutable_tags {
+                return Ok(prefix.to_owned());
+            }
+        }
+        Ok(String::new())
+    }
+}

@@ -1,24 +1,25 @@
 //! Stores and deletes manifests atomically with their tags.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use domain::event::Kind;
 use domain::media_type::is_schema1;
 use domain::{Digest, RepositoryName, Revision};
 
-use super::tags::check_mutable;
+use super::immutability::Immutability;
 use super::validate_put::{ValidatedPut, validate_put};
 use super::{ApplyContext, ApplyError, ApplyResult};
 use crate::command::PutManifest;
 use crate::level::{AUDIT_LEVEL, SAFEGUARDS_LEVEL};
 use crate::outcome::{Outcome, Refusal};
-use crate::rows::{EventData, Manifest, Policy};
+use crate::rows::{EventData, Manifest};
 use crate::table::Error;
 use crate::table::content::{BodyRow, ChildKind, ReferrerRow};
 use crate::table::read::ReadState;
 use crate::table::remote::{Tombstone, last_use_key};
 use crate::table::space;
 use crate::table::trash::Item;
+use crate::table::undo::last_restore;
 
 impl ApplyContext<'_> {
     pub(super) fn put_manifest(&mut self, put: &PutManifest) -> ApplyResult {
@@ -43,6 +44,8 @@ impl ApplyContext<'_> {
         };
         if validated.existing.is_some() {
             self.renew(space::manifest_renewal(&put.repository, &put.digest))?;
+            // Restored rows have the revisions from before their deletion.
+            revision = revision.max(last_restore(self.state, &put.repository, &put.digest)?.revision);
         } else {
             self.count_manifest(&put.repository, &put.digest, put.body.len() as i128)?;
             self.events.push(EventData { is_tagged: !put.tags.is_empty(), ..event(Kind::ManifestPushed) });
@@ -81,15 +84,11 @@ impl ApplyContext<'_> {
     /// Checks a push of existing bytes under a new media type. That changes what every tag of the manifest serves, so
     /// each tag must allow it.
     fn check_media_type_change(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), ApplyError> {
-        let (prefix, policy) = self.state.effective_policy(repository.as_str())?;
+        let immutability = Immutability::of(self.state, repository)?;
         let tags = self.state.tags_of(repository, digest)?;
         self.authorize_manifest_change(repository, digest, &tags)?;
-        tags.iter().try_for_each(|tag| check_mutable(tag, &prefix, &policy))?;
-        if policy.immutable_tags.is_empty() {
-            Ok(())
-        } else {
-            self.check_ancestors_mutable(repository, digest, &prefix, &policy)
-        }
+        tags.iter().try_for_each(|tag| immutability.check_tag_move(tag))?;
+        immutability.check_ancestors(digest)
     }
 
     /// Writes the manifest, its children and its referrer entry. Returns the manifest's revision.
@@ -198,11 +197,12 @@ impl ApplyContext<'_> {
             return Err(Refusal::UnknownRepository.into());
         }
         let row = self.state.manifest(repository, digest)?.ok_or(Refusal::UnknownManifest)?;
-        let (prefix, policy) = self.state.effective_policy(repository.as_str())?;
+        let immutability = Immutability::of(self.state, repository)?;
         let tags = self.state.tags_of(repository, digest)?;
-        tags.iter().try_for_each(|tag| check_mutable(tag, &prefix, &policy))?;
-        if self.meta.format_level >= AUDIT_LEVEL && !policy.immutable_tags.is_empty() {
-            self.check_ancestors_mutable(repository, digest, &prefix, &policy)?;
+        tags.iter().try_for_each(|tag| immutability.check_tag_deletion(tag))?;
+        immutability.check_signature(&row)?;
+        if self.meta.format_level >= AUDIT_LEVEL {
+            immutability.check_ancestors(digest)?;
         }
         let deletion = self.deletion(repository)?;
         for tag in tags {
@@ -212,34 +212,6 @@ impl ApplyContext<'_> {
         }
         self.discard_manifest(repository, (digest, &row), None, &deletion)?;
         Ok(Outcome::Done)
-    }
-
-    /// Refuses to change a manifest that an immutable tag references through one or more indexes.
-    fn check_ancestors_mutable(
-        &self,
-        repository: &RepositoryName,
-        digest: &Digest,
-        prefix: &str,
-        policy: &Policy,
-    ) -> Result<(), ApplyError> {
-        let (mut seen, mut pending) = (BTreeSet::from([*digest]), vec![*digest]);
-        while let Some(child) = pending.pop() {
-            let parents = space::parents_prefix(repository, &child);
-            for parent in self.state.keys::<Digest>(&parents, None, self.rules.command_rows_max)? {
-                if !seen.insert(parent) {
-                    continue;
-                }
-                if seen.len() >= self.rules.command_rows_max {
-                    // Too many ancestors to check, and any of them could have an immutable tag.
-                    return Err(Refusal::Referenced.into());
-                }
-                for tag in self.state.tags_of(repository, &parent)? {
-                    check_mutable(&tag, prefix, policy)?;
-                }
-                pending.push(parent);
-            }
-        }
-        Ok(())
     }
 
     /// Removes an untagged manifest. Its children and referrers inherit `untagged_since_ms`.

@@ -1,6 +1,6 @@
 //! Tracks usage per prefix and enforces quotas.
 //!
-//! A quota covers everything under its prefix, so a quota on `team/app` does not override one on `team`.
+//! A quota covers everything under its prefix except caches. A quota on `team/app` does not override one on `team`.
 //!
 //! Invariant: `used` equals the usage of the content counted so far. For a new quota, later commands advance a cursor
 //! over the existing content. Until that scan completes, writes may exceed the quota.
@@ -11,7 +11,7 @@ use domain::injected::{Bug, is_active};
 use domain::{Digest, RepositoryName};
 
 use super::{ApplyContext, ApplyError, ApplyResult};
-use crate::level::{QUOTA_LEVEL, SAFEGUARDS_LEVEL};
+use crate::level::{QUOTA_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{Outcome, QuotaResource, Refusal};
 use crate::rows::{Link, Manifest, Policy, Quota, QuotaRow, Repository, Usage, UsageCursor};
 use crate::table::Error;
@@ -24,8 +24,7 @@ pub(super) fn check(state: &impl ReadState, repository: &RepositoryName, added: 
         return Ok(());
     }
     let is_new = state.repository(repository)?.is_none_or(|row| is_empty(&row));
-    for prefix in Policy::prefixes(repository.as_str()) {
-        let Some(QuotaRow { allowed, used, cursor: _ }) = state.quota(prefix)? else { continue };
+    for (prefix, QuotaRow { allowed, used, cursor: _ }) in state.quotas_of(repository)? {
         let limits = [
             (QuotaResource::Bytes, allowed.bytes, used.bytes, added.bytes),
             (QuotaResource::Manifests, allowed.manifests, used.manifests, added.manifests),
@@ -37,9 +36,7 @@ pub(super) fn check(state: &impl ReadState, repository: &RepositoryName, added: 
                 && requested > 0
                 && used.saturating_add(if is_active(Bug::ForgetAsked) { 0 } else { requested }) > allowed
             {
-                return Err(
-                    Refusal::QuotaExceeded { prefix: prefix.to_owned(), resource, used, requested, allowed }.into()
-                );
+                return Err(Refusal::QuotaExceeded { prefix, resource, used, requested, allowed }.into());
             }
         }
     }
@@ -61,7 +58,7 @@ impl ApplyContext<'_> {
     pub(super) fn recount_quotas(&mut self) -> Result<(), Error> {
         for (prefix, mut row) in self.state.all::<String, QuotaRow>(Space::Quotas)? {
             row.used = Usage::default();
-            self.begin_counting(&mut row, self.state.next_repository_under(&prefix, None)?)?;
+            self.begin_counting(&prefix, &mut row, self.state.next_repository_under(&prefix, None)?)?;
             self.state.put(space::quota(&prefix), &row)?;
         }
         Ok(())
@@ -107,12 +104,10 @@ impl ApplyContext<'_> {
         if self.meta.format_level < QUOTA_LEVEL || !self.state.has_quotas()? {
             return Ok(());
         }
-        for prefix in Policy::prefixes(repository.as_str()) {
-            if let Some(mut row) = self.state.quota(prefix)?
-                && row.has_counted(repository, link)
-            {
+        for (prefix, mut row) in self.state.quotas_of(repository)? {
+            if row.has_counted(repository, link) {
                 change(&mut row.used);
-                self.state.put(space::quota(prefix), &row)?;
+                self.state.put(space::quota(&prefix), &row)?;
             }
         }
         Ok(())
@@ -126,9 +121,26 @@ impl ApplyContext<'_> {
         if let Some(row) = self.state.quota(prefix)? {
             return self.state.put(space::quota(prefix), &QuotaRow { allowed, ..row });
         }
+        self.start_usage_scan(prefix, allowed)
+    }
+
+    /// Restarts the usage scans above a prefix whose content has become, or is no longer, a cache.
+    pub(super) fn recount_quotas_above(&mut self, cache: &str) -> Result<(), Error> {
+        if self.meta.format_level < SAFETY_LEVEL || self.state.next_repository_under(cache, None)?.is_none() {
+            return Ok(());
+        }
+        for prefix in Policy::prefixes(cache).skip(1) {
+            if let Some(row) = self.state.quota(prefix)? {
+                self.start_usage_scan(prefix, row.allowed)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn start_usage_scan(&mut self, prefix: &str, allowed: Quota) -> Result<(), Error> {
         let mut row = QuotaRow { allowed, used: Usage::default(), cursor: None };
         let first = self.state.next_repository_under(prefix, None)?;
-        self.begin_counting(&mut row, first)?;
+        self.begin_counting(prefix, &mut row, first)?;
         self.advance_usage_scan(prefix, row)
     }
 
@@ -140,10 +152,11 @@ impl ApplyContext<'_> {
     }
 
     /// Moves the cursor to the `next` repository, or completes the scan if there is none.
-    fn begin_counting(&self, row: &mut QuotaRow, next: Option<RepositoryName>) -> Result<(), Error> {
+    fn begin_counting(&self, prefix: &str, row: &mut QuotaRow, next: Option<RepositoryName>) -> Result<(), Error> {
         row.cursor = None;
         if let Some(repository) = next {
-            let counters = self.state.repository(&repository)?;
+            let is_exempt = self.state.is_exempt_from(prefix, repository.as_str())?;
+            let counters = self.state.repository(&repository)?.filter(|_| !is_exempt);
             row.used.manifests += counters.as_ref().map_or(0, |counters| counters.manifests);
             row.used.tags += counters.as_ref().map_or(0, |counters| counters.tags);
             row.used.repositories +=
@@ -181,14 +194,15 @@ impl ApplyContext<'_> {
     fn advance_usage_scan(&mut self, prefix: &str, mut row: QuotaRow) -> Result<(), Error> {
         let mut budget = self.rules.command_rows_max;
         while let Some(UsageCursor { repository, last }) = row.cursor.clone().filter(|_| budget > 0) {
-            let page = self.next_sizes(&repository, last, budget)?;
+            let is_exempt = self.state.is_exempt_from(prefix, repository.as_str())?;
+            let page = if is_exempt { Vec::new() } else { self.next_sizes(&repository, last, budget)? };
             for (digest, bytes) in &page {
                 row.used.bytes += bytes;
                 row.cursor = Some(UsageCursor { repository: repository.clone(), last: Some(*digest) });
             }
             if page.len() < budget {
                 let next = self.state.next_repository_under(prefix, Some(repository.as_str()))?;
-                self.begin_counting(&mut row, next)?;
+                self.begin_counting(prefix, &mut row, next)?;
             }
             budget -= page.len().max(1).min(budget);
         }

@@ -12,9 +12,9 @@ use domain::injected::{Bug, is_active};
 use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
-use crate::command::ExpireRequest;
+use crate::command::{Command, ExpireRequest};
 use crate::glob;
-use crate::level::{PULL_REPORTS_PER_WINDOW, QUOTA_LEVEL, SAFEGUARDS_LEVEL};
+use crate::level::{PULL_REPORTS_PER_WINDOW, QUOTA_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
 use crate::rows::{Manifest, Meta, RemovedItem, Retention, RetentionRow, TagRow};
 use crate::table::Error;
@@ -22,6 +22,7 @@ use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::remote::ReadRemotes as _;
 use crate::table::retention::{AgeRow, RemovalRow, RenewalRow, TimestampRow};
 use crate::table::space::{self, Space};
+use crate::table::undo::{is_held, restored_key};
 
 /// Sets the density of the age samples. See `record_age_sample`.
 const AGE_SAMPLES: u64 = 64;
@@ -127,7 +128,7 @@ impl RetentionEvaluator {
             && state.manifest(repository, &image)?.is_none()
             && !glob::selects(&self.retention.matching, tag.as_str())
             && !glob::selects(&explicit_globs, tag.as_str())
-            && !self.was_recently_pulled(state, repository, &row.digest)?)
+            && !self.is_in_use(state, repository, &row.digest)?)
     }
 
     /// True if a tag is kept regardless of how many newer tags exist.
@@ -146,17 +147,20 @@ impl RetentionEvaluator {
         }
         match companion_subject(tag) {
             Some(image) if state.manifest(repository, &image)?.is_some() => Ok(true),
-            _ => self.was_recently_pulled(state, repository, &row.digest),
+            _ => self.is_in_use(state, repository, &row.digest),
         }
     }
 
-    /// True if the manifest was pulled within the policy's `pulled_ms`.
-    pub(crate) fn was_recently_pulled(
+    /// True if the manifest was pulled within the policy's `pulled_ms`, or is held after a restore.
+    pub(crate) fn is_in_use(
         &self,
         state: &impl ReadState,
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<bool, Error> {
+        if is_held(state, repository, digest)? {
+            return Ok(true);
+        }
         if self.retention.pulled_ms.is_none() {
             return Ok(false);
         }
@@ -175,7 +179,7 @@ impl RetentionEvaluator {
         let renewal: Option<RenewalRow> = state.row(&space::manifest_renewal(repository, digest))?;
         Ok(since_ms.is_some_and(|since_ms| since_ms < self.marks_before_ms)
             && renewal.map_or(row.revision, |renewal| renewal.pushed) <= self.untagged_cutoff
-            && !self.was_recently_pulled(state, repository, digest)?)
+            && !self.is_in_use(state, repository, digest)?)
     }
 }
 
@@ -279,6 +283,7 @@ impl ApplyContext<'_> {
             if since_ms.is_none() {
                 self.state.put(space::untagged(repository, digest), &TimestampRow(self.now_ms()))?;
             } else if evaluator.should_delete_untagged(self.state, repository, (digest, &row), since_ms)? {
+                let deletion = self.automatic_deletion(repository, digest)?;
                 self.discard_manifest(repository, (digest, &row), since_ms, &deletion)?;
                 removed.push(RemovedItem::Manifest(repository.clone(), *digest));
             }
@@ -331,6 +336,7 @@ impl ApplyContext<'_> {
         }
         self.state.delete(space::untagged(repository, deleted))?;
         self.state.delete(space::pull(repository, deleted))?;
+        self.state.delete(restored_key(repository, deleted))?;
         self.forget_renewal(space::manifest_renewal(repository, deleted))?;
         self.orphan_companions(repository, deleted)?;
         let referrers = space::referrers_prefix(repository, deleted);
@@ -383,7 +389,8 @@ impl ApplyContext<'_> {
         {
             self.state.delete(key)?;
         }
-        let row = RemovalRow { number, at_ms: self.proposal.wall_ms, removed };
+        let is_eviction = self.meta.format_level >= SAFETY_LEVEL && matches!(self.proposal.command, Command::Remote(_));
+        let row = RemovalRow { number, at_ms: self.proposal.wall_ms, removed, is_eviction };
         self.state.put(space::removal(self.index), &row)
     }
 

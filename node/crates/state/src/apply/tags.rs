@@ -3,11 +3,11 @@
 use domain::event::Kind;
 use domain::{Digest, RepositoryName, Tag};
 
-use super::{ApplyContext, ApplyError, ApplyResult};
+use super::immutability::Immutability;
+use super::{ApplyContext, ApplyResult};
 use crate::command::Precondition;
-use crate::glob;
 use crate::outcome::{Outcome, Refusal};
-use crate::rows::{EventData, Policy, TagRow};
+use crate::rows::{EventData, TagRow};
 use crate::table::Error;
 use crate::table::cluster::Marker;
 use crate::table::content::{DeletedTagRow, TagMoveRow};
@@ -15,14 +15,6 @@ use crate::table::read::{ReadState, decode};
 use crate::table::remote::Tombstone;
 use crate::table::space;
 use crate::table::trash::Item;
-
-/// Refuses to move or delete a tag that the policy makes immutable.
-pub(super) fn check_mutable(tag: &Tag, prefix: &str, policy: &Policy) -> Result<(), ApplyError> {
-    if glob::selects(&policy.immutable_tags, tag.as_str()) {
-        return Err(Refusal::Immutable { tag: tag.to_string(), prefix: prefix.to_owned() }.into());
-    }
-    Ok(())
-}
 
 impl ApplyContext<'_> {
     /// Moves a tag, or deletes it if `to` is `None`. The target must differ from the current one.
@@ -95,8 +87,7 @@ impl ApplyContext<'_> {
             return Err(Refusal::UnknownRepository.into());
         }
         let before = self.state.tag(repository, tag)?.ok_or(Refusal::UnknownManifest)?;
-        let (prefix, policy) = self.state.effective_policy(repository.as_str())?;
-        check_mutable(tag, &prefix, &policy)?;
+        Immutability::of(self.state, repository)?.check_tag_deletion(tag)?;
         if condition.is_some_and(|condition| !condition.is_satisfied(Some(&before.digest))) {
             return Err(Refusal::Precondition { current: Some(before.digest) }.into());
         }

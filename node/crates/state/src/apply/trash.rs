@@ -10,6 +10,7 @@ pub(crate) mod graph;
 pub(crate) mod jobs;
 mod removal;
 pub(crate) mod restore;
+mod undo;
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ use domain::{Digest, Reference, RepositoryName, Revision, Tag};
 use self::jobs::{IMAGE_COST_MAX, STEP_COST};
 use self::removal::RemovalPlan;
 use self::restore::{RestorePlan, TagAge};
-use super::tags::check_mutable;
+use super::immutability::Immutability;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
 use crate::command::TrashChange;
 use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal};
@@ -110,11 +111,11 @@ impl ApplyContext<'_> {
     fn delete_tags(&mut self, repository: &RepositoryName, tags: &[Tag]) -> ReportResult {
         check_limit(LimitKind::Tags, tags.len(), TAGS_MAX)?;
         self.state.repository(repository)?.ok_or(Refusal::UnknownRepository)?;
-        let (prefix, policy) = self.state.effective_policy(repository.as_str())?;
+        let immutability = Immutability::of(self.state, repository)?;
         let mut rows = BTreeMap::new();
         for tag in tags {
             rows.insert(tag, self.state.tag(repository, tag)?.ok_or(Refusal::UnknownManifest)?);
-            check_mutable(tag, &prefix, &policy)?;
+            immutability.check_tag_deletion(tag)?;
         }
         let deletion = self.deletion(repository)?;
         rows.iter().try_for_each(|(tag, row)| self.discard_tag(repository, tag, row, &deletion))?;
@@ -148,8 +149,9 @@ impl ApplyContext<'_> {
         plan.add_image(&graph, digest, self.index)?;
         check_limit(LimitKind::Children, plan.cost, IMAGE_COST_MAX)?;
         self.authorize_tags(repository, Actions::DELETE, plan.live_tags.keys())?;
-        let (prefix, policy) = self.state.effective_policy(repository.as_str())?;
-        plan.live_tags.keys().try_for_each(|tag| check_mutable(tag, &prefix, &policy))?;
+        let immutability = Immutability::of(self.state, repository)?;
+        plan.live_tags.keys().try_for_each(|tag| immutability.check_tag_deletion(tag))?;
+        immutability.check_signature(&row)?;
         let deletion = self.deletion(repository)?;
         self.discard(repository, &plan, &deletion)?;
         let mut report = TrashReport { digest: Some(digest), period_ms: deletion.period_ms, ..TrashReport::default() };
@@ -176,12 +178,33 @@ impl ApplyContext<'_> {
     fn restore_image(&mut self, repository: &RepositoryName, reference: &Reference) -> ReportResult {
         let ((digest, tags), graph) = (self.trashed_target(repository, reference)?, self.graph(repository));
         let mut plan = RestorePlan::new(self.rules, IMAGE_COST_MAX);
-        tags.into_iter().try_for_each(|tag| plan.add_tag(&graph, tag, digest))?;
+        let named = match reference {
+            Reference::Tag(tag) => Item::tag(&digest, tag),
+            Reference::Digest(_) => Item::manifest(&digest),
+        };
+        plan.start_at(&graph, &named)?;
+        let mut hold_ms = None;
+        for item in tags.iter().map(|tag| Item::tag(&digest, tag)).chain([Item::manifest(&digest)]) {
+            if graph.is_deleted_before(&item, plan.tags_since)? {
+                continue;
+            }
+            if graph.undo(&item)?.is_some_and(|undo| undo.is_automatic) {
+                hold_ms = hold_ms.max(graph.entry(&item)?.map(|entry| entry.deletion.period_ms));
+            }
+            item.tag.map_or(Ok(()), |tag| plan.add_tag(&graph, tag, digest))?;
+        }
         plan.add_image(&graph, digest)?;
         let report = image_report(digest, plan.cost, |report| plan.add_to(report))?;
         self.authorize_tags(repository, Actions::PUSH, plan.tags.keys())?;
         plan.check_quotas(&graph)?;
         self.restore(repository, &plan, TagAge::Reset)?;
+        for digest in plan.covered() {
+            if let Some(hold_ms) = hold_ms
+                && self.graph(repository).is_live(digest)?
+            {
+                self.hold(repository, digest, hold_ms)?;
+            }
+        }
         Ok(report)
     }
 

@@ -11,8 +11,8 @@ use domain::manifest::UNKNOWN_SIZE;
 use domain::media_type::is_schema1;
 use domain::{Digest, Durability, RegionId, Tag};
 
+use super::immutability::Immutability;
 use super::retention::companion_subject;
-use super::tags::check_mutable;
 use super::{ApplyError, check_limit, quota};
 use crate::command::{Ingest, PutManifest};
 use crate::level::{Rules, SAFEGUARDS_LEVEL};
@@ -59,7 +59,7 @@ pub(super) fn validate_put(
     if is_schema1(&put.media_type) && !state.accepts_schema1(put.repository.as_str())? {
         return Err(RemoteRefusal::Schema1 { repository: put.repository.to_string() }.into());
     }
-    let (prefix, mut policy) = state.effective_policy(put.repository.as_str())?;
+    let (_, mut policy) = state.effective_policy(put.repository.as_str())?;
     let is_on_demand = ingest.is_some_and(Ingest::is_on_demand);
     policy.sparse |= is_on_demand;
     let children = resolve_children(state, put, &policy, rules)?;
@@ -69,9 +69,10 @@ pub(super) fn validate_put(
     }
     let existing = state.manifest(&put.repository, &put.digest)?;
     check_precondition(put, &tags, existing.is_some())?;
+    let immutability = Immutability::new(state, &put.repository, policy.immutable_tags);
     for (tag, row) in &tags {
         if let Some(row) = row.as_ref().filter(|row| row.digest != put.digest)
-            && let Err(refusal) = check_mutable(tag, &prefix, &policy)
+            && let Err(refusal) = immutability.check_tag_move(tag)
             && !(has_safeguards && companion_subject(tag).is_some() && is_append_only(state, put, &row.digest)?)
         {
             return Err(refusal);

@@ -22,6 +22,11 @@ pub struct Retention {
 }
 
 impl Retention {
+    /// True if the policy has a rule under which tags or manifests expire.
+    pub fn can_expire(&self) -> bool {
+        self.can_expire_tags() || self.untagged_ms.is_some()
+    }
+
     /// True if the policy has a rule under which tags expire.
     pub fn can_expire_tags(&self) -> bool {
         self.last.is_some() || self.pushed_ms.is_some() || self.pulled_ms.is_some()
@@ -57,4 +62,6 @@ pub struct Removal {
     pub at_ms: u64,
     /// The items in order of deletion.
     pub removed: Vec<RemovedItem>,
+    /// A size limit, or the age limit or removal of a cache, caused the deletions.
+    pub is_eviction: bool,
 }

@@ -184,6 +184,12 @@ impl Batch {
         Ok(self.summary)
     }
 
+    /// Ends a dry run, and returns the rows as they would be. Their stored hash is not updated.
+    pub(crate) fn into_snapshot(self) -> Snapshot {
+        let changes = self.buffered.into_iter().map(|(key, entry)| (key, entry.value));
+        self.base.with_changes(TABLE, changes.collect())
+    }
+
     /// Returns the number of row changes so far, including repeated changes to one row.
     pub(crate) fn changes(&self) -> u64 {
         self.changes

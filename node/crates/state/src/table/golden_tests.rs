@@ -272,7 +272,7 @@ fn retention_rows(lines: &mut GoldenLines) {
         RemovedItem::Link(name, SHA512_DIGEST),
         RemovedItem::Blob(SHA512_DIGEST, 3000),
     ];
-    let row = RemovalRow { number: 7, at_ms: 1_700_000_000_000, removed };
+    let row = RemovalRow { number: 7, at_ms: 1_700_000_000_000, removed, is_eviction: false };
     lines.row("removal", &space::removal(Revision(9)), &row);
     let [actor, region, address, request] = ["ada", "eu-1", "192.0.2.1", "r-1"].map(str::to_owned);
     let (action, target) = ("tag.delete".to_owned(), "team/api:v1".to_owned());
@@ -382,6 +382,22 @@ fn remote_rows(lines: &mut GoldenLines) {
     lines.row("retention-size", &space::retention("ci"), &RetentionRow { retention, pulls_tracked_since_ms: None });
 }
 
+/// Since format level 14.
+fn inheritance_and_undo_rows(lines: &mut GoldenLines) {
+    use super::undo::{Hold, RestoredRow, UndoRow, restored_key, undo_key};
+    let name = RepositoryName::parse("a").unwrap();
+    let image = Digest::Sha256([7; 32]);
+    let own = crate::rows::OwnSettings { durability: true, sparse: false, immutable_tags: false };
+    lines.row("own-settings", &space::own_settings("a"), &own);
+    lines.row("residency", &space::residency("a"), &super::remote::FlagRow(true));
+    let undo = UndoRow { is_whole: true, pulled: Some(TimestampRow(5)), ..UndoRow::default() };
+    lines.row("undo", &undo_key(&name, &super::trash::Item::manifest(&image)), &undo);
+    let restored = RestoredRow { revision: Revision(9), hold: Some(Hold { until_ms: 4, rules: [3; 32] }) };
+    lines.row("restored", &restored_key(&name, &image), &restored);
+    let eviction = RemovalRow { number: 7, at_ms: 8, removed: Vec::new(), is_eviction: true };
+    lines.row("eviction", &space::removal(Revision(9)), &eviction);
+}
+
 /// A line of `golden.txt` (name, key, value) never changes; new lines may be added.
 #[test]
 fn rows_match_golden_bytes() {
@@ -394,6 +410,7 @@ fn rows_match_golden_bytes() {
     trash_rows(&mut lines);
     consensus_rows(&mut lines);
     remote_rows(&mut lines);
+    inheritance_and_undo_rows(&mut lines);
     assert_eq!(lines.0, include_str!("golden.txt"), "\n{}", lines.0);
 }
 

@@ -309,7 +309,8 @@ pub(crate) trait ReadState {
 
     /// True if `name` is in a cache below `prefix`. The retention and quota of `prefix` are for pushed content only.
     fn is_exempt_from(&self, prefix: &str, name: &str) -> Result<bool, Error> {
-        let is_in_cache = self.active_cache_of(name)?.is_some_and(|(cache, _)| cache.len() > prefix.len());
+        let cache = self.cache_of(name)?.filter(|(_, row)| row.upstream.is_some() || row.is_purging);
+        let is_in_cache = cache.is_some_and(|(cache, _)| cache.len() > prefix.len());
         Ok(is_in_cache && self.is_level_active(SAFETY_LEVEL)?)
     }
 
@@ -364,6 +365,19 @@ pub(crate) trait ReadState {
     /// Returns the quota set on exactly this prefix.
     fn quota(&self, prefix: &str) -> Result<Option<QuotaRow>, Error> {
         self.row(&space::quota(prefix))
+    }
+
+    /// Returns the quotas that a repository counts for, longest prefix first.
+    fn quotas_of(&self, repository: &RepositoryName) -> Result<Vec<(String, QuotaRow)>, Error> {
+        let mut quotas = Vec::new();
+        for prefix in Policy::prefixes(repository.as_str()) {
+            if let Some(row) = self.quota(prefix)?
+                && !self.is_exempt_from(prefix, repository.as_str())?
+            {
+                quotas.push((prefix.to_owned(), row));
+            }
+        }
+        Ok(quotas)
     }
 
     fn has_quotas(&self) -> Result<bool, Error> {

@@ -69,6 +69,8 @@ pub(crate) enum Tombstone<'a> {
     Repository,
     Manifest(&'a Digest),
     Tag(&'a Tag),
+    /// Keeps a deleted repository's row of [`Section::Repositories`] for a restore.
+    Imported,
 }
 
 impl Tombstone<'_> {
@@ -78,6 +80,7 @@ impl Tombstone<'_> {
             Tombstone::Repository => key.build(),
             Tombstone::Manifest(digest) => key.raw(&[1]).digest(digest).build(),
             Tombstone::Tag(tag) => key.raw(&[2]).tag(tag).build(),
+            Tombstone::Imported => key.raw(&[3]).build(),
         }
     }
 }

@@ -127,12 +127,14 @@ pub(crate) struct RemovalRow {
     pub(crate) number: u64,
     pub(crate) at_ms: u64,
     pub(crate) removed: Vec<RemovedItem>,
+    /// Encoded as version 2.
+    pub(crate) is_eviction: bool,
 }
 
 impl RemovalRow {
     pub(crate) fn into_removal(self, revision: Revision) -> Removal {
-        let RemovalRow { number: _, at_ms, removed } = self;
-        Removal { revision, at_ms, removed }
+        let RemovalRow { number: _, at_ms, removed, is_eviction } = self;
+        Removal { revision, at_ms, removed, is_eviction }
     }
 }
 
@@ -173,4 +175,30 @@ impl Field for RemovedItem {
     }
 }
 
-impl_row!(RemovalRow { number, at_ms, removed });
+impl Row for RemovalRow {
+    fn version(&self) -> u8 {
+        if self.is_eviction { 2 } else { 1 }
+    }
+
+    fn read_later_version(version: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        if version != 2 {
+            return Err(crate::codec::UNKNOWN_VERSION);
+        }
+        Ok(RemovalRow { is_eviction: true, ..Self::read(reader)? })
+    }
+
+    fn write(&self, writer: &mut Writer) {
+        writer.u64(self.number);
+        writer.u64(self.at_ms);
+        self.removed.write_field(writer);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(RemovalRow {
+            number: reader.u64()?,
+            at_ms: reader.u64()?,
+            removed: Field::read_field(reader)?,
+            is_eviction: false,
+        })
+    }
+}

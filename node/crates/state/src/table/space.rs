@@ -217,8 +217,8 @@ pub(crate) enum Space {
     Residencies = 0xa1,
     /// `repository ‖ item` → what retention and eviction knew about a trashed item.
     TrashUndo = 0xa2,
-    /// `repository ‖ digest` → cluster time until which retention and eviction skip a restored manifest.
-    Holds = 0xa3,
+    /// `repository ‖ digest` → when the manifest or one of its tags was last restored from the trash.
+    Restored = 0xa3,
 }
 
 pub(crate) struct KeyBuilder(Vec<u8>);

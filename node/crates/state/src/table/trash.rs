@@ -50,7 +50,7 @@ impl Item {
         Item { digest: *digest, tag: Some(tag.clone()) }
     }
 
-    fn append_to(&self, key: KeyBuilder) -> Vec<u8> {
+    pub(super) fn append_to(&self, key: KeyBuilder) -> Vec<u8> {
         key.digest(&self.digest).raw(self.tag.as_ref().map_or("", Tag::as_str).as_bytes()).build()
     }
 

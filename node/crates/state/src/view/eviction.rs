@@ -4,22 +4,25 @@ mod plan;
 
 use std::collections::BTreeMap;
 
-use domain::{Digest, RepositoryName};
+use domain::{Digest, RegionId, RepositoryName, Tag};
 
 use self::plan::{Content, Node, Recency};
 use super::{Error, View};
 use crate::apply::remote::eviction::{is_pinned, matching_globs, subjects};
 use crate::apply::retention::{companion_subject, expired_before};
-use crate::command::{Eviction, EvictionRule};
+use crate::command::{Eviction, EvictionRule, Ingest};
 use crate::level::PULL_REPORTS_PER_WINDOW;
 use crate::rows::{EvictionLimits, Manifest, RegionPulls, Retention};
 use crate::table::pulls::image_key;
 use crate::table::read::ReadState;
 use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{KeyBuilder, Space};
+use crate::table::undo::is_held;
 
 /// The longest cluster time for which a pull goes unreported because it leaves the order of use unchanged.
 const USE_RESOLUTION_MS_MAX: u64 = 600_000;
+/// Manifests, and blobs, per command. What exceeds the command's row limit is left for the next plan.
+const BATCH_SIZE: usize = 8;
 
 /// The content under a cache's prefix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,12 +37,23 @@ pub struct CacheUsage {
     pub evicted_bytes: u64,
 }
 
+impl Eviction {
+    /// Splits the plan for one repository into commands.
+    pub fn batches(&self) -> Vec<Eviction> {
+        let empty = Eviction { manifests: Vec::new(), blobs: Vec::new(), ..self.clone() };
+        let manifests =
+            self.manifests.chunks(BATCH_SIZE).map(|part| Eviction { manifests: part.to_vec(), ..empty.clone() });
+        let blobs = self.blobs.chunks(BATCH_SIZE).map(|part| Eviction { blobs: part.to_vec(), ..empty.clone() });
+        blobs.chain(manifests).collect()
+    }
+}
+
 fn use_resolution_ms(limits: EvictionLimits) -> u64 {
     (limits.unused_ms.unwrap_or(u64::MAX) / PULL_REPORTS_PER_WINDOW).min(USE_RESOLUTION_MS_MAX)
 }
 
 impl View {
-    fn repositories_at(&self, prefix: &str) -> Result<Vec<RepositoryName>, Error> {
+    pub(super) fn repositories_at(&self, prefix: &str) -> Result<Vec<RepositoryName>, Error> {
         let mut names = Vec::new();
         while let Some(next) = self.next_repository_under(prefix, names.last().map(RepositoryName::as_str))? {
             names.push(next);
@@ -117,10 +131,40 @@ impl View {
     /// Returns what must be evicted to satisfy a rule, by repository. With `proposed`, the rule comes from that policy,
     /// which is not set yet. Reads all content under the rule, so use `spawn_blocking`.
     pub fn plan_eviction(&self, rule: &EvictionRule, proposed: Option<&Retention>) -> Result<Vec<Eviction>, Error> {
-        let bytes_max = rule.limits.size_bytes.unwrap_or(u64::MAX);
+        self.plan_for_size(rule, proposed, rule.limits.size_bytes)
+    }
+
+    /// Returns what must be evicted from the caches that a region stores, to free `bytes` there. Each cache gives up
+    /// the same share of its size. Returns nothing if all caches together are smaller than `bytes_min`.
+    pub fn plan_cache_shrinking(&self, region: RegionId, bytes_min: u64, bytes: u64) -> Result<Vec<Eviction>, Error> {
+        let mut caches = Vec::new();
+        for (prefix, cache) in self.rows.caches()? {
+            if cache.upstream.is_some() && self.rows.effective_placement(&prefix)?.1.includes(region) {
+                caches.push((self.cache_usage(&prefix)?.bytes, EvictionRule { prefix, limits: cache.limits }));
+            }
+        }
+        let total: u128 = caches.iter().map(|(size, _)| u128::from(*size)).sum();
+        let mut evictions = Vec::new();
+        if total < bytes_min.into() {
+            return Ok(evictions);
+        }
+        for (size, rule) in caches {
+            let kept = u128::from(size) * total.saturating_sub(bytes.into()) / total.max(1);
+            evictions.extend(self.plan_for_size(&rule, None, u64::try_from(kept).ok())?);
+        }
+        Ok(evictions)
+    }
+
+    fn plan_for_size(
+        &self,
+        rule: &EvictionRule,
+        proposed: Option<&Retention>,
+        size_bytes: Option<u64>,
+    ) -> Result<Vec<Eviction>, Error> {
+        let bytes_max = size_bytes.unwrap_or(u64::MAX);
         let expired_ms = match rule.limits.unused_ms {
             Some(age_ms) => expired_before(&self.rows, self.meta()?.as_ref(), age_ms)?,
-            None if rule.limits.size_bytes.is_none() => return Ok(Vec::new()),
+            None if size_bytes.is_none() => return Ok(Vec::new()),
             None => 0,
         };
         let expired_ms = expired_ms.saturating_sub(use_resolution_ms(rule.limits));
@@ -178,7 +222,14 @@ impl View {
         expired_ms: u64,
         content: &mut Content,
     ) -> Result<Vec<Digest>, Error> {
-        let rows = self.manifest_rows(repository)?;
+        let mut rows = Vec::new();
+        for (digest, row) in self.manifest_rows(repository)? {
+            // A held manifest does not count, so that restoring it evicts nothing else.
+            if !is_held(&self.rows, repository, &digest)? {
+                rows.push((digest, row));
+            }
+        }
+        let is_cache = self.rows.active_cache_of(repository.as_str())?.is_some();
         let positions: BTreeMap<Digest, usize> =
             rows.iter().map(|(digest, _)| *digest).zip(content.nodes.len()..).collect();
         for (digest, row) in &rows {
@@ -191,7 +242,10 @@ impl View {
                 (Recency::default(), true)
             } else {
                 let since_ms = self.rows.last_use(repository, digest)?.unwrap_or_default().since_ms;
-                (self.recency(repository, digest, row)?, since_ms < expired_ms)
+                let (at_ms, number) = self.recency(repository, digest, row)?;
+                // What a removed upstream left behind goes before any pushed image.
+                let goes_first = !is_cache && self.is_from_upstream(repository, row, &tags)?;
+                (if goes_first { (0, at_ms) } else { (at_ms, number) }, since_ms < expired_ms)
             };
             let is_pinned = is_pinned(&self.rows, repository, matching, &tags)?;
             content.nodes.push(Node { size: row.size, recency, is_expired, is_pinned, owners, blobs: Vec::new() });
@@ -207,6 +261,19 @@ impl View {
             }
         }
         Ok(rows.into_iter().map(|(digest, _)| digest).collect())
+    }
+
+    fn is_from_upstream(&self, repository: &RepositoryName, row: &Manifest, tags: &[Tag]) -> Result<bool, Error> {
+        let is_cache = |actor: &str| Ingest::is_actor(actor) && Ingest::job_of(actor).is_none();
+        if !is_cache(&row.actor) {
+            return Ok(false);
+        }
+        for tag in tags {
+            if self.tag(repository, tag)?.is_some_and(|row| !is_cache(&row.actor)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Push times and pull statistics cover the uses from before a rule was set.

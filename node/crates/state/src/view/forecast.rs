@@ -1,1 +1,279 @@
 //! Predicts the effect of commands, and what retention and eviction would then delete.
+//!
+//! The real commands run on a private copy of the rows, so a preview has no rules of its own that could differ.
+
+use domain::{Digest, RegionId, RepositoryName, RequestId, Revision, Tag};
+
+use super::retention::scan_retention;
+use super::{Error, View};
+use crate::access::covers;
+use crate::apply::apply;
+use crate::command::{Command, Eviction, EvictionRule, Proposal, ProposalSource, RemoteChange, TrashChange};
+use crate::outcome::{Outcome, Refusal};
+use crate::rows::RemovedItem;
+use crate::table::Batch;
+use crate::table::read::{ReadState, parse_key};
+use crate::table::retention::{AgeRow, RemovalRow};
+use crate::table::space::{self, Space};
+use crate::table::trash::{Item, job_key};
+
+/// Longer than any useful retention period: 100 years.
+const LONG_TIME_MS: u64 = 36_500 * 86_400_000;
+/// Periods that can follow each other: a tag, its manifest, the signature's tag, and the signature.
+const PERIODS_MAX: usize = 4;
+/// Candidates that are read from one repository per scan.
+const CANDIDATES_MAX: usize = 10_000;
+/// Bounds the memory of the private copy.
+const CHANGES_MAX: u64 = 500_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeletionCause {
+    /// No rule keeps the tag.
+    Retention,
+    /// Nothing references the manifest.
+    Untagged,
+    Size,
+    /// The age limit of a cache.
+    Unused,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeletionOutcome {
+    Trash,
+    Permanent,
+    /// The next pull fetches it from the upstream again.
+    Refetched,
+}
+
+/// A tag, or without `tag` a manifest, that a rule would delete.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForecastItem {
+    pub repository: RepositoryName,
+    pub tag: Option<Tag>,
+    pub digest: Digest,
+    pub cause: DeletionCause,
+    pub outcome: DeletionOutcome,
+    /// True if the next run deletes it. Otherwise it goes once its age is reached, unless it is pushed or pulled.
+    pub is_due: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeletionForecast {
+    /// In order of deletion.
+    pub items: Vec<ForecastItem>,
+    /// False if the forecast stopped at a limit.
+    pub is_complete: bool,
+}
+
+impl View {
+    /// Returns the state as it would be after the commands, or the first refusal. Changes nothing.
+    pub fn after(&self, commands: &[Command]) -> Result<Result<View, Refusal>, Error> {
+        let mut scratch = Scratch::new(self)?;
+        for command in commands {
+            if let Outcome::Refused(refusal) = scratch.run(command.clone())? {
+                return Ok(Err(refusal));
+            }
+            if let Command::Trash(TrashChange::Repository { repository, .. }) = command {
+                while scratch.batch.contains_key(&job_key(repository))? && scratch.batch.changes() < CHANGES_MAX {
+                    scratch.run(Command::Trash(TrashChange::Advance(repository.clone())))?;
+                }
+            }
+        }
+        Ok(Ok(scratch.into_view(self)))
+    }
+
+    /// Lists up to `limit` tags and manifests that retention and eviction would delete under a prefix, and in other
+    /// repositories that share a size limit with it. Reads all of that content, so use `spawn_blocking`.
+    pub fn forecast_deletions(&self, prefix: &str, limit: usize) -> Result<DeletionForecast, Error> {
+        let mut forecaster = Forecaster::new(self, prefix, limit)?;
+        forecaster.run_rules()?;
+        forecaster.is_due = false;
+        for _ in 0..PERIODS_MAX {
+            let changes_before = forecaster.changes;
+            forecaster.pass_time()?;
+            forecaster.run_rules()?;
+            if forecaster.changes == changes_before {
+                break;
+            }
+        }
+        Ok(forecaster.finish())
+    }
+
+    /// Like [`View::forecast_deletions`], for the next run only.
+    pub fn forecast_next_run(&self, prefix: &str, limit: usize) -> Result<DeletionForecast, Error> {
+        let mut forecaster = Forecaster::new(self, prefix, limit)?;
+        forecaster.run_rules()?;
+        Ok(forecaster.finish())
+    }
+
+    fn duplicate(&self) -> View {
+        View::new(self.rows.clone(), self.revision, self.freshness)
+    }
+}
+
+/// Applies commands to a batch that is never committed.
+struct Scratch {
+    batch: Batch,
+    revision: Revision,
+}
+
+impl Scratch {
+    fn new(view: &View) -> Result<Self, Error> {
+        Ok(Scratch { batch: Batch::dry_run(view.rows.clone())?, revision: view.revision })
+    }
+
+    fn run(&mut self, command: Command) -> Result<Outcome, Error> {
+        let proposal = Proposal {
+            request: RequestId((u128::MAX - u128::from(self.revision.0)).to_be_bytes()),
+            as_of: self.revision,
+            wall_ms: 0,
+            actor: "preview".to_owned(),
+            region: RegionId(0),
+            source: ProposalSource::default(),
+            command,
+        };
+        self.revision = Revision(self.revision.0 + 1);
+        Ok(apply(&mut self.batch, self.revision.0, &proposal)?.outcome)
+    }
+
+    fn into_view(self, base: &View) -> View {
+        View::new(self.batch.into_snapshot(), self.revision, base.freshness)
+    }
+}
+
+struct Forecaster {
+    view: View,
+    /// The repositories in which tags or manifests can expire.
+    repositories: Vec<RepositoryName>,
+    rules: Vec<EvictionRule>,
+    items: Vec<ForecastItem>,
+    limit: usize,
+    changes: u64,
+    is_due: bool,
+}
+
+impl Forecaster {
+    fn new(view: &View, prefix: &str, limit: usize) -> Result<Self, Error> {
+        let mut rules = view.eviction_rules()?;
+        rules.retain(|rule| covers(prefix, &rule.prefix) || covers(&rule.prefix, prefix));
+        let widest = rules.iter().map(|rule| rule.prefix.as_str()).chain([prefix]).min_by_key(|prefix| prefix.len());
+        let mut repositories = Vec::new();
+        for repository in view.repositories_at(widest.unwrap_or(prefix))? {
+            let (_, row) = view.retention(&repository)?;
+            let is_affected = covers(prefix, repository.as_str()) || row.retention.size_bytes.is_some();
+            if is_affected && row.retention.can_expire() {
+                repositories.push(repository);
+            }
+        }
+        Ok(Forecaster {
+            view: view.duplicate(),
+            repositories,
+            rules,
+            items: Vec::new(),
+            limit,
+            changes: 0,
+            is_due: true,
+        })
+    }
+
+    fn is_full(&self) -> bool {
+        self.items.len() > self.limit || self.changes > CHANGES_MAX
+    }
+
+    fn finish(mut self) -> DeletionForecast {
+        let is_complete = !self.is_full();
+        self.items.truncate(self.limit);
+        DeletionForecast { items: self.items, is_complete }
+    }
+
+    /// Runs retention and then eviction, as the leader does, until neither deletes anything.
+    fn run_rules(&mut self) -> Result<(), Error> {
+        while !self.is_full() {
+            let deleted = self.items.len();
+            self.expire()?;
+            if self.items.len() == deleted {
+                self.evict()?;
+            }
+            if self.items.len() == deleted {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn expire(&mut self) -> Result<(), Error> {
+        let mut scratch = Scratch::new(&self.view)?;
+        for repository in self.repositories.clone() {
+            if self.is_full() {
+                break;
+            }
+            let candidates = scan_retention(|| Ok(self.view.duplicate()), &repository, None, CANDIDATES_MAX)?;
+            for request in candidates.requests(&repository) {
+                let cause = if request.tags.is_empty() { DeletionCause::Untagged } else { DeletionCause::Retention };
+                self.execute(&mut scratch, Command::Expire(request), cause)?;
+            }
+        }
+        self.view = scratch.into_view(&self.view);
+        Ok(())
+    }
+
+    fn evict(&mut self) -> Result<(), Error> {
+        for rule in self.rules.clone() {
+            let evictions = self.view.plan_eviction(&rule, None)?;
+            if evictions.is_empty() {
+                continue;
+            }
+            let is_by_age = rule.limits.unused_ms.is_some()
+                && self.view.cache_usage(&rule.prefix)?.bytes <= rule.limits.size_bytes.unwrap_or(u64::MAX);
+            let cause = if is_by_age { DeletionCause::Unused } else { DeletionCause::Size };
+            let mut scratch = Scratch::new(&self.view)?;
+            for batch in evictions.iter().flat_map(Eviction::batches) {
+                self.execute(&mut scratch, Command::Remote(RemoteChange::Evict(Box::new(batch))), cause)?;
+            }
+            self.view = scratch.into_view(&self.view);
+        }
+        Ok(())
+    }
+
+    /// Runs a command, and reads what it deleted from the removal log.
+    fn execute(&mut self, scratch: &mut Scratch, command: Command, cause: DeletionCause) -> Result<(), Error> {
+        if self.is_full() {
+            return Ok(());
+        }
+        let changes_before = scratch.batch.changes();
+        scratch.run(command)?;
+        self.changes += scratch.batch.changes() - changes_before;
+        let row: Option<RemovalRow> = scratch.batch.row(&space::removal(scratch.revision))?;
+        for removed in row.into_iter().flat_map(|row| row.removed) {
+            let (repository, item) = match removed {
+                RemovedItem::Tag(repository, tag, digest) => (repository, Item::tag(&digest, &tag)),
+                RemovedItem::Manifest(repository, digest) => (repository, Item::manifest(&digest)),
+                RemovedItem::Link(..) | RemovedItem::Blob(..) => continue,
+            };
+            let outcome = if scratch.batch.contains_key(&item.key(&repository))? {
+                DeletionOutcome::Trash
+            } else if scratch.batch.active_cache_of(repository.as_str())?.is_some() {
+                DeletionOutcome::Refetched
+            } else {
+                DeletionOutcome::Permanent
+            };
+            let Item { digest, tag } = item;
+            self.items.push(ForecastItem { repository, tag, digest, cause, outcome, is_due: self.is_due });
+        }
+        Ok(())
+    }
+
+    /// Makes everything that exists older than every rule. Ticks could advance only two minutes each.
+    fn pass_time(&mut self) -> Result<(), Error> {
+        let Some(mut meta) = self.view.meta()? else { return Ok(()) };
+        let mut scratch = Scratch::new(&self.view)?;
+        let newest = scratch.batch.entries_descending(&space::root(Space::Ages), None, 1)?.pop();
+        let number = newest.map(|(key, _)| parse_key::<u64>(&key, 1)).transpose()?.unwrap_or(0);
+        let sample = AgeRow { index: scratch.revision, time_ms: meta.cluster_time_ms + LONG_TIME_MS };
+        scratch.batch.put(space::age(number + 1), &sample)?;
+        meta.cluster_time_ms = sample.time_ms + LONG_TIME_MS;
+        scratch.batch.put(space::root(Space::Meta), &meta)?;
+        self.view = scratch.into_view(&self.view);
+        Ok(())
+    }
+}

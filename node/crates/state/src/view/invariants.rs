@@ -170,8 +170,11 @@ fn check_tags(rows: &Rows<'_>) {
     for ((name, tag), row) in &tags {
         *counts.entry(name).or_default() += 1;
         assert!(rows.0.manifest(name, &row.digest).unwrap().is_some(), "tag {name}:{tag} points to a missing manifest");
-        let key = crate::table::space::history(name, tag, row.revision.0);
-        let last: TagMoveRow = rows.0.row(&key).unwrap().expect("the last move of a tag is in its history");
+        let history = rows.0.entries_descending(&crate::table::space::history_prefix(name, tag), None, 1).unwrap();
+        let (key, value) = history.first().expect("the last move of a tag is in its history");
+        let last: TagMoveRow = decode(key, value).unwrap();
+        let is_restored = rows.0.contains_key(&crate::table::undo::restored_key(name, &row.digest)).unwrap();
+        assert!(is_restored || key.ends_with(&row.revision.0.to_be_bytes()), "revision of {name}:{tag}");
         assert_eq!(last.digest, Some(row.digest), "last move of {name}:{tag}");
     }
     // Every deleted tag that has a history must be indexed for garbage collection.
@@ -254,7 +257,10 @@ fn check_quotas(rows: &Rows<'_>) {
     let counts_all = rows.0.meta().unwrap().is_some_and(|meta| meta.format_level >= crate::SAFEGUARDS_LEVEL);
     for (prefix, row) in quotas {
         let mut used = Usage::default();
-        let is_below = |name: &RepositoryName| Policy::prefixes(name.as_str()).any(|other| other == prefix);
+        let is_below = |name: &RepositoryName| {
+            Policy::prefixes(name.as_str()).any(|other| other == prefix)
+                && !rows.0.is_exempt_from(&prefix, name.as_str()).unwrap()
+        };
         for (name, counters) in rows.map::<RepositoryName, Repository>(Space::Repositories) {
             if is_below(&name) && row.has_counted(&name, None) {
                 used.manifests += counters.manifests;
@@ -278,7 +284,7 @@ fn check_quotas(rows: &Rows<'_>) {
 
 /// Retention rows are deleted with their manifest.
 fn check_untagged(rows: &Rows<'_>) {
-    for space in [Space::Untagged, Space::Pulls, Space::ManifestRenewals] {
+    for space in [Space::Untagged, Space::Pulls, Space::ManifestRenewals, Space::Restored] {
         for (name, digest) in rows.keys::<(RepositoryName, Digest)>(space) {
             assert!(
                 rows.0.manifest(&name, &digest).unwrap().is_some(),

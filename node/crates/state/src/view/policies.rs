@@ -2,15 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use domain::RegionId;
+use domain::{RegionId, RepositoryName, Tag};
 
 use super::{Error, View};
+use crate::apply::immutability::is_tag_protected;
 use crate::rows::{OwnSettings, Placement};
 use crate::table::read::ReadState;
 use crate::table::remote::FlagRow;
 use crate::table::space::{self, Space};
 
 impl View {
+    /// True for an immutable tag, and for the signature tag of an immutable image.
+    pub fn is_tag_protected(&self, repository: &RepositoryName, tag: &Tag) -> Result<bool, Error> {
+        Ok(is_tag_protected(&self.rows, repository, tag)?)
+    }
+
     /// A prefix without a policy has no settings of its own.
     pub fn own_settings(&self, prefix: &str) -> Result<OwnSettings, Error> {
         Ok(self.rows.own_settings(prefix)?)

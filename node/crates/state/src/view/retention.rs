@@ -6,13 +6,16 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::{Error, View};
 use crate::apply::retention::{RetentionEvaluator, companion_subject, is_referenced, last_push};
-use crate::rows::{Policy, QuotaRow, Removal, Retention, RetentionRow, TagRow};
+use crate::command::ExpireRequest;
+use crate::rows::{QuotaRow, Removal, Retention, RetentionRow, TagRow};
 use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::retention::{RemovalRow, TimestampRow};
 use crate::table::space::{self, Space};
 
 /// Rows to read from one snapshot before taking a new one.
 const PAGE_ROWS: usize = 500;
+/// Tags or manifests per command. Each can touch about ten rows, and a command may touch a thousand.
+const BATCH_SIZE: usize = 64;
 
 impl View {
     /// Returns all quotas with their usage, sorted by prefix.
@@ -21,11 +24,7 @@ impl View {
     }
     /// Returns the quotas that cover a repository, longest prefix first.
     pub fn quotas_of(&self, repository: &RepositoryName) -> Result<Vec<(String, QuotaRow)>, Error> {
-        let mut result = Vec::new();
-        for prefix in Policy::prefixes(repository.as_str()) {
-            result.extend(self.rows.quota(prefix)?.map(|row| (prefix.to_owned(), row)));
-        }
-        Ok(result)
+        Ok(self.rows.quotas_of(repository)?)
     }
     /// True if the placement move in progress ends with its prefix inheriting the placement.
     pub fn is_inheriting_placement(&self) -> Result<bool, Error> {
@@ -87,6 +86,28 @@ pub struct RetentionCandidates {
     pub untagged: Vec<UntaggedManifest>,
 }
 
+impl RetentionCandidates {
+    /// Splits the candidates into commands.
+    pub fn requests(&self, repository: &RepositoryName) -> Vec<ExpireRequest> {
+        let empty = ExpireRequest {
+            repository: repository.clone(),
+            newest: Vec::new(),
+            tags: Vec::new(),
+            untagged: Vec::new(),
+        };
+        let tags = self.tags.chunks(BATCH_SIZE).map(|tags| ExpireRequest {
+            newest: self.newest.clone(),
+            tags: tags.iter().map(|(tag, row)| (tag.clone(), row.revision)).collect(),
+            ..empty.clone()
+        });
+        let untagged = self.untagged.chunks(BATCH_SIZE).map(|manifests| ExpireRequest {
+            untagged: manifests.iter().map(|manifest| manifest.digest).collect(),
+            ..empty.clone()
+        });
+        tags.chain(untagged).collect()
+    }
+}
+
 /// Scans a repository for up to `limit` expired tags and `limit` untagged manifests. Uses the `proposed` policy if
 /// given, and otherwise the effective one.
 ///
@@ -103,7 +124,7 @@ pub fn scan_retention(
     loop {
         let view = read()?;
         let evaluator = RetentionEvaluator::new(&view.rows, repository, proposed)?;
-        if !evaluator.retention.can_expire_tags() && evaluator.retention.untagged_ms.is_none() {
+        if !evaluator.retention.can_expire() {
             break;
         }
         keep_count = evaluator.retention.last.map_or(0, |last| last as usize);

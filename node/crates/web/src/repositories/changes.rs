@@ -73,7 +73,11 @@ async fn comparison_row(request: &PageRequest, label: &str, digest: &str) -> Mar
 }
 
 async fn delete_tag_form(request: PageRequest) -> Result<Form, api::Error> {
-    let intro = "Removes only the tag. The image keeps its digest and its other tags.";
+    let intro = if request.get("tag").starts_with("sha256-") {
+        "This tag attaches a signature or another artifact to an image. Without it, verifying that image can fail."
+    } else {
+        "Removes only the tag. The image keeps its digest and its other tags."
+    };
     Ok(tag_form(&request, "Delete tag")?.intro(intro).destructive(request.get("tag")))
 }
 

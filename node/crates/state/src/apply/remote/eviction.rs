@@ -8,12 +8,14 @@ use crate::apply::ApplyContext;
 use crate::apply::retention::companion_subject;
 use crate::command::Eviction;
 use crate::glob;
+use crate::level::SAFETY_LEVEL;
 use crate::rows::{Deletion, Manifest, RemovedItem};
 use crate::table::Error;
 use crate::table::identity::named;
 use crate::table::read::ReadState;
 use crate::table::remote::{LastUse, ReadRemotes as _, last_use_key};
 use crate::table::space::{self, Space};
+use crate::table::undo::is_held;
 
 /// The images that a signature or another artifact is attached to, by its subject or by its tags.
 pub(crate) fn subjects(digest: &Digest, row: &Manifest, tags: &[Tag]) -> Vec<Digest> {
@@ -70,7 +72,11 @@ impl ApplyContext<'_> {
                 continue;
             }
             let children = self.state.body(repository, digest)?.map(|row| row.children).unwrap_or_default();
-            bytes += self.erase_manifest(repository, digest, &mut removed)?;
+            let mut deletion = self.automatic_deletion(repository, digest)?;
+            if self.meta.format_level < SAFETY_LEVEL {
+                deletion.period_ms = 0;
+            }
+            bytes += self.erase_manifest(repository, digest, &deletion, &mut removed)?;
             count += 1;
             // Outside a cache, a running push may rely on these layers, so they wait for garbage collection.
             for (child, _) in children.iter().filter(|_| cache.is_some()) {
@@ -100,25 +106,26 @@ impl ApplyContext<'_> {
             }
         }
         Ok(self.state.last_use(repository, digest)?.is_none_or(|used| used.number <= last_use)
+            && !is_held(self.state, repository, digest)?
             && graph.live_parents(digest, 1)?.is_empty()
             && !is_pinned(self.state, repository, &matching_globs(self.state, repository)?, &tags)?)
     }
 
-    /// Deletes a manifest and its tags without using the trash. Returns the manifest's size.
+    /// Deletes a manifest and its tags. Returns the manifest's size.
     pub(super) fn erase_manifest(
         &mut self,
         repository: &RepositoryName,
         digest: &Digest,
+        deletion: &Deletion,
         removed: &mut Vec<RemovedItem>,
     ) -> Result<u64, Error> {
         let Some(row) = self.state.manifest(repository, digest)? else { return Ok(0) };
         for tag in self.state.tags_of(repository, digest)? {
-            let before = self.state.tag(repository, &tag)?;
-            self.move_tag(repository, &tag, before.as_ref(), None)?;
+            let Some(before) = self.state.tag(repository, &tag)? else { continue };
+            self.discard_tag(repository, &tag, &before, deletion)?;
             removed.push(RemovedItem::Tag(repository.clone(), tag, *digest));
         }
-        let deletion = Deletion { period_ms: 0, ..self.deletion(repository)? };
-        self.discard_manifest(repository, (digest, &row), None, &deletion)?;
+        self.discard_manifest(repository, (digest, &row), None, deletion)?;
         removed.push(RemovedItem::Manifest(repository.clone(), *digest));
         Ok(row.size)
     }

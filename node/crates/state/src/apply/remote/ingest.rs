@@ -190,7 +190,7 @@ impl<'a> ApplyContext<'a> {
                 match action {
                     TrashAction::Delete => {
                         self.state.put(Tombstone::Repository.key(job, repository), &Marker)?;
-                        self.state.delete(imported_key(job, repository))?;
+                        self.suspend_import_record(job, repository)?;
                     }
                     TrashAction::Restore => self.state.delete(Tombstone::Repository.key(job, repository))?,
                     TrashAction::Purge => {}

@@ -10,7 +10,7 @@ use super::{check_unchanged, require};
 use crate::access::covers;
 use crate::apply::{ApplyContext, ApplyError, names};
 use crate::outcome::{Refusal, RemoteRefusal};
-use crate::rows::{EventData, RemoteKind, RemovedItem, Upstream};
+use crate::rows::{Deletion, EventData, RemoteKind, RemovedItem, Upstream};
 use crate::table::Error;
 use crate::table::cache::CacheRow;
 use crate::table::identity::named;
@@ -26,13 +26,16 @@ impl ApplyContext<'_> {
         require(limits.size_bytes != Some(0) && limits.unused_ms != Some(0), RemoteRefusal::ZeroLimit)?;
         let before = self.state.upstream(name)?;
         check_unchanged(RemoteKind::Upstream, before.as_ref().map(|row| row.changed), *changed)?;
-        match before {
+        match &before {
             Some(before) => require(before.prefix == *prefix, RemoteRefusal::PrefixChanged)?,
             None => self.reserve_prefix(prefix)?,
         }
         let key = named(Space::Caches, prefix);
         let cache = self.state.row(&key)?.unwrap_or_default();
         self.state.put(key, &CacheRow { upstream: Some(name.clone()), limits: *limits, ..cache })?;
+        if before.is_none() {
+            self.recount_quotas_above(prefix)?;
+        }
         Ok(self.state.put(named(Space::Upstreams, name), &Upstream { changed: self.index, ..row.clone() })?)
     }
 
@@ -69,6 +72,9 @@ impl ApplyContext<'_> {
         let content = self.live_or_trashed_repository(&prefix)?;
         let cache = content.map(|_| CacheRow { is_purging, ..CacheRow::default() });
         self.state.set(named(Space::Caches, &prefix), cache.as_ref())?;
+        if !is_purging {
+            self.recount_quotas_above(&prefix)?;
+        }
         Ok(self.advance_purge()?)
     }
 
@@ -91,7 +97,8 @@ impl ApplyContext<'_> {
     fn purge_next_item(&mut self, repository: &RepositoryName, removed: &mut Vec<RemovedItem>) -> Result<(), Error> {
         let first = |space| self.state.keys::<Digest>(&KeyBuilder::new(space).repository(repository).build(), None, 1);
         if let Some(manifest) = first(Space::Manifests)?.pop() {
-            self.erase_manifest(repository, &manifest, removed).map(drop)
+            let deletion = Deletion { period_ms: 0, ..self.deletion(repository)? };
+            self.erase_manifest(repository, &manifest, &deletion, removed).map(drop)
         } else if let Some(blob) = first(Space::Links)?.pop() {
             self.erase_idle_blob(repository, &blob, removed).map(drop)
         } else {

@@ -3,6 +3,8 @@
 mod images;
 mod jobs;
 mod rules;
+mod signatures;
+mod undo;
 
 use domain::{Reference, Revision};
 

@@ -2,16 +2,17 @@
 
 use domain::{Digest, RepositoryName, Tag};
 
-use super::graph::Graph;
+use super::graph::{Graph, RELATED_MAX};
 use crate::access::display_actor;
 use crate::apply::ApplyContext;
 use crate::apply::retention::last_push;
-use crate::level::MANAGEMENT_LEVEL;
+use crate::level::{MANAGEMENT_LEVEL, SAFETY_LEVEL};
 use crate::rows::{Deletion, Manifest, TagRow, TrashUsage};
 use crate::table::cluster::Marker;
 use crate::table::content::ReferrerRow;
 use crate::table::read::ReadState;
-use crate::table::trash::{self, CountRow, EntryRow, Item, TrashedManifest};
+use crate::table::trash::{self, CountRow, EntryRow, Index, Item, TrashedManifest};
+use crate::table::undo::undo_key;
 use crate::table::{Batch, Error, space};
 
 impl ApplyContext<'_> {
@@ -27,6 +28,28 @@ impl ApplyContext<'_> {
     pub(in crate::apply) fn deletion(&self, repository: &RepositoryName) -> Result<Deletion, Error> {
         let (at_ms, actor) = (self.proposal.wall_ms, display_actor(&self.proposal.actor));
         Ok(Deletion { revision: self.index, at_ms, actor, period_ms: self.graph(repository).period_ms()? })
+    }
+
+    /// Describes the deletion of a manifest by retention or eviction. It stays restorable for as long as a trashed tag,
+    /// index or subject needs it, even if the trash period has been shortened since.
+    pub(in crate::apply) fn automatic_deletion(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Deletion, Error> {
+        let mut deletion = self.deletion(repository)?;
+        if self.meta.format_level < SAFETY_LEVEL {
+            return Ok(deletion);
+        }
+        let graph = self.graph(repository);
+        let mut owners = graph.trashed_relatives(Index::Parents, digest, RELATED_MAX)?;
+        owners.extend(self.state.manifest(repository, digest)?.and_then(|row| row.subject));
+        let tags = graph.trashed_tags(digest)?;
+        for item in tags.iter().map(|tag| Item::tag(digest, tag)).chain(owners.iter().map(Item::manifest)) {
+            let period_ms = graph.entry(&item)?.map_or(0, |entry| entry.deletion.period_ms);
+            deletion.period_ms = deletion.period_ms.max(period_ms);
+        }
+        Ok(deletion)
     }
 
     /// Deletes a tag, and keeps it in the trash unless the deletion is permanent.
@@ -89,6 +112,7 @@ impl ApplyContext<'_> {
 
     fn insert_entry(&mut self, repository: &RepositoryName, item: &Item, entry: &EntryRow) -> Result<(), Error> {
         item.index_keys(repository, &entry.deletion).into_iter().try_for_each(|key| self.state.put(key, &Marker))?;
+        self.save_undo(repository, item)?;
         self.state.put(item.key(repository), entry)
     }
 
@@ -101,6 +125,7 @@ impl ApplyContext<'_> {
         let Some(entry) = self.graph(repository).entry(item)? else { return Ok(Vec::new()) };
         item.index_keys(repository, &entry.deletion).into_iter().try_for_each(|key| self.state.delete(key))?;
         self.state.delete(item.key(repository))?;
+        self.state.delete(undo_key(repository, item))?;
         if item.tag.is_some() {
             self.change_trash_usage(repository, |usage| usage.tags -= 1)?;
             return Ok(Vec::new());

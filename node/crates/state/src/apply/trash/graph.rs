@@ -10,6 +10,7 @@ use crate::table::read::{ReadState, parse_key};
 use crate::table::retention::RenewalRow;
 use crate::table::space::{self, KeyBuilder, Space};
 use crate::table::trash::{self, EntryRow, Index, Item, PeriodRow, TrashedManifest};
+use crate::table::undo::{UndoRow, undo_key};
 
 /// The most tags, parents or referrers that are read for one manifest. Like the other limits of the trash, it is part
 /// of the format level.
@@ -50,6 +51,15 @@ impl<S: ReadState> Graph<'_, S> {
 
     pub(crate) fn entry(&self, item: &Item) -> Result<Option<EntryRow>, Error> {
         self.state.row(&item.key(self.repository))
+    }
+
+    pub(crate) fn undo(&self, item: &Item) -> Result<Option<UndoRow>, Error> {
+        self.state.row(&undo_key(self.repository, item))
+    }
+
+    /// True if the item went to the trash before `revision`.
+    pub(crate) fn is_deleted_before(&self, item: &Item, revision: Revision) -> Result<bool, Error> {
+        Ok(revision.0 > 0 && self.entry(item)?.is_some_and(|entry| entry.deletion.revision < revision))
     }
 
     pub(crate) fn is_live(&self, digest: &Digest) -> Result<bool, Error> {

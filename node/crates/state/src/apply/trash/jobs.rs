@@ -8,8 +8,8 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 use super::graph::Graph;
 use super::removal::RemovalPlan;
 use super::restore::{RestorePlan, TagAge};
+use crate::apply::immutability::Immutability;
 use crate::apply::retention::last_push;
-use crate::apply::tags::check_mutable;
 use crate::apply::{ApplyContext, ApplyError};
 use crate::command::PutManifest;
 use crate::level::Rules;
@@ -81,11 +81,11 @@ fn first_tags(graph: &Graph<'_, impl ReadState>, limit: usize) -> Result<Vec<Tag
 }
 
 fn check_tags_mutable(graph: &Graph<'_, impl ReadState>, limit: usize) -> Result<(), ApplyError> {
-    let (prefix, policy) = graph.state.effective_policy(graph.repository.as_str())?;
-    if policy.immutable_tags.is_empty() {
+    let immutability = Immutability::of(graph.state, graph.repository)?;
+    if immutability.is_off() {
         return Ok(());
     }
-    first_tags(graph, limit)?.iter().try_for_each(|tag| check_mutable(tag, &prefix, &policy))
+    first_tags(graph, limit)?.iter().try_for_each(|tag| immutability.check_tag_deletion(tag))
 }
 
 /// Passes trashed items to `add` until it returns the cost of a full step. Returns true if items may remain.
@@ -238,8 +238,7 @@ impl ApplyContext<'_> {
     /// Like the next two functions, returns its cost, which is at least 1.
     fn delete_old_tag(&mut self, job: &mut TrashJob, tag: &Tag, row: &TagRow) -> Result<usize, ApplyError> {
         if last_push(self.state, &job.repository, tag, row)? < job.start.revision {
-            let (prefix, policy) = self.state.effective_policy(job.repository.as_str())?;
-            check_mutable(tag, &prefix, &policy)?;
+            Immutability::of(self.state, &job.repository)?.check_tag_deletion(tag)?;
             self.discard_tag(&job.repository, tag, row, &job.start)?;
             job.report.tags.add([tag]);
         }

@@ -16,6 +16,7 @@ use crate::rows::{Deletion, RemovedItem, TagRow, TrashReport};
 use crate::table::Error;
 use crate::table::read::ReadState;
 use crate::table::trash::{Index, Item};
+use crate::table::undo::last_restore;
 
 /// A part with this many live or trashed parents counts as needed.
 const PARENTS_MAX: usize = 256;
@@ -51,7 +52,7 @@ impl RemovalPlan {
         Ok(())
     }
 
-    /// Adds a manifest with its tags and parts. Live parts that were pushed after the revision `deleted` stay.
+    /// Adds a manifest with its tags and parts. Live parts that were pushed or restored after `deleted` stay.
     pub(super) fn add_image(
         &mut self,
         graph: &Graph<'_, impl ReadState>,
@@ -96,6 +97,7 @@ impl RemovalPlan {
         for tag in graph.live_companions(image)? {
             if let Some(row) = graph.state.tag(graph.repository, &tag)?
                 && last_push(graph.state, graph.repository, &tag, &row)? < deleted
+                && last_restore(graph.state, graph.repository, &row.digest)?.revision < deleted
                 && !glob::selects(&self.immutable, tag.as_str())
             {
                 targets.push(row.digest);
@@ -119,7 +121,10 @@ impl RemovalPlan {
     ) -> Result<bool, Error> {
         let is_eligible = match node.trashed_blobs {
             Some(_) => self.is_purge,
-            None => graph.last_push(digest, &node.row)? < deleted,
+            None => {
+                graph.last_push(digest, &node.row)? < deleted
+                    && last_restore(graph.state, graph.repository, digest)?.revision < deleted
+            }
         };
         let mut owners = graph.live_parents(digest, PARENTS_MAX)?;
         if self.is_purge {

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use domain::event::Kind;
 use domain::manifest::Subject;
-use domain::{Digest, RepositoryName, Tag};
+use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::graph::{Graph, Node};
 use crate::apply::validate_put::{ResolvedChild, ValidatedPut};
 use crate::apply::{ApplyContext, ApplyError, quota};
 use crate::command::PutManifest;
-use crate::level::Rules;
+use crate::level::{Rules, SAFETY_LEVEL};
 use crate::rows::{EventData, Manifest, TrashReport, Usage};
 use crate::table::read::ReadState;
 use crate::table::retention::RenewalRow;
@@ -39,11 +39,38 @@ pub(crate) struct RestorePlan {
     cost_max: usize,
     /// The plan only measures an image, so it follows no tags except companion tags.
     pub(crate) is_measuring: bool,
+    /// An image returns without the tags, and the attachments, that were deleted before these revisions.
+    pub(super) tags_since: Revision,
+    attachments_since: Revision,
 }
 
 impl RestorePlan {
     pub(crate) fn new(rules: &Rules, cost_max: usize) -> Self {
         RestorePlan { tags_per_manifest_max: rules.tags_per_manifest_max, cost_max, ..RestorePlan::default() }
+    }
+
+    /// Limits the plan to undoing the deletion of `item` and later ones. Retention and registry clients delete an image
+    /// in several steps, so their earlier deletions may belong to it.
+    pub(super) fn start_at(&mut self, graph: &Graph<'_, impl ReadState>, item: &Item) -> Result<(), Error> {
+        let Some((entry, undo)) = graph.entry(item)?.zip(graph.undo(item)?) else { return Ok(()) };
+        let deleted = entry.deletion.revision;
+        if undo.is_whole {
+            self.attachments_since = deleted;
+        }
+        let manifest = graph.entry(&Item::manifest(&item.digest))?.map(|entry| entry.deletion.revision);
+        let mut was_tagged = false;
+        for tag in graph.trashed_tags(&item.digest)? {
+            was_tagged |= graph.entry(&Item::tag(&item.digest, &tag))?.map(|entry| entry.deletion.revision) == manifest;
+        }
+        if undo.is_whole || was_tagged {
+            self.tags_since = deleted;
+        }
+        Ok(())
+    }
+
+    /// The live and trashed manifests that the plan covers.
+    pub(super) fn covered(&self) -> impl Iterator<Item = &Digest> {
+        self.visited.iter()
     }
 
     /// Adds a manifest with its children, referrers and companion tags, and the tags of those that are trashed.
@@ -52,14 +79,26 @@ impl RestorePlan {
         while let Some(digest) = pending.pop().filter(|_| self.cost <= self.cost_max) {
             let Some(node) = self.visit(graph, digest)? else { continue };
             if node.trashed_blobs.is_some() && !self.is_measuring {
-                graph.trashed_tags(&digest)?.into_iter().try_for_each(|tag| self.add_tag(graph, tag, digest))?;
+                for tag in graph.trashed_tags(&digest)? {
+                    if !graph.is_deleted_before(&Item::tag(&digest, &tag), self.tags_since)? {
+                        self.add_tag(graph, tag, digest)?;
+                    }
+                }
             }
-            pending.extend(node.body.manifests().chain(graph.referrers(&digest)?));
+            pending.extend(node.body.manifests());
+            for referrer in graph.referrers(&digest)? {
+                if !graph.is_deleted_before(&Item::manifest(&referrer), self.attachments_since)? {
+                    pending.push(referrer);
+                }
+            }
             for tag in graph.live_companions(&digest)? {
                 self.cost += 1;
                 pending.extend(graph.state.tag(graph.repository, &tag)?.map(|row| row.digest));
             }
             for (tag, target) in graph.trashed_companions(&digest)? {
+                if graph.is_deleted_before(&Item::tag(&target, &tag), self.attachments_since)? {
+                    continue;
+                }
                 self.add_tag(graph, tag.clone(), target)?;
                 pending.extend(self.tags.get(&tag));
             }
@@ -139,7 +178,7 @@ impl RestorePlan {
     }
 }
 
-/// How retention treats restored tags.
+/// How retention treats restored items that have no undo row.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum TagAge {
     /// As newly pushed, so that retention does not delete them again immediately.
@@ -157,14 +196,24 @@ impl ApplyContext<'_> {
     ) -> Result<(), Error> {
         let tagged: BTreeSet<&Digest> = plan.tags.values().collect();
         for digest in plan.manifests.iter().rev() {
-            self.restore_manifest(repository, digest, tagged.contains(digest))?;
-            self.record_use(repository, digest)?;
+            let item = Item::manifest(digest);
+            let undo = self.graph(repository).undo(&item)?;
+            self.restore_manifest(repository, digest, tagged.contains(digest), undo.is_some())?;
+            if let Some(undo) = undo {
+                self.undo(repository, &item, &undo)?;
+            } else if age == TagAge::Reset || self.meta.format_level < SAFETY_LEVEL {
+                self.record_use(repository, digest)?;
+            }
         }
         for (tag, digest) in &plan.tags {
-            let Some(entry) = self.graph(repository).entry(&Item::tag(digest, tag))? else { continue };
+            let item = Item::tag(digest, tag);
+            let Some(entry) = self.graph(repository).entry(&item)? else { continue };
+            let undo = self.graph(repository).undo(&item)?;
             let Some(manifest) = self.state.manifest(repository, digest)? else { continue };
             self.move_tag(repository, tag, None, Some(digest))?;
-            if age == TagAge::Keep {
+            if let Some(undo) = undo {
+                self.undo(repository, &item, &undo)?;
+            } else if age == TagAge::Keep {
                 let renewal = RenewalRow { pushed: entry.pushed, is_orphaned: false };
                 self.state.put(space::tag_renewal(repository, tag), &renewal)?;
             }
@@ -174,7 +223,13 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    fn restore_manifest(&mut self, repository: &RepositoryName, digest: &Digest, is_tagged: bool) -> Result<(), Error> {
+    fn restore_manifest(
+        &mut self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        is_tagged: bool,
+        is_exact: bool,
+    ) -> Result<(), Error> {
         let trashed = self.state.row(&trash::manifest_key(repository, digest))?;
         let Some(TrashedManifest { row, body, annotations, blobs }) = trashed else { return Ok(()) };
         let resolve = |(digest, kind)| ResolvedChild {
@@ -198,7 +253,7 @@ impl ApplyContext<'_> {
         };
         self.store_manifest(&put, &ValidatedPut { children, tags: BTreeMap::new(), existing: None, annotations })?;
         // Keep who pushed the manifest, where and when.
-        let row = Manifest { revision: self.index, ..row };
+        let row = if is_exact { row } else { Manifest { revision: self.index, ..row } };
         self.state.put(space::manifest(repository, digest), &row)?;
         self.count_manifest(repository, digest, row.size.into())?;
         self.events.push(EventData { is_tagged, ..event(Kind::ManifestPushed, repository, digest, row) });

@@ -52,6 +52,9 @@ pub(super) fn check(rows: &Rows<'_>) {
     stored.values_mut().for_each(|usage| usage.repository_deleted = None);
     assert_eq!(stored, totals, "trash usage");
     assert!(rows.keys(Space::ImagePulls).iter().all(exists), "pull counts outlive their manifest");
+    for (name, item) in rows.keys::<(RepositoryName, Item)>(Space::TrashUndo) {
+        assert!(rows.0.contains_key(&item.key(&name)).unwrap(), "an undo row outlives its trash entry");
+    }
     let is_listed = |name: &RepositoryName| rows.0.repository(name).unwrap().is_some();
     for name in rows.keys(Space::RepositoryPulls) {
         assert!(is_listed(&name) || totals.contains_key(&name), "pull counts outlive the repository {name}");

@@ -1,9 +1,9 @@
 //! Tests of eviction. A blob has about 1,000 bytes, and a manifest 10.
 
-use super::{cache, index, with_cache};
+use super::{add_upstream, cache, index, with_cache};
 use crate::apply::tests::fixture::{Fixture, digest, policy, put, repo, store_id, subject};
 use crate::command::{Command, Eviction, PutManifest, RemoteChange, SetPolicy};
-use crate::rows::{EvictionLimits, Retention, Upstream};
+use crate::rows::{EvictionLimits, Quota, Retention, Upstream};
 
 fn set_limits(fixture: &mut Fixture, size_bytes: Option<u64>, unused_ms: Option<u64>) {
     let row = Upstream {
@@ -190,4 +190,58 @@ fn cached_images_do_not_displace_pushed_ones() {
     fixture.store_as(None, put("team", 100, &[5], &["v1"])).unwrap();
     fixture.store_cached(put("hub/a", 101, &[1], &["v1"]));
     assert_eq!(plan(&fixture), []);
+}
+
+#[test]
+fn cache_inherits_no_retention() {
+    let mut fixture = with_cache();
+    fixture.store_cached(put("hub/a", 101, &[1], &["v1"]));
+    fixture.store_cached(put("hub/a", 102, &[2], &["v2"]));
+    for (prefix, remaining) in [("", 2), ("hub", 1)] {
+        fixture.set_retention(prefix, Retention { last: Some(1), ..Retention::default() });
+        fixture.expire("hub/a");
+        assert_eq!(fixture.tags_of("hub/a").len(), remaining);
+    }
+}
+
+#[test]
+fn cache_counts_for_a_quota_above_it_only_without_its_upstream() {
+    let mut fixture = Fixture::initialized_at(13);
+    fixture.open(1, 1, 1);
+    fixture.change(add_upstream("hub", "hub")).unwrap();
+    let quota = Some(Quota { bytes: Some(1_500), ..Quota::default() });
+    fixture.run_ok(Command::SetPolicy(SetPolicy { quota, ..policy("") }));
+    fixture.store_cached(put("hub/a", 101, &[1], &["v1"]));
+    fixture.run_ok(Command::RaiseFormat { level: 14 });
+    fixture.store_cached(put("hub/a", 102, &[2], &["v2"]));
+    fixture.store_as(None, put("team", 100, &[5], &["v1"])).unwrap();
+    assert_eq!(fixture.usage("").manifests, 1);
+    fixture.change(RemoteChange::RemoveUpstream { name: "hub".into(), purge: false }).unwrap();
+    assert_eq!(fixture.usage("").manifests, 3);
+    fixture.change(add_upstream("hub", "hub")).unwrap();
+    assert_eq!(fixture.usage("").manifests, 1);
+}
+
+#[test]
+fn images_of_a_removed_upstream_do_not_displace_pushed_ones() {
+    for purge in [false, true] {
+        let mut fixture = with_cache();
+        fixture.run_ok(Command::SetPolicy(size_policy(2_500)));
+        fixture.store_as(None, put("team", 100, &[98], &["v1"])).unwrap();
+        fixture.store_as(None, put("team", 101, &[99], &["v2"])).unwrap();
+        (2..40).for_each(|number| fixture.store_cached(put("hub/a", 100 + number, &[number], &[])));
+        fixture.change(RemoteChange::RemoveUpstream { name: "hub".into(), purge }).unwrap();
+        assert!(!fixture.manifest_numbers("hub/a").is_empty());
+        assert!(plan(&fixture).iter().all(|eviction| eviction.repository == repo("hub/a")));
+    }
+}
+
+#[test]
+fn full_disk_shrinks_a_cache_only_if_that_helps() {
+    let mut fixture = three_images();
+    for (bytes_min, remaining) in [(99_000, vec![101, 102, 103]), (0, vec![102, 103])] {
+        let plan = fixture.view().plan_cache_shrinking(domain::RegionId(1), bytes_min, bytes_min + 500).unwrap();
+        execute(&mut fixture, plan);
+        assert_eq!(fixture.manifest_numbers("hub/a"), remaining);
+    }
 }
