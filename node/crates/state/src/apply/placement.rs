@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use domain::injected::{Bug, is_active};
-use domain::{Digest, Durability, RegionId, RepositoryName};
+use domain::{Digest, Durability, RepositoryName};
 use kv::database::{Entry, prefix_end};
 
 use super::replicas::BlobInfo;

@@ -127,7 +127,7 @@ pub(crate) struct RemovalRow {
     pub(crate) number: u64,
     pub(crate) at_ms: u64,
     pub(crate) removed: Vec<RemovedItem>,
-    /// Encoded as version 2.
+    /// Only in version 2.
     pub(crate) is_eviction: bool,
 }
 
@@ -184,13 +184,17 @@ impl Row for RemovalRow {
         if version != 2 {
             return Err(crate::codec::UNKNOWN_VERSION);
         }
-        Ok(RemovalRow { is_eviction: true, ..Self::read(reader)? })
+        let row = Self::read(reader)?;
+        Ok(RemovalRow { is_eviction: reader.bool()?, ..row })
     }
 
     fn write(&self, writer: &mut Writer) {
         writer.u64(self.number);
         writer.u64(self.at_ms);
         self.removed.write_field(writer);
+        if self.is_eviction {
+            writer.bool(true);
+        }
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {

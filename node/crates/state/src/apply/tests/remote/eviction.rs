@@ -229,7 +229,7 @@ fn images_of_a_removed_upstream_do_not_displace_pushed_ones() {
         fixture.run_ok(Command::SetPolicy(size_policy(2_500)));
         fixture.store_as(None, put("team", 100, &[98], &["v1"])).unwrap();
         fixture.store_as(None, put("team", 101, &[99], &["v2"])).unwrap();
-        (2..40).for_each(|number| fixture.store_cached(put("hub/a", 100 + number, &[number], &[])));
+        (2..70).for_each(|number| fixture.store_cached(put("hub/a", 100 + number, &[number], &[])));
         fixture.change(RemoteChange::RemoveUpstream { name: "hub".into(), purge }).unwrap();
         assert!(!fixture.manifest_numbers("hub/a").is_empty());
         assert!(plan(&fixture).iter().all(|eviction| eviction.repository == repo("hub/a")));
