@@ -15,6 +15,8 @@ pub enum Requirement {
     Curl,
     /// A temporary directory on a block device whose reads the kernel counts.
     DiskStatistics,
+    /// The libfaketime library.
+    Faketime,
     /// The `minio` server.
     Minio,
     /// Permission to mount file systems and loop devices.
@@ -38,6 +40,7 @@ impl Requirement {
             Requirement::AdvisoryDatabase => "advisory-database",
             Requirement::Curl => "curl",
             Requirement::DiskStatistics => "disk-statistics",
+            Requirement::Faketime => "faketime",
             Requirement::Minio => "minio",
             Requirement::Mounts => "mounts",
             Requirement::Namespaces => "namespaces",

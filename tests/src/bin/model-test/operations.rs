@@ -1,0 +1,110 @@
+//! Everything that clients, operators and bad luck can do.
+//!
+//! To add an operation, write a function and list it in [`OPERATIONS`]. The function draws its arguments, runs its
+//! commands, and tells the model what must or may have changed.
+
+mod disasters;
+mod images;
+mod nodes;
+mod policy;
+mod remote;
+
+use futures_util::future::LocalBoxFuture;
+
+use crate::swarm::Feature;
+use crate::world::{Step, World};
+
+/// Enough blobs that the loss of a store pauses its repair.
+const INITIAL_PUSHES: usize = 6;
+
+pub(crate) struct Operation {
+    pub(crate) name: &'static str,
+    feature: Feature,
+    weight: u64,
+    pub(crate) run: fn(&mut World) -> LocalBoxFuture<'_, Step>,
+}
+
+macro_rules! operations {
+    ($($feature:ident $weight:literal $run:path,)*) => {
+        &[$(Operation {
+            name: stringify!($run),
+            feature: Feature::$feature,
+            weight: $weight,
+            run: |world| Box::pin($run(world)),
+        }),*]
+    };
+}
+
+const OPERATIONS: &[Operation] = operations! {
+    Core 8 images::push,
+    Core 1 images::sign,
+    Core 2 policy::remove,
+    Core 1 policy::inherit,
+    Core 6 nodes::start,
+    Core 6 nodes::replace,
+    Core 20 nodes::rejoin,
+    Deletes 5 images::delete,
+    Deletes 1 policy::shorten_grace,
+    Trash 2 policy::set_trash,
+    Trash 2 images::delete,
+    Trash 4 images::restore,
+    Trash 2 images::delete_and_undo,
+    Trash 2 images::purge,
+    Retention 4 policy::set_retention,
+    Quotas 2 policy::set_quota,
+    Protection 3 policy::set_immutable_tags,
+    Protection 1 policy::set_durability,
+    Protection 2 images::sign,
+    Protection 2 images::delete,
+    Placement 6 policy::set_placement,
+    Residency 3 policy::set_residency,
+    Caches 4 remote::add_upstream,
+    Caches 6 remote::pull_through,
+    Caches 2 remote::pull_during_outage,
+    Caches 1 remote::remove_upstream,
+    Imports 3 remote::start_import,
+    Imports 2 remote::change_source,
+    Imports 3 remote::sync_import,
+    Imports 1 remote::end_import,
+    Mirrors 6 remote::add_mirror,
+    Mirrors 2 remote::control_mirror,
+    Mirrors 1 remote::push_to_target,
+    Exports 3 disasters::export,
+    Exports 1 disasters::back_up,
+    Exports 2 disasters::lose_everything,
+    Membership 3 nodes::join,
+    Membership 3 nodes::leave,
+    Faults 2 nodes::stop,
+    Faults 2 nodes::wipe,
+    Faults 2 nodes::lose_files,
+    Faults 1 nodes::repair,
+    Restores 3 disasters::back_up,
+    Restores 3 disasters::restore,
+    Restores 1 disasters::recover,
+    Restores 1 disasters::confirm,
+    Restores 1 disasters::drill,
+    Hours 3 nodes::pass_hours,
+};
+
+pub(crate) fn draw(world: &mut World) -> Step<&'static Operation> {
+    let tickets = OPERATIONS.iter().flat_map(|operation| {
+        std::iter::repeat_n(operation, (operation.weight * world.swarm.weight(operation.feature)) as usize)
+    });
+    world.pick(Vec::from_iter(tickets))
+}
+
+/// Creates the cluster, and gives both registries some images.
+pub(crate) async fn set_up(world: &mut World) -> Step {
+    nodes::init(world).await?;
+    for _ in 1..world.swarm.regions {
+        nodes::join(world).await?;
+    }
+    remote::fill(world).await;
+    if world.swarm.has(Feature::Trash) {
+        policy::set_trash(world).await?;
+    }
+    for _ in 0..INITIAL_PUSHES {
+        images::push(world).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,166 @@
+//! Backups, exports, restores, recoveries and drills.
+
+use std::time::Duration;
+
+use tests::cluster::NAMES;
+use tests::source_registry::Match;
+use tests::{binaries, environment};
+
+use super::nodes::{attempt_briefly, boot, inject, must_succeed, rejoin, reset, resume};
+use crate::checks::check_tags;
+use crate::model::CACHED;
+use crate::testbed::{REGIONS, SPARE};
+use crate::world::NodeState::{Detached, Outside};
+use crate::world::{Archive, Rule, Step, Stop, World, require};
+
+/// Long enough for a node to elect itself and to start its jobs.
+const DRILL_DURATION: Duration = Duration::from_secs(4);
+
+/// Describes a file that was just written. `None` if a tag changed meanwhile, so that its content is not known.
+async fn describe(world: &mut World, path: String) -> Step<Option<Archive>> {
+    let digests = |world: &World| {
+        let tags = world.model.metadata.tags.iter();
+        Vec::from_iter(tags.map(|(name, tagged)| (name.clone(), tagged.artifact.digest().to_owned())))
+    };
+    let before = digests(world);
+    check_tags(world).await?;
+    let archive =
+        Archive { path, step: world.model.step, metadata: world.model.metadata.clone(), regions: world.members() };
+    Ok((before == digests(world)).then_some(archive))
+}
+
+pub(super) async fn back_up(world: &mut World) -> Step {
+    let path = format!("step-{}.backup", world.model.step);
+    let output = world.command(&format!("backup {path} --key-file backup.key")).await?;
+    must_succeed(world, output)?;
+    let backup = describe(world, path).await?;
+    world.backups.extend(backup);
+    Ok(())
+}
+
+pub(super) async fn export(world: &mut World) -> Step {
+    let policies = world.model.metadata.policies.named();
+    let may_fail = world.model.has_had_loss || policies.iter().any(|(_, setting)| *setting == "residency");
+    require(world.model.metadata.tags.values().all(|tagged| world.model.must_be_pullable(&tagged.artifact)))?;
+    let path = format!("exports/step-{}", world.model.step);
+    let since = world.exports.first().map(|full| format!("--since {}", full.path)).unwrap_or_default();
+    let command = format!("export / --to {path} {since}");
+    if may_fail {
+        if !attempt_briefly(world, &command).await {
+            return Ok(());
+        }
+    } else {
+        let output = world.command(&command).await?;
+        if !output.is_ok() {
+            world.violate(Rule::Runbooks, "an intact registry can be exported", output.text);
+            return Ok(());
+        }
+    }
+    let export = describe(world, path).await?;
+    world.exports.extend(export);
+    Ok(())
+}
+
+/// Kills every node. Afterwards, the cluster consists of these regions, without their nodes.
+fn detach_all(world: &mut World, regions: &[usize]) {
+    for region in 0..REGIONS {
+        world.testbed.kill(region);
+        world.nodes[region] = if regions.contains(&region) { Detached } else { Outside };
+    }
+}
+
+pub(super) async fn restore(world: &mut World) -> Step {
+    let backup = world.pick(world.backups.clone())?;
+    let region = world.pick(backup.regions.clone())?;
+    let wiped = if world.one_in(4) { vec![region] } else { Vec::new() };
+    let has_keys = !world.one_in(3);
+    restore_backup(world, backup, region, &wiped, has_keys).await
+}
+
+async fn restore_backup(world: &mut World, backup: Archive, region: usize, wiped: &[usize], has_keys: bool) -> Step {
+    let fault = |world: &mut World| {
+        detach_all(world, &backup.regions);
+        wiped.iter().for_each(|region| world.testbed.wipe(*region));
+    };
+    inject(world, fault).await;
+    reset(world, region).await?;
+    let keys = if has_keys { "--key-file backup.key" } else { "--without-keys" };
+    let output =
+        world.testbed.node(region, &format!("restore {} --region {} {keys}", backup.path, NAMES[region])).await;
+    must_succeed(world, output)?;
+    world.model.restore(backup.metadata, has_keys);
+    world.exports.clear();
+    world.testbed.remote.clear_log();
+    resume(world, region).await
+}
+
+/// Loses every disk, and follows the runbook with the newest backup and exports.
+pub(super) async fn lose_everything(world: &mut World) -> Step {
+    let exports = world.exports.clone();
+    let (full, newest) = exports.first().zip(exports.last()).ok_or(Stop::NotApplicable)?;
+    let backup = world.backups.last().cloned().ok_or(Stop::NotApplicable)?;
+    require(backup.step > world.model.restored)?;
+    require(world.testbed.has_flag(binaries::cli(), "import start", "--restore").await)?;
+    let region = world.pick(backup.regions.clone())?;
+    let is_export_newer = newest.step > backup.step;
+    restore_backup(world, backup, region, &Vec::from_iter(0..REGIONS), true).await?;
+    for _ in world.regions(&[Detached]) {
+        rejoin(world).await?;
+    }
+    let locate = |export: &Archive| world.testbed.cluster.directory().join(&export.path).display().to_string();
+    let base = if exports.len() > 1 { format!("--base {}", locate(full)) } else { String::new() };
+    let job = format!("step-{}", world.model.step);
+    let start = format!("import start {job} --from {} {base} --restore --wait", locate(newest));
+    for command in [start, format!("import finish {job}")] {
+        let output = world.command(&command).await?;
+        must_succeed(world, output)?;
+    }
+    world.model.load_export(&newest.metadata, is_export_newer);
+    Ok(())
+}
+
+pub(super) async fn recover(world: &mut World) -> Step {
+    let members = world.members();
+    require(members.len() > 1)?;
+    let survivor = world.pick(world.running())?;
+    // The survivor then has every acknowledged write.
+    world.await_quorum().await?;
+    inject(world, |world| detach_all(world, &members)).await;
+    let output = world.testbed.node(survivor, "recover --yes").await;
+    must_succeed(world, output)?;
+    resume(world, survivor).await
+}
+
+pub(super) async fn confirm(world: &mut World) -> Step {
+    require(world.model.has_had_loss && world.testbed.has_flag(binaries::cli(), "recover", "--confirm").await)?;
+    world.attempt("recover --confirm").await;
+    Ok(())
+}
+
+/// Runs a copy of the cluster on the spare machine. The real nodes are frozen, so any request is the copy's.
+pub(super) async fn drill(world: &mut World) -> Step {
+    let backup = world.pick(world.backups.clone())?;
+    require(world.testbed.has_flag(environment::node_command(), "restore", "--drill").await)?;
+    let name = NAMES[world.pick(backup.regions)?];
+    world.running().into_iter().for_each(|region| world.testbed.cluster.regions[region].process().pause());
+    let command = format!("restore {} --drill --region {name} --key-file backup.key", backup.path);
+    let output = world.testbed.node(SPARE, &command).await;
+    must_succeed(world, output)?;
+    world.settle().await;
+    let earlier = world.testbed.remote.count(Match::any());
+    boot(world, SPARE).await?;
+    tokio::time::sleep(DRILL_DURATION).await;
+    // Only the effect on the upstream matters.
+    world.testbed.cluster.at(SPARE).manifest(CACHED, "uncached").await.ok();
+    if let Some(request) = world.testbed.remote.requests(Match::any()).get(earlier) {
+        world.violate(
+            Rule::OtherRegistries,
+            "a drill contacts nothing",
+            format!("{} {}", request.method, request.path),
+        );
+    }
+    world.running().into_iter().for_each(|region| world.testbed.cluster.regions[region].process().resume());
+    world.await_quorum().await?;
+    world.testbed.wipe(SPARE);
+    Ok(())
+}

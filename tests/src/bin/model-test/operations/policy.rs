@@ -1,0 +1,145 @@
+//! Policy changes. Each one is previewed first, and the preview is compared with what then happens.
+
+use std::collections::BTreeSet;
+
+use tests::binaries;
+use tests::cluster::NAMES;
+
+use crate::checks::check_tags;
+use crate::model::Name;
+use crate::policies::{Policies, prefixes};
+use crate::world::{Rule, Step, World, require};
+
+pub(super) async fn set_trash(world: &mut World) -> Step {
+    let period = world.pick(["7d", "7d", "7d", "off"])?;
+    set(world, &[("trash", period)]).await
+}
+
+pub(super) async fn set_retention(world: &mut World) -> Step {
+    let rules = world.pick(["last=1", "last=2", "last=2,untagged=1s", "last=100", "size=40KB", "size=90KB"])?;
+    set(world, &[("retention", rules)]).await
+}
+
+pub(super) async fn set_quota(world: &mut World) -> Step {
+    let bytes = world.pick(["100KB", "400KB", "400KB", "none"])?;
+    set(world, &[("quota", bytes)]).await
+}
+
+pub(super) async fn set_immutable_tags(world: &mut World) -> Step {
+    let glob = world.pick(["v*", "v*", "prod*", ""])?;
+    set(world, &[("immutable-tags", glob)]).await
+}
+
+pub(super) async fn set_durability(world: &mut World) -> Step {
+    let level = world.pick(["local", "majority", "all"])?;
+    set(world, &[("durability", level)]).await
+}
+
+pub(super) async fn set_placement(world: &mut World) -> Step {
+    let regions = if world.one_in(6) { "everywhere".to_owned() } else { draw_regions(world)? };
+    set(world, &[("placement", &regions)]).await
+}
+
+pub(super) async fn set_residency(world: &mut World) -> Step {
+    require(world.testbed.has_flag(binaries::cli(), "policy set", "--residency").await)?;
+    if world.one_in(4) {
+        return set(world, &[("residency", "off")]).await;
+    }
+    let regions = draw_regions(world)?;
+    set(world, &[("placement", &regions), ("residency", "strict")]).await
+}
+
+/// Lets garbage collection delete unreferenced blobs within a run.
+pub(super) async fn shorten_grace(world: &mut World) -> Step {
+    world.attempt("policy set '' --gc-grace 1m").await;
+    world.attempt("gc run").await;
+    Ok(())
+}
+
+pub(super) async fn remove(world: &mut World) -> Step {
+    let (prefix, _) = world.pick(world.model.metadata.policies.named())?;
+    require(!prefix.is_empty())?;
+    change(world, &format!("policy remove {prefix}"), |policies| policies.remove(&prefix)).await
+}
+
+pub(super) async fn inherit(world: &mut World) -> Step {
+    let (prefix, setting) = world.pick(world.model.metadata.policies.named())?;
+    require(!prefix.is_empty() && setting != "quota")?;
+    let command = format!("policy set {prefix} --inherit {setting}");
+    change(world, &command, |policies| policies.inherit(&prefix, setting)).await
+}
+
+/// One or two members, whether they run or not.
+fn draw_regions(world: &mut World) -> Step<String> {
+    let mut names = BTreeSet::new();
+    for _ in 0..world.pick([1, 2])? {
+        names.insert(NAMES[world.pick(world.members())?]);
+    }
+    Ok(Vec::from_iter(names).join(","))
+}
+
+async fn set(world: &mut World, settings: &[(&'static str, &str)]) -> Step {
+    let repository = world.pick(world.swarm.repositories.clone())?;
+    let prefix = world.pick(Vec::from_iter(prefixes(repository)))?;
+    let flags = Vec::from_iter(settings.iter().map(|(setting, value)| format!("--{setting} '{value}'")));
+    let update = |policies: &mut Policies| settings.iter().for_each(|(key, value)| policies.set(prefix, key, value));
+    change(world, &format!("policy set '{prefix}' {}", flags.join(" ")), update).await
+}
+
+async fn change(world: &mut World, command: &str, update: impl FnOnce(&mut Policies)) -> Step {
+    let preview = world.command(&format!("{command} --dry-run")).await?.text;
+    if !world.command(command).await?.is_ok() {
+        return Ok(());
+    }
+    let before = world.model.metadata.policies.clone();
+    let policies = &mut world.model.metadata.policies;
+    update(policies);
+    let has_moved =
+        |name: &str| ["placement", "residency"].iter().any(|key| before.value(name, key) != policies.value(name, key));
+    world.model.confined.retain(|_, repository| !has_moved(repository));
+    // Without a trash, the manifest of a trashed tag can be deleted permanently.
+    world.model.metadata.trash.retain(|name, _| policies.has_trash(name.repository));
+    if world.swarm.repositories.iter().any(|repository| has_moved(repository)) {
+        world.settle().await;
+    }
+    compare_preview(world, &preview).await?;
+    world.expect(Rule::Inheritance, "a policy inherits each setting that it does not name", compare_settings).await;
+    Ok(())
+}
+
+pub(super) async fn compare_preview(world: &mut World, preview: &str) -> Step {
+    let tags = world.model.metadata.tags.clone();
+    for name in check_tags(world).await? {
+        if !world.model.may_import(&name, None)
+            && find_line(preview, &name).is_none()
+            && tags[&name].artifact.subject.is_none()
+        {
+            world.violate(Rule::NoSurprise, "the preview names every tag that goes", format!("{name}\n{preview}"));
+        }
+    }
+    Ok(())
+}
+
+/// The line that lists a tag, by its full name or below its repository's.
+fn find_line<'a>(preview: &'a str, name: &Name) -> Option<&'a str> {
+    let full = name.to_string();
+    let group = preview.lines().skip_while(|line| *line != name.repository).skip(1);
+    let mut group = group.take_while(|line| line.starts_with(' '));
+    let grouped = group.find(|line| line.split_whitespace().next() == Some(&name.tag));
+    grouped.or_else(|| preview.lines().find(|line| line.contains(&full)))
+}
+
+async fn compare_settings(world: &World) -> Result<(), String> {
+    let policies = &world.model.metadata.policies;
+    for repository in &world.swarm.repositories {
+        let shown = world.query(&format!("policy show {repository} --json")).await.json();
+        let glob = shown["immutable_tags"][0].as_str().unwrap_or_default();
+        if shown["durability"] != policies.value(repository, "durability").unwrap_or("majority")
+            || glob != policies.value(repository, "immutable-tags").unwrap_or_default()
+            || (shown["trash_ms"].as_u64() > Some(0)) != policies.has_trash(repository)
+        {
+            return Err(format!("{repository} has {shown}"));
+        }
+    }
+    Ok(())
+}

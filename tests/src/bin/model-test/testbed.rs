@@ -1,0 +1,218 @@
+//! The processes and files under test, and the transcript of what was done to them.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use serde_json::Value;
+use tests::bucket::MinioServer;
+use tests::cluster::{Cluster, NAMES, Options};
+use tests::source_registry::{Auth, SourceRegistry};
+use tests::{binaries, environment};
+
+use crate::clock::Clock;
+use crate::swarm::{Feature, Swarm};
+
+/// The most regions that a cluster has.
+pub(crate) const REGIONS: usize = 3;
+/// The machine for restore drills.
+pub(crate) const SPARE: usize = REGIONS;
+/// The CLI's exit code for a temporary failure, after which a change may have taken effect.
+pub(crate) const TEMPORARY: i32 = 3;
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
+const BUCKET: &str = "blobs";
+
+pub(crate) struct Output {
+    pub(crate) code: i32,
+    pub(crate) stdout: String,
+    /// Standard output, followed by standard error.
+    pub(crate) text: String,
+}
+
+impl Output {
+    pub(crate) fn is_ok(&self) -> bool {
+        self.code == 0
+    }
+
+    /// The first JSON document, or null.
+    pub(crate) fn json(&self) -> Value {
+        serde_json::Deserializer::from_str(&self.stdout).into_iter().next().and_then(Result::ok).unwrap_or_default()
+    }
+}
+
+pub(crate) struct Testbed {
+    pub(crate) minio: Option<MinioServer>,
+    pub(crate) cluster: Cluster,
+    /// The upstream, the source of imports and the target of mirrors, all in one.
+    pub(crate) remote: SourceRegistry,
+    pub(crate) clock: Option<Clock>,
+    /// The directory that holds the blob files of each region.
+    stores: Vec<PathBuf>,
+    transcript: RefCell<Vec<String>>,
+    is_verbose: bool,
+}
+
+impl Testbed {
+    pub(crate) async fn new(swarm: &Swarm, is_verbose: bool) -> Testbed {
+        let cluster = Cluster::uninitialized(REGIONS + 1, Options { profile: "auto", ..Options::default() }).await;
+        let directory = cluster.directory();
+        for (name, text) in [("backup.key", "5a".repeat(32)), ("password", "secret".to_owned())] {
+            fs::write(directory.join(name), text).expect("the test directory is writable");
+            fs::set_permissions(directory.join(name), fs::Permissions::from_mode(0o600)).expect("the file exists");
+        }
+        let clock = swarm.has(Feature::Hours).then(|| Clock::create_or_skip(directory)).flatten();
+        let minio = swarm.has(Feature::Buckets).then(|| MinioServer::start_or_skip(directory, &[BUCKET])).flatten();
+        let mut stores = Vec::new();
+        for (index, region) in cluster.regions.iter().enumerate() {
+            let mut settings = vec![
+                ("storage.hot_bytes", "0".to_owned()),
+                ("storage.cache_bytes", if swarm.has_pull_cache { "\"1GiB\"" } else { "0" }.to_owned()),
+                ("writes.response_max", "\"5s\"".to_owned()),
+                ("import.directories", format!("[{:?}]", directory.join("exports"))),
+            ];
+            if let Some(minio) = minio.as_ref().filter(|_| index != SPARE) {
+                // The first region keeps a store of its own.
+                let is_shared = swarm.is_bucket_shared && index > 0;
+                let prefix = if is_shared { "shared" } else { region.name };
+                settings.extend(minio.settings(BUCKET, prefix));
+                settings.push(("storage.bucket_shared", is_shared.to_string()));
+                stores.push(directory.join("objects").join(BUCKET).join(prefix).join("data"));
+            } else {
+                stores.push(region.data().join("blobs/data"));
+            }
+            cluster.configure(index, &settings);
+        }
+        fs::create_dir(directory.join("exports")).expect("the test directory is writable");
+        let remote = SourceRegistry::in_memory().await;
+        remote.set_auth(Auth::basic("ci:secret"));
+        Testbed { minio, cluster, remote, clock, stores, transcript: RefCell::default(), is_verbose }
+    }
+
+    pub(crate) fn note(&self, line: String) {
+        if self.is_verbose {
+            println!("{line}");
+        }
+        self.transcript.borrow_mut().push(line);
+    }
+
+    pub(crate) fn transcript(&self) -> String {
+        self.transcript.borrow().join("\n")
+    }
+
+    /// Runs `cluster-cli` without a record in the transcript.
+    pub(crate) async fn query(&self, region: usize, arguments: &str) -> Output {
+        let mut command = binaries::cli();
+        command.env("LONGSHORE_HOME", self.cluster.directory().join("home"));
+        command.env("LONGSHORE_ENDPOINTS", self.cluster.regions[region].endpoint());
+        self.execute(command, arguments).await
+    }
+
+    pub(crate) async fn cli(&self, region: usize, arguments: &str) -> Output {
+        self.record(region, &format!("cluster-cli {arguments}"), self.query(region, arguments).await)
+    }
+
+    /// Runs a subcommand of `longshore-node`.
+    pub(crate) async fn node(&self, region: usize, arguments: &str) -> Output {
+        let arguments = format!("{arguments} --config {}/node.toml", NAMES[region]);
+        let output = self.execute(environment::node_command(), &arguments).await;
+        self.record(region, &format!("longshore-node {arguments}"), output)
+    }
+
+    /// True if the help of a subcommand lists the flag. Earlier releases lack some.
+    pub(crate) async fn has_flag(&self, program: Command, subcommand: &str, flag: &str) -> bool {
+        self.execute(program, &format!("{subcommand} --help")).await.text.contains(flag)
+    }
+
+    /// Arguments are separated by spaces, and may be in single quotes.
+    async fn execute(&self, command: Command, arguments: &str) -> Output {
+        let mut command = tokio::process::Command::from(command);
+        command.args(arguments.split_whitespace().map(|word| word.trim_matches('\'')));
+        command.envs(self.clock.iter().flat_map(Clock::variables));
+        command.current_dir(self.cluster.directory()).stdin(Stdio::null()).kill_on_drop(true);
+        let Ok(output) = tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await else {
+            return Output { code: TEMPORARY, stdout: String::new(), text: "error: the command hangs".to_owned() };
+        };
+        let output = output.expect("the program starts");
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        let text = format!("{stdout}{}", String::from_utf8_lossy(&output.stderr));
+        Output { code: output.status.code().unwrap_or(-1), stdout, text }
+    }
+
+    fn record(&self, region: usize, command: &str, output: Output) -> Output {
+        let error = output.text.lines().find(|line| line.starts_with("error")).unwrap_or_default();
+        let result = if output.is_ok() { String::new() } else { format!(", exit {} {error}", output.code) };
+        self.note(format!("{command}    # {}{result}", NAMES[region]));
+        if self.is_verbose {
+            output.text.lines().for_each(|line| println!("    | {line}"));
+        }
+        output
+    }
+
+    pub(crate) fn start(&mut self, region: usize) {
+        self.note(format!("longshore-node --config {}/node.toml &", NAMES[region]));
+        let variables = self.clock.as_ref().map(Clock::variables).unwrap_or_default();
+        self.cluster.regions[region].start_with(&variables);
+    }
+
+    pub(crate) fn kill(&mut self, region: usize) {
+        if self.cluster.regions[region].is_running() {
+            self.note(format!("kill -9 %?{}", NAMES[region]));
+            self.cluster.kill(region);
+        }
+    }
+
+    /// Kills the node and empties its disk. A bucket stays.
+    pub(crate) fn wipe(&mut self, region: usize) {
+        self.kill(region);
+        self.note(format!("rm -rf {}/data", NAMES[region]));
+        remove(&self.cluster.regions[region].data());
+    }
+
+    /// Deletes the blob files whose digest starts with a hex digit up to `last`.
+    pub(crate) fn delete_blob_files(&self, region: usize, last: char) {
+        let store = &self.stores[region];
+        self.note(format!("rm -rf {}/sha256/[0-{last}]*/*", store.display()));
+        let end = format!("sha256:{last}g");
+        blob_files(store).iter().filter(|(digest, _)| *digest < end).for_each(|(_, path)| remove(path));
+    }
+
+    /// The blobs of which the region's store has a file.
+    pub(crate) fn replicas(&self, region: usize) -> BTreeSet<String> {
+        blob_files(&self.stores[region]).into_iter().map(|(digest, _)| digest).collect()
+    }
+
+    /// The blobs on the node's own disk, including cached and staged ones.
+    pub(crate) fn blobs_on_disk(&self, region: usize) -> BTreeSet<String> {
+        blob_files(&self.cluster.regions[region].data()).into_iter().map(|(digest, _)| digest).collect()
+    }
+
+    /// Stops the nodes, and saves their files and logs from deletion.
+    pub(crate) fn keep_files(mut self) -> PathBuf {
+        (0..=SPARE).for_each(|region| self.kill(region));
+        self.minio = None;
+        let kept = self.cluster.directory().with_extension("failed");
+        fs::rename(self.cluster.directory(), &kept).expect("the test directory can be renamed");
+        kept
+    }
+}
+
+fn remove(path: &Path) {
+    let result = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    assert!(!path.exists(), "could not remove {}: {result:?}", path.display());
+}
+
+/// Finds the entries that have a digest in their name. MinIO stores each object as a directory.
+fn blob_files(directory: &Path) -> Vec<(String, PathBuf)> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        match entry.file_name().to_string_lossy().split(['-', '.']).find(|part| part.len() == 64) {
+            Some(hex) => found.push((format!("sha256:{hex}"), entry.path())),
+            None => found.extend(blob_files(&entry.path())),
+        }
+    }
+    found
+}

@@ -1,0 +1,249 @@
+//! The state of one seed's run: the testbed, the model and the violations found so far.
+
+use std::fmt;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tests::cluster::{NAMES, WAIT_TIMEOUT};
+use tests::content::Random;
+use tokio::time::{Instant, sleep};
+
+use crate::artifact::Artifact;
+use crate::model::{Metadata, Model, Stored};
+use crate::swarm::Swarm;
+use crate::testbed::{Output, REGIONS, TEMPORARY, Testbed};
+
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(50);
+const POLL_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The stores count as settled once no file has come or gone for this long.
+const QUIET: Duration = Duration::from_millis(700);
+const ATTEMPTS_MAX: usize = 5;
+
+pub(crate) enum Stop {
+    /// The operation does not fit the current state, and has changed nothing.
+    NotApplicable,
+    /// The model no longer knows the cluster's state.
+    Inconclusive(String),
+}
+
+pub(crate) type Step<T = ()> = Result<T, Stop>;
+
+pub(crate) fn require(is_applicable: bool) -> Step {
+    if is_applicable { Ok(()) } else { Err(Stop::NotApplicable) }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Rule {
+    KeepBytes,
+    NoSurprise,
+    ExactUndo,
+    TrueHealth,
+    OtherRegistries,
+    Inheritance,
+    Residency,
+    Runbooks,
+}
+
+pub(crate) struct Violation {
+    rule: Rule,
+    claim: &'static str,
+    step: u64,
+    detail: String,
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Violation { rule, claim, step, detail } = self;
+        write!(formatter, "{rule:?}: expected that {claim}; step {step}: {detail}")
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NodeState {
+    /// The region is not part of the cluster.
+    Outside,
+    Running,
+    Stopped,
+    /// A voter whose disk is gone.
+    Wiped,
+    /// The region is part of the cluster, but a restore or recovery has removed its node.
+    Detached,
+}
+
+/// A backup or an export, with the state that it holds.
+#[derive(Clone)]
+pub(crate) struct Archive {
+    pub(crate) path: String,
+    pub(crate) step: u64,
+    pub(crate) metadata: Metadata,
+    pub(crate) regions: Vec<usize>,
+}
+
+pub(crate) struct World {
+    pub(crate) swarm: Swarm,
+    pub(crate) random: Random,
+    pub(crate) testbed: Testbed,
+    pub(crate) model: Model,
+    pub(crate) nodes: [NodeState; REGIONS],
+    pub(crate) backups: Vec<Archive>,
+    /// A full export, followed by incremental ones.
+    pub(crate) exports: Vec<Archive>,
+    pub(crate) violations: Vec<Violation>,
+    pub(crate) patience: Duration,
+}
+
+/// Repeats `attempt` with growing pauses, until it succeeds or the time is over. It never cancels an attempt.
+pub(crate) async fn poll<T>(timeout: Duration, attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
+    let deadline = Instant::now() + timeout;
+    let mut pause = POLL_PAUSE_MIN;
+    loop {
+        let is_last = Instant::now() >= deadline;
+        let result = attempt().await;
+        if result.is_ok() || is_last {
+            return result;
+        }
+        sleep(pause).await;
+        pause = POLL_PAUSE_MAX.min(pause * 2);
+    }
+}
+
+impl World {
+    pub(crate) async fn new(swarm: Swarm, patience: Duration, is_verbose: bool) -> World {
+        World {
+            testbed: Testbed::new(&swarm, is_verbose).await,
+            swarm,
+            random: Random::new(0),
+            model: Model::default(),
+            nodes: [NodeState::Outside; REGIONS],
+            backups: Vec::new(),
+            exports: Vec::new(),
+            violations: Vec::new(),
+            patience,
+        }
+    }
+
+    pub(crate) fn pick<T>(&mut self, choices: impl Into<Vec<T>>) -> Step<T> {
+        let mut choices = choices.into();
+        require(!choices.is_empty())?;
+        Ok(choices.swap_remove(self.random.below(choices.len() as u64) as usize))
+    }
+
+    pub(crate) fn one_in(&mut self, count: u64) -> bool {
+        self.random.below(count) == 0
+    }
+
+    /// Builds an artifact from an unused id.
+    pub(crate) fn generate(&mut self, build: impl FnOnce(u64) -> Rc<Artifact>) -> Rc<Artifact> {
+        let artifact = build(self.model.artifacts.len() as u64 + 1);
+        self.model.artifacts.insert(artifact.digest().to_owned(), artifact.clone());
+        artifact
+    }
+
+    pub(crate) fn regions(&self, states: &[NodeState]) -> Vec<usize> {
+        (0..REGIONS).filter(|region| states.contains(&self.nodes[*region])).collect()
+    }
+
+    pub(crate) fn running(&self) -> Vec<usize> {
+        self.regions(&[NodeState::Running])
+    }
+
+    pub(crate) fn members(&self) -> Vec<usize> {
+        (0..REGIONS).filter(|region| self.nodes[*region] != NodeState::Outside).collect()
+    }
+
+    /// The running regions that may handle the layers of a repository.
+    pub(crate) fn serving(&self, repository: &str) -> Vec<usize> {
+        let policies = &self.model.metadata.policies;
+        self.running().into_iter().filter(|region| !policies.excludes(repository, NAMES[*region])).collect()
+    }
+
+    /// The region that receives this step's commands.
+    pub(crate) fn entry(&self) -> usize {
+        let running = self.running();
+        running[self.model.step as usize % running.len()]
+    }
+
+    pub(crate) async fn query(&self, arguments: &str) -> Output {
+        self.testbed.query(self.entry(), arguments).await
+    }
+
+    /// Runs a command once. The model must allow for any outcome.
+    pub(crate) async fn attempt(&self, arguments: &str) -> Output {
+        self.testbed.cli(self.entry(), arguments).await
+    }
+
+    /// Runs a command until it has clearly succeeded or clearly been refused.
+    pub(crate) async fn command(&self, arguments: &str) -> Step<Output> {
+        for attempt in 0..ATTEMPTS_MAX {
+            let output = self.attempt(arguments).await;
+            match output.code {
+                // Only the durability of the change is pending.
+                TEMPORARY if output.text.contains("the change is applied") => return Ok(Output { code: 0, ..output }),
+                TEMPORARY => sleep(POLL_PAUSE_MAX).await,
+                // The cause of this refusal may be that an earlier attempt took effect.
+                1.. if attempt > 0 => break,
+                _ => return Ok(output),
+            }
+            self.await_quorum().await?;
+        }
+        Err(Stop::Inconclusive(format!("the outcome of `{arguments}` is unknown")))
+    }
+
+    /// Waits until every running node answers with the cluster's current state.
+    pub(crate) async fn await_quorum(&self) -> Step {
+        for region in self.running() {
+            let request = tests::client::HttpRequest::new(http::Method::GET, "/v2/_catalog");
+            let registry = self.testbed.cluster.at(region);
+            let is_current = async || match registry.send(request.clone()).await {
+                Ok(response) if response.status.is_success() && !response.is_marked_stale() => Ok(()),
+                other => Err(format!("{} has no quorum: {other:?}", NAMES[region])),
+            };
+            poll(WAIT_TIMEOUT, is_current).await.map_err(Stop::Inconclusive)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn stored(&self) -> Stored {
+        let blobs = |regions: Vec<usize>| regions.into_iter().flat_map(|index| self.testbed.replicas(index)).collect();
+        Stored { anywhere: blobs(self.members()), reachable: blobs(self.running()) }
+    }
+
+    /// Gives background work time to move or delete files.
+    pub(crate) async fn settle(&self) {
+        let list = || Vec::from_iter((0..REGIONS).map(|region| self.testbed.replicas(region)));
+        let deadline = Instant::now() + self.patience;
+        while Instant::now() < deadline {
+            let before = list();
+            sleep(QUIET).await;
+            if list() == before {
+                return;
+            }
+        }
+    }
+
+    /// Records the first violation of each claim. The run continues, so that one fault does not hide another.
+    pub(crate) fn violate(&mut self, rule: Rule, claim: &'static str, detail: String) {
+        if !self.has_violated(claim) {
+            self.testbed.note(format!("# FAILED: expected that {claim}"));
+            self.violations.push(Violation { rule, claim, step: self.model.step, detail });
+        }
+    }
+
+    fn has_violated(&self, claim: &str) -> bool {
+        self.violations.iter().any(|violation| violation.claim == claim)
+    }
+
+    /// Records a violation unless `check` passes in time.
+    pub(crate) async fn expect(
+        &mut self,
+        rule: Rule,
+        claim: &'static str,
+        check: impl AsyncFn(&World) -> Result<(), String>,
+    ) {
+        if !self.has_violated(claim)
+            && let Err(detail) = poll(self.patience, async || check(self).await).await
+        {
+            self.violate(rule, claim, detail);
+        }
+    }
+}
