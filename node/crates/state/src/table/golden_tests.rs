@@ -49,8 +49,9 @@ impl GoldenLines {
         let longer = [&value[..], &[0]].concat();
         assert_eq!(R::decode(&longer), Err(DecodeError("trailing bytes after the last field")), "{name}");
         let mut newer = value.clone();
-        // Quota and retention rows also have a version 2.
-        newer[0] += if [Space::Quotas as u8, Space::Retentions as u8].contains(&key[0]) { 2 } else { 1 };
+        // Quota, retention and removal rows also have a version 2.
+        newer[0] +=
+            if [Space::Quotas as u8, Space::Retentions as u8, Space::Removals as u8].contains(&key[0]) { 2 } else { 1 };
         assert_eq!(R::decode(&newer), Err(DecodeError("unknown version byte")), "{name}");
         for at in 1..value.len() {
             let mut corrupt = value.clone();
