@@ -102,6 +102,9 @@ pub enum NodeCommand {
         /// Region that this node will serve
         #[arg(long, value_name = "NAME", value_parser = RegionName::parse)]
         region: RegionName,
+        /// Make a copy for practice, which contacts nothing outside and which no node can join
+        #[arg(long)]
+        drill: bool,
         #[command(flatten)]
         keys: BackupKeys,
         #[command(flatten)]

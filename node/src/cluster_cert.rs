@@ -28,7 +28,7 @@ pub(crate) use self::schedule::renews_at;
 use crate::certificate::{Certificate, now};
 use crate::dns::DnsServer;
 
-const SEALING_CONTEXT: &str = "certificate";
+const SEALING_CONTEXT: &str = admin::secrets::CERTIFICATE_CONTEXT;
 /// The label of the DNS-01 challenge record under the registry's name. Source: RFC 8555 §8.4.
 const CHALLENGE_LABEL: &str = "_acme-challenge";
 /// Time, leadership and available keys change without a state notification, so they are polled.

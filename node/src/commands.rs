@@ -53,8 +53,8 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
         NodeCommand::Backup(BackupCommand::Fetch { output, name, file }) => {
             backup::fetch(&load_config(&file.source(), LoadMode::Reload)?, name.as_deref(), &output)?;
         }
-        NodeCommand::Restore { backup, region, keys, file } => {
-            print(&recover::restore(&load(&file)?, &backup, &region, &keys)?);
+        NodeCommand::Restore { backup, region, drill, keys, file } => {
+            print(&recover::restore(load(&file)?, &backup, &region, &keys, drill)?);
         }
         NodeCommand::Log { file, from } => {
             log_dump::print(&consensus_config(&load(&file)?, SealKeys::default()), Revision(from))

@@ -5,6 +5,7 @@ mod backup;
 pub mod bandwidth_schedule;
 mod bootstrap;
 mod check;
+mod drill;
 mod example;
 mod files;
 mod import;
@@ -98,7 +99,11 @@ impl Config {
         let name = source.to_string();
         let text =
             source.read_file().map_err(|error| ConfigErrors { file: name.clone(), list: vec![error.escaped()] })?;
-        Config::parse_for(&name, &text, &source::environment(), source.allow_unknown, mode)
+        let mut loaded = Config::parse_for(&name, &text, &source::environment(), source.allow_unknown, mode)?;
+        if loaded.config.is_drill() {
+            loaded.config.enter_drill();
+        }
+        Ok(loaded)
     }
 
     /// Parses TOML text and environment variables. `with_disk` also checks that the directories are writable.

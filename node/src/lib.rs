@@ -22,7 +22,6 @@
 //! fd_limit                         file descriptor budget
 //! certificate, seal                the registry's TLS certificate; the key for encryption at rest
 //! http                             the OCI distribution API, and the adapter of the management API and console
-//! lost_secrets                     warnings after a restore without keys
 //! peer_probe                       asks another node whether it has a cluster
 //! file_modes                       permissions of stored files
 //! arguments                        the command line
@@ -47,7 +46,6 @@ pub mod http;
 #[cfg(feature = "planted")]
 mod injected_bug;
 mod log_dump;
-mod lost_secrets;
 mod node_admin;
 mod output;
 mod peer_probe;

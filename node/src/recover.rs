@@ -1,17 +1,51 @@
 //! The disaster recovery commands `longshore-node recover`, `restore` and `reset`, which run on a stopped node.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
+use admin::remotes::report::describe_pause;
+use admin::secrets::{self, SealedSecret};
 use consensus::SealKeys;
 use consensus::bootstrap::{self, RecoveryReport};
-use domain::RegionName;
+use domain::{RegionName, Role};
+use state::rows::RemoteKind;
+use state::{Batch, View};
 use tls::ClusterKey;
 
 use crate::arguments::BackupKeys;
 use crate::config::Config;
 use crate::output::{CommandResult, fail};
+use crate::seal;
 use crate::server::{consensus_config, format_store, socket_path};
-use crate::{lost_secrets, seal};
+
+/// What the operator has to know about the recovered state.
+#[derive(Default)]
+struct Findings {
+    paused: Vec<String>,
+    secrets: Vec<SealedSecret>,
+    owners: BTreeSet<String>,
+}
+
+impl Findings {
+    /// Pauses the jobs that would act on outdated metadata, before the node can run any.
+    fn prepare(&mut self, config: &Config, view: &View, batch: &mut Batch) -> Result<(), Box<dyn std::error::Error>> {
+        if tls::drill::is_active() {
+            config.mark_drill()?;
+        }
+        for row in mirror::paused_by_restore(view)? {
+            self.paused.push(describe_pause(RemoteKind::Mirror, &row.name));
+            batch.pause_mirror(row)?;
+        }
+        for row in import::paused_by_restore(view, tls::drill::is_active())? {
+            self.paused.push(describe_pause(RemoteKind::Import, &row.name));
+            batch.pause_import(row)?;
+        }
+        self.secrets = secrets::sealed(view)?;
+        let owners = view.operators()?.into_iter().filter(|row| row.role == Role::Own && row.until_ms.is_none());
+        self.owners = owners.map(|row| row.name).collect();
+        Ok(())
+    }
+}
 
 /// The consensus configuration, including the node's seal keys.
 fn config_with_seals(config: &Config) -> CommandResult<consensus::Config> {
@@ -21,24 +55,49 @@ fn config_with_seals(config: &Config) -> CommandResult<consensus::Config> {
 pub(crate) fn recover(config: &Config) -> CommandResult<String> {
     let hint =
         "run `cluster-cli recover` to find the most up-to-date surviving node; stop it, then run this on its machine";
-    let recovered = bootstrap::recover(&config_with_seals(config)?).map_err(|error| fail(error, hint))?;
-    Ok(summary(&recovered) + &next_steps(&recovered, config))
+    let mut findings = Findings::default();
+    let recovered =
+        bootstrap::recover(&config_with_seals(config)?, &mut |view, batch| findings.prepare(config, view, batch));
+    let recovered = recovered.map_err(|error| fail(error, hint))?;
+    Ok(summary(&recovered, &findings) + &next_steps(&recovered, &findings, config))
 }
 
-pub(crate) fn restore(config: &Config, backup: &Path, region: &RegionName, keys: &BackupKeys) -> CommandResult<String> {
-    let hint = "fix the cause and retry; no other node was affected";
-    let consensus = config_with_seals(config)?;
-    let restored =
-        bootstrap::restore(&consensus, backup, region, format_store(config), |sealed| open_keys(keys, sealed));
-    let restored = restored.map_err(|error| fail(error, hint))?;
-    let mut text = summary(&restored)
+pub(crate) fn restore(
+    mut config: Config,
+    backup: &Path,
+    region: &RegionName,
+    keys: &BackupKeys,
+    is_drill: bool,
+) -> CommandResult<String> {
+    if is_drill {
+        config.enter_drill();
+    } else if config.is_drill() {
+        let message = format!("{} holds a restore drill", config.storage.data.display());
+        return Err(fail(message, "delete that directory before a real restore, or add --drill"));
+    }
+    let config = &config;
+    let mut findings = Findings::default();
+    let restored = bootstrap::restore(
+        &config_with_seals(config)?,
+        backup,
+        region,
+        format_store(config),
+        |sealed| open_keys(keys, sealed),
+        &mut |view, batch| findings.prepare(config, view, batch),
+    );
+    let restored = restored.map_err(|error| fail(error, "fix the cause and retry; no other node was affected"))?;
+    if is_drill {
+        return Ok(summary(&restored, &findings) + &drill_steps(config));
+    }
+    let mut text = summary(&restored, &findings)
         + "warning: revocations since the backup are undone. Removed users, robots, operators and grants \
            are back, and so are old passwords and deleted tags. Review `cluster-cli access show` and \
            `cluster-cli operator list`.\n"
-        + &next_steps(&restored, config);
-    if restored.has_certificates && restored.lost_secrets.is_none() {
-        text += "Operators stay logged in, unless the keys were rotated after the backup. In that case:\n";
-        text += &login_steps(config);
+        + &next_steps(&restored, &findings, config);
+    if restored.has_certificates && !restored.has_lost_keys {
+        text += "Operators stay logged in, unless the keys were rotated after the backup. Every `leave`, \
+                 `join --replace` and `recover` rotates them. If `cluster-cli` says that you are not logged in:\n";
+        text += &login_steps(&findings, config);
     }
     Ok(text)
 }
@@ -79,7 +138,7 @@ pub(crate) fn reset(config: &Config) -> CommandResult<String> {
     Ok(text + &format!("If the cluster was not recovered and still lists this node, add --replace {node}.\n"))
 }
 
-fn summary(recovered: &RecoveryReport) -> String {
+fn summary(recovered: &RecoveryReport, findings: &Findings) -> String {
     let RecoveryReport { cluster, incarnation, node, region, revision, uncommitted_entries, .. } = recovered;
     let mut text = format!(
         "cluster {cluster} recovered with {region} (node {node}) as its only member, incarnation {incarnation}\n\
@@ -92,23 +151,33 @@ fn summary(recovered: &RecoveryReport) -> String {
         Some(first) => text += &format!("\nlost: revision {first}, which is corrupt here, and all after it\n"),
         None => text += "\nmissing: later writes, and blobs that only other regions hold\n",
     }
-    if let Some(lost) = &recovered.lost_secrets {
+    if recovered.has_lost_keys {
         text += "not restored: the cluster's keys (`cluster-cli backup --key-file` includes them)\n";
         let mut effects = vec!["every operator has to log in again".to_owned()];
-        effects.extend(lost.webhooks.iter().map(|name| lost_secrets::webhook(name)));
-        effects.extend(lost.dnssec_keys.iter().copied().map(lost_secrets::dnssec_key));
-        effects.extend(lost.certificate.then(|| lost_secrets::CERTIFICATE.to_owned()));
+        effects.extend(findings.secrets.iter().map(SealedSecret::describe_loss));
         text.extend(effects.iter().map(|effect| format!("  - {effect}\n")));
     }
+    text.extend(findings.paused.iter().map(|paused| format!("warning: {paused}\n")));
     text
 }
 
-fn next_steps(recovered: &RecoveryReport, config: &Config) -> String {
+fn drill_steps(config: &Config) -> String {
+    let local = shell_quote(&format!("unix:{}", socket(config)));
+    format!(
+        "this is a drill: the node contacts nothing outside, uses no bucket and takes no backups. No region can join it.\n\
+         next: start this node, and always pass its socket, because the saved endpoints lead to the real cluster:\n{}\
+         To end the drill, stop the node and delete {}.\n",
+        step(&format!("cluster-cli status --endpoint {local}"), "here"),
+        config.storage.data.display()
+    )
+}
+
+fn next_steps(recovered: &RecoveryReport, findings: &Findings, config: &Config) -> String {
     let (member, local) = (config.peer_address(), shell_quote(&format!("unix:{}", socket(config))));
     let mut text = "next: start this node.\n".to_owned();
-    if recovered.lost_secrets.is_some() {
+    if recovered.has_lost_keys {
         text += "Log in again:\n";
-        text += &login_steps(config);
+        text += &login_steps(findings, config);
     }
     if !recovered.others.is_empty() {
         text += "Stop each other node, run `longshore-node reset --yes` with its configuration if it still \
@@ -123,11 +192,21 @@ fn next_steps(recovered: &RecoveryReport, config: &Config) -> String {
         let join = join_command(&member, address, region, recovered.has_certificates);
         text += &step(&(join + if row.witness { " --witness" } else { "" }), &format!("in {region}"));
     }
-    text + "List the blobs that are missing:\n" + &step(&format!("cluster-cli verify --endpoint {local}"), "here")
+    text += "If blob stores are lost, load your exports with `cluster-cli import start restore --restore --from NEWEST \
+             --base FULL --wait`, and then run `cluster-cli import finish restore`.\n\
+             List the blobs that are missing:\n";
+    text += &step(&format!("cluster-cli verify --endpoint {local}"), "here");
+    text +=
+        "Nodes keep the blob files that this metadata does not know. Once you are sure that you need none of them:\n";
+    text + &step(&format!("cluster-cli recover --confirm --endpoint {local}"), "here")
 }
 
-fn login_steps(config: &Config) -> String {
-    step(&format!("cluster-cli recover-admin owner --socket {}", shell_quote(&socket(config))), "here; prints TOKEN")
+/// Logging in under another name would rename the operator.
+fn login_steps(findings: &Findings, config: &Config) -> String {
+    let name = shell_quote(findings.owners.first().map_or("owner", String::as_str));
+    let comment =
+        if findings.owners.len() > 1 { "here, with your own name; prints TOKEN" } else { "here; prints TOKEN" };
+    step(&format!("cluster-cli recover-admin {name} --socket {}", shell_quote(&socket(config))), comment)
         + &step(&format!("cluster-cli login {} TOKEN", shell_quote(&config.peer_address())), "on the owner's machine")
 }
 

@@ -389,7 +389,10 @@ impl Server {
         replication.add_services(&mut routes);
         registry.add_services(&mut routes);
         cache.add_services(&mut routes);
-        self.peer_routes.set(routes.routes().into_axum_router());
+        // A production node that learned of a drill's later incarnation would stop serving.
+        if !tls::drill::is_active() {
+            self.peer_routes.set(routes.routes().into_axum_router());
+        }
         let disk_monitor = blob_disk::watch(blobs.clone(), metadata.clone(), self.tasks.token());
         self.tasks.spawn(TaskKind::Worker, "blob-disk", disk_monitor);
         self.tasks.spawn(TaskKind::Worker, "bandwidth hours", Arc::clone(self).follow_bandwidth_schedule());

@@ -37,7 +37,7 @@ pub(crate) struct Backup {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Include the cluster's keys, encrypted with the first line of this file (`openssl rand -hex 32`). Without them, a
-    /// restore loses webhooks, DNSSEC keys and the cluster's TLS certificate
+    /// restore loses the secrets of webhooks, upstreams, imports, mirrors and SSO, and the DNSSEC and TLS keys
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     #[command(flatten)]
@@ -54,6 +54,8 @@ struct BackupSummary {
     is_newest: bool,
     bytes: u64,
     has_keys: bool,
+    /// What a restore without the keys loses the secret of.
+    sealed_secrets: Vec<String>,
 }
 
 pub(crate) async fn backup(Backup { file, key_file, endpoints, output }: Backup) -> Result<(), Failure> {
@@ -70,14 +72,13 @@ pub(crate) async fn backup(Backup { file, key_file, endpoints, output }: Backup)
     if output.json {
         return print_json(&summary);
     }
-    let BackupSummary { file, revision, is_newest, bytes, has_keys } = summary;
+    let BackupSummary { file, revision, is_newest, bytes, has_keys, sealed_secrets } = summary;
     outln!("backup written to {} at revision {} ({})", file.display(), units::thousands(revision), units::bytes(bytes));
     if has_keys {
         outln!("the backup includes the cluster's keys, encrypted; store the key file separately");
     } else {
-        outln!(
-            "the backup has no keys (see --key-file): a restore loses webhooks, DNSSEC keys and the TLS certificate"
-        );
+        outln!("the backup has no keys (see --key-file): a restore loses operators' logins and all stored secrets");
+        sealed_secrets.iter().for_each(|owner| outln!("  - {}", domain::text::escape(owner)));
     }
     if !is_newest {
         errln!("warning: the node has no quorum, so the backup may be missing recent writes");
@@ -112,6 +113,7 @@ async fn download(
             is_newest: chunk.is_newest,
             bytes: chunk.bytes,
             has_keys: key.is_some(),
+            sealed_secrets: chunk.sealed_secrets.clone(),
         });
         cluster_keys.extend(chunk.cluster_keys);
         out.write_all(&chunk.data).map_err(write_error)?;

@@ -52,7 +52,12 @@ pub(crate) async fn run(command: ImportCommand) -> Result<(), Failure> {
             (import, change, "is cut over: its repositories accept pushes, and you can switch DNS")
         }
         ImportCommand::Pause(import) => (import, Change::Pause(true), "is paused"),
-        ImportCommand::Resume(import) => (import, Change::Pause(false), "is resumed"),
+        ImportCommand::Resume { import, dry_run: true } => {
+            let request = ChangeImportRequest { name: import.name.clone(), change: Some(Change::PreviewResume(true)) };
+            return import
+                .print_preview(&import.common.endpoints.call(TRANSFER, &request, Client::change_import).await?);
+        }
+        ImportCommand::Resume { import, dry_run: false } => (import, Change::Pause(false), "is resumed"),
         ImportCommand::Cancel(import) => (import, Change::Cancel(true), "is removed; the images that it copied remain"),
     };
     let change = send(&import, change).await?;

@@ -9,7 +9,7 @@ use proto::admin::{AddMirrorRequest, ChangeMirrorRequest, MirrorSettings, Mirror
 use super::remote::connection::Connection;
 use super::remote::follow::{self, Job};
 use super::remote::{
-    CONNECT, Named, not_found, or_empty, print_change, render_facts, render_problems, state_cell, time, warn,
+    CONNECT, Named, TRANSFER, not_found, or_empty, print_change, render_facts, render_problems, state_cell, time, warn,
 };
 use crate::client::{Client, READ, WRITE};
 use crate::failure::Failure;
@@ -45,7 +45,13 @@ pub(crate) enum MirrorCommand {
     Pause(Named),
     /// Continue a paused mirror, including the changes that it missed
     #[command(after_help = "Examples:\n  cluster-cli mirror resume team")]
-    Resume(Named),
+    Resume {
+        #[command(flatten)]
+        mirror: Named,
+        /// Show what would be overwritten or deleted at the target, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Compare every tag with the target, and push what differs
     #[command(after_help = "Examples:\n  cluster-cli mirror sync team --wait")]
     Sync {
@@ -75,7 +81,7 @@ pub(crate) struct MirrorPush {
     /// Mirror name. Default: the prefix with hyphens for slashes, or `all`
     #[arg(long)]
     name: Option<String>,
-    /// Also delete at the target what is deleted here
+    /// Also delete at the target what is deleted here, if this mirror sent it
     #[arg(long)]
     deletes: bool,
     /// Remove PREFIX from the names at the target
@@ -122,7 +128,12 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<(), Failure> {
             };
         }
         MirrorCommand::Pause(mirror) => (mirror, Change::Pause(true), "is paused", false),
-        MirrorCommand::Resume(mirror) => (mirror, Change::Pause(false), "is resumed", false),
+        MirrorCommand::Resume { mirror, dry_run: true } => {
+            let request = ChangeMirrorRequest { name: mirror.name.clone(), change: Some(Change::PreviewResume(true)) };
+            return mirror
+                .print_preview(&mirror.common.endpoints.call(TRANSFER, &request, Client::change_mirror).await?);
+        }
+        MirrorCommand::Resume { mirror, dry_run: false } => (mirror, Change::Pause(false), "is resumed", false),
         MirrorCommand::Sync { mirror, wait } => (mirror, Change::Sync(true), "will run a full sync", wait),
         MirrorCommand::Remove(mirror) => {
             (mirror, Change::Remove(true), "is removed; the target keeps its images", false)
@@ -222,6 +233,10 @@ impl Job for MirrorStatus {
             ("Lag", seconds(self.lag_seconds)),
             ("Pushed", pushed.join(", ")),
             ("Deleted", thousands(self.deleted)),
+            (
+                "Not deleted",
+                or_empty((self.kept > 0).then(|| thousands(self.kept) + " (not sent by this mirror, or in use there)")),
+            ),
             ("Last full sync", time(self.last_full_sync_ms)),
             ("Last error", self.last_error.clone()),
         ]);

@@ -32,6 +32,15 @@ pub(crate) struct Named {
     pub(super) common: CommonArgs,
 }
 
+impl Named {
+    /// Prints the result of `resume --dry-run`.
+    pub(super) fn print_preview(&self, preview: &ChangeRemoteResponse) -> Result<(), Failure> {
+        let lines = preview.warnings.iter().map(|line| escape(line)).join("\n");
+        let value = json!({ "name": self.name, "warnings": preview.warnings });
+        self.common.output.print(&value, |_| format!("{lines}\ndry run: nothing was changed\n"))
+    }
+}
+
 pub(super) fn or_empty(value: Option<impl ToString>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()
 }

@@ -9,7 +9,7 @@ use dns::DnssecKey;
 use state::command::{Command, DnsChange, DnsKey};
 use state::view::Error;
 
-const SEALING_CONTEXT: &str = "dnssec";
+const SEALING_CONTEXT: &str = admin::secrets::DNSSEC_CONTEXT;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Returns all keys, with the private keys that this node can decrypt.

@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-use admin::phase::Services;
 use admin::problem::ProblemCode;
 use admin::types::NodeStatusResponse;
-use state::view::Error as StateError;
 
 use crate::certificate::Certificate;
+use crate::cluster_cert;
 use crate::server::Server;
-use crate::{cluster_cert, dns, lost_secrets};
 
 pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
     let phase = server.phase.get();
@@ -38,8 +36,14 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         let renewal = cluster_cert::renewal_warning(&services);
         status.warnings.splice(..0, renewal.map(|text| ProblemCode::CertificateRenewalFailing.with(text)));
         status.problems.extend(server.backups.problem().map(|text| ProblemCode::BackupFailing.with(text)));
-        let lost = lost_secrets(&services).unwrap_or_default();
-        status.problems.extend(lost.into_iter().map(|text| ProblemCode::SecretLost.with(text)));
+        if services.metadata.quorum().is_leader {
+            let lost = admin::secrets::lost(&services).unwrap_or_default();
+            status.problems.extend(lost.into_iter().map(|text| ProblemCode::SecretLost.with(text)));
+        }
+    }
+    if tls::drill::is_active() {
+        let text = "this is a restore drill: it contacts nothing outside, and no region can join it";
+        status.warnings.push(ProblemCode::RestoreDrill.with(text.to_owned()));
     }
     admin::status::node_status(&phase, status)
 }
@@ -52,24 +56,4 @@ pub(crate) async fn monitor_cluster(server: Arc<Server>) {
     {
         Arc::clone(&server.monitor).run(services, move || node_status(&server), token).await;
     }
-}
-
-/// One warning for each sealed secret that the cluster's keys cannot decrypt. Only the leader reports them.
-fn lost_secrets(services: &Services) -> Result<Vec<String>, StateError> {
-    let sealer = services.metadata.quorum().is_leader.then(|| services.metadata.sealer()).flatten();
-    let Some(sealer) = sealer.filter(consensus::Sealer::is_current) else { return Ok(Vec::new()) };
-    let view = services.metadata.local_view()?;
-    let mut lost = Vec::new();
-    for (name, hook) in view.webhooks()? {
-        if sealer.open(&events::sealing_context(&name), &hook.subscription.sealed).is_none() {
-            lost.push(lost_secrets::webhook(&name));
-        }
-    }
-    let keys = dns::keys::open(services)?;
-    lost.extend(keys.iter().filter(|key| !key.can_sign()).map(|key| lost_secrets::dnssec_key(key.tag().into())));
-    let certificate = view.certificate()?.filter(|row| !row.sealed.is_empty());
-    if certificate.is_some_and(|row| cluster_cert::Secrets::open(services, &row).is_none()) {
-        lost.push(lost_secrets::CERTIFICATE.to_owned());
-    }
-    Ok(lost)
 }

@@ -18,7 +18,7 @@ pub fn check(bytes: &[u8]) {
     match inventory::parse(&text) {
         Ok(digests) => {
             assert!(digests.iter().all(|digest| text.contains(&digest.to_string())));
-            assert_eq!(inventory::parse(&inventory::render(1, digests.iter().copied())), Ok(digests));
+            assert_eq!(inventory::parse(&inventory::render(&Default::default(), digests.iter().copied())), Ok(digests));
         }
         Err(error) => assert_short_message(&error),
     }

@@ -1,5 +1,8 @@
 //! Executes the commands in docs/operating/disaster-recovery.md, and the commands that the programs print.
 
+mod outside;
+mod total_loss;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 

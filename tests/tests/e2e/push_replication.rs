@@ -244,3 +244,78 @@ async fn imported_image_is_sent_anywhere_except_back_to_its_source() {
     setup.assert_pullable("copy/app", "latest", &image).await;
     setup.cluster.finish().await;
 }
+
+#[tokio::test]
+async fn deletion_spares_what_the_target_had_or_still_uses() {
+    let setup = Setup::start(1).await;
+    setup.target.push_image("team/app", "had", &Image::new(1, &[2_000])).await;
+    setup.add_mirror(" --deletes").await;
+    let had = setup.push("team/app", "had", 1).await;
+    let tagged = setup.push("team/app", "tagged", 2).await;
+    let child = setup.push("team/app", "child", 3).await;
+    let sent = setup.push("team/app", "sent", 4).await;
+    setup.settle().await;
+    setup.target.put_manifest("team/app", "theirs", &tagged.manifest).await;
+    setup.target.put_manifest("team/app", "index", &Manifest::index(&[&child.manifest])).await;
+    setup.operator().run("repo delete team/app --yes").await;
+    setup.operator().run("mirror sync team --wait").await;
+    assert_eq!(setup.target.tags("team/app").await, ["had", "index", "theirs"]);
+    for image in [&had, &tagged, &child] {
+        setup.assert_pullable("team/app", &image.manifest.digest, image).await;
+    }
+    assert_eq!(setup.target.digest("team/app", &sent.manifest.digest).await, None);
+
+    // What was sent to one address says nothing about another.
+    let image = setup.push("team/app", "v1", 5).await;
+    setup.settle().await;
+    setup.target.push_image("other/app", "v1", &image).await;
+    setup.add_mirror("/other --deletes --replace").await;
+    setup.delete(&image.manifest.digest).await;
+    setup.settle().await;
+    setup.assert_pullable("other/app", "v1", &image).await;
+    setup.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn removing_a_cache_deletes_nothing_at_its_upstream() {
+    let setup = Setup::start(1).await;
+    let image = Image::new(1, &[100]);
+    let url = setup.target.url();
+    setup.target.push_image("vendor/base", "v1", &image).await;
+    setup.operator().run(&format!("upstream add vendor --url {url}/vendor {LOOPBACK}")).await;
+    setup.operator().run(&format!("mirror push / {url} --name team --deletes {LOOPBACK}")).await;
+    setup.cluster.at(0).pull_image("vendor/base", "v1", &image).await.expect("the cache fetches it");
+    setup.operator().run("upstream remove vendor").await;
+    wait::until("the purge", WAIT_TIMEOUT, || async {
+        setup.cluster.at(0).manifest("vendor/base", &image.manifest.digest).await.err().ok_or_else(String::new)
+    })
+    .await;
+    setup.operator().run("mirror sync team --wait").await;
+    assert_eq!(setup.target.count(Match::any().method(Method::DELETE)), 0);
+    setup.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn trash_restore_leaves_the_target_as_it_was() {
+    let setup = Setup::start(1).await;
+    setup.target.set_referrers_api(false);
+    setup.operator().run("policy set team --trash 7d").await;
+    setup.add_mirror(" --deletes").await;
+    let image = setup.push("team/app", "v1", 1).await;
+    let signatures = [2, 3, 4].map(|seed| referrer(&image.manifest, seed));
+    for signature in &signatures {
+        setup.cluster.at(0).push_image("team/app", &signature.manifest.digest, signature).await.expect("a push");
+    }
+    let snapshot = async || {
+        setup.settle().await;
+        let mut references = vec!["v1".to_owned(), image.manifest.digest.replace(':', "-")];
+        references.extend(signatures.iter().chain([&image]).map(|image| image.manifest.digest.clone()));
+        futures_util::future::join_all(references.iter().map(|name| setup.target.digest("team/app", name))).await
+    };
+    let before = snapshot().await;
+    setup.operator().run("image delete team/app:v1 --yes").await;
+    assert_eq!(snapshot().await.iter().flatten().count(), 1, "only the empty referrers tag remains");
+    setup.operator().run("trash restore team/app:v1").await;
+    assert_eq!(snapshot().await, before);
+    setup.cluster.finish().await;
+}

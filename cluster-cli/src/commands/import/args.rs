@@ -69,7 +69,13 @@ pub(crate) enum ImportCommand {
     Pause(Named),
     /// Continue a paused import where it stopped
     #[command(after_help = "Examples:\n  cluster-cli import resume old")]
-    Resume(Named),
+    Resume {
+        #[command(flatten)]
+        import: Named,
+        /// Show which tags the next pass would move or delete, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Delete an import. The images that it copied remain
     #[command(after_help = "Examples:\n  cluster-cli import cancel old")]
     Cancel(Named),
@@ -82,6 +88,7 @@ Examples:
   cluster-cli import start old --from /var/lib/registry --htpasswd /etc/docker/registry/htpasswd --wait
   cluster-cli import start old --from s3://registry/data --map library=base
   cluster-cli import start vendor --from https://vendor.example.com --repository tools/agent --every 15m
+  cluster-cli import start restore --restore --from /backup/delta --base /backup/full --wait
 
 The import runs in the cluster, and continues if you interrupt this command.")]
 pub(crate) struct ImportStart {
@@ -90,6 +97,12 @@ pub(crate) struct ImportStart {
     /// Registry URL, s3://BUCKET/PATH, or a directory or tar file on a node. With --replace, omit it to keep the source
     #[arg(long, value_name = "SOURCE", required_unless_present = "replace", value_parser = source)]
     from: Option<String>,
+    /// Earlier export that has blobs which an incremental export omits (repeatable). Its tags are not imported
+    #[arg(long = "base", value_name = "EXPORT", value_parser = source)]
+    bases: Vec<String>,
+    /// Complete a restore from this cluster's newest export. Tags follow the export only if it is newer than the backup
+    #[arg(long)]
+    restore: bool,
     /// Put this prefix before every repository name. Default: keep the names
     #[arg(long, value_parser = repository)]
     prefix: Option<RepositoryName>,
@@ -195,6 +208,8 @@ impl ImportStart {
             prune_max_percent: self.prune_max,
             overwrite: self.overwrite,
             link_existing: self.link_existing,
+            restore: self.restore,
+            bases: self.bases,
             via: or_empty(self.via),
             concurrency: self.concurrency.unwrap_or(0),
         };

@@ -9,6 +9,7 @@ use futures_util::{Stream, stream};
 use crate::audit::record_action;
 use crate::error::Error;
 use crate::phase::Services;
+use crate::secrets;
 use crate::types::{BackupPart, BackupRequest};
 
 pub type BackupStream = Pin<Box<dyn Stream<Item = Result<BackupPart, Error>> + Send>>;
@@ -28,7 +29,9 @@ pub async fn backup(services: &Services, origin: Origin, request: BackupRequest)
     // Read the keys after the state. A key is added before it seals anything, so none can be missing.
     let cluster_keys = if with_keys { cluster_keys(services)? } else { Vec::new() };
     let (revision, bytes) = (backup.revision().0, backup.bytes());
-    let head = BackupPart { revision, is_newest, bytes, cluster_keys, ..BackupPart::default() };
+    let sealed_secrets =
+        secrets::sealed(&services.metadata.local_view()?)?.into_iter().map(|secret| secret.owner).collect();
+    let head = BackupPart { revision, is_newest, bytes, cluster_keys, sealed_secrets, ..BackupPart::default() };
     let parts = stream::try_unfold((backup, head), async |(mut backup, head)| match backup.next_chunk().await {
         Ok(Some(data)) => Ok(Some((BackupPart { data, ..head }, (backup, BackupPart::default())))),
         Ok(None) => Ok(None),

@@ -26,6 +26,7 @@
 //! retention, events, backup      retention and garbage collection; events and webhooks; metadata backups
 //! audit, readiness, peers        the audit log; the readiness decision; calls to other nodes
 //! parse, paging, replica_scan    arguments; paged listings; the search for sole replicas
+//! secrets                        all sealed secrets, and which of them are lost
 //! phase                          the node's lifecycle phase and running services
 //! export_activity                running and recent exports
 //! inventory_index                the in-memory index behind the inventory
@@ -62,6 +63,7 @@ mod replica_scan;
 pub mod reseal;
 pub mod retention;
 pub mod roles;
+pub mod secrets;
 pub mod sso;
 pub mod status;
 pub mod sync;

@@ -194,6 +194,8 @@ pub async fn bind_oidc(
 pub(crate) fn trust_anchors(services: &Services, view: &View) -> Result<TrustAnchors, StateError> {
     let Some(keys) = services.metadata.keys() else { return Ok(TrustAnchors::default()) };
     let nodes: Vec<rows::Node> = view.nodes()?.into_iter().filter(|node| !node.removed).collect();
+    // The CLI ignores a report without nodes. It would otherwise trust a drill in place of the real cluster.
+    let nodes = if tls::drill::is_active() { Vec::new() } else { nodes };
     let node_keys = nodes.iter().flat_map(|node| KeyId::decode_list(&node.certificate));
     Ok(TrustAnchors {
         authority: keys.anchor().der().to_vec().into(),

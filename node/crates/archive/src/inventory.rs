@@ -6,6 +6,7 @@ use domain::digest::{decode_hex, encode_hex};
 use domain::{Blake3Root, Digest};
 
 use crate::layout::ITEMS_MAX;
+use crate::provenance::Provenance;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -17,8 +18,10 @@ pub enum Error {
     TooLong,
 }
 
-pub fn render(revision: u64, digests: impl Iterator<Item = Digest>) -> String {
+pub fn render(provenance: &Provenance, digests: impl Iterator<Item = Digest>) -> String {
+    let revision = provenance.revision;
     let mut text = format!("# Longshore inventory at revision {revision}, for `cluster-cli export --since`\n");
+    text += &provenance.render();
     text.extend(digests.map(|digest| format!("{digest}\n")));
     text
 }
@@ -60,7 +63,7 @@ mod tests {
         #[test]
         fn inventory_round_trips_with_any_line_ending(raw in any::<Vec<[u8; 32]>>(), ending in " ?(\n|\r\n|\r){1,2}") {
             let digests: BTreeSet<_> = raw.into_iter().map(Digest::Sha256).collect();
-            assert_eq!(parse(&render(7, digests.iter().copied()).replace('\n', &ending)), Ok(digests));
+            assert_eq!(parse(&render(&Provenance::default(), digests.iter().copied()).replace('\n', &ending)), Ok(digests));
         }
 
         #[test]

@@ -31,3 +31,8 @@ pub fn parse_blob_path(path: &str) -> Option<Digest> {
 pub fn marker(prefix: &str) -> String {
     serde_json::json!({ "prefix": prefix }).to_string()
 }
+
+/// The prefix in [`MARKER_FILE`].
+pub fn parse_marker(body: &[u8]) -> Option<String> {
+    Some(serde_json::from_slice::<serde_json::Value>(body).ok()?.get("prefix")?.as_str()?.to_owned())
+}

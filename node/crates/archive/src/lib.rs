@@ -7,6 +7,7 @@
 //! tree               reads an untrusted directory or tar file
 //! tarball            the tar format
 //! index, inventory   the names in an OCI layout; lists of digests
+//! provenance         where and when an export was taken
 //! layout, storage    paths in an OCI layout, and in the storage of CNCF distribution
 //! slice, verify      a range of a file; digest checks
 //! ```
@@ -15,6 +16,7 @@ pub mod destination;
 pub mod index;
 pub mod inventory;
 pub mod layout;
+pub mod provenance;
 pub mod slice;
 pub mod storage;
 pub mod tarball;

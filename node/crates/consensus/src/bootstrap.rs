@@ -35,7 +35,7 @@ pub use self::dump::{LogPayload, LogRecord, dump};
 use self::identity_file::IdentityFile;
 pub use self::intent::has_unfinished_init;
 use self::leftover::LeftoverFiles;
-pub use self::recover::{BACKUP_TRAILER_BYTES, LostSecrets, RecoveryReport, ResetReport, recover, reset, restore};
+pub use self::recover::{BACKUP_TRAILER_BYTES, PrepareState, RecoveryReport, ResetReport, recover, reset, restore};
 use crate::model::{Config, rejoin_hint};
 use crate::propose::Proposer;
 use crate::read::Reader;

@@ -1,5 +1,6 @@
 //! The operator's view of imports. Changes only record a request, which a worker then carries out.
 
+mod resume;
 mod start;
 
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use state::outcome::RemoteRefusal;
 use state::rows::{ImportJob, ImportPhase, RemoteKind};
 use tokio::sync::Semaphore;
 
+pub use self::resume::paused_by_restore;
 use crate::job::{Job, encode};
 use crate::services::{Services, is_storage};
 use crate::settings::Check;
@@ -79,7 +81,9 @@ impl Handle {
                 return Ok(ChangeRemoteResponse { revision, warnings: Vec::new() });
             }
             Some(_) if job.is_finished() => return Err(OperationError::Conflict(RemoteRefusal::Finished.to_string())),
-            Some(Change::Pause(is_paused)) => RemoteChange::Import(name, WorkerChange::Pause(is_paused)),
+            Some(Change::Pause(true)) => RemoteChange::Import(name, WorkerChange::Pause(true)),
+            Some(Change::Pause(false)) => return Box::pin(self.resume(origin, job, false)).await,
+            Some(Change::PreviewResume(_)) => return Box::pin(self.resume(origin, job, true)).await,
             Some(Change::Cutover(cutover)) => return Box::pin(self.cut_over(origin, job, cutover.source_url)).await,
             Some(Change::Finish(finish)) if finish.force && job.row.is_paused => {
                 RemoteChange::SetImportPhase { name, phase: ImportPhase::Finished }
@@ -179,5 +183,9 @@ fn set_job(job: &Job) -> RemoteChange {
     let (settings, moves_imported_tags) = (encode(&job.settings), job.settings.kind == SourceKind::Layout);
     let row =
         ImportJob { name, remote, names, moves_imported_tags, overwrites, settings, changed, ..Default::default() };
-    RemoteChange::SetImport(Box::new(row))
+    if job.settings.options.restore {
+        RemoteChange::SetRestoringImport(Box::new(row))
+    } else {
+        RemoteChange::SetImport(Box::new(row))
+    }
 }

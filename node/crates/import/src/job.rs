@@ -55,6 +55,10 @@ impl Job {
         (self.settings.checks != self.progress.checks_served).then_some(self.settings.check)
     }
 
+    pub(crate) fn is_finishing(&self) -> bool {
+        matches!(self.open_check(), Some(Check::Finish | Check::ForceFinish))
+    }
+
     /// True if a worker has claimed the job and has not ended by itself. It may have crashed.
     pub(crate) fn has_worker(&self) -> bool {
         self.row.claim.owner.is_some() && self.row.claim.fence.0 != self.progress.released_fence

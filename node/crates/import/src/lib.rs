@@ -28,4 +28,4 @@ mod status;
 mod tally;
 mod worker;
 
-pub use handle::Handle;
+pub use handle::{Handle, paused_by_restore};

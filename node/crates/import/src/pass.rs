@@ -5,9 +5,11 @@
 
 mod blob;
 mod document;
+mod export;
 mod image;
 mod listing;
 mod prune;
+mod refill;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -80,13 +82,20 @@ impl Pass {
 
     pub(crate) fn run(self: Arc<Self>) -> Step<'static, Vec<ListedRepository>> {
         Box::pin(async move {
-            if self.mode == Mode::Copy && self.source.is_delta() {
+            let is_restoring = self.job.settings.options.restore;
+            if is_restoring && !self.is_newer_than_backup()? {
+                return Box::pin(self.refill(true)).await.map(|()| Vec::new());
+            }
+            if self.mode == Mode::Copy && self.source.is_delta() && !is_restoring {
                 let (services, job, source) = (self.services.clone(), self.job.clone(), self.source.clone());
                 Pass::new(services, job, source, Mode::Plan, Arc::default()).run().await?;
             }
             let mut listed = self.list().await?;
             self.visit_all(&mut listed).await?;
             self.handle_removed_tags(&listed).await?;
+            if is_restoring && self.mode != Mode::Plan {
+                Box::pin(self.refill(false)).await?;
+            }
             Ok(listed)
         })
     }
@@ -195,6 +204,13 @@ impl Pass {
     fn report_failure(&self, repository: &str, reference: &str, reason: &str) {
         let kind = if self.mode == Mode::Verify { ProblemKind::Difference } else { ProblemKind::Failed };
         self.tally.lock().report(kind, repository, reference, reason);
+    }
+
+    /// Lists a change to existing content in the result of a dry run.
+    fn announce(&self, change: std::fmt::Arguments<'_>) {
+        if self.mode == Mode::Plan {
+            self.tally.lock().announce(change);
+        }
     }
 
     fn view(&self) -> Result<View, Failure> {

@@ -36,6 +36,8 @@ pub(crate) struct Progress {
     /// Consecutive failed attempts, and when the next is due.
     pub(crate) failures: u32,
     pub(crate) retry_ms: u64,
+    /// Set by a restore or recovery that paused the job, until a worker runs.
+    pub(crate) is_restored: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,6 +14,7 @@ use upstream::Catalog;
 
 use crate::job::Job;
 use crate::source::remote::RegistrySource;
+use crate::source::series::Series;
 use crate::source::storage::NodeSources;
 use crate::source::{Source, SourceError};
 
@@ -35,7 +36,12 @@ impl Services {
         let (remote, options) = (&job.row.remote, &job.settings.options);
         if is_storage(&remote.url) {
             let default_repository = options.repositories.first().unwrap_or(&job.row.name);
-            return self.sources.open(&remote.url, Some(default_repository)).await;
+            let newest = self.sources.open(&remote.url, Some(default_repository)).await?;
+            let mut bases = Vec::new();
+            for base in &options.bases {
+                bases.push(self.sources.open(base, Some(default_repository)).await?);
+            }
+            return Ok(if bases.is_empty() { newest } else { Arc::new(Series::new(newest, bases)?) });
         }
         let catalog = if options.uses_gitlab() {
             Catalog::GitLab { api: options.gitlab_api.clone(), path: options.gitlab_path.clone() }

@@ -13,6 +13,7 @@ const CONCURRENCY_MAX: u32 = 128;
 const PRUNE_PERCENT_DEFAULT: u32 = 25;
 const EVERY_MS: std::ops::RangeInclusive<u64> = 1000..=365 * 86_400_000;
 const FILTERS_MAX: usize = 32;
+const BASES_MAX: usize = 64;
 const NAME_LIST_BYTES_MAX: usize = 200 * 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +23,7 @@ pub(crate) struct Settings {
     #[serde(flatten)]
     pub(crate) options: Options,
     pub(crate) kind: SourceKind,
+    pub(crate) export: Option<ExportId>,
     /// The node that opened a directory or bucket when the job was started.
     pub(crate) home_node: Option<u64>,
     /// Counts the changes that need a new pass.
@@ -30,6 +32,14 @@ pub(crate) struct Settings {
     pub(crate) checks: u64,
     /// The latest of them.
     pub(crate) check: Check,
+}
+
+/// Places a job's source among the exports of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ExportId {
+    pub(crate) cluster: String,
+    /// The incarnation and the revision.
+    pub(crate) position: (u32, u64),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +66,8 @@ pub(crate) struct Options {
     pub(crate) via: String,
     pub(crate) concurrency: u32,
     pub(crate) link_existing: bool,
+    pub(crate) restore: bool,
+    pub(crate) bases: Vec<String>,
 }
 
 impl Options {
@@ -74,8 +86,16 @@ impl Options {
             via: given.via.clone(),
             concurrency: if given.concurrency == 0 { CONCURRENCY_DEFAULT } else { given.concurrency },
             link_existing: given.link_existing,
+            restore: given.restore,
+            bases: given.bases.clone(),
         };
         options.validate()?;
+        let changes_names = !given.prefix.is_empty() || !given.map.is_empty();
+        let selects_less = !given.tags.is_empty() || !given.repositories.is_empty();
+        if given.restore && (changes_names || selects_less || given.every_ms > 0 || given.overwrite) {
+            let message = "--restore excludes --prefix, --map, --tag, --repository, --every and --overwrite";
+            return Err(OperationError::invalid(message, "omit them; --include and --exclude select repositories"));
+        }
         Ok(options)
     }
 
@@ -88,6 +108,7 @@ impl Options {
         require(self.concurrency <= CONCURRENCY_MAX, "--concurrency is too high", "use 1 to 128")?;
         require((1..=100).contains(&self.prune_max_percent), "--prune-max is out of range", "use 1 to 100")?;
         require(self.every_ms == 0 || EVERY_MS.contains(&self.every_ms), "--every is out of range", "use 1s to 365d")?;
+        require(self.bases.len() <= BASES_MAX, "there are too many --base exports", "use at most 64")?;
         require(self.tags.len() <= FILTERS_MAX, "there are too many --tag filters", "use at most 32")?;
         require(
             self.tags.iter().all(is_glob),
@@ -138,6 +159,8 @@ impl Options {
             via: options.via,
             concurrency: options.concurrency,
             link_existing: options.link_existing,
+            restore: options.restore,
+            bases: options.bases,
         }
     }
 }
@@ -184,6 +207,7 @@ mod tests {
         let base = ImportSettings::default;
         for (flag, given) in [
             ("--concurrency", ImportSettings { concurrency: 129, ..base() }),
+            ("--restore", ImportSettings { restore: true, prefix: "copy".into(), ..base() }),
             ("--every", ImportSettings { every_ms: 999, ..base() }),
             ("--prune-max", ImportSettings { prune_max_percent: Some(101), ..base() }),
             ("--tag", ImportSettings { tags: vec!["a/b".into()], ..base() }),

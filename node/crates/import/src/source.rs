@@ -3,10 +3,12 @@
 //! Sources are untrusted. The caller validates every name, and hashes every manifest and blob.
 
 pub(crate) mod remote;
+pub(crate) mod series;
 pub mod storage;
 
 use std::time::Duration;
 
+use archive::provenance::Provenance;
 use bytes::Bytes;
 use domain::{Blake3Root, Digest, Reference, RepositoryName, Tag};
 use futures_util::future::BoxFuture;
@@ -72,6 +74,11 @@ pub struct SourceManifest {
 /// Opened once per pass, and called concurrently. Every call has a deadline and leaves the source unchanged.
 pub trait Source: Send + Sync {
     fn kind(&self) -> SourceKind;
+
+    /// Set if the source is an export of a Longshore cluster.
+    fn provenance(&self) -> Option<&Provenance> {
+        None
+    }
 
     /// True if the source omits content that the cluster is expected to hold. The import then checks every image
     /// before it writes anything.

@@ -22,6 +22,7 @@ pub(crate) fn describe(view: &View, job: &Job, with_problems: bool) -> Result<Im
         settings: Some(settings.options.to_message(row)),
         source_kind: settings.kind.name().to_owned(),
         state: state(job).to_owned(),
+        paused_after_restore: row.is_paused && progress.is_restored,
         busy: is_busy(job),
         cutover: row.phase == ImportPhase::Cutover,
         region: region.map(|region| region.name.to_string()).unwrap_or_default(),

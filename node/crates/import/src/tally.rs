@@ -12,6 +12,7 @@ use crate::progress::{Counts, Position};
 
 /// Problems that are listed per kind. Further ones are only counted.
 pub(crate) const LISTED_MAX: usize = 1000;
+const CHANGES_LISTED_MAX: usize = 100;
 const REASON_BYTES_MAX: usize = 600;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,9 +66,25 @@ pub(crate) struct Tally {
     pub(crate) bytes_received: u64,
     /// Why a step waits, and until when.
     pub(crate) waiting: Option<(String, Instant)>,
+    /// The first of the existing tags and manifests that a dry run would move or delete, and their number.
+    pub(crate) changes: Vec<String>,
+    pub(crate) change_count: usize,
 }
 
 impl Tally {
+    pub(crate) fn announce(&mut self, change: std::fmt::Arguments<'_>) {
+        self.change_count += 1;
+        if self.changes.len() < CHANGES_LISTED_MAX {
+            self.changes.push(format!("the import {change}"));
+        }
+    }
+
+    pub(crate) fn describe_changes(&self) -> Vec<String> {
+        let unlisted = self.change_count - self.changes.len();
+        let more = (unlisted > 0).then(|| format!("the import moves or deletes {unlisted} more"));
+        self.changes.iter().cloned().chain(more).collect()
+    }
+
     pub(crate) fn report(&mut self, kind: ProblemKind, repository: &str, reference: &str, reason: &str) {
         let (key, count) = (kind.key(repository, reference), kind.count(&mut self.counts));
         if let Entry::Vacant(entry) = self.problems.entry(key) {

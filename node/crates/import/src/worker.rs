@@ -56,6 +56,7 @@ pub(crate) async fn run(services: Arc<Services>, seen: ImportJob) -> Result<(), 
 
 impl Worker {
     async fn work(mut self) -> Result<(), OperationError> {
+        self.job.progress.is_restored = false;
         let (check, mut outcome) = (self.job.open_check(), Ok(()));
         if self.job.has_open_pass() || (check.is_none() && self.job.settings.options.every_ms > 0) {
             outcome = self.copy().await?;

@@ -20,6 +20,8 @@ pub(crate) enum Error {
     State(#[from] view::Error),
     #[error(transparent)]
     Read(#[from] ReadError),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
     #[error("another worker has claimed the mirror")]
     Fenced,
 }

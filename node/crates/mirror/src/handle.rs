@@ -1,5 +1,7 @@
 //! The crate's public API: operators' commands and the status of each mirror.
 
+use std::time::Duration;
+
 use consensus::{Origin, ReadConsistency};
 use futures_util::FutureExt as _;
 use proto::admin::change_mirror_request::Change;
@@ -15,7 +17,20 @@ use state::{View, view};
 use crate::context::Context;
 use crate::progress::{Failure, Progress};
 use crate::settings::Settings;
-use crate::supervisor;
+use crate::{preview, supervisor};
+
+/// How long a change compares the target before it proceeds, and how long `resume --dry-run` does.
+const PREVIEW_TIME_MAX: Duration = Duration::from_secs(8);
+const DRY_RUN_TIME_MAX: Duration = Duration::from_mins(55);
+
+/// The mirrors that a restore or recovery must pause: all of them, because a target may be newer than the state.
+pub fn paused_by_restore(view: &View) -> Result<Vec<PushMirror>, view::Error> {
+    let mut rows = view.mirrors()?;
+    for row in &mut rows {
+        row.progress = Progress { is_restored: true, is_full_sync_due: true, ..Progress::of(row) }.encode();
+    }
+    Ok(rows)
+}
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -47,8 +62,12 @@ impl Handle {
             return Err(OperationError::invalid(format!("unknown region `{via:.64}`"), "cluster-cli regions"));
         }
         let is_empty = view.next_repository_under(&prefix, None)?.is_none();
-        let warnings = Vec::from_iter(is_empty.then(|| "the prefix has no repositories yet".to_owned()));
+        let mut warnings = Vec::from_iter(is_empty.then(|| "the prefix has no repositories yet".to_owned()));
         drop(view);
+        if stored.as_ref().is_some_and(|row| row.is_paused) {
+            warnings.push(format!("the mirror is paused; run `cluster-cli mirror resume {name}`"));
+        }
+        let starts_deleting = deletes && stored.as_ref().is_some_and(|row| !Settings::of(row).deletes);
         let changed = stored.as_ref().map(|row| row.changed).unwrap_or_default();
         let remote = match (connection, stored) {
             (None, Some(stored)) => stored.remote,
@@ -59,23 +78,40 @@ impl Handle {
         };
         let settings = serde_json::to_vec(&Settings { deletes, strip_prefix, via }).expect("the settings are JSON");
         let row = PushMirror { name, prefix, remote, settings, changed, ..PushMirror::default() };
+        if starts_deleting {
+            warnings.extend(preview::describe(&self.context, row.clone(), PREVIEW_TIME_MAX).await);
+        }
         let revision = self.context.propose(origin, RemoteChange::SetMirror(Box::new(row))).await?.0;
         Ok(ChangeRemoteResponse { revision, warnings })
     }
 
     pub async fn change(
         &self,
-        origin: Origin,
+        mut origin: Origin,
         request: ChangeMirrorRequest,
     ) -> Result<ChangeRemoteResponse, OperationError> {
+        let stored = self.context.reads.local_view()?.mirror(&request.name)?;
+        let warnings = match (&request.change, stored) {
+            (Some(Change::PreviewResume(_)), Some(row)) => {
+                preview::describe(&self.context, row, DRY_RUN_TIME_MAX).await
+            }
+            (Some(Change::Pause(false)), Some(row)) if Progress::of(&row).is_restored => {
+                preview::describe(&self.context, row, PREVIEW_TIME_MAX).await
+            }
+            _ => Vec::new(),
+        };
         let change = match request.change {
+            Some(Change::PreviewResume(_)) => {
+                origin.is_dry_run = true;
+                WorkerChange::Pause(false)
+            }
             Some(Change::Pause(is_paused)) => WorkerChange::Pause(is_paused),
             Some(Change::Sync(true)) => WorkerChange::RequestPass,
             Some(Change::Remove(true)) => WorkerChange::Remove,
             _ => return Err(OperationError::invalid("the request names no change", "set pause, sync or remove")),
         };
         let revision = self.context.propose(origin, RemoteChange::Mirror(request.name, change)).await?.0;
-        Ok(ChangeRemoteResponse { revision, warnings: Vec::new() })
+        Ok(ChangeRemoteResponse { revision, warnings })
     }
 
     /// The status of one mirror or of all, as their workers last reported it.
@@ -117,6 +153,8 @@ fn status(view: &View, row: PushMirror) -> Result<MirrorStatus, view::Error> {
         blobs_pushed: progress.blobs,
         bytes_pushed: progress.bytes,
         deleted: progress.deleted,
+        kept: progress.kept,
+        paused_after_restore: row.is_paused && progress.is_restored,
         last_error: progress.error,
         failed_images: progress.failures.into_iter().map(problem).collect(),
         last_full_sync_ms: progress.synced_at_ms,

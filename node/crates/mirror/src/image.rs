@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use domain::{Digest, RepositoryName, manifest};
+use domain::{Digest, RepositoryName, Tag, manifest};
 use state::{View, rows};
 use upstream::Descriptor;
 
@@ -53,6 +53,11 @@ pub(crate) fn load(view: &View, repository: &RepositoryName, digest: Digest) -> 
     let annotations = range.and_then(|range| serde_json::from_slice(&body[range]).ok());
     let descriptor = Descriptor { digest, media_type, size, artifact_type, annotations };
     Ok(LocalManifest { descriptor, body, blobs })
+}
+
+/// The manifest whose referrers a tag such as `sha256-…` lists.
+pub(crate) fn referrers_subject(tag: &Tag) -> Option<Digest> {
+    Digest::parse(&tag.as_str().replacen('-', ":", 1)).ok()
 }
 
 /// The entries of an index that lists referrers.

@@ -12,7 +12,7 @@ use state::rows::{EventData, Upstream};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Item {
     pub(crate) repository: RepositoryName,
-    /// `None` stands for the tags that only the target still has.
+    /// `None` stands for what was sent and has been deleted here.
     pub(crate) reference: Option<Reference>,
 }
 
@@ -20,7 +20,7 @@ pub(crate) struct Item {
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) pushes: Vec<Item>,
-    /// These come last, because deleting a manifest also deletes the tags that have yet to move away from it.
+    /// These come last, because a manifest stays at the target while a tag there points to it.
     pub(crate) deletions: Vec<Item>,
     /// Repositories that changed without an event for each image.
     pub(crate) repositories: BTreeSet<RepositoryName>,
@@ -48,7 +48,11 @@ pub(crate) fn changes(events: impl Iterator<Item = EventData>, prefix: &str, cac
         }
     }
     // Items run concurrently, so two for one tag could overtake each other.
-    Changes { pushes: changes.pushes.into_iter().unique().collect(), ..changes }
+    Changes {
+        pushes: changes.pushes.into_iter().unique().collect(),
+        deletions: changes.deletions.into_iter().unique().collect(),
+        ..changes
+    }
 }
 
 #[cfg(test)]

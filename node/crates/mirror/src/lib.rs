@@ -7,8 +7,10 @@
 //! handle              operators' commands and the status
 //! supervisor          claims mirrors and runs their workers
 //! worker              follows events, runs full syncs, retries and reports
+//! preview             what a full sync would overwrite or delete
 //! scan                lists the items of a full sync
 //! target              makes one tag or manifest at the target equal to the local one
+//! ledger              the record of what was sent, which is all that may be deleted
 //! blobs               uploads and mounts
 //! image, overwrite    an image in push order; whether a tag at the target may change
 //! progress            the worker's checkpoint
@@ -22,7 +24,9 @@ mod context;
 mod handle;
 mod image;
 mod item;
+mod ledger;
 mod overwrite;
+mod preview;
 mod progress;
 mod scan;
 mod settings;
@@ -30,4 +34,4 @@ mod supervisor;
 mod target;
 mod worker;
 
-pub use handle::Handle;
+pub use handle::{Handle, paused_by_restore};

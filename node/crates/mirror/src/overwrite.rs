@@ -18,12 +18,25 @@ pub(crate) struct Destination<'d> {
     pub(crate) remote: &'d RepositoryName,
 }
 
+fn is_cache(actor: &str) -> bool {
+    Ingest::is_actor(actor) && Ingest::job_of(actor).is_none()
+}
+
 impl Destination<'_> {
-    /// True if the local state of a tag, which may be its deletion, replaces `theirs`. Fails on a conflict.
+    /// True if a cache has stored the manifest. Its eviction is no reason to delete it anywhere else.
+    pub(crate) fn is_cached(&self, view: &View, digest: &Digest) -> Result<bool, Error> {
+        Ok(view.manifest(self.local, digest)?.is_none_or(|row| is_cache(&row.actor)))
+    }
+
+    /// True if the local value of a tag replaces `theirs`. Fails on a conflict.
     pub(crate) fn may_replace(&self, view: &View, tag: &Tag, theirs: Option<Digest>) -> Result<bool, Error> {
         let is_former_value =
             view.tag_history(self.local, tag, HISTORY_MAX)?.iter().any(|entry| entry.digest == theirs);
-        let Some(ours) = view.tag(self.local, tag)? else { return Ok(is_former_value) };
+        let Some(ours) = view.tag(self.local, tag)? else { return Ok(false) };
+        // A removed cache is no longer refreshed, and the target may be its upstream.
+        if theirs.is_some() && is_cache(&ours.actor) && view.upstream_of(self.local)?.is_none() {
+            return Ok(false);
+        }
         let is_unknown = match theirs {
             Some(digest) => !is_former_value && view.manifest(self.local, &digest)?.is_none(),
             None => false,

@@ -19,6 +19,9 @@ pub(crate) struct Progress {
     pub(crate) blobs: u64,
     pub(crate) bytes: u64,
     pub(crate) deleted: u64,
+    pub(crate) kept: u64,
+    /// Set by a restore or recovery, until a worker runs.
+    pub(crate) is_restored: bool,
     /// Why the whole mirror is stalled. Empty if it is not.
     pub(crate) error: String,
     pub(crate) failures: Vec<Failure>,

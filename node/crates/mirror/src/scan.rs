@@ -1,6 +1,7 @@
-//! Lists the items of a full sync in pages: a repository's tags, then its manifests, then its deleted tags.
+//! Lists the items of a full sync in pages: a repository's tags, then its manifests, then its deletions.
 
 use domain::{Digest, Reference, RepositoryName};
+use state::rows::PushMirror;
 use state::{View, view};
 
 use crate::item::{Item, is_replicated};
@@ -11,17 +12,17 @@ const PAGE_SIZE: usize = 64;
 /// The items after `position`, and the next position. `None` at the end of the prefix.
 pub(crate) fn page(
     view: &View,
-    prefix: &str,
+    row: &PushMirror,
     position: ScanPosition,
 ) -> Result<Option<(Vec<Item>, ScanPosition)>, view::Error> {
     let (repository, last) = match &position {
-        ScanPosition::Start => return next_repository(view, prefix, None),
-        ScanPosition::Repository(name) => return next_repository(view, prefix, Some(name)),
+        ScanPosition::Start => return next_repository(view, row, None),
+        ScanPosition::Repository(name) => return next_repository(view, row, Some(name)),
         ScanPosition::Tag { repository, last } | ScanPosition::Manifest { repository, last } => {
             (repository.clone(), last.as_deref())
         }
     };
-    let Ok(name) = RepositoryName::parse(&repository) else { return next_repository(view, prefix, Some(&repository)) };
+    let Ok(name) = RepositoryName::parse(&repository) else { return next_repository(view, row, Some(&repository)) };
     let item = |reference| Item { repository: name.clone(), reference };
     if matches!(position, ScanPosition::Tag { .. }) {
         let tags = view.tags(&name, last, PAGE_SIZE)?;
@@ -39,11 +40,13 @@ pub(crate) fn page(
 
 fn next_repository(
     view: &View,
-    prefix: &str,
+    row: &PushMirror,
     last: Option<&str>,
 ) -> Result<Option<(Vec<Item>, ScanPosition)>, view::Error> {
-    let Some(name) = view.next_repository_under(prefix, last)? else { return Ok(None) };
-    let next = if is_replicated(prefix, &view.upstreams()?, &name) {
+    // Only the mirror's records still name a deleted repository.
+    let names = [view.next_repository_under(&row.prefix, last)?, view.next_sent_repository(&row.name, last)?];
+    let Some(name) = names.into_iter().flatten().min() else { return Ok(None) };
+    let next = if is_replicated(&row.prefix, &view.upstreams()?, &name) {
         ScanPosition::Tag { repository: name.to_string(), last: None }
     } else {
         ScanPosition::Repository(name.to_string())

@@ -1,21 +1,30 @@
 //! Makes one tag or manifest at the target equal to the local one. Every operation can be repeated.
 
-use bytes::Bytes;
+mod deletion;
+
 use domain::media_type::OCI_INDEX;
-use domain::{Algorithm, Digest, Reference, RepositoryName, Tag, manifest};
+use domain::{Digest, Reference, RepositoryName, Tag};
 use parking_lot::Mutex;
-use serde_json::json;
 use state::rows::PushMirror;
 use tokio::sync::Mutex as AsyncMutex;
-use upstream::{Client, Descriptor, ErrorKind};
+use upstream::{Client, Descriptor};
 
+use self::deletion::{UsageCache, Verdict};
 use crate::blobs::{BlobSender, found};
 use crate::context::{Context, Error};
 use crate::image::{self, LocalManifest};
 use crate::item::Item;
+use crate::ledger::Ledger;
 use crate::overwrite::Destination;
 use crate::progress::Progress;
 use crate::settings::{Names, Settings};
+
+/// What a sync would do at the target.
+pub(crate) enum Effect {
+    Create,
+    Move { tag: Tag, from: Digest, to: Digest },
+    Delete(Reference),
+}
 
 pub(crate) struct Target {
     pub(crate) context: Context,
@@ -24,6 +33,7 @@ pub(crate) struct Target {
     pub(crate) deletes: bool,
     pub(crate) names: Names,
     pub(crate) progress: Mutex<Progress>,
+    pub(crate) usage: UsageCache,
     blobs: BlobSender,
     /// One lock for each first byte of a digest.
     manifests: Vec<AsyncMutex<()>>,
@@ -34,7 +44,8 @@ pub(crate) struct Target {
 impl Target {
     pub(crate) fn new(context: Context, row: PushMirror) -> Target {
         let Settings { deletes, strip_prefix, .. } = Settings::of(&row);
-        let (names, progress) = (Names::new(&row.prefix, &row.remote.url, strip_prefix), Progress::of(&row).into());
+        let names = Names::new(&row.prefix, &row.remote.url, strip_prefix);
+        let progress = Mutex::new(Progress { is_restored: false, ..Progress::of(&row) });
         let manifests = (0..=u8::MAX).map(|_| AsyncMutex::new(())).collect();
         Target {
             context,
@@ -43,25 +54,57 @@ impl Target {
             names,
             progress,
             manifests,
+            usage: UsageCache::default(),
             blobs: BlobSender::default(),
             referrers: AsyncMutex::new(()),
         }
     }
 
-    pub(crate) async fn sync(&self, Item { repository: local, reference }: &Item) -> Result<(), Error> {
+    /// Returns `None` if there is nothing to send.
+    fn open<'t>(&'t self, local: &'t RepositoryName) -> Result<Option<Repository<'t>>, Error> {
+        let view = self.context.reads.local_view()?;
+        if view.is_purging(local.as_str())? {
+            return Ok(None);
+        }
         let Some(remote) = self.names.to_remote(local.as_str()) else {
-            let exists = self.context.reads.local_view()?.repository(local)?.is_some();
             let reason = "the name at the target would be empty or too long; change the path of the mirror's URL";
-            return if exists { Err(Error::Image(reason.to_owned())) } else { Ok(()) };
+            return if view.repository(local)?.is_some() { Err(Error::Image(reason.to_owned())) } else { Ok(None) };
         };
-        let client = self.context.client(&self.row)?;
-        let repository = Repository { target: self, client, local, remote };
-        match reference {
+        let ledger = Ledger::new(&self.context, &self.row, local, &remote);
+        Ok(Some(Repository { target: self, client: self.context.client(&self.row)?, ledger, local, remote }))
+    }
+
+    pub(crate) async fn sync(&self, item: &Item) -> Result<(), Error> {
+        let Some(repository) = self.open(&item.repository)? else { return Ok(()) };
+        match &item.reference {
             Some(Reference::Tag(tag)) => repository.sync_tag(tag).await,
             Some(Reference::Digest(digest)) => repository.sync_manifest(*digest).await,
-            None if self.deletes => repository.sync_deleted_tags().await,
-            None => Ok(()),
+            None => repository.sync_deletions().await,
         }
+    }
+
+    /// Reports what [`Target::sync`] would do to tags, and which manifests it would delete.
+    pub(crate) async fn preview(&self, item: &Item, report: &(impl Fn(Effect) + Sync)) -> Result<(), Error> {
+        let Some(repository) = self.open(&item.repository)? else { return Ok(()) };
+        match &item.reference {
+            Some(Reference::Tag(tag)) => match repository.plan_tag(tag).await? {
+                Some((Some(from), to)) => report(Effect::Move { tag: tag.clone(), from, to }),
+                Some((None, _)) => report(Effect::Create),
+                None => {}
+            },
+            None if self.deletes => {
+                let mut cursor = None;
+                while let Some(page) = repository.ledger.next_deleted(&mut cursor).await? {
+                    for reference in page {
+                        if repository.judge(&reference).await? == Verdict::Sent {
+                            report(Effect::Delete(reference));
+                        }
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(())
     }
 }
 
@@ -69,6 +112,7 @@ impl Target {
 struct Repository<'t> {
     target: &'t Target,
     client: Client,
+    ledger: Ledger<'t>,
     local: &'t RepositoryName,
     remote: RepositoryName,
 }
@@ -91,32 +135,42 @@ impl Repository<'_> {
         self.target.context.read(move |view| image::load(view, &repository, digest)).await
     }
 
-    async fn put(&self, reference: Reference, manifest: LocalManifest) -> Result<(), Error> {
-        self.client.put_manifest(&self.remote, &reference, &manifest.descriptor.media_type, manifest.body).await?;
-        Ok(())
+    /// `theirs` is the value that the request replaces.
+    async fn put(&self, reference: Reference, theirs: Option<Digest>, manifest: LocalManifest) -> Result<(), Error> {
+        let Descriptor { digest, media_type, .. } = manifest.descriptor;
+        let mut before = self.ledger.sent(&reference)?;
+        before.retain(|sent| Some(*sent) == theirs);
+        let is_cached = self.destination().is_cached(&self.target.context.reads.local_view()?, &digest)?;
+        let sent = if is_cached { Vec::new() } else { [&[digest], &before[..]].concat() };
+        self.ledger.record(&reference, sent).await?;
+        let result = self.client.put_manifest(&self.remote, &reference, &media_type, manifest.body).await;
+        // Someone else may later push what the target did not accept from this mirror.
+        if result.is_err() && self.remote_digest(reference.clone()).await.is_ok_and(|now| now != Some(digest)) {
+            self.ledger.record(&reference, before).await?;
+        }
+        Ok(result.map(drop)?)
+    }
+
+    /// Returns the tag's value at the target and here, if it has to be sent.
+    async fn plan_tag(&self, tag: &Tag) -> Result<Option<(Option<Digest>, Digest)>, Error> {
+        let Some(ours) = self.local_digest(tag)? else { return Ok(None) };
+        let theirs = self.remote_digest(Reference::Tag(tag.clone())).await?;
+        let view = self.target.context.reads.local_view()?;
+        Ok((theirs != Some(ours) && self.destination().may_replace(&view, tag, theirs)?).then_some((theirs, ours)))
     }
 
     async fn sync_tag(&self, tag: &Tag) -> Result<(), Error> {
-        let Target { context, row, deletes, .. } = self.target;
-        let ours = self.local_digest(tag)?;
-        if ours.is_none() && !deletes {
-            return Ok(());
+        let Target { context, row, .. } = self.target;
+        if self.local_digest(tag)?.is_none() {
+            return self.follow_deletion(&Reference::Tag(tag.clone())).await;
         }
-        let theirs = self.remote_digest(Reference::Tag(tag.clone())).await?;
-        // An interrupted deletion can leave the placeholder behind.
-        if ours.is_none() && theirs == Some(placeholder(tag).0) {
-            return self.delete_tag(tag).await;
-        }
-        if ours == theirs || !self.destination().may_replace(&context.reads.local_view()?, tag, theirs)? {
-            return Ok(());
-        }
-        let Some(digest) = ours else { return self.delete_tag(tag).await };
+        let Some((replaced, digest)) = self.plan_tag(tag).await? else { return Ok(()) };
         self.push_image(digest).await?;
         let manifest = self.load(digest).await?;
         context.confirm_claim(row).await?;
-        let subject = Digest::parse(&tag.as_str().replacen('-', ":", 1)).ok();
-        let Some(subject) = subject.filter(|_| manifest.descriptor.media_type == OCI_INDEX) else {
-            return self.put(Reference::Tag(tag.clone()), manifest).await;
+        let Some(subject) = image::referrers_subject(tag).filter(|_| manifest.descriptor.media_type == OCI_INDEX)
+        else {
+            return self.put(Reference::Tag(tag.clone()), replaced, manifest).await;
         };
         // A referrers tag must keep the entries that only the target's copy has.
         let _guard = self.target.referrers.lock().await;
@@ -124,7 +178,7 @@ impl Repository<'_> {
         let ours = image::listed_referrers(&manifest.body);
         let is_ours = |entry: &Descriptor| ours.iter().any(|own| own.digest == entry.digest);
         if theirs.is_none_or(|index| image::listed_referrers(&index.body).iter().all(is_ours)) {
-            return self.put(Reference::Tag(tag.clone()), manifest).await;
+            return self.put(Reference::Tag(tag.clone()), replaced, manifest).await;
         }
         for entry in ours {
             self.client.add_to_referrers_tag(&self.remote, &subject, entry).await?;
@@ -135,7 +189,7 @@ impl Repository<'_> {
     async fn sync_manifest(&self, digest: Digest) -> Result<(), Error> {
         let row = self.target.context.reads.local_view()?.manifest(self.local, &digest)?;
         let Some(row) = row else {
-            return if self.target.deletes { self.delete_manifest(digest).await } else { Ok(()) };
+            return self.follow_deletion(&Reference::Digest(digest)).await;
         };
         if self.destination().is_origin_of(&self.target.context.reads.local_view()?, &digest)? {
             return Ok(());
@@ -170,66 +224,9 @@ impl Repository<'_> {
                     progress.bytes += size;
                 }
             }
-            self.put(Reference::Digest(digest), manifest).await?;
+            self.put(Reference::Digest(digest), None, manifest).await?;
             progress.lock().manifests += 1;
         }
         Ok(())
     }
-
-    async fn sync_deleted_tags(&self) -> Result<(), Error> {
-        // List everything first, because some registries refuse to continue after a deleted tag.
-        for name in found(self.client.tags(&self.remote).collect().await)?.unwrap_or_default() {
-            let Ok(tag) = Tag::parse(&name) else { continue };
-            let last = self.target.context.reads.local_view()?.tag_history(self.local, &tag, 1)?;
-            if last.first().is_some_and(|entry| entry.digest.is_none()) {
-                self.sync_tag(&tag).await?;
-            }
-            tokio::task::consume_budget().await;
-        }
-        Ok(())
-    }
-
-    async fn delete_tag(&self, tag: &Tag) -> Result<(), Error> {
-        if self.target.context.confirm_claim(&self.target.row).await?.tag(self.local, tag)?.is_some() {
-            return Ok(());
-        }
-        let reference = Reference::Tag(tag.clone());
-        match self.client.delete_manifest(&self.remote, &reference).await {
-            // distribution 2 deletes only by digest, which would take other tags along. Move the tag to a manifest of
-            // its own and delete that. The first deletion fails if the target allows none.
-            Err(error) if error.kind == ErrorKind::Rejected => {
-                let (placeholder, body) = placeholder(tag);
-                self.client.delete_manifest(&self.remote, &Reference::Digest(placeholder)).await?;
-                self.client.put_manifest(&self.remote, &reference, OCI_INDEX, body).await?;
-                self.client.delete_manifest(&self.remote, &Reference::Digest(placeholder)).await?;
-            }
-            other => other?,
-        }
-        self.target.progress.lock().deleted += 1;
-        Ok(())
-    }
-
-    async fn delete_manifest(&self, digest: Digest) -> Result<(), Error> {
-        let reference = Reference::Digest(digest);
-        let Some(theirs) = found(self.client.get_manifest(&self.remote, &reference).await)? else { return Ok(()) };
-        if self.target.context.confirm_claim(&self.target.row).await?.manifest(self.local, &digest)?.is_some() {
-            return Ok(());
-        }
-        let parsed = manifest::parse(&theirs.body, theirs.media_type.as_deref());
-        if let Some(subject) = parsed.ok().and_then(|parsed| parsed.subject) {
-            let _guard = self.target.referrers.lock().await;
-            self.client.remove_from_referrers_tag(&self.remote, &subject.digest, &digest).await?;
-        }
-        self.client.delete_manifest(&self.remote, &reference).await?;
-        self.target.progress.lock().deleted += 1;
-        Ok(())
-    }
-}
-
-/// An empty index that only this tag points to.
-fn placeholder(tag: &Tag) -> (Digest, Bytes) {
-    let annotations = json!({"org.opencontainers.image.ref.name": tag.as_str()});
-    let body = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [], "annotations": annotations});
-    let body = Bytes::from(body.to_string());
-    (manifest::digest_of(Algorithm::Sha256, &body), body)
 }

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use consensus::{Origin, WatchTopic};
-use domain::RepositoryName;
 use domain::event::Position;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -15,7 +14,7 @@ use runtime::clock;
 use state::command::{MirrorReport, RemoteChange};
 use state::rows::PushMirror;
 use tokio::time::sleep;
-use upstream::{Catalog, ErrorKind};
+use upstream::ErrorKind;
 
 use crate::context::{Context, Error};
 use crate::item::{self, Changes, Item};
@@ -112,7 +111,6 @@ impl Worker {
         let Some(position) = progress.lock().scan.clone() else { return Ok(has_more_events) };
         let next = self.sync_page(position).await?;
         if next.is_none() {
-            self.sync_deleted_repositories().await?;
             progress.lock().synced_at_ms = clock::wall_ms();
         }
         progress.lock().scan = next;
@@ -157,35 +155,15 @@ impl Worker {
     }
 
     async fn sync_page(&self, position: ScanPosition) -> Result<Option<ScanPosition>, Error> {
-        let prefix = self.target.row.prefix.clone();
-        let page = self.target.context.read(move |view| Ok(scan::page(view, &prefix, position)?)).await?;
+        let row = self.target.row.clone();
+        let page = self.target.context.read(move |view| Ok(scan::page(view, &row, position)?)).await?;
         let Some((items, next)) = page else { return Ok(None) };
         self.sync_all(items).await?;
         Ok(Some(next))
     }
 
-    /// Only the target's catalog still names the repositories that were deleted here. Not every target has one.
-    async fn sync_deleted_repositories(&self) -> Result<(), Error> {
-        let Target { context, row, names, deletes: true, .. } = &self.target else { return Ok(()) };
-        let listed = match context.client(row)?.repositories(&Catalog::Registry).collect().await {
-            Ok(listed) => listed,
-            Err(error) => return self.check_health(&error).await,
-        };
-        let listed: Vec<RepositoryName> = listed.iter().filter_map(|name| names.to_local(name)).collect();
-        let prefix = row.prefix.clone();
-        let deleted = context.read(move |view| {
-            let (caches, mut deleted) = (view.upstreams()?, Vec::new());
-            for repository in listed {
-                if item::is_replicated(&prefix, &caches, &repository) && view.repository(&repository)?.is_none() {
-                    deleted.push(Item { repository, reference: None });
-                }
-            }
-            Ok(deleted)
-        });
-        self.sync_all(deleted.await?).await
-    }
-
     async fn sync_all(&self, items: Vec<Item>) -> Result<(), Error> {
+        self.target.usage.clear();
         let mut results = stream::iter(items).map(|item| self.sync(item).boxed()).buffer_unordered(CONCURRENT_ITEMS);
         while results.next().await.transpose()?.is_some() {}
         Ok(())
@@ -199,7 +177,7 @@ impl Worker {
             let is_transient = match &error {
                 Error::Target(cause) => self.check_health(cause).await.map(|()| cause.is_retryable())?,
                 Error::Image(_) => true,
-                Error::State(_) | Error::Read(_) | Error::Fenced => return Err(error),
+                Error::State(_) | Error::Read(_) | Error::Propose(_) | Error::Fenced => return Err(error),
             };
             if !is_transient || backoff.attempts() + 1 >= ATTEMPTS_MAX {
                 break Some(bounded_reason(&error));

@@ -31,7 +31,8 @@ pub use self::identity::{IdentityChange, NO_EXPIRY, SsoLink};
 pub use self::proposal::{LegacyInput, Proposal, ProposalSource};
 pub use self::pulls::PullReport;
 pub use self::remote::{
-    Eviction, EvictionRule, ImportReport, Ingest, KeyChanges, MirrorReport, PassSummary, RemoteChange, WorkerChange,
+    Eviction, EvictionRule, ImportReport, Ingest, KeyChanges, MirrorReport, PassSummary, RemoteChange, SentItem,
+    SentReport, WorkerChange,
 };
 pub use self::summary::CommandSummary;
 pub use self::trash::TrashChange;

@@ -37,7 +37,8 @@ pub use name_map::NameMap;
 pub use pulls::{Pulls, RegionPulls, RepositoryPulls};
 pub use quota::{Quota, QuotaRow, Usage, UsageCursor};
 pub use remote::{
-    EvictionLimits, ImportJob, ImportPhase, PushMirror, Remote, RemoteKind, TagOwnership, Upstream, WorkerClaim,
+    EvictionLimits, ImportJob, ImportPhase, PushMirror, Remote, RemoteKind, RestorePoint, TagOwnership, Upstream,
+    WorkerClaim,
 };
 pub use retention::{Removal, RemovedItem, Retention, RetentionRow};
 pub use shared_bucket::{FailureDomains, ReplicaAccess};

@@ -21,6 +21,7 @@ pub(crate) mod placement;
 mod policy;
 pub(crate) mod pulls;
 pub(crate) mod read;
+mod recovery;
 pub(crate) mod remote;
 pub(crate) mod retention;
 pub(crate) mod shared_bucket;

@@ -40,6 +40,7 @@ impl Service<Uri> for PeerDialer {
     fn call(&mut self, address: Uri) -> Self::Future {
         let PeerDialer { client, node } = self.clone();
         Box::pin(async move {
+            crate::drill::permit_outbound()?;
             let no_address = || io::Error::new(io::ErrorKind::InvalidInput, "the address must have the form host:port");
             let host = address.host().ok_or_else(no_address)?.trim_start_matches('[').trim_end_matches(']');
             let port = address.port_u16().ok_or_else(no_address)?;

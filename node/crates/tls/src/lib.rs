@@ -6,6 +6,7 @@
 //! https                     small requests to identity providers
 //! web                       the HTTP client for all outbound requests
 //! proxy, egress             which requests go through a proxy; which addresses they may reach
+//! drill                     refuses all outbound connections in a restore drill
 //! server, client            TLS for the registry listener, and to external servers
 //! ca                        the cluster's internal certificate authority
 //! token_proof, self_signed  proof of a join or enrollment token; self-signed certificates
@@ -20,6 +21,7 @@ mod ca;
 mod certificate;
 mod client;
 mod dial;
+pub mod drill;
 pub mod egress;
 mod handshake;
 mod https;

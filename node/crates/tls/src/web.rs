@@ -132,6 +132,7 @@ struct Transport {
 
 impl Transport {
     async fn send(&self, request: reqwest::Request) -> Result<Response<WebBody>, WebError> {
+        crate::drill::permit_outbound().map_err(WebError::unsent)?;
         let url = request.url();
         let is_encrypted = url.scheme() == "https";
         if is_encrypted && self.tls.is_none() {

@@ -100,6 +100,7 @@ impl Helper {
 }
 
 async fn execute(program: &Path, server: &str) -> io::Result<Login> {
+    tls::drill::permit_outbound()?;
     let mut command = tokio::process::Command::new(program);
     command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
     let (mut child, mut output) = (command.spawn()?, Vec::new());

@@ -126,6 +126,8 @@ impl Client {
         }
         entries.retain(|listed| listed["digest"] != referrer);
         entries.extend(entry);
+        // The same referrers give the same index, in whatever order they are removed and added again.
+        entries.sort_by(|first, second| first["digest"].as_str().cmp(&second["digest"].as_str()));
         self.put_manifest(name, &tag, OCI_INDEX, index.to_string().into()).await.map(drop)
     }
 }

@@ -9,6 +9,7 @@ use tests::client::HttpRequest;
 use tests::cluster::Options;
 use tests::content::{Content, sha256};
 use tests::image::{Image, Manifest};
+use tests::source_registry::SourceRegistry;
 use tests::source_registry::referrer;
 
 use super::fixture::{Site, blob_path, layer, read_files, unpack};
@@ -149,4 +150,31 @@ async fn download_needs_role_and_pull_grant_and_is_audited() {
     assert_eq!([status("HEAD /export?prefix=team").await, status("GET /export?prefix=team").await], [200, 200]);
     let records = &fixture.operator.get("/audit?action=export.start").await["items"];
     assert!(records[0]["actor"] == "user:ci" && records[0]["target"] == "team" && records[1].is_null(), "{records}");
+}
+
+#[tokio::test]
+async fn delta_prunes_what_its_base_brought_and_skips_partly_cached_images() {
+    let (source, target, hub) = tokio::join!(Site::start(), Site::start(), SourceRegistry::start());
+    let [kept, leak, local, pulled, unpulled] = [1, 2, 3, 4, 5].map(|seed| Image::new(seed, &[900]));
+    hub.push_index("base", "v1", &[&pulled, &unpulled]).await;
+    source.cli.run(&format!("upstream add hub --url {} {}", hub.url(), hub.allow_flags())).await;
+    source.registry.manifest("hub/base", "v1").await.expect("the cache fetches the index");
+    source.assert_serves("hub/base", &pulled.manifest.digest, &pulled).await;
+    source.push("team/app", "v1", &kept).await;
+    source.push("team/leak", "v1", &leak).await;
+    let [full, delta] = ["full", "delta"].map(|name| target.path(name));
+    source.export(&format!("/ --to {full}")).await;
+    source.cli.run("repo delete team/leak --yes").await;
+    source.export(&format!("/ --to {delta} --since {full}")).await;
+
+    assert!(target.cli.run(&format!("import start full --from {full} --wait")).await.contains("hub/base:v1"));
+    target.cli.run("import finish full").await;
+    target.push("team/leak", "local", &local).await;
+    let refused = target.cli.try_run(&format!("import start delta --from {delta} --restore")).await.unwrap_err();
+    assert!(refused.contains("another cluster"), "{refused}");
+    target.cli.run(&format!("import start delta --from {delta} --prune --wait")).await;
+    target.cli.run("import finish delta").await;
+    target.assert_lacks(&format!("team/leak/manifests/{}", leak.manifest.digest)).await;
+    target.assert_serves("team/leak", "local", &local).await;
+    target.assert_serves("team/app", "v1", &kept).await;
 }

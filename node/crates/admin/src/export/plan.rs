@@ -9,11 +9,14 @@ use std::path::Path;
 
 use archive::index::{Builder, Entry};
 use archive::layout::{DOCUMENT_BYTES_MAX, ITEMS_MAX};
+use archive::provenance::Provenance;
 use domain::limits::MANIFEST_BYTES_MAX;
 use domain::media_type::{DOCKER_LIST, OCI_INDEX};
 use domain::{Algorithm, Blake3Root, Digest, RepositoryName, Tag, manifest};
 use proto::admin::ExportSummary;
 use serde_json::{Value, json};
+use state::access::covers;
+use state::command::Ingest;
 use state::view::Freshness;
 use state::{View, rows};
 
@@ -28,6 +31,7 @@ const DETAILS_IN_ERROR_MAX: usize = 5;
 pub(super) struct Plan {
     pub(super) summary: ExportSummary,
     pub(super) index: Builder,
+    provenance: Provenance,
     /// The size of each manifest.
     pub(super) manifests: BTreeMap<Digest, u64>,
     /// The bodies of `spooled`, in that order.
@@ -70,7 +74,7 @@ impl Plan {
 
     pub(super) fn inventory(&self) -> String {
         let digests = self.manifests.keys().chain(self.blobs.keys()).chain(self.omitted.keys());
-        archive::inventory::render(self.summary.revision, digests.copied())
+        archive::inventory::render(&self.provenance, digests.copied())
     }
 
     fn check_limits(&self) -> Result<(), Error> {
@@ -103,6 +107,7 @@ impl Planner<'_> {
                     absent.insert(child.digest);
                 }
             }
+            self.excuse_unfetched(name, (digest, &row), &mut absent)?;
             if !absent.is_empty() {
                 let children = manifest::parse(&body, Some(&row.media_type)).map(|parsed| parsed.children);
                 for external in children.iter().flatten().filter(|child| child.is_external) {
@@ -117,6 +122,26 @@ impl Planner<'_> {
         self.plan.summary.manifests += digests.len() as u64;
         digests.iter().try_for_each(|digest| self.add_entries(name, *digest, in_index.contains(digest)))?;
         subjects.iter().try_for_each(|subject| self.add_referrers_tag(name, subject))
+    }
+
+    /// Removes from `absent` what is no loss: a cache fetches content when it is pulled, and so does a cut-over.
+    fn excuse_unfetched(
+        &mut self,
+        name: &RepositoryName,
+        (digest, row): (&Digest, &rows::Manifest),
+        absent: &mut BTreeSet<Digest>,
+    ) -> Result<(), Error> {
+        if absent.is_empty() || !Ingest::is_actor(&row.actor) {
+            return Ok(());
+        }
+        let unfetched = if self.view.upstream_of(name)?.is_some() || self.view.is_purging(name.as_str())? {
+            absent.clone()
+        } else {
+            self.view.unfetched_children(name, digest)?
+        };
+        absent.retain(|child| !unfetched.contains(child));
+        self.plan.provenance.unfetched.entry(name.to_string()).or_default().extend(unfetched);
+        Ok(())
     }
 
     fn add_manifest(&mut self, digest: Digest, body: &[u8]) -> Result<(), Error> {
@@ -205,6 +230,16 @@ impl Planner<'_> {
         let Planner { view, options, mut plan } = self;
         // The same bytes can be both a manifest and a blob.
         plan.blobs.retain(|digest, _| !plan.manifests.contains_key(digest));
+        let meta = view.meta()?;
+        let caches = view.upstreams()?.into_iter().map(|upstream| upstream.prefix);
+        plan.provenance = Provenance {
+            revision: view.revision().0,
+            cluster: meta.as_ref().map(|meta| meta.cluster.to_string()),
+            incarnation: meta.map(|meta| meta.incarnation),
+            prefix: Some(options.prefix.clone()),
+            caches: caches.filter(|cache| covers(&options.prefix, cache) || covers(cache, &options.prefix)).collect(),
+            ..plan.provenance
+        };
         let summary = &mut plan.summary;
         for (digest, row) in &plan.blobs {
             summary.bytes += row.size;

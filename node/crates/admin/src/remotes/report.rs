@@ -2,6 +2,7 @@
 
 use health::remotes::{add_activity, import_summary, mirror_summary, seconds, upstream_summary, url};
 use health::units::{bytes, count};
+use state::rows::RemoteKind;
 use state::view::{Error, View};
 
 use crate::phase::Services;
@@ -77,8 +78,19 @@ pub fn upstream_warning(UpstreamStatus { name, state, activity, .. }: &UpstreamS
     is_recent.then(|| code.with(format!("upstream {name} is {state}: {}", activity.last_error)))
 }
 
-fn import_warning(ImportStatus { name, state, last_error, progress, .. }: &ImportStatus) -> Option<Problem> {
+pub fn describe_pause(kind: RemoteKind, name: &str) -> String {
+    format!(
+        "{kind} {name} is paused after the restore or recovery; `cluster-cli {kind} resume {name} --dry-run` shows what \
+         resuming it would overwrite or delete"
+    )
+}
+
+fn import_warning(import: &ImportStatus) -> Option<Problem> {
+    let ImportStatus { name, state, last_error, progress, .. } = import;
     Some(match (state.as_str(), progress.unwrap_or_default().images_failed) {
+        _ if import.paused_after_restore => {
+            ProblemCode::PausedAfterRestore.with(describe_pause(RemoteKind::Import, name))
+        }
         ("failing", _) => ProblemCode::ImportFailing.with(format!("import {name} is failing: {last_error}")),
         ("finished" | "paused", _) | (_, 0) => return None,
         (_, failed) => {
@@ -90,6 +102,9 @@ fn import_warning(ImportStatus { name, state, last_error, progress, .. }: &Impor
 fn mirror_warning(mirror: &MirrorStatus) -> Option<Problem> {
     let MirrorStatus { name, state, last_error, lag_seconds, failed_images, .. } = mirror;
     Some(match (state.as_str(), failed_images.len() as u64) {
+        _ if mirror.paused_after_restore => {
+            ProblemCode::PausedAfterRestore.with(describe_pause(RemoteKind::Mirror, name))
+        }
         ("paused", _) => return None,
         ("failing", _) => ProblemCode::MirrorFailing.with(format!("mirror {name} is failing: {last_error}")),
         _ if *lag_seconds > MIRROR_LAG_SECONDS_MAX => {

@@ -56,26 +56,18 @@ pub struct RecoveryReport {
     pub others: Vec<(rows::Region, String)>,
     /// The cluster has certificates, so a node needs a token to join.
     pub has_certificates: bool,
-    /// Set if the cluster keys are lost.
-    pub lost_secrets: Option<LostSecrets>,
+    /// The cluster keys are lost, and with them every sealed secret.
+    pub has_lost_keys: bool,
 }
 
-/// Secrets that were sealed with keys that the restored cluster does not have.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LostSecrets {
-    /// Names of webhooks.
-    pub webhooks: Vec<String>,
-    /// Tags of DNSSEC keys.
-    pub dnssec_keys: Vec<u32>,
-    /// The private key of the registry's certificate, and the ACME account.
-    pub certificate: bool,
-}
+/// Reads and changes the state before the new incarnation can start. It runs again if the command is repeated.
+pub type PrepareState<'a> = &'a mut dyn FnMut(&View, &mut Batch) -> Result<(), Box<dyn std::error::Error>>;
 
 /// Makes this stopped node the only voter of a new incarnation. Blocking.
 ///
 /// Fails with `Identity` if the node is uninitialized, removed or diverged, and with `Storage` if its files are in use
 /// or the disk fails.
-pub fn recover(config: &Config) -> Result<RecoveryReport, Error> {
+pub fn recover(config: &Config, prepare: PrepareState<'_>) -> Result<RecoveryReport, Error> {
     let Some(identity) = identity_file::read(&config.data)? else {
         let detail = format!("{} is not the data directory of a cluster member", config.data.display());
         return Err(Error::Identity { detail });
@@ -89,7 +81,7 @@ pub fn recover(config: &Config) -> Result<RecoveryReport, Error> {
     };
     let (uncommitted_entries, first_corrupt) = apply_log(config, &identity, &state, &file)?;
     write_identity_header(&state, &next.identity_header()).map_err(storage_error)?;
-    let recovered = start_incarnation(config, &state, &file, &next, Vec::new())?;
+    let recovered = start_incarnation(config, &state, &file, &next, Vec::new(), prepare)?;
     Ok(RecoveryReport { uncommitted_entries, first_corrupt, ..recovered })
 }
 
@@ -170,6 +162,7 @@ fn start_incarnation(
     file: &Database,
     next: &IdentityFile,
     cluster_keys: Vec<ClusterKey>,
+    prepare: PrepareState<'_>,
 ) -> Result<RecoveryReport, Error> {
     let meta = StateFile::read_meta(&state.read().map_err(storage_error)?).map_err(storage_error)?;
     let Some(last) = meta.last_log_id else {
@@ -179,14 +172,16 @@ fn start_incarnation(
     let me = next.node.0;
     let members = BTreeMap::from([(me, BasicNode::new(&config.peer_address))]);
     let members = Membership::new(vec![BTreeSet::from([me])], members).map_err(storage_error)?;
+    let view = View::new(state.read().map_err(storage_error)?, Revision(last.index), Freshness::Local);
     let mut batch = Batch::begin(state).map_err(storage_error)?;
+    prepare(&view, &mut batch).map_err(|error| Error::Storage { detail: error.to_string() })?;
     batch
         .set_membership(&wire::encode_stored_membership(&StoredMembership::new(Some(last), members)))
+        .and_then(|()| batch.mark_restore_point(next.incarnation.0, Revision(last.index)))
         .and_then(|()| batch.commit(CommitMode::Durable))
         .map_err(storage_error)?;
     log::reset_after(file, last, next.node, &next.identity_header()).map_err(storage_error)?;
-    let view = View::new(state.read().map_err(storage_error)?, Revision(last.index), Freshness::Local);
-    let lost_secrets = write_keys(config, &view, next, cluster_keys)?;
+    let has_lost_keys = write_keys(config, &view, next, cluster_keys)?;
     identity_file::write(&config.data, next)?;
     let nodes = view.nodes().map_err(storage_error)?;
     let others = view.regions().map_err(storage_error)?.into_iter().filter_map(|region| {
@@ -203,19 +198,14 @@ fn start_incarnation(
         first_corrupt: None,
         others: others.collect(),
         has_certificates: view.ca().map_err(storage_error)?.is_some(),
-        lost_secrets,
+        has_lost_keys,
     })
 }
 
 /// Writes the keys of the new incarnation. A node without its own key file generates a new CA, which the cluster adopts
-/// after startup.
-fn write_keys(
-    config: &Config,
-    view: &View,
-    next: &IdentityFile,
-    cluster_keys: Vec<ClusterKey>,
-) -> Result<Option<LostSecrets>, Error> {
-    let Some(ca) = view.ca().map_err(storage_error)? else { return Ok(None) };
+/// after startup. Returns true if the cluster keys are lost.
+fn write_keys(config: &Config, view: &View, next: &IdentityFile, cluster_keys: Vec<ClusterKey>) -> Result<bool, Error> {
+    let Some(ca) = view.ca().map_err(storage_error)? else { return Ok(false) };
     let (name, row) = (node_name(next), view.node(next.node).map_err(storage_error)?);
     let is_own = |keys: &Keys| row.as_ref().is_some_and(|row| contains_key(&row.certificate, keys.id()));
     let keys = match Keys::read(&config.secrets()).map_err(storage_error)?.filter(|keys| keys.can_unseal_ca(&ca)) {
@@ -225,14 +215,7 @@ fn write_keys(
     };
     let keys = keys.map_err(key_error)?;
     keys.write(&config.secrets()).map_err(storage_error)?;
-    if keys.can_unseal_ca(&ca) {
-        return Ok(None);
-    }
-    Ok(Some(LostSecrets {
-        webhooks: view.webhooks().map_err(storage_error)?.into_iter().map(|(name, _)| name).collect(),
-        dnssec_keys: view.dns_keys().map_err(storage_error)?.iter().map(|key| key.tag).collect(),
-        certificate: view.certificate().map_err(storage_error)?.is_some_and(|row| !row.sealed.is_empty()),
-    }))
+    Ok(!keys.can_unseal_ca(&ca))
 }
 
 /// Rebuilds a cluster from a backup, as the node of `region`. Keeps an existing blob store of the same cluster.
@@ -248,6 +231,7 @@ pub fn restore(
     region: &RegionName,
     format: FormatStore,
     open_keys: impl FnOnce(Option<&[u8]>) -> Result<Vec<ClusterKey>, String>,
+    prepare: PrepareState<'_>,
 ) -> Result<RecoveryReport, Error> {
     ensure_not_member(config)?;
     let refused = |detail: String| Error::Refused { detail: format!("{}: {detail}", backup.display()) };
@@ -294,7 +278,7 @@ pub fn restore(
         store,
     };
     write_identity_header(&state, &next.identity_header()).map_err(storage_error)?;
-    let restored = start_incarnation(config, &state, &open_log(config)?, &next, cluster_keys)?;
+    let restored = start_incarnation(config, &state, &open_log(config)?, &next, cluster_keys, prepare)?;
     std::fs::remove_file(&marker).map_err(storage_error)?;
     Ok(restored)
 }

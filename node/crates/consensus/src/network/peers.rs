@@ -321,6 +321,7 @@ pub(crate) fn header(cluster: ClusterId, incarnation: Incarnation, to: NodeId) -
 
 /// Builds an endpoint with keepalive and window settings. Returns `None` for an invalid address.
 pub(crate) fn endpoint(address: &str, class: ChannelClass, profile: Profile) -> Option<Endpoint> {
+    tls::drill::permit_outbound().ok()?;
     let (stream, connection) = profile.windows();
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .ok()?

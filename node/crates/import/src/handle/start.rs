@@ -14,17 +14,30 @@ use crate::job::Job;
 use crate::pass::{ListedRepository, Mode, Pass};
 use crate::scheduler::takes_pushes;
 use crate::services::is_storage;
-use crate::settings::{Options, parse_names};
+use crate::settings::{ExportId, Options, parse_names};
 use crate::source::SourceKind;
 use crate::tally::{self, LISTED_MAX, Tally, printable};
 
 /// A listing that takes longer is left to the worker.
 const FIRST_LISTING_TIMEOUT: Duration = Duration::from_secs(5);
-const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(55 * 60);
+pub(super) const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(55 * 60);
 
 /// Source errors carry their own advice.
 fn unusable(error: impl std::fmt::Display) -> OperationError {
     OperationError::invalid(error.to_string(), "")
+}
+
+/// Says whether the backup or the export decides the tags of a restore.
+fn restore_notice(job: &Job, pass: &Pass) -> Result<Option<String>, OperationError> {
+    if !job.settings.options.restore {
+        return Ok(None);
+    }
+    let notice = if pass.is_newer_than_backup().map_err(unusable)? {
+        "the export is newer than the backup: tags follow the export, and the backup's other images are deleted"
+    } else {
+        "the metadata is at least as new as the export: only blobs are copied, and tags stay as they are"
+    };
+    Ok(Some(notice.to_owned()))
 }
 
 impl Handle {
@@ -37,6 +50,7 @@ impl Handle {
         let should_list = !request.connection.as_ref().is_some_and(|connection| connection.skip_check);
         let mut job = Box::pin(self.build_job(origin.clone(), request)).await?;
         let pass = self.open_plan(&mut job, Arc::default()).await?;
+        let notice = restore_notice(&job, &pass)?;
         if should_list
             && let Ok(Err(failure)) = tokio::time::timeout(FIRST_LISTING_TIMEOUT, pass.select_repositories()).await
             && failure.is_permanent()
@@ -44,7 +58,7 @@ impl Handle {
             return Err(unusable(failure));
         }
         let revision = self.services.propose(origin, set_job(&job)).await?.0;
-        let warnings = job.row.is_paused.then(|| paused_message(&job.row.name)).into_iter().collect();
+        let warnings = job.row.is_paused.then(|| paused_message(&job.row.name)).into_iter().chain(notice).collect();
         Ok(ChangeRemoteResponse { revision, warnings })
     }
 
@@ -56,11 +70,14 @@ impl Handle {
             Box::pin(self.build_job(Origin::system(), StartImportRequest { replace: true, ..request })).await?;
         let tally: Arc<Mutex<Tally>> = Arc::default();
         let pass = self.open_plan(&mut job, tally.clone()).await?;
+        let notice = restore_notice(&job, &pass)?;
         let late = |_| OperationError::invalid("the dry run exceeded 55 minutes", "select less with --include");
         let listed = tokio::time::timeout(DRY_RUN_TIMEOUT, pass.run()).await.map_err(late)?.map_err(unusable)?;
+        let changes = tally.lock().describe_changes();
         let Tally { counts, problems, .. } = std::mem::take(&mut *tally.lock());
         let (problems, problem_count) = (tally::to_messages(problems), counts.failed + counts.conflicts);
         let warnings = [
+            notice,
             (counts.pruned > 0).then(|| format!("tags that would be pruned: {}", counts.pruned)),
             (problem_count > LISTED_MAX as u64).then(|| format!("{LISTED_MAX} of {problem_count} problems are listed")),
         ];
@@ -78,13 +95,23 @@ impl Handle {
             untagged_visible: job.settings.kind.lists_untagged(),
             planned: listed.iter().take(LISTED_MAX).map(to_planned).collect(),
             problems,
-            warnings: warnings.into_iter().flatten().collect(),
+            warnings: warnings.into_iter().flatten().chain(changes).collect(),
         })
     }
 
     /// Opens the source on this node, and records its kind in the job.
     async fn open_plan(&self, job: &mut Job, tally: Arc<Mutex<Tally>>) -> Result<Arc<Pass>, OperationError> {
+        let bases = &job.settings.options.bases;
+        if bases.iter().any(|base| !is_storage(base) || !is_storage(&job.row.remote.url)) {
+            return Err(OperationError::invalid(
+                "--base applies only to exports",
+                "use paths on a node, or s3://BUCKET",
+            ));
+        }
         let source = self.services.open(job).await.map_err(unusable)?;
+        job.settings.export = source.provenance().and_then(|export| {
+            Some(ExportId { cluster: export.cluster.clone()?, position: (export.incarnation?, export.revision) })
+        });
         job.settings.kind = source.kind();
         job.settings.home_node = is_storage(&job.row.remote.url).then(|| self.services.reads.identity().node.0);
         job.row.moves_imported_tags = source.kind() == SourceKind::Layout;

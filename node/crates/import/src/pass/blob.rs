@@ -58,7 +58,7 @@ impl Pass {
     /// Returns true if the blob was added to the repository.
     pub(super) fn visit_blob<'a>(&'a self, repository: &'a Repository, child: Child) -> Step<'a, bool> {
         Box::pin(async move {
-            if self.has_blob(repository, &child.digest)? {
+            if self.has_blob(repository, &child.digest)? || self.is_unfetched(repository, &child.digest) {
                 return Ok(false);
             }
             let result = match self.mode {
@@ -71,17 +71,42 @@ impl Pass {
             };
             match result {
                 Err(Failure::Missing(_)) if self.source.omitted_root(&child.digest).is_some() => {
-                    Err(Failure::MissingBase(format!(
-                        "the incremental export omits blob {} of `{}`, which this registry lacks; import its base \
-                         export first",
+                    let reason = format!(
+                        "the incremental export omits blob {} of `{}`, which this registry lacks; name its base \
+                         export with --base",
                         child.digest, repository.source
-                    )))
+                    );
+                    // A restore saves every image that it can.
+                    Err(if self.job.settings.options.restore {
+                        Failure::Permanent(reason)
+                    } else {
+                        Failure::MissingBase(reason)
+                    })
                 }
                 // A foreign layer is copied only if the source itself holds it. Its URLs are never followed.
                 Err(Failure::Missing(_)) if child.is_external => Ok(false),
                 other => other.map_err(|failure| failure.about(format_args!("blob {}", child.digest))),
             }
         })
+    }
+
+    /// Stores the bytes of a known blob that has no replica. Returns false if the source lacks them too.
+    pub(super) async fn refill_blob(&self, repository: &Repository, digest: Digest) -> Result<bool, Failure> {
+        let _only_download = self.transfers.lock((digest, None)).await;
+        let Some(blob) = self.view()?.blob(&digest)? else { return Ok(true) };
+        if !self.view()?.holders(&digest)?.is_empty() {
+            return Ok(true);
+        }
+        let child = Child { digest, size: blob.size, is_external: false, may_be_manifest: false };
+        let result = match self.mode {
+            Mode::Copy => Box::pin(self.download(repository, &child)).await,
+            Mode::Plan => self.plan_blob(repository, &child).await,
+            Mode::Verify => return Ok(false),
+        };
+        match result {
+            Err(Failure::Missing(_)) => Ok(false),
+            other => other.map(|()| true).map_err(|failure| failure.about(format_args!("blob {digest}"))),
+        }
     }
 
     fn has_blob(&self, repository: &Repository, digest: &Digest) -> Result<bool, Failure> {

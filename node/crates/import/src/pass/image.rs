@@ -25,6 +25,7 @@ const DEPTH_MAX: usize = 8;
 const MANIFESTS_MAX: usize = 10_000;
 /// Blobs of one manifest that are copied concurrently.
 const CONCURRENT_BLOBS_MAX: usize = 8;
+const PARTIAL: &str = "it was only partly cached, so it is skipped; `policy set PREFIX --sparse accept` permits it";
 const DELETED: &str = "it was deleted in this registry, so the import does not restore it";
 
 struct ImageWalk<'a> {
@@ -56,6 +57,20 @@ pub(super) async fn visit(
     first: &OnceLock<Document>,
     turn: Option<&CancellationToken>,
 ) -> Result<bool, Failure> {
+    if pass.is_cache(&repository.source, &repository.target)? {
+        return Ok(false);
+    }
+    if pass.should_skip_partial(repository, &entry.reference).await? {
+        if pass.mode != Mode::Verify {
+            pass.tally.lock().report(
+                ProblemKind::Conflict,
+                repository.target.as_str(),
+                &entry.reference.to_string(),
+                PARTIAL,
+            );
+        }
+        return Ok(false);
+    }
     let (complete, known_referrers, pending_referrers) = Default::default();
     let mut walk =
         ImageWalk { pass, repository, first, visits: 0, complete, known_referrers, pending_referrers, writes: 0 };
@@ -93,7 +108,13 @@ impl ImageWalk<'_> {
         // The local tag is read before the source's, and the put is conditional on it, so a tag never moves back.
         let (ownership, local) = {
             let view = pass.view()?;
-            (view.tag_ownership(&pass.job.row, target, tag)?, view.tag(target, tag)?)
+            match view.tag(target, tag)? {
+                Some(row) if pass.job.settings.options.restore => {
+                    let is_restored = view.is_tag_restored(target, tag, &row)?;
+                    (if is_restored { TagOwnership::Job } else { TagOwnership::Local }, Some(row))
+                }
+                row => (view.tag_ownership(&pass.job.row, target, tag)?, row),
+            }
         };
         if ownership == TagOwnership::Deleted {
             self.report_conflict(tag, DELETED);
@@ -135,6 +156,9 @@ impl ImageWalk<'_> {
         };
         let difference = format!("the tag is {} here and {digest} at the source", local.digest);
         let reason = match ownership {
+            TagOwnership::Local if self.pass.job.settings.options.restore => {
+                format!("{difference}; it was set after the restore, so it stays")
+            }
             // That is what a cut-over is for, so it is no difference.
             TagOwnership::Local if local.revision > self.pass.job.row.created => {
                 format!("{difference}; it was pushed here after the import started, so it stays")
@@ -147,7 +171,11 @@ impl ImageWalk<'_> {
                 reason
             }
             _ if is_verifying => return Err(Failure::Permanent(difference)),
-            _ => return Ok(Some(Condition::Matches(vec![local.digest]))),
+            _ => {
+                let name = &self.repository.target;
+                self.pass.announce(format_args!("moves {name}:{tag} from {} to {digest}", local.digest));
+                return Ok(Some(Condition::Matches(vec![local.digest])));
+            }
         };
         self.report_conflict(tag, &reason);
         Ok(None)
@@ -199,6 +227,9 @@ impl ImageWalk<'_> {
             self.merge(&mut outcome, result.map(drop))?;
         }
         for child in &document.manifests {
+            if pass.is_unfetched(repository, &child.digest) {
+                continue;
+            }
             let result = self.visit_child(child, depth + 1).await;
             self.merge(&mut outcome, result)?;
             if outcome.as_ref().is_err_and(|failure| !failure.is_permanent()) {

@@ -1,16 +1,19 @@
 //! Finds imported tags that the source no longer has, and deletes or reports them.
 
+mod manifests;
+mod scope;
+
 use std::collections::HashMap;
 
 use domain::{Digest, Reference, RepositoryName, Tag};
 use futures_util::{StreamExt as _, stream};
 use registry::Condition;
-use state::command::Ingest;
 use state::view::tag_subject;
 
+use self::scope::Scope;
 use super::{ListedRepository, Mode, Pass, Step};
 use crate::failure::Failure;
-use crate::source::{ENTRIES_MAX, REPOSITORIES_MAX, SourceError};
+use crate::source::{ENTRIES_MAX, SourceError};
 use crate::tally::ProblemKind;
 
 const PAGE_ROWS: usize = 1000;
@@ -29,6 +32,8 @@ struct Comparison {
     imported: u64,
     removed: u64,
     tags: Vec<RemovedTag>,
+    /// The names at the source and here.
+    repositories: Vec<(RepositoryName, RepositoryName)>,
 }
 
 /// Rounds up, so that a small mirror can prune one tag.
@@ -39,12 +44,16 @@ fn is_within_limit(removed: u64, imported: u64, percent: u32) -> bool {
 impl Pass {
     pub(super) async fn handle_removed_tags(&self, listed: &[ListedRepository]) -> Result<(), Failure> {
         let options = &self.job.settings.options;
-        let is_complete = !self.source.is_delta() && !listed.iter().any(|repository| repository.has_failed);
-        if !is_complete || !(options.prune || self.mode == Mode::Verify) {
+        let is_complete = !listed.iter().any(|repository| repository.has_failed);
+        if !is_complete || !(options.prune || options.restore || self.mode == Mode::Verify) {
             return Ok(());
         }
-        let Comparison { imported, removed, tags } = self.compare_tags(listed).await?;
-        if self.mode != Mode::Verify && !is_within_limit(removed, imported, options.prune_max_percent) {
+        let scope = self.prune_scope().await?;
+        let Comparison { imported, removed, tags, repositories } = self.compare_tags(&scope, listed).await?;
+        if !options.restore
+            && self.mode != Mode::Verify
+            && !is_within_limit(removed, imported, options.prune_max_percent)
+        {
             return Err(Failure::Permanent(format!(
                 "nothing was pruned: the source no longer lists {removed} of {imported} imported tags, which is more \
                  than {}%; check the source, or raise --prune-max",
@@ -53,21 +62,32 @@ impl Pass {
         }
         let mut steps = stream::iter(tags).map(|tag| self.handle_tag(tag)).buffer_unordered(options.concurrency());
         while steps.next().await.transpose()?.is_some() {}
+        if scope.includes_manifests && self.mode != Mode::Verify && removed <= REMOVED_MAX as u64 {
+            for (source, target) in &repositories {
+                let result = self.retry(&|| Box::pin(self.prune_manifests(&scope, source, target))).await;
+                self.park(target.as_str(), "", result)?;
+            }
+        }
         Ok(())
     }
 
-    async fn compare_tags(&self, listed: &[ListedRepository]) -> Result<Comparison, Failure> {
+    async fn compare_tags(&self, scope: &Scope, listed: &[ListedRepository]) -> Result<Comparison, Failure> {
         let sources: HashMap<_, _> = listed.iter().map(|listed| (&listed.target, &listed.source)).collect();
-        let (job, mut comparison) = (self.job.row.clone(), Comparison::default());
+        let mut comparison = Comparison::default();
         let has_catalog = self.job.settings.options.repositories.is_empty();
-        for target in self.services.scan(move |view| view.import_repositories(&job, None, REPOSITORIES_MAX)).await? {
+        for target in scope.repositories.iter().cloned() {
             let (source, names) = match (sources.get(&target), self.job.row.names.to_source(&target)) {
                 (Some(&source), _) => (source.clone(), self.retry(&|| Box::pin(self.list_tags(source))).await?),
-                (None, Some(source)) if has_catalog => (source, Vec::new()),
-                // The job's filters no longer select it.
+                (None, Some(source))
+                    if has_catalog && (self.source.provenance().is_none() || self.is_in_scope(&source)) =>
+                {
+                    (source, Vec::new())
+                }
+                // The job's filters no longer select it, or the export is of another prefix.
                 (None, _) => continue,
             };
-            for (tag, digest) in self.imported_tags(target.clone()).await? {
+            comparison.repositories.push((source.clone(), target.clone()));
+            for (tag, digest) in self.imported_tags(scope, target.clone()).await? {
                 comparison.imported += 1;
                 if names.binary_search_by(|name| name.as_str().cmp(tag.as_str())).is_err() {
                     comparison.removed += 1;
@@ -85,16 +105,16 @@ impl Pass {
         Ok(comparison)
     }
 
-    /// The selected tags that this job set last.
-    async fn imported_tags(&self, repository: RepositoryName) -> Result<Vec<(Tag, Digest)>, Failure> {
+    /// The selected tags that this job may delete.
+    async fn imported_tags(&self, scope: &Scope, name: RepositoryName) -> Result<Vec<(Tag, Digest)>, Failure> {
         let (mut imported, mut last) = (Vec::new(), None);
         loop {
-            let (repository, after): (_, Option<String>) = (repository.clone(), last);
+            let (repository, after): (_, Option<String>) = (name.clone(), last);
             let page = self.services.scan(move |view| view.tags(&repository, after.as_deref(), PAGE_ROWS)).await?;
             last = page.get(PAGE_ROWS - 1).map(|(tag, _)| tag.to_string());
             for (tag, row) in page {
                 let is_selected = self.job.settings.options.selects_tag(tag.as_str()) || tag_subject(&tag).is_some();
-                if is_selected && Ingest::job_of(&row.actor) == Some(&self.job.row.name) {
+                if is_selected && scope.owns_tag(&self.view()?, &name, &tag, &row)? {
                     imported.push((tag, row.digest));
                 }
             }
@@ -113,7 +133,7 @@ impl Pass {
 
     async fn prune(&self, removed: &RemovedTag) -> Result<(), Failure> {
         let RemovedTag { source, target, tag, digest } = removed;
-        if !self.job.settings.options.prune {
+        if !self.job.settings.options.prune && !self.job.settings.options.restore {
             let reason = "the source no longer lists this tag; it stays here because the import has no --prune";
             self.tally.lock().report(ProblemKind::Extra, target.as_str(), tag.as_str(), reason);
             return Ok(());
@@ -123,6 +143,7 @@ impl Pass {
             Err(SourceError::NotFound(_)) => {}
             other => return Ok(other.map(drop)?),
         }
+        self.announce(format_args!("deletes {target}:{tag}"));
         let is_pruned = match self.mode {
             Mode::Verify => return Err(Failure::Permanent("the source no longer has this tag".to_owned())),
             Mode::Plan => true,

@@ -16,6 +16,7 @@ use crate::outcome::{Outcome, QuotaResource, Refusal};
 use crate::rows::{Link, Manifest, Policy, Quota, QuotaRow, Repository, Usage, UsageCursor};
 use crate::table::Error;
 use crate::table::read::ReadState;
+use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{self, KeyBuilder, Space};
 
 /// Refuses `added` if it would exceed any quota that covers the repository.
@@ -86,7 +87,9 @@ impl ApplyContext<'_> {
         digest: &Digest,
         size: u64,
     ) -> Result<(), ApplyError> {
-        if self.state.link(repository, digest)?.is_some_and(|link| link.present) {
+        if self.state.link(repository, digest)?.is_some_and(|link| link.present)
+            || self.state.is_replay(self.ingest())?
+        {
             return Ok(());
         }
         // An empty blob can still create a repository.

@@ -4,6 +4,7 @@ pub(crate) mod eviction;
 mod imports;
 pub(crate) mod ingest;
 mod mirrors;
+pub(crate) mod restore;
 mod upstreams;
 
 use domain::{NodeId, Revision};
@@ -56,13 +57,15 @@ impl ApplyContext<'_> {
             RemoteChange::SetUpstream(row) => self.set_upstream(row)?,
             RemoteChange::RemoveUpstream { name, purge } => self.remove_upstream(name, *purge)?,
             RemoteChange::ReportGone { repository, tag } => self.report_gone(repository, tag)?,
-            RemoteChange::SetImport(job) => self.set_import(job)?,
+            RemoteChange::SetImport(job) => self.set_import(job, false)?,
+            RemoteChange::SetRestoringImport(job) => self.set_import(job, true)?,
             RemoteChange::SetImportPhase { name, phase } => self.set_import_phase(name, *phase)?,
             RemoteChange::Import(name, change) => self.change_import(name, *change)?,
             RemoteChange::ReportImport(report) => self.record_import_report(report)?,
             RemoteChange::SetMirror(row) => self.set_mirror(row)?,
             RemoteChange::Mirror(name, change) => self.change_mirror(name, *change)?,
             RemoteChange::ReportMirror(report) => self.record_mirror_report(report)?,
+            RemoteChange::ReportSent(report) => self.record_sent(report)?,
             RemoteChange::Reseal { kind, name, before, sealed } => match kind {
                 RemoteKind::Upstream => {
                     self.reseal::<Upstream>(named(Space::Upstreams, name), before, sealed, |row| &mut row.remote)?;

@@ -61,7 +61,11 @@ pub(super) fn validate_put(
     }
     let (_, mut policy) = state.effective_policy(put.repository.as_str())?;
     let is_on_demand = ingest.is_some_and(Ingest::is_on_demand);
-    policy.sparse |= is_on_demand;
+    let is_replay = state.is_replay(ingest)?;
+    policy.sparse |= is_on_demand || is_replay;
+    if is_replay {
+        policy.immutable_tags.clear();
+    }
     let children = resolve_children(state, put, &policy, rules)?;
     let mut tags = CurrentTags::new();
     for tag in &put.tags {
@@ -85,10 +89,12 @@ pub(super) fn validate_put(
         bytes += state.blob(&child.digest)?.map_or(0, |blob| blob.size);
     }
     let added = Usage { bytes, manifests: u64::from(existing.is_none()), tags: new_tags, repositories: 0 };
-    quota::check(state, &put.repository, &added)?;
+    if !is_replay {
+        quota::check(state, &put.repository, &added)?;
+    }
     let (_, placement) = state.effective_placement(put.repository.as_str())?;
     // Such a manifest needs no children at all, and a pull is waiting for it.
-    if !is_on_demand {
+    if !is_on_demand && !is_replay {
         check_durability(state, &children, policy.durability, &placement, origin_region)?;
     }
     Ok(ValidatedPut { children, tags, existing, annotations })

@@ -55,7 +55,7 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Command::SetPolicy(change) if change.needs_safety_level() => SAFETY_LEVEL,
-            Command::Remote(_) => REMOTE_LEVEL,
+            Command::Remote(change) => change.level(),
             _ if self.needs_remote_level() => REMOTE_LEVEL,
             _ if self.needs_trash() => MANAGEMENT_LEVEL,
             Command::RecordBlob { is_repair: true, .. } => SAFEGUARDS_LEVEL,

@@ -1,8 +1,9 @@
 //! Commands for upstreams, imports, push mirrors and eviction (format level 13 and later).
 
 use domain::event::Position;
-use domain::{Digest, NodeId, RepositoryName, Revision, Tag};
+use domain::{Digest, NodeId, Reference, RepositoryName, Revision, Tag};
 
+use crate::level::{REMOTE_LEVEL, SAFETY_LEVEL};
 use crate::rows::{EvictionLimits, ImportJob, ImportPhase, PushMirror, Remote, RemoteKind, Retention, Upstream};
 
 const CACHE_ACTOR_PREFIX: &str = "cache:";
@@ -68,6 +69,8 @@ pub enum RemoteChange {
     },
     /// Takes the operator's fields and revokes the claim. A new job may replace a finished one.
     SetImport(Box<ImportJob>),
+    /// Like `SetImport`, for a job that completes a restore from the exports of this cluster.
+    SetRestoringImport(Box<ImportJob>),
     SetImportPhase {
         name: String,
         phase: ImportPhase,
@@ -78,6 +81,7 @@ pub enum RemoteChange {
     SetMirror(Box<PushMirror>),
     Mirror(String, WorkerChange),
     ReportMirror(MirrorReport),
+    ReportSent(Box<SentReport>),
     /// Replaces sealed secrets after a key rotation, if they still equal `before`.
     Reseal {
         kind: RemoteKind,
@@ -88,7 +92,7 @@ pub enum RemoteChange {
     Evict(Box<Eviction>),
     /// Deletes the next page of a purged cache.
     AdvancePurge,
-    /// Deletes the next page of the rows that finished and removed imports have left.
+    /// Deletes the next page of the rows that ended imports and removed mirrors have left.
     AdvanceCleanup,
 }
 
@@ -150,6 +154,25 @@ pub struct MirrorReport {
     pub progress: Vec<u8>,
 }
 
+/// A tag or manifest of a local repository, at one target of a mirror.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SentItem {
+    pub repository: RepositoryName,
+    /// A hash of the target's address and of the repository's name there.
+    pub target: u64,
+    pub reference: Reference,
+}
+
+/// Records what a mirror is about to send. A mirror deletes nothing else at its target.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SentReport {
+    pub name: String,
+    pub fence: Revision,
+    pub item: SentItem,
+    /// The new value, and the previous one in case the request fails. Empty deletes the record.
+    pub digests: Vec<Digest>,
+}
+
 /// The limits of an upstream, or the size limit of a retention policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EvictionRule {
@@ -209,18 +232,24 @@ impl WorkerChange {
 }
 
 impl RemoteChange {
+    pub(crate) fn level(&self) -> u32 {
+        if matches!(self, Self::SetRestoringImport(_) | Self::ReportSent(_)) { SAFETY_LEVEL } else { REMOTE_LEVEL }
+    }
+
     /// False for the changes that nodes propose by themselves.
     pub(crate) fn is_operator_change(&self) -> bool {
         match self {
             Self::SetUpstream(_)
             | Self::RemoveUpstream { .. }
             | Self::SetImport(_)
+            | Self::SetRestoringImport(_)
             | Self::SetImportPhase { .. }
             | Self::SetMirror(_) => true,
             Self::Import(_, change) | Self::Mirror(_, change) => !matches!(change, WorkerChange::Claim { .. }),
             Self::ReportGone { .. }
             | Self::ReportImport(_)
             | Self::ReportMirror(_)
+            | Self::ReportSent(_)
             | Self::Reseal { .. }
             | Self::Evict(_)
             | Self::AdvancePurge
@@ -247,6 +276,7 @@ impl RemoteChange {
                 details.push(("overwrite", job.overwrites.to_string()));
                 (if job.changed == Revision(0) { "import.start" } else { "import.set" }, &job.name, details)
             }
+            Self::SetRestoringImport(job) => ("import.restore", &job.name, remote_details(&job.remote, "")),
             Self::SetImportPhase { name, phase } => match phase {
                 ImportPhase::Copying => ("import.revert", name, Vec::new()),
                 ImportPhase::Cutover => ("import.cutover", name, Vec::new()),
@@ -263,6 +293,7 @@ impl RemoteChange {
             Self::SetMirror(row) => ("mirror.set", &row.name, remote_details(&row.remote, &row.prefix)),
             Self::Mirror(name, change) => (&format!("mirror.{}", change.verb()), name, Vec::new()),
             Self::ReportMirror(report) => ("mirror.report", &report.name, vec![("cursor", report.cursor.to_string())]),
+            Self::ReportSent(report) => ("mirror.sent", &report.name, Vec::new()),
             Self::Reseal { kind, name, .. } => (&format!("{kind}.reseal"), name, Vec::new()),
             Self::Evict(eviction) => {
                 ("evict", eviction.repository.as_str(), vec![("manifests", eviction.manifests.len().to_string())])

@@ -144,3 +144,14 @@ pub struct PushMirror {
     pub resyncs: u64,
     pub progress: Vec<u8>,
 }
+
+/// Where the history of a restored or recovered cluster continues from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RestorePoint {
+    /// The incarnation that the backup or the survivor had. 0 stands for the cluster's first.
+    pub incarnation: u32,
+    /// The last revision that was kept.
+    pub revision: Revision,
+    /// The incarnation that continues from there.
+    pub successor: u32,
+}

@@ -94,6 +94,7 @@ impl WriteScope {
             RemoteChange::ReportGone { .. }
             | RemoteChange::ReportImport(_)
             | RemoteChange::ReportMirror(_)
+            | RemoteChange::ReportSent(_)
             | RemoteChange::Import(_, WorkerChange::Claim { .. })
             | RemoteChange::Mirror(_, WorkerChange::Claim { .. })
             | RemoteChange::AdvanceCleanup => Self::background(),

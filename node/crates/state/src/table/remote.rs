@@ -1,16 +1,17 @@
 //! Keys, indexes and reads for upstreams, imports, mirrors and eviction. Rows that commands carry are encoded in
 //! `wire::remote`.
 
-use domain::{Digest, RepositoryName, Revision, Tag};
+use domain::{Digest, Reference, RepositoryName, Revision, Tag};
 
 use super::Error;
+use super::events::event_log;
 use super::identity::named;
 use super::read::ReadState;
 use super::space::{self, KeyBuilder, Space};
 use crate::access::covers;
 use crate::codec::impl_row;
-use crate::command::EvictionRule;
-use crate::rows::{ImportJob, ImportPhase, PushMirror, Upstream};
+use crate::command::{EvictionRule, Ingest, SentItem};
+use crate::rows::{ImportJob, ImportPhase, PushMirror, RestorePoint, Upstream};
 
 /// A push mirror reads the history of deleted tags to find the deletions that it missed.
 const MIRRORED_HISTORY_MS: u64 = 30 * 86_400_000;
@@ -39,6 +40,11 @@ pub(crate) struct FlagRow(pub(crate) bool);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OpaqueRow(pub(crate) Vec<u8>);
 
+/// The values that a mirror has sent for a tag or manifest.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SentRow(pub(crate) Vec<Digest>);
+
+impl_row!(SentRow(_));
 impl_row!(ActiveImport { created, phase });
 impl_row!(LastUse { number, since_ms, at_ms });
 impl_row!(FlagRow(_));
@@ -89,6 +95,31 @@ pub(crate) fn imported_key(job: Revision, repository: &RepositoryName) -> Vec<u8
     Section::Repositories.key(job).repository(repository).build()
 }
 
+pub(crate) fn ledger_key(ledger: Revision) -> KeyBuilder {
+    KeyBuilder::new(Space::MirrorRecords).u64(ledger.0)
+}
+
+/// Tags sort before manifests, which is the order in which a mirror deletes them.
+pub(crate) const SENT_TAG: u8 = 1;
+const SENT_MANIFEST: u8 = 2;
+
+pub(crate) fn sent_key(ledger: Revision, item: &SentItem) -> Vec<u8> {
+    let key = ledger_key(ledger).repository(&item.repository).u64(item.target);
+    match &item.reference {
+        Reference::Tag(tag) => key.raw(&[SENT_TAG]).tag(tag).build(),
+        Reference::Digest(digest) => key.raw(&[SENT_MANIFEST]).digest(digest).build(),
+    }
+}
+
+/// Describes the last restore or recovery.
+pub(crate) fn restore_point(state: &impl ReadState) -> Result<Option<RestorePoint>, Error> {
+    let recoveries = event_log(state)?.recoveries;
+    let mut incarnations = recoveries.chunk_by(|first, second| first.0 == second.0).map(|entries| entries[0]).rev();
+    let Some((successor, first_new)) = incarnations.next() else { return Ok(None) };
+    let incarnation = incarnations.next().map_or(0, |(incarnation, _)| incarnation);
+    Ok(Some(RestorePoint { incarnation, successor, revision: Revision(first_new.0.saturating_sub(1)) }))
+}
+
 pub(crate) fn last_use_key(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
     KeyBuilder::new(Space::LastUses).repository(repository).digest(digest).build()
 }
@@ -108,6 +139,20 @@ pub(crate) trait ReadRemotes: ReadState {
 
     fn mirror(&self, name: &str) -> Result<Option<PushMirror>, Error> {
         self.row(&named(Space::Mirrors, name))
+    }
+
+    fn mirror_ledger(&self, name: &str) -> Result<Option<Revision>, Error> {
+        self.row(&named(Space::MirrorLedgers, name))
+    }
+
+    fn is_restoring_import(&self, name: &str) -> Result<bool, Error> {
+        self.contains_key(&named(Space::RestoringImports, name))
+    }
+
+    /// True for a write that the cluster had already accepted before it was lost. Policies do not refuse it again.
+    fn is_replay(&self, ingest: Option<&Ingest>) -> Result<bool, Error> {
+        let Some(Ingest::Import { job, .. }) = ingest else { return Ok(false) };
+        self.is_restoring_import(job)
     }
 
     fn has_rows(&self, space: Space) -> Result<bool, Error> {

@@ -219,6 +219,12 @@ pub(crate) enum Space {
     TrashUndo = 0xa2,
     /// `repository ‖ digest` → when the manifest or one of its tags was last restored from the trash.
     Restored = 0xa3,
+    /// `name` → the revision that identifies a mirror's records.
+    MirrorLedgers = 0xb0,
+    /// `ledger ‖ repository ‖ target ‖ tag or digest` → what the mirror has sent.
+    MirrorRecords = 0xb1,
+    /// `name` → empty. Present if the import completes a restore.
+    RestoringImports = 0xb2,
 }
 
 pub(crate) struct KeyBuilder(Vec<u8>);

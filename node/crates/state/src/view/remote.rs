@@ -1,5 +1,8 @@
 //! Reads upstreams, import jobs, push mirrors and the schema 1 policy.
 
+mod restore;
+mod sent;
+
 use std::collections::BTreeSet;
 
 use domain::{Digest, RegionId, RepositoryName, Tag};

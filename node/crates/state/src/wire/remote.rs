@@ -1,13 +1,14 @@
 //! Converts the commands and refusals of upstreams, imports and mirrors to and from protobuf.
 
-use domain::{NodeId, Revision};
+use domain::{NodeId, Reference, Revision};
 use proto::log::{self, ingest::Source, remote_change::Change, worker_change};
 
 use super::Error;
 use super::fields::{id, invalid_field, read_repository, read_tag};
 use crate::codec::{DecodeError, Field, Reader, Row, UNKNOWN_VERSION, Writer, impl_row};
 use crate::command::{
-    Eviction, EvictionRule, ImportReport, Ingest, MirrorReport, PassSummary, RemoteChange, WorkerChange,
+    Eviction, EvictionRule, ImportReport, Ingest, MirrorReport, PassSummary, RemoteChange, SentItem, SentReport,
+    WorkerChange,
 };
 use crate::outcome::RemoteRefusal;
 use crate::rows::{
@@ -30,6 +31,18 @@ impl_row!(ImportReport { name, fence, progress, problems, pass });
 impl_row!(MirrorReport { name, fence, cursor, progress });
 impl_row!(EvictionRule { prefix, limits });
 impl_row!(Eviction { repository, rule, last_use, manifests, blobs });
+impl_row!(SentItem { repository, target, reference });
+impl_row!(SentReport { name, fence, item, digests });
+
+impl Field for Reference {
+    fn write_field(&self, writer: &mut Writer) {
+        self.to_string().write_field(writer);
+    }
+
+    fn read_field(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Reference::parse(&String::read_field(reader)?).map_err(|_| DecodeError("invalid tag or digest"))
+    }
+}
 
 impl Field for ImportPhase {
     fn write_field(&self, writer: &mut Writer) {
@@ -73,6 +86,8 @@ pub(super) fn change(value: &RemoteChange) -> log::RemoteChange {
             (name, Change::Reseal(log::ResealRemote { kind: *kind as u32, before: id(before), sealed: id(sealed) }))
         }
         RemoteChange::Evict(eviction) => ("", Change::EvictionRow(eviction.encode().into())),
+        RemoteChange::ReportSent(report) => ("", Change::SentRow(report.encode().into())),
+        RemoteChange::SetRestoringImport(row) => ("", Change::RestoringImportRow(row.encode().into())),
         RemoteChange::AdvancePurge => ("", Change::AdvancePurge(true)),
         RemoteChange::AdvanceCleanup => ("", Change::AdvanceCleanup(true)),
     };
@@ -99,6 +114,8 @@ pub(super) fn read_change(log::RemoteChange { name, change }: log::RemoteChange)
             RemoteChange::Reseal { kind: read_kind(kind)?, name, before: before.into(), sealed: sealed.into() }
         }
         Change::EvictionRow(raw) => RemoteChange::Evict(Box::new(read_row(&raw)?)),
+        Change::SentRow(raw) => RemoteChange::ReportSent(Box::new(read_row(&raw)?)),
+        Change::RestoringImportRow(raw) => RemoteChange::SetRestoringImport(Box::new(read_row(&raw)?)),
         Change::AdvancePurge(_) => RemoteChange::AdvancePurge,
         Change::AdvanceCleanup(_) => RemoteChange::AdvanceCleanup,
     })

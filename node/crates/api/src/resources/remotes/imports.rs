@@ -109,6 +109,8 @@ fn options(settings: &ImportSettings) -> Settings {
         )
         .with_flag("overwrite", settings.overwrite)
         .with_flag("link-existing", settings.link_existing)
+        .with_flag("restore", settings.restore)
+        .with("base", &settings.bases)
         .with("via", non_empty(&settings.via))
         .with("concurrency", Some(settings.concurrency).filter(|count| ![0, CONCURRENCY_DEFAULT].contains(count)))
 }
@@ -150,6 +152,7 @@ pub async fn act(context: &Context, name: &str, action: Action) -> Result<Change
     let (verb, command) = match &action {
         Action::Pause(true) => ("Pause", subject.command("pause")),
         Action::Pause(false) => ("Resume", subject.command("resume")),
+        Action::PreviewResume(_) => ("Preview", subject.command("resume").flag("--dry-run")),
         Action::Cancel(_) => ("Remove", subject.command("cancel")),
         Action::Sync(_) => ("Start another pass of", subject.command("sync")),
         Action::Verify(_) => ("Start the verification of", subject.command("verify")),

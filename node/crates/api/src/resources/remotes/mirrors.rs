@@ -91,6 +91,7 @@ pub async fn act(context: &Context, name: &str, action: Action) -> Result<Change
     let (verb, command) = match action {
         Action::Pause(true) => ("Pause", "pause"),
         Action::Pause(false) => ("Resume", "resume"),
+        Action::PreviewResume(_) => ("Preview", "resume --dry-run"),
         Action::Sync(_) => ("Start a full sync of", "sync"),
         Action::Remove(_) => ("Remove", "remove"),
     };

@@ -20,7 +20,7 @@ async fn interrupted_recovery_blocks_start_and_can_resume() {
     let started =
         super::super::open(config.clone(), Some(identity.store.into()), runtime::Tasks::new()).await.map(drop);
     assert!(started.is_err(), "starting would make it the only voter of the old incarnation");
-    let recovered = recover(&config).expect("recovery resumes");
+    let recovered = recover(&config, &mut |_, _| Ok(())).expect("recovery resumes");
     assert_eq!(recovered.incarnation, next.incarnation);
     assert_eq!(identity_file::read(&config.data).expect("reads"), Some(next));
 }

@@ -52,8 +52,8 @@ async fn cluster_recovers_from_one_node_and_others_rejoin() {
         node.stop().await;
     }
     // Recover twice, as an operator would after an interruption.
-    let first = offline(|| bootstrap::recover(&nodes[1].config)).await;
-    let again = offline(|| bootstrap::recover(&nodes[1].config)).await;
+    let first = offline(|| bootstrap::recover(&nodes[1].config, &mut |_, _| Ok(()))).await;
+    let again = offline(|| bootstrap::recover(&nodes[1].config, &mut |_, _| Ok(()))).await;
     assert!(again.incarnation > first.incarnation && first.incarnation.0 > 1_000_000);
     assert_eq!((first.node, first.first_corrupt, first.others.len()), (NodeId(2), None, 2));
     assert!(first.revision.0 >= before, "recovered only revision {} of {before}", first.revision);
@@ -102,7 +102,14 @@ async fn back_up(node: &TestNode, path: &Path) -> u64 {
 fn restore(node: &TestNode, backup: &Path, region: &str) -> Result<RecoveryReport, bootstrap::Error> {
     let store = node.store();
     let region = RegionName::parse(region).unwrap();
-    bootstrap::restore(&node.config, backup, &region, Box::new(move |_, _| Ok(store.into())), |_| Ok(Vec::new()))
+    bootstrap::restore(
+        &node.config,
+        backup,
+        &region,
+        Box::new(move |_, _| Ok(store.into())),
+        |_| Ok(Vec::new()),
+        &mut |_, _| Ok(()),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

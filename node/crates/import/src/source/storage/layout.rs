@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use archive::index::{self, Repository, Target};
 use archive::inventory::parse_base;
-use archive::layout::{BASE_FILE, DOCUMENT_BYTES_MAX, INDEX_FILE, blob_path};
+use archive::layout::{
+    BASE_FILE, DOCUMENT_BYTES_MAX, INDEX_FILE, INVENTORY_FILE, MARKER_FILE, blob_path, parse_marker,
+};
+use archive::provenance::Provenance;
 use domain::limits::MANIFEST_BYTES_MAX;
 use domain::{Blake3Root, Digest, Reference, RepositoryName, Tag};
 use tokio::task::{JoinError, spawn_blocking};
@@ -17,6 +20,22 @@ pub(super) struct Layout {
     repositories: BTreeMap<String, Repository>,
     /// The blobs that an incremental export omits.
     base: BTreeMap<Digest, Blake3Root>,
+    provenance: Option<Provenance>,
+}
+
+async fn read_provenance(files: &Files) -> Result<Option<Provenance>, SourceError> {
+    let Some(file) = optional(files.open(INVENTORY_FILE).await)? else { return Ok(None) };
+    let body = file.read(DOCUMENT_BYTES_MAX).await?;
+    let parsed = spawn_blocking(move || Provenance::parse(&String::from_utf8_lossy(&body))).await;
+    let Some(mut provenance) = parsed.map_err(|error| SourceError::Transient(error.to_string()))? else {
+        return Ok(None);
+    };
+    if provenance.prefix.is_none()
+        && let Some(marker) = optional(files.open(MARKER_FILE).await)?
+    {
+        provenance.prefix = parse_marker(&marker.read(MANIFEST_BYTES_MAX as u64).await?);
+    }
+    Ok(Some(provenance))
 }
 
 impl Layout {
@@ -35,7 +54,7 @@ impl Layout {
             let parsed = spawn_blocking(move || parse_base(&String::from_utf8_lossy(&body))).await.map_err(stopped)?;
             base = parsed.map_err(|error| file.invalid(&error))?;
         }
-        Ok(Layout { files, repositories, base })
+        Ok(Layout { provenance: read_provenance(&files).await?, files, repositories, base })
     }
 
     fn repository(&self, name: &RepositoryName) -> Result<&Repository, SourceError> {
@@ -58,6 +77,10 @@ impl Layout {
 impl Source for Layout {
     fn kind(&self) -> SourceKind {
         SourceKind::Layout
+    }
+
+    fn provenance(&self) -> Option<&Provenance> {
+        self.provenance.as_ref()
     }
 
     fn is_delta(&self) -> bool {

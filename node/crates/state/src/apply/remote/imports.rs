@@ -45,7 +45,7 @@ impl ApplyContext<'_> {
         self.state.put(named(Space::Imports, &job.name), job)
     }
 
-    pub(super) fn set_import(&mut self, requested: &ImportJob) -> Result<(), ApplyError> {
+    pub(super) fn set_import(&mut self, requested: &ImportJob, is_restoring: bool) -> Result<(), ApplyError> {
         let ImportJob { name, remote, names, moves_imported_tags, overwrites, settings, .. } = requested.clone();
         self.check_remote(Space::Imports, &name, &remote, &settings)?;
         check_names(&names)?;
@@ -60,6 +60,7 @@ impl ApplyContext<'_> {
             self.discard_records(finished.created, &[])?;
         }
         check_unchanged(RemoteKind::Import, before.as_ref().map(|job| job.changed), requested.changed)?;
+        self.state.set(named(Space::RestoringImports, &name), is_restoring.then_some(&Marker))?;
         let (changed, claim, created_at_ms) = (self.index, self.revoked_claim(), self.proposal.wall_ms);
         let before = before.unwrap_or(ImportJob {
             created: changed,
@@ -90,6 +91,7 @@ impl ApplyContext<'_> {
             WorkerChange::Remove => {
                 self.state.delete(named(Space::Imports, name))?;
                 self.state.delete(named(Space::ActiveImports, name))?;
+                self.state.delete(named(Space::RestoringImports, name))?;
                 return Ok(self.discard_records(job.created, &[])?);
             }
             _ if job.phase == ImportPhase::Finished => return Err(RemoteRefusal::Finished.into()),
@@ -140,17 +142,20 @@ impl ApplyContext<'_> {
     }
 
     /// Queues one section of a job's records for deletion, or all of them if `section` is empty.
-    fn discard_records(&mut self, job: Revision, section: &[u8]) -> Result<(), Error> {
+    /// `job` may also be a mirror's ledger.
+    pub(super) fn discard_records(&mut self, job: Revision, section: &[u8]) -> Result<(), Error> {
         self.state.put(KeyBuilder::new(Space::ImportCleanup).u64(job.0).raw(section).build(), &Marker)
     }
 
     pub(super) fn advance_cleanup(&mut self) -> Result<(), Error> {
         let mut budget = PAGE_ROWS;
         for (task, _) in self.state.entries_with_prefix(&space::root(Space::ImportCleanup), None, PAGE_ROWS)? {
-            let range = KeyBuilder::new(Space::ImportRecords).raw(&task[1..]).build();
-            for (key, _) in self.state.entries_with_prefix(&range, None, budget)? {
-                self.state.delete(key)?;
-                budget -= 1;
+            for space in [Space::ImportRecords, Space::MirrorRecords] {
+                let range = KeyBuilder::new(space).raw(&task[1..]).build();
+                for (key, _) in self.state.entries_with_prefix(&range, None, budget)? {
+                    self.state.delete(key)?;
+                    budget -= 1;
+                }
             }
             if budget == 0 {
                 break;

@@ -6,12 +6,13 @@
 use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::imports::unfinished_job;
+use super::restore::{is_restored_for, is_superseded};
 use super::{check_fence, require};
 use crate::access::display_actor;
 use crate::apply::retention::last_push;
 use crate::apply::{ApplyContext, ApplyError, ApplyResult};
 use crate::command::{Command, Ingest, PutManifest, TrashChange};
-use crate::level::REMOTE_LEVEL;
+use crate::level::{REMOTE_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{Refusal, RemoteRefusal};
 use crate::rows::{ImportJob, ImportPhase, TagOwnership, TagRow, TrashAction};
 use crate::table::Error;
@@ -70,9 +71,12 @@ pub(crate) fn tag_ownership(
             || state.contains_key(&Tombstone::Repository.key(job.created, repository))?;
         return Ok(if is_deleted { TagOwnership::Deleted } else { TagOwnership::Absent });
     };
-    let may_move = importer(state, repository, (tag, &row))?
-        .is_some_and(|name| name == job.name || job.moves_imported_tags)
-        || job.overwrites && last_push(state, repository, tag, &row)?.max(row.revision) < job.created;
+    let written = last_push(state, repository, tag, &row)?.max(row.revision);
+    let is_imported = match importer(state, repository, (tag, &row))? {
+        Some(name) => name == job.name || job.moves_imported_tags || is_restored_for(state, job, repository, name)?,
+        None => false,
+    };
+    let may_move = is_imported || job.overwrites && written < job.created || is_superseded(state, job, written)?;
     Ok(if may_move { TagOwnership::Job } else { TagOwnership::Local })
 }
 
@@ -163,6 +167,11 @@ impl<'a> ApplyContext<'a> {
             require(self.ingest().is_none(), RemoteRefusal::OutOfScope)?;
             return self.dispatch(command);
         };
+        if self.state.is_replay(self.ingest())?
+            && let Some(outcome) = self.dispatch_replay(command)?
+        {
+            return Ok(outcome);
+        }
         let outcome = match self.ingest() {
             Some(ingest) => self.dispatch_ingest(command, repository, write, ingest)?,
             None => self.dispatch_local(command, repository, write)?,
@@ -231,14 +240,16 @@ impl<'a> ApplyContext<'a> {
         Ok(outcome)
     }
 
-    /// A job deletes only what it wrote itself, even if it may move other tags.
+    /// A job deletes only what it wrote itself. An export may also delete what an earlier import wrote.
     fn check_ownership(&self, job: &ImportJob, command: &Command) -> Result<(), ApplyError> {
+        let is_in_series = job.moves_imported_tags && self.meta.format_level >= SAFETY_LEVEL;
+        let owns = |importer: Option<&str>| importer.is_some_and(|name| name == job.name || is_in_series);
         let (repository, tags) = match command {
             Command::PutManifest(put) => return check_imported_put(self.state, job, put),
             Command::DeleteTag { repository, tag, .. } => (repository, vec![tag.clone()]),
             Command::DeleteManifest { repository, digest } => {
                 let row = self.state.manifest(repository, digest)?.ok_or(Refusal::UnknownManifest)?;
-                require(Ingest::job_of(&row.actor) == Some(job.name.as_str()), RemoteRefusal::OutOfScope)?;
+                require(owns(Ingest::job_of(&row.actor)), RemoteRefusal::OutOfScope)?;
                 if !self.graph(repository).live_parents(digest, 1)?.is_empty() {
                     return Err(Refusal::Referenced.into());
                 }
@@ -248,7 +259,7 @@ impl<'a> ApplyContext<'a> {
         };
         for tag in &tags {
             let Some(row) = self.state.tag(repository, tag)? else { continue };
-            let is_own = importer(self.state, repository, (tag, &row))? == Some(job.name.as_str());
+            let is_own = owns(importer(self.state, repository, (tag, &row))?);
             require(is_own, RemoteRefusal::TagConflict { tag: tag.to_string() })?;
         }
         Ok(())

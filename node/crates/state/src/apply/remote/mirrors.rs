@@ -2,14 +2,16 @@
 
 use super::{PROGRESS_BYTES_MAX, check_fence, check_prefix, check_unchanged};
 use crate::apply::{ApplyContext, ApplyError, check_limit};
-use crate::command::{MirrorReport, WorkerChange};
+use crate::command::{MirrorReport, SentReport, WorkerChange};
 use crate::outcome::{LimitKind, RemoteRefusal};
 use crate::rows::{PushMirror, RemoteKind};
 use crate::table::events::event_log;
 use crate::table::identity::named;
-use crate::table::remote::ReadRemotes as _;
+use crate::table::remote::{ReadRemotes as _, SentRow, sent_key};
 use crate::table::space::Space;
 
+/// Part of format level 14.
+const SENT_DIGESTS_MAX: usize = 2;
 const NOT_FOUND: RemoteRefusal = RemoteRefusal::NotFound(RemoteKind::Mirror);
 
 impl ApplyContext<'_> {
@@ -31,6 +33,10 @@ impl ApplyContext<'_> {
         match change {
             WorkerChange::Remove => {
                 self.state.delete(named(Space::Mirrors, name))?;
+                if let Some(ledger) = self.state.mirror_ledger(name)? {
+                    self.state.delete(named(Space::MirrorLedgers, name))?;
+                    self.discard_records(ledger, &[])?;
+                }
                 return Ok(self.update_subscribed_kinds()?);
             }
             WorkerChange::Pause(true) => (row.is_paused, row.claim) = (true, self.revoked_claim()),
@@ -41,6 +47,17 @@ impl ApplyContext<'_> {
             }
         }
         Ok(self.state.put(named(Space::Mirrors, name), &row)?)
+    }
+
+    /// Records are keyed by the revision of the first one, so a new mirror with the same name inherits none.
+    pub(super) fn record_sent(&mut self, report: &SentReport) -> Result<(), ApplyError> {
+        let SentReport { name, fence, item, digests } = report;
+        check_limit(LimitKind::ReportChanges, digests.len(), SENT_DIGESTS_MAX)?;
+        check_fence(self.state.mirror(name)?.ok_or(NOT_FOUND)?.claim, *fence)?;
+        let ledger = self.state.mirror_ledger(name)?.unwrap_or(self.index);
+        self.state.put(named(Space::MirrorLedgers, name), &ledger)?;
+        let row = (!digests.is_empty()).then(|| SentRow(digests.clone()));
+        Ok(self.state.set(sent_key(ledger, item), row.as_ref())?)
     }
 
     pub(super) fn record_mirror_report(&mut self, report: &MirrorReport) -> Result<(), ApplyError> {

@@ -146,7 +146,7 @@ impl ApplyContext<'_> {
     }
 
     /// Permanently removes what is left of a manifest that is no longer live. Returns the blobs that it referenced.
-    pub(super) fn forget_manifest(
+    pub(in crate::apply) fn forget_manifest(
         &mut self,
         repository: &RepositoryName,
         digest: &Digest,

@@ -8,6 +8,7 @@ use super::Rows;
 use crate::access::covers;
 use crate::command::Ingest;
 use crate::rows::{ImportJob, ImportPhase, Manifest, Upstream};
+use crate::table::cluster::Marker;
 use crate::table::read::{ReadState, parse_key};
 use crate::table::remote::{ActiveImport, LastUse, ReadRemotes as _, Section};
 use crate::table::space::Space;
@@ -15,6 +16,7 @@ use crate::table::space::Space;
 pub(super) fn check(rows: &Rows<'_>) {
     check_caches(rows);
     check_imports(rows);
+    check_mirrors(rows);
     let newest = rows.0.newest_use().unwrap();
     for ((repository, digest), used) in rows.map::<(RepositoryName, Digest), LastUse>(Space::LastUses) {
         assert!(rows.0.manifest(&repository, &digest).unwrap().is_some(), "last use of a deleted manifest");
@@ -41,6 +43,8 @@ fn check_caches(rows: &Rows<'_>) {
 
 fn check_imports(rows: &Rows<'_>) {
     let jobs = rows.map::<String, ImportJob>(Space::Imports);
+    let restoring = rows.map::<String, Marker>(Space::RestoringImports);
+    assert!(restoring.keys().all(|name| jobs.contains_key(name)), "a removed import is still restoring");
     let unfinished = jobs.values().filter(|job| job.phase != ImportPhase::Finished);
     let active = unfinished.map(|job| (job.name.clone(), ActiveImport { created: job.created, phase: job.phase }));
     assert_eq!(rows.0.active_imports().unwrap(), Vec::from_iter(active), "index of unfinished imports");
@@ -55,5 +59,16 @@ fn check_imports(rows: &Rows<'_>) {
         let is_needed = job.is_some_and(|job| job.phase != ImportPhase::Finished || is_problem(job, key));
         let is_queued = cleanup.iter().any(|(task, _)| key[1..].starts_with(&task[1..]));
         assert_ne!(is_needed, is_queued, "an import's record must be either needed or queued for deletion");
+    }
+}
+
+fn check_mirrors(rows: &Rows<'_>) {
+    let ledgers = rows.map::<String, Revision>(Space::MirrorLedgers);
+    assert!(ledgers.keys().all(|name| rows.0.mirror(name).unwrap().is_some()), "a removed mirror has a ledger");
+    let cleanup = rows.in_space(Space::ImportCleanup);
+    for (key, _) in &rows.in_space(Space::MirrorRecords) {
+        let is_needed = ledgers.values().any(|ledger| *ledger == parse_key::<Revision>(key, 1).unwrap());
+        let is_queued = cleanup.iter().any(|(task, _)| key[1..].starts_with(&task[1..]));
+        assert_ne!(is_needed, is_queued, "a mirror's record must be either needed or queued for deletion");
     }
 }

@@ -1,4 +1,4 @@
-//! Pins the encodings of format level 13.
+//! Pins the encodings of format levels 13 and 14.
 
 use domain::digest::encode_hex;
 use domain::event::Position;
@@ -78,6 +78,13 @@ fn changes() -> [RemoteChange; 13] {
     ]
 }
 
+fn safety_changes() -> [RemoteChange; 2] {
+    let reference = Reference::parse("t").unwrap();
+    let item = SentItem { repository: RepositoryName::parse("p/r").unwrap(), target: 2, reference };
+    let report = SentReport { name: "a".into(), fence: Revision(1), item, digests: vec![Digest::Sha256([3; 32])] };
+    [RemoteChange::ReportSent(report.into()), RemoteChange::SetRestoringImport(Box::default())]
+}
+
 fn line(name: &str, message: &impl Message) -> String {
     format!("{name} {}\n", encode_hex(&message.encode_to_vec()))
 }
@@ -86,7 +93,7 @@ fn line(name: &str, message: &impl Message) -> String {
 #[test]
 fn commands_and_refusals_match_golden_bytes() {
     let mut lines = String::new();
-    for value in rows().into_iter().chain(changes()) {
+    for value in rows().into_iter().chain(changes()).chain(safety_changes()) {
         lines += &line(&value.describe().0, &change(&value));
         assert_eq!(read_change(change(&value)), Ok(value));
     }

@@ -1,13 +1,13 @@
 //! Generates the commands of format level 13. The cache is under `hub`, and the import covers `team/web`.
 
 use domain::media_type::DOCKER_SCHEMA_1_SIGNED;
-use domain::{NodeId, Revision};
+use domain::{NodeId, Reference, Revision};
 
 use super::{CommandGenerator, NAMES};
 use crate::apply::tests::fixture::{digest, put, repo, tag};
 use crate::command::{
-    AuthChange, Command, ImportReport, Ingest, MirrorReport, PassSummary, PutManifest, RemoteChange, SetPrincipal,
-    WorkerChange,
+    AuthChange, Command, ImportReport, Ingest, MirrorReport, PassSummary, PutManifest, RemoteChange, SentItem,
+    SentReport, SetPrincipal, WorkerChange,
 };
 use crate::rows::{Actions, EvictionLimits, Grant, ImportJob, ImportPhase, NameMap, PushMirror, RemoteKind, Upstream};
 use crate::view::View;
@@ -107,7 +107,8 @@ impl CommandGenerator {
         match self.rng.below(if job.name.is_empty() { 1 } else { 20 }) {
             0 => {
                 let names = NameMap { prefix: "team".into(), include: vec!["w*".into()], ..NameMap::default() };
-                RemoteChange::SetImport(Box::new(ImportJob { name, names, overwrites: self.rng.one_in(2), ..job }))
+                let job = Box::new(ImportJob { name, names, overwrites: self.rng.one_in(2), ..job });
+                if self.rng.one_in(4) { RemoteChange::SetRestoringImport(job) } else { RemoteChange::SetImport(job) }
             }
             1 => RemoteChange::SetImportPhase { name, phase: ImportPhase::Finished },
             2..=4 => RemoteChange::SetImportPhase { name, phase: ImportPhase::Cutover },
@@ -130,6 +131,13 @@ impl CommandGenerator {
         match self.rng.below(8) {
             0 => RemoteChange::SetMirror(Box::new(PushMirror { name, ..row })),
             1 | 2 => RemoteChange::ReportMirror(MirrorReport { name, fence, cursor, progress: vec![1] }),
+            3 => {
+                let reference =
+                    if self.rng.one_in(2) { Reference::Tag(tag("v1")) } else { Reference::Digest(digest(100)) };
+                let item = SentItem { repository: repo("a"), target: self.rng.below(2) as u64, reference };
+                let digests = vec![digest(100); self.rng.below(4)];
+                RemoteChange::ReportSent(Box::new(SentReport { name, fence, item, digests }))
+            }
             _ => RemoteChange::Mirror(name, self.worker_change(view, fence)),
         }
     }

@@ -243,3 +243,20 @@ fn problems_are_bounded_and_deleted_in_pages() {
     assert!(fixture.clean_up() > 1 && fixture.changes_max <= 1_000);
     assert_eq!(count_rows(&fixture, Space::ImportRecords), 0);
 }
+
+#[test]
+fn restoring_import_changes_immutable_tags_only_if_the_backup_has_them() {
+    let mut fixture = Fixture::one_region();
+    fixture.run_ok(Command::SetPolicy(SetPolicy { immutable_tags: Some(vec!["v*".into()]), ..policy("app") }));
+    fixture.store_as(None, put("app", 100, &[1], &["v1", "v2"])).unwrap();
+    fixture.run_ok(Command::Recover { node: NodeId(1), incarnation: 9 });
+    fixture.store_as(None, put("app", 100, &[1], &["v3"])).unwrap();
+    fixture.change(RemoteChange::SetRestoringImport(job("old").into())).unwrap();
+    let worker = claim(&mut fixture, "old");
+    let delete = |name| Command::DeleteTag { repository: repo("app"), tag: tag(name), precondition: None };
+    assert_eq!(set_v1(&mut fixture, &worker, 101), Ok(()));
+    assert_eq!(fixture.write_as(Some(&worker), delete("v2")), Ok(()));
+    for command in [delete("v3"), push(put("app", 101, &[1], &["v3"]))] {
+        assert_eq!(fixture.write_as(Some(&worker), command), Err(RemoteRefusal::TagConflict { tag: "v3".into() }));
+    }
+}

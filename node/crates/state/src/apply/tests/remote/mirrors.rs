@@ -1,10 +1,10 @@
 //! Tests of push mirrors.
 
 use domain::event::{Kind, Kinds, Position};
-use domain::{NodeId, Revision};
+use domain::{NodeId, Reference, Revision};
 
-use crate::apply::tests::fixture::{Fixture, put, repo, tag};
-use crate::command::{Command, EventsChange, MirrorReport, RemoteChange, WorkerChange};
+use crate::apply::tests::fixture::{Fixture, digest, put, repo, tag};
+use crate::command::{Command, EventsChange, MirrorReport, RemoteChange, SentItem, SentReport, WorkerChange};
 use crate::outcome::RemoteRefusal;
 use crate::rows::PushMirror;
 
@@ -53,4 +53,25 @@ fn deleted_tag_keeps_its_history_while_a_mirror_exists() {
         fixture.run_ok(Command::CollectGarbage { links: Vec::new(), blobs: Vec::new() });
         assert_eq!(fixture.view().tag_history(&repo("app"), &tag("v1"), 9).unwrap().len(), expected);
     }
+}
+
+#[test]
+fn sent_records_belong_to_one_mirror_and_target() {
+    let mut fixture = with_mirror();
+    let claim = WorkerChange::Claim { node: NodeId(1), replaces: Revision(fixture.index) };
+    fixture.change(RemoteChange::Mirror("copy".into(), claim)).unwrap();
+    let item = SentItem { repository: repo("app"), target: 1, reference: Reference::Tag(tag("v1")) };
+    for (fence, expected) in [(Revision(1), Err(RemoteRefusal::StaleClaim)), (Revision(fixture.index), Ok(()))] {
+        let report = SentReport { name: "copy".into(), fence, item: item.clone(), digests: vec![digest(100)] };
+        assert_eq!(fixture.change(RemoteChange::ReportSent(report.into())), expected);
+    }
+    assert_eq!(fixture.view().sent_digests("copy", &item).unwrap(), [digest(100)]);
+    assert_eq!(fixture.view().sent_digests("copy", &SentItem { target: 2, ..item.clone() }).unwrap(), []);
+    let next = |last| fixture.view().next_sent_repository("copy", last).unwrap();
+    assert_eq!([next(None), next(Some("app"))], [Some(repo("app")), None]);
+    fixture.change(RemoteChange::Mirror("copy".into(), WorkerChange::Remove)).unwrap();
+    let same_name = PushMirror { name: "copy".into(), ..PushMirror::default() };
+    fixture.change(RemoteChange::SetMirror(same_name.into())).unwrap();
+    assert_eq!(fixture.view().sent_digests("copy", &item).unwrap(), []);
+    assert_eq!(fixture.clean_up(), 1);
 }

@@ -1,0 +1,113 @@
+//! What follows from the provenance of a Longshore export: its age, its scope, and which gaps are no loss.
+
+use std::collections::HashSet;
+
+use archive::provenance::Provenance;
+use domain::{Digest, Reference, RepositoryName};
+use state::access::covers;
+use state::level::MIGRATED_INCARNATION;
+use state::rows::{Policy, RestorePoint};
+
+use super::Pass;
+use super::document::Document;
+use super::listing::Repository;
+use crate::failure::Failure;
+use crate::source::ENTRIES_MAX;
+
+/// True if the export has changes that the restored cluster has not seen.
+fn is_newer(export: &Provenance, backup: RestorePoint) -> bool {
+    let incarnation = export.incarnation.unwrap_or(backup.incarnation);
+    // A cluster's first incarnation is 1 or 2.
+    let position = |incarnation: u32, revision| (incarnation.max(MIGRATED_INCARNATION), revision);
+    incarnation != backup.successor
+        && position(incarnation, export.revision) > position(backup.incarnation, backup.revision.0)
+}
+
+impl Pass {
+    /// Fails unless the source is an export of this cluster.
+    pub(crate) fn is_newer_than_backup(&self) -> Result<bool, Failure> {
+        let refuse = |reason: &str| Err(Failure::Permanent(format!("--restore: {reason}")));
+        let view = self.view()?;
+        let Some((export, meta)) = self.source.provenance().zip(view.meta()?) else {
+            return refuse("the source is not an export; name what `cluster-cli export` wrote");
+        };
+        if export.cluster.as_ref().is_some_and(|cluster| *cluster != meta.cluster.to_string()) {
+            return refuse("the export is of another cluster; restore that cluster's backup first, or omit --restore");
+        }
+        Ok(view.restore_point()?.is_some_and(|backup| is_newer(export, backup)))
+    }
+
+    /// True if the source would list the repository if it had it.
+    pub(super) fn is_in_scope(&self, source: &RepositoryName) -> bool {
+        let prefix = self.source.provenance().and_then(|export| export.prefix.as_ref());
+        prefix.is_some_and(|prefix| covers(prefix, source.as_str()))
+    }
+
+    /// True for an exported cache that is a cache here too, or will be. It fetches its own content.
+    pub(super) fn is_cache(&self, source: &RepositoryName, target: &RepositoryName) -> Result<bool, Failure> {
+        let Some(export) = self.source.provenance() else { return Ok(false) };
+        let is_cached_here = self.view()?.upstream_of(target)?.is_some();
+        if export.cluster.is_none() {
+            // Earlier releases did not mark their caches.
+            return Ok(is_cached_here);
+        }
+        let was_cached = Policy::prefixes(source.as_str()).any(|prefix| export.caches.contains(prefix));
+        Ok(was_cached && (is_cached_here || self.job.settings.options.restore))
+    }
+
+    pub(super) fn is_unfetched(&self, repository: &Repository, digest: &Digest) -> bool {
+        let unfetched = self.source.provenance().and_then(|export| export.unfetched.get(repository.source.as_str()));
+        unfetched.is_some_and(|unfetched| unfetched.contains(digest))
+    }
+
+    /// True for a partly cached image that the repository's policy would refuse.
+    pub(super) async fn should_skip_partial(
+        &self,
+        repository: &Repository,
+        image: &Reference,
+    ) -> Result<bool, Failure> {
+        let Repository { source, target, .. } = repository;
+        let has_gaps = self.source.provenance().is_some_and(|export| export.unfetched.contains_key(source.as_str()));
+        if !has_gaps || self.job.settings.options.restore || self.view()?.policy(target)?.1.sparse {
+            return Ok(false);
+        }
+        let mut seen = HashSet::new();
+        let mut pending = vec![image.clone()];
+        while let Some(reference) = pending.pop().filter(|_| seen.len() < ENTRIES_MAX) {
+            let Document { blobs, manifests, .. } = Document::fetch(&*self.source, source, &reference).await?;
+            if blobs
+                .iter()
+                .chain(&manifests)
+                .any(|child| !child.is_external && self.is_unfetched(repository, &child.digest))
+            {
+                return Ok(true);
+            }
+            let children = manifests.iter().map(|child| child.digest);
+            pending.extend(children.filter(|child| seen.insert(*child)).map(Reference::Digest));
+        }
+        Ok(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use domain::Revision;
+
+    use super::*;
+
+    #[test]
+    fn export_is_newer_only_between_the_backup_and_the_restore() {
+        for (backup, incarnation, revision, expected) in [
+            (0, Some(1), 100, false),
+            (0, Some(1), 101, true),
+            (0, Some(50), 20, true),
+            (50, None, 101, true),
+            (50, Some(1), 500, false),
+            (50, Some(90), 500, false),
+        ] {
+            let export = Provenance { incarnation, revision, ..Provenance::default() };
+            let backup = RestorePoint { incarnation: backup, revision: Revision(100), successor: 90 };
+            assert_eq!(is_newer(&export, backup), expected, "{export:?} {backup:?}");
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! The part of a restore that walks this registry: it stores the blobs that have no replica, and names the images for
+//! which no export has them.
+
+use std::collections::HashSet;
+
+use domain::{Digest, Reference, RepositoryName};
+use futures_util::{StreamExt as _, stream};
+use registry::ingest;
+use state::command::{Command, TrashChange};
+use state::rows::TrashAction;
+use state::{View, view};
+
+use super::listing::Repository;
+use super::{Mode, Pass, Step};
+use crate::failure::Failure;
+use crate::source::ENTRIES_MAX;
+
+fn next_repository(view: &View, prefix: &str, last: Option<&str>) -> Result<Option<RepositoryName>, view::Error> {
+    Ok([view.next_repository_under(prefix, last)?, view.next_trash_under(prefix, last)?].into_iter().flatten().min())
+}
+
+/// Blobs of unfinished pushes and deleted images, which no export has.
+fn lost_unused_blobs(view: &View, name: &RepositoryName) -> Result<Vec<Digest>, view::Error> {
+    let mut lost = Vec::new();
+    for (digest, link) in view.links(name, None, ENTRIES_MAX)? {
+        if link.present && link.references == 0 && view.holders(&digest)?.is_empty() {
+            lost.push(digest);
+        }
+    }
+    Ok(lost)
+}
+
+impl Pass {
+    /// Only a backup that is newer than the export proves that the images in its trash were not purged.
+    pub(super) async fn refill(&self, is_backup_newer: bool) -> Result<(), Failure> {
+        let prefix = self.source.provenance().and_then(|export| export.prefix.as_deref()).unwrap_or_default();
+        if is_backup_newer {
+            let counts = &mut self.tally.lock().counts;
+            (counts.repositories, counts.images, counts.images_done) = (0, 0, 0);
+            counts.is_listed = true;
+        }
+        let mut last = None;
+        loop {
+            let Some(name) = next_repository(&self.view()?, prefix, last.as_deref())? else { return Ok(()) };
+            last = Some(name.to_string());
+            if self.job.row.names.selects(name.as_str()) {
+                let repository = Repository { source: name.clone(), target: name, attachments: Default::default() };
+                self.refill_images(&repository, is_backup_newer).await?;
+                self.drop_leftovers(&repository, is_backup_newer).await?;
+            }
+        }
+    }
+
+    async fn refill_images(&self, repository: &Repository, should_count: bool) -> Result<(), Failure> {
+        let name = repository.target.clone();
+        let digests = self.services.scan(move |view| view.manifests(&name, None, ENTRIES_MAX)).await?;
+        if should_count {
+            let counts = &mut self.tally.lock().counts;
+            counts.repositories += 1;
+            counts.images += digests.len() as u64;
+        }
+        let steps = stream::iter(digests).map(|digest| self.refill_image(repository, digest));
+        let mut steps = steps.buffer_unordered(self.job.settings.options.concurrency());
+        while steps.next().await.transpose()?.is_some() {
+            self.tally.lock().counts.images_done += u64::from(should_count);
+        }
+        let counts = &mut self.tally.lock().counts;
+        counts.repositories_done = counts.repositories;
+        Ok(())
+    }
+
+    fn refill_image<'a>(&'a self, repository: &'a Repository, digest: Digest) -> Step<'a, ()> {
+        Box::pin(async move {
+            tokio::task::coop::consume_budget().await;
+            let name = &repository.target;
+            let mut blobs = Vec::new();
+            for child in self.view()?.children(name, &digest)? {
+                blobs.extend(self.view()?.link(name, &child.digest)?.filter(|link| link.present).map(|_| child.digest));
+            }
+            let result = match self.refill_blobs(repository, &blobs).await {
+                // A cache fetches it again.
+                Ok(Some(lost)) if self.view()?.upstream_of(name)?.is_none() => Err(Failure::Permanent(format!(
+                    "no region and no export has blob {lost}; add the --base that has it, push the image again, or \
+                     delete it"
+                ))),
+                other => other,
+            };
+            let tag = self.view()?.tags_of(name, &digest, 1)?.pop();
+            self.park(name.as_str(), &tag.map_or(Reference::Digest(digest), Reference::Tag).to_string(), result)
+                .map(drop)
+        })
+    }
+
+    /// Returns a blob that stays lost.
+    async fn refill_blobs(&self, repository: &Repository, blobs: &[Digest]) -> Result<Option<Digest>, Failure> {
+        let mut lost = None;
+        for blob in blobs {
+            if !self.retry(&|| Box::pin(self.refill_blob(repository, *blob))).await? {
+                lost = Some(*blob);
+            }
+        }
+        Ok(lost)
+    }
+
+    /// Forgets deleted content whose bytes are gone. It could not be restored, and would be reported as lost.
+    async fn drop_leftovers(&self, repository: &Repository, refills_trash: bool) -> Result<(), Failure> {
+        if self.mode != Mode::Copy {
+            return Ok(());
+        }
+        let name = &repository.target;
+        let lost = self.find_lost_trash(repository, refills_trash).await;
+        let lost = self.park(name.as_str(), "", lost)?.unwrap_or_default();
+        // Until `import finish`, the operator can still add a base or rejoin a region that has the bytes.
+        if !self.job.is_finishing() {
+            return Ok(());
+        }
+        for reference in lost.into_iter().map(Reference::Digest) {
+            let purge = TrashChange::Image { action: TrashAction::Purge, repository: name.clone(), reference };
+            self.forget(Command::Trash(purge)).await?;
+        }
+        let scanned = name.clone();
+        for digest in self.services.scan(move |view| lost_unused_blobs(view, &scanned)).await? {
+            self.forget(Command::UnlinkBlob { repository: name.clone(), digest }).await?;
+        }
+        Ok(())
+    }
+
+    async fn find_lost_trash(&self, repository: &Repository, refills: bool) -> Result<HashSet<Digest>, Failure> {
+        let name = repository.target.clone();
+        let mut lost = HashSet::new();
+        let mut indexes = Vec::new();
+        for digest in self.services.scan(move |view| view.manifests_in_trash(&name, None, ENTRIES_MAX)).await? {
+            tokio::task::coop::consume_budget().await;
+            let (blobs, children) = self.view()?.parts_in_trash(&repository.target, &digest)?;
+            if refills {
+                self.refill_blobs(repository, &blobs).await?;
+            }
+            for blob in &blobs {
+                lost.extend(self.view()?.holders(blob)?.is_empty().then_some(digest));
+            }
+            indexes.extend(children.into_iter().map(|child| (digest, child)));
+        }
+        loop {
+            let parents: Vec<_> = indexes.extract_if(.., |(_, child)| lost.contains(child)).collect();
+            if parents.is_empty() {
+                return Ok(lost);
+            }
+            lost.extend(parents.into_iter().map(|(index, _)| index));
+        }
+    }
+
+    async fn forget(&self, command: Command) -> Result<(), Failure> {
+        let result = Box::pin(self.services.writes.propose(self.origin(None), command)).await;
+        match result.map_err(|error| Failure::from(ingest::Error::from(error))) {
+            // A client or garbage collection was faster.
+            Err(failure) if failure.is_confined_to_image() => Ok(()),
+            other => other.map(drop),
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Lets an import complete a restore, by replaying what happened between the backup and a later export.
+//!
+//! The cluster has accepted those changes before, so immutability, quotas and durability do not refuse them. What
+//! clients wrote after the restore takes precedence.
+
+use domain::{Digest, Reference, RepositoryName, Revision, Tag};
+
+use super::imports::unfinished_job;
+use super::{check_fence, require};
+use crate::apply::retention::last_push;
+use crate::apply::{ApplyContext, ApplyError};
+use crate::command::{Command, Ingest, ReplicaRef, TrashChange};
+use crate::outcome::{Outcome, Refusal, RemoteRefusal};
+use crate::rows::{ImportJob, ImportPhase, TrashAction};
+use crate::table::read::ReadState;
+use crate::table::remote::{FlagRow, ReadRemotes as _, imported_key, restore_point};
+use crate::table::{Error, trash};
+
+/// True if the job completes a restore, and the backup holds the write at revision `written`.
+pub(super) fn is_superseded(state: &impl ReadState, job: &ImportJob, written: Revision) -> Result<bool, Error> {
+    Ok(state.is_restoring_import(&job.name)? && restore_point(state)?.is_some_and(|point| written <= point.revision))
+}
+
+/// True if `importer` has replayed a write that only `job` can have made, because clients cannot push there.
+pub(super) fn is_restored_for(
+    state: &impl ReadState,
+    job: &ImportJob,
+    repository: &RepositoryName,
+    importer: &str,
+) -> Result<bool, Error> {
+    Ok(job.phase == ImportPhase::Copying
+        && state.is_restoring_import(importer)?
+        && state.row(&imported_key(job.created, repository))? == Some(FlagRow(true)))
+}
+
+/// True if a tag or manifest is as the backup or a restoring import left it.
+pub(crate) fn is_restored(
+    state: &impl ReadState,
+    actor: &str,
+    written: Revision,
+    pushed: Revision,
+) -> Result<bool, Error> {
+    let is_replayed = Ingest::job_of(actor).map_or(Ok(false), |name| state.is_restoring_import(name))?;
+    Ok(is_replayed && pushed == written
+        || restore_point(state)?.is_some_and(|point| written.max(pushed) <= point.revision))
+}
+
+impl ApplyContext<'_> {
+    /// Returns `None` for a command that follows the rules of every import.
+    pub(super) fn dispatch_replay(&mut self, command: &Command) -> Result<Option<Outcome>, ApplyError> {
+        let Some(Ingest::Import { job, claim, .. }) = self.ingest() else { return Ok(None) };
+        check_fence(unfinished_job(self.state, job)?.claim, *claim)?;
+        match command {
+            // Only the bytes were lost. This changes no link, so it also suits caches and the trash.
+            Command::RecordBlob { repository, digest, claim, replica, .. } if self.is_in_use(repository, digest)? => {
+                self.record_stored_replicas(*claim, &[ReplicaRef { digest: *digest, replica: *replica }])?;
+            }
+            Command::UnlinkBlob { repository, digest } => {
+                require(self.state.holders(digest)?.is_empty(), RemoteRefusal::OutOfScope)?;
+                self.unlink_blob(repository, digest)?;
+            }
+            Command::DeleteTag { repository, tag, .. } => self.replay_tag_deletion(repository, tag)?,
+            Command::DeleteManifest { repository, digest } => self.replay_manifest_deletion(repository, digest)?,
+            // An operator's purge would also take live signatures and children along.
+            Command::Trash(TrashChange::Image {
+                action: TrashAction::Purge,
+                repository,
+                reference: Reference::Digest(digest),
+            }) => {
+                if self.is_in_trash(repository, digest)? {
+                    self.forget_manifest(repository, digest)?;
+                }
+            }
+            _ => return Ok(None),
+        }
+        // Webhooks received these events before the loss.
+        self.events.clear();
+        Ok(Some(Outcome::Done))
+    }
+
+    fn is_in_use(&self, repository: &RepositoryName, blob: &Digest) -> Result<bool, Error> {
+        match self.state.link(repository, blob)?.filter(|link| link.present) {
+            Some(link) => Ok(link.references > 0),
+            None => self.state.contains_key(&trash::link_key(repository, blob)),
+        }
+    }
+
+    fn replay_tag_deletion(&mut self, repository: &RepositoryName, tag: &Tag) -> Result<(), ApplyError> {
+        let row = self.state.tag(repository, tag)?.ok_or(Refusal::UnknownManifest)?;
+        let pushed = last_push(self.state, repository, tag, &row)?;
+        let conflict = RemoteRefusal::TagConflict { tag: tag.to_string() };
+        require(is_restored(self.state, &row.actor, row.revision, pushed)?, conflict)?;
+        Ok(self.discard_tag(repository, tag, &row, &self.deletion(repository)?)?)
+    }
+
+    fn replay_manifest_deletion(&mut self, repository: &RepositoryName, digest: &Digest) -> Result<(), ApplyError> {
+        let row = self.state.manifest(repository, digest)?.ok_or(Refusal::UnknownManifest)?;
+        require(is_restored(self.state, &row.actor, row.revision, row.revision)?, RemoteRefusal::OutOfScope)?;
+        if !self.state.tags_of(repository, digest)?.is_empty()
+            || !self.graph(repository).live_parents(digest, 1)?.is_empty()
+        {
+            return Err(Refusal::Referenced.into());
+        }
+        Ok(self.discard_manifest(repository, (digest, &row), None, &self.deletion(repository)?)?)
+    }
+}
