@@ -14,6 +14,7 @@ use tests::content::{Content, PIECE_BYTES};
 use tests::image::{Blob, Image, Manifest};
 use tests::power::Disk;
 use tests::registry::{Registry, RegistryError};
+use tests::source_registry::SourceRegistry;
 use tests::strace::Strace;
 use tests::{logs, scale, wait};
 
@@ -217,6 +218,30 @@ async fn start_on_small_disk() -> Option<(Cluster, Disk)> {
             None
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cache_makes_room_for_pushes() {
+    let Some((mut cluster, disk)) = start_on_small_disk().await else { return };
+    let source = SourceRegistry::start().await;
+    let add = format!("upstream add hub --url {} {}", source.url(), source.allow_flags());
+    crate::roles::owner(&cluster).run(add.trim()).await;
+    let registry = cluster.at(0);
+    for (tag, image) in [("v1", Image::new(1, &[16 * PIECE_BYTES])), ("v2", Image::new(2, &[100]))] {
+        source.push_image("app", tag, &image).await;
+        registry.pull_image("hub/app", tag, &image).await.expect("the cache serves the image");
+    }
+    // The harness keeps a reserve of 64 MiB.
+    fill_disk(&cluster.regions[0].data().join("ballast"), 72 * PIECE_BYTES);
+    let cached = Image::new(1, &[16 * PIECE_BYTES]).blobs[1].digest().replace("sha256:", "");
+    wait::until("the older image to be evicted", WAIT_TIMEOUT, || async {
+        let file = cluster.regions[0].files("blobs").into_iter().find(|file| file.to_string_lossy().contains(&cached));
+        file.map_or(Ok(()), |file| Err(format!("{file:?} exists")))
+    })
+    .await;
+    cluster.stop(0).await;
+    drop(disk);
+    cluster.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

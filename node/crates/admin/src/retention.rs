@@ -1,15 +1,14 @@
 //! Admin operations that run and preview retention and garbage collection, and list what they deleted.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use consensus::{Origin, ReadConsistency};
+use consensus::{Origin, ProposeError, ReadConsistency};
 use domain::{Digest, RepositoryName, Revision};
 use runtime::clock;
-use state::access::covers;
-use state::command::EvictionRule;
+use state::command::{Command, SetPolicy};
 use state::rows::{Policy, Quota, QuotaRow, Removal, RemovedItem, Retention, Usage};
-use state::view::{Error as StateError, RetentionCandidates, UntaggedManifest, View, scan_retention};
+use state::view::forecast::{ForecastItem, NextRun};
+use state::view::{Error as StateError, View};
 use tokio::task::spawn_blocking;
 
 use crate::audit::record_action;
@@ -25,7 +24,7 @@ use crate::types::{
 
 /// Time budget of one scan request.
 const BATCH_DURATION: Duration = Duration::from_secs(1);
-/// Maximum number of tags, and of manifests, listed per repository.
+/// Maximum number of tags and manifests listed per repository.
 const LISTED_PER_REPOSITORY_MAX: usize = 10_000;
 /// A response ends once it lists this many tags and manifests.
 const LISTED_PER_BATCH_MAX: usize = 20_000;
@@ -108,43 +107,37 @@ pub async fn dry_run(services: &Services, request: PreviewRetentionRequest) -> R
         parse_repository(&prefix)?;
     }
     let next_retention_ms = if after.is_empty() { next_run_ms(services).await } else { None };
-    let proposed = retention.map(rule_from_api);
-    let metadata = services.metadata.clone();
-    let scan = move || scan_batch(|| metadata.local_view(), &prefix, below, proposed.as_ref(), after);
+    let view = services.metadata.local_view()?;
+    let view = match retention.map(rule_from_api) {
+        None => view,
+        retention => {
+            let change = Command::SetPolicy(SetPolicy { prefix: prefix.clone(), retention, ..SetPolicy::default() });
+            view.after(&[change])?.map_err(|refusal| services.explain(ProposeError::Refused(refusal)))?
+        }
+    };
+    let scan = move || scan_batch(&view, &prefix, below, after);
     Ok(PreviewRetentionResponse { next_retention_ms, ..spawn_blocking(scan).await?? })
 }
 
 /// Scans the repositories that follow `after` for `BATCH_DURATION`, and always at least one.
-fn scan_batch(
-    read: impl Fn() -> Result<View, StateError>,
-    prefix: &str,
-    below: bool,
-    proposed: Option<&Retention>,
-    after: String,
-) -> Result<PreviewRetentionResponse, StateError> {
-    let mut response = PreviewRetentionResponse { next: after, ..PreviewRetentionResponse::default() };
+fn scan_batch(view: &View, prefix: &str, below: bool, after: String) -> Result<PreviewRetentionResponse, StateError> {
+    let mut response =
+        PreviewRetentionResponse { revision: view.revision().0, next: after, ..PreviewRetentionResponse::default() };
     let mut listed = 0;
-    let mut evicted = plan_evictions(&read()?, prefix, proposed)?;
+    let mut next_run = NextRun::new(view, prefix)?;
     let deadline = clock::now() + BATCH_DURATION;
     loop {
-        let view = read()?;
-        response.revision = view.revision().0;
         let next = view.next_repository_under(prefix, Some(response.next.as_str()).filter(|last| !last.is_empty()))?;
         let Some(repository) = next.filter(|next| below || next.as_str() == prefix) else {
             response.next = String::new();
             return Ok(response);
         };
-        // The proposed rule does not apply where a longer prefix has its own rule.
-        let (rule_prefix, _) = view.retention(&repository)?;
-        drop(view);
-        if proposed.is_none() || rule_prefix.len() <= prefix.len() {
-            let mut found = scan_retention(&read, &repository, proposed, LISTED_PER_REPOSITORY_MAX)?;
-            add_evicted(&read()?, &repository, evicted.remove(&repository).unwrap_or_default(), &mut found)?;
-            let found = expiring_to_api(&repository, found);
-            listed += found.tags.len() + found.manifests.len();
-            if !found.tags.is_empty() || !found.manifests.is_empty() || found.untagged > 0 {
-                response.repositories.push(found);
-            }
+        let (items, unmarked) = next_run.of_repository(&repository, LISTED_PER_REPOSITORY_MAX)?;
+        listed += items.len();
+        if !items.is_empty() || unmarked > 0 {
+            response
+                .repositories
+                .push(ExpiringRepository { untagged: unmarked, ..expiring_to_api(view, &repository, items)? });
         }
         response.looked_at += 1;
         response.next = repository.to_string();
@@ -154,56 +147,21 @@ fn scan_batch(
     }
 }
 
-/// Returns the manifests that size and age limits would evict under a prefix.
-fn plan_evictions(
-    view: &View,
-    prefix: &str,
-    proposed: Option<&Retention>,
-) -> Result<BTreeMap<RepositoryName, Vec<Digest>>, StateError> {
-    let rules = match proposed {
-        Some(proposed) => Vec::from_iter(EvictionRule::of_retention(prefix, proposed)),
-        None => view.eviction_rules()?,
-    };
-    let mut evicted = BTreeMap::<_, Vec<_>>::new();
-    for rule in rules.iter().filter(|rule| covers(prefix, &rule.prefix) || covers(&rule.prefix, prefix)) {
-        for eviction in view.plan_eviction(rule, proposed)? {
-            evicted.entry(eviction.repository).or_default().extend(eviction.manifests);
-        }
-    }
-    Ok(evicted)
-}
-
-fn add_evicted(
+fn expiring_to_api(
     view: &View,
     repository: &RepositoryName,
-    manifests: Vec<Digest>,
-    found: &mut RetentionCandidates,
-) -> Result<(), StateError> {
-    for digest in manifests.into_iter().take(LISTED_PER_REPOSITORY_MAX) {
-        found.tags.retain(|(_, row)| row.digest != digest);
-        found.untagged.retain(|manifest| manifest.digest != digest);
-        for tag in view.tags_of(repository, &digest, LISTED_PER_REPOSITORY_MAX.saturating_sub(found.tags.len()))? {
-            found.tags.extend(view.tag(repository, &tag)?.map(|row| (tag, row)));
-        }
-        found.untagged.push(UntaggedManifest { digest, since_ms: None, is_expired: true });
+    items: Vec<ForecastItem>,
+) -> Result<ExpiringRepository, StateError> {
+    let mut found = ExpiringRepository { repository: repository.to_string(), ..ExpiringRepository::default() };
+    for ForecastItem { tag, digest, .. } in items {
+        let Some(tag) = tag else {
+            found.manifests.push(digest.to_string());
+            continue;
+        };
+        let at_ms = view.tag(repository, &tag)?.map_or(0, |row| row.at_ms);
+        found.tags.push(ExpiringTag { tag: tag.to_string(), digest: digest.to_string(), at_ms });
     }
-    Ok(())
-}
-
-fn expiring_to_api(repository: &RepositoryName, found: RetentionCandidates) -> ExpiringRepository {
-    let RetentionCandidates { newest: _, tags, untagged } = found;
-    let tag = |(tag, row): (domain::Tag, state::rows::TagRow)| ExpiringTag {
-        tag: tag.to_string(),
-        digest: row.digest.to_string(),
-        at_ms: row.at_ms,
-    };
-    let (expired, pending): (Vec<_>, Vec<_>) = untagged.into_iter().partition(|manifest| manifest.is_expired);
-    ExpiringRepository {
-        repository: repository.to_string(),
-        tags: tags.into_iter().map(tag).collect(),
-        manifests: expired.iter().map(|manifest| manifest.digest.to_string()).collect(),
-        untagged: pending.len() as u64,
-    }
+    Ok(found)
 }
 
 pub async fn removals(services: &Services, request: RemovalsRequest) -> Result<RemovalsResponse, Error> {

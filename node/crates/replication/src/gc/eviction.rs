@@ -122,7 +122,7 @@ pub(super) async fn enforce_all(metadata: &Metadata) -> Result<Duration, BoxErro
 
 async fn plan(metadata: &Metadata, rule: &EvictionRule) -> Result<Vec<Eviction>, BoxError> {
     let (reads, rule) = (metadata.reads.clone(), rule.clone());
-    Ok(blocking(move || reads.local_view()?.plan_eviction(&rule, None)).await?)
+    Ok(blocking(move || reads.local_view()?.plan_eviction(&rule)).await?)
 }
 
 /// Plans again, because the reported pulls may have changed the order.

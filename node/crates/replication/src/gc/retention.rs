@@ -47,7 +47,7 @@ async fn expire(metadata: &Metadata, repository: &RepositoryName) -> Result<(), 
     let mut previous = RetentionCandidates::default();
     for _ in 0..SCANS_MAX {
         let (handle, name) = (metadata.clone(), repository.clone());
-        let scan = move || scan_retention(|| handle.reads.local_view(), &name, None, CANDIDATES_MAX);
+        let scan = move || scan_retention(|| handle.reads.local_view(), &name, CANDIDATES_MAX);
         let candidates = blocking(scan).await?;
         // Getting the same candidates again means that the state machine rejected them.
         if (candidates.tags.is_empty() && candidates.untagged.is_empty()) || candidates == previous {

@@ -66,23 +66,13 @@ pub(crate) fn last_push(
 }
 
 impl RetentionEvaluator {
-    /// Uses `proposed` if given, and otherwise the repository's effective retention policy.
-    pub(crate) fn new(
-        state: &impl ReadState,
-        repository: &RepositoryName,
-        proposed: Option<&Retention>,
-    ) -> Result<Self, Error> {
+    pub(crate) fn new(state: &impl ReadState, repository: &RepositoryName) -> Result<Self, Error> {
         let meta = state.meta()?;
         let now_ms = meta.as_ref().map_or(0, |meta| meta.cluster_time_ms);
         let has_safeguards = meta.as_ref().is_some_and(|meta| meta.format_level >= SAFEGUARDS_LEVEL);
-        let (_, effective) = state.effective_retention(repository.as_str())?;
-        let RetentionRow { retention, pulls_tracked_since_ms } = match proposed {
-            _ if state.retention_suspended_by(repository)?.is_some() => RetentionRow::default(),
-            None => effective,
-            Some(proposed) => RetentionRow {
-                retention: proposed.clone(),
-                pulls_tracked_since_ms: pulls_tracked_since(&effective, proposed, now_ms),
-            },
+        let RetentionRow { retention, pulls_tracked_since_ms } = match state.retention_suspended_by(repository)? {
+            Some(_) => RetentionRow::default(),
+            None => state.effective_retention(repository.as_str())?.1,
         };
         let age_ms = retention.pushed_ms.max(retention.pulled_ms);
         let mut tag_cutoff =
@@ -243,7 +233,7 @@ impl ApplyContext<'_> {
         let ExpireRequest { repository, newest, tags, untagged } = candidates;
         check_limit(LimitKind::RetainedTags, newest.len(), self.rules.retained_tags_max)?;
         let changes_before = self.state.changes();
-        let evaluator = RetentionEvaluator::new(self.state, repository, None)?;
+        let evaluator = RetentionEvaluator::new(self.state, repository)?;
         let mut newer = BTreeSet::new();
         for tag in newest.iter().filter(|tag| companion_subject(tag).is_none()) {
             if let Some(row) = self.state.tag(repository, tag)? {

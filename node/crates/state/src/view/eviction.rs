@@ -12,7 +12,7 @@ use crate::apply::remote::eviction::{is_pinned, matching_globs, subjects};
 use crate::apply::retention::{companion_subject, expired_before};
 use crate::command::{Eviction, EvictionRule, Ingest};
 use crate::level::PULL_REPORTS_PER_WINDOW;
-use crate::rows::{EvictionLimits, Manifest, RegionPulls, Retention};
+use crate::rows::{EvictionLimits, Manifest, RegionPulls};
 use crate::table::pulls::image_key;
 use crate::table::read::ReadState;
 use crate::table::remote::ReadRemotes as _;
@@ -128,10 +128,10 @@ impl View {
         Ok(selected.into_iter().rev().filter(|(is_due, _)| *is_due || !is_repetition).map(|(_, pull)| pull).collect())
     }
 
-    /// Returns what must be evicted to satisfy a rule, by repository. With `proposed`, the rule comes from that policy,
-    /// which is not set yet. Reads all content under the rule, so use `spawn_blocking`.
-    pub fn plan_eviction(&self, rule: &EvictionRule, proposed: Option<&Retention>) -> Result<Vec<Eviction>, Error> {
-        self.plan_for_size(rule, proposed, rule.limits.size_bytes)
+    /// Returns what must be evicted to satisfy a rule, by repository. Reads all content under the rule, so use
+    /// `spawn_blocking`.
+    pub fn plan_eviction(&self, rule: &EvictionRule) -> Result<Vec<Eviction>, Error> {
+        self.plan_for_size(rule, rule.limits.size_bytes)
     }
 
     /// Returns what must be evicted from the caches that a region stores, to free `bytes` there. Each cache gives up
@@ -150,17 +150,12 @@ impl View {
         }
         for (size, rule) in caches {
             let kept = u128::from(size) * total.saturating_sub(bytes.into()) / total.max(1);
-            evictions.extend(self.plan_for_size(&rule, None, u64::try_from(kept).ok())?);
+            evictions.extend(self.plan_for_size(&rule, u64::try_from(kept).ok())?);
         }
         Ok(evictions)
     }
 
-    fn plan_for_size(
-        &self,
-        rule: &EvictionRule,
-        proposed: Option<&Retention>,
-        size_bytes: Option<u64>,
-    ) -> Result<Vec<Eviction>, Error> {
+    fn plan_for_size(&self, rule: &EvictionRule, size_bytes: Option<u64>) -> Result<Vec<Eviction>, Error> {
         let bytes_max = size_bytes.unwrap_or(u64::MAX);
         let expired_ms = match rule.limits.unused_ms {
             Some(age_ms) => expired_before(&self.rows, self.meta()?.as_ref(), age_ms)?,
@@ -171,7 +166,12 @@ impl View {
         let (mut content, mut origins, mut evictions) = (Content::default(), Vec::new(), Vec::new());
         let last_use = self.rows.newest_use()?.number;
         for repository in self.repositories_at(&rule.prefix)? {
-            let Some(matching) = self.globs_if_covered(rule, proposed, &repository)? else { continue };
+            if !self.rows.eviction_rules_of(&repository)?.contains(rule)
+                || self.rows.retention_suspended_by(&repository)?.is_some()
+            {
+                continue;
+            }
+            let matching = matching_globs(&self.rows, &repository)?;
             let digests = self.load_manifests(&repository, &matching, expired_ms, &mut content)?;
             origins.extend(digests.into_iter().map(|digest| (evictions.len(), digest)));
             let blobs = self.idle_cached_blobs(&repository)?;
@@ -187,23 +187,6 @@ impl View {
         }
         evictions.retain(|eviction| !eviction.manifests.is_empty() || !eviction.blobs.is_empty());
         Ok(evictions)
-    }
-
-    /// Returns the globs of the tags to keep, or `None` if the repository does not count towards the rule.
-    fn globs_if_covered(
-        &self,
-        rule: &EvictionRule,
-        proposed: Option<&Retention>,
-        repository: &RepositoryName,
-    ) -> Result<Option<Vec<String>>, Error> {
-        let (is_covered, globs) = match proposed {
-            None => (self.rows.eviction_rules_of(repository)?.contains(rule), matching_globs(&self.rows, repository)?),
-            Some(proposed) => {
-                let is_inherited = self.retention(repository)?.0.len() <= rule.prefix.len();
-                (is_inherited && self.rows.counts_for_size_limit(&rule.prefix, repository)?, proposed.matching.clone())
-            }
-        };
-        Ok((is_covered && self.rows.retention_suspended_by(repository)?.is_none()).then_some(globs))
     }
 
     fn idle_cached_blobs(&self, repository: &RepositoryName) -> Result<Vec<Digest>, Error> {

@@ -2,12 +2,15 @@
 //!
 //! The real commands run on a private copy of the rows, so a preview has no rules of its own that could differ.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use domain::{Digest, RegionId, RepositoryName, RequestId, Revision, Tag};
 
 use super::retention::scan_retention;
 use super::{Error, View};
 use crate::access::covers;
 use crate::apply::apply;
+use crate::apply::trash::graph::Graph;
 use crate::command::{Command, Eviction, EvictionRule, Proposal, ProposalSource, RemoteChange, TrashChange};
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::RemovedItem;
@@ -99,15 +102,51 @@ impl View {
         Ok(forecaster.finish())
     }
 
-    /// Like [`View::forecast_deletions`], for the next run only.
-    pub fn forecast_next_run(&self, prefix: &str, limit: usize) -> Result<DeletionForecast, Error> {
-        let mut forecaster = Forecaster::new(self, prefix, limit)?;
-        forecaster.run_rules()?;
-        Ok(forecaster.finish())
-    }
-
     fn duplicate(&self) -> View {
         View::new(self.rows.clone(), self.revision, self.freshness)
+    }
+}
+
+/// Forecasts the next run one repository at a time, for a listing of any length.
+pub struct NextRun<'a> {
+    view: &'a View,
+    /// The deletions under eviction rules, which span repositories.
+    shared: BTreeMap<RepositoryName, Vec<ForecastItem>>,
+}
+
+impl<'a> NextRun<'a> {
+    pub fn new(view: &'a View, prefix: &str) -> Result<Self, Error> {
+        let mut forecaster = Forecaster::new(view, prefix, usize::MAX)?;
+        let Forecaster { repositories, rules, .. } = &mut forecaster;
+        repositories.retain(|name| rules.iter().any(|rule| covers(&rule.prefix, name.as_str())));
+        forecaster.run_rules()?;
+        if forecaster.is_full() {
+            forecaster.list_planned_evictions()?;
+        }
+        let mut shared = BTreeMap::<_, Vec<_>>::new();
+        for item in forecaster.items {
+            shared.entry(item.repository.clone()).or_default().push(item);
+        }
+        Ok(NextRun { view, shared })
+    }
+
+    /// Returns up to `limit` deletions, and the number of untagged manifests whose period has yet to start.
+    pub fn of_repository(
+        &mut self,
+        repository: &RepositoryName,
+        limit: usize,
+    ) -> Result<(Vec<ForecastItem>, u64), Error> {
+        let mut items = self.shared.remove(repository).unwrap_or_default();
+        if items.is_empty() {
+            let mut forecaster = Forecaster::over(self.view, vec![repository.clone()], Vec::new(), limit);
+            forecaster.run_rules()?;
+            items = forecaster.items;
+        }
+        items.truncate(limit);
+        let deleted: BTreeSet<Digest> = items.iter().map(|item| item.digest).collect();
+        let untagged = scan_retention(|| Ok(self.view.duplicate()), repository, limit)?.untagged;
+        let unmarked = untagged.iter().filter(|manifest| !manifest.is_expired && !deleted.contains(&manifest.digest));
+        Ok((items, unmarked.count() as u64))
     }
 }
 
@@ -165,15 +204,11 @@ impl Forecaster {
                 repositories.push(repository);
             }
         }
-        Ok(Forecaster {
-            view: view.duplicate(),
-            repositories,
-            rules,
-            items: Vec::new(),
-            limit,
-            changes: 0,
-            is_due: true,
-        })
+        Ok(Self::over(view, repositories, rules, limit))
+    }
+
+    fn over(view: &View, repositories: Vec<RepositoryName>, rules: Vec<EvictionRule>, limit: usize) -> Self {
+        Forecaster { view: view.duplicate(), repositories, rules, items: Vec::new(), limit, changes: 0, is_due: true }
     }
 
     fn is_full(&self) -> bool {
@@ -207,7 +242,7 @@ impl Forecaster {
             if self.is_full() {
                 break;
             }
-            let candidates = scan_retention(|| Ok(self.view.duplicate()), &repository, None, CANDIDATES_MAX)?;
+            let candidates = scan_retention(|| Ok(self.view.duplicate()), &repository, CANDIDATES_MAX)?;
             for request in candidates.requests(&repository) {
                 let cause = if request.tags.is_empty() { DeletionCause::Untagged } else { DeletionCause::Retention };
                 self.execute(&mut scratch, Command::Expire(request), cause)?;
@@ -219,7 +254,7 @@ impl Forecaster {
 
     fn evict(&mut self) -> Result<(), Error> {
         for rule in self.rules.clone() {
-            let evictions = self.view.plan_eviction(&rule, None)?;
+            let evictions = self.view.plan_eviction(&rule)?;
             if evictions.is_empty() {
                 continue;
             }
@@ -231,6 +266,30 @@ impl Forecaster {
                 self.execute(&mut scratch, Command::Remote(RemoteChange::Evict(Box::new(batch))), cause)?;
             }
             self.view = scratch.into_view(&self.view);
+        }
+        Ok(())
+    }
+
+    /// Adds the evictions that no longer fit into the private copy, without running them.
+    fn list_planned_evictions(&mut self) -> Result<(), Error> {
+        for rule in &self.rules {
+            for Eviction { repository, manifests, .. } in self.view.plan_eviction(rule)? {
+                let has_trash = Graph { state: &self.view.rows, repository: &repository }.period_ms()? > 0;
+                let outcome = outcome(&self.view.rows, &repository, has_trash)?;
+                for digest in manifests {
+                    for tag in self.view.rows.tags_of(&repository, &digest)?.into_iter().map(Some).chain([None]) {
+                        let repository = repository.clone();
+                        self.items.push(ForecastItem {
+                            repository,
+                            tag,
+                            digest,
+                            cause: DeletionCause::Size,
+                            outcome,
+                            is_due: true,
+                        });
+                    }
+                }
+            }
         }
         Ok(())
     }
@@ -250,13 +309,8 @@ impl Forecaster {
                 RemovedItem::Manifest(repository, digest) => (repository, Item::manifest(&digest)),
                 RemovedItem::Link(..) | RemovedItem::Blob(..) => continue,
             };
-            let outcome = if scratch.batch.contains_key(&item.key(&repository))? {
-                DeletionOutcome::Trash
-            } else if scratch.batch.active_cache_of(repository.as_str())?.is_some() {
-                DeletionOutcome::Refetched
-            } else {
-                DeletionOutcome::Permanent
-            };
+            let is_trashed = scratch.batch.contains_key(&item.key(&repository))?;
+            let outcome = outcome(&scratch.batch, &repository, is_trashed)?;
             let Item { digest, tag } = item;
             self.items.push(ForecastItem { repository, tag, digest, cause, outcome, is_due: self.is_due });
         }
@@ -276,4 +330,14 @@ impl Forecaster {
         self.view = scratch.into_view(&self.view);
         Ok(())
     }
+}
+
+fn outcome(state: &impl ReadState, repository: &RepositoryName, is_trashed: bool) -> Result<DeletionOutcome, Error> {
+    Ok(if is_trashed {
+        DeletionOutcome::Trash
+    } else if state.active_cache_of(repository.as_str())?.is_some() {
+        DeletionOutcome::Refetched
+    } else {
+        DeletionOutcome::Permanent
+    })
 }

@@ -7,7 +7,7 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 use super::{Error, View};
 use crate::apply::retention::{RetentionEvaluator, companion_subject, is_referenced, last_push};
 use crate::command::ExpireRequest;
-use crate::rows::{QuotaRow, Removal, Retention, RetentionRow, TagRow};
+use crate::rows::{QuotaRow, Removal, RetentionRow, TagRow};
 use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::retention::{RemovalRow, TimestampRow};
 use crate::table::space::{self, Space};
@@ -108,14 +108,12 @@ impl RetentionCandidates {
     }
 }
 
-/// Scans a repository for up to `limit` expired tags and `limit` untagged manifests. Uses the `proposed` policy if
-/// given, and otherwise the effective one.
+/// Scans a repository for up to `limit` expired tags and `limit` untagged manifests.
 ///
 /// Calls `read` for a fresh view on each page. This is slow, so use `spawn_blocking`.
 pub fn scan_retention(
     read: impl Fn() -> Result<View, Error>,
     repository: &RepositoryName,
-    proposed: Option<&Retention>,
     limit: usize,
 ) -> Result<RetentionCandidates, Error> {
     let (mut newest, mut result) = (BTreeSet::new(), RetentionCandidates::default());
@@ -123,7 +121,7 @@ pub fn scan_retention(
     let mut after: Option<Tag> = None;
     loop {
         let view = read()?;
-        let evaluator = RetentionEvaluator::new(&view.rows, repository, proposed)?;
+        let evaluator = RetentionEvaluator::new(&view.rows, repository)?;
         if !evaluator.retention.can_expire() {
             break;
         }
@@ -158,21 +156,20 @@ pub fn scan_retention(
     candidates.retain(|(pushed, tag, _)| is_older(*pushed, tag));
     result.tags.extend(candidates.into_iter().map(|(_, tag, row)| (tag, row)));
     result.newest = newest.into_iter().rev().map(|(_, tag)| tag).collect();
-    result.untagged = scan_untagged(read, repository, proposed, limit)?;
+    result.untagged = scan_untagged(read, repository, limit)?;
     Ok(result)
 }
 
 fn scan_untagged(
     read: impl Fn() -> Result<View, Error>,
     repository: &RepositoryName,
-    proposed: Option<&Retention>,
     limit: usize,
 ) -> Result<Vec<UntaggedManifest>, Error> {
     let mut result = Vec::new();
     let mut after: Option<Digest> = None;
     loop {
         let view = read()?;
-        let evaluator = RetentionEvaluator::new(&view.rows, repository, proposed)?;
+        let evaluator = RetentionEvaluator::new(&view.rows, repository)?;
         if evaluator.retention.untagged_ms.is_none() {
             return Ok(result);
         }

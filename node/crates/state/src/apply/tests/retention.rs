@@ -34,7 +34,7 @@ impl Fixture {
     }
 
     fn scan(&self, repository: &str) -> RetentionCandidates {
-        scan_retention(|| Ok(self.view()), &repo(repository), None, 1_000).unwrap()
+        scan_retention(|| Ok(self.view()), &repo(repository), 1_000).unwrap()
     }
 
     /// Runs one retention scan and applies its result, as the leader does.

@@ -73,7 +73,7 @@ impl CommandGenerator {
     fn cache_change(&mut self, view: &View) -> RemoteChange {
         let before = view.upstream("hub").unwrap();
         let rules = view.eviction_rules().unwrap();
-        let evictions: Vec<_> = rules.iter().flat_map(|rule| view.plan_eviction(rule, None).unwrap()).collect();
+        let evictions: Vec<_> = rules.iter().flat_map(|rule| view.plan_eviction(rule).unwrap()).collect();
         match (self.rng.below(if before.is_some() { 20 } else { 1 }), self.rng.pick(&evictions)) {
             (1, _) => RemoteChange::RemoveUpstream { name: "hub".into(), purge: self.rng.one_in(2) },
             (2, _) => RemoteChange::ReportGone { repository: repo("hub/a"), tag: tag("v1") },

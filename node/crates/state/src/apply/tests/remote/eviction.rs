@@ -15,7 +15,7 @@ fn set_limits(fixture: &mut Fixture, size_bytes: Option<u64>, unused_ms: Option<
 
 fn plan(fixture: &Fixture) -> Vec<Eviction> {
     let view = fixture.view();
-    view.eviction_rules().unwrap().iter().flat_map(|rule| view.plan_eviction(rule, None).unwrap()).collect()
+    view.eviction_rules().unwrap().iter().flat_map(|rule| view.plan_eviction(rule).unwrap()).collect()
 }
 
 fn execute(fixture: &mut Fixture, plan: Vec<Eviction>) {

@@ -260,3 +260,31 @@ fn restoring_import_changes_immutable_tags_only_if_the_backup_has_them() {
         assert_eq!(fixture.write_as(Some(&worker), command), Err(RemoteRefusal::TagConflict { tag: "v3".into() }));
     }
 }
+
+#[test]
+fn restored_repository_follows_its_source_again() {
+    let (mut fixture, worker) = imported(ImportPhase::Copying);
+    fixture.run_ok(Command::SetPolicy(SetPolicy { trash_ms: Some(60_000), ..policy("") }));
+    let records = count_rows(&fixture, Space::ImportRecords);
+    for action in [TrashAction::Delete, TrashAction::Restore] {
+        fixture.run_ok(Command::Trash(TrashChange::Repository { action, repository: repo("app"), since: None }));
+    }
+    assert_eq!(count_rows(&fixture, Space::ImportRecords), records);
+    let pushed = fixture.write_as(None, push(put("app", 102, &[], &[])));
+    assert_eq!(pushed, Err(RemoteRefusal::ImportReadOnly { job: "old".into() }));
+    assert_eq!(set_v1(&mut fixture, &worker, 101), Ok(()));
+}
+
+#[test]
+fn restored_tag_is_not_pruned_again() {
+    let (mut fixture, worker) = imported(ImportPhase::Copying);
+    fixture.run_ok(Command::SetPolicy(SetPolicy { trash_ms: Some(60_000), ..policy("") }));
+    fixture.write_as(Some(&worker), delete_v1()).unwrap();
+    let reference = Reference::Tag(tag("v1"));
+    fixture.run_ok(Command::Trash(TrashChange::Image {
+        action: TrashAction::Restore,
+        repository: repo("app"),
+        reference,
+    }));
+    assert_eq!(fixture.write_as(Some(&worker), delete_v1()), conflict());
+}

@@ -29,7 +29,7 @@ fn size(bytes: u64) -> Retention {
 fn run_rules(fixture: &mut Fixture) -> Vec<String> {
     fixture.expire("r");
     for rule in fixture.view().eviction_rules().unwrap() {
-        for eviction in fixture.view().plan_eviction(&rule, None).unwrap() {
+        for eviction in fixture.view().plan_eviction(&rule).unwrap() {
             fixture.run_ok(Command::Remote(RemoteChange::Evict(Box::new(eviction))));
         }
     }
