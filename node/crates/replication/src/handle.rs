@@ -316,6 +316,11 @@ impl Handle {
         }
     }
 
+    /// Up to `limit` local replicas that the metadata lists, but that are known to be missing or corrupt.
+    pub fn damaged_replicas(&self, limit: usize) -> Vec<(Digest, domain::ReplicaId)> {
+        self.services.health.damaged_replicas(limit)
+    }
+
     /// Sets the total bandwidth for background fetches in bytes per second. `None` means unlimited.
     pub fn set_bandwidth(&self, rate: Option<u64>) {
         self.services.fetcher.rate_limiter.set_rate(rate);

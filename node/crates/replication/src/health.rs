@@ -24,6 +24,7 @@ use crate::model::findings::{CheckOptions, ReplicaCondition};
 use crate::model::metadata::{BlobInfo, replica_ref};
 use crate::report::Reporter;
 
+mod damage;
 pub(crate) mod loss_budget;
 mod quarantine;
 
@@ -43,6 +44,7 @@ struct HealthState {
     /// Replicas being rehashed. Each channel closes on completion.
     rehashing: HashMap<ReplicaId, watch::Receiver<()>>,
     loss_budget: LossBudget,
+    damage: damage::Damage,
 }
 
 impl HealthState {
@@ -147,7 +149,10 @@ impl ReplicaHealth {
         };
         let failure = match read {
             Ok(()) if !deep && self.context.blobs.is_suspect(*digest, copy) => return Ok(ReplicaCondition::Corrupt),
-            Ok(()) => return Ok(ReplicaCondition::Intact),
+            Ok(()) => {
+                self.record_intact(*digest, copy, deep);
+                return Ok(ReplicaCondition::Intact);
+            }
             Err(error @ ReadError::Storage { .. }) => return Err(local(&error)),
             Err(failure) => failure,
         };
@@ -155,6 +160,9 @@ impl ReplicaHealth {
             return Ok(ReplicaCondition::Intact);
         }
         let is_missing = matches!(failure, ReadError::Missing);
+        if is_missing || matches!(failure, ReadError::Corrupt { .. }) {
+            self.record_damage(*digest, copy, is_missing);
+        }
         if repair {
             drop(self.repair(stored, failure).await);
         }

@@ -175,13 +175,14 @@ impl Reconciler {
             let mut report = report.lock();
             (report.held, report.missing, report.duration_ms) = (held, missing_count, clock::elapsed_ms(started));
         }
+        health.record_missing(&missing);
         if missing_count > 0 && !health.admit_missing(missing_count, held) {
             error!(
                 code = "too_many_missing_copies",
                 missing = missing_count,
                 held,
                 "too many replicas are missing; check that the store's disk is mounted, or run `cluster-cli sync \
-                 --confirm-loss` to refetch them"
+                 --confirm-loss --node HOST:PORT` to refetch them"
             );
             return Ok(false);
         }

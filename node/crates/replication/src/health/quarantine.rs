@@ -47,6 +47,7 @@ impl ReplicaHealth {
         if !self.charge_loss_budget(stored).await {
             self.state.lock().clear_bad(&digest, copy);
             self.mark_suspect(copy);
+            self.record_damage(digest, copy, is_missing);
             return;
         }
         // Claim the file, so that no other task deletes it before the decision.
@@ -74,7 +75,7 @@ impl ReplicaHealth {
                         code = "too_many_corrupt_copies",
                         digest = %stored.digest, copy = %stored.copy,
                         "too many replicas became corrupt within an hour; check the store's disk, then run \
-                         `cluster-cli sync --confirm-loss` to resume repairs"
+                         `cluster-cli sync --confirm-loss --node HOST:PORT` to resume repairs"
                     );
                     return false;
                 }
