@@ -209,6 +209,11 @@ impl Handle {
         Arc::clone(&self.member().state_file.journal)
     }
 
+    /// Like [`Handle::journal`], with replicas, for the reader that tracks which images can be pulled.
+    pub fn availability_journal(&self) -> Arc<parking_lot::Mutex<state::Journal>> {
+        Arc::clone(&self.member().state_file.availability_journal)
+    }
+
     /// Number of corrupt Raft log entries found since startup.
     pub fn corrupt_log_entries(&self) -> u64 {
         self.member().log.repair.corrupt_count()

@@ -146,6 +146,7 @@ impl StateFile {
             // Divergence and corruption applied only to the old file.
             self.divergence_status.send_replace(DivergenceStatus::InSync);
             self.journal.lock().unsubscribe();
+            self.availability_journal.lock().unsubscribe();
             self.install_count.fetch_add(1, Ordering::Relaxed);
             self.corrupt.send_replace(false);
             std::mem::replace(&mut *current, report_corruption(database, &self.check_requested))

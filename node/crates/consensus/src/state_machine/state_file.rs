@@ -43,6 +43,7 @@ pub(crate) struct StateFile {
     /// The index of the last change of each other topic. See [`StateFile::sender`].
     watches: [watch::Sender<u64>; 5],
     pub(crate) journal: Arc<Mutex<Journal>>,
+    pub(crate) availability_journal: Arc<Mutex<Journal>>,
     pub(super) local_ids: (NodeId, RegionId, StoreId),
     /// Bytes changed since the last durable commit.
     pub(super) dirty: watch::Sender<u64>,
@@ -101,6 +102,7 @@ impl StateFile {
             applied: watch::Sender::new(applied),
             watches: std::array::from_fn(|_| watch::Sender::new(applied)),
             journal: Arc::default(),
+            availability_journal: Arc::new(Mutex::new(Journal::with_replicas())),
             local_ids,
             dirty: watch::Sender::new(0),
             failed: AtomicBool::new(false),
@@ -266,7 +268,11 @@ impl StateFile {
     pub(crate) fn apply(&self, entries: &[Entry]) -> io::Result<Vec<ApplyResponse>> {
         let Some(last) = entries.last() else { return Ok(Vec::new()) };
         let io_guard = self.apply_progress.begin();
-        let record = |batch: &Batch| self.journal.lock().record(Revision(last.log_id.index), batch);
+        let record = |batch: &Batch| {
+            for journal in [&self.journal, &self.availability_journal] {
+                journal.lock().record(Revision(last.log_id.index), batch);
+            }
+        };
         let (responses, bytes, touched) = apply_to(&self.tracked_database(), entries, &last.log_id, record)?;
         drop(io_guard);
         if touched.meta {

@@ -3,7 +3,7 @@
 //! The writer records a batch before it commits it. The reader takes a view first and the keys second, so it gets every
 //! key whose change the view contains.
 
-use domain::Revision;
+use domain::{Digest, Revision};
 
 use super::batch::Batch;
 use super::space::Space;
@@ -18,21 +18,36 @@ const KEYS_MAX: usize = 100_000;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ContentKey(pub(crate) Vec<u8>);
 
+impl ContentKey {
+    /// The blob, if this is the key of a replica. `View::content` cannot read such a key.
+    pub fn replicated_blob(&self) -> Option<Digest> {
+        let rest = self.0.strip_prefix(&[Space::Holders as u8])?;
+        Digest::split_key(rest).ok().map(|(digest, _)| digest)
+    }
+}
+
 /// The changes that the single reader has not taken yet.
 #[derive(Debug, Default)]
 pub struct Journal {
     has_reader: bool,
+    has_replicas: bool,
     changes: Vec<(Revision, ContentKey)>,
 }
 
 impl Journal {
+    /// A journal that also records added and removed replicas.
+    pub fn with_replicas() -> Journal {
+        Journal { has_replicas: true, ..Journal::default() }
+    }
+
     /// Records a batch that ends at `revision`. Without a reader, only the latest batch is kept, because a new reader's
     /// first view may precede its commit.
     pub fn record(&mut self, revision: Revision, batch: &Batch) {
         if !self.has_reader || self.changes.len() > KEYS_MAX {
-            *self = Journal::default();
+            *self = Journal { has_replicas: self.has_replicas, ..Journal::default() };
         }
-        let is_content = |key: &&Vec<u8>| CONTENT_SPACES.iter().any(|space| key.first() == Some(&(*space as u8)));
+        let spaces = CONTENT_SPACES.iter().chain(self.has_replicas.then_some(&Space::Holders));
+        let is_content = |key: &&Vec<u8>| spaces.clone().any(|space| key.first() == Some(&(*space as u8)));
         self.changes.extend(batch.changed_keys().filter(is_content).map(|key| (revision, ContentKey(key.clone()))));
     }
 
@@ -82,7 +97,8 @@ mod tests {
 
     #[test]
     fn overflow_is_reported_to_the_reader() {
-        let mut journal = Journal { has_reader: true, changes: vec![(Revision(1), ContentKey(vec![])); KEYS_MAX + 1] };
+        let changes = vec![(Revision(1), ContentKey(vec![])); KEYS_MAX + 1];
+        let mut journal = Journal { has_reader: true, has_replicas: false, changes };
         record(&mut journal, 2, Space::Tags);
         assert_eq!((journal.take(Revision(2)), journal.changes.len()), (None, 1));
     }

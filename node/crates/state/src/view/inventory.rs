@@ -1,14 +1,18 @@
 //! Reads the rows that the inventory indexes, and the relations between manifests.
 
-use domain::{Algorithm, Digest, RepositoryName, Revision, Tag};
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use domain::{Algorithm, Digest, RepositoryName, Revision, StoreId, Tag};
 
 use super::{Error, View};
 use crate::apply::retention::companion_subject;
 use crate::glob;
-use crate::rows::{Blob, Link, Manifest, Policy, TagRow};
+use crate::rows::{Blob, Child, Link, Manifest, Policy, TagRow};
 use crate::table::TABLE;
+use crate::table::content::ChildKind;
 use crate::table::journal::{CONTENT_SPACES, ContentKey};
-use crate::table::read::{ReadState, decode, parse_key};
+use crate::table::read::{Direction, ReadState, decode, parse_key};
 use crate::table::retention::RenewalRow;
 use crate::table::space::{self, KeyBuilder, Space};
 
@@ -67,6 +71,59 @@ impl View {
             visit(parse_key(&key, 1)?, decode(&key, &value)?);
         }
         Ok(())
+    }
+    /// Lists up to `limit` references from a manifest to a child, sorted by repository, child and manifest. Resumes
+    /// after the reference `last`.
+    pub fn references(
+        &self,
+        last: Option<&(RepositoryName, Child, Digest)>,
+        limit: usize,
+    ) -> Result<Vec<(RepositoryName, Child, Digest)>, Error> {
+        let last = last.map(|(repository, child, parent)| space::child(repository, &child.digest, parent));
+        let rows = self.rows.list(&space::root(Space::Children), last, limit)?;
+        let reference = |((repository, digest, parent), ChildKind { manifest, blob, missing })| {
+            (repository, Child { digest, manifest, blob, missing }, parent)
+        };
+        Ok(rows.into_iter().map(reference).collect())
+    }
+    /// Lists up to `limit` manifests that reference `digest`, each with the kind of its reference.
+    pub fn references_to(
+        &self,
+        repository: &RepositoryName,
+        digest: Digest,
+        limit: usize,
+    ) -> Result<Vec<(Digest, Child)>, Error> {
+        let rows = self.rows.list(&space::parents_prefix(repository, &digest), None, limit)?;
+        let reference =
+            |(parent, ChildKind { manifest, blob, missing })| (parent, Child { digest, manifest, blob, missing });
+        Ok(rows.into_iter().map(reference).collect())
+    }
+    /// Reads `limit` blobs after `last`, and returns those with no replica in `stores`. Also returns where to resume.
+    pub fn blobs_outside(
+        &self,
+        stores: &BTreeSet<StoreId>,
+        last: Option<&Digest>,
+        limit: usize,
+    ) -> Result<(BTreeSet<Digest>, Option<Digest>), Error> {
+        let page: Vec<Digest> = self.rows.keys(&space::root(Space::Blobs), last.map(space::blob), limit)?;
+        let mut outside = BTreeSet::from_iter(page.iter().copied());
+        let Some((first, end)) = page.first().zip(page.last()) else { return Ok((outside, None)) };
+        // Both spaces are sorted by digest, so one range has all replicas of the page.
+        let lower = space::holders_prefix(first);
+        let upper = space::holder(end, StoreId([u8::MAX; 16]));
+        for (key, _) in
+            self.rows.entries(Bound::Included(&lower), Bound::Included(&upper), Direction::Ascending, usize::MAX)?
+        {
+            let (digest, store): (Digest, StoreId) = parse_key(&key, 1)?;
+            if stores.contains(&store) {
+                outside.remove(&digest);
+            }
+        }
+        Ok((outside, (page.len() == limit).then_some(*end)))
+    }
+    /// True if the store has a replica of every blob. Reads only counters.
+    pub fn has_every_blob(&self, store: StoreId) -> Result<bool, Error> {
+        Ok(self.rows.store_counters(store)?.blobs == self.rows.totals()?.blobs)
     }
     /// Returns the first manifest of a repository whose raw digest starts with `first`.
     pub fn manifest_with_digest_prefix(
