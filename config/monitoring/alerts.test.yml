@@ -480,8 +480,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: longshore, region: paris }
             exp_annotations:
-              summary: paris needs blobs that have no intact replica
-              description: Some images cannot be pulled. Run `cluster-cli verify --deep`, and push them again.
+              summary: paris reports blobs that have no intact replica
+              description: Some images cannot be pulled. Run `cluster-cli status`, which names them and the repair.
               runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoreblobslost
 
   - name: LongshoreBlobsLost fires on longshore_damaged_last_copies
@@ -495,8 +495,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: longshore, region: paris }
             exp_annotations:
-              summary: paris needs blobs that have no intact replica
-              description: Some images cannot be pulled. Run `cluster-cli verify --deep`, and push them again.
+              summary: paris reports blobs that have no intact replica
+              description: Some images cannot be pulled. Run `cluster-cli status`, which names them and the repair.
               runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoreblobslost
 
   - name: LongshoreBlobsLost is silent (no loss)
@@ -509,6 +509,93 @@ tests:
     alert_rule_test:
       - eval_time: 10m
         alertname: LongshoreBlobsLost
+        exp_alerts: []
+
+  - name: LongshoreImagesUnavailable fires
+    interval: 1m
+    input_series:
+      - series: longshore_unavailable_images{job="longshore",region="paris"}
+        values: 2+0x90
+      - series: longshore_unavailable_images{job="longshore",region="tokyo"}
+        values: 0+0x90
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: LongshoreImagesUnavailable
+        exp_alerts:
+          - exp_labels: { severity: critical, job: longshore }
+            exp_annotations:
+              summary: Tagged images cannot be pulled
+              description: Run `cluster-cli status`, which names the images and the repair.
+              runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoreimagesunavailable
+
+  - name: LongshoreImagesUnavailable is silent (a short fault)
+    interval: 1m
+    input_series:
+      - series: longshore_unavailable_images{job="longshore",region="paris"}
+        values: 0+0x7 2+0x3 0+0x80
+      - series: longshore_unavailable_images{job="longshore",region="tokyo"}
+        values: 0+0x90
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: LongshoreImagesUnavailable
+        exp_alerts: []
+
+  - name: LongshorePushesBlocked fires
+    interval: 1m
+    input_series:
+      - series: longshore_blocked_prefixes{job="longshore",region="paris"}
+        values: 2+0x90
+      - series: longshore_blocked_prefixes{job="longshore",region="tokyo"}
+        values: 0+0x90
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: LongshorePushesBlocked
+        exp_alerts:
+          - exp_labels: { severity: critical, job: longshore }
+            exp_annotations:
+              summary: Some prefixes cannot take pushes
+              description: Run `cluster-cli status`, which names the prefixes and the repair.
+              runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorepushesblocked
+
+  - name: LongshorePushesBlocked is silent (a short fault)
+    interval: 1m
+    input_series:
+      - series: longshore_blocked_prefixes{job="longshore",region="paris"}
+        values: 0+0x7 2+0x3 0+0x80
+      - series: longshore_blocked_prefixes{job="longshore",region="tokyo"}
+        values: 0+0x90
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: LongshorePushesBlocked
+        exp_alerts: []
+
+  - name: LongshoreSecretLost fires
+    interval: 1m
+    input_series:
+      - series: longshore_lost_secrets{job="longshore",region="paris"}
+        values: 2+0x90
+      - series: longshore_lost_secrets{job="longshore",region="tokyo"}
+        values: 0+0x90
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: LongshoreSecretLost
+        exp_alerts:
+          - exp_labels: { severity: critical, job: longshore }
+            exp_annotations:
+              summary: A restore lost secrets or keys
+              description: Run `cluster-cli status`, which names each secret and the repair.
+              runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoresecretlost
+
+  - name: LongshoreSecretLost is silent (a short fault)
+    interval: 1m
+    input_series:
+      - series: longshore_lost_secrets{job="longshore",region="paris"}
+        values: 0+0x7 2+0x3 0+0x80
+      - series: longshore_lost_secrets{job="longshore",region="tokyo"}
+        values: 0+0x90
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: LongshoreSecretLost
         exp_alerts: []
 
   - name: LongshoreDiskAlmostFull fires
@@ -625,7 +712,7 @@ tests:
           - exp_labels: { severity: critical, job: longshore, region: paris }
             exp_annotations:
               summary: paris paused repair because many replicas failed
-              description: Check that the blob disk is mounted before you run `cluster-cli sync --confirm-loss`.
+              description: Check that the blob disk is mounted before you run `cluster-cli sync --confirm-loss --node HOST:PORT`.
               runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorerepairpaused
 
   - name: LongshoreRepairPaused is silent (normal repair)

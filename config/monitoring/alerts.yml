@@ -181,9 +181,39 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.region $labels.instance }} needs blobs that have no intact replica"
-          description: Some images cannot be pulled. Run `cluster-cli verify --deep`, and push them again.
+          summary: "{{ or $labels.region $labels.instance }} reports blobs that have no intact replica"
+          description: Some images cannot be pulled. Run `cluster-cli status`, which names them and the repair.
           runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoreblobslost
+
+      - alert: LongshoreImagesUnavailable
+        expr: max by (job) (longshore_unavailable_images) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Tagged images cannot be pulled
+          description: Run `cluster-cli status`, which names the images and the repair.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoreimagesunavailable
+
+      - alert: LongshorePushesBlocked
+        expr: max by (job) (longshore_blocked_prefixes) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Some prefixes cannot take pushes
+          description: Run `cluster-cli status`, which names the prefixes and the repair.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorepushesblocked
+
+      - alert: LongshoreSecretLost
+        expr: max by (job) (longshore_lost_secrets) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: A restore lost secrets or keys
+          description: Run `cluster-cli status`, which names each secret and the repair.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoresecretlost
 
   - name: longshore-storage
     rules:
@@ -230,7 +260,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ or $labels.region $labels.instance }} paused repair because many replicas failed"
-          description: Check that the blob disk is mounted before you run `cluster-cli sync --confirm-loss`.
+          description: Check that the blob disk is mounted before you run `cluster-cli sync --confirm-loss --node HOST:PORT`.
           runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorerepairpaused
 
   - name: longshore-administration

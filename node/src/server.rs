@@ -364,6 +364,7 @@ impl Server {
             imports,
             mirrors,
             inventory: Default::default(),
+            availability: Default::default(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 import os
 import resource
+import shutil
 import signal
 import socket
 import time
@@ -49,7 +50,7 @@ def blob_file(region: str, digest: str) -> Path:
 
 def quota_fills_up() -> None:
     cli("policy set small --quota tags=1")
-    with fires("QuotaAlmostFull", prefix="small", resource="tags"):
+    with fires("QuotaAlmostFull", prefix="small", resource="tags"), fires("PushesBlocked"):
         push("paris", "small/app")
     cli("policy set small --quota tags=10")
 
@@ -151,7 +152,7 @@ def only_replica_rots() -> None:
     cli("policy set single --durability local --placement paris")
     blob = os.urandom(200_000)
     file = blob_file("paris", push("paris", "single/app", blob))
-    with fires("BlobsLost", instance=PARIS):
+    with fires("BlobsLost", instance=PARIS), fires("ImagesUnavailable"):
         file.write_bytes(file.read_bytes().replace(blob[:16], bytes(16)))
         cli("sync --scrub --node 127.0.0.1:7000")
     push("paris", "single/app", blob)
@@ -221,6 +222,7 @@ def alerts_end_after_the_repairs() -> None:
 
 
 def nodes_crash_one_by_one() -> None:
+    cli("backup keyless.backup")
     with fires("PeerUnreachable", peer="tokyo"):
         with fires("NodeDown", instance=TOKYO):
             regions.kill("tokyo")
@@ -228,6 +230,16 @@ def nodes_crash_one_by_one() -> None:
             regions.kill("virginia")
     with fires("MetricsAbsent"):
         regions.kill("paris")
+
+
+def backup_is_restored_without_keys() -> None:
+    with fires("SecretLost"):
+        regions.destroy()
+        run("longshore-node", "restore", "keyless.backup", "--region", "virginia", "--without-keys",
+            "--config", "virginia.toml")
+        start_node("virginia")
+    regions.kill("virginia")
+    shutil.rmtree("virginia")
 
 
 def node_starts_without_its_volume() -> None:
@@ -274,6 +286,7 @@ CHECKS = [
     connections_use_up_file_descriptors,
     alerts_end_after_the_repairs,
     nodes_crash_one_by_one,
+    backup_is_restored_without_keys,
     node_starts_without_its_volume,
     link_corrupts_a_raft_entry,
     every_alert_has_fired,

@@ -112,8 +112,8 @@ pub(crate) enum ConnectError {
     #[error("{}", UNTRUSTED_NODE)]
     Untrusted,
     #[error(
-        "the endpoint does not use TLS; check that it is a peer port, or pass --insecure if the cluster runs \
-         without mTLS"
+        "the node is not in a cluster yet, or the endpoint does not use TLS; join the node or select another one's \
+         peer port with --endpoint (pass --insecure only if the cluster runs without mTLS)"
     )]
     NotTls,
     #[error("{0}")]

@@ -53,6 +53,7 @@ pub(crate) fn node(id: u64, region: &str) -> Node {
         remarks: Vec::new(),
         problems: Vec::new(),
         warnings: Vec::new(),
+        backups: None,
     }
 }
 
@@ -98,6 +99,7 @@ pub(crate) fn cluster() -> Cluster {
         timing: None,
         leader_placement: None,
         remotes: Vec::new(),
+        availability: None,
         regions: vec![region(1, "paris"), region(2, "virginia"), region(3, "tokyo")],
     }
 }

@@ -4,13 +4,14 @@ mod render;
 
 use clap::{Args, Subcommand};
 use domain::{Reference, RepositoryName};
+use health::images::ImageState;
 use proto::admin::{
     ImageInRegion as WireInRegion, ImageStatusRequest, ImageStatusResponse, ListImagesRequest, ShowImageRequest,
 };
 use serde::Serialize;
 
 use super::delete;
-use super::listing::{ListOptions, QUERY, warn_if_stale};
+use super::listing::{ListOptions, QUERY, state_cell, warn_if_stale};
 use crate::client::{Client, Endpoints, READ};
 use crate::failure::Failure;
 use crate::options::{CommonArgs, Output};
@@ -120,10 +121,11 @@ async fn status(ImageStatus { image, endpoints, output }: ImageStatus) -> Result
 fn render_status(name: &str, image: &ImageReplication, colour: bool) -> String {
     let blobs = units::count(image.blobs, "blob");
     let mut page = format!("{name} · {:.19}… · {blobs} · {}\n\n", image.digest, units::bytes(image.bytes));
+    let state = image.state();
     let row = |region: &ImageInRegion| {
         let status = match region.complete_ms {
-            Some(_) if image.partial => "partial".into(),
-            Some(_) => Cell::styled("complete".to_owned(), Style::Good),
+            _ if state.is_broken() => state_cell(state),
+            Some(_) => state_cell(state),
             None if !region.keeps => "on demand".into(),
             None => Cell::styled(units::percent(region.held_bytes, image.bytes), Style::Warn),
         };
@@ -136,8 +138,9 @@ fn render_status(name: &str, image: &ImageReplication, colour: bool) -> String {
         vec![region.region.clone().into(), status, Cell::number(blobs), Cell::number(age)]
     };
     page.push_str(&table::render(&["REGION", "STATUS", "BLOBS", "AGE"], image.regions.iter().map(row), colour));
-    if image.partial {
-        page.push_str("  some platforms or layers have not been fetched; the counts cover the others\n");
+    if let Some(reason) = state.reason() {
+        let advice = if state.is_broken() { "; `cluster-cli status` shows the repair" } else { "" };
+        page.push_str(&format!("  {reason}{advice}\n"));
     }
     if image.lost_blobs > 0 {
         let lost = units::count(image.lost_blobs, "blob");
@@ -163,6 +166,18 @@ pub(crate) struct ImageReplication {
     pub(crate) copies_needed: u32,
     /// A cache or an import has fetched only some platforms or layers. The other fields cover those.
     pub(crate) partial: bool,
+    /// Whether the image can be pulled. Empty from an older node.
+    pub(crate) availability: String,
+}
+
+impl ImageReplication {
+    pub(crate) fn state(&self) -> ImageState {
+        match self.availability.as_str() {
+            "" if self.lost_blobs > 0 => ImageState::Unavailable,
+            "" if self.partial => ImageState::PartlyCached,
+            code => ImageState::from_code(code),
+        }
+    }
 }
 
 /// How much of an image one region stores.
@@ -180,8 +195,17 @@ pub(crate) struct ImageInRegion {
 pub(crate) async fn image_replication(endpoints: &Endpoints, image: &Image) -> Result<ImageReplication, Failure> {
     let Image { repository, reference } = image;
     let request = ImageStatusRequest { repository: repository.to_string(), reference: reference.clone() };
-    let ImageStatusResponse { revision, digest, blobs, bytes, regions, lost_blobs, copies_needed, partial } =
-        endpoints.call(READ, &request, Client::image_status).await?;
+    let ImageStatusResponse {
+        revision,
+        digest,
+        blobs,
+        bytes,
+        regions,
+        lost_blobs,
+        copies_needed,
+        partial,
+        availability,
+    } = endpoints.call(READ, &request, Client::image_status).await?;
     let region = |WireInRegion { region, keeps, held_blobs, held_bytes, complete_ms }| ImageInRegion {
         region,
         keeps,
@@ -190,7 +214,7 @@ pub(crate) async fn image_replication(endpoints: &Endpoints, image: &Image) -> R
         complete_ms,
     };
     let regions = regions.into_iter().map(region).collect();
-    Ok(ImageReplication { revision, digest, blobs, bytes, regions, lost_blobs, copies_needed, partial })
+    Ok(ImageReplication { revision, digest, blobs, bytes, regions, lost_blobs, copies_needed, partial, availability })
 }
 
 #[cfg(test)]
@@ -220,6 +244,7 @@ mod tests {
             lost_blobs: 0,
             copies_needed: 2,
             partial: false,
+            availability: "available".to_owned(),
         };
         let expected = "\
 team/api:v1 · sha256:3f0011223344… · 4 blobs · 4.00 MB

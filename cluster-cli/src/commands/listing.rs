@@ -1,6 +1,7 @@
 //! Fetches the pages of inventory listings, and formats the cells that several of them have.
 
 use clap::Args;
+use health::images::ImageState;
 use proto::admin::{self, ContentSize, ImageSummary, QuotaUsage};
 use serde::Serialize;
 use tonic::{Response, Status};
@@ -139,11 +140,21 @@ pub(super) fn image_cells(image: &ImageSummary) -> Vec<Cell> {
         1 | 2 => image.platforms.join(", "),
         count => format!("{count} platforms"),
     };
+    let state = ImageState::from_code(&image.availability);
     let replication = match (image.bytes, &image.incomplete_regions[..]) {
         (None, _) => DASH.into(),
-        (_, []) => Cell::styled("complete", Style::Good),
+        (_, regions) if regions.is_empty() || state != ImageState::Available => state_cell(state),
         (_, regions) => Cell::styled(format!("incomplete in {}", regions.join(", ")), Style::Warn),
     };
     let size = image.bytes.map_or(Cell::number(DASH), bytes);
     vec![content.into(), size, number(image.pulls.unwrap_or_default().pulls), replication]
+}
+
+pub(super) fn state_cell(state: ImageState) -> Cell {
+    let style = match state {
+        ImageState::Available => Style::Good,
+        ImageState::PartlyCached | ImageState::Sparse => Style::Plain,
+        ImageState::MissingLayers | ImageState::Unavailable => Style::Bad,
+    };
+    Cell::styled(state.label().to_lowercase(), style)
 }

@@ -17,6 +17,8 @@ use crate::output::progress::Progress;
 use crate::output::{self, errln, out, print_json};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often `--check` asks again while the node is still checking images.
+const CHECK_RETRIES_MAX: u32 = 120;
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
@@ -31,8 +33,8 @@ pub(crate) struct Status {
     /// Also show nodes, Raft terms, log indexes, state hashes and timeouts
     #[arg(long, short)]
     pub(crate) verbose: bool,
-    /// Exit with code 3 if the cluster is degraded, for example if writes are unavailable, a region is down or a disk
-    /// is full
+    /// Exit with code 3 if the cluster is degraded, for example if writes are unavailable, a region is down, a tagged
+    /// image cannot be pulled or a prefix cannot take pushes
     #[arg(long, conflicts_with = "watch")]
     pub(crate) check: bool,
     #[command(flatten)]
@@ -58,7 +60,7 @@ impl<'a> StatusOutput<'a> {
 
 pub(crate) async fn status(Status { watch, verbose, check, endpoints, output }: Status) -> Result<(), Failure> {
     if !watch {
-        let cluster = endpoints.cluster().await?;
+        let cluster = if check { conclusive_status(&endpoints).await? } else { endpoints.cluster().await? };
         output.print(&StatusOutput::new(&cluster), |colour| render_page(&cluster, verbose, colour))?;
         return if check { check_health(&cluster) } else { Ok(()) };
     }
@@ -67,6 +69,18 @@ pub(crate) async fn status(Status { watch, verbose, check, endpoints, output }: 
         result = watch_status(&endpoints, verbose, output.json) => result,
         _ = tokio::signal::ctrl_c() => Ok(()),
     }
+}
+
+/// Waits until the node has found a problem or has checked every image.
+async fn conclusive_status(endpoints: &Endpoints) -> Result<Cluster, Failure> {
+    for _ in 0..CHECK_RETRIES_MAX {
+        let cluster = endpoints.cluster().await?;
+        if !cluster.is_checking_images() || !health_problems(&cluster).is_empty() {
+            return Ok(cluster);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Err(Failure::unavailable("the node is still checking which images can be pulled", "run the command again"))
 }
 
 /// Implements `--check` for scripts and monitoring: fails if the cluster is degraded.

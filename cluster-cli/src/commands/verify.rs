@@ -74,9 +74,11 @@ pub(super) fn render(report: &VerifyReport) -> String {
 }
 
 fn format_problem(problem: &IntegrityProblem) -> String {
-    let IntegrityProblem { repository, digest, region, what: message } = problem;
+    let IntegrityProblem { repository, digest, region, what: message, tags } = problem;
     let region = region.as_deref().map_or(String::new(), |region| format!("{region}: "));
-    format!("{region}{repository}@{digest}: {message}")
+    let images: Vec<String> = tags.iter().map(|tag| format!("{repository}:{tag}")).collect();
+    let used_by = if images.is_empty() { String::new() } else { format!("; affects {}", images.join(", ")) };
+    format!("{region}{repository}@{digest}: {message}{used_by}")
 }
 
 fn summary(report: &VerifyReport) -> String {
@@ -89,14 +91,22 @@ fn summary(report: &VerifyReport) -> String {
         units::count(report.manifests, "manifest"),
         units::count(report.blobs, "blob"),
         units::count(report.copies, "replica"),
-        if report.broken == 0 { "intact".to_owned() } else { format!("{} broken", units::thousands(report.broken)) },
+        match report.broken {
+            0 if report.silent.is_empty() => "intact".to_owned(),
+            0 => format!("not checked in {}", report.silent.join(" and ")),
+            broken => format!("{} broken", units::thousands(broken)),
+        },
     )
 }
 
 pub(super) fn check_report(report: &VerifyReport, repair: bool) -> Result<(), Failure> {
     if report.broken > 0 {
         let message = format!("verification found {}", units::count(report.broken, "problem"));
-        let hint = if repair {
+        let hint = if report.unrepairable >= report.broken {
+            "no region has this content: push the affected images again, or see the repairs in `cluster-cli status`"
+        } else if report.unrepairable > 0 && !repair {
+            "run `cluster-cli verify --repair`, and push the images again that `cluster-cli status` then names"
+        } else if repair {
             "blobs with an intact replica are being repaired; rerun `cluster-cli verify` when the backlog is empty"
         } else {
             "run `cluster-cli verify --repair` to re-replicate missing and corrupt blobs"
@@ -116,12 +126,14 @@ pub(crate) struct VerifyReport {
     repositories: u64,
     tags: u64,
     manifests: u64,
-    /// Manifests of which a cache or an import has fetched only some platforms or layers.
+    /// Manifests that are partly cached, or sparse on purpose.
     partial: u64,
     blobs: u64,
     /// Number of blob replicas checked across all regions.
     copies: u64,
     broken: u64,
+    /// The problems that `--repair` cannot solve, because no region has the content.
+    unrepairable: u64,
     /// Up to `PROBLEMS_MAX` problems. `broken` is the total count.
     breaks: Vec<IntegrityProblem>,
     /// Regions that did not respond.
@@ -135,6 +147,8 @@ pub(crate) struct IntegrityProblem {
     /// The affected region. `None` if the problem affects all regions.
     region: Option<String>,
     what: String,
+    /// Tags of the repository whose images contain the digest.
+    tags: Vec<String>,
 }
 
 impl VerifyReport {
@@ -148,14 +162,15 @@ impl VerifyReport {
         self.blobs += page.blobs;
         self.copies += page.copies;
         self.broken += page.broken;
+        self.unrepairable += page.unrepairable;
         for region in page.silent {
             if !self.silent.contains(&region) {
                 self.silent.push(region);
             }
         }
         let problems = page.breaks.into_iter().map(|problem| {
-            let proto::admin::Break { repository, digest, region, what } = problem;
-            IntegrityProblem { repository, digest, region: (!region.is_empty()).then_some(region), what }
+            let proto::admin::Break { repository, digest, region, what, tags } = problem;
+            IntegrityProblem { repository, digest, region: (!region.is_empty()).then_some(region), what, tags }
         });
         let problems: Vec<IntegrityProblem> = problems.collect();
         let remaining = PROBLEMS_MAX.saturating_sub(self.breaks.len());

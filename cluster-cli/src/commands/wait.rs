@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use clap::Args;
 use domain::RegionName;
+use health::problems::{PUSHES_BLOCKED, availability_problems};
+use itertools::Itertools as _;
 use tokio::time::Instant;
 
 use crate::client::Endpoints;
 use crate::cluster::{Cluster, RegionState};
 use crate::commands::image::{Image, ImageReplication, image, image_replication};
 use crate::failure::{Exit, Failure};
-use crate::output::{outln, units};
+use crate::output::{errln, outln, units};
 use crate::value_parsers::{duration_ms, region_name};
 
 /// The polling interval starts here and grows with the elapsed time.
@@ -36,6 +38,7 @@ Examples:
   cluster-cli wait --for ready=tokyo --timeout 2h          until tokyo is in full service
   cluster-cli wait --for synced                            until no region has a replication backlog
 
+An image that cannot be pulled is not complete, and a region with lost blobs is not synced.
 Exits with code 3 on timeout.")]
 pub(crate) struct Wait {
     /// Condition to wait for: complete=REPOSITORY:TAG[@REGION], ready=REGION or synced[=REGION]
@@ -104,7 +107,11 @@ async fn check_condition(endpoints: &Endpoints, condition: &Condition) -> Result
     match condition {
         Condition::Complete(image, region) => {
             let status = image_replication(endpoints, image).await?;
-            check_complete(&status, region.as_ref().map(|region| region.as_str()))
+            let unmet = check_complete(&status, region.as_ref().map(|region| region.as_str()))?;
+            if let (None, Some(reason)) = (&unmet, status.state().reason()) {
+                errln!("note: only the stored parts of {image} count: {reason}");
+            }
+            Ok(unmet)
         }
         Condition::Ready(region) => check_ready(&endpoints.cluster().await?, region.as_str()),
         Condition::Synced(region) => {
@@ -124,6 +131,9 @@ fn check_complete(image: &ImageReplication, region: Option<&str>) -> Result<Opti
         let hint = "set a placement with `cluster-cli policy set PREFIX --placement REGION`";
         let unplaced = || Failure::usage("the image's placement contains no active region", hint);
         return Err(region.map_or_else(unplaced, unknown_region_error));
+    }
+    if let Some(reason) = image.state().reason().filter(|_| image.state().is_broken()) {
+        return Ok(Some(format!("the image cannot be pulled: {reason}")));
     }
     let lagging = selected.find(|status| status.complete_ms.is_none());
     Ok(lagging.map(|status| {
@@ -147,6 +157,21 @@ fn check_synced(cluster: &Cluster, region: Option<&str>) -> Result<Option<String
         return Err(unknown_region_error(region));
     }
     let selected = cluster.regions.iter().filter(|status| region.is_none_or(|region| region == status.name));
+    let is_unreadable = region.is_none() && cluster.availability.as_ref().is_some_and(|all| all.unreadable_blobs > 0);
+    if is_unreadable || selected.clone().any(|status| status.lost_blobs > 0) {
+        let problems = availability_problems(cluster).into_iter().filter(|problem| problem.code != PUSHES_BLOCKED);
+        return Ok(Some(problems.map(|problem| problem.message).join("; ")));
+    }
+    // These replicas are in no backlog, because the metadata still lists them.
+    for node in selected.clone().filter_map(|status| status.node()) {
+        let mut problems = node.problems.iter();
+        if let Some(damage) = problems.find(|found| matches!(&*found.code, "repair_paused" | "no_intact_replica")) {
+            return Ok(Some(format!("{}: {}", node.region, damage.message)));
+        }
+    }
+    if cluster.is_checking_images() {
+        return Ok(Some("the search for lost blobs has not finished".to_owned()));
+    }
     let lagging = selected.max_by_key(|status| status.backlog_blobs).filter(|status| status.backlog_blobs > 0);
     Ok(lagging.map(|status| {
         let blobs = units::count(status.backlog_blobs, "blob");

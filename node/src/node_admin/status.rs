@@ -11,6 +11,7 @@ use crate::server::Server;
 
 pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
     let phase = server.phase.get();
+    let last_backup_ms = server.backups.last_success_ms();
     let mut status = NodeStatusResponse {
         version: version::RELEASE.to_owned(),
         commit: version::COMMIT.to_owned(),
@@ -23,6 +24,8 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         insecure: server.config().peer.insecure && server.keys().is_none(),
         keys_in_clear: server.keys().is_some() && !server.has_sealed_keys(),
         profile: server.profile_name().to_owned(),
+        backup_interval_ms: server.backups.interval().and_then(|interval| interval.as_millis().try_into().ok()),
+        last_backup_ago_ms: (last_backup_ms > 0).then(|| runtime::clock::wall_ms().saturating_sub(last_backup_ms)),
         ..NodeStatusResponse::default()
     };
     match server.certificate.as_ref().and_then(Certificate::expiry_warning) {
@@ -48,12 +51,14 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
     admin::status::node_status(&phase, status)
 }
 
-/// Keeps the status of the other nodes at hand for the console, until shutdown.
+/// Keeps the status of the other nodes at hand for the console and the metrics, until shutdown.
 pub(crate) async fn monitor_cluster(server: Arc<Server>) {
     let token = server.tasks.token();
-    if server.config().http.management
-        && let Some(services) = token.run_until_cancelled(server.phase.wait_for_services()).await.flatten()
-    {
+    let phase = server.phase.clone();
+    server.metrics.observe_lost_secrets(move || {
+        phase.get().services().and_then(|services| admin::secrets::lost(&services).ok()).map_or(0, |lost| lost.len())
+    });
+    if let Some(services) = token.run_until_cancelled(server.phase.wait_for_services()).await.flatten() {
         Arc::clone(&server.monitor).run(services, move || node_status(&server), token).await;
     }
 }

@@ -44,6 +44,10 @@ impl Metrics {
         });
     }
 
+    pub(crate) fn observe_lost_secrets(&self, count: impl Fn() -> usize + Send + Sync + 'static) {
+        self.observe(move || vec![(names::LOST_SECRETS, count().into())]);
+    }
+
     /// Calls `read` at every scrape.
     fn observe(&self, read: impl Fn() -> Samples + Send + Sync + 'static) {
         self.0.lock().register_collector(Box::new(NodeCollector(Box::new(read))));

@@ -71,7 +71,10 @@ metrics! {
         "Time that the oldest blob in this region's backlog has waited; 0 without a backlog";
     BACKLOG_BLOBS Gauge "longshore_backlog_blobs" "Blobs waiting to be replicated to this region, excluding lost blobs";
     BACKLOG_BYTES Gauge "longshore_backlog_bytes" "Bytes waiting to be replicated to this region, excluding lost blobs";
-    LOST_BLOBS Gauge "longshore_lost_blobs" "Blobs that this region needs but no region holds; push them again";
+    LOST_BLOBS Gauge "longshore_lost_blobs" "Blobs that an image needs but no region holds, excluding cached content";
+    UNAVAILABLE_IMAGES Gauge "longshore_unavailable_images" "Tags whose image cannot be pulled, as this node sees it";
+    BLOCKED_PREFIXES Gauge "longshore_blocked_prefixes" "Prefixes that cannot take pushes, as this node sees it";
+    LOST_SECRETS Gauge "longshore_lost_secrets" "Secrets and keys that a restore lost";
     UNDER_REPLICATED_BLOBS Gauge "longshore_alone_blobs" "Under-replicated blobs whose only replica is in this region";
     UNDER_REPLICATED_BYTES Gauge "longshore_alone_bytes"
         "Total size of the under-replicated blobs whose only replica is in this region";

@@ -186,10 +186,13 @@ fn blob_samples(services: &Services) -> Vec<(Metric, Value)> {
         list.extend([(names::BACKLOG_BLOBS, blobs.into()), (names::BACKLOG_BYTES, bytes.into())]);
     }
     let (space, progress) = (services.blobs.space(), services.replication.progress());
+    let availability = services.availability.report();
     let sent = progress.sources.iter().map(|(node, link)| (*node, link.bytes));
     let missing = services.replication.reconcile_report().peers.into_iter().map(|(node, peer)| (node, peer.missing));
     list.extend([
-        (names::LOST_BLOBS, backlog.lost_blobs.into()),
+        (names::LOST_BLOBS, availability.status.lost_blobs.into()),
+        (names::UNAVAILABLE_IMAGES, availability.status.unavailable_images.into()),
+        (names::BLOCKED_PREFIXES, availability.status.blocked_prefixes.into()),
         (names::UNDER_REPLICATED_BLOBS, backlog.under_replicated_blobs.into()),
         (names::UNDER_REPLICATED_BYTES, backlog.under_replicated_bytes.into()),
         (names::DISK_TOTAL, space.total.into()),

@@ -7,6 +7,7 @@ mod acme;
 mod apply_file;
 mod archives;
 mod attacks;
+mod availability;
 mod bootstrap;
 mod bounded_memory;
 mod bucket;

@@ -1,5 +1,6 @@
 //! The text output of `image list` and `image show`.
 
+use health::images::ImageState;
 use proto::admin::{ImageLayer, ImageManifest, ImageRegion, ListImagesResponse, PushInfo, ShowImageResponse};
 
 use crate::commands::listing::{self, bytes, describe_size, names, number, time};
@@ -45,6 +46,7 @@ fn facts(response: &ShowImageResponse) -> String {
     let push = |push: &PushInfo| format!("{} by {} in {}", time(push.at_ms), push.actor, push.region);
     let problem = |count, noun, text| if count == 0 { String::new() } else { units::count(count, noun) + text };
     let tagged = response.tagged.as_ref().filter(|_| response.tagged != image.pushed);
+    let state = ImageState::from_code(&image.availability);
     listing::facts(&[
         ("Digest", image.digest),
         ("Type", format!("{} ({})", image.kind, image.media_type)),
@@ -59,6 +61,7 @@ fn facts(response: &ShowImageResponse) -> String {
             if response.partial { "Not fetched" } else { "Missing" },
             problem(response.missing, "reference", " to content that the repository does not have"),
         ),
+        (state.label(), state.reason().unwrap_or_default().to_owned()),
         ("Lost", problem(response.lost_blobs, "blob", " without a replica in any region; push the image again")),
     ])
 }
@@ -67,7 +70,7 @@ fn region_row(ImageRegion { region, state, summary, pulls, .. }: &ImageRegion) -
     let status = match state.as_str() {
         "complete" => Cell::styled(summary, Style::Good),
         "not_placed" | "partial" => Cell::styled(summary, Style::Dim),
-        "lost" => Cell::styled(summary, Style::Bad),
+        "lost" | "unavailable" => Cell::styled(summary, Style::Bad),
         "paused" => Cell::styled(format!("{summary} (paused)"), Style::Warn),
         _ => Cell::styled(summary, Style::Warn),
     };

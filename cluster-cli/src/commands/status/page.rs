@@ -19,6 +19,7 @@ pub(crate) fn render_page(cluster: &Cluster, verbose: bool, colour: bool) -> Str
     page.push('\n');
     page.push_str(&render_regions(cluster, colour));
     page.extend(lease::summary_lines(cluster).iter().map(|line| format!("  {}\n", escape(line))));
+    page.extend(health::backups::summary(cluster).map(|line| format!("  {}\n", escape(&line))));
     page.push_str(&render_versions(cluster));
     page.push_str(&render_remotes(cluster, colour));
     if verbose {

@@ -7,6 +7,9 @@ use domain::{Digest, Reference, RegionId, RepositoryName};
 use state::rows::Child;
 use state::view::{Error as StateError, View};
 
+use crate::availability::conditions::Conditions;
+use crate::availability::content::Checker;
+use crate::availability_watch::poll_peers;
 use crate::error::{Error, ErrorKind};
 use crate::parse::parse_repository;
 use crate::phase::Services;
@@ -27,11 +30,18 @@ pub async fn status(services: &Services, request: ImageStatusRequest) -> Result<
     let repository = parse_repository(&repository)?;
     let reference = Reference::parse(&reference)
         .map_err(|error| Error::invalid(error, "use REPOSITORY:TAG or REPOSITORY@DIGEST"))?;
+    poll_peers(services).await?;
+    let conditions = services.availability.conditions();
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
-    tokio::task::spawn_blocking(move || read_status(&view, &repository, &reference)).await?
+    tokio::task::spawn_blocking(move || read_status(&view, &conditions, &repository, &reference)).await?
 }
 
-fn read_status(view: &View, repository: &RepositoryName, reference: &Reference) -> Result<ImageStatusResponse, Error> {
+fn read_status(
+    view: &View,
+    conditions: &Conditions,
+    repository: &RepositoryName,
+    reference: &Reference,
+) -> Result<ImageStatusResponse, Error> {
     let digest = match reference {
         Reference::Tag(tag) => view.tag(repository, tag)?.map(|row| row.digest),
         Reference::Digest(digest) => view.manifest(repository, digest)?.map(|_| *digest),
@@ -45,7 +55,7 @@ fn read_status(view: &View, repository: &RepositoryName, reference: &Reference) 
         let message = format!("the image references more than {REFERENCES_MAX} manifests and blobs");
         return Err(Error::new(ErrorKind::OutOfRange, message, "query one of its child manifests by digest"));
     };
-    count_replicas(view, repository, digest, &tree).map_err(Error::from)
+    count_replicas(view, conditions, repository, digest, &tree).map_err(Error::from)
 }
 
 /// Collects everything that `root` references, recursively. Returns `None` above `REFERENCES_MAX`.
@@ -81,11 +91,14 @@ struct RegionTotals {
 
 fn count_replicas(
     view: &View,
+    conditions: &Conditions,
     name: &RepositoryName,
     digest: Digest,
     tree: &ImageTree,
 ) -> Result<ImageStatusResponse, StateError> {
+    let state = Checker::new(view, conditions, name)?.image(digest)?;
     let mut response = ImageStatusResponse {
+        availability: state.code().to_owned(),
         revision: view.revision().0,
         digest: digest.to_string(),
         blobs: tree.blobs.len() as u64,
@@ -97,9 +110,16 @@ fn count_replicas(
         regions.iter().map(|region| (region.id, RegionTotals::default())).collect();
     for digest in &tree.blobs {
         let Some(blob) = view.blob(digest)? else { continue };
-        response.bytes += blob.size;
         let holders = view.holders(digest)?;
+        if holders.is_empty() && !state.is_broken() {
+            // The blob is fetched again on demand, like one that was never cached.
+            response.blobs -= 1;
+            response.partial = true;
+            continue;
+        }
+        response.bytes += blob.size;
         response.lost_blobs += u64::from(holders.is_empty());
+        let holders = conditions.intact(digest, &holders);
         for (region, held) in &mut held {
             let held_since =
                 holders.iter().filter(|holder| holder.region == *region).map(|holder| holder.since_ms).min();
@@ -124,7 +144,7 @@ fn count_replicas(
             keeps: unassigned == 0 && !region.witness,
             held_blobs: blobs,
             held_bytes: bytes,
-            complete_ms: (blobs == response.blobs).then(|| now_ms.saturating_sub(last_ms)),
+            complete_ms: (blobs == response.blobs && !state.is_broken()).then(|| now_ms.saturating_sub(last_ms)),
         }
     });
     response.regions = statuses.collect();

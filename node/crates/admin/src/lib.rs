@@ -24,10 +24,12 @@
 //! image, tags, uploads, verify   replicas of an image; tag history; upload sessions; integrity checks
 //! export                         exports to an OCI layout
 //! retention, events, backup      retention and garbage collection; events and webhooks; metadata backups
+//! availability_watch             keeps `availability` current
 //! audit, readiness, peers        the audit log; the readiness decision; calls to other nodes
 //! parse, paging, replica_scan    arguments; paged listings; the search for sole replicas
 //! secrets                        all sealed secrets, and which of them are lost
 //! phase                          the node's lifecycle phase and running services
+//! availability                   which images can be pulled, and which prefixes take pushes
 //! export_activity                running and recent exports
 //! inventory_index                the in-memory index behind the inventory
 //! error, problem                 errors with hints; codes of status problems
@@ -37,6 +39,8 @@
 
 pub mod access;
 pub mod audit;
+pub mod availability;
+mod availability_watch;
 pub mod backup;
 pub mod check_setting;
 pub mod error;

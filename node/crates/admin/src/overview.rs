@@ -23,7 +23,7 @@ use self::at_risk::{Report, Scanner};
 pub use self::polling::Outage;
 use self::polling::Poller;
 use crate::phase::{Phase, Services};
-use crate::status::{fill_quorum, member_status, node_status, replicated_status};
+use crate::status::{fill_availability, fill_quorum, member_status, node_status, replicated_status};
 use crate::types::NodeStatusResponse;
 
 /// Requests at the same revision share an overview for this long.
@@ -68,6 +68,7 @@ impl Monitor {
             tokio::select! {
                 () = shutdown.cancelled() => {}
                 () = self.poller.run(&services) => {}
+                () = crate::availability_watch::run(&services) => {}
                 () = self.scanner.run(&services, &self.poller) => {}
             }
             // The function may own the server, which owns this monitor.
@@ -116,6 +117,7 @@ impl Monitor {
             };
             response.members.push(member_status(node, answer));
         }
+        fill_availability(&mut response, services, true);
         fill_quorum(&mut response, services, &phase);
         let is_complete = !checks.is_empty() && checks.len() == response.members.len();
         let cluster = health::wire::cluster_from_wire(response);

@@ -20,7 +20,14 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for connecting to a peer address and reading its cluster id.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Also records the result for the availability check.
 pub(crate) async fn fetch_status(services: &Services, node: NodeId) -> Result<NodeStatusResponse, String> {
+    let answer = request_status(services, node).await;
+    services.availability.observe(node, answer.as_ref().ok());
+    answer
+}
+
+async fn request_status(services: &Services, node: NodeId) -> Result<NodeStatusResponse, String> {
     let Some(channel) = services.metadata.channel(node, ChannelClass::Forward) else {
         return Err("its address is unknown".to_owned());
     };

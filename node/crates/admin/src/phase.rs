@@ -30,6 +30,8 @@ pub struct Services {
     pub exports: crate::export_activity::Exports,
     /// The index for listings and search.
     pub inventory: crate::inventory_index::Cache,
+    /// Which images can be pulled, and which prefixes take pushes.
+    pub availability: crate::availability::Availability,
 }
 
 impl Services {

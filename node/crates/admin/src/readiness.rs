@@ -48,6 +48,8 @@ pub struct HealthSnapshot {
     pub bucket_write_error: Option<String>,
     /// So many replicas are missing or corrupt that repair is paused until an operator confirms the loss.
     pub needs_loss_confirmation: bool,
+    /// The address to send that confirmation to. Set only while it is needed.
+    pub peer_address: Option<String>,
     /// Blobs that are corrupt here and that no other region holds.
     pub corrupt_sole_replicas: Vec<Digest>,
     /// The state file is corrupt and has not been replaced yet.
@@ -123,6 +125,10 @@ impl HealthSnapshot {
             (services.blobs.bucket_read_error(), services.blobs.bucket_write_error());
         let progress = services.replication.progress();
         (health.needs_loss_confirmation, health.corrupt_sole_replicas) = (progress.confirm_loss, progress.suspects);
+        if health.needs_loss_confirmation {
+            let row = services.metadata.local_view().and_then(|view| view.node(identity.node));
+            health.peer_address = row.ok().flatten().map(|row| row.peer_address);
+        }
         health
     }
 
@@ -131,8 +137,11 @@ impl HealthSnapshot {
         let mut list: Vec<Problem> = self.pull_blocker().into_iter().collect();
         list.extend(self.push_blockers());
         if self.needs_loss_confirmation {
-            let message = "repair paused: too many replicas are missing or corrupt, so they are served from other \
-                 regions. Check the blob disk; if the data is lost, run: cluster-cli sync --confirm-loss";
+            let message = format!(
+                "repair paused: too many replicas are missing or corrupt. Check the blob disk; if the data is lost, \
+                 run: cluster-cli sync --confirm-loss --node {}",
+                self.peer_address.as_deref().unwrap_or("HOST:PORT")
+            );
             list.push(ProblemCode::RepairPaused.with(message));
         }
         if let Some(first) = self.corrupt_sole_replicas.first() {
@@ -263,7 +272,7 @@ impl HealthSnapshot {
             list.push(ProblemCode::StorageFull.with(message));
         }
         if let Some(reason) = &self.bucket_read_error {
-            let message = format!("uploads unavailable, and blobs are served from other regions: {reason}");
+            let message = format!("uploads unavailable, and only blobs that other regions have are served: {reason}");
             list.push(ProblemCode::BucketUnreadable.with(message));
         }
         if let Some(reason) =

@@ -1,4 +1,4 @@
-//! Admin operations for node and cluster status. All values come from the live state, without caching or estimates.
+//! Admin operations for node and cluster status.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use crate::types::{
     ClusterStatusResponse, Coordinates, Link, MemberStatus, NodeStatusResponse, Phase as ApiPhase, Problem,
     RegionState, RegionStatus, Scrub as ApiScrub,
 };
-use crate::{events, latency, policy, retention};
+use crate::{availability_watch, events, latency, policy, retention};
 
 /// This node's status. `process` has the fields that only the server knows: configuration and certificate problems.
 pub fn node_status(phase: &Phase, process: NodeStatusResponse) -> NodeStatusResponse {
@@ -109,6 +109,7 @@ fn fill_replication(status: &mut NodeStatusResponse, services: &Services) {
     status.copies_damaged = progress.corrupt;
     status.fetch_bytes_per_second = progress.rate;
     status.confirm_loss = progress.confirm_loss;
+    status.damage = Some(availability_watch::local_damage(services));
     status.scrub = Some(scrub_to_api(&services.replication.scrub_progress()));
     let link = |(node, link): (NodeId, PeerThroughput)| Link {
         node: node.0,
@@ -134,6 +135,9 @@ pub async fn cluster_status(phase: &PhaseCell, local: &NodeStatusResponse) -> Re
         member_status(node, answer)
     });
     response.members = join_all(requests).await;
+    services.availability.observe(services.metadata.identity().node, Some(local));
+    let is_current = availability_watch::refresh(services).await;
+    fill_availability(&mut response, services, is_current);
     response.remotes = report::overview(services, &services.metadata.local_view()?, &response.members)?;
     fill_quorum(&mut response, services, &phase.get());
     Ok(response)
@@ -166,6 +170,12 @@ pub(crate) fn replicated_status(services: &Services, view: &View) -> Result<Clus
     Ok(response)
 }
 
+pub(crate) fn fill_availability(response: &mut ClusterStatusResponse, services: &Services, is_current: bool) {
+    let report = services.availability.report();
+    response.regions.iter_mut().for_each(|region| report.fill_region(region));
+    response.availability.insert(report.status.clone()).is_checking |= !is_current;
+}
+
 /// Derives the voters, the leader and the availability of writes from the members' answers.
 pub(crate) fn fill_quorum(response: &mut ClusterStatusResponse, services: &Services, phase: &Phase) {
     let voters = services.metadata.voters();
@@ -191,7 +201,7 @@ fn is_listed(row: &rows::Region) -> bool {
 fn region_status(row: rows::Region, replication: &replication::Handle, now_ms: u64) -> RegionStatus {
     let backlog = replication.backlog(row.id);
     let (backlog_blobs, backlog_bytes) = backlog.remaining(&row);
-    let Backlog { oldest_ms, lost_blobs, lost_bytes, lost, under_replicated_blobs, under_replicated_bytes } = backlog;
+    let Backlog { oldest_ms, lost_blobs, under_replicated_blobs, under_replicated_bytes, .. } = backlog;
     // The row is newer than the backlog statistics.
     let lost_blobs = lost_blobs.min(row.wanted_blobs);
     let oldest_ms = oldest_ms.filter(|_| row.wanted_blobs > lost_blobs);
@@ -217,15 +227,11 @@ fn region_status(row: rows::Region, replication: &replication::Handle, now_ms: u
         lag_ms: oldest_ms.map_or(0, |since| now_ms.saturating_sub(since).max(1)),
         backfill_blobs_total: row.backfill_blobs_total,
         backfill_bytes_total: row.backfill_bytes_total,
-        lost_blobs,
-        lost_bytes,
-        lost: lost.iter().map(Digest::to_string).collect(),
         witness: row.witness,
         alone_blobs: under_replicated_blobs,
         alone_bytes: under_replicated_bytes,
-        paused: false,
-        beside: Vec::new(),
         leaving_permille: row.decommission.map_or(0, |decommission| permille(decommission.next.as_ref())),
+        ..RegionStatus::default()
     }
 }
 

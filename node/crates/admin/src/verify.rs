@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use domain::{Digest, NodeId, Reference, RepositoryName};
+use health::images::ImageState;
+use itertools::Itertools as _;
 use registry::manifest::GetError;
 use registry::read::ReadOptions;
 use replication::handle::{CheckOptions, ReplicaCondition};
@@ -14,6 +16,8 @@ use serde::{Deserialize, Serialize};
 use state::rows::ReplicaAccess;
 use state::view::{Error as StateError, View};
 
+use crate::availability::conditions::Conditions;
+use crate::availability::content::{Checker, Dependents};
 use crate::error::Error;
 use crate::paging::decode_cursor;
 use crate::phase::Services;
@@ -27,6 +31,8 @@ const PAGE_SIZE: usize = 100;
 const DEEP_PAGE_SIZE: usize = 10;
 /// Maximum number of problems listed per response.
 const PROBLEMS_LISTED_MAX: usize = 100;
+/// Bounds the search for the tags that one problem affects.
+const DEPENDENTS_MAX: usize = 200;
 
 /// Where verification resumes. Opaque to the client.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -52,19 +58,22 @@ enum PageContent {
     Blobs(BlobPage),
 }
 
+#[derive(Default)]
 struct ManifestPage {
     digests: Vec<Digest>,
     tags: u64,
     partial: u64,
-    /// Pairs of a manifest and a referenced blob that no longer exists.
-    missing_blobs: Vec<(Digest, Digest)>,
+    /// Pairs of a manifest and a child that the repository should have and does not.
+    absent: Vec<(Digest, Digest)>,
 }
 
 #[derive(Default)]
 struct BlobPage {
     count: u64,
-    /// Blobs that no open store holds.
+    /// Blobs that an image needs, and that neither an open store nor another registry can supply.
     lost: Vec<Digest>,
+    /// True in a cache, which fetches a blob again once its bad replicas are discarded.
+    is_cache: bool,
     /// Blobs that the repository has only in its trash.
     trashed: Vec<Digest>,
     /// Region name and blobs, by the node that holds them.
@@ -154,23 +163,37 @@ fn read_links(
     let mut trashed = view.trashed_blobs(repository, after, size)?;
     trashed.retain(|digest| !is_live(digest));
     let digests: BTreeSet<Digest> = links.keys().chain(&trashed).copied().collect();
-    let page =
+    let mut page =
         read_blobs(view, digests.iter().take(size).filter(|digest| is_live(digest) || trashed.contains(digest)))?;
+    let conditions = Conditions::default();
+    let mut checker = Checker::new(view, &conditions, repository)?;
+    page.is_cache = view.upstream_of(repository)?.is_some();
+    for digest in std::mem::take(&mut page.lost) {
+        if trashed.contains(&digest) && !page.is_cache || checker.breakage(digest)?.is_some() {
+            page.lost.push(digest);
+        }
+    }
     Ok((BlobPage { trashed, ..page }, digests.into_iter().nth(size - 1)))
 }
 
 fn read_manifests(view: &View, repository: &RepositoryName, digests: Vec<Digest>) -> Result<ManifestPage, StateError> {
-    let (mut tags, mut partial, mut missing_blobs) = (0, 0, Vec::new());
+    let conditions = Conditions::default();
+    let mut checker = Checker::new(view, &conditions, repository)?;
+    let mut page = ManifestPage::default();
     for digest in &digests {
-        tags += view.tags_of(repository, digest, usize::MAX)?.len() as u64;
-        partial += u64::from(view.is_partly_fetched(repository, digest)?);
-        for child in view.children(repository, digest)?.into_iter().filter(|child| child.blob && !child.missing) {
-            if view.blob(&child.digest)?.is_none() {
-                missing_blobs.push((*digest, child.digest));
+        page.tags += view.tags_of(repository, digest, usize::MAX)?.len() as u64;
+        let mut is_partial = view.is_partly_fetched(repository, digest)?;
+        for child in view.children(repository, digest)? {
+            match checker.child(*digest, child)? {
+                ImageState::MissingLayers => page.absent.push((*digest, child.digest)),
+                ImageState::PartlyCached | ImageState::Sparse => is_partial = true,
+                // The check of the blobs reports each lost one once.
+                ImageState::Available | ImageState::Unavailable => {}
             }
         }
+        page.partial += u64::from(is_partial);
     }
-    Ok(ManifestPage { digests, tags, partial, missing_blobs })
+    Ok(ManifestPage { digests, ..page })
 }
 
 fn read_blobs<'a>(view: &View, digests: impl Iterator<Item = &'a Digest>) -> Result<BlobPage, StateError> {
@@ -197,22 +220,44 @@ fn read_blobs<'a>(view: &View, digests: impl Iterator<Item = &'a Digest>) -> Res
 }
 
 impl Batch<'_> {
+    /// Some of the tags whose images contain a manifest or blob.
+    fn affected_tags(&self, repository: &RepositoryName, digest: &Digest) -> Vec<String> {
+        let view = self.services.metadata.local_view();
+        let found = view.and_then(|view| Dependents::of(&view, repository, [*digest].into(), DEPENDENTS_MAX));
+        found.unwrap_or_default().tags.iter().map(ToString::to_string).collect()
+    }
+
     fn report_problem(&mut self, repository: &RepositoryName, digest: &Digest, region: &str, message: &str) {
         self.response.broken += 1;
         if self.response.breaks.len() < PROBLEMS_LISTED_MAX {
-            let (repository, digest, region) = (repository.to_string(), digest.to_string(), region.to_owned());
-            self.response.breaks.push(IntegrityProblem { repository, digest, region, what: message.to_owned() });
+            let tags = self.affected_tags(repository, digest);
+            self.response.breaks.push(IntegrityProblem {
+                repository: repository.to_string(),
+                digest: digest.to_string(),
+                region: region.to_owned(),
+                what: message.to_owned(),
+                tags,
+            });
         }
     }
 
     /// Checks that each manifest matches its digest and that its blobs exist.
     async fn check_manifests(&mut self, repository: &RepositoryName, rows: ManifestPage) {
-        let ManifestPage { digests, tags, partial, missing_blobs } = rows;
+        let ManifestPage { digests, tags, partial, absent } = rows;
         self.response.manifests += digests.len() as u64;
         self.response.tags += tags;
         self.response.partial += partial;
-        for (digest, blob) in missing_blobs {
-            self.report_problem(repository, &digest, "", &format!("references missing blob {blob}"));
+        for (digest, child) in absent {
+            // Clients delete an untagged index and its platforms in any order.
+            if !self.affected_tags(repository, &digest).is_empty() {
+                self.response.unrepairable += 1;
+                self.report_problem(
+                    repository,
+                    &digest,
+                    "",
+                    &format!("references {child}, which the repository lacks"),
+                );
+            }
         }
         for digest in &digests {
             let reference = Reference::Digest(*digest);
@@ -233,6 +278,9 @@ impl Batch<'_> {
         for digest in &rows.lost {
             self.report_problem(repository, digest, "", &describe(digest, "no active region holds a replica"));
         }
+        self.response.unrepairable += rows.lost.len() as u64;
+        let replicas = rows.replicas.values().flat_map(|(_, digests)| digests).copied().counts();
+        let mut bad = Vec::new();
         // Check all regions concurrently.
         let (services, options) = (self.services, self.options);
         let checks = rows.replicas.into_iter().map(|(node, (region, digests))| async move {
@@ -259,7 +307,13 @@ impl Batch<'_> {
                     ReplicaCondition::Corrupt => "replica is corrupt",
                 };
                 self.report_problem(repository, digest, &region, &describe(digest, message));
+                bad.push(*digest);
             }
+        }
+        if !rows.is_cache {
+            let without_source =
+                bad.into_iter().counts().into_iter().filter(|(digest, bad)| replicas.get(digest) == Some(bad));
+            self.response.unrepairable += without_source.map(|(_, bad)| bad as u64).sum::<u64>();
         }
     }
 }

@@ -68,6 +68,8 @@ pub struct Cluster {
     /// Upstreams, unfinished imports, push mirrors and running exports.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub remotes: Vec<proto::admin::RemoteOverview>,
+    /// What cannot be pulled or pushed. Older nodes do not send it.
+    pub availability: Option<proto::admin::AvailabilityStatus>,
 }
 
 /// The cluster-wide timing. Nodes with the profile `lan` or `wan` ignore it.
@@ -199,6 +201,15 @@ pub struct Node {
     /// The entries of `impaired` and `remarks`, with their codes. Older nodes send only the texts.
     pub problems: Vec<NodeProblem>,
     pub warnings: Vec<NodeProblem>,
+    /// Null if the node takes no scheduled backups.
+    pub backups: Option<BackupSchedule>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct BackupSchedule {
+    pub interval_ms: u64,
+    /// The age of the node's newest backup.
+    pub last_ago_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
@@ -248,6 +259,11 @@ impl Region {
 }
 
 impl Cluster {
+    /// True while the answering node may not have found every image that cannot be pulled.
+    pub fn is_checking_images(&self) -> bool {
+        self.availability.as_ref().is_some_and(|status| status.is_checking)
+    }
+
     pub fn region(&self, name: &str) -> Option<&Region> {
         self.regions.iter().find(|region| region.name == name)
     }

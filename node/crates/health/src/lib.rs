@@ -3,6 +3,7 @@
 //! `cluster-cli status`, the management API and the console all use this crate, so they agree on what is wrong.
 //!
 //! ```text
+//! backups, images                  wording for scheduled backups; whether an image can be pulled
 //! verdict, remedies                one sentence about the cluster; the next step for each problem
 //! problems, wire, places           problems and warnings; conversion from gRPC; locations by name
 //! remotes                          wording for upstreams, imports and mirrors
@@ -10,8 +11,10 @@
 //! leases, units, cloud_regions     read lease states; formatting of figures; locations of cloud regions
 //! ```
 
+pub mod backups;
 pub mod cloud_regions;
 pub mod cluster;
+pub mod images;
 pub mod leases;
 pub mod places;
 pub mod problems;

@@ -25,7 +25,7 @@ codes! {
     RegionWithoutNode = "region_without_node": "Problem: a region has no node",
     RegionWithoutVoter = "region_without_voter": "Problem: a ready region has no Raft voter",
     NodeUnreachable = "node_unreachable": "Problem: a node did not respond",
-    BlobsLost = "blobs_lost": "Problem: some blobs have no replica in any active region",
+    BlobsLost = "blobs_lost": "Problem: images need blobs that have no replica in any active region",
     StateHashMismatch = "state_hash_mismatch": "Problem: two nodes have different metadata at the same revision",
     UnderReplicated = "under_replicated": "Warning: replication lags, and some blobs exist in only one region",
     QuorumContactLost = "quorum_contact_lost":
@@ -34,8 +34,12 @@ codes! {
     MixedRaftProfiles = "mixed_raft_profiles": "Warning: `raft.profile` differs between regions",
     InsecurePeers = "insecure_peers": "Warning: a node runs without mTLS",
     TwoRegions = "two_regions": "Warning: the cluster has two regions, so losing either stops writes",
+    CheckingImages = "checking_images": "Warning: the search for images that cannot be pulled has not finished",
     Unclassified = "unclassified": "A problem or warning from an older node, which sends no codes",
 }
+
+pub const BLOBS_LOST: &str = CODES[Code::BlobsLost as usize].0;
+pub const PUSHES_BLOCKED: &str = "pushes_blocked";
 
 #[derive(Debug, Serialize)]
 pub struct Problem {
@@ -107,6 +111,9 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
             "peers and operators are not authenticated (peer.insecure = true)",
         ));
     }
+    if cluster.is_checking_images() {
+        warnings.push(Problem::new(Code::CheckingImages, "still checking which images can be pulled"));
+    }
     if cluster.regions.len() == 2 {
         warnings.push(Problem::new(Code::TwoRegions, "two regions: losing either one stops writes"));
     }
@@ -164,13 +171,22 @@ fn region_problems(cluster: &Cluster) -> Vec<Problem> {
             problems.extend(status.iter().flat_map(|node| reported(&region.name, &node.impaired, &node.problems)));
         }
     }
-    problems.extend(lost_blobs_warning(cluster).map(|message| Problem::new(Code::BlobsLost, message)));
+    problems.extend(availability_problems(cluster));
     problems.extend(divergence_warning(cluster).map(|message| Problem::new(Code::StateHashMismatch, message)));
     problems
 }
 
-/// Reports blobs with no remaining replica. Each region counts those in its own backlog, so the highest count is the
-/// most complete.
+/// The images that cannot be pulled, and the prefixes that cannot take pushes.
+pub fn availability_problems(cluster: &Cluster) -> Vec<Problem> {
+    let Some(status) = &cluster.availability else {
+        return Vec::from_iter(lost_blobs_warning(cluster).map(|message| Problem::new(Code::BlobsLost, message)));
+    };
+    // Without writes no prefix takes pushes, and no policy can be changed.
+    let relevant = status.problems.iter().filter(|problem| cluster.writes_ok || problem.code != PUSHES_BLOCKED);
+    relevant.map(|found| Problem { code: found.code.clone(), region: None, message: found.message.clone() }).collect()
+}
+
+/// An older node counts lost blobs only by each region's backlog, so the highest count is the most complete.
 fn lost_blobs_warning(cluster: &Cluster) -> Option<String> {
     let region =
         cluster.regions.iter().max_by_key(|region| region.lost_blobs).filter(|region| region.lost_blobs > 0)?;

@@ -95,8 +95,11 @@ fn safety_remedy(code: &str) -> Option<(&'static str, &'static str)> {
     Some(match code {
         "images_unavailable" => (
             "Some images cannot be pulled",
-            "Start the regions that store them, or push them again. `cluster-cli verify` lists them.",
+            "Start the regions that store them, or push them again. `cluster-cli status --json` lists them.",
         ),
+        "checking_images" => {
+            ("Checking images", "No action is needed. Images may be added to the problems until it ends.")
+        }
         "pushes_blocked" => {
             ("A prefix cannot take pushes", "Start the regions of its placement, or change its policy.")
         }

@@ -5,12 +5,12 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, Region, RegionState};
-use crate::problems::{Problem, health_problems};
+use crate::problems::{PUSHES_BLOCKED, Problem, health_problems};
 
 /// More regions than this are counted instead of named.
 const NAMES_MAX: usize = 3;
 
-/// `ok` if `cluster-cli status --check` would succeed, and `unknown` until every node has been checked.
+/// `ok` if `cluster-cli status --check` would succeed, and `unknown` until every node and image has been checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
@@ -27,6 +27,9 @@ pub fn assess(cluster: &Cluster) -> (Verdict, String) {
         let cause = unreachable.map(|clause| format!(": {clause}")).unwrap_or_default();
         return (Verdict::ReadOnly, format!("Pushes are unavailable here{cause}."));
     }
+    if problems.is_empty() && cluster.is_checking_images() {
+        return (Verdict::Unknown, "Checking which images can be pulled.".to_owned());
+    }
     if problems.is_empty() {
         return (Verdict::Ok, describe_healthy(cluster));
     }
@@ -34,13 +37,19 @@ pub fn assess(cluster: &Cluster) -> (Verdict, String) {
         problems.iter().any(|problem: &Problem| problem.region.as_ref() == region && !is_join_progress(&problem.code))
     };
     let is_joining = |region: &Region| problems.iter().any(|problem| problem.region.as_ref() == Some(&region.name));
+    let cluster_wide = problems.iter().filter(|problem| problem.region.is_none());
+    let effects = cluster_wide.map(|problem| match problem.code.as_str() {
+        PUSHES_BLOCKED => "some repositories cannot take pushes".to_owned(),
+        "images_unavailable" => "some images cannot be pulled".to_owned(),
+        _ => "some of its data needs repair".to_owned(),
+    });
     let clauses = [
         unreachable,
         clause(cluster, "degraded", |region| region.node().is_some() && has_fault(Some(&region.name))),
         clause(cluster, "still joining", |region| is_joining(region) && !has_fault(Some(&region.name))),
-        has_fault(None).then(|| "some of its data needs repair".to_owned()),
     ];
-    (Verdict::Degraded, format!("The cluster has quorum, but {}.", enumerate(clauses.iter().flatten())))
+    let clauses = clauses.into_iter().flatten().chain(effects.unique()).collect_vec();
+    (Verdict::Degraded, format!("The cluster has quorum, but {}.", enumerate(&clauses)))
 }
 
 /// True for the problems that every new region has for a while.

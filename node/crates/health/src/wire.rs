@@ -7,8 +7,8 @@ use proto::admin::{
 };
 
 use crate::cluster::{
-    Cluster, LeaderPlacement, Member, Node, NodeProblem, PeerLink, Phase, Region, RegionState, ScrubProgress, Timeouts,
-    TimingSetting,
+    BackupSchedule, Cluster, LeaderPlacement, Member, Node, NodeProblem, PeerLink, Phase, Region, RegionState,
+    ScrubProgress, Timeouts, TimingSetting,
 };
 use crate::leases::ReadLease;
 
@@ -48,6 +48,7 @@ pub fn cluster_from_wire(response: ClusterStatusResponse) -> Cluster {
         leader_placement,
         regions: regions.collect(),
         remotes: response.remotes,
+        availability: response.availability,
     }
 }
 
@@ -108,6 +109,9 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
     let NodeStatusResponse {
         upstreams: _,
         exports: _,
+        damage: _,
+        backup_interval_ms,
+        last_backup_ago_ms,
         phase: _, node, region, cluster, version, process_id, uptime_ms, registry_url, peer_address, insecure,
         profile, leader, is_leader, quorum_heard, term, applied, committed, format_level, state_hash,
         state_hash_index, store_open, disk_total_bytes, disk_free_bytes, disk_reserve_bytes, fetches,
@@ -139,6 +143,7 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
         last_log_index, impaired, links: links.into_iter().map(link).collect(), remarks, quorum_lost_ms, keys_in_clear,
         problems: problems.into_iter().map(problem).collect(), warnings: warnings.into_iter().map(problem).collect(),
         commit: non_empty(commit), format_level_max: (format_level_max != 0).then_some(format_level_max), timeouts,
+        backups: backup_interval_ms.map(|interval_ms| BackupSchedule { interval_ms, last_ago_ms: last_backup_ago_ms }),
     };
     node
 }

@@ -12,6 +12,7 @@ use super::query::{self, require_repository};
 use super::replicas;
 use super::summary::Summarizer;
 use super::tree::Tree;
+use crate::availability::conditions::Conditions;
 use crate::error::{Error, ErrorKind};
 use crate::inventory_index::cache::IndexGuard;
 use crate::inventory_index::platforms::Configs;
@@ -32,9 +33,11 @@ pub async fn image(
     visibility: &Visibility,
     request: ShowImageRequest,
 ) -> Result<ShowImageResponse, Error> {
-    let (mut response, configs) =
-        query::run(services, visibility, move |view, index, visibility| read(view, index, visibility, &request))
-            .await?;
+    let conditions = services.availability.conditions();
+    let (mut response, configs) = query::run(services, visibility, move |view, index, visibility| {
+        read(view, &conditions, index, visibility, &request)
+    })
+    .await?;
     let platforms = services.inventory.platforms.resolve(&services.blobs, &services.replication, configs).await;
     for manifest in response.manifests.iter_mut().filter(|manifest| manifest.platform.is_empty()) {
         manifest.platform = platforms.get(&manifest.digest).cloned().unwrap_or_default();
@@ -47,6 +50,7 @@ pub async fn image(
 
 fn read(
     view: &View,
+    conditions: &Conditions,
     index: IndexGuard,
     visibility: &Visibility,
     request: &ShowImageRequest,
@@ -63,7 +67,7 @@ fn read(
         Reference::Digest(digest) => (*digest, None),
     };
     let row = view.manifest(&name, &digest)?.ok_or_else(unknown)?;
-    let mut summarizer = Summarizer::new(view, &name)?;
+    let mut summarizer = Summarizer::new(view, conditions, &name)?;
     summarizer.reader.allow(READS_MAX);
     let tree = summarizer.reader.tree(digest)?.ok_or_else(|| {
         let message = "the image references too many manifests and blobs to be described";
@@ -71,7 +75,8 @@ fn read(
     })?;
     let shared = summarizer.reader.shared(digest, &tree, &Sizer::new(&index, visibility))?;
     drop(index);
-    let (regions, lost_blobs) = replicas::by_region(&mut summarizer.reader, visibility, digest, &tree)?;
+    let (regions, lost_blobs) =
+        replicas::by_region(&mut summarizer.reader, &mut summarizer.checker, visibility, digest, &tree)?;
     summarizer.reader.allow(READS_MAX);
     let parents = view.parents(&name, &digest, ITEMS_MAX + 1)?;
     let response = ShowImageResponse {

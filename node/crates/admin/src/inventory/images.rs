@@ -28,6 +28,7 @@ pub async fn tags(
     check_choice("sort", &request.sort, &["name", "pushed"])?;
     let (text, is_newest_first) = (parse_query(&request.q)?, request.sort == "pushed");
     let page = PageRequest::parse(&request.after, request.limit)?;
+    let conditions = services.availability.conditions();
     let (mut response, configs) = query::run(services, visibility, move |view, index, visibility| {
         let name = require_repository(view, visibility, &request.repository)?;
         let tags = index.repository(&name).into_iter().flat_map(|entry| &entry.tags);
@@ -38,7 +39,7 @@ pub async fn tags(
             }));
         let tags = items.into_iter().map(|(key, tag)| (key.to_cursor(), tag.clone())).collect_vec();
         drop(index);
-        let mut summarizer = Summarizer::new(view, &name)?;
+        let mut summarizer = Summarizer::new(view, &conditions, &name)?;
         let (mut items, mut images) = (Vec::new(), HashMap::new());
         for (cursor, tag) in tags {
             let Some(row) = view.tag(&name, &tag)? else { continue };
@@ -67,6 +68,7 @@ pub async fn images(
     request: ListImagesRequest,
 ) -> Result<ListImagesResponse, Error> {
     let page = PageRequest::parse(&request.after, request.limit)?;
+    let conditions = services.availability.conditions();
     let (mut response, configs) = query::run(services, visibility, move |view, index, visibility| {
         let name = require_repository(view, visibility, &request.repository)?;
         let manifests = index.repository(&name).into_iter().flat_map(|entry| &entry.manifests);
@@ -74,7 +76,7 @@ pub async fn images(
             page.select(manifests.map(|entry| (SortKey(u64::MAX - entry.revision, "", &entry.digest), entry.digest)));
         let manifests = items.into_iter().map(|(key, digest)| (key.to_cursor(), digest)).collect_vec();
         drop(index);
-        let (mut items, mut summarizer) = (Vec::new(), Summarizer::new(view, &name)?);
+        let (mut items, mut summarizer) = (Vec::new(), Summarizer::new(view, &conditions, &name)?);
         for (cursor, short) in manifests {
             let Some(digest) = view.manifest_with_digest_prefix(&name, &short)? else { continue };
             items.push(summarize(&mut summarizer, digest)?);

@@ -4,17 +4,20 @@ use std::collections::BTreeSet;
 
 use domain::Digest;
 use domain::units::format_size;
+use health::images::ImageState;
 use proto::admin::ImageRegion;
 use state::rows::RegionState;
 use state::view::Error;
 
 use super::query::pull_totals;
 use super::tree::{Reader, Tree};
+use crate::availability::content::Checker;
 use crate::visibility::Visibility;
 
 /// Returns the regions, and the number of blobs that none of them has.
 pub(super) fn by_region(
     reader: &mut Reader<'_>,
+    checker: &mut Checker<'_>,
     visibility: &Visibility,
     root: Digest,
     tree: &Tree,
@@ -25,10 +28,12 @@ pub(super) fn by_region(
         layers.extend(reader.document(manifest)?.layers.iter().filter_map(|layer| layer.digest()));
     }
     let holders = tree.blobs.keys().map(|digest| view.holders(digest)).collect::<Result<Vec<_>, _>>()?;
-    let lost = holders.iter().filter(|holders| holders.is_empty()).count() as u64;
+    let image = checker.image(root)?;
+    let lost = holders.iter().filter(|holders| holders.is_empty() && image == ImageState::Unavailable).count() as u64;
+    let holders = tree.blobs.keys().zip(&holders).map(|(digest, holders)| checker.conditions.intact(digest, holders));
+    let holders: Vec<_> = holders.collect();
     let ((_, placement), pulls) = (view.placement(repository)?, view.image_pulls(repository, &root)?);
     let mut rows = Vec::new();
-    let is_partial = view.is_partly_fetched(repository, &root)?;
     let has_served = |region| pulls.of(region).last_used_ms() > 0;
     let regions = view.regions()?.into_iter().filter(|region| !region.witness || has_served(region.id));
     for region in regions.filter(|region| region.state != RegionState::Leaving) {
@@ -41,7 +46,7 @@ pub(super) fn by_region(
             if (is_placed || visibility.is_all()) && holders.iter().any(|holder| holder.region == region.id) {
                 row.held_layers += layer;
                 row.held_bytes += blob.bytes;
-            } else if is_placed {
+            } else if is_placed && (image.is_broken() || !holders.is_empty()) {
                 row.remaining_bytes += blob.bytes;
                 is_complete = false;
             }
@@ -51,12 +56,16 @@ pub(super) fn by_region(
         let remaining = format_size(row.remaining_bytes);
         let (state, summary) = if !is_placed {
             ("not_placed", "not placed here; fetched on demand".to_owned())
-        } else if is_complete && is_partial {
-            ("partial", "partial; has everything that was fetched".to_owned())
-        } else if is_complete {
-            ("complete", "complete".to_owned())
         } else if lost > 0 {
-            ("lost", format!("{held}, {remaining} missing"))
+            ("lost", format!("unavailable; {held}, {remaining} missing"))
+        } else if is_complete || image == ImageState::Unavailable {
+            let state = match image {
+                ImageState::Available => "complete",
+                ImageState::PartlyCached => "partial",
+                ImageState::Sparse | ImageState::MissingLayers => "missing_layers",
+                ImageState::Unavailable => "unavailable",
+            };
+            (state, image.label().to_lowercase())
         } else {
             (if view.is_paused(region.id)? { "paused" } else { "replicating" }, format!("{held}, {remaining} to go"))
         };

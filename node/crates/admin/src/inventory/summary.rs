@@ -12,6 +12,8 @@ use super::attachments;
 use super::document::Document;
 use super::query::pull_totals;
 use super::tree::{Reader, Tree};
+use crate::availability::conditions::Conditions;
+use crate::availability::content::Checker;
 use crate::inventory_index::platforms::Configs;
 
 pub(super) const LISTED_TAGS_MAX: usize = 10;
@@ -19,24 +21,32 @@ const PLATFORMS_MAX: usize = 20;
 
 pub(super) struct Summarizer<'a> {
     pub(super) reader: Reader<'a>,
+    pub(super) checker: Checker<'a>,
     /// The config blobs that the caller must read to complete the platforms.
     pub(super) configs: Configs,
     regions: Vec<Region>,
-    /// The regions that store the repository and may lack blobs. Usually there is none, and no replica is looked up.
+    /// The regions that store the repository and may lack blobs. Usually there is none.
     behind: Vec<Region>,
     holders: HashMap<Digest, Vec<RegionId>>,
 }
 
 impl<'a> Summarizer<'a> {
-    pub(super) fn new(view: &'a View, repository: &'a RepositoryName) -> Result<Self, Error> {
+    pub(super) fn new(
+        view: &'a View,
+        conditions: &'a Conditions,
+        repository: &'a RepositoryName,
+    ) -> Result<Self, Error> {
         let (regions, (_, placement)) = (view.regions()?, view.placement(repository)?);
         let is_moving = view.placement_move()?.is_some();
         let mut behind = regions.clone();
         behind
             .retain(|region| !region.witness && region.state != RegionState::Leaving && placement.includes(region.id));
-        behind.retain(|region| is_moving || region.wanted_blobs > 0 || !region.counts_for_durability());
+        behind.retain(|region| {
+            is_moving || region.wanted_blobs > 0 || !region.counts_for_durability() || conditions.has_damage()
+        });
         let reader = Reader::new(view, repository);
-        Ok(Summarizer { reader, configs: Configs::new(), regions, behind, holders: HashMap::new() })
+        let checker = Checker::new(view, conditions, repository)?;
+        Ok(Summarizer { reader, checker, configs: Configs::new(), regions, behind, holders: HashMap::new() })
     }
 
     fn push_info(&self, at_ms: u64, actor: &str, id: RegionId, revision: Revision) -> PushInfo {
@@ -76,7 +86,9 @@ impl<'a> Summarizer<'a> {
         let platforms = document.manifests.iter().flatten().map(|child| child.platform.name());
         let attached = attachments::find(&mut self.reader, digest, &document)?;
         let tags = view.tags_of(repository, &digest, tags_max + 1)?;
+        let state = tree.map(|_| self.checker.image(digest)).transpose()?;
         Ok(ImageSummary {
+            availability: state.map(|state| state.code().to_owned()).unwrap_or_default(),
             digest: digest.to_string(),
             kind: document.kind().to_owned(),
             bytes: tree.map(Tree::bytes),
@@ -96,7 +108,7 @@ impl<'a> Summarizer<'a> {
         for region in &self.behind {
             for blob in tree.blobs.keys() {
                 if !self.holders.contains_key(blob) {
-                    let holders = self.reader.view.holders(blob)?;
+                    let holders = self.checker.conditions.intact(blob, &self.reader.view.holders(blob)?);
                     self.holders.insert(*blob, holders.iter().map(|holder| holder.region).collect());
                 }
                 if !self.holders[blob].contains(&region.id) {

@@ -14,7 +14,10 @@ use crate::health::FailureKind;
 use crate::settings::Settings;
 use crate::source::Remote;
 
-const MEASURE_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause after a measurement is this multiple of its duration, so a small cache is measured more often.
+const PAUSE_FACTOR: u32 = 100;
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Usage {
@@ -58,8 +61,10 @@ impl Handle {
 
     pub(super) async fn measure_periodically(self, tasks: Tasks) {
         loop {
+            let started = runtime::clock::now();
             self.refresh_usage().await;
-            if tokio::time::timeout(MEASURE_INTERVAL, tasks.cancelled()).await.is_ok() {
+            let pause = (started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+            if tokio::time::timeout(pause, tasks.cancelled()).await.is_ok() {
                 return;
             }
         }

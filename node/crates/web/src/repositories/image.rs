@@ -5,6 +5,7 @@ mod replicas;
 
 use admin::types::{ImageSummary, ShowImageRequest, ShowImageResponse};
 use api::resources::inventory;
+use health::images::ImageState;
 use maud::{Markup, html};
 use state::rows::Actions;
 
@@ -28,7 +29,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     };
     let pull = |reference| ui::command(&pull_command(&request.origin, repository, reference, &image.kind));
     let body = html! {
-        (notices(&shown))
+        (notices(&shown, ImageState::from_code(&image.availability)))
         (pull(reference))
         (figures(&shown, &image))
         (replicas::card(&request, &shown.regions))
@@ -74,16 +75,19 @@ fn pull_command(origin: &str, repository: &str, reference: &str, kind: &str) -> 
     }
 }
 
-fn notices(shown: &ShowImageResponse) -> Markup {
+fn notices(shown: &ShowImageResponse, state: ImageState) -> Markup {
     html! {
         @if shown.lost_blobs > 0 {
             @let cause = format!("No region has a replica of {}.", ui::plural(shown.lost_blobs, "blob", "blobs"));
             (ui::notice(Tone::Bad, "Part of this image is lost", &cause, "Push the image again."))
+        } @else if state == ImageState::Unavailable {
+            @let cause = "The regions that store some of its blobs are down, or their replicas are damaged.";
+            (ui::notice(Tone::Bad, "This image cannot be pulled", cause, "`cluster-cli status` shows the repair."))
         }
-        @if shown.partial {
+        @if state == ImageState::PartlyCached {
             @let cause = "Its platforms and layers are fetched from the other registry when they are first pulled.";
             (ui::notice(Tone::Neutral, "Only part of this image is stored here", cause, ""))
-        } @else if shown.missing > 0 {
+        } @else if shown.missing > 0 && state != ImageState::Available {
             @let missing = ui::plural(shown.missing, "manifest or blob", "manifests or blobs");
             @let cause = format!("It references {missing} that the repository does not have.");
             @let next_step = "Push the image again, or restore the deleted parts from the trash.";
@@ -99,8 +103,7 @@ fn figures(shown: &ShowImageResponse, image: &ImageSummary) -> Markup {
     let push = shown.tagged.as_ref().or(image.pushed.as_ref()).cloned().unwrap_or_default();
     let pulls = image.pulls.unwrap_or_default();
     let placed = shown.regions.iter().filter(|region| region.state != "not_placed").count();
-    let complete =
-        shown.regions.iter().filter(|region| matches!(region.state.as_str(), "complete" | "partial")).count();
+    let complete = shown.regions.iter().filter(|region| region.state == "complete").count();
     ui::stats([
         parts::size_stat(shown.size, "other images"),
         ui::stat("Replicas", format!("{complete} of {placed}"), "Regions that have every layer"),

@@ -5,6 +5,7 @@ use admin::types::{
     ShowRepositoryResponse,
 };
 use api::resources::inventory;
+use health::images::ImageState;
 use maud::{Markup, html};
 use state::rows::Actions;
 
@@ -118,7 +119,10 @@ fn row(entry: Markup, image: &ImageSummary, pushed: Option<&PushInfo>) -> Markup
                 @for kind in &image.attached { span.sub { "+ " (parts::kind_label(kind)) } }
             } }
             td {
-                @if !image.incomplete_regions.is_empty() {
+                @let state = ImageState::from_code(&image.availability);
+                @if state != ImageState::Available {
+                    (ui::badge(if state.is_broken() { Tone::Bad } else { Tone::Neutral }, state.label()))
+                } @else if !image.incomplete_regions.is_empty() {
                     (ui::badge(Tone::Busy, "Incomplete"))
                     span.sub { "in " (image.incomplete_regions.join(", ")) }
                 } @else if image.bytes.is_some() {

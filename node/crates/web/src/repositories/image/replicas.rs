@@ -23,10 +23,12 @@ pub(super) fn card(request: &PageRequest, regions: &[ImageRegion]) -> Markup {
 fn tile(region: &ImageRegion, outage: Option<&Outage>) -> Markup {
     let (tone, state, explanation) = match region.state.as_str() {
         "complete" => (Tone::Good, "Complete", ""),
-        "partial" => (Tone::Neutral, "Partial", "It has everything that was fetched."),
+        "partial" => (Tone::Neutral, "Partly cached", "It has everything that was fetched."),
+        "missing_layers" => (Tone::Neutral, "Missing layers", "It has everything that is in the repository."),
+        "unavailable" => (Tone::Bad, "Unavailable", "No region can serve some of the blobs."),
         "paused" => (Tone::Paused, "Paused", "Replication continues when an operator resumes it."),
         "not_placed" => (Tone::Neutral, "Not stored here", "The policy places this repository in other regions."),
-        "lost" => (Tone::Bad, "Lost", "No region has the rest. Push the image again."),
+        "lost" => (Tone::Bad, "Unavailable", "No region has the rest. Push the image again."),
         _ if outage.is_some() => (Tone::Warning, "Incomplete", ""),
         _ => (Tone::Busy, "Replicating", "Pulls fetch the rest from other regions."),
     };
@@ -40,7 +42,7 @@ fn tile(region: &ImageRegion, outage: Option<&Outage>) -> Markup {
             p.small {
                 @if tone == Tone::Good {
                     (region.held_layers) " of " (ui::plural(region.layers, "layer", "layers"))
-                } @else if tone != Tone::Neutral {
+                } @else if tone != Tone::Neutral && region.state != "unavailable" {
                     (region.summary)
                 }
             }

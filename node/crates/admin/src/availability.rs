@@ -1,0 +1,58 @@
+//! Decides whether an image can be pulled, and whether a prefix can take pushes. Status, metrics, `wait`, `verify`,
+//! the inventory and the console all take their answers from here.
+//!
+//! Every node answers from its own state and the last status of each node. Nothing here is replicated or does I/O.
+//!
+//! ```text
+//! tracker      follows the state, to know the faulty content without a scan per request
+//! report       names the affected images and their repair
+//! pushes       the prefixes that cannot take pushes
+//! content      the state of an image and of its parts
+//! conditions   what each node can read and write
+//! ```
+
+pub(crate) mod conditions;
+pub(crate) mod content;
+mod pushes;
+mod report;
+mod tracker;
+
+use std::sync::Arc;
+
+use domain::NodeId;
+use parking_lot::Mutex;
+
+use self::conditions::{Conditions, NodeCondition};
+pub use self::report::Report;
+use self::tracker::Tracker;
+use crate::types::NodeStatusResponse;
+
+/// This node's latest knowledge.
+#[derive(Default)]
+pub struct Availability {
+    conditions: Mutex<Arc<Conditions>>,
+    pub(crate) tracker: Arc<tokio::sync::Mutex<Tracker>>,
+    pub(crate) report: Arc<Mutex<Arc<Report>>>,
+}
+
+impl Availability {
+    /// Records a node's status, or with `None` that it did not answer.
+    pub(crate) fn observe(&self, node: NodeId, status: Option<&NodeStatusResponse>) {
+        let condition = NodeCondition::of(status);
+        let mut conditions = self.conditions.lock();
+        if *conditions.of(node) != condition {
+            Arc::make_mut(&mut conditions).0.insert(node, condition);
+        }
+    }
+
+    pub(crate) fn conditions(&self) -> Arc<Conditions> {
+        Arc::clone(&self.conditions.lock())
+    }
+
+    pub fn report(&self) -> Arc<Report> {
+        Arc::clone(&self.report.lock())
+    }
+}
+
+#[cfg(test)]
+mod tests;

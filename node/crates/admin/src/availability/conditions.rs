@@ -1,0 +1,92 @@
+//! What each node can read and write, as far as its status says.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use domain::{Digest, NodeId, ReplicaId};
+use proto::admin::DamagedReplica;
+use state::rows::Holder;
+
+use crate::types::NodeStatusResponse;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NodeCondition {
+    /// Why the node serves no blob. Completes a sentence that starts with the region's name.
+    pub(super) read_fault: Option<&'static str>,
+    /// Why the node stores no blob, in the same form.
+    pub(super) write_fault: Option<&'static str>,
+    pub(super) is_repair_paused: bool,
+    pub(super) damaged: BTreeSet<(Digest, ReplicaId)>,
+    /// More replicas are damaged than the node lists, so none of its store counts.
+    pub(super) has_unlisted_damage: bool,
+}
+
+static HEALTHY: NodeCondition = NodeCondition {
+    read_fault: None,
+    write_fault: None,
+    is_repair_paused: false,
+    damaged: BTreeSet::new(),
+    has_unlisted_damage: false,
+};
+
+impl NodeCondition {
+    pub(super) fn of(status: Option<&NodeStatusResponse>) -> NodeCondition {
+        let Some(status) = status else {
+            return NodeCondition { read_fault: Some("is down"), write_fault: Some("is down"), ..HEALTHY.clone() };
+        };
+        let codes = || status.problems.iter().map(|problem| problem.code.as_str());
+        let parse = |DamagedReplica { digest, replica }: &DamagedReplica| {
+            Digest::parse(digest).ok().zip(ReplicaId::from_slice(replica))
+        };
+        NodeCondition {
+            read_fault: codes().find_map(read_fault),
+            write_fault: codes().find_map(write_fault),
+            is_repair_paused: status.confirm_loss,
+            damaged: status.damage.iter().flat_map(|damage| &damage.replicas).filter_map(parse).collect(),
+            // An older release lists nothing.
+            has_unlisted_damage: status.damage.as_ref().map_or(status.confirm_loss, |damage| damage.has_more),
+        }
+    }
+}
+
+fn read_fault(code: &str) -> Option<&'static str> {
+    match code {
+        "bucket_unreadable" => Some("cannot read its bucket"),
+        "state_diverged" | "node_removed" => Some("has stopped serving"),
+        _ => None,
+    }
+}
+
+fn write_fault(code: &str) -> Option<&'static str> {
+    match code {
+        "storage_full" => Some("is full"),
+        "bucket_unwritable" => Some("cannot write to its bucket"),
+        "disk_fault" | "raft_stopped" => Some("has a failing disk"),
+        "store_not_registered" => Some("is starting"),
+        _ => read_fault(code),
+    }
+}
+
+/// A node that has not been asked yet counts as healthy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Conditions(pub(super) BTreeMap<NodeId, NodeCondition>);
+
+impl Conditions {
+    pub(super) fn of(&self, node: NodeId) -> &NodeCondition {
+        self.0.get(&node).unwrap_or(&HEALTHY)
+    }
+
+    pub(crate) fn has_damage(&self) -> bool {
+        self.0.values().any(|node| node.has_unlisted_damage || !node.damaged.is_empty())
+    }
+
+    /// The holders whose replica is not known to be damaged. In a shared bucket, its owner's report counts for all.
+    pub(crate) fn intact(&self, digest: &Digest, holders: &[Holder]) -> Vec<Holder> {
+        let reports_damage = |holder: &&Holder| {
+            let node = self.of(holder.node);
+            holder.is_local_to(holder.region)
+                && (node.has_unlisted_damage || node.damaged.contains(&(*digest, holder.replica)))
+        };
+        let damaged: Vec<_> = holders.iter().filter(reports_damage).map(|holder| holder.store).collect();
+        holders.iter().filter(|holder| !damaged.contains(&holder.store)).copied().collect()
+    }
+}

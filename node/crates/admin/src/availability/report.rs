@@ -1,0 +1,222 @@
+//! Turns faulty content into counts, and into messages that name the images and the repair.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use domain::{Digest, NodeId, RegionId, RepositoryName};
+use health::units::{bytes, count, thousands};
+use itertools::Itertools as _;
+use proto::admin::{AvailabilityStatus, Problem, RegionStatus};
+use state::rows::RegionState;
+use state::view::{Error, View};
+
+use super::conditions::Conditions;
+use super::content::{Dependents, Fault, PARENTS_MAX};
+use super::pushes::blocked_prefixes;
+use crate::problem::ProblemCode;
+
+/// Images or prefixes that messages name, and that the status lists.
+const NAMED_MAX: usize = 10;
+const LISTED_MAX: usize = 1000;
+const LOST_SAMPLE_MAX: usize = 5;
+/// Images that are counted for each kind of fault.
+const IMAGES_MAX: usize = 50_000;
+
+pub struct Report {
+    pub status: AvailabilityStatus,
+    /// The lost blobs of each region's placements.
+    losses: BTreeMap<RegionId, Loss>,
+}
+
+#[derive(Clone, Default)]
+struct Loss {
+    blobs: u64,
+    bytes: u64,
+    sample: Vec<String>,
+}
+
+impl Default for Report {
+    fn default() -> Self {
+        Report { status: AvailabilityStatus { is_checking: true, ..Default::default() }, losses: BTreeMap::new() }
+    }
+}
+
+impl Report {
+    pub(crate) fn fill_region(&self, region: &mut RegionStatus) {
+        let loss = self.losses.get(&RegionId(region.id)).cloned().unwrap_or_default();
+        region.lost_blobs = loss.blobs;
+        region.lost_bytes = loss.bytes;
+        region.lost = loss.sample;
+    }
+}
+
+/// Everything with one kind of fault.
+#[derive(Default)]
+struct Group {
+    digests: BTreeSet<Digest>,
+    tagged: BTreeSet<String>,
+    untagged: BTreeSet<String>,
+    /// A deleted part that the trash still has.
+    restorable: Option<String>,
+}
+
+#[derive(Default)]
+pub(super) struct Findings {
+    groups: BTreeMap<Fault, Group>,
+    pub(super) is_truncated: bool,
+}
+
+impl Findings {
+    /// Adds the faulty `parts` of a repository, and the manifests that they break.
+    pub(super) fn add(
+        &mut self,
+        view: &View,
+        repository: &RepositoryName,
+        fault: Fault,
+        (parts, broken): (Vec<Digest>, BTreeSet<Digest>),
+    ) -> Result<(), Error> {
+        let group = self.groups.entry(fault).or_default();
+        self.is_truncated |= broken.len() >= PARENTS_MAX;
+        let found = Dependents::of(view, repository, broken, IMAGES_MAX.saturating_sub(group.tagged.len()))?;
+        self.is_truncated |= found.is_truncated;
+        group.tagged.extend(found.tags.iter().map(|tag| format!("{repository}:{tag}")));
+        let untagged = found.untagged.iter().take(IMAGES_MAX.saturating_sub(group.untagged.len()));
+        group.untagged.extend(untagged.map(|digest| format!("{repository}@{digest}")));
+        for digest in parts {
+            let needs_example = fault == Fault::Absent && !found.tags.is_empty() && group.restorable.is_none();
+            if needs_example && view.is_in_trash(repository, &digest)? {
+                group.restorable = Some(format!("{repository}@{digest}"));
+            }
+            group.digests.insert(digest);
+        }
+        Ok(())
+    }
+
+    pub(super) fn into_report(self, view: &View, conditions: &Conditions) -> Result<Report, Error> {
+        let mut report = Report::default();
+        let at_least = if self.is_truncated { "at least " } else { "" };
+        for (fault, group) in &self.groups {
+            let explanation = match fault {
+                Fault::Lost => {
+                    add_lost(&mut report, view, group, at_least)?;
+                    continue;
+                }
+                _ if group.tagged.is_empty() => continue,
+                Fault::Absent => explain_absent(group),
+                Fault::Damaged | Fault::Unreachable => {
+                    report.status.unreadable_blobs += group.digests.len() as u64;
+                    explain_holders(view, conditions, *fault, group)?
+                }
+            };
+            let message = format!("{at_least}{}: {explanation}", cannot_be_pulled(&Vec::from_iter(&group.tagged)));
+            report.status.problems.push(ProblemCode::ImagesUnavailable.with(message));
+        }
+        let status = &mut report.status;
+        let images: BTreeSet<&String> = self.groups.values().flat_map(|group| &group.tagged).collect();
+        status.unavailable_images = images.len() as u64;
+        status.images = images.into_iter().take(LISTED_MAX).cloned().collect();
+        status.is_truncated = self.is_truncated;
+        add_blocked(status, blocked_prefixes(view, conditions)?);
+        Ok(report)
+    }
+}
+
+fn name_some(names: &[&String]) -> String {
+    let named = names.iter().take(NAMED_MAX).join(", ");
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {} more", thousands(more as u64)),
+    }
+}
+
+fn cannot_be_pulled(images: &[&String]) -> String {
+    format!("{} cannot be pulled ({})", count(images.len() as u64, "image"), name_some(images))
+}
+
+fn push_or_delete(group: &Group) -> String {
+    let example = group.tagged.first().or(group.untagged.first()).map_or("IMAGE", String::as_str);
+    format!("push each image again, or delete it, as in `cluster-cli image delete {example} --yes`")
+}
+
+fn add_lost(report: &mut Report, view: &View, group: &Group, at_least: &str) -> Result<(), Error> {
+    let mut regions = view.regions()?;
+    regions.retain(|region| !region.witness && region.state != RegionState::Leaving);
+    let mut total_bytes = 0;
+    for digest in &group.digests {
+        let size = view.blob(digest)?.map_or(0, |blob| blob.size);
+        total_bytes += size;
+        let mut targets = Vec::new();
+        for region in &regions {
+            targets.extend(view.is_target(region.id, digest)?.then_some(region.id));
+        }
+        // A blob whose regions have all left counts for every region.
+        for region in regions.iter().filter(|region| targets.is_empty() || targets.contains(&region.id)) {
+            let loss = report.losses.entry(region.id).or_default();
+            loss.blobs += 1;
+            loss.bytes += size;
+            loss.sample.extend((loss.sample.len() < LOST_SAMPLE_MAX).then(|| digest.to_string()));
+        }
+    }
+    let nodes = view.nodes()?;
+    regions.retain(|region| !nodes.iter().any(|node| node.region == region.id && !node.removed));
+    let recovery = match regions.iter().map(|region| &region.name).join(", ").as_str() {
+        "" => "Import an export that has the blobs".to_owned(),
+        names => format!("First rejoin {names} with the old blob storage. If that is lost too"),
+    };
+    let lost = group.digests.len() as u64;
+    let message = format!(
+        "{at_least}{} ({}) {} lost (no active region has a replica), so {}. {recovery}, {}",
+        count(lost, "blob"),
+        bytes(total_bytes),
+        if lost == 1 { "is" } else { "are" },
+        cannot_be_pulled(&group.tagged.iter().chain(&group.untagged).collect_vec()),
+        push_or_delete(group)
+    );
+    report.status.lost_blobs = lost;
+    report.status.problems.push(Problem { code: health::problems::BLOBS_LOST.to_owned(), message });
+    Ok(())
+}
+
+fn explain_absent(group: &Group) -> String {
+    let cause = "a platform or layer is not in the repository";
+    match &group.restorable {
+        Some(part) => format!("{cause}. Push each image again, or run `cluster-cli trash restore {part}`"),
+        None => format!("{cause}. To repair this, {}", push_or_delete(group)),
+    }
+}
+
+fn explain_holders(view: &View, conditions: &Conditions, fault: Fault, group: &Group) -> Result<String, Error> {
+    let mut nodes = BTreeSet::<NodeId>::new();
+    for digest in &group.digests {
+        nodes.extend(view.holders(digest)?.iter().map(|holder| holder.node));
+    }
+    let mut causes = Vec::new();
+    let mut confirmations = Vec::new();
+    for node in view.nodes()?.into_iter().filter(|node| nodes.contains(&node.id)) {
+        let Some(region) = view.region(node.region)? else { continue };
+        let condition = conditions.of(node.id);
+        causes.push(format!("{} {}", region.name, condition.read_fault.unwrap_or("has missing or corrupt replicas")));
+        if condition.is_repair_paused {
+            confirmations.push(format!("`cluster-cli sync --confirm-loss --node {}`", node.peer_address));
+        }
+    }
+    let repair = match confirmations.join(" and ").as_str() {
+        _ if fault == Fault::Unreachable => "Return the regions to service; `cluster-cli doctor` tests them".to_owned(),
+        "" => "Run `cluster-cli verify --repair`, then push each image again".to_owned(),
+        commands => format!("Check the blob disk. If the data is lost, run {commands}, then push each image again"),
+    };
+    Ok(format!("{}, and no other region has the blobs. {repair}", causes.join(", ")))
+}
+
+fn add_blocked(status: &mut AvailabilityStatus, blocked: BTreeMap<String, String>) {
+    for (prefix, reason) in blocked.iter().take(NAMED_MAX) {
+        let subject = if prefix.is_empty() { "the root prefix".to_owned() } else { format!("`{prefix}`") };
+        status.problems.push(ProblemCode::PushesBlocked.with(format!("{subject} cannot take pushes: {reason}")));
+    }
+    if blocked.len() > NAMED_MAX {
+        let others = name_some(&blocked.keys().skip(NAMED_MAX).collect_vec());
+        let message = format!("more prefixes cannot take pushes ({others}); `cluster-cli status --json` lists them");
+        status.problems.push(ProblemCode::PushesBlocked.with(message));
+    }
+    status.blocked_prefixes = blocked.len() as u64;
+    status.prefixes = blocked.into_keys().take(LISTED_MAX).collect();
+}

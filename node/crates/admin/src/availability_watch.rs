@@ -1,0 +1,85 @@
+//! Feeds [`crate::availability`] with the state and with the status of the nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use proto::admin::{DamagedReplica, ReplicaDamage};
+use runtime::clock;
+
+use crate::error::Error;
+use crate::peers::fetch_status;
+use crate::phase::{Phase, Services};
+use crate::readiness::HealthSnapshot;
+use crate::types::NodeStatusResponse;
+
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+/// Outside a scan, the pause is this multiple of a step's duration, which limits the work to a tenth of one core.
+const PAUSE_FACTOR: u32 = 9;
+/// How long a request waits for a current report.
+const REFRESH_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Bounds the size of a node's status.
+const DAMAGED_LISTED_MAX: usize = 1000;
+
+/// Keeps the report current. Never returns.
+pub(crate) async fn run(services: &Arc<Services>) {
+    loop {
+        let started = clock::now();
+        let health = HealthSnapshot::gather(&Phase::Member(Arc::clone(services)));
+        let local = NodeStatusResponse {
+            problems: health.degraded_reasons(),
+            confirm_loss: health.needs_loss_confirmation,
+            damage: Some(local_damage(services)),
+            ..NodeStatusResponse::default()
+        };
+        services.availability.observe(services.metadata.identity().node, Some(&local));
+        let result = step(services).await.inspect_err(|error| tracing::debug!(?error, "availability check failed"));
+        let is_scanning = result.is_ok() && services.availability.report().status.is_checking;
+        let took = started.elapsed();
+        tokio::time::sleep(if is_scanning { took } else { PAUSE_MIN.max(took * PAUSE_FACTOR) }).await;
+    }
+}
+
+/// Brings the report up to date for a request. Returns false if that failed or takes too long.
+pub(crate) async fn refresh(services: &Services) -> bool {
+    matches!(tokio::time::timeout(REFRESH_WAIT_MAX, step(services)).await, Ok(Ok(())))
+}
+
+/// Asks the other nodes for their status now.
+pub(crate) async fn poll_peers(services: &Services) -> Result<(), Error> {
+    let mut peers = services.metadata.local_view()?.nodes()?;
+    peers.retain(|node| !node.removed && node.id != services.metadata.identity().node);
+    join_all(peers.into_iter().map(|node| fetch_status(services, node.id))).await;
+    Ok(())
+}
+
+pub(crate) fn local_damage(services: &Services) -> ReplicaDamage {
+    let damaged = services.replication.damaged_replicas(DAMAGED_LISTED_MAX + 1);
+    let listed = damaged.iter().take(DAMAGED_LISTED_MAX).map(|(digest, replica)| DamagedReplica {
+        digest: digest.to_string(),
+        replica: replica.as_bytes().to_vec().into(),
+    });
+    ReplicaDamage { replicas: listed.collect(), has_more: damaged.len() > DAMAGED_LISTED_MAX }
+}
+
+async fn step(services: &Services) -> Result<(), Error> {
+    let mut tracker = Arc::clone(&services.availability.tracker).lock_owned().await;
+    let conditions = services.availability.conditions();
+    let latest = Arc::clone(&services.availability.report);
+    let metadata = services.metadata.clone();
+    // The task publishes the report itself, because the caller may stop waiting.
+    let run = move || {
+        let journal = metadata.availability_journal();
+        let mut view = metadata.local_view()?;
+        let changes = journal.lock().take(view.revision());
+        if changes.is_none() {
+            journal.lock().subscribe();
+            view = metadata.local_view()?;
+        }
+        if let Some(report) = tracker.step(&view, conditions, changes).inspect_err(|_| journal.lock().unsubscribe())? {
+            *latest.lock() = Arc::new(report);
+        }
+        Ok(())
+    };
+    tokio::task::spawn_blocking(run).await?
+}

@@ -1,0 +1,65 @@
+//! Whether an image can be pulled, in the words that every front end uses.
+
+/// Ordered from best to worst. An image has the state of its worst part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ImageState {
+    Available,
+    /// The rest is fetched from another registry when a client asks for it.
+    PartlyCached,
+    /// It was pushed without some parts, and its policy accepts that.
+    Sparse,
+    /// The repository lacks a platform or layer.
+    MissingLayers,
+    /// No region can serve one of its blobs.
+    Unavailable,
+}
+
+impl ImageState {
+    /// The value of the `availability` fields.
+    pub fn code(self) -> &'static str {
+        match self {
+            ImageState::Available => "available",
+            ImageState::PartlyCached => "partly_cached",
+            ImageState::Sparse => "sparse",
+            ImageState::MissingLayers => "missing_layers",
+            ImageState::Unavailable => "unavailable",
+        }
+    }
+
+    /// An older node sends no code.
+    pub fn from_code(code: &str) -> ImageState {
+        match code {
+            "" | "available" => ImageState::Available,
+            "partly_cached" => ImageState::PartlyCached,
+            "sparse" => ImageState::Sparse,
+            "missing_layers" => ImageState::MissingLayers,
+            _ => ImageState::Unavailable,
+        }
+    }
+
+    /// For a region that has all that the cluster stores of the image.
+    pub fn label(self) -> &'static str {
+        match self {
+            ImageState::Available => "Complete",
+            ImageState::PartlyCached => "Partly cached",
+            ImageState::Sparse | ImageState::MissingLayers => "Missing layers",
+            ImageState::Unavailable => "Unavailable",
+        }
+    }
+
+    /// Why the image is not complete.
+    pub fn reason(self) -> Option<&'static str> {
+        Some(match self {
+            ImageState::Available => return None,
+            ImageState::PartlyCached => "this is a partial copy, and a pull fetches the rest from the other registry",
+            ImageState::Sparse => "it was pushed without some platforms or layers, which its policy accepts",
+            ImageState::MissingLayers => "a platform or layer is not in the repository",
+            ImageState::Unavailable => "no region can serve some of its blobs",
+        })
+    }
+
+    /// True if pulls fail, and not on purpose.
+    pub fn is_broken(self) -> bool {
+        self >= ImageState::MissingLayers
+    }
+}
