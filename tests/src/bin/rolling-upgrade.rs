@@ -12,6 +12,8 @@ use tests::wait;
 
 /// Images that each running region has to accept between two steps.
 const PUSHES_PER_STEP: usize = 10;
+/// The first format level with read leases.
+const LEASE_LEVEL: u32 = 12;
 const LEASED_READS: &str = r#"longshore_linearizable_reads_total{path="lease"}"#;
 
 /// One client for each region. Clients retry what the protocol lets them retry; any other error fails the test.
@@ -59,7 +61,7 @@ async fn upgrade(cluster: &mut Cluster, load: &Load) {
     load.await_progress().await;
     for index in 0..3 {
         assert_eq!(cluster.cluster_status().await.expect("a status").format_level, old_level, "an old node still runs");
-        for upgraded in &cluster.regions[..index] {
+        for upgraded in cluster.regions[..index].iter().filter(|_| old_level < LEASE_LEVEL) {
             assert_eq!(metric(upgraded, LEASED_READS).await, Ok(0), "an old leader would not honour a read lease");
         }
         load.stopped.set(Some(index));

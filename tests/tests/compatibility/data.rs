@@ -16,7 +16,7 @@ use tests::registry::Registry;
 use tests::wait;
 
 use crate::interface::{assert_same_interface, cli_json};
-use crate::release::{self, FIRST, Interface, LATEST, assert_serves};
+use crate::release::{self, FIRST, Interface, LATEST, SECOND, assert_serves};
 
 /// True if `new` equals `old`, apart from added fields. Quota usage is left out: from format level 10 on, it includes
 /// manifests.
@@ -60,22 +60,36 @@ async fn cluster_of_cc11a46_keeps_its_data_and_interface() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_of_6ee22d1_keeps_its_data_and_interface() {
+    opens_and_answers_as_before(SECOND).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_of_36cb10a3_keeps_its_data_and_interface() {
     opens_and_answers_as_before(LATEST).await;
+}
+
+async fn backup_restores(commit: &str) {
+    let (unpacked, mut cluster) = (release::unpack(commit), Cluster::uninitialized(1, Options::default()).await);
+    let region = &mut cluster.regions[0];
+    fs::create_dir(region.data()).expect("a writable directory");
+    fs::rename(unpacked.path().join("dev/paris/blobs"), region.data().join("blobs")).expect("a blob store");
+    let mut restore = Command::new(&binaries().node);
+    isolate(&mut restore).arg("restore").arg(unpacked.path().join("backup")).args(["--region", "paris", "--config"]);
+    let output = restore.arg(region.data().with_file_name("node.toml")).output().expect("the node runs");
+    assert!(output.status.success(), "{output:?}");
+    region.login = release::login(unpacked.path());
+    region.start();
+    assert_serves(commit, &cluster.at(0)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_of_6ee22d1_restores() {
-    let (unpacked, mut cluster) = (release::unpack(LATEST), Cluster::uninitialized(1, Options::default()).await);
-    let region = &mut cluster.regions[0];
-    fs::create_dir(region.data()).unwrap();
-    fs::rename(unpacked.path().join("dev/paris/blobs"), region.data().join("blobs")).unwrap();
-    let mut restore = Command::new(&binaries().node);
-    isolate(&mut restore).arg("restore").arg(unpacked.path().join("backup")).args(["--region", "paris", "--config"]);
-    let output = restore.arg(region.data().with_file_name("node.toml")).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    region.login = release::login(unpacked.path());
-    region.start();
-    assert_serves(LATEST, &cluster.at(0)).await;
+    backup_restores(SECOND).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_36cb10a3_restores() {
+    backup_restores(LATEST).await;
 }
 
 /// The fourth region is new, so it applies the whole old log.
@@ -133,5 +147,10 @@ async fn dev_continues_on_the_directory_of_cc11a46() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dev_continues_on_the_directory_of_6ee22d1() {
+    dev_continues_with_another_region(SECOND).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dev_continues_on_the_directory_of_36cb10a3() {
     dev_continues_with_another_region(LATEST).await;
 }

@@ -13,6 +13,7 @@ use tests::cluster::{Cluster, WAIT_TIMEOUT};
 use tests::environment::isolate;
 use tests::wait;
 
+use crate::fields::{has_fields, none_missing};
 use crate::release::{ALL, Interface};
 
 fn node() -> Command {
@@ -111,37 +112,19 @@ pub(crate) fn cli_json(cluster: &Cluster, unpacked: &Path, command: &str) -> Val
         .collect()
 }
 
-/// Collects `PATH TYPE` for each field, and `PATH ` to match a field that was null.
-fn collect_fields(value: &Value, path: &str, fields: &mut BTreeSet<String>) {
-    let kind = match value {
-        Value::Object(object) => {
-            object.iter().for_each(|(name, inner)| collect_fields(inner, &format!("{path}.{name}"), fields));
-            ""
-        }
-        Value::Array(list) => {
-            list.iter().for_each(|inner| collect_fields(inner, &format!("{path}[]"), fields));
-            "list"
-        }
-        Value::Bool(_) => "boolean",
-        Value::Number(_) => "number",
-        Value::String(_) => "string",
-        Value::Null => "",
-    };
-    fields.extend([format!("{path} {kind}"), format!("{path} ")]);
-}
-
 /// Checks the JSON fields, routes and metrics of a cluster on the release's data. This changes the data.
 pub(crate) async fn assert_same_interface(interface: &Interface, cluster: &Cluster, unpacked: &Path) {
+    let registry = cluster.at(0);
     // Some fields and metrics appear only once the nodes have measured something.
+    for exchange in &interface.api {
+        wait::until("the API's response", WAIT_TIMEOUT, || exchange.replay(&registry)).await;
+    }
     for (command, old) in &interface.fields {
         wait::until(&format!("the fields of `{command}`"), WAIT_TIMEOUT, || async {
-            let mut new = BTreeSet::new();
-            collect_fields(&cli_json(cluster, unpacked, command), "", &mut new);
-            none_missing(old, |field| new.contains(field))
+            has_fields(&cli_json(cluster, unpacked, command), old)
         })
         .await;
     }
-    let registry = cluster.at(0);
     for route in &interface.routes {
         assert_eq!(route.replay(&registry).await, Ok(()));
     }
@@ -151,9 +134,4 @@ pub(crate) async fn assert_same_interface(interface: &Interface, cluster: &Clust
         none_missing(&interface.metrics, |metric| metrics.contains(&format!("# TYPE {metric}\n")))
     })
     .await;
-}
-
-fn none_missing(names: &[String], is_present: impl Fn(&str) -> bool) -> Result<(), String> {
-    let missing: Vec<_> = names.iter().filter(|name| !is_present(name)).collect();
-    if missing.is_empty() { Ok(()) } else { Err(format!("missing: {missing:#?}")) }
 }

@@ -3,6 +3,8 @@
 //! `releases/COMMIT` holds what the script `record` got from that commit's programs. Those files never change.
 
 mod data;
+mod fields;
 mod interface;
 mod migration;
+mod openapi;
 mod release;

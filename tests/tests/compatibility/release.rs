@@ -15,9 +15,12 @@ use tests::operator::Operator;
 use tests::registry::Registry;
 use tests::{config, wait};
 
+use crate::fields::has_fields;
+
 pub(crate) const FIRST: &str = "cc11a46";
-pub(crate) const LATEST: &str = "6ee22d1";
-pub(crate) const ALL: [&str; 2] = [FIRST, LATEST];
+pub(crate) const SECOND: &str = "6ee22d1";
+pub(crate) const LATEST: &str = "36cb10a3";
+pub(crate) const ALL: [&str; 3] = [FIRST, SECOND, LATEST];
 
 /// The contents of `interface.json`.
 #[derive(Deserialize)]
@@ -32,6 +35,9 @@ pub(crate) struct Interface {
     pub(crate) reads: Vec<Exchange>,
     /// Commands that print stored data, and their output.
     pub(crate) listings: Map<String, Value>,
+    /// Requests to the management API, in order.
+    #[serde(default)]
+    pub(crate) api: Vec<Exchange>,
     /// Commands, and `PATH TYPE` of each field that they print with `--json`.
     pub(crate) fields: Vec<(String, Vec<String>)>,
     /// Requests to the other routes, in order. They finish an upload that the release left open.
@@ -51,6 +57,9 @@ pub(crate) struct Exchange {
     headers: Vec<String>,
     digest: Option<String>,
     json: Option<Value>,
+    /// `PATH TYPE` of each field of the body.
+    #[serde(default)]
+    fields: Vec<String>,
 }
 
 pub(crate) fn directory() -> PathBuf {
@@ -76,10 +85,11 @@ impl Exchange {
         let missing: Vec<_> = self.headers.iter().filter(|name| !response.headers.contains_key(*name)).collect();
         let has_same_body = self.digest.as_ref().is_none_or(|digest| *digest == sha256(&response.body))
             && (self.json.is_none() || self.json == serde_json::from_slice(&response.body).ok());
-        if response.status == self.status && missing.is_empty() && has_same_body {
-            return Ok(());
-        }
         let Exchange { method, path, status, .. } = self;
+        if response.status == *status && missing.is_empty() && has_same_body {
+            let body = serde_json::from_slice(&response.body).unwrap_or_default();
+            return has_fields(&body, &self.fields).map_err(|missing| format!("{method} {path}: {missing}"));
+        }
         Err(format!(
             "{method} {path}: was {status}, is {} without {missing:?}: {:.900}",
             response.status,
@@ -140,9 +150,13 @@ pub(crate) async fn start(cluster: &mut Cluster) {
     await_newest_level(cluster).await;
 }
 
-/// Waits until the cluster accepts a command of a format level that no release had.
+/// Waits until the cluster has the highest format level of this build.
 async fn await_newest_level(cluster: &Cluster) {
     let operator = Operator(cluster.regions[0].endpoint());
-    operator.run("policy set level-probe --durability local").await;
-    wait::until("the format level to rise", WAIT_TIMEOUT, || operator.try_run("policy remove level-probe")).await;
+    wait::until("the format level to rise", WAIT_TIMEOUT, || async {
+        let status: Value = serde_json::from_str(&operator.try_run("status --json").await?).expect("JSON");
+        let node = &status["regions"][0]["nodes"][0]["status"];
+        if status["format_level"] == node["format_level_max"] { Ok(()) } else { Err(status.to_string()) }
+    })
+    .await;
 }

@@ -1,0 +1,84 @@
+//! The OpenAPI document keeps every promise of the released one. Schemas may be renamed, and descriptions may change.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use http::Method;
+use serde_json::{Value, json};
+use tests::client::HttpRequest;
+use tests::cluster::{Cluster, Options};
+
+use crate::release::{LATEST, directory};
+
+/// Ends the expansion of recursive schemas.
+const REFERENCES_MAX: usize = 8;
+
+/// Collects one line for each statement below `value`, with references expanded.
+fn collect(document: &Value, value: &Value, path: &str, references: usize, lines: &mut BTreeSet<String>) {
+    let object = match value {
+        Value::Object(object) => object,
+        Value::Array(list) => return list.iter().for_each(|item| collect(document, item, path, references, lines)),
+        scalar => return lines.extend([format!("{path} {scalar}")]),
+    };
+    // Parameters are listed, not keyed.
+    let path = &value["name"].as_str().map_or(path.to_owned(), |name| format!("{path} {name}"));
+    for (key, inner) in object {
+        match (key.as_str(), inner.as_str()) {
+            ("$ref", Some(target)) if references < REFERENCES_MAX => {
+                let target = document.pointer(&target[1..]).expect("a valid reference");
+                collect(document, target, path, references + 1, lines);
+            }
+            ("$ref" | "description" | "summary" | "title", Some(_)) => {}
+            ("allOf" | "anyOf" | "oneOf", _) => collect(document, inner, path, references, lines),
+            ("const", _) => collect(document, inner, &format!("{path} enum"), references, lines),
+            _ => collect(document, inner, &format!("{path} {key}"), references, lines),
+        }
+    }
+}
+
+/// What an operation no longer offers, or newly demands.
+fn breaks(old: &Value, new: &Value) -> Vec<String> {
+    let is_demand = |line: &&String| {
+        !line.contains(" responses ") && line.contains(" required ") && !line.ends_with(" required false")
+    };
+    let mut found = Vec::new();
+    for (path, methods) in old["paths"].as_object().expect("paths") {
+        for method in methods.as_object().expect("methods").keys() {
+            let [before, after] = [old, new].map(|document| {
+                let mut lines = BTreeSet::new();
+                collect(document, &document["paths"][path][method], &format!("{method} {path}"), 0, &mut lines);
+                lines
+            });
+            found.extend(before.difference(&after).filter(|line| !is_demand(line)).map(|line| format!("- {line}")));
+            found.extend(after.difference(&before).filter(is_demand).map(|line| format!("+ {line}")));
+        }
+    }
+    found
+}
+
+fn released() -> Value {
+    let text = fs::read(directory().join("releases").join(LATEST).join("openapi.json")).expect("a recorded release");
+    serde_json::from_slice(&text).expect("a valid recording")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_operations_and_schemas_are_kept() {
+    let cluster = Cluster::start(1, Options::default()).await;
+    let response = cluster.at(0).send(HttpRequest::new(Method::GET, "/api/v1/openapi.json")).await.unwrap();
+    let found = breaks(&released(), &serde_json::from_slice(&response.body).unwrap());
+    assert!(found.is_empty(), "{found:#?}");
+}
+
+#[test]
+fn removals_and_new_demands_are_breaks() {
+    let old = released();
+    for (pointer, value) in [
+        ("/paths/~1api~1v1~1whoami", json!({})),
+        ("/components/schemas/AsOf/properties/revision/type", json!("string")),
+        ("/paths/~1api~1v1~1whoami/get/parameters", json!([{ "name": "added", "required": true }])),
+    ] {
+        let mut new = old.clone();
+        *new.pointer_mut(pointer).unwrap() = value;
+        assert!(!breaks(&old, &new).is_empty(), "{pointer}");
+    }
+}
