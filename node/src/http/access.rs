@@ -12,6 +12,7 @@ use http::{HeaderMap, Method, header};
 use state::access::AccessControl;
 
 use super::error::ApiError;
+use super::log_path::TICKET_PARAMETER;
 use super::{HttpState, forwarded, request_source};
 
 /// Returns the client and the permissions used. `name` is the repository, if the path has a valid one, and
@@ -32,6 +33,15 @@ pub(super) async fn authorize(
         continues_upload: matches!(resource, Resource::Upload(_)),
     };
     let mut caller = caller(parts, address);
+    if let (&Method::GET, Resource::Blob(digest), Some(name)) = (&parts.method, resource, request.name)
+        && let Some(query) = parts.uri.query().map(Query::parse)
+        && let Some(ticket) = query.get(TICKET_PARAMETER)
+    {
+        let redeemed = Box::pin(shared.authorizer.redeem_ticket(&caller, ticket, name, digest)).await;
+        if let Some(authorized) = redeemed.map_err(to_api_error(shared, parts))? {
+            return Ok(authorized);
+        }
+    }
     if !matches!(caller.credentials, Credentials::Absent) && is_host_alias(shared, parts) {
         Box::pin(shared.authorizer.drop_foreign_credentials(&mut caller)).await;
     }

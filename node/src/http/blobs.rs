@@ -1,6 +1,7 @@
 //! GET, HEAD and DELETE of blobs, including range requests and redirects to the bucket.
 
 mod cold;
+mod residency;
 
 use std::net::IpAddr;
 
@@ -12,7 +13,7 @@ use futures_util::{StreamExt, stream};
 use http::response::Builder;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use registry::blob::{BlobInfo, ReadError};
-use registry::{AsOf, Consistency};
+use registry::{AsOf, Consistency, ReadFault};
 
 use super::byteranges::{MultipartLayout, content_range};
 use super::error::{ApiError, HttpResult};
@@ -56,6 +57,12 @@ async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) ->
         Method::HEAD => request.registry().blob_head(name, digest, request.read_options).await,
         _ => request.registry().blob_find(name, digest, request.read_options).await,
     };
+    // The lookup comes first, because it brings the local policies up to date.
+    if !request.is_head()
+        && let Some(outside) = request.registry().residency().outside(name.as_str()).map_err(ReadFault::from)?
+    {
+        return residency::redirect(request, name, digest, &outside);
+    }
     let blob = match found {
         Ok(blob) => blob,
         Err(miss) => return Box::pin(cold::get(request, name, digest, miss)).await,

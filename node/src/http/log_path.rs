@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use domain::path::{self, Path, Resource};
+use domain::query::Query;
 use http::{Method, Request, Uri};
 use runtime::correlation::RequestDetails;
 
 const PATH_BYTES_MAX: usize = 300;
+/// Marks a download that another region has redirected, and carries its login.
+pub(super) const TICKET_PARAMETER: &str = "ticket";
 const UPLOADS: &str = "/blobs/uploads/";
 
 /// Captures the method and URI. They are only formatted if the request logs something.
@@ -31,6 +34,7 @@ impl RequestDetails for RequestLine {
 pub(crate) fn redacted_path(uri: &Uri) -> String {
     // The console's queries include the codes of single sign-on.
     let query = uri.query().filter(|_| !uri.path().starts_with("/console/"));
+    let query = query.filter(|query| Query::parse(query).get(TICKET_PARAMETER).is_none());
     let query = query.map(|query| format!("?{query}")).unwrap_or_default();
     let path = match path::parse(uri.path()) {
         Some(Path { name: Some(name), resource: Resource::Upload(id) }) => {

@@ -5,6 +5,7 @@
 //! ```text
 //! login, sso                           password login to the console; single sign-on
 //! foreign                              credentials that are meant for another registry
+//! ticket                               logins that follow a redirect to another region
 //! viewer                               the caller of the management API or the console
 //! account, token, revocation           self-service for users; issuing tokens; aborting transfers
 //! authorizer                           permission decisions
@@ -35,6 +36,7 @@ mod rehash;
 mod revocation;
 mod session;
 pub mod sso;
+mod ticket;
 mod token;
 mod viewer;
 

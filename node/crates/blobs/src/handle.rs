@@ -1,5 +1,7 @@
 //! The public API of the blob store.
 
+mod leftovers;
+
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -77,7 +77,8 @@ pub enum WriteFault {
     /// The client lacks permission, possibly because it was just revoked. The write was not applied. HTTP 403.
     #[error("permission denied for this operation")]
     Denied,
-    /// The repository belongs to a pull-through cache, or to an import before its cut-over. HTTP 403.
+    /// The repository belongs to a pull-through cache, or to an import before its cut-over, or strict residency keeps
+    /// its blobs out of this region. HTTP 403.
     #[error("{detail}")]
     ReadOnly { detail: String },
     /// Refused for a reason that no client can cause. HTTP 500.

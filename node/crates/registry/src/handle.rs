@@ -31,6 +31,7 @@ use crate::pull_counts::{PullCounter, PullKind};
 use crate::pulls::PullTracker;
 use crate::read::{MetadataClient, ReadOptions, Revisions};
 use crate::referrers::{self, ReferrersQuery};
+use crate::residency::Residency;
 use crate::upload::{self, BlobCommit, CloseRequest, MountOutcome, Patch, Session, Uploads};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,6 +135,10 @@ impl Handle {
     /// Writes on behalf of an upstream or an import job.
     pub fn ingest(&self) -> &Ingester {
         &self.inner.ingester
+    }
+
+    pub fn residency(&self) -> &Residency {
+        &self.inner.metadata.residency
     }
 
     pub fn node(&self) -> NodeId {
@@ -277,6 +282,16 @@ impl Handle {
         range: ByteRange,
     ) -> Result<ByteStream<FetchError>, blob::ReadError> {
         Ok(self.inner.replication.read(digest, row, range).await?)
+    }
+
+    /// See [`replication::Handle::read_for_job`].
+    pub async fn blob_read_for_job(
+        &self,
+        digest: Digest,
+        row: rows::Blob,
+    ) -> Result<ByteStream<FetchError>, FetchError> {
+        let range = ByteRange { start: 0, end: row.size };
+        self.inner.replication.read_for_job(digest, row, range).await
     }
 
     /// A short-lived presigned URL for downloading the blob directly from the bucket.

@@ -16,6 +16,7 @@
 //! remote                          connections to other registries
 //! permissions                     self-service permission changes
 //! read                            metadata reads and their consistency rules
+//! residency                       the regions that serve a placed repository
 //! condition, fault, bounded_map   conditional requests, shared errors, a size-limited map
 //! schema1                         signs schema 1 manifests
 //! metadata                        the handles to `consensus`
@@ -39,6 +40,7 @@ mod pulls;
 pub mod read;
 pub mod referrers;
 pub mod remote;
+pub mod residency;
 pub mod schema1;
 pub mod upload;
 

@@ -13,6 +13,7 @@ use state::view::{self, Freshness, View};
 
 use crate::fault::{AsOf, ReadFault, Unavailable, WriteFault};
 use crate::metadata::Metadata;
+use crate::residency::Residency;
 
 /// Timeout for an applied write to reach more regions than a majority, in multiples of the failover timeout.
 const DURABILITY_TIMEOUT_FAILOVERS: u32 = 3;
@@ -85,6 +86,7 @@ pub(crate) struct MetadataClient {
     pub(crate) writes: consensus::Writes,
     pub(crate) peers: consensus::PeerChannels,
     pub(crate) security: consensus::Security,
+    pub(crate) residency: Residency,
     /// Longest time from a request's last byte to its response.
     pub(crate) response_max: Duration,
 }
@@ -92,7 +94,8 @@ pub(crate) struct MetadataClient {
 impl MetadataClient {
     pub(crate) fn new(metadata: Metadata, response_max: Duration) -> Self {
         let Metadata { reads, writes, peers, security } = metadata;
-        MetadataClient { reads, writes, peers, security, response_max }
+        let residency = Residency::new(reads.clone(), peers.clone());
+        MetadataClient { reads, writes, peers, security, residency, response_max }
     }
 
     /// How long a request may wait for other regions. It leaves time to commit and to return a specific error.

@@ -117,9 +117,21 @@ impl Uploads {
         Ok(())
     }
 
+    /// Rejects a request before its body is read, if strict residency keeps the repository out of this region.
+    async fn check_resident(&self, repository: &RepositoryName) -> Result<(), Error> {
+        let outside = || self.metadata.residency.outside(repository.as_str()).map_err(ReadFault::from);
+        if outside()?.is_none() {
+            return Ok(());
+        }
+        // The local state may lack a policy change that was already acknowledged.
+        drop(self.metadata.view_of(ReadTarget::Everything, ReadConsistency::Linearizable, None).await);
+        outside()?.map_or(Ok(()), |outside| Err(WriteFault::ReadOnly { detail: outside.to_string() }.into()))
+    }
+
     /// Opens a session on this node.
     pub(crate) async fn create(&self, repository: &RepositoryName, client: &Client) -> Result<Session, Error> {
         self.metadata.check_writable(repository).await?;
+        self.check_resident(repository).await?;
         self.check_accepts_uploads().await?;
         let created = self.blobs.create_upload_for_client(repository.clone(), Some(client.clone())).await;
         let key = created.map_err(|error| map_upload_error(error, self.metadata.region()))?;
@@ -176,7 +188,10 @@ impl Uploads {
         client: &Client,
     ) -> Result<MountOutcome, Error> {
         self.metadata.check_writable(repository).await?;
-        if !self.is_mountable(digest, from.as_ref()).await? || self.replication.is_last_replica_corrupt(digest).await {
+        if !self.is_mountable(digest, from.as_ref()).await?
+            || !self.metadata.residency.may_link(repository, digest).await.map_err(ReadFault::from)?
+            || self.replication.is_last_replica_corrupt(digest).await
+        {
             return self.create(repository, client).await.map(MountOutcome::Session);
         }
         let command = Command::MountBlob { from, to: repository.clone(), digest };

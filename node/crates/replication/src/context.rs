@@ -8,6 +8,7 @@ use runtime::clock::{self, Instant};
 use crate::model::config::Config;
 
 pub(crate) mod cluster;
+pub(crate) mod residency;
 mod traces;
 
 use cluster::Cluster;

@@ -37,6 +37,8 @@ use crate::reconcile::Reconciler;
 use crate::reconcile::anti_entropy::{AntiEntropy, PeerComparisons};
 use crate::reconcile::scrub::Scrubber;
 use crate::report::{Reporter, in_doubt};
+pub use crate::residency::ResidencyReport;
+use crate::residency::Sweeper;
 use crate::serve::{ServeState, reader, server};
 use crate::{backfill, reconcile};
 
@@ -97,6 +99,7 @@ pub(crate) struct Services {
     comparisons: Arc<PeerComparisons>,
     pub(crate) scrubber: Arc<Scrubber>,
     gc_schedule: Arc<GcSchedule>,
+    residency_report: Arc<Mutex<ResidencyReport>>,
     backlog_stats: Arc<BacklogStats>,
 }
 
@@ -125,6 +128,7 @@ impl Services {
             reconcile_report: Arc::default(),
             comparisons: Arc::default(),
             gc_schedule: Arc::default(),
+            residency_report: Arc::default(),
             backlog_stats: Arc::default(),
         }
     }
@@ -151,6 +155,9 @@ impl Handle {
         let services = Arc::new(Services::new(config, Arc::new(metadata.clone()), blobs, tasks));
         let Services { context, reporter, health, backlog_stats, .. } = services.as_ref();
         let tasks = &context.tasks;
+        let report = services.residency_report.clone();
+        let sweeper = Sweeper { context: context.clone(), reads: metadata.reads.clone(), report };
+        supervise(tasks, "residency", sweeper, Sweeper::run);
         supervise(tasks, "backlog", services.fetcher.clone(), backlog::run);
         let inputs = (metadata.clone(), backlog_stats.clone(), tasks.clone());
         supervise(tasks, "backfill", inputs, |(metadata, stats, tasks)| backfill::run(metadata, stats, tasks));
@@ -191,6 +198,35 @@ impl Handle {
         range: ByteRange,
     ) -> Result<ByteStream<FetchError>, FetchError> {
         reader::read(&self.services.serve_state, digest, blob, range).await
+    }
+
+    /// Like [`Handle::read`], for an export or a mirror. Leaves no copy in a region outside the blob's placement, and
+    /// fails there under strict residency.
+    pub async fn read_for_job(
+        &self,
+        digest: Digest,
+        blob: rows::Blob,
+        range: ByteRange,
+    ) -> Result<ByteStream<FetchError>, FetchError> {
+        reader::read_for_job(&self.services.serve_state, digest, blob, range).await
+    }
+
+    /// True unless strict residency is known to permit the blob in this region.
+    pub async fn is_barred(&self, digest: Digest) -> bool {
+        self.services.context.check_permitted(digest).await.is_err()
+    }
+
+    pub fn residency_report(&self) -> ResidencyReport {
+        self.services.residency_report.lock().clone()
+    }
+
+    /// How many of `digests` are in the pull cache of a node, possibly this one. `None` if it does not say.
+    pub async fn count_cached(&self, node: NodeId, digests: &[Digest]) -> Option<u64> {
+        let context = &self.services.context;
+        if node == context.cluster.node() {
+            return context.count_cached(digests).await.ok();
+        }
+        network::count_cached(context, node, digests).await.ok()
     }
 
     /// The replica that this node can read without a peer.

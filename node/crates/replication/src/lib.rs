@@ -12,6 +12,7 @@
 //! handle                     public API; starts the workers
 //! reconcile, backfill, gc    anti-entropy and scrub; filling a new region; garbage collection
 //! backlog_stats              backlog age, lost and under-replicated blobs
+//! residency                  removes temporary copies that this region may no longer have
 //! serve, durability          reads by clients and peers; waiting for enough replicas
 //! eager                      replicates a blob while it is being uploaded and recorded
 //! fetch                      schedules and runs fetches from other regions
@@ -36,6 +37,7 @@ mod model;
 mod peers;
 mod reconcile;
 mod report;
+mod residency;
 mod serve;
 
 pub use handle::Handle;

@@ -19,6 +19,7 @@ mod pulls;
 mod remote;
 mod retention;
 mod trash;
+mod zones;
 
 use std::ops::Bound;
 
@@ -31,6 +32,7 @@ pub use eviction::CacheUsage;
 pub use inventory::{Content, is_immutable, tag_subject};
 pub use retention::{RetentionCandidates, UntaggedManifest, scan_retention};
 pub use trash::{TrashScanStep, TrashedImage};
+pub use zones::{Zone, Zones, job_regions};
 
 use crate::apply;
 use crate::command::{Proposal, PutManifest};

@@ -77,6 +77,7 @@ async fn read_local(
 ) -> Option<Vec<u8>> {
     let range = (1..=CONFIG_BYTES_MAX).contains(&blob.size).then_some(ByteRange { start: 0, end: blob.size })?;
     let chunks = match replication.readable_replica(digest) {
+        Some(replica) if replica.section.is_some() && replication.is_barred(digest).await => return None,
         Some(replica) => blobs.read(replica, range).await.ok()?,
         None => blobs.read_cached(digest, blob.size, blob.root, range).await?,
     };

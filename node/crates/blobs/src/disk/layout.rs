@@ -279,6 +279,12 @@ pub(crate) fn parse_cached(name: &str) -> Option<CachedBlob> {
     Some(CachedBlob { digest: parse_digest(algorithm, hex)?, is_from_bucket: stem.is_some() })
 }
 
+/// Parses the name of a transfer's file in `staging/`.
+pub(crate) fn parse_fetch(name: &str) -> Option<Digest> {
+    let (algorithm, hex) = parse_flat(name.strip_prefix(FETCH_PREFIX)?)?;
+    parse_digest(algorithm, hex)
+}
+
 /// Parses a file name in `suspect/`.
 pub(crate) fn parse_suspect(name: &str) -> Option<(Digest, ReplicaId)> {
     let (algorithm, name) = parse_flat(name)?;

@@ -40,6 +40,12 @@ impl Transfers {
         is_free.then(|| StagingClaim { active: Arc::clone(&self.active), path })
     }
 
+    /// Deletes a digest's staging file, or returns false if it is in use. Blocks.
+    pub(crate) fn discard(&self, digest: &Digest) -> io::Result<bool> {
+        let Some(claim) = self.claim(digest) else { return Ok(false) };
+        if_exists(fs::remove_file(&claim.path)).map(|_| true)
+    }
+
     /// Deletes expired staging files. Blocks.
     pub(crate) fn sweep(&self) -> io::Result<()> {
         let now_ms = runtime::clock::wall_ms();

@@ -44,6 +44,9 @@ pub(super) async fn join(
     digest: Digest,
     unreadable: Vec<ReplicaId>,
 ) -> Result<Arc<Flight>, Error> {
+    if let Some(outside) = context.registry.residency().outside(source.repository.as_str())? {
+        return Err(Error::unavailable(outside));
+    }
     let (flight, guard) = timeout(SLOT_WAIT, context.flights.join(source, digest)).await.map_err(|_| {
         let detail = "too many downloads are running in this region; retry in a moment".to_owned();
         Error::RateLimited { detail, retry_after: None }

@@ -111,7 +111,15 @@ pub(super) fn via_node(context: &Context, source: &Source) -> Option<NodeId> {
     let (name, view) = (source.via()?, context.reads.local_view().ok()?);
     let region = view.regions().ok()?.into_iter().rfind(|region| region.name.as_str() == name)?;
     let node = view.nodes().ok()?.into_iter().rfind(|node| node.region == region.id && !node.removed)?;
-    (region.id != context.reads.identity().region).then_some(node.id)
+    (region.id != context.reads.identity().region && may_receive(context, source, node.id)).then_some(node.id)
+}
+
+/// False if strict residency keeps the repository's blobs out of the node's region.
+pub(super) fn may_receive(context: &Context, source: &Source, node: NodeId) -> bool {
+    let Ok(zones) = context.reads.zones() else { return false };
+    let zone = zones.of(source.repository.as_str());
+    let row = || context.reads.local_view().ok()?.node(node).ok()?;
+    !zone.is_strict || row().is_some_and(|node| zone.permits(node.region))
 }
 
 pub(super) fn request(source: &Source, digest: Digest) -> FollowRequest {

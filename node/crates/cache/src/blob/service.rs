@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use consensus::CallerIdentity;
 use domain::{ByteRange, Digest, RepositoryName};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _, future};
@@ -16,7 +17,7 @@ use tonic::{Request, Response, Status};
 use super::context::{self, Context};
 use super::error::Error;
 use super::flight::source_key;
-use super::{fetch, reader};
+use super::{fetch, peers, reader};
 use crate::source::Source;
 
 pub(super) const REQUEST_BYTES_MAX: usize = 8 * 1024;
@@ -65,6 +66,9 @@ impl Flights for Service {
 
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let (source, digest) = self.resolve(request.get_ref()).await?;
+        if CallerIdentity::node_of(&request).is_some_and(|node| !peers::may_receive(&self.0, &source, node)) {
+            return Err(Status::permission_denied("strict residency keeps the blob out of the caller's region"));
+        }
         let (context, FollowRequest { offset, should_start, .. }) = (self.0.clone(), request.into_inner());
         // Following only downloaders keeps two flights from waiting for each other after an outdated lease.
         let running = context.flights.find(&source, digest);

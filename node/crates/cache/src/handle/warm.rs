@@ -97,6 +97,9 @@ impl Handle {
         let wanted = parse_platforms(&request.platforms)?;
         self.reads.view(ReadConsistency::Linearizable, None).await.map(drop)?;
         let source = self.upstream_source(&request.repository)?;
+        if let Some(outside) = self.registry.residency().outside(source.repository.as_str())? {
+            return Err(OperationError::Conflict(outside.to_string()));
+        }
         if origin.is_dry_run {
             return Ok(WarmUpstreamResponse { repository: source.repository.to_string(), ..Default::default() });
         }

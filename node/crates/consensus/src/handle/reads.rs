@@ -1,10 +1,11 @@
 //! The handle for reading the replicated state.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use domain::Revision;
 use state::scope::ReadScope;
-use state::view::{self, View};
+use state::view::{self, View, Zones};
 use tokio::sync::watch;
 
 use crate::model::{
@@ -67,6 +68,11 @@ impl Reads {
     /// The number of regions in the local state.
     pub fn region_count(&self) -> Result<usize, view::Error> {
         Ok(self.reader.member.topology.get()?.region_count)
+    }
+
+    /// Placements and residency according to the local state. They are cached, so every request may ask.
+    pub fn zones(&self) -> Result<Arc<Zones>, view::Error> {
+        Ok(self.reader.member.topology.get()?.zones.clone())
     }
 
     /// True once the local state contains this node's own row. Until then the state predates the join.

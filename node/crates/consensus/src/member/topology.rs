@@ -6,8 +6,8 @@ use std::sync::Arc;
 use domain::{Durability, NodeId, RegionId, RepositoryName};
 use parking_lot::Mutex;
 use state::View;
-use state::rows::{Node, Placement, Policy};
-use state::view;
+use state::rows::{Node, Policy};
+use state::view::{self, Zones};
 
 use super::context::Context;
 use super::key_directory::KeyDirectory;
@@ -24,7 +24,7 @@ pub(crate) struct Topology {
     ready: BTreeSet<RegionId>,
     pub(super) keys: KeyDirectory,
     policies: HashMap<String, Policy>,
-    placements: HashMap<String, Placement>,
+    pub(crate) zones: Arc<Zones>,
 }
 
 impl Topology {
@@ -43,14 +43,14 @@ impl Topology {
             ready,
             keys: KeyDirectory::from_view(view)?,
             policies: view.policies()?.into_iter().collect(),
-            placements: view.placements()?.into_iter().collect(),
+            zones: Arc::new(view.zones()?),
         })
     }
 
     /// The number of ready regions that the repository's placement includes.
     pub(super) fn placement_size(&self, repository: &RepositoryName) -> u32 {
-        let placement = Policy::prefixes(repository.as_str()).find_map(|prefix| self.placements.get(prefix));
-        let is_included = |region: &&RegionId| placement.is_none_or(|placement| placement.includes(**region));
+        let placement = &self.zones.of(repository.as_str()).placement;
+        let is_included = |region: &&RegionId| placement.includes(**region);
         u32::try_from(self.ready.iter().filter(is_included).count()).unwrap_or(u32::MAX)
     }
 

@@ -16,3 +16,10 @@ pub enum CallerIdentity {
     /// The caller presented no registered key.
     Unknown,
 }
+
+impl CallerIdentity {
+    /// The node that sent a request to the peer listener. `None` without mTLS.
+    pub fn node_of<T>(request: &tonic::Request<T>) -> Option<NodeId> {
+        if let Some(CallerIdentity::Node(node)) = request.extensions().get() { Some(*node) } else { None }
+    }
+}

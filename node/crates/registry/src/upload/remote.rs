@@ -55,6 +55,13 @@ pub(super) struct RemoteSessions {
 }
 
 impl RemoteSessions {
+    /// False if strict residency keeps the repository's blobs out of the node's region.
+    pub(super) fn may_receive(&self, metadata: &MetadataClient, repository: &RepositoryName) -> bool {
+        let Ok(zones) = metadata.reads.zones() else { return false };
+        let region = || metadata.reads.local_view().ok()?.region_by_name(&self.owner).ok()?;
+        !zones.has_strict() || region().is_some_and(|region| zones.of(repository.as_str()).permits(region.id))
+    }
+
     /// `wait_max` is the timeout for the node's first response.
     pub(super) fn new(metadata: &MetadataClient, node: NodeId, owner: RegionName, wait_max: Duration) -> Option<Self> {
         let channel = metadata.peers.channel(node, ChannelClass::Forward)?;

@@ -57,6 +57,7 @@ impl Uploads {
         patch: Patch,
     ) -> Result<Session, Error> {
         let (id, content) = self.verify(id, repository)?;
+        self.check_resident(repository).await?;
         let Patch { chunk, length, body } = patch;
         let (body, unread) = ReclaimableBody::lend(body);
         let error = match self.append_at(id, repository, Patch { chunk, length, body }).await {
@@ -88,6 +89,7 @@ impl Uploads {
         request: CloseRequest,
     ) -> Result<BlobCommit, Error> {
         let (id, content) = self.verify(id, repository)?;
+        self.check_resident(repository).await?;
         let digest = request.digest;
         match self.close_anywhere(id, content, repository, client, request).await {
             Err(error) if error.may_follow_success(&digest) => self.succeed_if_linked(repository, digest, error).await,
@@ -196,6 +198,7 @@ impl Uploads {
     async fn append_at(&self, id: SessionId, repository: &RepositoryName, patch: Patch) -> Result<u64, Error> {
         match self.owner(id.node).await? {
             Owner::Local => self.local.append(id, repository, patch).await,
+            Owner::Remote(remote) if !remote.may_receive(&self.metadata, repository) => Err(Error::Unknown),
             Owner::Remote(remote) => {
                 let repository = repository.clone();
                 let operation = async move { remote.append(id, &repository, patch).await };
@@ -213,6 +216,7 @@ impl Uploads {
     ) -> Result<BlobCommit, Error> {
         match self.owner(id.node).await? {
             Owner::Local => self.local.close(id, repository, request).await,
+            Owner::Remote(remote) if !remote.may_receive(&self.metadata, repository) => Err(Error::Unknown),
             Owner::Remote(remote) => {
                 // Even if the digest is already linked, the session may still be open with different data. Only the
                 // owner knows, so try it briefly.

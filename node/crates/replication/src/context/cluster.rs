@@ -77,6 +77,10 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     /// Measured round trip.
     fn round_trip(&self, node: NodeId) -> Option<Duration>;
 
+    /// `None` without a replicated state, and so without residency.
+    fn reads(&self) -> Option<&consensus::Reads> {
+        None
+    }
     /// True if some peer is too distant for the LAN settings.
     fn is_wide_area(&self) -> bool {
         false
@@ -346,6 +350,10 @@ impl Cluster for Metadata {
 
     fn round_trip(&self, node: NodeId) -> Option<Duration> {
         self.peers.round_trip(node)
+    }
+
+    fn reads(&self) -> Option<&consensus::Reads> {
+        Some(&self.reads)
     }
 
     fn is_wide_area(&self) -> bool {

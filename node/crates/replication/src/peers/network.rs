@@ -20,6 +20,8 @@ use crate::model::metadata::FetchProgress;
 const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a check that also reads the replicas' contents.
 const DEEP_CHECK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+const COUNTED_DIGESTS_MAX: usize = 500;
 /// Maximum size of a sketch response.
 const SKETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -174,6 +176,20 @@ pub(crate) async fn prioritize(context: &Context, node: NodeId, digests: &[Diges
     let mut client = client(context, node, ChannelClass::Bulk)?;
     let reply = within(limit, "priority request", client.urge(request)).await?;
     super::wire::decode_progress(digests, reply.into_inner()).map_err(SourceError::from)
+}
+
+/// Asks how many of `digests` a peer has in its pull cache.
+pub(crate) async fn count_cached(context: &Context, node: NodeId, digests: &[Digest]) -> Result<u64> {
+    let mut client = client(context, node, ChannelClass::Forward)?;
+    let counting = async {
+        let mut count = 0;
+        for page in digests.chunks(COUNTED_DIGESTS_MAX) {
+            let request = wire::CountCachedRequest { digests: page.iter().map(digest_to_wire).collect() };
+            count += client.count_cached(request).await?.into_inner().count;
+        }
+        Ok(count)
+    };
+    within(COUNT_TIMEOUT, "cache query", counting).await
 }
 
 /// Part of the sketch of a peer's store.

@@ -82,6 +82,21 @@ pub(crate) async fn read(
     }
 }
 
+/// See [`crate::Handle::read_for_job`].
+pub(crate) async fn read_for_job(
+    shared: &Arc<ServeState>,
+    digest: Digest,
+    blob: rows::Blob,
+    range: ByteRange,
+) -> Result<ByteStream<FetchError>, FetchError> {
+    shared.context.check_permitted(digest).await?;
+    let (info, bad) = shared.health.blob_info(&digest)?;
+    if info.is_local() || info.is_wanted() || bad.is_some() || range.start >= range.end {
+        return read(shared, digest, blob, range).await;
+    }
+    Reader::new(shared.clone(), digest, blob, range).stream().await
+}
+
 /// Opens a blob in the pull cache. Gives up if the disk is slow, because other regions have the data too.
 async fn open_cached(
     shared: &ServeState,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use blobs::handle::{ByteStream, ReadError, ReplicaDescriptor};
 use bytes::{Bytes, BytesMut};
+use consensus::CallerIdentity;
 use domain::{ByteRange, Digest, limits};
 use futures_util::StreamExt;
 use proto::blobs as wire;
@@ -18,6 +19,7 @@ use super::server_queue::{ReadQueue, send, send_all, send_header};
 use super::server_relay::Relay;
 use super::sketches::{self, Cells};
 use super::{ServeState, unavailable};
+use crate::context::residency::BARRED;
 use crate::model::config::SMALL_BLOB_BYTES;
 use crate::model::findings::CheckOptions;
 use crate::peers::wire::{self as ours, Part, ReadRequest, SmallBlob, SmallReply};
@@ -210,7 +212,11 @@ impl Blobs for Server {
     }
 
     async fn read(&self, request: Request<wire::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
+        let receiver = CallerIdentity::node_of(&request);
         let request = ReadRequest::try_from(request.into_inner()).map_err(|error| invalid(&error))?;
+        if !self.shared.context.withheld_blobs(receiver, &[request.digest]).await.map_err(unavailable)?.is_empty() {
+            return Err(Status::not_found(BARRED));
+        }
         let mut stored = match self.find_replica(&request.digest) {
             Err(_) if request.relay => {
                 if let Some(relay) = Relay::find(&self.shared, &request).await {
@@ -238,17 +244,23 @@ impl Blobs for Server {
         &self,
         request: Request<wire::ReadManyRequest>,
     ) -> Result<Response<Self::ReadManyStream>, Status> {
+        let receiver = CallerIdentity::node_of(&request);
         let wire::ReadManyRequest { digests } = request.into_inner();
         let digests = ours::digests(&digests).map_err(|error| invalid(&error))?;
         let slot = self.acquire_slot()?;
+        let withheld = self.shared.context.withheld_blobs(receiver, &digests).await.map_err(unavailable)?;
         let server = Server { shared: self.shared.clone() };
         let (queue, replies) = mpsc::channel(QUEUE_MESSAGES);
         let response = self.shared.context.traces.inject(&digests, Response::new(ReceiverStream::new(replies)));
         self.shared.context.tasks.spawn(TaskKind::Transfer, "serve small blobs", async move {
             for digest in digests {
-                let small = tokio::select! {
-                    () = server.shared.context.tasks.cancelled() => break,
-                    small = server.read_small(&digest) => small,
+                let small = if withheld.contains(&digest) {
+                    SmallBlob::Absent
+                } else {
+                    tokio::select! {
+                        () = server.shared.context.tasks.cancelled() => break,
+                        small = server.read_small(&digest) => small,
+                    }
                 };
                 if !send(&queue, Ok(SmallReply { digest, small }.into())).await {
                     break;
@@ -257,6 +269,15 @@ impl Blobs for Server {
             drop(slot);
         });
         Ok(response)
+    }
+
+    async fn count_cached(
+        &self,
+        request: Request<wire::CountCachedRequest>,
+    ) -> Result<Response<wire::CountCachedReply>, Status> {
+        let digests = ours::digests(&request.get_ref().digests).map_err(|error| invalid(&error))?;
+        let count = self.shared.context.count_cached(&digests).await.map_err(unavailable)?;
+        Ok(Response::new(wire::CountCachedReply { count }))
     }
 
     async fn urge(&self, request: Request<wire::UrgeRequest>) -> Result<Response<wire::UrgeReply>, Status> {

@@ -29,3 +29,4 @@ mod scope;
 mod shared_bucket;
 mod tags;
 mod trash;
+mod zones;

@@ -73,7 +73,7 @@ impl LocalSessions {
         let file = self.blobs.read_upload(id.key).await.map_err(storage)?;
         let chunk = (status.offset > 0).then_some(Chunk { offset: 0, length: status.offset });
         let mut last_error = Error::Unknown;
-        for target in targets {
+        for target in targets.iter().filter(|target| target.may_receive(&self.metadata, repository)) {
             let patch = Patch { chunk, length: None, body: stream_file(file.clone(), status.offset) };
             match target.adopt(id, repository, patch).await {
                 Ok(_) => {

@@ -1,0 +1,158 @@
+//! Tells clients and jobs which regions serve a placed repository now.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use domain::{Digest, RegionId, RepositoryName};
+use parking_lot::Mutex;
+use state::rows::{Region, RegionState};
+use state::view::{self, Error, Zone};
+
+/// Strict residency keeps a repository's blobs out of this region.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}; {advice}")]
+pub struct Outside {
+    pub reason: String,
+    pub advice: String,
+    /// URLs that lead only to regions inside. Running and near regions come first.
+    pub urls: Vec<String>,
+}
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Residency {
+    reads: consensus::Reads,
+    peers: consensus::PeerChannels,
+    reports: Arc<Mutex<BTreeMap<RegionId, RegionReport>>>,
+}
+
+/// A region without a report counts as running, at the URL that it joined with.
+#[derive(Clone, Debug, Default)]
+pub struct RegionReport {
+    pub is_down: bool,
+    pub public_url: Option<String>,
+}
+
+pub fn takes_pushes(region: &Region) -> bool {
+    !region.witness && region.decommission.is_none() && region.state != RegionState::Leaving
+}
+
+impl Residency {
+    pub(crate) fn new(reads: consensus::Reads, peers: consensus::PeerChannels) -> Self {
+        Residency { reads, peers, reports: Arc::default() }
+    }
+
+    pub fn set_reports(&self, reports: BTreeMap<RegionId, RegionReport>) {
+        *self.reports.lock() = reports;
+    }
+
+    /// `None` if this region may handle the blobs of a repository or prefix, according to the local state.
+    pub fn outside(&self, name: &str) -> Result<Option<Outside>, Error> {
+        let zones = self.reads.zones()?;
+        let own = self.reads.identity();
+        if !zones.has_strict() || zones.of(name).permits(own.region) {
+            return Ok(None);
+        }
+        let view = self.reads.local_view()?;
+        let (mut inside, others): (Vec<_>, Vec<_>) =
+            view.regions()?.into_iter().partition(|region| zones.of(name).permits(region.id));
+        let names = inside.iter().map(|region| region.name.as_str()).collect::<Vec<_>>().join(", ");
+        let nodes = view.nodes()?;
+        inside.sort_by_cached_key(|region| {
+            let members = nodes.iter().filter(|node| node.region == region.id);
+            let round_trip = members.filter_map(|node| self.peers.round_trip(node.id)).min();
+            (self.is_down(region.id), region.cordoned, round_trip.is_none(), round_trip)
+        });
+        let others: Vec<String> = others.iter().map(|region| self.url(region)).collect();
+        let mut urls: Vec<String> = inside.iter().map(|region| self.url(region)).collect();
+        urls.retain(|url| leads_inside(url, &others));
+        urls.dedup();
+        let advice = if urls.is_empty() {
+            "connect to such a region, or ask an operator to give it an http.public_url of its own".to_owned()
+        } else {
+            format!("use {}", urls.join(" or "))
+        };
+        let name = if name.is_empty() { "/" } else { name };
+        let reason =
+            format!("strict residency keeps the layers of `{name}` in {names}, and this is {}", own.region_name);
+        Ok(Some(Outside { reason, advice, urls }))
+    }
+
+    /// See [`state::View::may_link`].
+    pub async fn may_link(&self, repository: &RepositoryName, digest: Digest) -> Result<bool, Error> {
+        let zones = self.reads.zones()?;
+        if !zones.has_strict() {
+            return Ok(true);
+        }
+        let view = self.reads.local_view()?;
+        let repository = repository.clone();
+        let check = tokio::task::spawn_blocking(move || view.may_link(&zones, &repository, digest));
+        check.await.map_err(|error| Error { detail: error.to_string() })?
+    }
+
+    /// [`view::job_regions`] among the regions that are running.
+    pub fn job_regions(&self, zones: &[&Zone], chosen: Option<RegionId>) -> Result<Vec<RegionId>, Error> {
+        let regions = self.reads.local_view()?.regions()?;
+        let available = regions.iter().filter(|region| takes_pushes(region) && !self.is_down(region.id));
+        Ok(view::job_regions(zones, &available.map(|region| region.id).collect::<Vec<_>>(), chosen))
+    }
+
+    /// Describes where a job of `zones` departs from their placements, or from the operator's choice.
+    pub fn job_warnings(&self, zones: &[&Zone], chosen: Option<RegionId>) -> Result<Vec<String>, Error> {
+        let first = self.job_regions(zones, chosen)?.first().copied();
+        let Some(region) = self.reads.local_view()?.regions()?.into_iter().find(|row| Some(row.id) == first) else {
+            return Ok(vec!["no region of the placement is running; the job waits for one".to_owned()]);
+        };
+        let name = &region.name;
+        let describe = |zone: &&Zone| {
+            let prefix = if zone.prefix.is_empty() { "/" } else { &zone.prefix };
+            let effect = if zone.is_strict { "whose images will fail" } else { "whose layers will pass through it" };
+            format!(
+                "the job runs in {name}, outside the placement of `{prefix}`, {effect}; run one for that prefix inside its placement"
+            )
+        };
+        let is_overruled = chosen.is_some_and(|chosen| chosen != region.id);
+        let overruled =
+            is_overruled.then(|| format!("strict residency moves the job from the chosen region to {name}"));
+        Ok(zones.iter().filter(|zone| !zone.placement.includes(region.id)).map(describe).chain(overruled).collect())
+    }
+
+    fn is_down(&self, region: RegionId) -> bool {
+        self.reports.lock().get(&region).is_some_and(|report| report.is_down)
+    }
+
+    fn url(&self, region: &Region) -> String {
+        let reported = self.reports.lock().get(&region.id).and_then(|report| report.public_url.clone());
+        reported.as_ref().unwrap_or(&region.public_url).trim_end_matches('/').to_owned()
+    }
+}
+
+/// False for a URL that a region outside also has, and for a listen address that stands in for an unset URL.
+fn leads_inside(url: &str, outside: &[String]) -> bool {
+    let address = |url: &str| {
+        let (host, _port) = url.split_once("://")?.1.rsplit_once(':')?;
+        host.trim_matches(['[', ']']).parse::<IpAddr>().ok()
+    };
+    let is_loopback = |url: &str| address(url).is_some_and(|address| address.is_loopback());
+    url.contains("://")
+        && address(url).is_none_or(|address| !address.is_unspecified())
+        && (!is_loopback(url) || outside.iter().any(|other| is_loopback(other)))
+        && !outside.iter().any(|other| other.eq_ignore_ascii_case(url))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_and_unset_urls_do_not_lead_inside() {
+        let outside = ["https://registry.example.com".to_owned()];
+        assert!(leads_inside("https://paris.registry.example.com", &outside));
+        for url in ["https://Registry.example.com", "http://0.0.0.0:5000", "http://[::]:5000", "http://127.0.0.1:1", ""]
+        {
+            assert!(!leads_inside(url, &outside), "{url}");
+        }
+        assert!(leads_inside("http://127.0.0.1:5001", &["http://127.0.0.1:5002".to_owned()]));
+    }
+}

@@ -1,0 +1,66 @@
+//! The check that precedes every transfer of a stored blob to another region.
+
+use std::collections::BTreeSet;
+
+use domain::{Digest, NodeId};
+use state::view::Error;
+
+use super::Context;
+use super::cluster::blocking;
+use crate::model::error::FetchError;
+
+pub(crate) const BARRED: &str = "strict residency keeps the blob out of this region";
+
+impl Context {
+    /// The `digests` that strict residency keeps out of a node's region.
+    pub(crate) async fn barred_blobs(&self, node: NodeId, digests: &[Digest]) -> Result<BTreeSet<Digest>, Error> {
+        let Some(reads) = self.cluster.reads() else { return Ok(BTreeSet::new()) };
+        let zones = reads.zones()?;
+        if !zones.has_strict() {
+            return Ok(BTreeSet::new());
+        }
+        let view = reads.local_view()?;
+        let region = view.node(node)?.ok_or_else(|| Error { detail: format!("node {node} is not known yet") })?.region;
+        if zones.excluding(region).next().is_none() {
+            return Ok(BTreeSet::new());
+        }
+        let digests = digests.to_vec();
+        blocking(move || view.barred_blobs(&zones, region, &digests)).await
+    }
+
+    /// Fails if strict residency keeps the blob out of this region.
+    pub(crate) async fn check_permitted(&self, digest: Digest) -> Result<(), FetchError> {
+        match self.barred_blobs(self.cluster.node(), &[digest]).await {
+            Ok(barred) if barred.is_empty() => Ok(()),
+            Ok(_) => Err(FetchError::Local { digest, detail: BARRED.to_owned() }),
+            Err(error) => Err(FetchError::Local { digest, detail: error.to_string() }),
+        }
+    }
+
+    /// Counts the `digests` that this node has cached from other regions.
+    pub(crate) async fn count_cached(&self, digests: &[Digest]) -> Result<u64, blobs::handle::ReadError> {
+        let digests = BTreeSet::from_iter(digests);
+        let cached = self.blobs.cached_blobs().await?;
+        Ok(cached.iter().filter(|blob| !blob.is_from_bucket && digests.contains(&blob.digest)).count() as u64)
+    }
+
+    /// The `digests` that this node must not send to `receiver`, which is only known with mTLS. Outside a strict zone
+    /// it hands over its own and inherited replicas, but passes on none from another region's part of a shared bucket.
+    pub(crate) async fn withheld_blobs(
+        &self,
+        receiver: Option<NodeId>,
+        digests: &[Digest],
+    ) -> Result<BTreeSet<Digest>, Error> {
+        let mut withheld = BTreeSet::new();
+        if let Some(receiver) = receiver {
+            withheld = self.barred_blobs(receiver, digests).await?;
+        }
+        for digest in self.barred_blobs(self.cluster.node(), digests).await? {
+            let info = self.cluster.blob_info(&digest)?;
+            if info.local_replica.is_none() && info.shared_replica.is_none_or(|replica| !replica.is_inherited) {
+                withheld.insert(digest);
+            }
+        }
+        Ok(withheld)
+    }
+}

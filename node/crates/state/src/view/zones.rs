@@ -1,0 +1,235 @@
+//! Data residency: which regions may have a repository's blobs, and where the jobs that move them run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use domain::{Digest, RegionId, RepositoryName};
+use kv::database::prefix_end;
+
+use super::{Error, View};
+use crate::access::covers;
+use crate::rows::{Link, Placement, Policy};
+use crate::table::placement::BlobPlacementRow;
+use crate::table::read::{Direction, ReadState, decode, parse_key};
+use crate::table::space::{self, KeyBuilder, Space};
+
+/// Stands for a region that joins later. No placement lists it.
+const FUTURE_REGION: RegionId = RegionId(u32::MAX);
+
+/// The repositories under a prefix, except those under a longer prefix that sets a placement or residency.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Zone {
+    pub prefix: String,
+    pub placement: Placement,
+    /// Never set without a region list.
+    pub is_strict: bool,
+}
+
+impl Zone {
+    /// True if the zone's blobs may be stored in `region`, or pass through it.
+    pub fn permits(&self, region: RegionId) -> bool {
+        !self.is_strict || self.placement.includes(region)
+    }
+}
+
+/// Divides all repository names into zones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Zones {
+    /// Always has the empty prefix.
+    by_prefix: BTreeMap<String, Zone>,
+    has_strict: bool,
+}
+
+impl Zones {
+    pub fn has_strict(&self) -> bool {
+        self.has_strict
+    }
+
+    pub fn of(&self, name: &str) -> &Zone {
+        Policy::prefixes(name).find_map(|prefix| self.by_prefix.get(prefix)).unwrap_or(&self.by_prefix[""])
+    }
+
+    /// The zones that a repository under `prefix` can be in.
+    pub fn under(&self, prefix: &str) -> Vec<&Zone> {
+        let nested = self.by_prefix.values().filter(|zone| zone.prefix != prefix && covers(prefix, &zone.prefix));
+        std::iter::once(self.of(prefix)).chain(nested).collect()
+    }
+
+    /// The strict zones that `region` is outside of.
+    pub fn excluding(&self, region: RegionId) -> impl Iterator<Item = &Zone> {
+        self.by_prefix.values().filter(move |zone| !zone.permits(region))
+    }
+}
+
+/// The regions that may run an import, mirror or export of `zones`, best first. None means that the job waits.
+///
+/// These are the `available` regions inside the most strict zones, and among those inside the most placements. The
+/// operator's `chosen` region comes first, even if it is down, unless strict residency lets another region do more.
+pub fn job_regions(zones: &[&Zone], available: &[RegionId], chosen: Option<RegionId>) -> Vec<RegionId> {
+    let permitted = |region| zones.iter().filter(|zone| zone.permits(region)).count();
+    let placed = |region| zones.iter().filter(|zone| zone.placement.includes(region)).count();
+    let score = |region| (permitted(region), placed(region));
+    let does_more = |other, region| {
+        permitted(other) > permitted(region) && zones.iter().all(|zone| zone.permits(other) || !zone.permits(region))
+    };
+    let chosen = chosen.filter(|region| zones.is_empty() || permitted(*region) > 0);
+    let chosen = chosen.filter(|region| !available.iter().any(|other| does_more(*other, *region)));
+    let inside = available.iter().copied().filter(|region| zones.is_empty() || placed(*region) > 0);
+    let best = inside.clone().map(score).max();
+    chosen.into_iter().chain(inside.filter(|region| Some(score(*region)) == best && Some(*region) != chosen)).collect()
+}
+
+impl View {
+    pub fn zones(&self) -> Result<Zones, Error> {
+        let placed = self.placements()?.into_iter().map(|(prefix, _)| prefix);
+        let resident = self.residency_policies()?.into_iter().map(|(prefix, _)| prefix);
+        let mut by_prefix = BTreeMap::new();
+        for prefix in placed.chain(resident).chain([String::new()]) {
+            let (_, placement) = self.rows.effective_placement(&prefix)?;
+            let is_strict = self.resident_regions(&prefix)?.is_some();
+            by_prefix.insert(prefix.clone(), Zone { prefix, placement, is_strict });
+        }
+        Ok(Zones { has_strict: by_prefix.values().any(|zone| zone.is_strict), by_prefix })
+    }
+
+    /// The `digests` that `region` must not have: every repository that links one, also from its trash, is in a
+    /// strict zone that excludes the region. A blob without links is judged by its last placement.
+    ///
+    /// Only a blob that is placed like such a zone costs more than point reads: two seeks per repository of the zone.
+    pub fn barred_blobs(&self, zones: &Zones, region: RegionId, digests: &[Digest]) -> Result<BTreeSet<Digest>, Error> {
+        let moving = self.placement_move()?.map(|row| row.prefix);
+        // For each blob, the links that have not been found in an excluding zone.
+        let mut other_links = BTreeMap::new();
+        for zone in zones.excluding(region) {
+            let is_moving = moving.as_ref().is_some_and(|prefix| covers(prefix, &zone.prefix));
+            let mut candidates = BTreeSet::new();
+            for digest in digests {
+                if (is_moving || self.is_placed_like(zone, region, digest)?)
+                    && let Some(blob) = self.blob(digest)?
+                {
+                    other_links.entry(*digest).or_insert(blob.references);
+                    candidates.insert(*digest);
+                }
+            }
+            if !candidates.is_empty() {
+                self.visit_links(zones, zone, Some(&candidates), &mut |digest| {
+                    other_links.entry(digest).and_modify(|links| *links = links.saturating_sub(1));
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(other_links.into_iter().filter(|(_, links)| *links == 0).map(|(digest, _)| digest).collect())
+    }
+
+    /// True if a link from `repository` would take the blob to no region that it is barred from.
+    pub fn may_link(&self, zones: &Zones, repository: &RepositoryName, digest: Digest) -> Result<bool, Error> {
+        for region in self.resident_regions(repository.as_str())?.unwrap_or_else(|| [FUTURE_REGION].into()) {
+            if !self.barred_blobs(zones, region, &[digest])?.is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// The replicas of a zone's blobs in regions that no repository places them in. Reads all links of the zone.
+    pub fn stray_replicas(&self, zones: &Zones, zone: &Zone) -> Result<BTreeMap<RegionId, BTreeSet<Digest>>, Error> {
+        let is_moving = self.placement_move()?.is_some_and(|row| covers(&row.prefix, &zone.prefix));
+        let mut stores = self.stores()?;
+        stores.retain(|store| !zone.permits(store.region));
+        let mut strays: BTreeMap<RegionId, BTreeSet<Digest>> = BTreeMap::new();
+        self.visit_links(zones, zone, None, &mut |digest| {
+            for store in &stores {
+                if self.replica_in(&digest, store.id)?.is_some()
+                    && (is_moving || !self.is_target(store.region, &digest)?)
+                {
+                    strays.entry(store.region).or_default().insert(digest);
+                }
+            }
+            Ok(())
+        })?;
+        Ok(strays)
+    }
+
+    /// True if the blob's links list all regions of the zone, and not `outside`.
+    fn is_placed_like(&self, zone: &Zone, outside: RegionId, digest: &Digest) -> Result<bool, Error> {
+        let Placement::Regions(listed) = &zone.placement else { return Ok(false) };
+        let row: Option<BlobPlacementRow> = self.rows.row(&space::blob_placement(digest))?;
+        let has_all = row.is_some_and(|row| listed.iter().all(|region| row.regions.contains_key(region)));
+        Ok(has_all && !self.is_target(outside, digest)?)
+    }
+
+    /// Calls `visit` for each link and trash link of a zone. With `only`, it seeks past the links to other blobs.
+    fn visit_links(
+        &self,
+        zones: &Zones,
+        zone: &Zone,
+        only: Option<&BTreeSet<Digest>>,
+        visit: &mut dyn FnMut(Digest) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        for space in [Space::Links, Space::TrashLinks] {
+            let mut cursor = KeyBuilder::new(space).raw(zone.prefix.as_bytes()).build();
+            let end = prefix_end(&cursor);
+            let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            while let Some((key, value)) =
+                self.rows.entries(Bound::Included(&cursor), upper, Direction::Ascending, 1)?.pop()
+            {
+                let (repository, digest): (RepositoryName, Digest) = parse_key(&key, 1)?;
+                let is_in_zone = zones.of(repository.as_str()).prefix == zone.prefix;
+                let next = only.map_or(Some(&digest), |only| only.range(digest..).next()).filter(|_| is_in_zone);
+                let in_repository = KeyBuilder::new(space).repository(&repository);
+                cursor = match next {
+                    None => in_repository.raw(&[u8::MAX]).build(),
+                    Some(next) if *next != digest => in_repository.digest(next).build(),
+                    Some(_) => {
+                        if space == Space::TrashLinks || decode::<Link>(&key, &value)?.present {
+                            visit(digest)?;
+                        }
+                        in_repository.digest(&digest).raw(&[0]).build()
+                    }
+                };
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn zone(regions: &[u32], is_strict: bool) -> Zone {
+        let placement = Placement::Regions(regions.iter().copied().map(RegionId).collect());
+        Zone { placement, is_strict, ..Zone::default() }
+    }
+
+    fn regions(zones: &[&Zone], available: &[u32], chosen: Option<u32>) -> Vec<u32> {
+        let available: Vec<_> = available.iter().copied().map(RegionId).collect();
+        job_regions(zones, &available, chosen.map(RegionId)).iter().map(|region| region.0).collect()
+    }
+
+    #[test]
+    fn job_fails_over_only_within_its_placement() {
+        let placed = zone(&[1, 2], false);
+        assert_eq!(regions(&[&placed], &[1, 2, 3], None), [1, 2]);
+        assert_eq!(regions(&[&placed], &[2, 3], None), [2]);
+        assert!(regions(&[&placed], &[3], None).is_empty());
+        assert_eq!(regions(&[], &[2, 3], None), [2, 3]);
+    }
+
+    #[test]
+    fn job_of_several_zones_runs_where_they_overlap_and_strict_ones_decide() {
+        let placed = zone(&[2, 3], false);
+        assert_eq!(regions(&[&Zone::default(), &zone(&[1, 2], false), &placed], &[1, 2, 3], None), [2]);
+        assert_eq!(regions(&[&zone(&[1], true), &placed, &placed], &[1, 2, 3], None), [1]);
+        assert_eq!(regions(&[&Zone::default(), &zone(&[1], true)], &[2, 3], None), [2, 3]);
+    }
+
+    #[test]
+    fn chosen_region_yields_only_to_strict_residency() {
+        let strict = zone(&[1], true);
+        assert_eq!(regions(&[&zone(&[1], false)], &[1, 3], Some(3)), [3, 1]);
+        assert_eq!(regions(&[&Zone::default(), &strict], &[1, 3], Some(3)), [1]);
+        assert!(regions(&[&strict], &[3], Some(3)).is_empty());
+        assert_eq!(regions(&[&strict, &strict, &zone(&[3], true)], &[1, 3], Some(3)), [3, 1]);
+    }
+}

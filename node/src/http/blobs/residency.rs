@@ -1,0 +1,32 @@
+//! Sends a blob download to a region that strict residency permits.
+
+use axum::body::Body;
+use domain::{Digest, RepositoryName};
+use http::{Response, StatusCode, header};
+use registry::residency::Outside;
+
+use crate::http::error::{ApiError, Code, HttpResult};
+use crate::http::log_path::TICKET_PARAMETER;
+use crate::http::{RequestContext, headers};
+
+/// Refuses instead if no URL leads inside, or if a redirect has led here.
+pub(super) fn redirect(
+    request: &RequestContext,
+    name: &RepositoryName,
+    digest: Digest,
+    outside: &Outside,
+) -> HttpResult {
+    // A ticket that was requested over TLS must not travel in the clear.
+    let is_safe = |url: &&String| url.starts_with("https://") || !request.origin.starts_with("https://");
+    let Some(url) = outside.urls.iter().find(is_safe).filter(|_| request.query.get(TICKET_PARAMETER).is_none()) else {
+        return Err(ApiError::new(StatusCode::FORBIDDEN, Code::Denied, outside));
+    };
+    let ticket = request.authorizer().issue_ticket(&request.client, name, &digest.to_string())?;
+    let ticket = ticket.as_deref().unwrap_or("none");
+    let response = Response::builder()
+        .status(StatusCode::TEMPORARY_REDIRECT)
+        .header(header::LOCATION, format!("{url}/v2/{name}/blobs/{digest}?{TICKET_PARAMETER}={ticket}"))
+        .header(header::CACHE_CONTROL, "no-store")
+        .header(header::CONTENT_LENGTH, 0);
+    headers::finish(response, Body::empty())
+}
