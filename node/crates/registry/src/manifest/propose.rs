@@ -60,7 +60,13 @@ impl Manifests {
                     let proposed = Command::PutManifest(Box::new(command.clone()));
                     match self.metadata.writes.propose(origin.clone(), proposed).await {
                         Ok(applied) => {
-                            self.metadata.await_durable(&repository, applied.revision).await?;
+                            // A restore cannot wait for regions that have yet to rejoin.
+                            let is_replay = |view: state::View| view.is_replay(origin.ingest.as_ref());
+                            if origin.ingest.is_none()
+                                || !self.metadata.reads.local_view().and_then(is_replay).unwrap_or(false)
+                            {
+                                self.metadata.await_durable(&repository, applied.revision).await?;
+                            }
                             let Outcome::ManifestPut { revision } = applied.outcome else {
                                 return Ok(Ok(applied.revision));
                             };
