@@ -4,6 +4,7 @@ pub(crate) mod connect;
 pub(crate) mod fan_out;
 pub(crate) mod membership;
 pub(crate) mod operators;
+mod placement;
 pub(crate) mod wire;
 
 use std::time::Duration;

@@ -23,7 +23,7 @@ use crate::dns::Sockets;
 use crate::grpc::AdminService;
 use crate::grpc::auth::{self, with_authorization};
 use crate::grpc::connections::{self, Acceptor, Connections};
-use crate::node_admin::status::monitor_cluster;
+use crate::node_admin::status::{monitor_cluster, watch_regions};
 use crate::output::{CommandResult, fail};
 use crate::server::Server;
 use crate::telemetry::{self, Logs};
@@ -83,6 +83,7 @@ async fn serve(config: Config, source: Source, seals: SealKeys, options: &RunOpt
     start_listeners(&server, &groups, listeners);
     groups.services.spawn(TaskKind::Worker, "memory", release_free_memory(groups.services.token()));
     groups.services.spawn(TaskKind::Worker, "cluster monitor", monitor_cluster(server.clone()));
+    groups.services.spawn(TaskKind::Worker, "region watch", watch_regions(server.clone()));
     reload_on_hangup(&server, &groups);
     let parent = watch_parent(options.stop_when_stdin_closes);
     systemd::start(server.phase.clone(), &groups.services);

@@ -15,9 +15,10 @@ impl Endpoints {
         if !located.is_outside {
             return self;
         }
-        let probes = located.endpoints.into_iter().map(async |endpoint| {
-            node_status(&endpoint, READ.deadline).await.is_ok().then_some(endpoint)
-        });
+        let probes = located
+            .endpoints
+            .into_iter()
+            .map(async |endpoint| node_status(&endpoint, READ.deadline).await.is_ok().then_some(endpoint));
         let inside: Vec<String> = join_all(probes).await.into_iter().flatten().collect();
         if inside.is_empty() {
             errln!("warning: no node inside the placement is reachable from here; asking a node outside it");

@@ -77,6 +77,7 @@ pub(crate) async fn export(options: Export) -> Result<(), Failure> {
     let Export { prefix, to, since, allow_incomplete, inventory_only, dry_run, endpoints, output } = options;
     let request =
         ExportRequest { prefix: prefix.clone(), allow_incomplete, dry_run, inventory_only, ..ExportRequest::default() };
+    let endpoints = if dry_run || inventory_only { endpoints } else { endpoints.inside_placement(&prefix).await };
     let download = Download { endpoints, request, base: inventory::read_all(&since)?, path: to.unwrap_or_default() };
     let to = (!dry_run).then_some(download.path.as_path());
     let received = if dry_run || inventory_only { download.run(None).await? } else { write_layout(&download).await? };

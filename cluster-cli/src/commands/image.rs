@@ -126,6 +126,7 @@ fn render_status(name: &str, image: &ImageReplication, colour: bool) -> String {
         let status = match region.complete_ms {
             _ if state.is_broken() => state_cell(state),
             Some(_) => state_cell(state),
+            None if region.excluded => "excluded".into(),
             None if !region.keeps => "on demand".into(),
             None => Cell::styled(units::percent(region.held_bytes, image.bytes), Style::Warn),
         };
@@ -138,6 +139,11 @@ fn render_status(name: &str, image: &ImageReplication, colour: bool) -> String {
         vec![region.region.clone().into(), status, Cell::number(blobs), Cell::number(age)]
     };
     page.push_str(&table::render(&["REGION", "STATUS", "BLOBS", "AGE"], image.regions.iter().map(row), colour));
+    for region in &image.regions {
+        if let Some(cached @ 1..) = region.cached_blobs {
+            page.push_str(&format!("  {} has a cached copy of {}\n", region.region, units::count(cached, "blob")));
+        }
+    }
     if let Some(reason) = state.reason() {
         let advice = if state.is_broken() { "; `cluster-cli status` shows the repair" } else { "" };
         page.push_str(&format!("  {reason}{advice}\n"));
@@ -190,6 +196,10 @@ pub(crate) struct ImageInRegion {
     pub(crate) held_bytes: u64,
     /// Time since the image became complete in this region. `None` while it is incomplete.
     pub(crate) complete_ms: Option<u64>,
+    /// Blobs in the pull cache of a region outside the placement, if it answered.
+    pub(crate) cached_blobs: Option<u64>,
+    /// Strict residency keeps the image's blobs out of this region.
+    pub(crate) excluded: bool,
 }
 
 pub(crate) async fn image_replication(endpoints: &Endpoints, image: &Image) -> Result<ImageReplication, Failure> {
@@ -206,12 +216,8 @@ pub(crate) async fn image_replication(endpoints: &Endpoints, image: &Image) -> R
         partial,
         availability,
     } = endpoints.call(READ, &request, Client::image_status).await?;
-    let region = |WireInRegion { region, keeps, held_blobs, held_bytes, complete_ms }| ImageInRegion {
-        region,
-        keeps,
-        held_blobs,
-        held_bytes,
-        complete_ms,
+    let region = |WireInRegion { region, keeps, held_blobs, held_bytes, complete_ms, cached_blobs, excluded }| {
+        ImageInRegion { region, keeps, held_blobs, held_bytes, complete_ms, cached_blobs, excluded }
     };
     let regions = regions.into_iter().map(region).collect();
     Ok(ImageReplication { revision, digest, blobs, bytes, regions, lost_blobs, copies_needed, partial, availability })
@@ -230,6 +236,8 @@ mod tests {
             held_blobs: held,
             held_bytes: held * 1_000_000,
             complete_ms,
+            cached_blobs: None,
+            excluded: false,
         };
         let image = ImageReplication {
             revision: 9,

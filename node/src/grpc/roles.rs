@@ -44,7 +44,7 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
         return matches!(method, "Mint" | "Standing").then_some(RequiredAccess::Public);
     }
     if let Some(method) = method_of(BLOBS) {
-        return matches!(method, "Read" | "ReadMany" | "Urge" | "Sketch" | "Check" | "Stage" | "Push")
+        return matches!(method, "Read" | "ReadMany" | "Urge" | "Sketch" | "Check" | "CountCached" | "Stage" | "Push")
             .then_some(RequiredAccess::Node);
     }
     if let Some(method) = method_of(SESSIONS) {
@@ -57,7 +57,7 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
         return matches!(method, "Acquire" | "Release" | "Follow" | "Head").then_some(RequiredAccess::Node);
     }
     Some(match method_of(ADMIN)? {
-        "Events" | "ShowCert" | "ShowWebhooks" => RequiredAccess::Operator(Role::View),
+        "Events" | "Locate" | "ShowCert" | "ShowWebhooks" => RequiredAccess::Operator(Role::View),
         "ChangeWebhook" | "CheckSetting" => RequiredAccess::Operator(Role::Operate),
         // This role can already give an account permission to pull everything.
         "Export" => RequiredAccess::Operator(Role::Operate),

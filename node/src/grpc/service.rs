@@ -130,6 +130,7 @@ admin_methods! {
         retention::dry_run(services?, request).await;
     removals(RemovalsRequest) -> RemovalsResponse = retention::removals(services?, request).await;
     run_gc(RunGcRequest) -> RunGcResponse = retention::run(services?, caller.origin).await;
+    locate(LocateRequest) -> LocateResponse = admin::residency::locate(services?, request).await;
     image_status(ImageStatusRequest) -> ImageStatusResponse = image::status(services?, request).await;
     list_repositories(ListRepositoriesRequest) -> ListRepositoriesResponse =
         inventory::as_operator(services?, inventory::repositories, request).await;

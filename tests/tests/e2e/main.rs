@@ -66,6 +66,7 @@ mod recover_and_restore;
 mod remote_connections;
 mod removed_node;
 mod replication;
+mod residency;
 mod revocation;
 mod roles;
 mod rolling_restarts;

@@ -37,7 +37,8 @@ fn is_in_tokyo(cluster: &Cluster, image: &Image) -> bool {
 }
 
 async fn await_in_tokyo(cluster: &Cluster, image: &Image, expected: bool) {
-    let check = || async { if is_in_tokyo(cluster, image) == expected { Ok(()) } else { Err(format!("not {expected}")) } };
+    let check =
+        || async { if is_in_tokyo(cluster, image) == expected { Ok(()) } else { Err(format!("not {expected}")) } };
     wait::until("tokyo's files", WAIT_TIMEOUT, check).await;
 }
 
@@ -112,7 +113,8 @@ async fn copies_outside_go_after_a_purge_and_under_strict_residency() {
     operator.run("repo delete eu/purged --yes").await;
     operator.run("trash purge eu/purged --yes").await;
     await_in_tokyo(&cluster, &purged, false).await;
-    assert!(is_in_tokyo(&cluster, &cached));
+    let paris = Operator(cluster.regions[0].endpoint());
+    await_output(&paris, "image status eu/app:v1", |text| text.contains("tokyo has a cached copy of 2 blobs")).await;
 
     operator.run("pause virginia").await;
     let stored = Image::new(3, &[1_000]);
@@ -121,7 +123,8 @@ async fn copies_outside_go_after_a_purge_and_under_strict_residency() {
     }
     operator.run("policy set eu --residency strict").await;
     await_in_tokyo(&cluster, &cached, false).await;
-    await_output(&operator, "status --json", |text| text.contains("residency_pending") && text.contains("blobs: 2")).await;
+    await_output(&operator, "status --json", |text| text.contains("residency_pending") && text.contains("blobs: 2"))
+        .await;
     let pull = send(&cluster.at(TOKYO), Method::GET, &format!("/v2/eu/app/blobs/{}", stored.blobs[1].digest())).await;
     assert_eq!(pull.status, StatusCode::FORBIDDEN, "the shared URL may lead back here");
     operator.run("resume virginia").await;
@@ -149,7 +152,8 @@ async fn jobs_run_and_fail_over_inside_the_placement() {
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
     operator.run("policy set eu --residency strict").await;
     operator.run("mirror push eu --replace --via tokyo").await;
-    await_output(&operator, "mirror status eu --json", |text| text.contains("paris") || text.contains("virginia")).await;
+    await_output(&operator, "mirror status eu --json", |text| text.contains("paris") || text.contains("virginia"))
+        .await;
     let owner = usize::from(region("mirror status eu").await == "virginia");
     let survivor = cluster.regions[1 - owner].name;
     cluster.kill(owner);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::ReadConsistency;
 use domain::{Digest, Reference, RegionId, RepositoryName};
+use futures_util::future::join_all;
 use state::rows::Child;
 use state::view::{Error as StateError, View};
 
@@ -33,15 +34,28 @@ pub async fn status(services: &Services, request: ImageStatusRequest) -> Result<
     poll_peers(services).await?;
     let conditions = services.availability.conditions();
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
-    tokio::task::spawn_blocking(move || read_status(&view, &conditions, &repository, &reference)).await?
+    let nodes = view.nodes()?;
+    let regions = view.regions()?;
+    let reading = tokio::task::spawn_blocking(move || read_status(&view, &conditions, &repository, &reference));
+    let (mut response, blobs) = reading.await??;
+    let mut queries = Vec::new();
+    for (status, region) in response.regions.iter_mut().zip(regions) {
+        let node = nodes.iter().find(|node| node.region == region.id && !node.removed);
+        let Some(node) = node.filter(|_| !status.keeps) else { continue };
+        let counting = services.replication.count_cached(node.id, &blobs);
+        queries.push(async move { status.cached_blobs = counting.await });
+    }
+    join_all(queries).await;
+    Ok(response)
 }
 
+/// Also returns the image's blobs.
 fn read_status(
     view: &View,
     conditions: &Conditions,
     repository: &RepositoryName,
     reference: &Reference,
-) -> Result<ImageStatusResponse, Error> {
+) -> Result<(ImageStatusResponse, Vec<Digest>), Error> {
     let digest = match reference {
         Reference::Tag(tag) => view.tag(repository, tag)?.map(|row| row.digest),
         Reference::Digest(digest) => view.manifest(repository, digest)?.map(|_| *digest),
@@ -55,7 +69,7 @@ fn read_status(
         let message = format!("the image references more than {REFERENCES_MAX} manifests and blobs");
         return Err(Error::new(ErrorKind::OutOfRange, message, "query one of its child manifests by digest"));
     };
-    count_replicas(view, conditions, repository, digest, &tree).map_err(Error::from)
+    Ok((count_replicas(view, conditions, repository, digest, &tree)?, Vec::from_iter(tree.blobs)))
 }
 
 /// Collects everything that `root` references, recursively. Returns `None` above `REFERENCES_MAX`.
@@ -137,6 +151,7 @@ fn count_replicas(
     let eligible = view.failure_domains()?.count(eligible.map(|region| region.id));
     let (_, policy) = view.policy(name)?;
     response.copies_needed = policy.durability.required_replicas(eligible);
+    let resident = view.resident_regions(name.as_str())?;
     let statuses = regions.iter().map(|region| {
         let RegionTotals { blobs, bytes, last_ms, unassigned } = held.get(&region.id).copied().unwrap_or_default();
         ImageInRegion {
@@ -144,6 +159,8 @@ fn count_replicas(
             keeps: unassigned == 0 && !region.witness,
             held_blobs: blobs,
             held_bytes: bytes,
+            cached_blobs: None,
+            excluded: resident.as_ref().is_some_and(|resident| !resident.contains(&region.id)),
             complete_ms: (blobs == response.blobs && !state.is_broken()).then(|| now_ms.saturating_sub(last_ms)),
         }
     });

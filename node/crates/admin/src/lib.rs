@@ -23,6 +23,7 @@
 //! inventory                      repositories, images, sizes and search
 //! image, tags, uploads, verify   replicas of an image; tag history; upload sessions; integrity checks
 //! export                         exports to an OCI layout
+//! residency                      where transfers run; layers outside a strict placement
 //! retention, events, backup      retention and garbage collection; events and webhooks; metadata backups
 //! availability_watch             keeps `availability` current
 //! audit, readiness, peers        the audit log; the readiness decision; calls to other nodes
@@ -65,6 +66,7 @@ pub mod regions;
 pub mod remotes;
 mod replica_scan;
 pub mod reseal;
+pub mod residency;
 pub mod retention;
 pub mod roles;
 pub mod secrets;

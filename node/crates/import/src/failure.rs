@@ -32,6 +32,9 @@ pub(crate) enum Failure {
     /// A delta relies on a blob that the cluster lacks. This ends the pass.
     #[error("{0}")]
     MissingBase(String),
+    /// Another region has to run the pass, because of the placements of these repositories.
+    #[error("this region is outside the placement")]
+    Misplaced(Vec<String>),
 }
 
 impl Failure {

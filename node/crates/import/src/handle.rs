@@ -45,7 +45,9 @@ impl Handle {
         tasks: &Tasks,
     ) -> Handle {
         let (reads, writes, ingester) = (metadata.reads.clone(), metadata.writes.clone(), registry.ingest().clone());
-        let (services, shutdown) = (Arc::new(Services { reads, writes, ingester, remotes, sources }), tasks.token());
+        let residency = registry.residency().clone();
+        let services = Arc::new(Services { reads, writes, ingester, remotes, residency, sources });
+        let shutdown = tasks.token();
         let handle = Handle { services: services.clone(), dry_runs: Arc::new(Semaphore::new(DRY_RUNS_MAX)) };
         tasks.supervise("imports", move || {
             shutdown.clone().run_until_cancelled_owned(scheduler::run(services.clone())).map(drop)

@@ -21,6 +21,9 @@ pub(crate) struct Progress {
     /// What the unfinished pass serves, if there is one.
     pub(crate) serving: Option<PassRequest>,
     pub(crate) checkpoint: Option<Position>,
+    /// One repository of each placement that the unfinished pass writes to, if its first worker was outside them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) samples: Vec<String>,
     pub(crate) started_ms: u64,
     pub(crate) counts: Counts,
     /// What the last pass served, even if it failed permanently.

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::WatchTopic;
-use domain::Revision;
+use domain::{RegionId, Revision};
+use registry::residency::takes_pushes;
 use runtime::clock::{self, Instant};
 use state::view::Error;
 use tokio::task::{AbortHandle, JoinSet};
@@ -24,7 +25,7 @@ const WORKERS_MAX: usize = 8;
 /// How well a node is placed to run a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rank {
-    /// The `--via` region, the node that first opened a directory or bucket, or else the leader.
+    /// The `--via` region, the node that first opened a directory or bucket, the leader, or else the first region.
     Preferred,
     Capable,
     /// The node probably cannot read the source. Its attempt at least puts the reason into the job's status.
@@ -101,25 +102,29 @@ impl Scheduler {
         }
     }
 
-    /// Returns `None` if this node takes no pushes.
+    /// Returns `None` if this node takes no pushes, or is outside the placement.
     fn rank(&self, job: &Job) -> Result<Option<Rank>, Error> {
         let Services { reads, sources, .. } = &*self.services;
-        let (location, via) = (&job.row.remote.url, &job.settings.options.via);
-        let region = reads.local_view()?.region(reads.identity().region)?;
-        let Some(region) = region.filter(takes_pushes) else { return Ok(None) };
-        let is_home = job.settings.home_node.map_or(reads.quorum().is_leader, |node| node == reads.identity().node.0);
+        let own = reads.identity().region;
+        let view = reads.local_view()?;
+        let is_resumed = job.progress.serving == Some(job.pass_request());
+        let regions = self.services.job_regions(job, if is_resumed { &job.progress.samples } else { &[] })?;
+        if !regions.contains(&own) || !view.region(own)?.as_ref().is_some_and(takes_pushes) {
+            return Ok(None);
+        }
+        let is_eligible = |region: &RegionId| regions.contains(region);
+        let chosen = self.services.chosen_region(job)?.filter(is_eligible);
+        let leader = reads.quorum().leader.map(|node| view.node(node)).transpose()?.flatten();
+        let preferred = chosen.or(leader.map(|node| node.region).filter(is_eligible)).or(regions.first().copied());
+        let location = &job.row.remote.url;
         Ok(Some(if is_storage(location) && !sources.permits(location) {
             Rank::LastResort
-        } else if via.is_empty() {
-            if is_home { Rank::Preferred } else { Rank::Capable }
-        } else if region.name.as_str() == via {
+        } else if preferred == Some(own) {
             Rank::Preferred
-        } else {
+        } else if chosen.is_some() && !job.settings.options.via.is_empty() {
             Rank::LastResort
+        } else {
+            Rank::Capable
         }))
     }
-}
-
-pub(crate) fn takes_pushes(region: &state::rows::Region) -> bool {
-    !region.witness && region.decommission.is_none() && region.state != state::rows::RegionState::Leaving
 }

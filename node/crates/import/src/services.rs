@@ -1,11 +1,14 @@
 //! The parts of the node that imports use.
 
+pub(crate) mod location;
+
 use std::sync::Arc;
 
 use consensus::{Origin, ProposeError};
 use domain::Revision;
 use registry::ingest::Ingester;
 use registry::remote::Remotes;
+use registry::residency::Residency;
 use state::command::RemoteChange;
 use state::rows::RemoteKind;
 use state::view::Error;
@@ -23,6 +26,7 @@ pub(crate) struct Services {
     pub(crate) writes: consensus::Writes,
     pub(crate) ingester: Ingester,
     pub(crate) remotes: Remotes,
+    pub(crate) residency: Residency,
     pub(crate) sources: NodeSources,
 }
 

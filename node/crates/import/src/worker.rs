@@ -41,10 +41,18 @@ pub(crate) async fn run(services: Arc<Services>, seen: ImportJob) -> Result<(), 
     let is_claimed = |row: &ImportJob| row.claim.fence == fence && row.phase != ImportPhase::Finished;
     let Some(row) = row.filter(is_claimed) else { return Ok(()) };
     let worker = Worker { services: services.clone(), job: Job::decode(row)?, unreported: Vec::new(), summary: None };
+    let mut settings = services.reads.watch(WatchTopic::Cluster);
+    let zones = services.reads.zones()?;
     let mut work = Box::pin(worker.work());
     loop {
         tokio::select! {
             result = &mut work => return result,
+            // The next claim resumes from the checkpoint, wherever the new placements ask.
+            Ok(()) = settings.changed() => {
+                if services.reads.zones()?.under(&seen.names.prefix) != zones.under(&seen.names.prefix) {
+                    return Ok(());
+                }
+            }
             Ok(()) = changes.changed() => {
                 if !services.reads.local_view()?.import(&seen.name)?.as_ref().is_some_and(is_claimed) {
                     return Ok(());
@@ -61,7 +69,10 @@ impl Worker {
         if self.job.has_open_pass() || (check.is_none() && self.job.settings.options.every_ms > 0) {
             outcome = self.copy().await?;
         }
-        if let Some(check) = check {
+        if let Err(Failure::Misplaced(samples)) = &mut outcome {
+            self.job.progress.samples = std::mem::take(samples);
+            outcome = Ok(());
+        } else if let Some(check) = check {
             self.job.progress.verification = None;
             if outcome.is_ok() {
                 outcome = self.verify().await?;
@@ -105,6 +116,7 @@ impl Worker {
             tally.counts = Counts { is_listed: false, ..progress.counts };
             (tally.checkpoint, tally.problems) = (progress.checkpoint.clone(), stored.clone());
         } else {
+            progress.samples.clear();
             (progress.started_ms, progress.error) = (clock::wall_ms(), String::new());
         }
         progress.stage = Stage::Copying;

@@ -17,7 +17,7 @@ use state::{View, view};
 use crate::context::Context;
 use crate::progress::{Failure, Progress};
 use crate::settings::Settings;
-use crate::{preview, supervisor};
+use crate::{location, preview, supervisor};
 
 /// How long a change compares the target before it proceeds, and how long `resume --dry-run` does.
 const PREVIEW_TIME_MAX: Duration = Duration::from_secs(8);
@@ -63,6 +63,7 @@ impl Handle {
         }
         let is_empty = view.next_repository_under(&prefix, None)?.is_none();
         let mut warnings = Vec::from_iter(is_empty.then(|| "the prefix has no repositories yet".to_owned()));
+        warnings.extend(location::warnings(&self.context, &view, &prefix, &via)?);
         drop(view);
         if stored.as_ref().is_some_and(|row| row.is_paused) {
             warnings.push(format!("the mirror is paused; run `cluster-cli mirror resume {name}`"));

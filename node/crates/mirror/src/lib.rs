@@ -6,6 +6,7 @@
 //! ```text
 //! handle              operators' commands and the status
 //! supervisor          claims mirrors and runs their workers
+//! location            which node runs a mirror
 //! worker              follows events, runs full syncs, retries and reports
 //! preview             what a full sync would overwrite or delete
 //! scan                lists the items of a full sync
@@ -25,6 +26,7 @@ mod handle;
 mod image;
 mod item;
 mod ledger;
+mod location;
 mod overwrite;
 mod preview;
 mod progress;

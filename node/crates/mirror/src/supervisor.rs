@@ -4,17 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use consensus::{Origin, WatchTopic};
-use domain::Revision;
+use domain::{NodeId, Revision};
 use state::command::{RemoteChange, WorkerChange};
-use state::rows::{PushMirror, RegionState};
+use state::rows::PushMirror;
 use state::view;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::context::Context;
-use crate::settings::Settings;
-use crate::worker;
+use crate::{location, worker};
 
-/// How often a node checks whether it has become the leader.
+/// How often a node checks for a new leader, placement or outage.
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs until the future is dropped.
@@ -23,14 +22,17 @@ pub(crate) async fn run(context: Context) {
     let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<Revision, AbortHandle>::new());
     loop {
         let (assigned, should_poll) = assigned_mirrors(&context).unwrap_or((Vec::new(), true));
-        let ended = running.extract_if(.., |fence, _| assigned.iter().all(|row| row.claim.fence != *fence));
+        let ended = running
+            .extract_if(.., |fence, _| assigned.iter().all(|(row, owner)| row.claim.fence != *fence || *owner != node));
         ended.for_each(|(_, task)| task.abort());
-        for row in assigned {
-            if row.claim.owner == Some(node) {
-                running.entry(row.claim.fence).or_insert_with(|| tasks.spawn(worker::run(context.clone(), row)));
+        for (row, owner) in assigned {
+            if row.claim.owner == Some(owner) {
+                if owner == node {
+                    running.entry(row.claim.fence).or_insert_with(|| tasks.spawn(worker::run(context.clone(), row)));
+                }
                 continue;
             }
-            let claim = RemoteChange::Mirror(row.name, WorkerChange::Claim { node, replaces: row.claim.fence });
+            let claim = RemoteChange::Mirror(row.name, WorkerChange::Claim { node: owner, replaces: row.claim.fence });
             if let Err(error) = context.propose(Origin::system(), claim).await {
                 tracing::debug!(%error, "failed to claim a mirror; will retry");
             }
@@ -44,15 +46,14 @@ pub(crate) async fn run(context: Context) {
     }
 }
 
-/// The mirrors that this node should run, and whether the cluster has any.
-fn assigned_mirrors(context: &Context) -> Result<(Vec<PushMirror>, bool), view::Error> {
-    let (view, quorum, own) = (context.reads.local_view()?, context.reads.quorum(), context.reads.identity().region);
-    let (mut mirrors, regions) = (view.mirrors()?, view.regions()?);
+/// The mirrors that this node runs or assigns, each with its rightful owner, and whether the cluster has any.
+fn assigned_mirrors(context: &Context) -> Result<(Vec<(PushMirror, NodeId)>, bool), view::Error> {
+    let view = context.reads.local_view()?;
+    let mirrors = view.mirrors()?;
     let has_any = !mirrors.is_empty();
-    mirrors.retain(|row| {
-        let via = Settings::of(row).via;
-        let bound = regions.iter().find(|region| region.name.as_str() == via && region.state != RegionState::Leaving);
-        !row.is_paused && quorum.has_quorum && bound.map_or(quorum.is_leader, |region| region.id == own)
-    });
-    Ok((mirrors, has_any))
+    let mut assigned = Vec::new();
+    for row in mirrors.into_iter().filter(|row| !row.is_paused && context.reads.quorum().has_quorum) {
+        assigned.extend(location::owner(context, &view, &row)?.map(|owner| (row, owner)));
+    }
+    Ok((assigned, has_any))
 }

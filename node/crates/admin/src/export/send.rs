@@ -162,7 +162,7 @@ impl Sender {
         let range = ByteRange { start: self.options.offset(&digest, row.size), end: row.size };
         let mut rest = match range.bytes() {
             0 => stream::empty().boxed(),
-            _ => self.replication.read(digest, row.clone(), range).await?.fuse().boxed(),
+            _ => self.replication.read_for_job(digest, row.clone(), range).await?.fuse().boxed(),
         };
         let first = rest.try_next().await?.unwrap_or_default();
         Ok(stream::iter([Ok(first)]).chain(rest).boxed())

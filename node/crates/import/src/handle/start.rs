@@ -7,13 +7,13 @@ use consensus::Origin;
 use parking_lot::Mutex;
 use proto::admin::{ChangeRemoteResponse, PlanImportResponse, PlannedRepository, RemoteConnection, StartImportRequest};
 use registry::remote::OperationError;
+use registry::residency::takes_pushes;
 use state::rows::{ImportJob, Remote, RemoteKind};
 
 use super::{DRY_RUNS_MAX, Handle, paused_message, set_job};
 use crate::job::Job;
 use crate::pass::{ListedRepository, Mode, Pass};
-use crate::scheduler::takes_pushes;
-use crate::services::is_storage;
+use crate::services::{is_storage, location};
 use crate::settings::{ExportId, Options, parse_names};
 use crate::source::SourceKind;
 use crate::tally::{self, LISTED_MAX, Tally, printable};
@@ -51,14 +51,17 @@ impl Handle {
         let mut job = Box::pin(self.build_job(origin.clone(), request)).await?;
         let pass = self.open_plan(&mut job, Arc::default()).await?;
         let notice = restore_notice(&job, &pass)?;
-        if should_list
-            && let Ok(Err(failure)) = tokio::time::timeout(FIRST_LISTING_TIMEOUT, pass.select_repositories()).await
-            && failure.is_permanent()
-        {
-            return Err(unusable(failure));
+        let mut samples = Vec::new();
+        if should_list {
+            match tokio::time::timeout(FIRST_LISTING_TIMEOUT, pass.select_repositories()).await {
+                Ok(Ok(names)) => samples = location::samples(&*self.services.reads.zones()?, names.values()),
+                Ok(Err(failure)) if failure.is_permanent() => return Err(unusable(failure)),
+                _ => {}
+            }
         }
+        let mut warnings = self.services.check_location(&job, &samples)?;
         let revision = self.services.propose(origin, set_job(&job)).await?.0;
-        let warnings = job.row.is_paused.then(|| paused_message(&job.row.name)).into_iter().chain(notice).collect();
+        warnings.extend(job.row.is_paused.then(|| paused_message(&job.row.name)).into_iter().chain(notice));
         Ok(ChangeRemoteResponse { revision, warnings })
     }
 
@@ -81,6 +84,8 @@ impl Handle {
             (counts.pruned > 0).then(|| format!("tags that would be pruned: {}", counts.pruned)),
             (problem_count > LISTED_MAX as u64).then(|| format!("{LISTED_MAX} of {problem_count} problems are listed")),
         ];
+        let samples = location::samples(&*self.services.reads.zones()?, listed.iter().map(|listed| &listed.target));
+        let placement = self.services.check_location(&job, &samples)?;
         let to_planned = |listed: &ListedRepository| PlannedRepository {
             source: listed.source.to_string(),
             repository: listed.target.to_string(),
@@ -95,7 +100,7 @@ impl Handle {
             untagged_visible: job.settings.kind.lists_untagged(),
             planned: listed.iter().take(LISTED_MAX).map(to_planned).collect(),
             problems,
-            warnings: warnings.into_iter().flatten().chain(changes).collect(),
+            warnings: warnings.into_iter().flatten().chain(placement).chain(changes).collect(),
         })
     }
 

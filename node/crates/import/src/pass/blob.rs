@@ -135,7 +135,7 @@ impl Pass {
 
     async fn link_or_download(&self, repository: &Repository, child: &Child) -> Result<(), Failure> {
         let only_download = self.transfers.lock((child.digest, None)).await;
-        if self.is_linkable(&child.digest)? {
+        if self.is_linkable(repository, &child.digest).await? {
             drop(only_download);
             self.confirm(repository, &child.digest).await?;
             if self.services.ingester.link_blob(self.origin(None), None, &repository.target, child.digest).await? {
@@ -146,12 +146,14 @@ impl Pass {
     }
 
     /// True if the cluster holds the blob, and the source has proved that it has the bytes or is trusted.
-    fn is_linkable(&self, digest: &Digest) -> Result<bool, Failure> {
+    async fn is_linkable(&self, repository: &Repository, digest: &Digest) -> Result<bool, Failure> {
         let view = self.view()?;
         let Some(blob) = view.blob(digest)? else { return Ok(false) };
         let is_proved =
             view.import_supplied(&self.job.row, digest)? || self.source.omitted_root(digest) == Some(blob.root);
-        Ok((is_proved || self.job.settings.options.link_existing) && !view.holders(digest)?.is_empty())
+        let is_trusted = self.job.settings.options.link_existing;
+        let may_link = is_proved || is_trusted && self.services.residency.may_link(&repository.target, *digest).await?;
+        Ok(may_link && !view.holders(digest)?.is_empty())
     }
 
     /// Keeps one repository of the source from claiming the layers of another. A layout has no such boundaries.
@@ -163,6 +165,12 @@ impl Pass {
     }
 
     async fn download(&self, repository: &Repository, child: &Child) -> Result<(), Failure> {
+        if let Some(outside) = self.services.residency.outside(repository.target.as_str())? {
+            return Err(Failure::Permanent(format!(
+                "{}; import this repository with a job of its own",
+                outside.reason
+            )));
+        }
         let slots = if child.size <= SMALL_BYTES_MAX { &self.transfers.small } else { &self.transfers.large };
         let _slot = slots.acquire().await;
         // The store passes on only the text of a stream's error.
@@ -190,7 +198,7 @@ impl Pass {
     }
 
     async fn plan_blob(&self, repository: &Repository, child: &Child) -> Result<(), Failure> {
-        if self.is_linkable(&child.digest)? {
+        if self.is_linkable(repository, &child.digest).await? {
             return Ok(());
         }
         let key = child.digest.raw().first_chunk().copied().unwrap_or_default();

@@ -8,9 +8,10 @@ use futures_util::{StreamExt as _, stream};
 use state::view::tag_subject;
 
 use super::document::Document;
-use super::{Pass, Step};
+use super::{Mode, Pass, Step};
 use crate::failure::Failure;
 use crate::progress::Position;
+use crate::services::location;
 use crate::source::{ENTRIES_MAX, REPOSITORIES_MAX};
 
 /// Entries that stay in memory after the listing. Further repositories are listed again when their turn comes.
@@ -95,6 +96,12 @@ impl Pass {
 
     pub(super) async fn list(&self) -> Result<Vec<ListedRepository>, Failure> {
         let names = self.retry(&|| Box::pin(self.select_repositories())).await?;
+        if self.mode == Mode::Copy {
+            let samples = location::samples(&*self.services.reads.zones()?, names.values());
+            if !self.services.job_regions(&self.job, &samples)?.contains(&self.services.reads.identity().region) {
+                return Err(Failure::Misplaced(samples));
+            }
+        }
         self.tally.lock().counts.repositories = names.len() as u64;
         let listings = stream::iter(names).map(|(source, target)| self.list_repository(source, target));
         let mut listings = listings.buffered(LISTINGS_MAX.min(self.job.settings.options.concurrency()));

@@ -9,8 +9,8 @@ use domain::{NodeId, RegionId, RepositoryName};
 use registry::remote::OperationError;
 use state::view::{Error, Zone, Zones};
 
+use super::Services;
 use crate::job::Job;
-use crate::services::Services;
 use crate::settings::Check;
 
 /// Bounds the size of a progress report.
