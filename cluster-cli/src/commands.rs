@@ -31,6 +31,7 @@ mod node;
 mod operator;
 mod pause;
 mod policy;
+mod preview;
 mod recover;
 mod regions;
 mod remote;

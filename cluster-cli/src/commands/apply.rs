@@ -17,8 +17,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use domain::encoding;
 use domain::text::escape;
-use proto::admin::CheckSettingResponse;
 use proto::admin::check_setting_request::Setting;
+use proto::admin::{CheckSettingResponse, PreviewChangeRequest, PreviewChangeResponse};
 use serde::Serialize;
 
 use self::document::Problem;
@@ -28,6 +28,8 @@ use self::plan::{Plan, Status};
 use self::settings::{ResourceId, Snapshot};
 use self::steps::Step;
 use crate::client::Endpoints;
+use crate::commands::policy::placement::render_scan;
+use crate::commands::preview::{self, Review};
 use crate::failure::{Exit, Failure, describe_io_error};
 use crate::options::{Output, read_text};
 use crate::output::progress::Progress;
@@ -49,9 +51,8 @@ pub(crate) struct Apply {
     /// TOML or JSON file with the settings, or - for standard input
     #[arg(short, long, value_name = "FILE", required_unless_present = "export")]
     file: Option<PathBuf>,
-    /// Show what would happen without changing anything
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    review: Review,
     /// Like --dry-run, but exit with code 5 if there is anything to change
     #[arg(long)]
     check: bool,
@@ -76,6 +77,8 @@ struct Report {
     #[serde(flatten)]
     plan: Plan,
     effects: Vec<Effect>,
+    /// The combined result of all changes to policies.
+    preview: PreviewChangeResponse,
     /// The revision of the last request that succeeded.
     revision: Option<u64>,
     /// By the name of each new webhook. `None` without `--show-secrets`.
@@ -89,20 +92,26 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
     };
     let file = read_file(path)?;
     let mut cluster = rpc::read_cluster(&options.endpoints).await?;
-    let (endpoints, dry_run) = (options.endpoints.clone().quiet(), options.dry_run || options.check);
+    let (endpoints, dry_run) = (options.endpoints.clone().quiet(), options.review.dry_run || options.check);
     let is_allowed = rpc::may_check(&endpoints).await?;
     if !is_allowed && !dry_run {
         return Err(Failure::failed("applying a file needs the role `operate`", "ask an owner, or use --dry-run"));
     }
     let mut validator = Validator { endpoints: &endpoints, file: &file, is_allowed, problems: Vec::new() };
-    let (plan, steps) = validator.plan(&mut cluster, options.prune).await?;
+    let (mut plan, steps) = validator.plan(&mut cluster, options.prune).await?;
     if !validator.problems.is_empty() {
         return Err(invalid_file(path, validator.problems));
     }
-    let effects = effects::preview(&endpoints, &cluster.settings.policies, &plan.target.policies).await?;
-    let mut report = Report { dry_run, plan, effects, ..Report::default() };
+    let policies = policy::plan(&cluster.settings.policies, &plan.target.policies);
+    let preview = preview::fetch(&endpoints, &PreviewChangeRequest { policies, ..Default::default() }).await?;
+    plan.warnings.extend(preview.warnings.clone());
+    let effects = effects::by_prefix(&preview, cluster.next_retention_ms);
+    let mut report = Report { dry_run, plan, effects, preview, ..Report::default() };
     if !options.output.json {
         print_plan(&report);
+    }
+    if !dry_run && !options.output.json {
+        options.review.confirm(&report.preview)?;
     }
     let result = if dry_run { Ok(()) } else { execute(&endpoints, &steps, options.show_secrets, &mut report).await };
     if options.output.json {
@@ -110,7 +119,7 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
     } else {
         print_outcome(&report);
     }
-    if options.check && !steps.is_empty() {
+    if options.check && plan::has_drift(&report.plan, &cluster.settings) {
         let message = format!("the cluster differs from {}", source_name(path));
         return Err(Failure::new(Exit::Drift, message, "update the file, or run this command without --check"));
     }
@@ -241,10 +250,15 @@ async fn execute(
     Ok(())
 }
 
-fn print_plan(Report { plan, effects, .. }: &Report) {
+fn print_plan(Report { plan, effects, preview, .. }: &Report) {
     let colour = should_use_colour();
     out!("{}", diff::render_changes(plan, colour));
-    effects.iter().for_each(|effect| outln!("{}", effect.render(colour)));
+    preview.details.iter().for_each(|line| outln!("{line}"));
+    for effect in effects {
+        if let Effect::Placement { prefix, preview } = effect {
+            outln!("{}", render_scan(&format!("replicas under {prefix:?}"), preview, colour));
+        }
+    }
     plan.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
     out!("{}", diff::render_summary(plan));
 }

@@ -152,6 +152,10 @@ impl ChangeOptions {
         let (repository, revision) = (operation.repository.clone(), operation.revision);
         let (request, endpoints) = (ShowTrashOperationRequest { repository, revision }, self.endpoints.clone().quiet());
         let (mut progressed, mut printed) = (Instant::now(), Instant::now());
+        if operation.state == "running" {
+            // Only the first summary has the warnings of the preview.
+            errln!("{}", operation.summary);
+        }
         while operation.state == "running" {
             tokio::time::sleep(POLL_INTERVAL).await;
             // Calls fail during an election, after which the new leader continues.

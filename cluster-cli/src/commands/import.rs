@@ -5,11 +5,13 @@ mod render;
 
 use proto::admin::change_import_request::Change;
 use proto::admin::{
-    ChangeImportRequest, ChangeRemoteResponse, CutoverImport, FinishImport, ImportStatus, ShowImportsRequest,
+    ChangeImportRequest, ChangeRemoteResponse, CutoverImport, FinishImport, ImportStatus, PreviewChangeRequest,
+    PreviewChangeResponse, ShowImportsRequest,
 };
 use serde::Serialize;
 
 use self::args::{ImportCommand, ImportStart};
+use super::preview::{self, Review, print_result};
 use super::remote::follow::{self, Job as _};
 use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, print_change, warn};
 use super::user::import::Accounts;
@@ -41,7 +43,7 @@ pub(crate) async fn run(command: ImportCommand) -> Result<(), Failure> {
             return if wait { wait_for_pass(&import).await } else { fetch(&import).await?.print(import.common.output) };
         }
         ImportCommand::Verify(import) => return compare(&import).await,
-        ImportCommand::Finish { import, force } => return finish(&import, force).await,
+        ImportCommand::Finish { import, force, review } => return finish(&import, force, review).await,
         ImportCommand::Sync { import, wait: true } => {
             warn(&send(&import, Change::Sync(true)).await?.warnings);
             return wait_for_pass(&import).await;
@@ -58,7 +60,7 @@ pub(crate) async fn run(command: ImportCommand) -> Result<(), Failure> {
                 .print_preview(&import.common.endpoints.call(TRANSFER, &request, Client::change_import).await?);
         }
         ImportCommand::Resume { import, dry_run: false } => (import, Change::Pause(false), "is resumed"),
-        ImportCommand::Cancel(import) => (import, Change::Cancel(true), "is removed; the images that it copied remain"),
+        ImportCommand::Cancel { import, review } => return cancel(&import, review).await,
     };
     let change = send(&import, change).await?;
     print_change(import.common.output, &import.name, &change, &format!("import {} {outcome}", import.name))
@@ -96,8 +98,12 @@ async fn start(options: ImportStart) -> Result<(), Failure> {
     if dry_run {
         let progress = Progress::stderr();
         progress.show("reading the source");
-        let plan = endpoints.call(TRANSFER, &request, Client::plan_import).await?;
+        let mut plan = endpoints.call(TRANSFER, &request, Client::plan_import).await?;
         drop(progress);
+        if request.replace {
+            let change = PreviewChangeRequest { replace_import: Some(request), ..Default::default() };
+            plan.warnings.extend(preview::fetch(endpoints, &change).await?.warnings);
+        }
         warn(&plan.warnings);
         output.print(&plan, |colour| render::plan(&plan, colour))?;
     } else if wait {
@@ -162,8 +168,28 @@ async fn compare(import: &Named) -> Result<(), Failure> {
     verify::check_report(&integrity, false)
 }
 
-async fn finish(import: &Named, force: bool) -> Result<(), Failure> {
-    warn(&send(import, Change::Finish(FinishImport { force })).await?.warnings);
+/// Retention skips the repositories of an import until it ends.
+async fn review_end(Named { name, common }: &Named, review: Review) -> Result<PreviewChangeResponse, Failure> {
+    review.run(common, PreviewChangeRequest { end_import: Some(name.clone()), ..Default::default() }).await
+}
+
+async fn cancel(import: &Named, review: Review) -> Result<(), Failure> {
+    let preview = review_end(import, review).await?;
+    if review.dry_run {
+        return Ok(());
+    }
+    let text = format!("import {} is removed; the images that it copied remain", import.name);
+    print_result(import.common.output, &import.name, &preview, send(import, Change::Cancel(true)).await?, &text)
+}
+
+async fn finish(import: &Named, force: bool, review: Review) -> Result<(), Failure> {
+    let preview = review_end(import, review).await?;
+    if review.dry_run {
+        return Ok(());
+    }
+    let mut warnings = send(import, Change::Finish(FinishImport { force })).await?.warnings;
+    warnings.retain(|warning| !preview.warnings.contains(warning));
+    warn(&warnings);
     let status = wait(import).await?;
     import.common.output.print(&status, |colour| status.render(colour) + &render::verification(&status))?;
     if status.state == "finished" || status.state == "paused" {

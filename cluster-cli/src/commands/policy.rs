@@ -1,22 +1,28 @@
 //! `policy`: sets, removes, shows and explains repository policies, such as durability, placement, quota and retention.
 
 pub(crate) mod args;
-mod overrides;
 pub(crate) mod placement;
 pub(crate) mod rpc;
 
+use domain::units::{exact_size, parse_size};
 use itertools::Itertools as _;
-use proto::admin::{Places, SetPolicyRequest, SurveyPolicyRequest};
+use policy::{EVERYWHERE, PolicySettings, Setting};
+use proto::admin::{
+    PreviewChangeRequest, PreviewChangeResponse, Quota, QuotaInForce, Retention, SetPolicyRequest, SurveyPolicyRequest,
+};
+use serde_json::json;
 
-use self::args::{Admission, PolicyCommand, PolicyExplain, PolicyRemove, PolicySet, PolicyShow, Quota};
+use self::args::{Admission, PolicyCommand, PolicyExplain, PolicyRemove, PolicySet, PolicyShow};
 use self::placement::{placement_report, render_scan};
-use self::rpc::{Policy, PolicyChange, PolicyList, QuotaStatus, fetch_policies, set_policy};
-use crate::client::{Client, WRITE};
+use self::rpc::{Policy, PolicyList, fetch_policies, set_policy, set_policy_in_turn};
+use crate::client::Endpoints;
 use crate::commands::gc::describe_next_run;
-use crate::commands::gc::retention::{Retention, preview_retention, render_preview};
+use crate::commands::gc::retention::{preview_retention, render_preview};
+use crate::commands::preview::Review;
 use crate::failure::Failure;
+use crate::options::CommonArgs;
 use crate::output::table::{self, Cell};
-use crate::output::{self, out, outln, print_json, units};
+use crate::output::{self, errln, out, outln, print_json, units};
 
 pub(crate) async fn run(command: PolicyCommand) -> Result<(), Failure> {
     match command {
@@ -27,67 +33,89 @@ pub(crate) async fn run(command: PolicyCommand) -> Result<(), Failure> {
     }
 }
 
-/// The command-line name for an empty placement, which means all regions.
-const EVERYWHERE: &str = "everywhere";
-
 async fn set(options: PolicySet) -> Result<(), Failure> {
-    let PolicySet { prefix, durability, sparse, immutable_tags, placement, recursive, dry_run, endpoints, .. } =
-        options;
-    let placement = placement.map(|regions| regions.into_iter().filter(|name| name != EVERYWHERE).collect::<Vec<_>>());
-    let change = PolicyChange {
-        durability,
-        sparse: sparse.map(|sparse| sparse == Admission::Accept),
+    let PolicySet { prefix, recursive, review, common, .. } = options;
+    let named = PolicySettings {
+        durability: options.durability.map(|durability| durability.to_string()),
+        sparse: options.sparse.map(|rule| rule == Admission::Accept),
+        schema1: options.schema1.map(|rule| rule == Admission::Accept),
         // An empty glob on the command line clears the list.
-        immutable_tags: immutable_tags.map(|globs| globs.into_iter().filter(|glob| !glob.is_empty()).collect()),
-        gc_grace_ms: options.gc_grace,
-        placement,
+        immutable_tags: options.immutable_tags.map(|globs| globs.into_iter().filter(|glob| !glob.is_empty()).collect()),
+        placement: options.placement.map(|regions| regions.into_iter().filter(|name| name != EVERYWHERE).collect()),
+        strict_residency: options.residency.map(|mode| mode.eq_ignore_ascii_case("strict")),
         quota: options.quota,
         retention: options.retention,
-        schema1: options.schema1.map(|rule| rule == Admission::Accept),
         trash_ms: options.trash,
-        inherit: options.inherit,
+        gc_grace_ms: options.gc_grace,
     };
-    let summary = describe_change(&change);
-    if dry_run {
-        overrides::report(&endpoints, &prefix, &change, recursive).await?;
+    let request = SetPolicyRequest { inherit: options.inherit, ..named.into_request(&prefix) };
+    let current = fetch_policies(&common.endpoints, None).await?.model;
+    let mut wanted = current.clone();
+    wanted.apply(&request);
+    let is_overridden = wanted.apply_below(&request);
+    let requests = if recursive && is_overridden { policy::plan(&current, &wanted) } else { vec![request] };
+    change(&common, review, &requests).await?;
+    if is_overridden && !recursive {
+        errln!("next: longer prefixes have their own values; to change them too, rerun with --recursive");
     }
-    if let Some(retention) = change.retention.clone().filter(|_| dry_run) {
-        let pulled = retention.pulled_ms.map(units::duration_ms);
-        outln!("{} with {summary}", describe_prefix(&prefix));
-        out!("{}", render_preview(&preview_retention(&endpoints, &prefix, Some(retention)).await?));
-        if let Some(pulled) = pulled {
-            outln!(
-                "pull tracking starts when this rule is set; no tag is deleted for inactivity in the first {pulled}"
-            );
-        }
-    }
-    if dry_run && change.retention.is_some() && change.placement.is_none() && change.durability.is_none() {
-        return Ok(());
-    }
-    if dry_run {
-        let durability = change.durability.map(|durability| durability.to_string());
-        let placement = change.placement.map(|regions| Places { regions });
-        let title = format!("{} with {summary}", describe_prefix(&prefix));
-        let request = SurveyPolicyRequest { prefix, below: true, placement, durability, ..Default::default() };
-        out!("{}", render_scan(&title, &placement_report(&endpoints, request).await?, output::should_use_colour()));
-        return Ok(());
-    }
-    let revision = set_policy(&endpoints, &prefix, change.clone()).await?;
-    outln!("{}: {summary}, as of revision {}", describe_prefix(&prefix), units::thousands(revision));
-    if change.placement.is_some() {
-        outln!("existing blobs are moved in the background; run `cluster-cli status` to see the backlog");
-    }
-    if recursive {
-        overrides::apply(&endpoints, &prefix, &change).await
-    } else {
-        overrides::report(&endpoints, &prefix, &change, false).await
-    }
+    Ok(())
 }
 
-async fn remove(PolicyRemove { prefix, endpoints }: PolicyRemove) -> Result<(), Failure> {
-    let request = SetPolicyRequest { prefix: prefix.clone(), remove: true, ..Default::default() };
-    let revision = endpoints.call(WRITE, &request, Client::set_policy).await?.revision;
-    outln!("{}: policy removed as of revision {}", describe_prefix(&prefix), units::thousands(revision));
+async fn remove(PolicyRemove { prefix, review, common }: PolicyRemove) -> Result<(), Failure> {
+    change(&common, review, &[SetPolicyRequest { prefix, remove: true, ..Default::default() }]).await
+}
+
+/// Previews the requests together, and then sends them in order.
+async fn change(common: &CommonArgs, review: Review, requests: &[SetPolicyRequest]) -> Result<(), Failure> {
+    let CommonArgs { endpoints, output } = common;
+    for request in requests.iter().filter(|_| review.dry_run && !output.json) {
+        outln!("{} would change to: {}", describe_prefix(&request.prefix), describe_change(request));
+    }
+    let preview =
+        review.run(common, PreviewChangeRequest { policies: requests.to_vec(), ..Default::default() }).await?;
+    if review.dry_run {
+        return if output.json { Ok(()) } else { print_surveys(endpoints, requests, preview).await };
+    }
+    for request in requests {
+        let revision = match requests {
+            [_] => set_policy(endpoints, request).await?,
+            _ => set_policy_in_turn(endpoints, request).await?,
+        };
+        let summary = if request.remove { "policy removed".to_owned() } else { describe_change(request) + "," };
+        let text =
+            format!("{}: {summary} as of revision {}\n", describe_prefix(&request.prefix), units::thousands(revision));
+        output
+            .print(&json!({ "prefix": request.prefix, "revision": revision, "warnings": preview.warnings }), |_| {
+                text
+            })?;
+    }
+    if requests.iter().any(|request| request.placement.is_some()) && !output.json {
+        outln!("existing blobs are moved in the background; run `cluster-cli status` to see the backlog");
+    }
+    Ok(())
+}
+
+/// Prints the replicas of each region. A node without previews is asked for the estimates that it has.
+async fn print_surveys(
+    endpoints: &Endpoints,
+    requests: &[SetPolicyRequest],
+    preview: PreviewChangeResponse,
+) -> Result<(), Failure> {
+    let print =
+        |prefix: &str, scan| out!("\n{}", render_scan(&describe_prefix(prefix), &scan, output::should_use_colour()));
+    for effect in preview.effects {
+        effect.replicas.into_iter().for_each(|replicas| print(&effect.prefix, replicas.into()));
+    }
+    for request in requests.iter().filter(|_| preview.revision == 0) {
+        let SetPolicyRequest { prefix, retention, placement, durability, .. } = request.clone();
+        if retention.is_some() {
+            out!("{}", render_preview(&preview_retention(endpoints, &prefix, retention).await?));
+        }
+        if placement.is_some() || durability.is_some() {
+            let survey = SurveyPolicyRequest { prefix, below: true, placement, durability, ..Default::default() };
+            print(&request.prefix, placement_report(endpoints, survey).await?);
+        }
+    }
     Ok(())
 }
 
@@ -97,22 +125,29 @@ async fn explain(PolicyExplain { repository, endpoints, output }: PolicyExplain)
     let scan = placement_report(&endpoints, request).await?;
     let title = policies.first().map(|policy| {
         let regions = if policy.placement.is_empty() { "every region".to_owned() } else { policy.placement.join(", ") };
-        let policy_scope = describe_prefix(&policy.prefix);
-        format!("{repository} is stored in {regions}; durability {} (policy for {policy_scope})", policy.durability)
+        let policy_scope = describe_prefix(policy.sources.get("durability").unwrap_or(&policy.prefix));
+        let only = if policy.strict_residency { " (strict residency)" } else { "" };
+        format!(
+            "{repository} is stored in {regions}{only}; durability {} (policy for {policy_scope})",
+            policy.durability
+        )
     });
     output.print(&scan, |colour| render_scan(&title.unwrap_or_else(|| repository.to_string()), &scan, colour))
 }
 
-fn describe_change(change: &PolicyChange) -> String {
-    let PolicyChange { durability, sparse, immutable_tags, gc_grace_ms, placement, quota, retention, .. } = change;
-    let durability = durability.map(|durability| format!("durability {durability}"));
+fn describe_change(change: &SetPolicyRequest) -> String {
+    if change.remove {
+        return "no policy of its own".to_owned();
+    }
+    let SetPolicyRequest { durability, sparse, immutable_tags, gc_grace_ms, placement, quota, retention, .. } = change;
+    let durability = durability.as_ref().map(|durability| format!("durability {durability}"));
     let sparse = sparse.map(|sparse| format!("sparse manifests {}", if sparse { "accepted" } else { "refused" }));
-    let immutable = immutable_tags.as_ref().map(|globs| match globs.as_slice() {
+    let immutable = immutable_tags.as_ref().map(|list| match list.globs.as_slice() {
         [] => "no immutable tags".to_owned(),
         globs => format!("immutable tags {}", globs.join(" ")),
     });
     let grace = gc_grace_ms.map(|ms| format!("GC grace period {}", units::duration_ms(ms)));
-    let placement = placement.as_ref().map(|regions| match regions.as_slice() {
+    let placement = placement.as_ref().map(|list| match list.regions.as_slice() {
         [] => "stored in every region".to_owned(),
         regions => format!("stored in {}", regions.join(", ")),
     });
@@ -121,7 +156,9 @@ fn describe_change(change: &PolicyChange) -> String {
     let trash = change.trash_ms.map(describe_trash);
     let inherit = (!change.inherit.is_empty()).then(|| format!("inherited {}", change.inherit.join(" and ")));
     let schema1 = change.schema1.map(describe_schema1);
-    [durability, sparse, schema1, immutable, grace, placement, quota, retention, trash, inherit]
+    let residency =
+        PolicySettings::from_request(change).text(Setting::Residency).map(|mode| format!("residency {mode}"));
+    [durability, sparse, schema1, immutable, grace, placement, residency, quota, retention, trash, inherit]
         .into_iter()
         .flatten()
         .join(", ")
@@ -158,9 +195,15 @@ fn trash_table(policies: &[Policy], colour: bool) -> String {
     if rows.is_empty() { String::new() } else { format!("\n{}", table::render(&["TRASH", ""], rows, colour)) }
 }
 
+/// A limit is never rounded, so `10GiB` stays as it was entered.
+fn describe_limit(bytes: u64) -> String {
+    let rounded = units::bytes(bytes);
+    if parse_size(&rounded) == Ok(bytes) { rounded } else { exact_size(bytes) }
+}
+
 fn describe_quota(quota: &Quota) -> String {
     let Quota { bytes, manifests, tags, repositories } = quota;
-    let bytes = bytes.map(units::bytes);
+    let bytes = bytes.map(describe_limit);
     let manifests = manifests.map(|count| units::count(count, "manifest"));
     let tags = tags.map(|count| units::count(count, "tag"));
     let repositories = repositories.map(|count| units::count(count, "repository"));
@@ -177,7 +220,8 @@ fn describe_retention(retention: &Retention) -> String {
     let rules: Vec<String> = [last, pushed, pulled].into_iter().flatten().chain(matching).collect();
     let tags = if rules.is_empty() { "keep all tags".to_owned() } else { format!("keep tags: {}", rules.join(", ")) };
     let untagged = untagged_ms.map(|ms| format!("keep untagged manifests for {}", units::duration_ms(ms)));
-    let size = size_bytes.map(|bytes| format!("evict the least recently pulled images above {}", units::bytes(bytes)));
+    let size =
+        size_bytes.map(|bytes| format!("evict the least recently pulled images above {}", describe_limit(bytes)));
     let tags = (!rules.is_empty() || size.is_none()).then_some(tags);
     [tags, untagged, size].into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
@@ -188,11 +232,13 @@ fn quotas_table(policies: &[Policy], colour: bool) -> String {
         None => Cell::number(used),
         Some(allowed) => Cell::number(format!("{used} of {allowed}")),
     };
-    let row = |QuotaStatus { prefix, allowed, used, counting, trash_bytes }: &QuotaStatus| {
+    let row = |QuotaInForce { prefix, allowed, used, counting, trash_bytes }: &QuotaInForce| {
+        let allowed = allowed.unwrap_or_default();
+        let used = used.unwrap_or_default();
         let name = describe_prefix(prefix);
         vec![
             if *counting { format!("{name} (being counted)") } else { name }.into(),
-            usage_cell(units::bytes(used.bytes), allowed.bytes.map(units::bytes)),
+            usage_cell(units::bytes(used.bytes), allowed.bytes.map(describe_limit)),
             usage_cell(units::thousands(used.manifests), allowed.manifests.map(units::thousands)),
             usage_cell(units::thousands(used.tags), allowed.tags.map(units::thousands)),
             usage_cell(units::thousands(used.repositories), allowed.repositories.map(units::thousands)),
@@ -217,7 +263,8 @@ fn retentions_table(policies: &[Policy], colour: bool) -> String {
 }
 
 async fn show(PolicyShow { repository, endpoints, output }: PolicyShow) -> Result<(), Failure> {
-    let PolicyList { policies, moving_prefix, next_run_ms } = fetch_policies(&endpoints, repository.as_ref()).await?;
+    let PolicyList { policies, moving_prefix, next_run_ms, .. } =
+        fetch_policies(&endpoints, repository.as_ref()).await?;
     if output.json {
         return policies.iter().try_for_each(print_json);
     }
@@ -226,11 +273,33 @@ async fn show(PolicyShow { repository, endpoints, output }: PolicyShow) -> Resul
     out!("{}{}", quotas_table(&policies, colour), retentions_table(&policies, colour));
     out!("{}", schema1_table(&policies, colour));
     out!("{}", trash_table(&policies, colour));
+    out!("{}", sources_table(&policies, colour));
     if let Some(prefix) = moving_prefix {
         outln!("  a placement change for {} is in progress", describe_prefix(&prefix));
     }
     outln!("{}", describe_next_run(next_run_ms));
     Ok(())
+}
+
+/// Says where the values of each policy come from. A setting that is not listed has its default.
+fn sources_table(policies: &[Policy], colour: bool) -> String {
+    let mut rows = Vec::new();
+    for policy in policies.iter().filter(|policy| !policy.prefix.is_empty()) {
+        for source in policy.sources.values().sorted().dedup().collect_vec().into_iter().rev() {
+            let settings = Setting::inheritable().filter(|setting| policy.sources.get(&setting.key()) == Some(source));
+            let origin = if *source == policy.prefix {
+                "set here".to_owned()
+            } else {
+                format!("inherited from {}", describe_prefix(source))
+            };
+            rows.push(vec![
+                describe_prefix(&policy.prefix).into(),
+                origin.into(),
+                settings.map(Setting::name).join(", ").into(),
+            ]);
+        }
+    }
+    if rows.is_empty() { String::new() } else { format!("\n{}", table::render(&["SOURCES", "", ""], rows, colour)) }
 }
 
 fn describe_prefix(prefix: &str) -> String {
@@ -242,6 +311,7 @@ fn policies_table(policies: &[Policy], colour: bool) -> String {
         let sparse = if policy.sparse { "accept" } else { "refuse" };
         let immutable =
             if policy.immutable_tags.is_empty() { units::DASH.to_owned() } else { policy.immutable_tags.join(" ") };
+        let residency = if policy.strict_residency { " (strict residency)" } else { "" };
         let grace = policy.gc_grace_ms.map_or(units::DASH.to_owned(), units::duration_ms);
         vec![
             describe_prefix(&policy.prefix).into(),
@@ -249,7 +319,8 @@ fn policies_table(policies: &[Policy], colour: bool) -> String {
             sparse.into(),
             immutable.into(),
             grace.into(),
-            if policy.placement.is_empty() { EVERYWHERE.to_owned() } else { policy.placement.join(" ") }.into(),
+            if policy.placement.is_empty() { EVERYWHERE.to_owned() } else { policy.placement.join(" ") + residency }
+                .into(),
         ]
     };
     let heading = ["REPOSITORIES", "DURABILITY", "SPARSE", "IMMUTABLE TAGS", "GC GRACE", "PLACEMENT"];
@@ -259,27 +330,29 @@ fn policies_table(policies: &[Policy], colour: bool) -> String {
 #[cfg(test)]
 mod tests {
 
-    use super::rpc::Usage;
+    use policy::{QuotaLimits, RetentionRules};
+    use proto::admin::Usage;
+
     use super::*;
 
     #[test]
     fn summary_lists_every_changed_setting() {
-        let durability = Some(domain::Durability::All);
-        let change = PolicyChange {
+        let durability = Some("all".to_owned());
+        let change = PolicySettings {
             durability,
             sparse: Some(false),
             immutable_tags: Some(vec!["v*".to_owned()]),
             gc_grace_ms: Some(86_400_000),
             placement: Some(vec!["paris".to_owned(), "oslo".to_owned()]),
-            quota: Some(Quota { bytes: Some(100_000_000_000), manifests: None, tags: Some(1), repositories: None }),
-            retention: Some(Retention { last: Some(10), untagged_ms: Some(604_800_000), ..Retention::default() }),
-            ..PolicyChange::default()
+            quota: Some(QuotaLimits { bytes: Some(10 << 30), manifests: None, tags: Some(1), repositories: None }),
+            retention: RetentionRules::parse("last=10,untagged=7d").ok(),
+            ..PolicySettings::default()
         };
         let expected = "durability all, sparse manifests refused, immutable tags v*, GC grace period 24 h, \
-             stored in paris, oslo, at most 100 GB, 1 tag, keep tags: the newest 10; keep untagged manifests for 7 d";
-        assert_eq!(describe_change(&change), expected);
-        let none = PolicyChange { immutable_tags: Some(Vec::new()), ..PolicyChange::default() };
-        assert_eq!(describe_change(&none), "no immutable tags");
+             stored in paris, oslo, at most 10GiB, 1 tag, keep tags: the newest 10; keep untagged manifests for 7 d";
+        assert_eq!(describe_change(&change.into_request("")), expected);
+        let none = PolicySettings { immutable_tags: Some(Vec::new()), ..PolicySettings::default() };
+        assert_eq!(describe_change(&none.into_request("")), "no immutable tags");
     }
 
     #[test]
@@ -296,7 +369,7 @@ mod tests {
             trash_ms: None,
             trash_prefix: None,
             schema1: None,
-            retention_prefix: None,
+            ..Policy::default()
         };
         let expected = "
   REPOSITORIES      DURABILITY  SPARSE  IMMUTABLE TAGS  GC GRACE  PLACEMENT
@@ -313,7 +386,13 @@ mod tests {
         let used = Usage { bytes: 2_000, manifests: 3, tags: 1, repositories: 1 };
         let quota = |prefix: &str, bytes, counting| {
             let allowed = Quota { bytes, tags: Some(9), ..Quota::default() };
-            QuotaStatus { prefix: prefix.to_owned(), allowed, used, counting, trash_bytes: 5_000 }
+            QuotaInForce {
+                prefix: prefix.to_owned(),
+                allowed: Some(allowed),
+                used: Some(used),
+                counting,
+                trash_bytes: 5_000,
+            }
         };
         let policy = Policy {
             prefix: "team/app".to_owned(),
@@ -328,6 +407,7 @@ mod tests {
             trash_prefix: None,
             schema1: None,
             retention_prefix: Some(String::new()),
+            ..Policy::default()
         };
         let expected = "
   QUOTAS                                          SIZE  MANIFESTS    TAGS  REPOSITORIES  IN TRASH

@@ -6,13 +6,14 @@ use domain::units::parse_duration_ms;
 use domain::{RegionName, RepositoryName};
 use health::remotes::{hit_ratio, upstream_settings, upstream_summary, url};
 use proto::admin::{
-    AddUpstreamRequest, RemoveUpstreamRequest, ShowUpstreamsRequest, UpstreamSettings, UpstreamStatus,
-    WarmUpstreamRequest,
+    AddUpstreamRequest, PreviewChangeRequest, RemoveUpstreamRequest, ShowUpstreamsRequest, UpstreamSettings,
+    UpstreamStatus, WarmUpstreamRequest,
 };
 
 use super::image::{Image, image};
+use super::preview::{Review, print_result};
 use super::remote::connection::Connection;
-use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, print_change, render_facts, state_cell, time};
+use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, render_facts, state_cell, time};
 use crate::client::{Client, READ, WRITE};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
@@ -45,6 +46,8 @@ pub(crate) enum UpstreamCommand {
         /// Keep the cached images as ordinary repositories
         #[arg(long)]
         keep_images: bool,
+        #[command(flatten)]
+        review: Review,
     },
     /// Download an image into the cache before a client asks for it
     Warm(UpstreamWarm),
@@ -102,6 +105,8 @@ pub(crate) struct UpstreamAdd {
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
+    review: Review,
+    #[command(flatten)]
     common: CommonArgs,
     #[command(flatten)]
     connection: Connection,
@@ -136,17 +141,29 @@ pub(crate) async fn run(command: UpstreamCommand) -> Result<(), Failure> {
         UpstreamCommand::List(common) => show(String::new(), common, render_list).await,
         UpstreamCommand::Status { name, common } => show(or_empty(name), common, render_each).await,
         UpstreamCommand::Warm(options) => warm(options).await,
-        UpstreamCommand::Remove { upstream: Named { name, common }, keep_images } => {
+        UpstreamCommand::Remove { upstream: Named { name, common }, keep_images, review } => {
             let request = RemoveUpstreamRequest { name: name.clone(), keep_images };
+            let preview = review
+                .run(&common, PreviewChangeRequest { remove_upstream: Some(request.clone()), ..Default::default() })
+                .await?;
+            if review.dry_run {
+                return Ok(());
+            }
             let change = common.endpoints.call(WRITE, &request, Client::remove_upstream).await?;
             let effect = if keep_images { "kept" } else { "deleted" };
-            print_change(common.output, &name, &change, &format!("upstream {name} is removed; its images are {effect}"))
+            print_result(
+                common.output,
+                &name,
+                &preview,
+                change,
+                &format!("upstream {name} is removed; its images are {effect}"),
+            )
         }
     }
 }
 
 async fn add(options: UpstreamAdd) -> Result<(), Failure> {
-    let UpstreamAdd { name, common, replace, .. } = options;
+    let UpstreamAdd { name, common, replace, review, .. } = options;
     let settings = UpstreamSettings {
         prefix: or_empty(options.prefix),
         via: or_empty(options.via),
@@ -169,8 +186,13 @@ async fn add(options: UpstreamAdd) -> Result<(), Failure> {
     };
     let connection = options.connection.resolve(options.url)?;
     let request = AddUpstreamRequest { name, connection, settings: Some(settings), replace };
+    let add_upstream = Some(AddUpstreamRequest { connection: None, ..request.clone() });
+    let preview = review.run(&common, PreviewChangeRequest { add_upstream, ..Default::default() }).await?;
+    if review.dry_run {
+        return Ok(());
+    }
     let change = common.endpoints.call(CONNECT, &request, Client::add_upstream).await?;
-    print_change(common.output, &request.name, &change, &text)
+    print_result(common.output, &request.name, &preview, change, &text)
 }
 
 async fn warm(UpstreamWarm { image, platforms, common }: UpstreamWarm) -> Result<(), Failure> {

@@ -78,7 +78,7 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
         | "TagHistory" | "Comparison" | "ShowTrust" | "ShowAccess" | "Audit" | "ShowDns" => {
             RequiredAccess::Operator(Role::View)
         }
-        "ListTrash" | "ShowTrashOperation" => RequiredAccess::Operator(Role::View),
+        "PreviewChange" | "ListTrash" | "ShowTrashOperation" => RequiredAccess::Operator(Role::View),
         "DeleteRepository" | "DeleteImage" | "DeleteTags" | "RestoreTrash" | "PurgeTrash" => {
             RequiredAccess::Operator(Role::Operate)
         }

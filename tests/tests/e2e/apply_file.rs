@@ -26,7 +26,7 @@ async fn apply(operator: &Operator, file: &str, flags: &str) -> (i32, String) {
     (output.status.code().expect("an exit code"), printed)
 }
 
-async fn report(operator: &Operator, file: &str, flags: &str, expected_code: i32) -> Value {
+pub(crate) async fn report(operator: &Operator, file: &str, flags: &str, expected_code: i32) -> Value {
     let (code, printed) = apply(operator, file, &format!("{flags} --json")).await;
     assert_eq!(code, expected_code, "{printed}");
     serde_json::from_str(printed.lines().next().expect("a report")).expect("JSON")

@@ -1,6 +1,6 @@
 //! The console's pages for policies, accounts, webhooks, the audit log and the trash.
 
-mod visitor;
+pub(crate) mod visitor;
 
 use serde_json::Value;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
@@ -230,15 +230,6 @@ async fn audit_log_lists_matching_records_newest_first() {
     let page = site.admin.open("admin/audit?action=policy&target=team").await;
     assert!(page.find("team/second").expect(&page) < page.find("team/first").expect(&page));
     assert!(!page.contains("elsewhere"), "{page}");
-    site.cluster.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dry_run_names_the_policies_that_override_a_change() {
-    let site = Site::start().await;
-    site.operator.run("policy set team/app --quota 1GB").await;
-    let preview = site.admin.preview("admin/policies/new", "prefix=team&immutable_tags=v*").await;
-    assert_eq!(code_after(&preview, "keep their own immutable tags"), "team/app");
     site.cluster.finish().await;
 }
 

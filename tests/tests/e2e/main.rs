@@ -55,6 +55,7 @@ mod network_partition;
 mod oidc;
 mod overview;
 mod peer_auth;
+mod policy_previews;
 mod pull_counts;
 mod pull_through;
 mod push_replication;

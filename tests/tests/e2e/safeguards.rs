@@ -83,7 +83,7 @@ async fn policy_change_lists_overriding_prefixes() {
         cluster.at(0).put_manifest(repository, "v1", &Manifest::padded_index(number, 100)).await.is_ok()
     };
     for repository in ["team/app", "team/web"] {
-        succeeds(&cluster, &format!("policy set {repository} --quota 50GB"));
+        succeeds(&cluster, &format!("policy set {repository} --immutable-tags rc*"));
         assert!(moves(repository, 1).await);
     }
     let printed = succeeds(&cluster, "policy set team --immutable-tags v*");

@@ -1,14 +1,13 @@
-//! Previews what changed policies would delete or move, including through rules that a prefix starts to inherit.
+//! Splits the node's preview by prefix, for the `effects` of the JSON output.
 
-use itertools::Itertools as _;
-use proto::admin::{Places, SurveyPolicyRequest};
+use std::collections::BTreeMap;
+
+use policy::ancestors;
+use proto::admin::{PlannedDeletion, PreviewChangeResponse};
 use serde::Serialize;
 
-use super::settings::{Policies, ancestors, effective};
-use crate::client::Endpoints;
-use crate::commands::gc::retention::{Retention, RetentionPreview, preview_retention, render_preview};
-use crate::commands::policy::placement::{PlacementReport, placement_report, render_scan};
-use crate::failure::Failure;
+use crate::commands::gc::retention::{RetentionCandidates, RetentionPreview};
+use crate::commands::policy::placement::PlacementReport;
 
 #[derive(Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
@@ -17,47 +16,49 @@ pub(super) enum Effect {
     Placement { prefix: String, preview: PlacementReport },
 }
 
-impl Effect {
-    pub(super) fn render(&self, colour: bool) -> String {
-        match self {
-            Effect::Retention { prefix, preview } => format!("retention under {prefix:?}: {}", render_preview(preview)),
-            Effect::Placement { prefix, preview } => {
-                render_scan(&format!("replicas under {prefix:?}"), preview, colour)
-            }
+pub(super) fn by_prefix(all: &PreviewChangeResponse, next_retention_ms: Option<u64>) -> Vec<Effect> {
+    let mut deletions = BTreeMap::<&str, Vec<&PlannedDeletion>>::new();
+    for deletion in &all.deletions {
+        deletions.entry(&deletion.repository).or_default().push(deletion);
+    }
+    let mut retained = BTreeMap::<&str, Vec<RetentionCandidates>>::new();
+    let has_rules = |prefix: &&str| all.effects.iter().any(|effect| effect.new_retention && effect.prefix == *prefix);
+    for (repository, deletions) in deletions {
+        let found = candidates(repository, &deletions);
+        if let Some(prefix) = ancestors(repository).find(has_rules)
+            && (found.untagged > 0 || deletions.iter().any(|deletion| deletion.due))
+        {
+            retained.entry(prefix).or_default().push(found);
         }
     }
+    let mut effects = Vec::new();
+    for effect in &all.effects {
+        let prefix = effect.prefix.clone();
+        if effect.new_retention {
+            let repositories = retained.remove(prefix.as_str()).unwrap_or_default();
+            let preview = RetentionPreview {
+                revision: all.revision,
+                looked_at: effect.repositories,
+                repositories,
+                next_retention_ms,
+            };
+            effects.push(Effect::Retention { prefix: prefix.clone(), preview });
+        }
+        effects.extend(effect.replicas.clone().map(|replicas| Effect::Placement { prefix, preview: replicas.into() }));
+    }
+    effects
 }
 
-/// Leaves out prefixes that hold nothing.
-pub(super) async fn preview(
-    endpoints: &Endpoints,
-    before: &Policies,
-    after: &Policies,
-) -> Result<Vec<Effect>, Failure> {
-    let has_policy = |prefix: &&str| before.contains_key(*prefix) || after.contains_key(*prefix);
-    let mut effects = Vec::new();
-    for prefix in before.keys().merge(after.keys()).dedup() {
-        let [old, new] = [before, after].map(|all| effective(all, prefix, |policy| &policy.retention));
-        if old != new && new != Retention::default() {
-            let mut preview = preview_retention(endpoints, prefix, Some(new)).await?;
-            // Repositories under a longer prefix belong to the preview of that prefix.
-            preview.repositories.retain(|found| ancestors(&found.repository).find(has_policy) == Some(prefix));
-            effects.extend((preview.looked_at > 0).then(|| Effect::Retention { prefix: prefix.clone(), preview }));
-        }
-        let [old, new] = [before, after].map(|all| {
-            (effective(all, prefix, |policy| &policy.placement), effective(all, prefix, |policy| &policy.durability))
-        });
-        if old != new {
-            let request = SurveyPolicyRequest {
-                prefix: prefix.clone(),
-                below: true,
-                placement: (old.0 != new.0).then(|| Places { regions: Vec::from_iter(new.0) }),
-                durability: Some(new.1.to_string()),
-                ..SurveyPolicyRequest::default()
-            };
-            let preview = placement_report(endpoints, request).await?;
-            effects.extend((preview.blobs > 0).then(|| Effect::Placement { prefix: prefix.clone(), preview }));
+fn candidates(repository: &str, deletions: &[&PlannedDeletion]) -> RetentionCandidates {
+    let mut found =
+        RetentionCandidates { repository: repository.to_owned(), tags: Vec::new(), manifests: Vec::new(), untagged: 0 };
+    for PlannedDeletion { tag, digest, pushed_at_ms, due, .. } in deletions {
+        match (tag.is_empty(), due) {
+            (false, true) => found.tags.push((tag.clone(), digest.clone(), *pushed_at_ms)),
+            (false, false) => {}
+            (true, true) => found.manifests.push(digest.clone()),
+            (true, false) => found.untagged += 1,
         }
     }
-    Ok(effects)
+    found
 }

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use domain::units::{exact_duration, exact_size};
+use domain::units::exact_duration;
+use policy::{PolicySettings, RetentionRules, Setting};
 use proto::admin::Actions;
 use toml::Value;
 
-use super::settings::{Grant, Names, Policy, ResourceId, SECTIONS, Settings, Webhook, inherited};
-use crate::commands::gc::retention::Retention;
-use crate::commands::policy::args::Quota;
+use super::settings::{Grant, Names, ResourceId, SECTIONS, Settings, Webhook};
 use crate::commands::webhook::default_kinds;
 
 /// The keys and values of an entry, without those that identify it.
@@ -19,7 +18,7 @@ const RECEIVER: &str = "receiver";
 
 pub(super) fn entries(settings: &Settings) -> BTreeMap<ResourceId, Fields> {
     let Settings { policies, groups, grants, webhooks } = settings;
-    let policies = policies.iter().map(|(prefix, policy)| (ResourceId::policy(prefix), policy_fields(policy)));
+    let policies = policies.own.iter().map(|(prefix, policy)| (ResourceId::policy(prefix), policy_fields(policy)));
     // A group exists only as long as it has members.
     let groups = groups.iter().filter(|(_, members)| !members.is_empty());
     let groups = groups.map(|(name, all)| (ResourceId::Group { name: name.clone() }, vec![("members", list(all))]));
@@ -32,8 +31,13 @@ pub(super) fn entries(settings: &Settings) -> BTreeMap<ResourceId, Fields> {
 
 /// Removes the values that a policy has without declaring them.
 pub(super) fn without_inherited(settings: &Settings, id: &ResourceId, mut fields: Fields) -> Fields {
-    if let ResourceId::Policy { prefix } = id {
-        let inherited = policy_fields(&inherited(&settings.policies, prefix));
+    if let ResourceId::Policy { prefix } = id
+        && (settings.policies.stores_copies || prefix.is_empty())
+    {
+        let mut implied = PolicySettings::default();
+        implied.fill(Setting::COPIED, &settings.policies.inherited(prefix));
+        implied.durability = implied.durability.filter(|_| !prefix.is_empty());
+        let inherited = policy_fields(&implied);
         fields.retain(|field| !inherited.contains(field));
     }
     fields
@@ -73,38 +77,33 @@ pub(super) fn to_json(settings: &Settings) -> BTreeMap<&'static str, Vec<Value>>
     sections
 }
 
-fn policy_fields(policy: &Policy) -> Fields {
-    let Quota { bytes, manifests, tags, repositories } = policy.quota;
-    let quota = present([
-        ("size", bytes.map(|bytes| exact_size(bytes).into())),
-        ("manifests", manifests.map(count)),
-        ("tags", tags.map(count)),
-        ("repositories", repositories.map(count)),
-    ]);
-    let placement = |regions: &Names| if regions.is_empty() { "everywhere".into() } else { list(regions) };
+fn policy_fields(policy: &PolicySettings) -> Fields {
+    let text = |setting| policy.text(setting).map(Value::from);
+    let regions = policy.placement.as_ref().filter(|regions| !regions.is_empty());
     present([
-        ("durability", policy.durability.map(|durability| durability.to_string().into())),
-        ("schema1", policy.schema1.map(|accepts| if accepts { "accept" } else { "refuse" }.into())),
-        ("sparse", policy.sparse.map(|sparse| if sparse { "accept" } else { "refuse" }.into())),
+        ("durability", text(Setting::Durability)),
+        ("schema1", text(Setting::Schema1)),
+        ("sparse", text(Setting::Sparse)),
         ("immutable_tags", policy.immutable_tags.as_ref().map(list)),
-        ("placement", policy.placement.as_ref().map(placement)),
-        ("quota", table(quota)),
-        ("retention", policy.retention.as_ref().map(retention)),
-        ("trash", policy.trash_ms.map(|ms| if ms == 0 { "off".into() } else { duration(ms) })),
-        ("gc_grace", policy.gc_grace_ms.map(duration)),
+        ("placement", regions.map(list).or_else(|| text(Setting::Placement))),
+        ("residency", text(Setting::Residency)),
+        ("quota", policy.quota.and_then(|quota| table(rule_fields(quota.entries())))),
+        ("retention", policy.retention.as_ref().and_then(retention).or_else(|| text(Setting::Retention))),
+        ("trash", text(Setting::Trash)),
+        ("gc_grace", text(Setting::GcGrace)),
     ])
 }
 
-fn retention(Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }: &Retention) -> Value {
-    let rules = present([
-        ("last", last.map(Value::from)),
-        ("pushed", pushed_ms.map(duration)),
-        ("pulled", pulled_ms.map(duration)),
-        ("matching", (!matching.is_empty()).then(|| matching.clone().into())),
-        ("untagged", untagged_ms.map(duration)),
-        ("size", size_bytes.map(|bytes| exact_size(bytes).into())),
-    ]);
-    table(rules).unwrap_or_else(|| "none".into())
+fn retention(rules: &RetentionRules) -> Option<Value> {
+    let mut fields = rule_fields(rules.entries());
+    fields.retain(|(key, _)| *key != "matching");
+    fields.extend((!rules.matching.is_empty()).then(|| ("matching", list(&rules.matching))));
+    table(fields)
+}
+
+/// TOML integers are signed, so the largest counts stay strings.
+fn rule_fields(entries: Vec<(&'static str, String)>) -> Fields {
+    entries.into_iter().map(|(key, text)| (key, text.parse().map_or(Value::String(text), Value::Integer))).collect()
 }
 
 fn grant_fields(Grant { permissions, tags }: &Grant) -> Fields {
@@ -143,11 +142,6 @@ fn table(fields: Fields) -> Option<Value> {
 
 fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> Value {
     Vec::from_iter(names.into_iter().cloned().collect::<Names>()).into()
-}
-
-/// TOML integers are signed, so the largest counts become strings.
-fn count(count: u64) -> Value {
-    i64::try_from(count).map_or_else(|_| count.to_string().into(), Value::Integer)
 }
 
 fn duration(ms: u64) -> Value {

@@ -5,15 +5,14 @@ use std::str::FromStr;
 
 use domain::event::{Format, Kind};
 use domain::role::{is_operator_name, is_user_robot_name};
+use policy::{EVERYWHERE, PolicySettings, QuotaLimits, RetentionRules, parse_trash};
 use proto::admin::WebhookSettings;
 
 use super::document::{self, Problem, Table, Value};
-use super::settings::{Destination, Grant, Names, Policy, ResourceId, SECTIONS, Settings, Webhook};
+use super::settings::{Destination, Grant, Names, ResourceId, SECTIONS, Settings, Webhook};
 use crate::commands::access::permissions::{NETWORK_PREFIX, canonical_grantee, parse_permissions};
-use crate::commands::gc::retention::{Retention, retention};
-use crate::commands::policy::args::{Quota, quota};
 use crate::commands::webhook::default_kinds;
-use crate::value_parsers::{bytes, durability, duration_ms, repository};
+use crate::value_parsers::{durability, duration_ms, repository};
 
 const POLICY_KEYS: &[&str] = &[
     "prefix",
@@ -22,6 +21,7 @@ const POLICY_KEYS: &[&str] = &[
     "schema1",
     "immutable_tags",
     "placement",
+    "residency",
     "quota",
     "retention",
     "trash",
@@ -94,65 +94,67 @@ pub(super) fn parse(text: &str, environment: &Environment<'_>) -> Result<Setting
 
 fn read_policy(table: &mut Table<'_, '_>, settings: &mut Settings) -> Option<ResourceId> {
     table.require(&["prefix"]);
-    let mut policy = Policy {
-        durability: table.value("durability", durability),
-        schema1: table.value("schema1", |text| switch(text, "accept", "refuse")),
-        sparse: table.value("sparse", |text| switch(text, "accept", "refuse")),
-        immutable_tags: table.list("immutable_tags", word),
-        placement: table.list("placement", word),
-        retention: read_retention(table),
-        trash_ms: table.value("trash", |text| if text.eq_ignore_ascii_case("off") { Ok(0) } else { duration_ms(text) }),
-        quota: read_quota(table).unwrap_or_default(),
-        gc_grace_ms: table.value("gc_grace", duration_ms),
-    };
+    let mut placement: Option<Names> = table.list("placement", word);
     // Exactly one of the two is allowed: the word, or some regions.
-    if policy.placement.as_mut().is_some_and(|regions| regions.remove("everywhere") != regions.is_empty()) {
+    if placement.as_mut().is_some_and(|regions| regions.remove(EVERYWHERE) != regions.is_empty()) {
         table.reject("placement", "expected either \"everywhere\" or a list of at least one region");
     }
+    let policy = PolicySettings {
+        durability: table.value("durability", durability).map(|durability| durability.to_string()),
+        schema1: table.value("schema1", |text| switch(text, "accept", "refuse")),
+        sparse: table.value("sparse", |text| switch(text, "accept", "refuse")),
+        immutable_tags: table.list::<_, Names>("immutable_tags", word).map(Vec::from_iter),
+        placement: placement.map(Vec::from_iter),
+        strict_residency: table.value("residency", |text| switch(text, "strict", "off")),
+        retention: read_retention(table),
+        trash_ms: table.value("trash", parse_trash),
+        quota: read_quota(table),
+        gc_grace_ms: table.value("gc_grace", duration_ms),
+    };
     let prefix = table.value("prefix", prefix)?;
     if !prefix.is_empty() && policy.gc_grace_ms.is_some() {
         table.reject("gc_grace", "this setting is registry-wide; move it to the policy with prefix = \"\"");
     }
-    settings.policies.insert(prefix.clone(), policy);
+    settings.policies.own.insert(prefix.clone(), policy);
     Some(ResourceId::Policy { prefix })
 }
 
-fn read_quota(policy: &mut Table<'_, '_>) -> Option<Quota> {
+fn read_quota(policy: &mut Table<'_, '_>) -> Option<QuotaLimits> {
     let node = policy.get("quota")?;
     if matches!(node.value, Value::Scalar(_)) {
-        return policy.value("quota", quota);
+        return policy.value("quota", QuotaLimits::parse);
     }
-    let mut table = Table::open(node, &["size", "manifests", "tags", "repositories"], policy.problems)?;
-    Some(Quota {
-        bytes: table.value("size", bytes),
-        manifests: table.value("manifests", number),
-        tags: table.value("tags", number),
-        repositories: table.value("repositories", number),
-    })
+    let mut table = Table::open(node, QuotaLimits::KEYS, policy.problems)?;
+    Some(read_rules(&mut table, QuotaLimits::KEYS, QuotaLimits::set))
 }
 
-fn read_retention(policy: &mut Table<'_, '_>) -> Option<Retention> {
+fn read_retention(policy: &mut Table<'_, '_>) -> Option<RetentionRules> {
     let node = policy.get("retention")?;
-    let mut rules = if matches!(node.value, Value::Scalar(_)) {
-        policy.value("retention", retention)?
-    } else {
-        let mut table =
-            Table::open(node, &["last", "pushed", "pulled", "matching", "untagged", "size"], policy.problems)?;
-        let matching: Vec<String> = table.list("matching", word).unwrap_or_default();
-        if !matching.is_empty() && ["last", "pushed", "pulled", "size"].iter().all(|rule| table.get(rule).is_none()) {
-            table.reject("matching", "this only exempts tags from other rules; add last, pushed or pulled");
-        }
-        Retention {
-            last: table.value("last", number),
-            pushed_ms: table.value("pushed", duration_ms),
-            pulled_ms: table.value("pulled", duration_ms),
-            matching,
-            untagged_ms: table.value("untagged", duration_ms),
-            size_bytes: table.value("size", bytes),
-        }
-    };
-    rules.matching.sort();
+    if matches!(node.value, Value::Scalar(_)) {
+        return policy.value("retention", RetentionRules::parse);
+    }
+    let mut table = Table::open(node, RetentionRules::KEYS, policy.problems)?;
+    let rules = read_rules(&mut table, RetentionRules::KEYS, RetentionRules::set);
+    if let Err(reason) = rules.check() {
+        table.reject("matching", &reason);
+    }
     Some(rules)
+}
+
+fn read_rules<T: Default>(
+    table: &mut Table<'_, '_>,
+    keys: &[&str],
+    set: fn(&mut T, &str, &str) -> Result<(), String>,
+) -> T {
+    let mut rules = T::default();
+    for key in keys {
+        let values =
+            if *key == "matching" { table.list(key, word) } else { table.value(key, word).map(|one| vec![one]) };
+        if let Err(reason) = values.iter().flatten().try_for_each(|value| set(&mut rules, key, value)) {
+            table.reject(key, &reason);
+        }
+    }
+    rules
 }
 
 fn read_group(table: &mut Table<'_, '_>, settings: &mut Settings) -> Option<ResourceId> {

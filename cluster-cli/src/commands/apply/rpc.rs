@@ -2,21 +2,14 @@
 
 use std::time::Duration;
 
-use domain::{Durability, RegionName};
 use proto::admin::check_setting_request::Setting;
-use proto::admin::{
-    CheckSettingRequest, CheckSettingResponse, Policy as WirePolicy, Quota as WireQuota, Retention as WireRetention,
-    ShowAccessRequest, ShowPoliciesRequest, ShowWebhooksRequest,
-};
-use tokio::time::Instant;
+use proto::admin::{CheckSettingRequest, CheckSettingResponse, ShowAccessRequest, ShowWebhooksRequest};
 use tonic::Code;
 
-use super::settings::{Grant, Policy, Snapshot, Webhook};
+use super::settings::{Grant, Snapshot, Webhook};
 use crate::client::{CallOptions, Client, Endpoints, READ, WRITE};
 use crate::cluster::RegionState;
-use crate::commands::gc::retention::Retention;
-use crate::commands::policy::args::Quota;
-use crate::commands::policy::rpc::fetch_policies;
+use crate::commands::policy::rpc::{fetch_policies, set_policy_in_turn};
 use crate::failure::Failure;
 use crate::output::errln;
 
@@ -24,8 +17,6 @@ use crate::output::errln;
 const FORMAT_LEVEL_MIN: u32 = 11;
 /// Checking a webhook includes a DNS lookup.
 const CHECK: CallOptions = CallOptions { deadline: Duration::from_secs(20), is_write: false };
-const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(500);
-const PLACEMENT_WAIT_MAX: Duration = Duration::from_secs(600);
 
 pub(super) async fn read_cluster(endpoints: &Endpoints) -> Result<Snapshot, Failure> {
     let cluster = endpoints.cluster().await?;
@@ -42,12 +33,9 @@ pub(super) async fn read_cluster(endpoints: &Endpoints) -> Result<Snapshot, Fail
         snapshot.regions.insert(region.name.clone(), domain.clone());
     }
     // Policies come first: reading them makes the node catch up with the leader, and reading accounts does not.
-    let mut request = ShowPoliciesRequest { from: Some(String::new()), ..ShowPoliciesRequest::default() };
-    while request.from.is_some() {
-        let page = endpoints.call(READ, &request, Client::show_policies).await?;
-        snapshot.settings.policies.extend(page.policies.into_iter().map(policy_from_wire));
-        request.from = Some(page.next).filter(|next| !next.is_empty());
-    }
+    let policies = fetch_policies(endpoints, None).await?;
+    snapshot.settings.policies = policies.model;
+    snapshot.next_retention_ms = policies.next_run_ms;
     read_access(endpoints, &mut snapshot).await?;
     for hook in endpoints.call(READ, &ShowWebhooksRequest {}, Client::show_webhooks).await?.webhooks {
         let (receiver, settings) = (hook.receiver, hook.settings.unwrap_or_default());
@@ -78,30 +66,6 @@ async fn read_access(endpoints: &Endpoints, snapshot: &mut Snapshot) -> Result<(
     Ok(())
 }
 
-fn policy_from_wire(wire: WirePolicy) -> (String, Policy) {
-    let WireQuota { bytes, manifests, tags, repositories } =
-        wire.quotas.first().and_then(|quota| quota.allowed).unwrap_or_default();
-    // A placement keeps listing a region that has left, under a description instead of a name.
-    let regions = wire.regions.into_iter().filter(|region| RegionName::parse(region).is_ok());
-    let policy = Policy {
-        durability: Durability::parse(&wire.durability).ok(),
-        schema1: wire.schema1,
-        sparse: Some(wire.sparse),
-        immutable_tags: Some(wire.immutable_tags.into_iter().collect()),
-        placement: (wire.placement_prefix == wire.prefix).then(|| regions.collect()),
-        retention: wire.retention.map(
-            |WireRetention { last, pushed_ms, pulled_ms, mut matching, untagged_ms, size_bytes }| {
-                matching.sort();
-                Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }
-            },
-        ),
-        trash_ms: wire.trash_ms.filter(|_| wire.trash_prefix == wire.prefix),
-        quota: Quota { bytes, manifests, tags, repositories },
-        gc_grace_ms: wire.gc_grace_ms,
-    };
-    (wire.prefix, policy)
-}
-
 /// True if the operator's role allows [`check`]. The node looks at the role before it refuses the empty request.
 pub(super) async fn may_check(endpoints: &Endpoints) -> Result<bool, Failure> {
     let probe = async |client: &mut Client, request| match client.check_setting(request).await {
@@ -117,6 +81,7 @@ pub(super) async fn check(endpoints: &Endpoints, mut setting: Setting) -> Result
     if let Setting::Policy(policy) = &mut setting {
         // Whether these are valid depends on earlier steps, so the planner checks them.
         (policy.durability, policy.placement, policy.inherit, policy.remove) = (None, None, Vec::new(), false);
+        policy.strict_residency = None;
     }
     endpoints.call(CHECK, &CheckSettingRequest { setting: Some(setting) }, Client::check_setting).await
 }
@@ -124,12 +89,7 @@ pub(super) async fn check(endpoints: &Endpoints, mut setting: Setting) -> Result
 /// Returns the revision, and the signing secret if the request created a webhook.
 pub(super) async fn send(endpoints: &Endpoints, setting: &Setting) -> Result<(u64, Option<String>), Failure> {
     let revision = match setting {
-        Setting::Policy(request) => {
-            if request.placement.is_some() || request.remove || !request.inherit.is_empty() {
-                wait_for_placement(endpoints).await?;
-            }
-            endpoints.call(WRITE, request, Client::set_policy).await?.revision
-        }
+        Setting::Policy(request) => set_policy_in_turn(endpoints, request).await?,
         Setting::Group(request) => endpoints.call(WRITE, request, Client::set_group).await?.revision,
         Setting::Grant(request) => endpoints.call(WRITE, request, Client::set_grant).await?.revision,
         Setting::Webhook(request) => {
@@ -138,20 +98,4 @@ pub(super) async fn send(endpoints: &Endpoints, setting: &Setting) -> Result<(u6
         }
     };
     Ok((revision, None))
-}
-
-/// A cluster runs one placement change at a time.
-async fn wait_for_placement(endpoints: &Endpoints) -> Result<(), Failure> {
-    let (started, mut is_announced) = (Instant::now(), false);
-    while let Some(prefix) = fetch_policies(endpoints, None).await?.moving_prefix {
-        if started.elapsed() > PLACEMENT_WAIT_MAX {
-            let message = format!("the placement change for {prefix:?} is still in progress");
-            return Err(Failure::unavailable(message, "wait until `cluster-cli policy show` no longer reports it"));
-        }
-        if !std::mem::replace(&mut is_announced, true) {
-            errln!("waiting for the placement change for {prefix:?} to finish");
-        }
-        tokio::time::sleep(PLACEMENT_POLL_INTERVAL).await;
-    }
-    Ok(())
 }

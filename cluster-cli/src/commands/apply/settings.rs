@@ -3,18 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use domain::Durability;
+use policy::Policies;
 use proto::admin::{Actions, WebhookSettings};
 use serde::Serialize;
-
-use crate::commands::gc::retention::Retention;
-use crate::commands::policy::args::Quota;
 
 /// The top-level keys of a file.
 pub(super) const SECTIONS: [&str; 4] = ["policy", "group", "grant", "webhook"];
 
 pub(super) type Names = BTreeSet<String>;
-pub(super) type Policies = BTreeMap<String, Policy>;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
@@ -65,53 +61,6 @@ pub(super) struct Settings {
     pub(super) webhooks: BTreeMap<String, Webhook>,
 }
 
-/// The settings of one prefix. `None` stands for the value of the parent prefix.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Policy {
-    // A cluster stores these three in every policy, so only a file can leave them out.
-    pub(super) durability: Option<Durability>,
-    pub(super) schema1: Option<bool>,
-    pub(super) sparse: Option<bool>,
-    pub(super) immutable_tags: Option<Names>,
-    /// Empty means every region.
-    pub(super) placement: Option<Names>,
-    pub(super) retention: Option<Retention>,
-    /// Zero turns the trash off.
-    pub(super) trash_ms: Option<u64>,
-    pub(super) quota: Quota,
-    /// Only for the empty prefix.
-    pub(super) gc_grace_ms: Option<u64>,
-}
-
-/// The prefix itself, and then its parents up to the empty prefix.
-pub(super) fn ancestors(prefix: &str) -> impl Iterator<Item = &str> {
-    std::iter::successors(Some(prefix), |prefix| {
-        (!prefix.is_empty()).then(|| prefix.rsplit_once('/').map_or("", |(parent, _)| parent))
-    })
-}
-
-/// The value of a setting that applies under `prefix`.
-pub(super) fn effective<T: Clone + Default>(
-    policies: &Policies,
-    prefix: &str,
-    setting: impl Fn(&Policy) -> &Option<T>,
-) -> T {
-    ancestors(prefix).find_map(|prefix| setting(policies.get(prefix)?).clone()).unwrap_or_default()
-}
-
-/// What a cluster stores for a new policy without settings.
-pub(super) fn inherited(policies: &Policies, prefix: &str) -> Policy {
-    let Some(parent) = ancestors(prefix).nth(1) else {
-        return Policy { sparse: Some(false), immutable_tags: Some(Names::new()), ..Policy::default() };
-    };
-    Policy {
-        durability: Some(effective(policies, parent, |policy| &policy.durability)),
-        sparse: Some(effective(policies, parent, |policy| &policy.sparse)),
-        immutable_tags: Some(effective(policies, parent, |policy| &policy.immutable_tags)),
-        ..Policy::default()
-    }
-}
-
 #[derive(Clone, Default)]
 pub(super) struct Grant {
     pub(super) permissions: Actions,
@@ -148,6 +97,7 @@ pub(super) struct Destination {
 pub(super) struct Snapshot {
     pub(super) settings: Settings,
     pub(super) accounts: Names,
+    pub(super) next_retention_ms: Option<u64>,
     /// The regions that can store blobs, each with its failure domain. Regions that share a bucket have the same one.
     pub(super) regions: BTreeMap<String, String>,
     /// For each webhook, the encrypted settings that differ from the file.

@@ -5,7 +5,7 @@ use proto::admin::check_setting_request::Setting;
 
 use super::document::Problem;
 use super::file::{self, Environment, SettingsFile};
-use super::plan::{Plan, plan, validate};
+use super::plan::{Plan, has_drift, plan, validate};
 use super::settings::Snapshot;
 use super::{diff, export, steps};
 
@@ -139,11 +139,11 @@ fn parent_loses_its_retention_rule_before_a_child_inherits() {
 }
 
 #[test]
-fn durability_fits_the_placement_after_every_step() {
+fn durability_and_placement_change_in_one_request() {
     let wide = "policy = [{ prefix = 'a', durability = 3 }]";
     let narrow = "policy = [{ prefix = 'a', durability = 1, placement = 'paris' }]";
-    assert_eq!(policy_requests(wide, narrow).map(|request| request.durability.is_some()), [true, false]);
-    assert_eq!(policy_requests(narrow, wide).map(|request| request.durability.is_some()), [false, true]);
+    assert_eq!(policy_requests(wide, narrow).map(|request| request.durability.is_some()), [true]);
+    assert_eq!(policy_requests(narrow, wide).map(|request| request.durability.is_some()), [true]);
 }
 
 #[test]
@@ -166,13 +166,16 @@ fn placement_that_a_child_cannot_inherit_is_a_problem() {
 }
 
 #[test]
-fn override_outside_the_file_gets_a_warning() {
-    let plan = plan_between("policy = [{ prefix = 'a/b' }]", "policy = [{ prefix = 'a', durability = 'all' }]", false);
-    assert!(plan.warnings[0].contains("keeps its own durability"), "{:?}", plan.warnings);
+fn new_policy_sends_no_inherited_value() {
+    let [request] = policy_requests("policy = []", "policy = [{ prefix = 'a' }]");
+    assert_eq!(request, SetPolicyRequest { prefix: "a".to_owned(), ..Default::default() });
 }
 
 #[test]
-fn end_of_immutability_gets_a_warning() {
-    let plan = plan_between("policy = [{ prefix = 'a', immutable_tags = 'v*' }]", "policy = []", true);
-    assert!(plan.warnings[0].contains("`v*` lose their protection"), "{:?}", plan.warnings);
+fn copy_of_the_parents_value_is_released_but_is_no_drift() {
+    for (value, is_drift) in [("majority", false), ("local", true)] {
+        let before = format!("policy = [{{ prefix = 'a', durability = '{value}' }}]");
+        let plan = plan_between(&before, "policy = [{ prefix = 'a' }]", false);
+        assert_eq!((plan.changes.len(), has_drift(&plan, &cluster(&before).settings)), (1, is_drift));
+    }
 }

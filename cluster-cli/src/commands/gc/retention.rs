@@ -1,60 +1,15 @@
-//! Retention rules, and a preview of what they would delete.
+//! Lists what retention rules would delete.
 
-use proto::admin::{ExpiringRepository, Retention as WireRetention, SurveyRetentionRequest, SurveyRetentionResponse};
+use proto::admin::{ExpiringRepository, Retention, SurveyRetentionRequest, SurveyRetentionResponse};
 use serde::Serialize;
 
 use crate::client::{Client, Endpoints, READ};
 use crate::failure::Failure;
 use crate::output::progress::Progress;
 use crate::output::units;
-use crate::value_parsers::{bytes, duration_ms};
 
 /// Maximum number of tags, and of manifests, listed per repository in text output.
 const LISTED_MAX: usize = 20;
-
-/// Rules that select the tags and manifests to keep.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct Retention {
-    /// Number of most recent tags to keep.
-    pub(crate) last: Option<u32>,
-    pub(crate) pushed_ms: Option<u64>,
-    pub(crate) pulled_ms: Option<u64>,
-    pub(crate) matching: Vec<String>,
-    /// How long unreferenced manifests are kept. `None` means forever.
-    pub(crate) untagged_ms: Option<u64>,
-    /// Total size above which the least recently pulled images are evicted.
-    pub(crate) size_bytes: Option<u64>,
-}
-
-/// Parses `last=10,pushed=30d,pulled=90d,matching=v*,untagged=7d,size=100GB` or `none`.
-pub(crate) fn retention(text: &str) -> Result<Retention, String> {
-    let mut retention = Retention::default();
-    if text.eq_ignore_ascii_case("none") {
-        return Ok(retention);
-    }
-    for part in text.split(',').map(str::trim) {
-        let usage = "expected last=N, pushed=30d, pulled=90d, matching=GLOB, untagged=7d, size=100GB or none";
-        let (rule, value) = part.split_once('=').ok_or(usage)?;
-        match rule {
-            "last" => {
-                let last = value.parse().ok().filter(|last| *last > 0);
-                retention.last =
-                    Some(last.ok_or_else(|| format!("last=N requires a positive integer, got `{value}`"))?);
-            }
-            "pushed" => retention.pushed_ms = Some(duration_ms(value)?),
-            "pulled" => retention.pulled_ms = Some(duration_ms(value)?),
-            "matching" => retention.matching.push(value.to_owned()),
-            "untagged" => retention.untagged_ms = Some(duration_ms(value)?),
-            "size" => retention.size_bytes = Some(bytes(value)?),
-            _ => return Err(usage.to_owned()),
-        }
-    }
-    let deletes_tags = retention.last.is_some() || retention.pushed_ms.is_some() || retention.pulled_ms.is_some();
-    if !retention.matching.is_empty() && !deletes_tags && retention.size_bytes.is_none() {
-        return Err("matching=GLOB only exempts tags from other rules; add last=N, pushed=… or pulled=…".to_owned());
-    }
-    Ok(retention)
-}
 
 /// Lists what would be deleted, grouped by repository.
 pub(crate) fn render_preview(preview: &RetentionPreview) -> String {
@@ -104,11 +59,6 @@ pub(crate) struct RetentionPreview {
     pub(crate) next_retention_ms: Option<u64>,
 }
 
-pub(crate) fn retention_to_wire(retention: Retention) -> WireRetention {
-    let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = retention;
-    WireRetention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }
-}
-
 fn candidates_from_wire(wire: ExpiringRepository) -> RetentionCandidates {
     let ExpiringRepository { repository, tags, manifests, untagged } = wire;
     let tags = tags.into_iter().map(|tag| (tag.tag, tag.digest, tag.at_ms)).collect();
@@ -121,7 +71,6 @@ pub(crate) async fn preview_retention(
     prefix: &str,
     retention: Option<Retention>,
 ) -> Result<RetentionPreview, Failure> {
-    let retention = retention.map(retention_to_wire);
     let mut request =
         SurveyRetentionRequest { prefix: prefix.to_owned(), below: true, retention, after: String::new() };
     let mut preview = RetentionPreview::default();
@@ -145,26 +94,6 @@ pub(crate) async fn preview_retention(
 mod tests {
 
     use super::*;
-
-    #[test]
-    fn retention_parses_rules_and_rejects_invalid_input() {
-        let expected = Retention {
-            last: Some(10),
-            pushed_ms: Some(86_400_000),
-            pulled_ms: Some(3_600_000),
-            matching: vec!["v*".to_owned(), "*-lts".to_owned()],
-            untagged_ms: Some(60_000),
-            size_bytes: Some(2_000),
-        };
-        assert_eq!(
-            retention("last=10,pushed=1d,pulled=1h,matching=v*,matching=*-lts,untagged=1min,size=2kB"),
-            Ok(expected)
-        );
-        assert_eq!(retention("none"), Ok(Retention::default()));
-        for invalid in ["", "last=0", "last", "matching=v*", "pushed=soon", "age=3d"] {
-            assert!(retention(invalid).is_err(), "{invalid}");
-        }
-    }
 
     #[test]
     fn preview_lists_expired_tags_and_manifests() {

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use domain::{RegionName, RepositoryName};
 use proto::admin::{ImportSettings, StartImportRequest};
 
+use crate::commands::preview::Review;
 use crate::commands::remote::connection::Connection;
 use crate::commands::remote::{Named, or_empty};
 use crate::failure::Failure;
@@ -60,6 +61,8 @@ pub(crate) enum ImportCommand {
         /// Detach the source even if it is unreachable or differences remain
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        review: Review,
     },
     /// List imports and their progress
     #[command(after_help = "Examples:\n  cluster-cli import list --json")]
@@ -76,9 +79,14 @@ pub(crate) enum ImportCommand {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Delete an import. The images that it copied remain
+    /// Delete an import. The images that it copied remain, and retention applies to them
     #[command(after_help = "Examples:\n  cluster-cli import cancel old")]
-    Cancel(Named),
+    Cancel {
+        #[command(flatten)]
+        import: Named,
+        #[command(flatten)]
+        review: Review,
+    },
 }
 
 #[derive(Args, Clone, Debug)]

@@ -1,6 +1,6 @@
 //! Reports which blobs each region stores, has to fetch and has to drop.
 
-use proto::admin::{RegionSurvey as WireRegionPlacement, SurveyPolicyRequest, SurveyPolicyResponse};
+use proto::admin::{RegionSurvey, SurveyPolicyRequest, SurveyPolicyResponse};
 use serde::Serialize;
 
 use crate::client::{Client, Endpoints, READ};
@@ -19,7 +19,7 @@ pub(crate) fn render_scan(title: &str, scan: &PlacementReport, colour: bool) -> 
         0 => units::DASH.to_owned(),
         blobs => format!("{} · {}", units::thousands(blobs), units::bytes(bytes)),
     };
-    let row = |region: &RegionPlacement| {
+    let row = |region: &RegionSurvey| {
         vec![
             region.region.clone().into(),
             if region.keeps { "replicated" } else { "on demand" }.into(),
@@ -48,7 +48,7 @@ pub(crate) struct PlacementReport {
     pub(crate) repositories: u64,
     pub(crate) blobs: u64,
     pub(crate) bytes: u64,
-    pub(crate) regions: Vec<RegionPlacement>,
+    pub(crate) regions: Vec<RegionSurvey>,
     /// Number of blobs with fewer replicas than the durability policy requires.
     pub(crate) below_blobs: u64,
     pub(crate) below_bytes: u64,
@@ -56,17 +56,12 @@ pub(crate) struct PlacementReport {
     pub(crate) below: Vec<String>,
 }
 
-/// The blobs that one region stores, has to fetch (`copy_*`) and has to delete (`drop_*`).
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct RegionPlacement {
-    pub(crate) region: String,
-    pub(crate) keeps: bool,
-    pub(crate) held_blobs: u64,
-    pub(crate) held_bytes: u64,
-    pub(crate) copy_blobs: u64,
-    pub(crate) copy_bytes: u64,
-    pub(crate) drop_blobs: u64,
-    pub(crate) drop_bytes: u64,
+impl From<SurveyPolicyResponse> for PlacementReport {
+    fn from(page: SurveyPolicyResponse) -> Self {
+        let mut report = PlacementReport::default();
+        report.add_page(page);
+        report
+    }
 }
 
 impl PlacementReport {
@@ -81,27 +76,21 @@ impl PlacementReport {
         self.below.truncate(EXAMPLES_MAX);
         for counts in page.regions {
             match self.regions.iter_mut().find(|region| region.region == counts.region) {
-                Some(region) => region.add_page(&counts),
-                None => {
-                    let mut region = RegionPlacement { region: counts.region.clone(), ..RegionPlacement::default() };
-                    region.add_page(&counts);
-                    self.regions.push(region);
-                }
+                Some(region) => add_counts(region, &counts),
+                None => self.regions.push(counts),
             }
         }
     }
 }
 
-impl RegionPlacement {
-    fn add_page(&mut self, page: &WireRegionPlacement) {
-        self.keeps |= page.keeps;
-        self.held_blobs += page.held_blobs;
-        self.held_bytes += page.held_bytes;
-        self.copy_blobs += page.copy_blobs;
-        self.copy_bytes += page.copy_bytes;
-        self.drop_blobs += page.drop_blobs;
-        self.drop_bytes += page.drop_bytes;
-    }
+fn add_counts(total: &mut RegionSurvey, page: &RegionSurvey) {
+    total.keeps |= page.keeps;
+    total.held_blobs += page.held_blobs;
+    total.held_bytes += page.held_bytes;
+    total.copy_blobs += page.copy_blobs;
+    total.copy_bytes += page.copy_bytes;
+    total.drop_blobs += page.drop_blobs;
+    total.drop_bytes += page.drop_bytes;
 }
 
 /// Counts the affected blobs per region. A placement or durability in the request is simulated.

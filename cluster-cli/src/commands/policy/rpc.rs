@@ -1,20 +1,26 @@
 //! Admin API calls for `policy`.
 
-use domain::{Durability, RepositoryName};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use domain::RepositoryName;
+use policy::{Policies, Setting};
 use proto::admin::{
-    Globs, ListTrashRequest, Places, Policy as WirePolicy, Quota as WireQuota, QuotaInForce as WireQuotaStatus,
-    Retention as WireRetention, SetPolicyRequest, ShowMirrorsRequest, ShowPoliciesRequest, ShowPoliciesResponse,
-    Usage as WireUsage,
+    ListTrashRequest, Policy as WirePolicy, PreviewChangeRequest, QuotaInForce, Retention, SetPolicyRequest,
+    ShowMirrorsRequest, ShowPoliciesRequest,
 };
 use serde::Serialize;
+use tokio::time::Instant;
 
-use super::args::Quota;
 use crate::client::{Client, Endpoints, READ, WRITE};
-use crate::commands::gc::retention::{Retention, retention_to_wire};
 use crate::failure::Failure;
+use crate::output::errln;
 
-/// The policy of a repository prefix.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const PLACEMENT_WAIT_MAX: Duration = Duration::from_secs(600);
+
+/// The policy of a repository prefix, as `policy show --json` prints it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Policy {
     pub(crate) prefix: String,
     pub(crate) durability: String,
@@ -28,7 +34,7 @@ pub(crate) struct Policy {
     /// Regions that store the blobs. Empty means all regions.
     pub(crate) placement: Vec<String>,
     /// This prefix's quota or, if the request named a repository, all quotas that apply to it.
-    pub(crate) quotas: Vec<QuotaStatus>,
+    pub(crate) quotas: Vec<QuotaInForce>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) retention: Option<Retention>,
     /// The prefix that defines the retention rules.
@@ -39,50 +45,12 @@ pub(crate) struct Policy {
     pub(crate) trash_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) trash_prefix: Option<String>,
-}
-
-/// A quota and its current usage.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct QuotaStatus {
-    pub(crate) prefix: String,
-    pub(crate) allowed: Quota,
-    pub(crate) used: Usage,
-    /// True while content that predates the quota is still being counted.
-    pub(crate) counting: bool,
-    /// Size of the trash, which does not count against the quota.
-    pub(crate) trash_bytes: u64,
-}
-
-/// A partial policy update. `None` leaves a setting unchanged.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct PolicyChange {
-    pub(crate) durability: Option<Durability>,
-    pub(crate) sparse: Option<bool>,
-    pub(crate) schema1: Option<bool>,
-    pub(crate) immutable_tags: Option<Vec<String>>,
-    pub(crate) gc_grace_ms: Option<u64>,
-    /// Region names. Empty means all regions.
-    pub(crate) placement: Option<Vec<String>>,
-    pub(crate) quota: Option<Quota>,
-    pub(crate) trash_ms: Option<u64>,
-    pub(crate) inherit: Vec<String>,
-    pub(crate) retention: Option<Retention>,
-}
-
-/// Combined usage of all repositories under a prefix.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct Usage {
-    pub(crate) bytes: u64,
-    pub(crate) manifests: u64,
-    pub(crate) tags: u64,
-    pub(crate) repositories: u64,
+    pub(crate) strict_residency: bool,
+    /// The prefix that decides each setting. A setting that is absent has its default.
+    pub(crate) sources: BTreeMap<String, String>,
 }
 
 fn policy_from_wire(policy: WirePolicy) -> Policy {
-    let retention = policy.retention.map(|wire| {
-        let WireRetention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = wire;
-        Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }
-    });
     Policy {
         prefix: policy.prefix,
         durability: policy.durability,
@@ -91,44 +59,18 @@ fn policy_from_wire(policy: WirePolicy) -> Policy {
         immutable_tags: policy.immutable_tags,
         gc_grace_ms: policy.gc_grace_ms,
         placement: policy.regions,
-        quotas: policy.quotas.into_iter().map(quota_from_wire).collect(),
-        retention_prefix: retention.is_some().then_some(policy.retention_prefix),
+        quotas: policy.quotas,
+        retention_prefix: policy.retention.is_some().then_some(policy.retention_prefix),
         trash_ms: policy.trash_ms,
         trash_prefix: policy.trash_ms.map(|_| policy.trash_prefix),
-        retention,
+        retention: policy.retention,
+        strict_residency: policy.strict_residency.unwrap_or_default(),
+        sources: policy.sources,
     }
 }
 
-fn quota_from_wire(quota: WireQuotaStatus) -> QuotaStatus {
-    let WireQuotaStatus { prefix, allowed, used, counting, trash_bytes } = quota;
-    let WireQuota { bytes, manifests, tags, repositories } = allowed.unwrap_or_default();
-    let allowed = Quota { bytes, manifests, tags, repositories };
-    let WireUsage { bytes, manifests, tags, repositories } = used.unwrap_or_default();
-    QuotaStatus { prefix, allowed, used: Usage { bytes, manifests, tags, repositories }, counting, trash_bytes }
-}
-
 /// Applies a partial policy update and returns the revision.
-pub(crate) async fn set_policy(endpoints: &Endpoints, prefix: &str, change: PolicyChange) -> Result<u64, Failure> {
-    let PolicyChange { durability, sparse, immutable_tags, gc_grace_ms, placement, quota, retention, .. } = change;
-    let request = SetPolicyRequest {
-        prefix: prefix.to_owned(),
-        durability: durability.map(|durability| durability.to_string()),
-        sparse,
-        immutable_tags: immutable_tags.map(|globs| Globs { globs }),
-        gc_grace_ms,
-        placement: placement.map(|regions| Places { regions }),
-        quota: quota.map(|Quota { bytes, manifests, tags, repositories }| WireQuota {
-            bytes,
-            manifests,
-            tags,
-            repositories,
-        }),
-        retention: retention.map(retention_to_wire),
-        remove: false,
-        trash_ms: change.trash_ms,
-        schema1: change.schema1,
-        inherit: change.inherit,
-    };
+pub(crate) async fn set_policy(endpoints: &Endpoints, request: &SetPolicyRequest) -> Result<u64, Failure> {
     let send = async |client: &mut Client, request: SetPolicyRequest| {
         if request.trash_ms.is_some() || !request.inherit.is_empty() {
             // An older node would ignore these fields and report success, but it rejects this call.
@@ -137,13 +79,18 @@ pub(crate) async fn set_policy(endpoints: &Endpoints, prefix: &str, change: Poli
         if request.schema1.is_some() {
             client.show_mirrors(ShowMirrorsRequest::default()).await?;
         }
+        if request.strict_residency == Some(true) {
+            client.preview_change(PreviewChangeRequest::default()).await?;
+        }
         client.set_policy(request).await
     };
-    Ok(endpoints.call(WRITE, &request, send).await?.revision)
+    Ok(endpoints.call(WRITE, request, send).await?.revision)
 }
 
 pub(crate) struct PolicyList {
     pub(crate) policies: Vec<Policy>,
+    /// Complete only if no repository was named.
+    pub(crate) model: Policies,
     /// The prefix whose placement change is still in progress, if any.
     pub(crate) moving_prefix: Option<String>,
     pub(crate) next_run_ms: Option<u64>,
@@ -155,16 +102,42 @@ pub(crate) async fn fetch_policies(
     repository: Option<&RepositoryName>,
 ) -> Result<PolicyList, Failure> {
     let repository = repository.map(ToString::to_string).unwrap_or_default();
-    let (mut all, mut from, mut next_run_ms) = (Vec::new(), String::new(), None);
-    loop {
-        let request = ShowPoliciesRequest { repository: repository.clone(), from: Some(from.clone()) };
-        let ShowPoliciesResponse { revision: _, policies, moving, next, next_retention_ms } =
-            endpoints.call(READ, &request, Client::show_policies).await?;
-        next_run_ms = next_run_ms.or(next_retention_ms);
-        all.extend(policies.into_iter().map(policy_from_wire));
-        if next <= from {
-            return Ok(PolicyList { policies: all, moving_prefix: moving, next_run_ms });
-        }
-        from = next;
+    let mut request = ShowPoliciesRequest { repository, from: Some(String::new()) };
+    let mut all = endpoints.call(READ, &request, Client::show_policies).await?;
+    while Some(&all.next) > request.from.as_ref() {
+        request.from = Some(all.next);
+        let page = endpoints.call(READ, &request, Client::show_policies).await?;
+        all.policies.extend(page.policies);
+        all.next = page.next;
     }
+    Ok(PolicyList {
+        model: Policies::from_listing(&all),
+        policies: all.policies.into_iter().map(policy_from_wire).collect(),
+        moving_prefix: all.moving,
+        next_run_ms: all.next_retention_ms,
+    })
+}
+
+/// Like [`set_policy`], for one of several requests.
+pub(crate) async fn set_policy_in_turn(endpoints: &Endpoints, request: &SetPolicyRequest) -> Result<u64, Failure> {
+    if request.placement.is_some() || request.remove || Setting::Placement.is_inherited_by(request) {
+        wait_for_placement(endpoints).await?;
+    }
+    set_policy(endpoints, request).await
+}
+
+/// A cluster runs one placement change at a time.
+async fn wait_for_placement(endpoints: &Endpoints) -> Result<(), Failure> {
+    let (started, mut is_announced) = (Instant::now(), false);
+    while let Some(prefix) = fetch_policies(endpoints, None).await?.moving_prefix {
+        if started.elapsed() > PLACEMENT_WAIT_MAX {
+            let message = format!("the placement change for {prefix:?} is still in progress");
+            return Err(Failure::unavailable(message, "wait until `cluster-cli policy show` no longer reports it"));
+        }
+        if !std::mem::replace(&mut is_announced, true) {
+            errln!("waiting for the placement change for {prefix:?} to finish");
+        }
+        tokio::time::sleep(PLACEMENT_POLL_INTERVAL).await;
+    }
+    Ok(())
 }

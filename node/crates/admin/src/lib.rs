@@ -15,6 +15,7 @@
 //! remotes                        upstreams, imports and push mirrors
 //! latency                        read leases, Raft timing and leader placement
 //! trash                          deletions, restores and purges
+//! preview                        what a change would delete, unprotect or move
 //! policy                         repository policies
 //! regions, join, leader          cordon, pause and decommission; repeated joins; leadership transfer
 //! roles, sso                     roles of registry accounts; single sign-on issuers
@@ -60,6 +61,7 @@ pub mod parse;
 mod peers;
 pub mod phase;
 pub mod policy;
+pub mod preview;
 pub mod problem;
 pub mod readiness;
 pub mod regions;

@@ -12,6 +12,7 @@ use state::view::View;
 use crate::error::{Error, ErrorKind};
 use crate::peers::fetch_status;
 use crate::phase::Services;
+use crate::preview::{self, PreviewChangeRequest};
 use crate::types::change_import_request::Change;
 use crate::types::{
     AddMirrorRequest, AddUpstreamRequest, ChangeImportRequest, ChangeMirrorRequest, ChangeRemoteResponse,
@@ -51,6 +52,20 @@ async fn authorize(services: &Services, is_owner: bool, connection: &Option<Remo
     }
 }
 
+/// Adds the warnings of a preview from just before the change.
+async fn previewed(
+    services: &Services,
+    command: &str,
+    request: PreviewChangeRequest,
+    change: impl Future<Output = Result<ChangeRemoteResponse, OperationError>>,
+) -> Result<ChangeRemoteResponse, Error> {
+    let preview = preview::local(services, request).await;
+    // The change itself explains an invalid request best.
+    let mut response = change.await.map_err(|error| explain(services, command, error))?;
+    response.warnings.extend(preview.into_iter().flat_map(|preview| preview.warnings));
+    Ok(response)
+}
+
 fn selection(name: &str) -> Option<&str> {
     (!name.is_empty()).then_some(name)
 }
@@ -62,7 +77,8 @@ pub async fn add_upstream(
     request: AddUpstreamRequest,
 ) -> Result<ChangeRemoteResponse, Error> {
     authorize(services, is_owner, &request.connection).await?;
-    Box::pin(services.cache.add(origin, request)).await.map_err(|error| explain(services, "upstream", error))
+    let preview = PreviewChangeRequest { add_upstream: Some(request.clone()), ..Default::default() };
+    previewed(services, "upstream", preview, Box::pin(services.cache.add(origin, request))).await
 }
 
 pub async fn remove_upstream(
@@ -70,7 +86,8 @@ pub async fn remove_upstream(
     origin: Origin,
     request: RemoveUpstreamRequest,
 ) -> Result<ChangeRemoteResponse, Error> {
-    services.cache.remove(origin, request).await.map_err(|error| explain(services, "upstream", error))
+    let preview = PreviewChangeRequest { remove_upstream: Some(request.clone()), ..Default::default() };
+    previewed(services, "upstream", preview, services.cache.remove(origin, request)).await
 }
 
 pub async fn warm(
@@ -111,7 +128,9 @@ pub async fn start_import(
     request: StartImportRequest,
 ) -> Result<ChangeRemoteResponse, Error> {
     authorize_import(services, is_owner, &request).await?;
-    Box::pin(services.imports.start(origin, request)).await.map_err(|error| explain(services, "import", error))
+    let preview =
+        PreviewChangeRequest { replace_import: request.replace.then(|| request.clone()), ..Default::default() };
+    previewed(services, "import", preview, Box::pin(services.imports.start(origin, request))).await
 }
 
 pub async fn plan_import(
@@ -157,7 +176,9 @@ pub async fn change_import(
     if let Some(Change::Cutover(cutover)) = request.change.as_ref().filter(|_| !is_owner) {
         authorize_address(services, &request.name, &cutover.source_url).await?;
     }
-    Box::pin(services.imports.change(origin, request)).await.map_err(|error| explain(services, "import", error))
+    let is_end = matches!(request.change, Some(Change::Finish(_) | Change::Cancel(true)));
+    let preview = PreviewChangeRequest { end_import: is_end.then(|| request.name.clone()), ..Default::default() };
+    previewed(services, "import", preview, Box::pin(services.imports.change(origin, request))).await
 }
 
 pub async fn imports(services: &Services, request: ShowImportsRequest) -> Result<ShowImportsResponse, Error> {

@@ -85,8 +85,7 @@ fn fill_metadata(status: &mut NodeStatusResponse, services: &Services) {
     let Ok(view) = services.metadata.local_view() else { return };
     report::fill_node(status, services, &view);
     if quorum.is_leader {
-        let placements = policy::single_replica_warnings(&view).unwrap_or_default();
-        status.warnings.extend(placements.into_iter().map(|text| ProblemCode::SingleReplica.with(text)));
+        status.warnings.extend(policy::problems(&view).unwrap_or_default());
         status.next_retention_ms = retention::local_next_run_ms(services);
     }
     if let (Ok(Some(meta)), Ok(hash)) = (view.meta(), view.state_hash()) {

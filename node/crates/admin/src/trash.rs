@@ -22,6 +22,7 @@ use self::wording::{Target, describe_job};
 use crate::error::{Error, ErrorKind};
 use crate::parse::{parse_repository, parse_tag};
 use crate::phase::Services;
+use crate::preview;
 use crate::visibility::Visibility;
 
 /// How long a change waits for the regions that the repository's durability requires.
@@ -87,7 +88,19 @@ pub async fn restore(services: &Services, origin: Origin, request: RestoreTrashR
         return Err(Error::invalid("--since applies only to whole repositories", "omit it, or omit the tag or digest"));
     }
     let target = parse_target(TrashAction::Restore, &repository, reference.as_deref())?;
-    run(services, with_dry_run(origin, dry_run), &target, target.change(since.map(Revision))).await
+    let change = target.change(since.map(Revision));
+    let origin = with_dry_run(origin, dry_run);
+    let is_client = state::access::client_name(&origin.actor).is_some();
+    if !is_client {
+        services.metadata.view(ReadConsistency::Pull, None).await?;
+    }
+    // A shared size limit can reach repositories that a client without a role may not see.
+    let visibility =
+        if is_client && !origin.uses_role { Visibility::under(&[repository].into()) } else { Visibility::all() };
+    let warnings = preview::restore_warnings(services, target.repository.clone(), change.clone(), visibility).await?;
+    let mut operation = run(services, origin, &target, change).await?;
+    operation.summary.extend(warnings.iter().map(|warning| format!(" Afterwards, {warning}.")));
+    Ok(operation)
 }
 
 pub async fn purge(services: &Services, origin: Origin, request: PurgeTrashRequest) -> OperationResult {

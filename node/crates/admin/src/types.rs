@@ -50,10 +50,10 @@ pub use proto::admin::{
 pub use proto::admin::{
     AddMirrorRequest, AddUpstreamRequest, ChangeImportRequest, ChangeMirrorRequest, ChangeRemoteResponse,
     CutoverImport, ExportRun, FinishImport, ImportSettings, ImportStatus, MirrorSettings, MirrorStatus,
-    PlanImportResponse, RemoteConnection, RemoteOverview, RemoteProblem, RemoteSummary, RemoveUpstreamRequest,
-    ShowImportsRequest, ShowImportsResponse, ShowMirrorsRequest, ShowMirrorsResponse, ShowUpstreamsRequest,
-    ShowUpstreamsResponse, StartImportRequest, UpstreamSettings, UpstreamStatus, WarmUpstreamRequest,
-    WarmUpstreamResponse, change_import_request, change_mirror_request,
+    PlanImportResponse, PreviewChangeRequest, PreviewChangeResponse, RemoteConnection, RemoteOverview, RemoteProblem,
+    RemoteSummary, RemoveUpstreamRequest, ShowImportsRequest, ShowImportsResponse, ShowMirrorsRequest,
+    ShowMirrorsResponse, ShowUpstreamsRequest, ShowUpstreamsResponse, StartImportRequest, UpstreamSettings,
+    UpstreamStatus, WarmUpstreamRequest, WarmUpstreamResponse, change_import_request, change_mirror_request,
 };
 
 #[cfg(test)]

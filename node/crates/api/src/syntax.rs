@@ -76,7 +76,7 @@ pub(crate) const REFERENCE: Syntax = Syntax {
     is_valid: |text| (TAG.is_valid)(text) || (DIGEST.is_valid)(text),
 };
 pub(crate) const REGION: Syntax = Syntax {
-    pattern: "^[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?$",
+    pattern: policy::REGION_PATTERN,
     expected: "a region name such as eu-west",
     is_valid: |text| RegionName::parse(text).is_ok(),
 };
@@ -106,7 +106,7 @@ pub(crate) const GLOB: Syntax = Syntax {
     is_valid: |text| Tag::parse(&text.replace(['*', '?', '.', '-'], "_")).is_ok(),
 };
 pub(crate) const POLICY_GLOB: Syntax = Syntax {
-    pattern: "^!?[A-Za-z0-9_.*?-]{1,128}$",
+    pattern: policy::GLOB_PATTERN,
     expected: "a glob such as v*, or an exclusion such as !latest",
     is_valid: |text| (GLOB.is_valid)(text.strip_prefix('!').unwrap_or(text)),
 };

@@ -29,3 +29,4 @@ mod tally;
 mod worker;
 
 pub use handle::{Handle, paused_by_restore};
+pub use settings::parse_names;

@@ -4,14 +4,14 @@ use http::Method;
 use tests::client::{Client, HttpRequest, Payload, basic};
 use tests::cluster::Cluster;
 
-pub(super) struct Visitor {
+pub(crate) struct Visitor {
     client: Client,
     authorization: String,
 }
 
 impl Visitor {
     /// `login` is `NAME:SECRET`.
-    pub(super) fn new(cluster: &Cluster, login: &str) -> Visitor {
+    pub(crate) fn new(cluster: &Cluster, login: &str) -> Visitor {
         Visitor { client: Client::new(cluster.regions[0].http.to_string()), authorization: basic(login) }
     }
 
@@ -23,13 +23,13 @@ impl Visitor {
     }
 
     /// `path` is relative to `/api/v1/`.
-    pub(super) async fn api(&self, path: &str) -> String {
+    pub(crate) async fn api(&self, path: &str) -> String {
         let request = HttpRequest::new(Method::GET, format!("/api/v1/{path}"));
         self.client.send(request.header("authorization", &self.authorization)).await.expect("a response").text()
     }
 
     /// `path` is relative to `/console/`.
-    pub(super) async fn open(&self, path: &str) -> String {
+    pub(crate) async fn open(&self, path: &str) -> String {
         self.send(HttpRequest::new(Method::GET, format!("/console/{path}"))).await
     }
 
@@ -51,13 +51,13 @@ impl Visitor {
         self.send(request.payload(Payload::Literal(body.into()))).await
     }
 
-    pub(super) async fn preview(&self, path: &str, entered: &str) -> String {
+    pub(crate) async fn preview(&self, path: &str, entered: &str) -> String {
         let page = self.open(path).await;
         if page.contains(">Preview<") { self.submit(&page, entered).await } else { page }
     }
 
     /// `name` is what a destructive action asks for, and must be empty for any other.
-    pub(super) async fn confirm(&self, preview: &str, name: &str) -> String {
+    pub(crate) async fn confirm(&self, preview: &str, name: &str) -> String {
         let typed = if name.is_empty() { String::new() } else { format!("&_confirm={name}") };
         let result = self.submit(preview, &format!("_step=apply{typed}")).await;
         assert!(result.contains(">Result<"), "{result}");
@@ -66,7 +66,7 @@ impl Visitor {
 }
 
 /// The text of the first `code` element after `marker`.
-pub(super) fn code_after(page: &str, marker: &str) -> String {
+pub(crate) fn code_after(page: &str, marker: &str) -> String {
     unescape(page.split_once(marker).and_then(|(_, rest)| between(rest, "<code>", "</code>")).expect(page))
 }
 

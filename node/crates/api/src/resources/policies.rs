@@ -1,17 +1,19 @@
 //! The policies of prefixes: durability, immutable tags, placement, quota, retention and trash.
 
 mod model;
-mod preview;
 
 use admin::error::ErrorKind;
-use admin::types::{Globs, PlacementRegions, SetPolicyRequest};
+use admin::preview::{PreviewChangeRequest, PreviewChangeResponse};
+use admin::types::SetPolicyRequest;
 use domain::Role;
+use policy::{Policies, Setting};
+pub use policy::{PolicySettings, QuotaLimits, RetentionRules};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use state::Resource;
 
 use self::model::PolicyRows;
-pub use self::model::{EffectivePolicy, Policy, PolicySettings, PolicyUsage, QuotaLimits, RetentionRules};
+pub use self::model::{InheritedValues, Policy, PolicyUsage};
 use crate::change::Change;
 use crate::change::Write;
 use crate::cli_command::CliCommand;
@@ -19,6 +21,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::paging::{Listing, Page};
 use crate::route::{Access, Route};
+use crate::settings::Settings;
 use crate::syntax::{PREFIX, describe_prefix};
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -41,6 +44,7 @@ pub struct PutPolicy {
     pub prefix: String,
     #[serde(flatten)]
     pub settings: PolicySettings,
+    pub inherited: Option<InheritedValues>,
 }
 
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Policy>, Error> {
@@ -48,7 +52,9 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Policy>, Err
     let scan = move |context: &Context| {
         let rows = PolicyRows::read(context.view())?;
         // The slash keeps the cursor of the empty prefix from being empty.
-        input.page(rows.policies.keys(), |prefix| format!("/{prefix}")).try_map(|prefix| rows.describe(context, prefix))
+        input
+            .page(rows.policies.own.keys(), |prefix| format!("/{prefix}"))
+            .try_map(|prefix| rows.describe(context, prefix))
     };
     context.blocking(scan).await
 }
@@ -66,9 +72,12 @@ async fn begin(context: &Context, prefix: &str) -> Result<(Write, PolicyRows), E
     Ok((write, rows))
 }
 
-async fn store(write: &Write, request: SetPolicyRequest) -> Result<u64, Error> {
+/// Returns the revision, and the preview from just before the change.
+async fn store(write: &Write, request: SetPolicyRequest) -> Result<(u64, PreviewChangeResponse), Error> {
+    let change = PreviewChangeRequest { policies: vec![request.clone()], ..Default::default() };
+    let preview = admin::preview::local(write.services(), change).await.map_err(|error| write.refused(error))?;
     match admin::policy::set(write.services(), write.pinned_origin(), request).await {
-        Ok(stored) => Ok(stored.revision),
+        Ok(stored) => Ok((stored.revision, preview)),
         // Another region would refuse as well, so this is no reason for a load balancer to fail over.
         Err(error) if error.kind == ErrorKind::Unavailable && write.view().placement_move()?.is_some() => {
             Err(Error::conflict(error.message, &error.hint))
@@ -77,73 +86,55 @@ async fn store(write: &Write, request: SetPolicyRequest) -> Result<u64, Error> {
     }
 }
 
-/// The request and the command that turn `old` into `new`. They name only what differs, because even an unchanged
-/// placement is refused while another prefix is moving.
-fn plan(prefix: &str, old: &PolicySettings, new: PolicySettings) -> (SetPolicyRequest, CliCommand) {
-    let dropped = [
-        ("placement", old.placement.is_some() && new.placement.is_none()),
-        ("retention", old.retention.is_some() && new.retention.is_none()),
-        ("schema1", old.schema1.is_some() && new.schema1.is_none()),
-        ("trash", old.trash_ms.is_some() && new.trash_ms.is_none()),
-    ];
-    let inherit: Vec<String> =
-        dropped.iter().filter(|(_, is_dropped)| *is_dropped).map(|(name, _)| name.to_string()).collect();
-    let changed = PolicySettings {
-        durability: new.durability.filter(|new| Some(new) != old.durability.as_ref()),
-        schema1: new.schema1.filter(|new| Some(*new) != old.schema1),
-        sparse: new.sparse.filter(|new| Some(*new) != old.sparse),
-        immutable_tags: new.immutable_tags.filter(|new| Some(new) != old.immutable_tags.as_ref()),
-        placement: new.placement.filter(|new| Some(new) != old.placement.as_ref()),
-        quota: (new.quota != old.quota).then(|| new.quota.unwrap_or_default()),
-        retention: new.retention.filter(|new| Some(new) != old.retention.as_ref()),
-        trash_ms: new.trash_ms.filter(|new| Some(*new) != old.trash_ms),
-        gc_grace_ms: new.gc_grace_ms.filter(|new| Some(*new) != old.gc_grace_ms),
-    };
-    let command = changed.to_options().with("inherit", &inherit).append_to(CliCommand::new("policy set").arg(prefix));
-    let request = SetPolicyRequest {
-        prefix: prefix.to_owned(),
-        durability: changed.durability,
-        schema1: changed.schema1,
-        sparse: changed.sparse,
-        immutable_tags: changed.immutable_tags.map(|globs| Globs { globs }),
-        placement: changed.placement.map(|regions| PlacementRegions { regions }),
-        quota: changed.quota.map(Into::into),
-        retention: changed.retention.map(Into::into),
-        trash_ms: changed.trash_ms,
-        gc_grace_ms: changed.gc_grace_ms,
-        inherit,
-        remove: false,
-    };
-    (request, command)
+fn to_options(settings: &PolicySettings) -> Settings {
+    Setting::ALL
+        .into_iter()
+        .fold(Settings::default(), |options, setting| options.with(setting.name(), settings.values(setting)))
 }
 
-pub async fn put(context: &Context, PutPolicy { prefix, settings }: PutPolicy) -> Result<Change, Error> {
-    let (write, rows) = begin(context, &prefix).await?;
-    let before = rows.policies.contains_key(&prefix).then(|| rows.describe(&write, &prefix)).transpose()?;
-    let Policy { settings: parent, effective: inherited, .. } = rows.parent(&write, &prefix)?;
-    let copied =
-        PolicySettings { sparse: parent.sparse, immutable_tags: parent.immutable_tags, ..PolicySettings::default() };
-    let old = before.as_ref().map_or(&copied, |policy| &policy.settings);
-    let mut new = settings.normalized(&prefix);
-    new.durability = new.durability.or(parent.durability);
-    new.sparse = new.sparse.or(copied.sparse);
-    new.immutable_tags = new.immutable_tags.or(copied.immutable_tags.clone());
-    new.gc_grace_ms = new.gc_grace_ms.or(old.gc_grace_ms);
-    let subject = format!("the policy of {}", describe_prefix(&prefix));
-    let mut details = new.to_options().diff(before.as_ref().map(|_| old.to_options()).as_ref());
-    if details.is_empty() {
-        return Ok(write.kept(&subject, plan(&prefix, &copied, new).1));
+fn to_command(request: &SetPolicyRequest) -> CliCommand {
+    let mut named = PolicySettings::from_request(request);
+    if request.inherit.is_empty() && !Setting::ALL.into_iter().any(|setting| named.has(setting)) {
+        // The command needs an option, and this one sets nothing.
+        named.quota = Some(QuotaLimits::default());
     }
-    let after = EffectivePolicy {
-        placement: new.placement.clone().unwrap_or_else(|| inherited.placement.clone()),
-        retention: new.retention.clone().unwrap_or_else(|| inherited.retention.clone()),
-        trash_ms: new.trash_ms.unwrap_or(inherited.trash_ms),
+    to_options(&named).with("inherit", &request.inherit).append_to(CliCommand::new("policy set").arg(&request.prefix))
+}
+
+fn replaced(current: &Policies, prefix: &str, mut settings: PolicySettings) -> Policies {
+    if prefix.is_empty() {
+        settings.fill(Setting::COPIED, &current.resolved(prefix));
+    }
+    let mut wanted = current.clone();
+    wanted.replace(prefix, settings);
+    wanted
+}
+
+/// True if the settings bring new retention rules, or take a region out of the placement.
+pub async fn removes_data(context: &Context, prefix: &str, settings: PolicySettings) -> Result<bool, Error> {
+    context.require_role(Role::View)?;
+    if PREFIX.check(prefix).is_err() {
+        return Ok(false);
+    }
+    let current = context.blocking(|context| PolicyRows::read(context.view())).await?.policies;
+    let old = current.effective(prefix);
+    let new = replaced(&current, prefix, settings).effective(prefix);
+    Ok(old.is_stored_outside(&new) || ![old.retention, RetentionRules::default()].contains(&new.retention))
+}
+
+pub async fn put(context: &Context, PutPolicy { prefix, settings, inherited }: PutPolicy) -> Result<Change, Error> {
+    let (write, PolicyRows { policies: current, .. }) = begin(context, &prefix).await?;
+    let wanted = replaced(&current, &prefix, inherited.unwrap_or_default().remove_from(settings));
+    let new = wanted.own.get(&prefix).cloned().unwrap_or_default();
+    let subject = format!("the policy of {}", describe_prefix(&prefix));
+    let Some(request) = policy::plan(&current, &wanted).pop() else {
+        return Ok(write.kept(&subject, to_command(&new.into_request(&prefix))));
     };
-    let (request, command) = plan(&prefix, old, new);
-    let change = write.stored(store(&write, request).await?, &subject, command)?;
-    details
-        .extend(preview::effects(&write, &prefix, &before.map_or(inherited, |policy| policy.effective), after).await?);
-    Ok(change.with_details(details))
+    let command = to_command(&request);
+    let (revision, preview) = store(&write, request).await?;
+    let mut details = to_options(&new).diff(current.own.get(&prefix).map(to_options).as_ref());
+    details.extend(preview.details);
+    Ok(write.stored(revision, &subject, command)?.with_details(details).with_warnings(preview.warnings))
 }
 
 pub async fn delete(context: &Context, PolicyName { prefix }: PolicyName) -> Result<Change, Error> {
@@ -151,11 +142,15 @@ pub async fn delete(context: &Context, PolicyName { prefix }: PolicyName) -> Res
     if prefix.is_empty() {
         return Err(Error::conflict("the registry's default policy cannot be removed", "change its settings instead"));
     }
-    let (before, parent) = (rows.describe(&write, &prefix)?, rows.parent(&write, &prefix)?);
-    let revision =
+    rows.describe(&write, &prefix)?;
+    let parent = policy::ancestors(&prefix).skip(1).find(|above| rows.policies.own.contains_key(*above));
+    let (revision, preview) =
         store(&write, SetPolicyRequest { prefix: prefix.clone(), remove: true, ..Default::default() }).await?;
-    let mut details = vec![format!("The policy of {} applies instead", describe_prefix(&parent.prefix))];
-    details.extend(preview::effects(&write, &prefix, &before.effective, parent.effective).await?);
+    let mut details = vec![format!("The policy of {} applies instead", describe_prefix(parent.unwrap_or_default()))];
+    details.extend(preview.details);
     let command = CliCommand::new("policy remove").arg(&prefix);
-    Ok(write.changed(revision, format!("Remove the policy of {prefix}"), command)?.with_details(details))
+    Ok(write
+        .changed(revision, format!("Remove the policy of {prefix}"), command)?
+        .with_details(details)
+        .with_warnings(preview.warnings))
 }

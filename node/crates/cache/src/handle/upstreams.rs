@@ -18,6 +18,11 @@ use crate::settings::{Settings, eviction_limits};
 const PURGE_WAIT: Duration = Duration::from_secs(5);
 
 impl Handle {
+    /// The row that [`Handle::add`] would store, apart from a new connection.
+    pub fn planned_row(view: &View, request: AddUpstreamRequest) -> Result<Upstream, OperationError> {
+        build_row(view, request.name, &request.settings.unwrap_or_default(), request.replace)
+    }
+
     pub async fn add(
         &self,
         origin: Origin,

@@ -87,20 +87,22 @@ impl View {
     pub fn is_target(&self, region: RegionId, digest: &Digest) -> Result<bool, Error> {
         Ok(self.rows.target_regions(digest)?.includes(region))
     }
-    /// Returns the regions that would store the blob if its link in `repository` had the given placement.
-    pub fn targets_with_placement(
+    /// Returns the regions that would store the blob under other placements.
+    /// Each item of `links` is a link or trash link to the blob, with its new placement.
+    pub fn targets_with_placements<'a>(
         &self,
-        repository: &RepositoryName,
         digest: &Digest,
-        placement: &rows::Placement,
+        links: impl IntoIterator<Item = (&'a RepositoryName, &'a rows::Placement)>,
     ) -> Result<Vec<RegionId>, Error> {
         let mut link_counts: BlobPlacementRow = self.rows.row(&space::blob_placement(digest))?.unwrap_or_default();
-        link_counts.subtract(&self.rows.placement_of_link(repository, digest)?);
-        link_counts.add(placement);
+        for (repository, placement) in links {
+            link_counts.subtract(&self.rows.placement_of_link(repository, digest)?);
+            link_counts.add(placement);
+        }
         let everywhere = self.rows.blob(digest)?.is_some_and(|blob| blob.references > link_counts.links);
         let is_target =
-            |region: &rows::Region| !region.witness && (everywhere || link_counts.regions.contains_key(&region.id));
-        Ok(self.regions()?.iter().filter(|region| is_target(region)).map(|region| region.id).collect())
+            |region: &&rows::Region| !region.witness && (everywhere || link_counts.regions.contains_key(&region.id));
+        Ok(self.regions()?.iter().filter(is_target).map(|region| region.id).collect())
     }
     /// Returns the blob that another region must fetch before the decommission can continue, or `None` if a step would
     /// make progress. `unreachable` lists the regions that are currently unreachable.

@@ -28,7 +28,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         p.muted.small { (ui::prose("To keep these settings in git, start with `cluster-cli apply --export`.")) }
     };
     Ok(Page::new(Nav::Policies, "Policies", body)
-        .subtitle("Where each namespace is stored, how large it may grow and what is kept. The longest match applies.")
+        .subtitle("Where each namespace is stored, how large it may grow and what is kept. Unset values are inherited.")
         .actions(parts::create_button(&request, "New policy", NEW)))
 }
 
@@ -49,7 +49,10 @@ fn row(request: &PageRequest, policy: &Policy, regions: &[String]) -> Markup {
                 (retention(&effective.retention))
                 @if settings.retention.is_none() { span.sub { "inherited" } }
             }
-            td { (parts::chips(settings.immutable_tags.as_deref().unwrap_or_default())) }
+            td {
+                (parts::chips(&effective.immutable_tags))
+                @if policy.inherited.immutable_tags.is_some() { span.sub { "inherited" } }
+            }
             td.nowrap {
                 @if effective.trash_ms == 0 { "Off" } @else { (ui::duration(effective.trash_ms)) }
                 @if settings.trash_ms.is_none() { span.sub { "inherited" } }
@@ -73,10 +76,12 @@ fn locations(policy: &Policy, regions: &[String]) -> Markup {
                     s.location title="Fetches these images on demand" { span.sr-only { "not " } (region) }
                 }
             }
+            @if policy.effective.is_resident() { (ui::badge(Tone::Neutral, "Strict residency")) }
             @if policy.moving { (ui::badge(Tone::Busy, "Moving")) }
         }
-        @if let Some(level) = &policy.settings.durability {
-            span.sub { "A push waits for " (describe_durability(level)) }
+        span.sub {
+            "A push waits for " (describe_durability(&policy.effective.durability))
+            @if policy.inherited.durability.is_some() { " (inherited)" }
         }
     }
 }

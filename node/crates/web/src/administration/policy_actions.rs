@@ -1,7 +1,7 @@
 //! Creates, edits and removes policies.
 
+use api::Error;
 use api::resources::policies::{self, Policy, PolicyName, PolicySettings, PutPolicy, QuotaLimits, RetentionRules};
-use api::{Code, Error};
 use domain::Role;
 use domain::units::{exact_duration, exact_size};
 use itertools::Itertools as _;
@@ -38,18 +38,6 @@ async fn get(request: &PageRequest, prefix: &str) -> Result<Policy, Error> {
     policies::get(&request.api, PolicyName { prefix: prefix.to_owned() }).await
 }
 
-/// The policy that applies under `prefix`.
-async fn nearest(request: &PageRequest, prefix: &str) -> Result<Policy, Error> {
-    let is_valid = domain::RepositoryName::parse(prefix).is_ok();
-    for above in Vec::from_iter(state::rows::Policy::prefixes(prefix).take_while(|_| is_valid)) {
-        match get(request, above).await {
-            Err(error) if error.code == Code::NotFound => {}
-            found => return found,
-        }
-    }
-    get(request, "").await
-}
-
 async fn form(request: PageRequest) -> Result<Form, Error> {
     request.api.require_role(Role::Operate)?;
     let (prefix, is_new) = (input::prefix(&request).unwrap_or_default(), request.path == NEW);
@@ -62,10 +50,11 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
         (form.guard(resource).field(field), PolicySettings::default())
     } else {
         let form = Form::new(Nav::Policies, format!("Policy of {name}"), "Save policy", parts::POLICIES);
-        (form.edits(resource), get(&request, &prefix).await?.settings)
+        let policy = get(&request, &prefix).await?;
+        (form.edits(resource), policy.inherited.remove_from(policy.settings))
     };
     if let Ok(entered) = read_settings(&request)
-        && removes_data(&request, &prefix, entered).await?
+        && policies::removes_data(&request.api, &prefix, entered).await?
     {
         form = form.destructive(name);
     }
@@ -77,22 +66,14 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
         .fields(protection_fields(&settings, inherit.is_some())))
 }
 
-/// True if the settings bring new retention rules, or take a region out of the placement.
-async fn removes_data(request: &PageRequest, prefix: &str, entered: PolicySettings) -> Result<bool, Error> {
-    let before = nearest(request, prefix).await?.effective;
-    let parent = nearest(request, prefix.rsplit_once('/').unwrap_or_default().0).await?.effective;
-    let retention = entered.retention.unwrap_or(parent.retention);
-    let placement = entered.placement.unwrap_or(parent.placement);
-    let loses_region = before.placement.is_empty() || before.placement.iter().any(|name| !placement.contains(name));
-    Ok(![before.retention, RetentionRules::default()].contains(&retention) || (!placement.is_empty() && loses_region))
-}
-
-fn replication_fields(settings: &PolicySettings, inherit: Option<(&str, &str)>, regions: &[String]) -> [Field; 4] {
+fn replication_fields(settings: &PolicySettings, inherit: Option<(&str, &str)>, regions: &[String]) -> [Field; 5] {
     let modes = inherit.into_iter().chain([("everywhere", "Every region"), ("selected", "Selected regions")]);
     let mode = settings.placement.as_ref().map_or("", |names| if names.is_empty() { "everywhere" } else { "selected" });
     let counts = (1..=regions.len().min(domain::limits::VOTERS_MAX)).map(|count| count.to_string());
     let current = settings.durability.clone().unwrap_or_default();
     let levels = ["majority", "all", "local"].map(str::to_owned).into_iter().chain(counts).chain([current.clone()]);
+    let levels = inherit.map(|_| String::new()).into_iter().chain(levels);
+    let residencies = [inherit.unwrap_or(("", "Default (off)")), ("false", "Off"), ("true", "Strict")];
     let label = |level: &str| match level {
         "" => INHERIT.1.to_owned(),
         _ => format!("A push waits for {}", describe_durability(level)),
@@ -105,6 +86,9 @@ fn replication_fields(settings: &PolicySettings, inherit: Option<(&str, &str)>, 
         Field::select("durability", "Durability", levels.unique().map(|level| (level.clone(), label(&level))))
             .value(current)
             .help("How many of these regions must store an image before its push succeeds."),
+        Field::select("residency", "Data residency", residencies)
+            .values(settings.strict_residency)
+            .help("Strict keeps layers out of all other regions. Names and manifests are in every region."),
     ]
 }
 
@@ -142,12 +126,12 @@ fn retention_fields(rules: Option<&RetentionRules>, inherit: Option<(&str, &str)
 
 fn protection_fields(settings: &PolicySettings, has_parent: bool) -> Vec<Field> {
     let schema1_default = if has_parent { INHERIT } else { ("", "Default (refuse)") };
-    let sparse = settings.sparse.is_none().then_some(INHERIT).into_iter();
+    let sparse = has_parent.then_some(INHERIT).into_iter();
     let mut fields = vec![
         Field::heading("Protection"),
         Field::text("immutable_tags", "Immutable tags")
             .values(settings.immutable_tags.as_ref().map(|globs| globs.join(" ")))
-            .placeholder(if settings.immutable_tags.is_none() { INHERIT.1 } else { "None" })
+            .placeholder(if has_parent { INHERIT.1 } else { "None" })
             .help("Tags that cannot be moved or deleted, such as `v*`. `!latest` excludes one.")
             .half(),
         Field::text("trash", "Trash")
@@ -168,6 +152,9 @@ fn protection_fields(settings: &PolicySettings, has_parent: bool) -> Vec<Field> 
         let help = "How long unreferenced layers are kept.";
         Field::text("gc_grace", "GC grace period").value(exact_duration(ms)).help(help).half()
     }));
+    let is_exempt = settings.immutable_tags == Some(Vec::new());
+    let label = "Without immutable tags of its own, ignore those of the parent namespace";
+    fields.extend(has_parent.then(|| Field::checkbox("all_mutable", label, is_exempt)));
     fields
 }
 
@@ -180,8 +167,7 @@ fn read_retention(request: &PageRequest) -> Result<RetentionRules, Error> {
         untagged_ms: input::duration_ms(request, "keep_untagged", "Keep untagged images for")?,
         size_bytes: input::size(request, "keep_size", "Evict least recently pulled images above")?,
     };
-    let deletes_tags = rules.last.is_some() || rules.pushed_ms.is_some() || rules.pulled_ms.is_some();
-    if !deletes_tags && rules.size_bytes.is_none() && (rules.untagged_ms.is_none() || !rules.matching.is_empty()) {
+    if rules.check().is_err() || rules == RetentionRules::default() {
         let hint = "enter a number of tags or a period. Matching tags are only exempt from those rules";
         return Err(Error::invalid("the retention rules are incomplete", hint));
     }
@@ -190,11 +176,13 @@ fn read_retention(request: &PageRequest) -> Result<RetentionRules, Error> {
 
 fn read_settings(request: &PageRequest) -> Result<PolicySettings, Error> {
     let immutable_tags = input::words(request, "immutable_tags");
+    let follows_parent = !input::prefix(request)?.is_empty() && !request.is_checked("all_mutable");
     Ok(PolicySettings {
+        strict_residency: request.get("residency").parse().ok(),
         durability: request.optional("durability"),
         schema1: request.get("schema1").parse().ok(),
         sparse: request.get("sparse").parse().ok(),
-        immutable_tags: (request.path != NEW || !immutable_tags.is_empty()).then_some(immutable_tags),
+        immutable_tags: (!follows_parent || !immutable_tags.is_empty()).then_some(immutable_tags),
         placement: match request.get("placement") {
             "selected" if !request.is_checked("regions") => {
                 return Err(Error::invalid("no region is selected", "select at least one region"));
@@ -225,37 +213,7 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
     if request.path == NEW {
         input::require_unused(request.get("prefix"), get(&request, &prefix).await)?;
     }
-    let warnings = override_warnings(&request, &prefix, &settings).await?;
-    let mut change = policies::put(&request.api, PutPolicy { prefix, settings }).await?;
-    change.warnings.extend(warnings);
-    Ok(parts::outcome(&change))
-}
-
-/// Names the longer prefixes that keep their own value of a setting that changes.
-async fn override_warnings(request: &PageRequest, prefix: &str, new: &PolicySettings) -> Result<Vec<String>, Error> {
-    fn differs<T: PartialEq>(old: &Option<T>, new: &Option<T>, own: &Option<T>) -> bool {
-        new.is_some() && own.is_some() && new != old && new != own
-    }
-    let old = nearest(request, prefix).await?.settings;
-    let start = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-    let listing = api::Listing { q: Some(start.clone()), after: None, limit: Some(u32::MAX) };
-    let mut below = policies::list(&request.api, listing).await?.items;
-    below.retain(|policy| policy.prefix != prefix && policy.prefix.starts_with(&start));
-    let warning = |setting: &str, is_override: &dyn Fn(&PolicySettings) -> bool| {
-        let found = below.iter().filter(|policy| is_override(&policy.settings));
-        let names = found.map(|policy| format!("`{}`", policy.prefix)).join(", ");
-        (!names.is_empty()).then(|| format!("these policies keep their own {setting} until you edit them: {names}"))
-    };
-    let warnings = [
-        warning("durability", &|own| differs(&old.durability, &new.durability, &own.durability)),
-        warning("regions", &|own| differs(&old.placement, &new.placement, &own.placement)),
-        warning("retention rules", &|own| differs(&old.retention, &new.retention, &own.retention)),
-        warning("immutable tags", &|own| differs(&old.immutable_tags, &new.immutable_tags, &own.immutable_tags)),
-        warning("trash period", &|own| differs(&old.trash_ms, &new.trash_ms, &own.trash_ms)),
-        warning("rule for schema 1", &|own| differs(&old.schema1, &new.schema1, &own.schema1)),
-        warning("rule for sparse manifests", &|own| differs(&old.sparse, &new.sparse, &own.sparse)),
-    ];
-    Ok(warnings.into_iter().flatten().collect())
+    Ok(parts::outcome(&policies::put(&request.api, PutPolicy { prefix, settings, inherited: None }).await?))
 }
 
 async fn remove_form(request: PageRequest) -> Result<Form, Error> {

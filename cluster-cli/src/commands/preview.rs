@@ -1,0 +1,93 @@
+//! Shows what a change would delete or unprotect before it is made, and asks for confirmation on a terminal.
+
+use std::io::{IsTerminal as _, stderr, stdin, stdout};
+use std::time::Duration;
+
+use clap::Args;
+use proto::admin::{ChangeRemoteResponse, PreviewChangeRequest, PreviewChangeResponse};
+use tonic::{Code, Response};
+
+use super::remote::print_change;
+use crate::client::{CallOptions, Client, Endpoints};
+use crate::failure::Failure;
+use crate::options::{CommonArgs, Output};
+use crate::output::{errln, outln, print_json};
+
+const PREVIEW: CallOptions = CallOptions { deadline: Duration::from_secs(60), is_write: false };
+
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct Review {
+    /// Show what would happen without changing anything
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not ask before images are deleted or a protection ends. Without a terminal, the command never asks
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl Review {
+    pub(crate) fn confirm(self, preview: &PreviewChangeResponse) -> Result<(), Failure> {
+        let is_interactive = stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal();
+        if self.dry_run || self.yes || !preview.destructive || !is_interactive {
+            return Ok(());
+        }
+        errln!("Continue? [y/N]");
+        let mut line = String::new();
+        if stdin().read_line(&mut line).is_ok() && matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
+            return Ok(());
+        }
+        Err(Failure::failed("aborted; nothing was changed", ""))
+    }
+
+    /// Prints the preview and has it confirmed. It is the output of a dry run, and otherwise goes to standard error.
+    pub(crate) async fn run(
+        self,
+        common: &CommonArgs,
+        request: PreviewChangeRequest,
+    ) -> Result<PreviewChangeResponse, Failure> {
+        let preview = fetch(&common.endpoints, &request).await?;
+        if !self.dry_run {
+            let details =
+                preview.details.iter().filter(|_| !preview.deletions.is_empty() || !preview.effects.is_empty());
+            details.for_each(|line| errln!("{line}"));
+        } else if common.output.json {
+            print_json(&preview)?;
+        } else {
+            preview.details.iter().for_each(|line| outln!("{line}"));
+        }
+        preview.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+        if self.dry_run {
+            errln!("dry run: nothing was changed");
+        }
+        self.confirm(&preview)?;
+        Ok(preview)
+    }
+}
+
+/// The revision is 0 if the node runs an earlier release, which has no preview.
+pub(crate) async fn fetch(
+    endpoints: &Endpoints,
+    request: &PreviewChangeRequest,
+) -> Result<PreviewChangeResponse, Failure> {
+    let send = async |client: &mut Client, request| match client.preview_change(request).await {
+        Err(status) if status.code() == Code::Unimplemented => {
+            let warning = "the node runs an earlier release and cannot preview everything that this change deletes";
+            let warnings = vec![warning.to_owned()];
+            Ok(Response::new(PreviewChangeResponse { warnings, ..Default::default() }))
+        }
+        response => response,
+    };
+    endpoints.call(PREVIEW, request, send).await
+}
+
+/// Prints the result of a change to an upstream or import, without repeating the warnings of its preview.
+pub(crate) fn print_result(
+    output: Output,
+    name: &str,
+    preview: &PreviewChangeResponse,
+    mut change: ChangeRemoteResponse,
+    text: &str,
+) -> Result<(), Failure> {
+    change.warnings.retain(|warning| output.json || !preview.warnings.contains(warning));
+    print_change(output, name, &change, text)
+}

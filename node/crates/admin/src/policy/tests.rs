@@ -1,0 +1,146 @@
+//! Compares the `policy` crate with the state machine, on random policies.
+
+use domain::{ClusterId, Coordinates, Durability, JoinAttemptId, RegionName, RequestId, Revision};
+use kv::database::{CommitMode, Database};
+use policy::{EffectivePolicy, Policies, PolicySettings, QuotaLimits, RetentionRules};
+use proptest::collection::vec;
+use proptest::option::weighted;
+use proptest::prelude::*;
+use proptest::sample::{select, subsequence};
+use state::command::{NewNode, Proposal, ProposalSource, RemoteChange};
+use state::level::SAFETY_LEVEL;
+use state::rows::Upstream;
+use state::view::Freshness;
+use state::{Batch, TABLE};
+
+use super::*;
+
+const PREFIXES: &[&str] = &["", "a", "a-b", "a/b", "a/b/c", "a/cache", "a/cache/d"];
+
+fn node(region: &str) -> NewNode {
+    NewNode {
+        region: RegionName::parse(region).unwrap(),
+        location: Coordinates::default(),
+        public_url: String::new(),
+        peer_address: format!("{region}.example.com:1"),
+        certificate: Vec::new(),
+    }
+}
+
+/// Two regions and a cache.
+fn new_cluster(database: &Database, format_level: u32) -> View {
+    let command = Command::Genesis {
+        cluster: ClusterId([9; 16]),
+        mac_key: [8; 32],
+        node: node("paris"),
+        durability: Durability::Majority,
+        format_level,
+        login: false,
+    };
+    let proposal = Proposal {
+        request: RequestId([1; 16]),
+        as_of: Revision(0),
+        wall_ms: 0,
+        actor: "test".to_owned(),
+        region: RegionId(1),
+        source: ProposalSource::default(),
+        command,
+    };
+    let mut batch = Batch::begin(database).unwrap();
+    state::apply::apply(&mut batch, 1, &proposal).unwrap();
+    batch.set_last_applied(&[1]).unwrap();
+    batch.commit(CommitMode::Visible).unwrap();
+    let join = Command::AdmitNode {
+        node: node("tokyo"),
+        replace: None,
+        format_level_max: SAFETY_LEVEL,
+        join_attempt: JoinAttemptId([2; 16]),
+        witness: false,
+        token: None,
+    };
+    let cache = Upstream { name: "hub".to_owned(), prefix: "a/cache".to_owned(), ..Upstream::default() };
+    let view = View::new(database.read().unwrap(), Revision(1), Freshness::Local);
+    view.after(&[join, Command::Remote(RemoteChange::SetUpstream(Box::new(cache)))]).unwrap().unwrap()
+}
+
+fn words(text: &str) -> Vec<String> {
+    text.split_whitespace().map(str::to_owned).collect()
+}
+
+prop_compose! {
+    fn any_settings()(
+        durability in weighted(0.4, select(words("local majority all 1"))),
+        [sparse, schema1, strict_residency] in any::<[Option<bool>; 3]>(),
+        immutable_tags in weighted(0.4, subsequence(words("rc* v*"), 0..=2)),
+        placement in weighted(0.4, subsequence(words("paris tokyo"), 0..=2)),
+        quota in weighted(0.4, select(words("none 1GB"))),
+        retention in weighted(0.4, select(words("none last=1 size=1MB"))),
+        trash_ms in weighted(0.4, select(vec![0, 5_000])),
+    ) -> PolicySettings {
+        PolicySettings {
+            strict_residency: strict_residency.filter(|_| placement.as_ref().is_some_and(|names| !names.is_empty())),
+            quota: quota.map(|text| QuotaLimits::parse(&text).unwrap()),
+            retention: retention.map(|text| RetentionRules::parse(&text).unwrap()),
+            durability, sparse, schema1, immutable_tags, placement, trash_ms, gc_grace_ms: None,
+        }
+    }
+}
+
+/// What the state machine applies to a repository.
+fn enforced(view: &View, name: &str) -> EffectivePolicy {
+    let repository = RepositoryName::parse(name).unwrap();
+    let (_, row) = view.policy(&repository).unwrap();
+    EffectivePolicy {
+        durability: row.durability.to_string(),
+        sparse: row.sparse,
+        schema1: view.accepts_schema1(name).unwrap(),
+        immutable_tags: row.immutable_tags,
+        placement: region_names(&view.regions().unwrap(), &view.placement(&repository).unwrap().1),
+        strict_residency: view.residency(name).unwrap().1,
+        retention: retention::rule_to_api(view.retention(&repository).unwrap().1.retention).into(),
+        trash_ms: view.trash_period(name).unwrap().1.unwrap_or_default(),
+    }
+}
+
+/// Plans from the listing that a client gets, and checks the state after each request.
+fn run_plan(mut view: View, edits: BTreeMap<&str, Option<PolicySettings>>) -> View {
+    let list = |view: &View| Policies::from_listing(&policies(view, None, None).unwrap());
+    let current = list(&view);
+    let mut wanted = current.clone();
+    for (prefix, settings) in edits {
+        match settings {
+            Some(own) if current.stores_copies => {
+                wanted.replace(prefix, PolicySettings { strict_residency: None, ..own })
+            }
+            Some(own) => wanted.replace(prefix, own),
+            None => wanted.own.retain(|other, _| other != prefix || other.is_empty()),
+        }
+    }
+    let mut model = current.clone();
+    for request in policy::plan(&current, &wanted) {
+        let command = Command::SetPolicy(to_command(&view, &mut model, &request).unwrap());
+        view = view.after(&[command]).unwrap().unwrap();
+        for name in PREFIXES.iter().skip(1).chain(&["other"]) {
+            assert_eq!(model.effective(name), enforced(&view, name), "{name} after {request:?}");
+            for group in [&Setting::DELETION[..], &[Setting::Placement, Setting::Durability]] {
+                let is_mixed =
+                    [&current, &wanted].iter().all(|end| model.resolved(name).differs(&end.resolved(name), group));
+                assert!(!is_mixed, "{name} mixes old and new {group:?} after {request:?}");
+            }
+        }
+    }
+    assert_eq!(policy::plan(&list(&view), &wanted), []);
+    view
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(200))]
+    #[test]
+    fn plans_reach_their_goal_in_the_state_machine_without_mixing_rules(
+        level in select(vec![SAFETY_LEVEL - 1, SAFETY_LEVEL, SAFETY_LEVEL]),
+        rounds in vec(vec((select(PREFIXES), weighted(0.75, any_settings())), 1..6), 3),
+    ) {
+        let database = Database::in_memory(&[TABLE]).unwrap();
+        rounds.into_iter().map(BTreeMap::from_iter).fold(new_cluster(&database, level), run_plan);
+    }
+}

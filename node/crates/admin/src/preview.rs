@@ -1,0 +1,93 @@
+//! Says what a change would delete, unprotect or move, before it is made. Every front end prints this text.
+//!
+//! The change is applied to a scratch copy of the state, and the real retention rules run on the result.
+
+mod images;
+mod policies;
+mod remotes;
+mod replicas;
+mod scan;
+mod wording;
+
+use consensus::ReadConsistency;
+use domain::RepositoryName;
+use futures_util::future::join_all;
+pub use proto::admin::{PreviewChangeRequest, PreviewChangeResponse};
+use state::command::{Command, TrashChange};
+use state::rows::{Node, Retention};
+use tokio::task::spawn_blocking;
+
+use self::scan::Findings;
+use crate::error::Error;
+use crate::peers::fetch_status;
+use crate::phase::Services;
+use crate::policy::explain_refusal;
+use crate::visibility::Visibility;
+
+const POLICY_CHANGES_MAX: usize = 10_000;
+
+/// Catches up with the leader if there is one, and previews the change.
+pub async fn current(services: &Services, request: PreviewChangeRequest) -> Result<PreviewChangeResponse, Error> {
+    services.metadata.view(ReadConsistency::Pull, None).await?;
+    local(services, request).await
+}
+
+/// Previews a change on this node's state. The caller needs a role, because any repository may be named.
+pub async fn local(services: &Services, request: PreviewChangeRequest) -> Result<PreviewChangeResponse, Error> {
+    if request.policies.len() > POLICY_CHANGES_MAX {
+        let message = format!("cannot preview more than {POLICY_CHANGES_MAX} changes of policies");
+        return Err(Error::invalid(message, "make the change in several parts"));
+    }
+    let view = services.metadata.local_view()?;
+    let scan = move || match request.policies.as_slice() {
+        [] => remotes::preview(&view, &request).map(Ok),
+        changes => policies::preview(&view, changes),
+    };
+    let found = spawn_blocking(scan).await??;
+    let mut findings = found.map_err(|(refusal, change)| explain_refusal(services, refusal.into(), &change))?;
+    for region in unreachable_targets(services, &findings).await? {
+        findings.warnings.push(format!(
+            "{region} is in the new placement but is unreachable; pushes may fail, and other regions keep their \
+             replicas until it has stored them"
+        ));
+    }
+    Ok(wording::describe(findings))
+}
+
+/// Warns about the images that rules would delete after a restore from the trash.
+pub(crate) async fn restore_warnings(
+    services: &Services,
+    repository: RepositoryName,
+    change: TrashChange,
+    visibility: Visibility,
+) -> Result<Vec<String>, Error> {
+    let before = services.metadata.local_view()?;
+    spawn_blocking(move || {
+        let mut findings = Findings::new(&before);
+        // The restore itself reports a refusal.
+        if before.retention(&repository)?.1.retention != Retention::default()
+            && let Ok(after) = before.after(&[Command::Trash(change)])?
+        {
+            images::add_deletions(&mut findings, &before, &after, repository.as_str(), |_| false)?;
+        }
+        findings.deletions.retain(|deletion| deletion.due && visibility.covers(&deletion.repository));
+        Ok(wording::describe(findings).warnings)
+    })
+    .await?
+}
+
+async fn unreachable_targets(services: &Services, findings: &Findings) -> Result<Vec<String>, Error> {
+    let nodes = services.metadata.local_view()?.nodes()?;
+    let regions = services.metadata.local_view()?.regions()?;
+    let is_peer = |node: &&Node| !node.removed && node.id != services.metadata.identity().node;
+    let mut names = Vec::new();
+    let mut probes = Vec::new();
+    for region in regions.iter().filter(|region| findings.targets.contains(region.name.as_str())) {
+        if let Some(node) = nodes.iter().filter(is_peer).find(|node| node.region == region.id) {
+            names.push(region.name.to_string());
+            probes.push(fetch_status(services, node.id));
+        }
+    }
+    let answers = join_all(probes).await;
+    Ok(names.into_iter().zip(answers).filter(|(_, answer)| answer.is_err()).map(|(name, _)| name).collect())
+}

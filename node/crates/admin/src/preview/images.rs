@@ -1,0 +1,130 @@
+//! Compares two states: the images that would be deleted, and the tags that would stop being immutable.
+
+use std::collections::HashSet;
+
+use domain::{RepositoryName, Tag};
+use itertools::Itertools as _;
+use proto::admin::PlannedDeletion;
+use state::rows::TagRow;
+use state::view::forecast::{DeletionCause, DeletionOutcome, ForecastItem};
+use state::view::{Error, View, is_immutable};
+
+use super::scan::{Findings, ITEMS_MAX, PAGE_SIZE};
+
+/// Higher than [`ITEMS_MAX`], because a forecast includes deletions that the change does not cause.
+const FORECAST_ITEMS_MAX: usize = 20_000;
+
+/// Adds the deletions that `before` would not have. Where `has_new_rules`, adds all that are due.
+pub(super) fn add_deletions(
+    findings: &mut Findings,
+    before: &View,
+    after: &View,
+    prefix: &str,
+    has_new_rules: impl Fn(&str) -> bool,
+) -> Result<(), Error> {
+    findings.has_forecast = true;
+    if !findings.may_continue(true) {
+        return Ok(());
+    }
+    let mut deletions = forecast(findings, after, prefix)?;
+    if !deletions.iter().all(|deletion| deletion.due && has_new_rules(&deletion.repository)) {
+        let earlier = before.forecast_deletions(prefix, FORECAST_ITEMS_MAX)?.items.into_iter();
+        let earlier: HashSet<_> = earlier.map(|item| describe(after, &item)).collect::<Result<_, _>>()?;
+        deletions
+            .retain(|deletion| (deletion.due && has_new_rules(&deletion.repository)) || !earlier.contains(deletion));
+    }
+    // Prefixes that share a size limit have overlapping forecasts.
+    findings.deletions = findings.deletions.drain(..).chain(deletions).unique().collect();
+    findings.deletions.sort_by_key(|deletion| (!deletion.due, deletion.tag.is_empty()));
+    findings.is_complete &= findings.deletions.len() <= ITEMS_MAX;
+    findings.deletions.truncate(ITEMS_MAX);
+    Ok(())
+}
+
+fn forecast(findings: &mut Findings, view: &View, prefix: &str) -> Result<Vec<PlannedDeletion>, Error> {
+    let forecast = view.forecast_deletions(prefix, FORECAST_ITEMS_MAX)?;
+    findings.is_complete &= forecast.is_complete;
+    forecast.items.iter().map(|item| describe(view, item)).collect()
+}
+
+fn describe(view: &View, item: &ForecastItem) -> Result<PlannedDeletion, Error> {
+    let row = item.tag.as_ref().map(|tag| view.tag(&item.repository, tag)).transpose()?.flatten();
+    let cause = match item.cause {
+        DeletionCause::Retention => "retention",
+        DeletionCause::Untagged => "untagged",
+        DeletionCause::Size => "size",
+        DeletionCause::Unused => "unused",
+    };
+    let outcome = match item.outcome {
+        DeletionOutcome::Trash => "trash",
+        DeletionOutcome::Permanent => "permanent",
+        DeletionOutcome::Refetched => "refetched",
+    };
+    Ok(PlannedDeletion {
+        repository: item.repository.to_string(),
+        tag: item.tag.as_ref().map(Tag::to_string).unwrap_or_default(),
+        digest: item.digest.to_string(),
+        pushed_at_ms: row.map_or(0, |row| row.at_ms),
+        cause: cause.to_owned(),
+        outcome: outcome.to_owned(),
+        due: item.is_due,
+    })
+}
+
+pub(super) fn add_unprotected(findings: &mut Findings, before: &View, after: &View, prefix: &str) -> Result<(), Error> {
+    let mut last = None;
+    while let Some(repository) = findings.next_repository(before, prefix, last.as_ref())? {
+        let (_, old) = before.policy(&repository)?;
+        let (_, new) = after.policy(&repository)?;
+        if !old.immutable_tags.is_empty() && old.immutable_tags != new.immutable_tags {
+            visit_tags(findings, before, &repository, |findings, tag, _| {
+                if is_immutable(&old, tag)
+                    && !is_immutable(&new, tag)
+                    && findings.may_continue(findings.unprotected.len() < ITEMS_MAX)
+                {
+                    findings.unprotected.push(format!("{repository}:{tag}"));
+                }
+            })?;
+        }
+        last = Some(repository);
+    }
+    Ok(())
+}
+
+/// Adds the tags that the removal of a cache deletes.
+pub(super) fn add_purged(findings: &mut Findings, view: &View, prefix: &str) -> Result<(), Error> {
+    let mut last = None;
+    while let Some(repository) = findings.next_repository(view, prefix, last.as_ref())? {
+        visit_tags(findings, view, &repository, |findings, tag, row| {
+            if findings.may_continue(findings.deletions.len() < ITEMS_MAX) {
+                findings.deletions.push(PlannedDeletion {
+                    repository: repository.to_string(),
+                    tag: tag.to_string(),
+                    digest: row.digest.to_string(),
+                    pushed_at_ms: row.at_ms,
+                    cause: "purge".to_owned(),
+                    outcome: "permanent".to_owned(),
+                    due: true,
+                });
+            }
+        })?;
+        last = Some(repository);
+    }
+    Ok(())
+}
+
+fn visit_tags(
+    findings: &mut Findings,
+    view: &View,
+    repository: &RepositoryName,
+    visit: impl Fn(&mut Findings, &Tag, &TagRow),
+) -> Result<(), Error> {
+    let mut page = view.tags(repository, None, PAGE_SIZE)?;
+    while let Some((last, _)) = page.last().filter(|_| findings.may_continue(true)) {
+        for (tag, row) in &page {
+            visit(findings, tag, row);
+        }
+        page = view.tags(repository, Some(last.as_str()), PAGE_SIZE)?;
+    }
+    Ok(())
+}

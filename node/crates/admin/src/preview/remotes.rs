@@ -1,0 +1,61 @@
+//! Previews the changes to caches and imports that bring existing images under other rules.
+
+use proto::admin::PreviewChangeRequest;
+use registry::remote::OperationError;
+use state::View;
+use state::command::{Command, RemoteChange, WorkerChange};
+
+use super::images;
+use super::scan::Findings;
+use crate::error::{Error, ErrorKind};
+
+pub(super) fn preview(view: &View, request: &PreviewChangeRequest) -> Result<Findings, Error> {
+    let mut findings = Findings::new(view);
+    let Some((prefix, change)) = to_change(view, request)? else { return Ok(findings) };
+    let is_purge = matches!(change, RemoteChange::RemoveUpstream { purge: true, .. });
+    let is_cache = matches!(change, RemoteChange::SetUpstream(_));
+    let after = view.after(&[Command::Remote(change)])??;
+    if is_purge {
+        images::add_purged(&mut findings, view, &prefix)?;
+    } else {
+        images::add_deletions(&mut findings, view, &after, &prefix, |_| is_cache)?;
+        images::add_unprotected(&mut findings, view, &after, &prefix)?;
+    }
+    Ok(findings)
+}
+
+/// The change, and the prefix that it affects.
+fn to_change(view: &View, request: &PreviewChangeRequest) -> Result<Option<(String, RemoteChange)>, Error> {
+    if let Some(add) = request.add_upstream.clone() {
+        let row = cache::Handle::planned_row(view, add).map_err(invalid)?;
+        return Ok(Some((row.prefix.clone(), RemoteChange::SetUpstream(Box::new(row)))));
+    }
+    if let Some(remove) = &request.remove_upstream {
+        let row = view.upstream(&remove.name)?.ok_or_else(|| not_found("upstream", &remove.name))?;
+        return Ok(Some((row.prefix, RemoteChange::RemoveUpstream { name: row.name, purge: !remove.keep_images })));
+    }
+    if let Some(start) = &request.replace_import {
+        let Some(mut job) = view.import(&start.name)? else { return Ok(None) };
+        let names = import::parse_names(&start.settings.clone().unwrap_or_default()).map_err(invalid)?;
+        let prefix = std::mem::replace(&mut job.names, names).prefix;
+        return Ok(Some((prefix, RemoteChange::SetImport(Box::new(job)))));
+    }
+    let Some(name) = &request.end_import else { return Ok(None) };
+    let job = view.import(name)?.ok_or_else(|| not_found("import", name))?;
+    Ok(Some((job.names.prefix, RemoteChange::Import(job.name, WorkerChange::Remove))))
+}
+
+fn invalid(error: OperationError) -> Error {
+    match error {
+        OperationError::Invalid { message, hint } => Error::invalid(message, &hint),
+        other => Error::precondition(other, ""),
+    }
+}
+
+fn not_found(kind: &str, name: &str) -> Error {
+    Error::new(
+        ErrorKind::NotFound,
+        format!("{kind} `{name:.128}` not found"),
+        &format!("see `cluster-cli {kind} list`"),
+    )
+}

@@ -1,0 +1,68 @@
+//! What a preview has found so far, and its limits.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use domain::RepositoryName;
+use proto::admin::{PlannedDeletion, PrefixEffect};
+use runtime::clock::{self, Instant};
+use state::view::{Error, View};
+
+/// Maximum number of deletions, and of unprotected tags. It keeps the response within gRPC's message size.
+pub(super) const ITEMS_MAX: usize = 3_000;
+pub(super) const PAGE_SIZE: usize = 500;
+const DURATION_MAX: Duration = Duration::from_secs(10);
+
+pub(super) struct Findings {
+    pub(super) revision: u64,
+    pub(super) warnings: Vec<String>,
+    pub(super) ends_protection: bool,
+    /// False if the change cannot affect what rules delete.
+    pub(super) has_forecast: bool,
+    pub(super) deletions: Vec<PlannedDeletion>,
+    pub(super) unprotected: Vec<String>,
+    pub(super) effects: Vec<PrefixEffect>,
+    /// The regions that changed placements list.
+    pub(super) targets: BTreeSet<String>,
+    pub(super) is_complete: bool,
+    deadline: Instant,
+}
+
+impl Findings {
+    pub(super) fn new(view: &View) -> Findings {
+        Findings {
+            revision: view.revision().0,
+            warnings: Vec::new(),
+            ends_protection: false,
+            has_forecast: false,
+            deletions: Vec::new(),
+            unprotected: Vec::new(),
+            effects: Vec::new(),
+            targets: BTreeSet::new(),
+            is_complete: true,
+            deadline: clock::now() + DURATION_MAX,
+        }
+    }
+
+    /// Call this only while work remains: without room or time, it marks the preview as incomplete.
+    pub(super) fn may_continue(&mut self, has_room: bool) -> bool {
+        let may_continue = has_room && clock::now() < self.deadline;
+        self.is_complete &= may_continue;
+        may_continue
+    }
+
+    pub(super) fn next_repository(
+        &mut self,
+        view: &View,
+        prefix: &str,
+        last: Option<&RepositoryName>,
+    ) -> Result<Option<RepositoryName>, Error> {
+        Ok(view.next_repository_under(prefix, last.map(RepositoryName::as_str))?.filter(|_| self.may_continue(true)))
+    }
+}
+
+/// Leaves out the prefixes that are under another.
+pub(super) fn outermost<'a>(prefixes: &BTreeSet<&'a str>) -> Vec<&'a str> {
+    let is_nested = |prefix: &str| policy::ancestors(prefix).skip(1).any(|above| prefixes.contains(above));
+    prefixes.iter().copied().filter(|prefix| !is_nested(prefix)).collect()
+}

@@ -1,0 +1,102 @@
+//! Puts the findings of a preview into words.
+
+use std::collections::BTreeMap;
+
+use health::units::{bytes, count, thousands};
+use proto::admin::{PlannedDeletion, PreviewChangeResponse};
+
+use super::scan::Findings;
+
+const NAMES_PER_WARNING_MAX: usize = 20;
+const DELETION_LINES_MAX: usize = 500;
+const INCOMPLETE: &str = "the preview stopped at its limit, so more images than these may be affected; preview longer \
+                          prefixes one by one";
+
+pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
+    let details = [deletion_lines(&findings), replica_lines(&findings)].concat();
+    let Findings { revision, mut warnings, deletions, unprotected, effects, is_complete, ends_protection, .. } =
+        findings;
+    if !unprotected.is_empty() {
+        warnings.push(format!(
+            "{} would no longer be immutable: {}",
+            count(unprotected.len() as u64, "tag"),
+            list(&unprotected)
+        ));
+    }
+    warnings.extend(deletion_warnings(&deletions));
+    warnings.extend((!is_complete).then(|| INCOMPLETE.to_owned()));
+    let loses_images = deletions.iter().any(|deletion| deletion.outcome != "refetched");
+    let destructive = loses_images || ends_protection || !unprotected.is_empty() || !is_complete;
+    PreviewChangeResponse {
+        revision,
+        details,
+        warnings,
+        deletions,
+        unprotected,
+        effects,
+        complete: is_complete,
+        destructive,
+    }
+}
+
+fn name(PlannedDeletion { repository, tag, digest, .. }: &PlannedDeletion) -> String {
+    if tag.is_empty() { format!("{repository}@{digest}") } else { format!("{repository}:{tag}") }
+}
+
+fn list(names: &[String]) -> String {
+    match names.split_at(names.len().min(NAMES_PER_WARNING_MAX)) {
+        (all, []) => all.join(", "),
+        (first, rest) => format!("{} and {} more", first.join(", "), thousands(rest.len() as u64)),
+    }
+}
+
+/// One sentence for each combination of time, cause and outcome.
+fn deletion_warnings(deletions: &[PlannedDeletion]) -> Vec<String> {
+    let mut groups = BTreeMap::<_, Vec<String>>::new();
+    for deletion in deletions {
+        let key = (!deletion.due, deletion.tag.is_empty(), deletion.cause.as_str(), deletion.outcome.as_str());
+        groups.entry(key).or_default().push(name(deletion));
+    }
+    let mut warnings = Vec::new();
+    for ((is_later, is_manifest, cause, outcome), names) in groups {
+        let what = count(names.len() as u64, if is_manifest { "manifest" } else { "tag" });
+        let actor = match cause {
+            "size" => "the size limit",
+            "unused" => "the limit on unused images",
+            "purge" => "removing the cache",
+            _ => "retention",
+        };
+        let action = match outcome {
+            "trash" => format!("move {what} to the trash"),
+            "refetched" => format!("evict {what} from the cache"),
+            _ => format!("permanently delete {what}"),
+        };
+        let when = if is_later { " later, if nothing is pushed or pulled" } else { "" };
+        warnings.push(format!("{actor} would {action}{when}: {}", list(&names)));
+    }
+    warnings
+}
+
+fn deletion_lines(findings: &Findings) -> Vec<String> {
+    let due: Vec<&PlannedDeletion> = findings.deletions.iter().filter(|deletion| deletion.due).collect();
+    let manifests = due.iter().filter(|deletion| deletion.tag.is_empty()).count() as u64;
+    let tags = count(due.len() as u64 - manifests, "tag");
+    let bound = if findings.is_complete { "" } else { "At least " };
+    let total = format!("{bound}{tags} and {} would be deleted now", count(manifests, "manifest"));
+    let mut lines = Vec::from_iter(findings.has_forecast.then_some(total));
+    lines.extend(due.iter().take(DELETION_LINES_MAX).map(|deletion| format!("Delete {}", name(deletion))));
+    if let more @ 1.. = due.len().saturating_sub(DELETION_LINES_MAX) {
+        lines.push(format!("Delete {} more, which --dry-run --json lists", thousands(more as u64)));
+    }
+    lines
+}
+
+fn replica_lines(findings: &Findings) -> Vec<String> {
+    let mut moves = BTreeMap::<_, u64>::new();
+    for region in findings.effects.iter().flat_map(|effect| &effect.replicas).flat_map(|survey| &survey.regions) {
+        *moves.entry(("Copy", "to", &region.region)).or_default() += region.copy_bytes;
+        *moves.entry(("Remove", "from", &region.region)).or_default() += region.drop_bytes;
+    }
+    let moves = moves.into_iter().filter(|(_, size)| *size > 0);
+    moves.map(|((verb, direction, region), size)| format!("{verb} {} {direction} {region}", bytes(size))).collect()
+}

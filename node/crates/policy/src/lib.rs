@@ -1,0 +1,25 @@
+//! Layer 7: the model of policies that the CLI, `apply -f`, the management API and the console share. Performs no I/O.
+//!
+//! The state machine has its own rules, because they must never change. A property test in `admin` compares the two.
+//!
+//! Each module depends only on modules listed below it:
+//!
+//! ```text
+//! warnings   protections that a change ends, policies that override it, and policies weaker than their parent
+//! plan       the requests that turn one set of policies into another
+//! tree       all policies of a cluster, and inheritance
+//! settings   the settings of one prefix
+//! rules      quotas and retention rules, and their text form
+//! ```
+
+mod plan;
+mod rules;
+mod settings;
+mod tree;
+mod warnings;
+
+pub use plan::plan;
+pub use rules::{GLOB_PATTERN, QuotaLimits, RetentionRules, parse_trash};
+pub use settings::{EVERYWHERE, PolicySettings, REGION_PATTERN, Setting};
+pub use tree::{EffectivePolicy, Policies, ancestors, is_within};
+pub use warnings::{describe_prefix, lost_protections, overrides, weaker_policies};
