@@ -11,7 +11,7 @@ use proto::admin::{
 use serde::Serialize;
 
 use self::args::{ImportCommand, ImportStart};
-use super::preview::{self, Review, print_result};
+use super::preview::{Review, print_result};
 use super::remote::follow::{self, Job as _};
 use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, print_change, warn};
 use super::user::import::Accounts;
@@ -98,12 +98,8 @@ async fn start(options: ImportStart) -> Result<(), Failure> {
     if dry_run {
         let progress = Progress::stderr();
         progress.show("reading the source");
-        let mut plan = endpoints.call(TRANSFER, &request, Client::plan_import).await?;
+        let plan = endpoints.call(TRANSFER, &request, Client::plan_import).await?;
         drop(progress);
-        if request.replace {
-            let change = PreviewChangeRequest { replace_import: Some(request), ..Default::default() };
-            plan.warnings.extend(preview::fetch(endpoints, &change).await?.warnings);
-        }
         warn(&plan.warnings);
         output.print(&plan, |colour| render::plan(&plan, colour))?;
     } else if wait {

@@ -128,9 +128,7 @@ pub async fn start_import(
     request: StartImportRequest,
 ) -> Result<ChangeRemoteResponse, Error> {
     authorize_import(services, is_owner, &request).await?;
-    let preview =
-        PreviewChangeRequest { replace_import: request.replace.then(|| request.clone()), ..Default::default() };
-    previewed(services, "import", preview, Box::pin(services.imports.start(origin, request))).await
+    Box::pin(services.imports.start(origin, request)).await.map_err(|error| explain(services, "import", error))
 }
 
 pub async fn plan_import(

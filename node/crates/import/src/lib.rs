@@ -29,4 +29,3 @@ mod tally;
 mod worker;
 
 pub use handle::{Handle, paused_by_restore};
-pub use settings::parse_names;

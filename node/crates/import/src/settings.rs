@@ -166,7 +166,7 @@ impl Options {
 }
 
 /// The state machine validates the filters and their number.
-pub fn parse_names(given: &ImportSettings) -> Result<NameMap, OperationError> {
+pub(crate) fn parse_names(given: &ImportSettings) -> Result<NameMap, OperationError> {
     let mut renames = std::collections::BTreeMap::new();
     for rename in &given.map {
         let invalid = || OperationError::invalid("--map has no `=`", "use SOURCE=LOCAL, such as library=base");

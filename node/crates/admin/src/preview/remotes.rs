@@ -9,6 +9,8 @@ use super::images;
 use super::scan::Findings;
 use crate::error::{Error, ErrorKind};
 
+const IMPORTED_MAX: usize = 10_000;
+
 pub(super) fn preview(view: &View, request: &PreviewChangeRequest) -> Result<Findings, Error> {
     let mut findings = Findings::new(view);
     let Some((prefix, change)) = to_change(view, request)? else { return Ok(findings) };
@@ -34,15 +36,13 @@ fn to_change(view: &View, request: &PreviewChangeRequest) -> Result<Option<(Stri
         let row = view.upstream(&remove.name)?.ok_or_else(|| not_found("upstream", &remove.name))?;
         return Ok(Some((row.prefix, RemoteChange::RemoveUpstream { name: row.name, purge: !remove.keep_images })));
     }
-    if let Some(start) = &request.replace_import {
-        let Some(mut job) = view.import(&start.name)? else { return Ok(None) };
-        let names = import::parse_names(&start.settings.clone().unwrap_or_default()).map_err(invalid)?;
-        let prefix = std::mem::replace(&mut job.names, names).prefix;
-        return Ok(Some((prefix, RemoteChange::SetImport(Box::new(job)))));
-    }
     let Some(name) = &request.end_import else { return Ok(None) };
     let job = view.import(name)?.ok_or_else(|| not_found("import", name))?;
-    Ok(Some((job.names.prefix, RemoteChange::Import(job.name, WorkerChange::Remove))))
+    // The job may have had another prefix earlier.
+    let imported = view.import_repositories(&job, None, IMPORTED_MAX)?;
+    let is_inside = imported.iter().all(|name| policy::is_within(name.as_str(), &job.names.prefix));
+    let prefix = if is_inside && imported.len() < IMPORTED_MAX { job.names.prefix } else { String::new() };
+    Ok(Some((prefix, RemoteChange::Import(job.name, WorkerChange::Remove))))
 }
 
 fn invalid(error: OperationError) -> Error {
