@@ -91,7 +91,7 @@ pub(crate) fn relocate(from: &Config, to: &Config, finish: bool, leave_unreadabl
     print(&if finish {
         format!(
             "the destination is now the active blob store\nnext: start the node with the new configuration; {old} \
-             can be deleted once `cluster-cli sync` reports nothing missing\n"
+             can be deleted once `cluster-cli verify --deep` finds no problem\n"
         )
     } else {
         "the node still uses the old store\nnext: stop it, and repeat this command with --finish to copy the \
@@ -120,7 +120,7 @@ pub(crate) fn format(config: &Config, replace: bool) -> CommandResult {
     }
     let root = config.blobs_directory();
     let path = root.display();
-    let warning = format!("this discards every blob in {path}; they are then fetched again from other regions");
+    let warning = format!("this discards every blob in {path}; those that no other region has are lost");
     confirm(replace, "--replace", &warning)?;
     blobs::wipe(&root).map_err(|error| fail(error, "stop the node, check the disk, then retry"))?;
     print(&format!("the blob store at {path} was discarded; the next init or join formats it\n"));

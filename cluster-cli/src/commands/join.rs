@@ -13,6 +13,7 @@ use crate::client::{Client, Endpoints, call_uninitialized_node, membership};
 use crate::cluster::{Cluster, Node, Region, RegionState, short_cluster_id};
 use crate::commands::doctor;
 use crate::commands::init::{coordinates_to_wire, local_node, warn_if_keys_unencrypted};
+use crate::commands::leave::rpc::preview_leave;
 use crate::commands::token::JoinToken;
 use crate::failure::Failure;
 use crate::output::progress::Progress;
@@ -20,6 +21,7 @@ use crate::output::{errln, outln, units};
 use crate::value_parsers::{coordinates, host_port, region_name};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for an unreachable joining node. Long enough to cover a restart.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the new node may apply no metadata.
@@ -85,6 +87,9 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
         let node = local_node(node, Some(&member)).await;
         if !skip_checks {
             doctor::before_join(&node, doctor::join_request(&member, Some(&region), replace, token.as_ref())).await?;
+        }
+        if replace.is_some() {
+            warn_of_sole_replicas(&members, region.as_str()).await;
         }
         let request =
             JoinOptions { region: region.as_str(), coordinates: location, replace, witness, token: token.as_ref() };
@@ -185,11 +190,7 @@ async fn watch_join(name: &str, member: &str, mut new_node: Option<u64>, members
         let voters = cluster.regions.iter().filter(|region| region.has_voter()).count();
         if region.state == RegionState::Ready && (region.has_voter() || voters >= VOTERS_MAX) {
             progress.clear();
-            if region.witness {
-                outln!("{name} is ready: it is a witness, which votes but stores no blobs");
-            } else {
-                outln!("{name} is ready: it serves pulls and pushes and counts toward durability");
-            }
+            outln!("{}", ready_lines(region, &previous_line));
             return Ok(());
         }
         let line = progress_line(region, &cluster);
@@ -204,6 +205,29 @@ async fn watch_join(name: &str, member: &str, mut new_node: Option<u64>, members
         }
         previous_line = line;
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Completes the progress first, because a backfill usually ends between two polls.
+fn ready_lines(region: &Region, previous_line: &str) -> String {
+    let name = &region.name;
+    if region.witness {
+        return format!("{name} is ready: it is a witness, which votes but stores no blobs");
+    }
+    let finished = if previous_line.starts_with("  blobs") { "  blobs      done\n" } else { "" };
+    format!("{finished}{name} is ready: it serves pulls and pushes and counts toward durability")
+}
+
+/// Warns if the store that is being replaced has blobs that no other region confirms. Says nothing if the user may not
+/// ask, or if the scan takes long.
+async fn warn_of_sole_replicas(members: &Endpoints, name: &str) {
+    if let Ok(Ok(impact)) = tokio::time::timeout(SCAN_TIMEOUT, preview_leave(members, name, |_| {})).await
+        && impact.last_copies > 0
+    {
+        let blobs = units::count(impact.last_copies, "blob");
+        errln!(
+            "warning: no other region confirms {blobs} of {name}; they are lost unless the new node has the old store"
+        );
     }
 }
 
@@ -373,5 +397,6 @@ mod tests {
         tokyo.nodes[0].status.as_mut().unwrap().fetch_bytes_per_second = 96e6;
         let expected = "  blobs      38 %   412 GB of 1.08 TB · 96.0 MB/s · 115 min left";
         assert_eq!(progress_line(&tokyo, &cluster), expected);
+        assert!(ready_lines(&tokyo, expected).starts_with("  blobs      done\ntokyo is ready"));
     }
 }

@@ -1,6 +1,6 @@
 //! `leave`: decommissions a region. Blobs that exist only in that region are first replicated to others.
 
-mod rpc;
+pub(super) mod rpc;
 
 use std::io::{BufRead, IsTerminal};
 use std::time::Duration;
@@ -28,7 +28,7 @@ Examples:
   cluster-cli leave tokyo --cancel      cancel the decommission
   cluster-cli leave tokyo --force       remove a destroyed region and lose blobs stored only there
 
-The region is removed once each of its blobs has a replica in another region. If no other region can take a blob, the
+The region is removed once another region has confirmed each of its blobs. If no other region can take a blob, the
 region stays and the command reports the blob. After Ctrl-C, the decommission continues in the background.")]
 pub(crate) struct Leave {
     /// Region to decommission
@@ -64,7 +64,7 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
     let progress = Progress::stderr();
     let impact = preview_leave(&endpoints, name, |replicas| progress.show(&scan_progress(name, replicas))).await?;
     progress.clear();
-    for warning in placement_warnings(&endpoints, name).await? {
+    for warning in placement_warnings(&endpoints, name).await?.iter().chain(&impact.uncounted) {
         if dry_run && !output.json {
             outln!("warning: {warning}");
         } else {
@@ -173,10 +173,14 @@ fn describe_impact(name: &str, impact: &DecommissionReport, force: bool) -> Stri
     if *last_copies == 0 {
         return format!("{name} holds {total}; every blob has a replica in another region");
     }
-    let fate = if force { "would be lost because of --force" } else { "other regions would fetch first" };
+    let fate = match impact.stranded {
+        _ if force => "which would be lost because of --force".to_owned(),
+        0 => "which other regions would fetch first".to_owned(),
+        stranded => format!("of which no other region can take {}, so {name} cannot leave", units::thousands(stranded)),
+    };
     let unique = format!("{} ({})", units::count(*last_copies, "blob"), units::bytes(*last_copy_bytes));
     format!(
-        "{name} holds {total}, including the only replica of {unique}, which {fate}\n{}",
+        "{name} holds {total}, including the only replica of {unique}, {fate}\n{}",
         example_lines(impact).join("\n")
     )
 }
@@ -234,6 +238,8 @@ mod tests {
             examples: vec![("sha256:3f0011223344556677".to_owned(), 812_000_000)],
             repositories: vec!["team/api".to_owned(), "team/web".to_owned()],
             repositories_total: 1236,
+            stranded: 0,
+            uncounted: Vec::new(),
             in_progress: false,
             vote_needed: false,
             next_cursor: Vec::new(),
@@ -285,6 +291,12 @@ used by team/api, team/web and 1,234 more";
         let output = describe_impact("tokyo", &test_impact(0), false);
         let expected = "tokyo holds 5 blobs (3.00 GB); every blob has a replica in another region";
         assert_eq!(output, expected);
+    }
+
+    #[test]
+    fn dry_run_promises_no_fetch_without_a_target() {
+        let text = describe_impact("tokyo", &DecommissionReport { stranded: 3, ..test_impact(3) }, false);
+        assert!(text.contains("tokyo cannot leave") && !text.contains("fetch first"), "{text}");
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! `recover`: after a permanent loss of quorum, finds the surviving node with the most recent Raft log and prints the
-//! recovery steps. It changes nothing itself.
+//! recovery steps. With `--confirm`, it ends a recovery or restore.
+
+mod confirm;
 
 use std::time::Duration;
 
@@ -19,12 +21,25 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
-Example:
+Examples:
   cluster-cli recover --endpoint 10.1.0.4:7000,10.2.0.4:7000
+  cluster-cli recover --confirm --dry-run
 
-List every surviving region in --endpoint. This command changes nothing. It finds the most up-to-date region and prints
-the commands to run on each machine. If a majority of the regions is reachable, no recovery is needed (exit code 4).")]
+List every surviving region in --endpoint. This form changes nothing. It finds the most up-to-date region and prints
+the commands to run on each machine. If a majority of the regions is reachable, no recovery is needed (exit code 4).
+
+After a restore, recovery or rejoin, nodes keep the blob files that they found, so that you can still restore another
+backup. Run --confirm once every region has rejoined and the images are the right ones.")]
 pub(crate) struct Recover {
+    /// Confirm a restore, recovery or rejoin, so that nodes delete the files that the metadata does not need
+    #[arg(long)]
+    confirm: bool,
+    /// Show what --confirm would delete without changing anything
+    #[arg(long, requires = "confirm")]
+    dry_run: bool,
+    /// Skip the confirmation prompt
+    #[arg(long, requires = "confirm")]
+    yes: bool,
     #[command(flatten)]
     endpoints: Endpoints,
     #[command(flatten)]
@@ -39,7 +54,10 @@ struct SurvivorReport {
     silent: Vec<String>,
 }
 
-pub(crate) async fn recover(Recover { endpoints, output }: Recover) -> Result<(), Failure> {
+pub(crate) async fn recover(Recover { confirm, dry_run, yes, endpoints, output }: Recover) -> Result<(), Failure> {
+    if confirm {
+        return confirm::run(&endpoints, output, dry_run, yes).await;
+    }
     let responses = join_all(endpoints.list.iter().map(|endpoint| node_status(endpoint, STATUS_TIMEOUT))).await;
     let mut report = SurvivorReport { survivors: Vec::new(), silent: Vec::new() };
     for response in responses {
@@ -99,6 +117,7 @@ fn render_plan(report: &SurvivorReport, colour: bool) -> String {
          3. on each other machine: longshore-node reset --yes --config FILE, then start its node\n\
          4. rejoin each other region; step 2 prints these commands with the names and addresses filled in:\n{2}\
          5. cluster-cli verify --endpoint {1}\n\
+         6. cluster-cli recover --confirm --endpoint {1}\n\
          Writes and blobs that existed only in the lost regions cannot be recovered.\n",
         first.region,
         first.peer_address,

@@ -84,6 +84,8 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
         }
         "ListRepositories" | "ShowRepository" | "ListTags" | "ListImages" | "ShowImage" | "Search" | "ShowUsage"
         | "ListUnused" | "PreviewRollback" => RequiredAccess::Operator(Role::View),
+        // The node that an owner calls passes this request on to the others.
+        "ConfirmRestore" => RequiredAccess::NodeOr(Role::Own),
         // Followers forward this request to the leader.
         "TransferLeader" => RequiredAccess::NodeOr(Role::Operate),
         "CallOffLeave" | "Cordon" | "Pause" | "SetPolicy" | "RollbackTag" | "Sync" | "Verify" | "ListUploads"

@@ -168,6 +168,8 @@ admin_methods! {
     list_trash(ListTrashRequest) -> ListTrashResponse =
         admin::trash::list(services?, request).await;
     sync(SyncRequest) -> SyncResponse = Ok(sync::start(services?, caller.origin, request).await);
+    confirm_restore(ConfirmRestoreRequest) -> ConfirmRestoreResponse =
+        admin::kept_files::confirm_restore(services?, caller.origin, request).await;
     comparison(ComparisonRequest) -> ComparisonResponse = sync::last_result(services?);
     verify(VerifyRequest) -> VerifyResponse = verify::verify(services?, request).await;
     list_uploads(ListUploadsRequest) -> ListUploadsResponse = Ok(uploads::list(services?, request).await);

@@ -83,9 +83,9 @@ pub(super) fn registry_config(node_config: &Config) -> registry::Config {
 pub(crate) fn format_store(config: &Config) -> bootstrap::FormatStore {
     let (root, bucket) = (config.blobs_directory(), config.bucket());
     let time_budget = config.storage.prefixes_max.0;
-    Box::new(move |cluster, region| {
+    Box::new(move |cluster, applicant| {
         let formatted = match &bucket {
-            Some(bucket) => blobs::format_bucket(&root, bucket, cluster, region),
+            Some(bucket) => blobs::format_bucket(&root, bucket, cluster, applicant),
             None => blobs::format(&root, cluster, false)
                 .inspect(|_| blobs::make_prefixes(&root, time_budget))
                 .map(StoreIdentity::from),

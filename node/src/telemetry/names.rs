@@ -97,6 +97,10 @@ metrics! {
     CORRUPT_REPLICAS Counter "longshore_damaged_copies" "Blob replicas found missing or corrupt";
     CONFIRM_LOSS Gauge "longshore_confirm_loss"
         "1 while repair is paused because too many replicas are missing or corrupt (see sync --confirm-loss)";
+    DEFERRED_DELETIONS Gauge "longshore_deferred_deletions"
+        "Blob files that are kept because their remaining replicas are not confirmed";
+    RESTORE_UNCONFIRMED Gauge "longshore_restore_unconfirmed"
+        "1 while the node keeps the files that it found after a restore or rejoin (see recover --confirm)";
     SCRUB_AGE Gauge "longshore_scrub_age_seconds" "Time since the last scrub finished; 0 before the first";
     DISKS_DIFFER Gauge "longshore_disk_differences"
         "Blobs that another region has and that are recorded here but missing from this store, as of the last \

@@ -187,6 +187,7 @@ fn blob_samples(services: &Services) -> Vec<(Metric, Value)> {
     }
     let (space, progress) = (services.blobs.space(), services.replication.progress());
     let availability = services.availability.report();
+    let kept = services.replication.kept_files();
     let sent = progress.sources.iter().map(|(node, link)| (*node, link.bytes));
     let missing = services.replication.reconcile_report().peers.into_iter().map(|(node, peer)| (node, peer.missing));
     list.extend([
@@ -210,6 +211,8 @@ fn blob_samples(services: &Services) -> Vec<(Metric, Value)> {
         (names::FETCH_FAILURES, progress.failures.into()),
         (names::CORRUPT_REPLICAS, progress.corrupt.into()),
         (names::CONFIRM_LOSS, progress.confirm_loss.into()),
+        (names::DEFERRED_DELETIONS, kept.deferred.files.into()),
+        (names::RESTORE_UNCONFIRMED, kept.is_unconfirmed.into()),
         (names::SCRUB_AGE, scrub_age_seconds(services).into()),
         (names::DISKS_DIFFER, Value::Labelled("region", by_region(services, missing))),
         (names::RESTARTS, progress.restarts.into()),

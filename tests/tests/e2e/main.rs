@@ -26,6 +26,7 @@ mod corruption;
 mod credential_helper;
 mod cross_region_consistency;
 mod debug_bundle;
+mod deletion_gate;
 mod derived_timing;
 mod disaster_recovery;
 mod disk_failures;

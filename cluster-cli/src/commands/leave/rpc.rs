@@ -21,6 +21,10 @@ pub(crate) struct DecommissionReport {
     /// The first repositories, in name order, that reference the last replicas.
     pub(crate) repositories: Vec<String>,
     pub(crate) repositories_total: u64,
+    /// Last replicas that no other region can fetch.
+    pub(crate) stranded: u64,
+    /// One sentence for each region whose replicas do not count.
+    pub(crate) uncounted: Vec<String>,
     /// The decommission has started and has not finished.
     #[serde(skip)]
     pub(crate) in_progress: bool,
@@ -46,6 +50,8 @@ impl DecommissionReport {
         self.repositories.extend(page.repositories);
         self.repositories.truncate(LISTED_MAX);
         self.repositories_total += page.repositories_total;
+        self.stranded += page.stranded;
+        self.uncounted = page.uncounted;
         self.next_cursor = page.next_cursor;
     }
 }
@@ -74,13 +80,13 @@ pub(crate) async fn send_leave(endpoints: &Endpoints, request: LeaveRequest) -> 
     #[rustfmt::skip]
     let LeaveResponse {
         revision, copies, bytes, last_copies, last_copy_bytes, examples, repositories, repositories_total,
-        under_way: in_progress, vote_needed, next,
+        under_way: in_progress, vote_needed, next, stranded, uncounted,
     } = endpoints.call(WRITE, &request, Client::leave).await?;
     let examples = examples.into_iter().map(|copy| (copy.digest, copy.bytes)).collect();
     #[rustfmt::skip]
     let decommission = DecommissionReport {
         revision, copies, bytes, last_copies, last_copy_bytes, examples, repositories, repositories_total, in_progress,
-        vote_needed, next_cursor: next.to_vec(),
+        vote_needed, next_cursor: next.to_vec(), stranded, uncounted,
     };
     Ok(decommission)
 }

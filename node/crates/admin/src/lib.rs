@@ -12,6 +12,7 @@
 //! overview                       cluster status that never waits for a peer
 //! sync                           anti-entropy runs
 //! status                         node and cluster status
+//! kept_files                     deferred deletions, and the confirmation of a restore
 //! remotes                        upstreams, imports and push mirrors
 //! latency                        read leases, Raft timing and leader placement
 //! trash                          deletions, restores and purges
@@ -53,6 +54,7 @@ pub mod image;
 pub mod inventory;
 pub mod inventory_index;
 pub mod join;
+pub mod kept_files;
 pub mod latency;
 pub mod leader;
 pub mod overview;

@@ -13,10 +13,15 @@ use tonic::{Code, Request, Status};
 
 use crate::error::{Error, ErrorKind, LEADER_HINT};
 use crate::phase::Services;
-use crate::types::{NodeStatusRequest, NodeStatusResponse, TransferLeaderRequest, TransferLeaderResponse};
+use crate::types::{
+    ConfirmRestoreRequest, NodeStatusRequest, NodeStatusResponse, TransferLeaderRequest, TransferLeaderResponse,
+    UnconfirmedStore,
+};
 
 /// Timeout for a status request to another node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longer than a node waits for the scan of its store.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for connecting to a peer address and reading its cluster id.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -37,6 +42,23 @@ async fn request_status(services: &Services, node: NodeId) -> Result<NodeStatusR
     let response = response.map_err(|status| format!("cannot be reached: {}", root_cause(&status)))?.into_inner();
     // Another process may have taken over the address.
     if response.node == node.0 { Ok(response) } else { Err("a different node is listening at its address".to_owned()) }
+}
+
+/// Confirms a restore at another node.
+pub(crate) async fn forward_confirmation(
+    services: &Services,
+    node: NodeId,
+    dry_run: bool,
+) -> Result<UnconfirmedStore, String> {
+    // A different node at this address would forward the request to itself without end.
+    fetch_status(services, node).await?;
+    let channel = services.metadata.channel(node, ChannelClass::Forward).ok_or("its address is unknown")?;
+    let request = ConfirmRestoreRequest { dry_run, nodes: vec![node.0] };
+    match tokio::time::timeout(CONFIRM_TIMEOUT, AdminClient::new(channel).confirm_restore(request)).await {
+        Ok(Ok(response)) => response.into_inner().stores.pop().ok_or_else(|| "it is not a member".to_owned()),
+        Ok(Err(status)) => Err(root_cause(&status)),
+        Err(_) => Err(format!("no response within {} s", CONFIRM_TIMEOUT.as_secs())),
+    }
 }
 
 /// Queries the cluster id of the node at peer address `member`.

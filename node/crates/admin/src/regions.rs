@@ -62,24 +62,39 @@ pub async fn leave(services: &Services, origin: Origin, request: LeaveRequest) -
     let voters = services.metadata.reachability().await?;
     if dry_run {
         let cursor = decode_cursor(&after)?;
-        let scope = Scope { region: row.id, unreachable: unreachable_regions(&view, &voters)? };
-        return scan_replicas(services, scope, cursor, BATCH_DURATION).await;
+        return scan_replicas(services, row.id, unreachable_regions(&view, &voters)?, cursor, BATCH_DURATION).await;
     }
     check_voters(&view, &row, &voters)?;
     let revision = services.execute(origin, Command::RemoveRegion { region: row.id, force }).await?;
     wait_for_outcome(services, row.id, Revision(revision), FIRST_WAIT_MAX).await
 }
 
-/// Runs one batch of the scan that counts a region's replicas, those that no reachable region shares, and the affected
+/// Runs one batch of the scan that counts a region's replicas, those that no other region confirms, and the affected
 /// repositories.
 async fn scan_replicas(
     services: &Services,
-    scope: Scope,
+    region: RegionId,
+    mut unreachable: Vec<RegionId>,
     cursor: Cursor,
     limit: Duration,
 ) -> Result<LeaveResponse, Error> {
-    let (metadata, deadline) = (services.metadata.clone(), clock::now() + limit);
-    Ok(tokio::task::spawn_blocking(move || scan_batch(|| metadata.local_view(), &scope, cursor, deadline)).await??)
+    let mut causes: Vec<_> = unreachable.iter().map(|region| (*region, "it is unreachable".to_owned())).collect();
+    causes.extend(services.replication.unhealthy_regions(&[&unreachable[..], &[region]].concat()).await?);
+    unreachable = causes.iter().map(|(region, _)| *region).collect();
+    let mut uncounted = Vec::new();
+    for (other, cause) in causes {
+        let row = services.metadata.local_view()?.region(other)?.filter(|row| row.id != region && !row.witness);
+        uncounted.extend(row.map(|row| format!("replicas in {} do not count: {cause}", row.name)));
+    }
+    let metadata = services.metadata.clone();
+    let replication = services.replication.clone();
+    let runtime = tokio::runtime::Handle::current();
+    let scan = move || {
+        let find = |digests| runtime.block_on(replication.sole_replicas(region, unreachable.clone(), digests));
+        let scope = Scope { region, unreachable: &unreachable, find_sole_replicas: &find };
+        scan_batch(|| metadata.local_view(), &scope, cursor, clock::now() + limit)
+    };
+    Ok(LeaveResponse { uncounted, ..tokio::task::spawn_blocking(scan).await?? })
 }
 
 /// Rejects a decommission that would leave no reachable majority of voters. This also applies with `--force`: if the
@@ -175,8 +190,9 @@ fn is_vote_needed(services: &Services, view: &View) -> Result<bool, StateError> 
 /// Explains an aborted decommission. This node did not make the decision, so it infers the cause from a short scan.
 async fn explain_abort(services: &Services, view: View, region: RegionId) -> Result<Error, Error> {
     let voters = services.metadata.reachability().await?;
-    let scope = Scope { region, unreachable: unreachable_regions(&view, &voters)? };
-    Ok(match scan_replicas(services, scope, Cursor::default(), EXPLAIN_SCAN_DURATION).await?.last_copies {
+    let unreachable = unreachable_regions(&view, &voters)?;
+    let scan = scan_replicas(services, region, unreachable, Cursor::default(), EXPLAIN_SCAN_DURATION).await?;
+    Ok(match scan.last_copies {
         0 => {
             let message = "the region was not removed: the decommission was cancelled, or no other region was ready";
             Error::precondition(message, "check `cluster-cli status`, then retry")
@@ -188,7 +204,7 @@ async fn explain_abort(services: &Services, view: View, region: RegionId) -> Res
                  other region can take them"
             );
             let hint = "check `cluster-cli status`, then retry; --force discards these blobs";
-            Error::precondition(message, hint)
+            Error::precondition([vec![message], scan.uncounted].concat().join("; "), hint)
         }
     })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use domain::{Digest, RegionId, RepositoryName, StoreId};
 use runtime::clock::{self, Instant};
 use serde::{Deserialize, Serialize};
-use state::rows;
+use state::rows::RegionState;
 use state::view::{Error as StateError, View};
 
 use crate::types::{LeaveResponse, SoleReplica};
@@ -40,19 +40,27 @@ impl Default for ScanPosition {
     }
 }
 
-/// The region to scan, and the unreachable regions whose replicas do not count.
-pub(crate) struct Scope {
+/// Selects the blobs that the region provides and no other region confirms.
+pub(crate) type FindSoleReplicas<'a> = &'a dyn Fn(Vec<Digest>) -> Result<BTreeSet<Digest>, StateError>;
+
+/// The region to scan, and the unreachable or unhealthy regions whose replicas do not count.
+pub(crate) struct Scope<'a> {
     pub(crate) region: RegionId,
-    pub(crate) unreachable: Vec<RegionId>,
+    pub(crate) unreachable: &'a [RegionId],
+    pub(crate) find_sole_replicas: FindSoleReplicas<'a>,
 }
 
-impl Scope {
-    /// True if this region holds the blob and no other reachable region does.
-    fn is_sole_replica(&self, view: &View, digest: &Digest) -> Result<bool, StateError> {
-        let holders = view.holders(digest)?;
-        let is_elsewhere =
-            |holder: &rows::Holder| holder.region != self.region && !self.unreachable.contains(&holder.region);
-        Ok(holders.iter().any(|holder| holder.is_local_to(self.region)) && !holders.iter().any(is_elsewhere))
+impl Scope<'_> {
+    /// True if a repository needs the blob, and no other region would fetch it.
+    fn is_stranded(&self, view: &View, digest: &Digest) -> Result<bool, StateError> {
+        for row in view.regions()? {
+            let is_other = row.id != self.region && !self.unreachable.contains(&row.id);
+            let is_fetching = matches!(row.state, RegionState::Ready | RegionState::Backfilling);
+            if is_other && is_fetching && view.is_target(row.id, digest)? {
+                return Ok(false);
+            }
+        }
+        Ok(view.blob(digest)?.is_some_and(|blob| blob.references > 0))
     }
 }
 
@@ -60,7 +68,7 @@ impl Scope {
 /// is complete.
 pub(crate) fn scan_batch(
     read: impl Fn() -> Result<View, StateError>,
-    scope: &Scope,
+    scope: &Scope<'_>,
     mut cursor: Cursor,
     deadline: Instant,
 ) -> Result<LeaveResponse, StateError> {
@@ -103,7 +111,7 @@ impl ScanTotals {
     fn scan_replicas(
         &mut self,
         view: &View,
-        scope: &Scope,
+        scope: &Scope<'_>,
         found: bool,
         from: [u8; 16],
         after: Option<String>,
@@ -116,11 +124,13 @@ impl ScanTotals {
         // If the cursor's store has been closed, start the next store from its beginning.
         let after = after.filter(|_| store.0 == from).map(|after| parse(Digest::parse(&after))).transpose()?;
         let page = view.held_by(*store, after.as_ref(), PAGE_SIZE)?;
+        let sole = (scope.find_sole_replicas)(page.iter().map(|(digest, _)| *digest).collect())?;
         for (digest, _copy) in &page {
             let size = view.blob(digest)?.map_or(0, |blob| blob.size);
             self.response.copies += 1;
             self.response.bytes += size;
-            if scope.is_sole_replica(view, digest)? {
+            if sole.contains(digest) {
+                self.response.stranded += u64::from(scope.is_stranded(view, digest)?);
                 self.response.last_copies += 1;
                 self.response.last_copy_bytes += size;
                 self.examples.insert((size, digest.to_string()));
@@ -145,7 +155,7 @@ impl ScanTotals {
     fn scan_links(
         &mut self,
         view: &View,
-        scope: &Scope,
+        scope: &Scope<'_>,
         last: Option<String>,
         after: Option<String>,
     ) -> Result<Option<Cursor>, StateError> {
@@ -160,14 +170,19 @@ impl ScanTotals {
             Ok(Some(Cursor { found: true, at: ScanPosition::Links { repository, after } }))
         };
         let mut rows = 0;
+        let mut pages = Vec::new();
         for repository in &pending {
             let page = view.links(repository, after.take().as_ref(), PAGE_SIZE)?;
             rows += page.len() + 1;
-            let mut is_affected = false;
-            for (digest, link) in &page {
-                is_affected |= link.present && scope.is_sole_replica(view, digest)?;
+            pages.push((repository, page));
+            if rows >= PAGE_SIZE {
+                break;
             }
-            if is_affected {
+        }
+        let linked = pages.iter().flat_map(|(_, page)| page).map(|(digest, _)| *digest);
+        let sole = (scope.find_sole_replicas)(linked.collect())?;
+        for (repository, page) in &pages {
+            if page.iter().any(|(digest, link)| link.present && sole.contains(digest)) {
                 self.response.repositories_total += 1;
                 if self.response.repositories.len() < EXAMPLES_MAX {
                     self.response.repositories.push(repository.to_string());
@@ -175,12 +190,9 @@ impl ScanTotals {
             } else if let Some((end, _)) = page.last().filter(|_| page.len() == PAGE_SIZE) {
                 return next(repository, Some(*end));
             }
-            if rows >= PAGE_SIZE {
-                return next(repository, None);
-            }
         }
-        match pending.last() {
-            Some(end) if !is_last_page => next(end, None),
+        match pages.last() {
+            Some((end, _)) if !is_last_page || rows >= PAGE_SIZE => next(end, None),
             Some(_) | None => Ok(None),
         }
     }

@@ -420,6 +420,12 @@ impl Handle {
     pub async fn probe(&self, digest: Digest, copy: ReplicaId, size: u64) -> Result<bool, ReadError> {
         Ok(is_active(Bug::TrustNames) || replicas::probe(&self.store, digest, copy, size).await?)
     }
+    /// Like [`Handle::probe`], for a replica in another region's part of a shared bucket.
+    pub async fn probe_shared(&self, replica: ReplicaDescriptor) -> Result<bool, ReadError> {
+        let ReplicaDescriptor { digest, copy, size, .. } = replica;
+        let length = self.store.run_io(move |store| store.backend_for(&replica)?.length(&digest, copy, Some(size)));
+        Ok(length.await.map_err(ReadError::storage)? == Some(size))
+    }
     /// Starts a verified transfer into staging, after checking `chunk_hashes` (32 bytes each) against `root`. Resumes
     /// an interrupted transfer of the same digest if its staged data remains.
     pub async fn ingest(

@@ -334,10 +334,9 @@ mod tests {
             None,
             "the target is not a store before the cutover"
         );
-        // Change the source between passes.
+        // The source loses a file between the passes, so the target has the only copy.
         let deleted = *expected.iter().find(|found| found.0 != digest).unwrap();
         old.delete(&deleted.0, deleted.1).unwrap();
-        expected.remove(&deleted);
         expected.insert(put(&old, 77, 10));
         let running = lock(&from.root).unwrap();
         assert!(relocate(&to, Cutover::IfComplete).unwrap_err().to_string().contains("stop it first"));

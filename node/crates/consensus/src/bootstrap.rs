@@ -18,11 +18,12 @@ mod recover;
 mod replay;
 mod start;
 mod start_raft;
+mod unconfirmed;
 mod version;
 
 use std::path::Path;
 
-use domain::{ClusterId, Durability, Incarnation, NodeId, RegionId, StoreIdentity};
+use domain::{ClusterId, Durability, Incarnation, NodeId, RegionId, StoreApplicant, StoreIdentity};
 use identity::Keys;
 use runtime::{Tasks, ThreadPool};
 use state::command::NewNode;
@@ -36,6 +37,7 @@ use self::identity_file::IdentityFile;
 pub use self::intent::has_unfinished_init;
 use self::leftover::LeftoverFiles;
 pub use self::recover::{BACKUP_TRAILER_BYTES, PrepareState, RecoveryReport, ResetReport, recover, reset, restore};
+pub use self::unconfirmed::UnconfirmedMarker;
 use crate::model::{Config, rejoin_hint};
 use crate::propose::Proposer;
 use crate::read::Reader;
@@ -76,7 +78,7 @@ pub enum Error {
 
 /// Formats the blob store for a cluster and region, and returns its identity. A store already formatted for them is
 /// unchanged.
-pub type FormatStore = Box<dyn FnOnce(ClusterId, RegionId) -> Result<StoreIdentity, String> + Send>;
+pub type FormatStore = Box<dyn FnOnce(ClusterId, StoreApplicant) -> Result<StoreIdentity, String> + Send>;
 
 /// Starts an existing member, or returns `None` if there is no identity file. `store` describes the blob store found on
 /// disk.
@@ -139,7 +141,7 @@ pub(crate) async fn init(
     }
     let cluster = intent::cluster_id(&config.data, &node.region, durability, leftover.is_some())?;
     let region = RegionId(1);
-    let store = format_store(format, cluster, region).await?;
+    let store = format_store(format, cluster, StoreApplicant { region, stores: Vec::new() }).await?;
     config.bucket = store.bucket;
     let identity = IdentityFile {
         cluster,
@@ -188,7 +190,8 @@ pub(crate) async fn join(
     if let Some(leftover) = &leftover {
         leftover.ensure_same_cluster(admission.cluster)?;
     }
-    let store = format_store(format, admission.cluster, admission.region).await?;
+    let applicant = StoreApplicant { region: admission.region, stores: admission.stores };
+    let store = format_store(format, admission.cluster, applicant).await?;
     config.bucket = store.bucket;
     let identity = IdentityFile {
         cluster: admission.cluster,
@@ -207,6 +210,7 @@ pub(crate) async fn join(
         }
         None => None,
     };
+    UnconfirmedMarker::new(&config.data).create().map_err(files::storage_error)?;
     identity_file::write(&config.data, &identity)?;
     intent::clear(&config.data);
     tracing::info!(
@@ -219,9 +223,13 @@ pub(crate) async fn join(
 }
 
 /// Runs `format` on its own thread, because the blob store may be a slow remote bucket.
-async fn format_store(format: FormatStore, cluster: ClusterId, region: RegionId) -> Result<StoreIdentity, Error> {
+async fn format_store(
+    format: FormatStore,
+    cluster: ClusterId,
+    applicant: StoreApplicant,
+) -> Result<StoreIdentity, Error> {
     let result =
-        ThreadPool::new("format", 1).start(move || format(cluster, region)).await.map_err(files::storage_error)?;
+        ThreadPool::new("format", 1).start(move || format(cluster, applicant)).await.map_err(files::storage_error)?;
     result.map_err(|detail| Error::Storage { detail })
 }
 

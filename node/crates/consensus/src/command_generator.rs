@@ -33,6 +33,7 @@ pub fn kind(command: &Command) -> &'static str {
         Command::RecordBlob { .. } => "record blob",
         Command::ReplicasStored { .. } => "replicas stored",
         Command::ReplicasRecovered { .. } => "replicas recovered",
+        Command::ReleaseReplicas { .. } => "release replicas",
         Command::ReplicasLost { .. } => "replicas lost",
         Command::ReplicasDeleted { .. } => "replicas deleted",
         Command::MountBlob { .. } => "mount blob",

@@ -14,17 +14,16 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use domain::injected::{Bug, is_active};
-use domain::{Digest, NodeId, Revision};
+use domain::{NodeId, Revision};
 use identity::{Keys, contains_key};
 use openraft::async_runtime::watch::WatchReceiver;
 use runtime::clock::{self, Instant};
 use runtime::random;
 use state::command::{AuthChange, Command};
-use state::outcome::{Outcome, Refusal};
 use state::rows;
 use state::view::{self, View};
 
-use self::action::{Action, Description, region_name};
+use self::action::{Action, Description};
 pub(crate) use self::placement::place_leader;
 use self::plan::{RaftMembers, level_to_raise, plan, plan_policy_work, protect_stores_in_handover};
 use crate::key_sharing;
@@ -97,7 +96,6 @@ pub(crate) async fn run(proposer: Proposer) {
 
 /// Reconciler state that lasts for one leadership term.
 struct Reconciler {
-    started: Instant,
     last_tick: Option<(Instant, Revision)>,
     /// The current tick interval for a busy log.
     next_tick: Duration,
@@ -166,7 +164,6 @@ async fn rotate_secrets(
 impl Reconciler {
     fn new() -> Self {
         Reconciler {
-            started: clock::now(),
             last_tick: None,
             next_tick: TICK_FIRST,
             caught_up_since: BTreeMap::new(),
@@ -215,24 +212,11 @@ impl Reconciler {
             }
         };
         let action = match action {
-            // Wait while another region fetches the blob at the cursor.
-            Some(Action::Decommission(region, _, unreachable))
-                if view.decommission_blocker(region, &unreachable)?.is_some() =>
-            {
-                None
-            }
-            action => action,
-        };
-        let action = match action {
             None => plan_policy_work(view.placement_move()?, &view.quotas()?),
             action => action,
         };
         let description = action.as_ref().map(|action| action.describe(&view));
         drop(view);
-        if matches!(action, Some(Action::Decommission(..))) && self.started.elapsed() < member.timing().election_max {
-            // A new leader cannot tell yet which regions are unreachable.
-            return Ok(false);
-        }
         if let Some(new) = description.as_ref().filter(|_| self.last_logged != description) {
             new.log();
         }
@@ -317,26 +301,7 @@ fn lag(metrics: &RaftMetrics, node: NodeId) -> Option<u64> {
 
 /// Proposes the action's command. Returns true if more pages may follow.
 async fn propose_action(proposer: &Proposer, action: &Action, command: Command) -> Result<bool, Error> {
-    match (proposer.propose(Origin::system(), command).await.map(|applied| applied.outcome), action) {
-        (Ok(Outcome::DecommissionAborted(reason)), Action::Decommission(region, ..)) => {
-            let first = if let Refusal::LastReplicas { digests, .. } = &reason { digests.first() } else { None };
-            let first = first.map(Digest::to_string);
-            let view = proposer.member.local_view();
-            let region = view.map_or_else(|_| region.to_string(), |view| region_name(&view, *region));
-            tracing::warn!(
-                code = "region_leave_blocked",
-                %region,
-                %reason,
-                first,
-                "decommission cancelled because it would lose data"
-            );
-            Ok(false)
-        }
-        // The step raced with a forced removal, or with entries not yet applied locally.
-        (Err(ProposeError::Refused(refusal)), Action::Decommission(..)) => {
-            tracing::debug!(error = %refusal, "decommission step refused");
-            Ok(false)
-        }
+    match (proposer.propose(Origin::system(), command).await, action) {
         (Err(ProposeError::Refused(refusal)), Action::ApplyPlacement(_)) => {
             tracing::debug!(error = %refusal, "placement step refused");
             Ok(false)

@@ -84,6 +84,22 @@ pub struct StoreIdentity {
     pub bucket: Option<StoreId>,
 }
 
+/// The region for which a blob store is formatted, and the stores that its cluster knows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreApplicant {
+    pub region: RegionId,
+    /// Each region with each of its stores, or with `None` if it has not opened one yet. Empty if unknown.
+    pub stores: Vec<(RegionId, Option<StoreId>)>,
+}
+
+impl StoreApplicant {
+    /// The region that uses a store which was created for `creator`. `None` if that region has left.
+    pub fn user_of(&self, store: StoreId, creator: RegionId) -> Option<RegionId> {
+        let user = self.stores.iter().find(|(_, known)| *known == Some(store)).map(|(region, _)| *region);
+        user.or((self.stores.is_empty() || self.stores.contains(&(creator, None))).then_some(creator))
+    }
+}
+
 impl From<StoreId> for StoreIdentity {
     /// A store that shares no bucket.
     fn from(id: StoreId) -> Self {

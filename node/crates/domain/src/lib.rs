@@ -53,7 +53,7 @@ pub use digest::{Algorithm, Digest};
 pub use durability::Durability;
 pub use ids::{
     Blake3Root, Boot, ClusterId, Incarnation, InvitationId, JoinAttemptId, KeyId, NodeId, RegionId, ReplicaId,
-    RequestId, Revision, StoreId, StoreIdentity,
+    RequestId, Revision, StoreApplicant, StoreId, StoreIdentity,
 };
 pub use network::Network;
 pub use range::ByteRange;

@@ -10,9 +10,11 @@ use crate::model::config::Config;
 pub(crate) mod cluster;
 pub(crate) mod residency;
 mod traces;
+mod unrecorded;
 
 use cluster::Cluster;
 use traces::BlobTraces;
+use unrecorded::UnrecordedFiles;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -22,12 +24,21 @@ pub(crate) struct Context {
     pub(crate) blobs: blobs::Handle,
     pub(crate) tasks: Tasks,
     pub(crate) traces: Arc<BlobTraces>,
+    pub(crate) unrecorded: Arc<UnrecordedFiles>,
     started: Instant,
 }
 
 impl Context {
     pub(crate) fn new(config: Config, cluster: Arc<dyn Cluster>, blobs: blobs::Handle, tasks: Tasks) -> Self {
-        Context { config: Arc::new(config), cluster, blobs, tasks, traces: Arc::default(), started: clock::now() }
+        Context {
+            config: Arc::new(config),
+            cluster,
+            blobs,
+            tasks,
+            traces: Arc::default(),
+            unrecorded: Arc::default(),
+            started: clock::now(),
+        }
     }
 
     /// The source of the settings that depend on distance: see [`Config::wide_area`].

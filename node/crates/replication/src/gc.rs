@@ -1,7 +1,6 @@
-//! Garbage collection: unreferenced blobs, their replicas, expired tags and abandoned uploads.
+//! Garbage collection: unreferenced blobs, expired tags and abandoned uploads.
 
 pub(crate) mod collector;
-pub(crate) mod condemned;
 pub(crate) mod eviction;
 mod grace;
 mod retention;

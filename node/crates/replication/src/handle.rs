@@ -1,5 +1,6 @@
 //! The crate's public API, which also starts all background workers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -23,13 +24,16 @@ pub use crate::eager::{EagerUpload, EagerUploads, RunningPush, UploadRequest};
 use crate::fetch::backlog;
 pub use crate::fetch::deferred::DeferredFetch;
 use crate::fetch::fetcher::Fetcher;
+use crate::gate::{self, Gate};
+use crate::gc::collector;
 pub use crate::gc::collector::GcSchedule;
-use crate::gc::{collector, condemned};
 use crate::health::ReplicaHealth;
 use crate::metadata::Metadata;
 use crate::model::config::Config;
 pub use crate::model::error::FetchError;
-pub use crate::model::findings::{CheckOptions, PeerComparison, ReconcileReport, ReplicaCondition, ScrubProgress};
+pub use crate::model::findings::{
+    CheckOptions, FileCount, KeptFiles, PeerComparison, ReconcileReport, ReplicaCondition, ScrubProgress,
+};
 pub use crate::model::metadata::{DurabilityRequirement, DurabilityStatus};
 use crate::peers::sources::PeerStats;
 use crate::peers::{Peers, network};
@@ -147,6 +151,7 @@ where
 #[derive(Clone)]
 pub struct Handle {
     services: Arc<Services>,
+    gate: Arc<Gate>,
 }
 
 impl Handle {
@@ -158,11 +163,17 @@ impl Handle {
         let report = services.residency_report.clone();
         let sweeper = Sweeper { context: context.clone(), reads: metadata.reads.clone(), report };
         supervise(tasks, "residency", sweeper, Sweeper::run);
-        supervise(tasks, "backlog", services.fetcher.clone(), backlog::run);
+        let gate = Arc::new(Gate::new(context.clone(), metadata.clone(), health.clone(), reporter.clone()));
+        supervise(tasks, "backlog", (services.fetcher.clone(), gate.clone()), |(fetcher, gate)| async move {
+            // Do not fetch what the store already has.
+            if fetcher.context.tasks.token().run_until_cancelled(gate.adopted.cancelled()).await.is_some() {
+                backlog::run(fetcher).await;
+            }
+        });
         let inputs = (metadata.clone(), backlog_stats.clone(), tasks.clone());
         supervise(tasks, "backfill", inputs, |(metadata, stats, tasks)| backfill::run(metadata, stats, tasks));
-        let inputs = (context.clone(), reporter.clone(), metadata.clone());
-        supervise(tasks, "condemned", inputs, |(context, reports, meta)| condemned::run(context, reports, meta));
+        supervise(tasks, "condemned", gate.clone(), gate::workers::run);
+        supervise(tasks, "decommission", gate.clone(), gate::decommission::run);
         let inputs = (context.clone(), metadata.clone(), services.gc_schedule.clone());
         supervise(tasks, "collector", inputs, |(context, meta, schedule)| collector::run(context, meta, schedule));
         let inputs = (context.clone(), metadata.clone());
@@ -176,11 +187,19 @@ impl Handle {
         let (context, health, report) = (context.clone(), health.clone(), services.reconcile_report.clone());
         let comparer =
             AntiEntropy { context: context.clone(), health: health.clone(), comparisons: services.comparisons.clone() };
-        let reconciler = Reconciler { context, health, metadata, report, trigger: services.reconcile_trigger.clone() };
+        let reconciler = Reconciler {
+            gate: gate.clone(),
+            sweeping: Arc::default(),
+            context,
+            health,
+            metadata,
+            report,
+            trigger: services.reconcile_trigger.clone(),
+        };
         supervise(tasks, "inventory", (reconciler, comparer.clone()), |(local, remote)| local.run(remote));
         supervise(tasks, "anti-entropy", comparer, reconcile::anti_entropy::run);
         supervise(tasks, "scrub", services.scrubber.clone(), Scrubber::run);
-        Handle { services }
+        Handle { services, gate }
     }
 
     /// Registers the blob gRPC service for the node's peer listener.
@@ -304,6 +323,31 @@ impl Handle {
         };
         let peers = others.iter().map(with_age).collect();
         ReconcileReport { peers, ..self.services.reconcile_report.lock().clone() }
+    }
+
+    /// The files that the deletion gate keeps, as of its latest scans.
+    pub fn kept_files(&self) -> KeptFiles {
+        self.gate.kept_files()
+    }
+
+    /// Lets this node delete the files that it found after a restore, recovery or join. Returns what it had kept.
+    pub async fn confirm_restore(&self, dry_run: bool) -> Result<KeptFiles, String> {
+        self.gate.confirm_restore(dry_run).await.map_err(|error| error.to_string())
+    }
+
+    /// Lists the regions outside `skipped` whose replicas a decommission would not count, each with the cause.
+    pub async fn unhealthy_regions(&self, skipped: &[RegionId]) -> Result<Vec<(RegionId, String)>, state::view::Error> {
+        self.gate.unhealthy_regions(skipped).await
+    }
+
+    /// Returns those of the blobs that `leaving` provides, and that no region outside `excluded` confirms.
+    pub async fn sole_replicas(
+        &self,
+        leaving: RegionId,
+        excluded: Vec<RegionId>,
+        digests: Vec<Digest>,
+    ) -> Result<BTreeSet<Digest>, state::view::Error> {
+        self.gate.sole_replicas(leaving, excluded, digests).await
     }
 
     pub fn gc_schedule(&self) -> &GcSchedule {

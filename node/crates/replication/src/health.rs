@@ -24,6 +24,7 @@ use crate::model::findings::{CheckOptions, ReplicaCondition};
 use crate::model::metadata::{BlobInfo, replica_ref};
 use crate::report::Reporter;
 
+mod confirm;
 mod damage;
 pub(crate) mod loss_budget;
 mod quarantine;

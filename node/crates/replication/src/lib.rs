@@ -11,6 +11,7 @@
 //! ```text
 //! handle                     public API; starts the workers
 //! reconcile, backfill, gc    anti-entropy and scrub; filling a new region; garbage collection
+//! gate                       decides whether a file may be deleted, or a region may leave
 //! backlog_stats              backlog age, lost and under-replicated blobs
 //! residency                  removes temporary copies that this region may no longer have
 //! serve, durability          reads by clients and peers; waiting for enough replicas
@@ -29,6 +30,7 @@ mod context;
 mod durability;
 mod eager;
 mod fetch;
+mod gate;
 mod gc;
 pub mod handle;
 mod health;

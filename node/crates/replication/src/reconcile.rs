@@ -4,34 +4,30 @@
 //! A node corrects only its own store, and only after this process's `OpenStore` entry is applied:
 //!
 //! - A row without a file is reported as lost, unless so many are missing that the disk is probably unmounted.
-//! - A file without a row is an orphan. It is deleted after a linearizable read confirms that, unless it is pinned or
-//!   the process is in its first hour.
-//! - An orphan of a blob with no holder is reinstated immediately. A crash may have interrupted a repair, or a disk
-//!   that was considered lost may have returned.
+//! - A file without a row is an orphan, which the deletion gate adopts, keeps or deletes. The sweep at startup deletes
+//!   none, because a client may still complete its upload.
 
 pub(crate) mod anti_entropy;
 pub(crate) mod scrub;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::{CachedBlob, RemovalClaim, ReplicaDescriptor};
-use consensus::{ReadConsistency, WatchTopic};
-use domain::{Digest, ReplicaId, StoreId};
+use blobs::handle::CachedBlob;
+use consensus::WatchTopic;
 use parking_lot::Mutex;
-use runtime::clock;
+use runtime::{Backoff, clock};
 use state::command::ReplicaRef;
 use tokio::sync::Notify;
 use tracing::{error, info, warn};
 
 use crate::context::Context;
 use crate::context::cluster::blocking;
+use crate::gate::{Age, Gate, Pass, Scan};
 use crate::health::ReplicaHealth;
 use crate::metadata::Metadata;
 use crate::model::error::BoxError;
 use crate::model::findings::ReconcileReport;
-use crate::model::metadata::replica_ref;
 
 use anti_entropy::AntiEntropy;
 
@@ -44,20 +40,14 @@ const LOST_MAX: usize = 10_000;
 const RECHECK_INTERVAL_MS: u64 = 1_000;
 /// Delay before retrying a failed pass, for example without quorum.
 const RETRY_MS: u64 = 30_000;
+const SWEEP_RETRY_MS: u64 = 2_000;
 
 type Result<T> = std::result::Result<T, BoxError>;
-type ReplicaKey = (Digest, ReplicaId);
-
-/// How to treat orphans that are not the last replica of their blob.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum OrphanPolicy {
-    /// They may belong to an upload that is about to be recorded.
-    Keep,
-    Delete,
-}
 
 #[derive(Clone)]
 pub(crate) struct Reconciler {
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) sweeping: Arc<tokio::sync::Mutex<()>>,
     pub(crate) context: Context,
     pub(crate) health: Arc<ReplicaHealth>,
     pub(crate) metadata: Metadata,
@@ -68,29 +58,39 @@ pub(crate) struct Reconciler {
 impl Reconciler {
     /// Reconciles at startup and on each trigger. Sweeps periodically, because uploads can leave orphans at any time.
     pub(crate) async fn run(self, anti_entropy: AntiEntropy) {
-        let Reconciler { context, health, metadata, trigger, report } = &self;
+        let Reconciler { gate, context, health, metadata, trigger, report, .. } = &self;
         let work = async {
             metadata.writes.wait_for_claim().await;
-            self.reconcile_local().await;
+            let is_first_start = !gate.adopted.is_cancelled();
+            if is_first_start || gate.is_unconfirmed() {
+                self.adopt_found_files().await;
+                self.reconcile_local(is_first_start && metadata.reads.is_recovered()).await;
+            } else {
+                self.reconcile_local(false).await;
+                self.sweep(Age::Recent).await;
+            }
             let on_request = async {
                 loop {
-                    self.sweep(OrphanPolicy::Keep).await;
                     trigger.notified().await;
                     // The inventory does not reflect files that were deleted externally until it is rescanned.
                     if let Err(error) = context.blobs.rescan().await {
                         warn!(code = "inventory_check_failed", %error, "could not rescan the blob store's inventory");
                     }
-                    self.reconcile_local().await;
+                    self.reconcile_local(false).await;
                     // The operator may just have confirmed their loss.
                     health.recheck_last_replicas().await;
                     anti_entropy.compare_all().await;
                     report.lock().completed_runs += 1;
+                    self.sweep(Age::Recent).await;
                 }
             };
             let sweeping = async {
                 loop {
-                    tokio::time::sleep(Duration::from_millis(context.config.sweep_after_ms)).await;
-                    self.sweep(OrphanPolicy::Delete).await;
+                    tokio::select! {
+                        () = tokio::time::sleep(Duration::from_millis(context.config.sweep_after_ms)) => {}
+                        () = gate.sweep_requested.notified() => {}
+                    }
+                    self.sweep(Age::Settled).await;
                     if let Err(error) = sweep_pull_cache(context).await {
                         warn!(code = "pull_cache_scan_failed", %error, "could not scan the pull cache");
                     }
@@ -114,9 +114,11 @@ impl Reconciler {
     }
 
     /// Repeats until all missing replicas are reported or the loss budget is exceeded.
-    async fn reconcile_local(&self) {
+    ///
+    /// Restored rows are expected to name files that are gone, so `is_restored` lifts the budget.
+    async fn reconcile_local(&self, is_restored: bool) {
         loop {
-            match self.report_missing().await {
+            match self.report_missing(is_restored).await {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => {
@@ -132,7 +134,7 @@ impl Reconciler {
     }
 
     /// Reports this store's replicas whose file is missing. Returns `true` if another pass is needed.
-    async fn report_missing(&self) -> Result<bool> {
+    async fn report_missing(&self, is_restored: bool) -> Result<bool> {
         let Reconciler { context, health, metadata, report, .. } = self;
         let started = clock::now();
         let store = metadata.reads.identity().store;
@@ -176,6 +178,9 @@ impl Reconciler {
             (report.held, report.missing, report.duration_ms) = (held, missing_count, clock::elapsed_ms(started));
         }
         health.record_missing(&missing);
+        if is_restored && (missing_count > 0 || health.needs_confirmation()) {
+            health.confirm_loss();
+        }
         if missing_count > 0 && !health.admit_missing(missing_count, held) {
             error!(
                 code = "too_many_missing_copies",
@@ -197,42 +202,57 @@ impl Reconciler {
         Ok(more)
     }
 
+    /// Protects and adopts the files that the node finds after a restore, recovery or join. This comes before the search
+    /// for missing replicas, because adoption replaces stale rows.
+    async fn adopt_found_files(&self) {
+        while !self.gate.adopted.is_cancelled()
+            && let Err(error) = self.gate.list_found_files().await
+        {
+            info!(%error, "could not list the store's files; will retry");
+            tokio::time::sleep(Duration::from_millis(SWEEP_RETRY_MS)).await;
+        }
+        self.sweep(Age::Recent).await;
+        self.gate.adopted.cancel();
+    }
+
     /// Retries the sweep until it succeeds.
-    async fn sweep(&self, policy: OrphanPolicy) {
-        while let Err(error) = self.sweep_all(policy).await {
+    async fn sweep(&self, age: Age) {
+        let mut backoff = Backoff::new(Duration::from_millis(SWEEP_RETRY_MS), Duration::from_millis(RETRY_MS));
+        while let Err(error) = self.sweep_all(age).await {
             info!(%error, "sweep for orphaned replicas failed; will retry");
-            tokio::time::sleep(Duration::from_millis(RETRY_MS)).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
-    /// Reinstates orphans that are the last replica of their blob, and applies `policy` to the rest.
-    async fn sweep_all(&self, policy: OrphanPolicy) -> Result<()> {
-        let Reconciler { context, health, metadata, .. } = self;
-        let store = metadata.reads.identity().store;
+    /// Passes every orphan through the deletion gate.
+    async fn sweep_all(&self, age: Age) -> Result<()> {
+        // Concurrent sweeps would skip the files that the other has claimed, and miscount.
+        let _sweeping = self.sweeping.lock().await;
         let mut cursor = None;
-        let mut swept = 0u64;
+        let mut pass = Pass::default();
         loop {
-            let found = context.blobs.inventory(cursor, PAGE_SIZE).await?;
-            let found: Vec<ReplicaKey> = found.into_iter().map(|(digest, copy, _)| (digest, copy)).collect();
-            let Some(last) = found.last() else { break };
-            cursor = Some(*last);
+            let found = self.context.blobs.inventory(cursor, PAGE_SIZE).await?;
+            let Some((digest, copy, _)) = found.last() else { break };
+            cursor = Some((*digest, *copy));
             // Filter with local state first, so that most replicas need no linearizable read.
-            let view = metadata.reads.local_view()?;
-            let Orphans { deletable, last_replicas } = find_orphans(view, store, found).await?;
-            for copy in last_replicas {
-                health.reinstate(copy).await;
-            }
-            let deletable = if policy == OrphanPolicy::Delete { deletable } else { Vec::new() };
-            swept += delete_orphans(&context.blobs, deletable, async |claimed| {
-                let view = metadata.reads.view(ReadConsistency::Linearizable, None).await?;
-                Ok(find_orphans(view, store, claimed).await?.deletable)
-            })
-            .await?;
+            let view = self.metadata.reads.local_view()?;
+            let blobs = self.context.blobs.clone();
+            let claim_orphans = move || {
+                let mut claims = Vec::new();
+                for (digest, copy, size) in found {
+                    if view.replica_in(&digest, blobs.store())? != Some(copy) {
+                        claims.extend(blobs.claim_removal(digest, copy).map(|removal| (removal, size)));
+                    }
+                }
+                Ok(claims)
+            };
+            self.gate.settle(blocking(claim_orphans).await?, age, &mut pass).await?;
             tokio::time::sleep(Duration::from_millis(PAGE_PAUSE_MS)).await;
         }
-        if swept > 0 {
-            info!(swept, "sweep for orphaned replicas finished");
+        if pass.deleted > 0 {
+            info!(swept = pass.deleted, "sweep for orphaned replicas finished");
         }
+        self.gate.publish(Scan::Orphans, pass);
         Ok(())
     }
 }
@@ -247,106 +267,4 @@ pub(crate) async fn sweep_pull_cache(context: &Context) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Replicas on disk that the metadata does not list.
-#[derive(Default)]
-struct Orphans {
-    deletable: Vec<ReplicaKey>,
-    /// Replicas of existing blobs that no open store holds.
-    last_replicas: Vec<ReplicaDescriptor>,
-}
-
-async fn find_orphans(view: state::View, store: StoreId, copies: Vec<ReplicaKey>) -> Result<Orphans> {
-    blocking(move || {
-        let mut found = Orphans::default();
-        for (digest, copy) in copies {
-            if view.replica_in(&digest, store)? == Some(copy) {
-                continue;
-            }
-            match view.blob(&digest)? {
-                Some(blob) if view.holders(&digest)?.is_empty() => {
-                    found.last_replicas.push(replica_ref(digest, copy, &blob))
-                }
-                Some(_) | None => found.deletable.push((digest, copy)),
-            }
-        }
-        Ok(found)
-    })
-    .await
-    .map_err(BoxError::from)
-}
-
-/// Deletes the candidates that `confirm` also finds to be orphans, and returns their number.
-///
-/// Each removal is claimed first. Claiming fails for a pinned replica, whose report is pending, and it prevents new
-/// pins. All reports of a claimed replica have therefore completed before `confirm` runs, and its result stays valid
-/// until the deletion.
-async fn delete_orphans(
-    blobs: &blobs::Handle,
-    candidates: Vec<ReplicaKey>,
-    confirm: impl AsyncFnOnce(Vec<ReplicaKey>) -> Result<Vec<ReplicaKey>>,
-) -> Result<u64> {
-    let claims = candidates.into_iter().filter_map(|(digest, copy)| blobs.claim_removal(digest, copy));
-    let mut claims: BTreeMap<ReplicaKey, RemovalClaim> = claims.map(|removal| (removal.replica(), removal)).collect();
-    if claims.is_empty() {
-        return Ok(0);
-    }
-    let deletable: BTreeSet<ReplicaKey> = confirm(claims.keys().copied().collect()).await?.into_iter().collect();
-    claims.retain(|copy, _| deletable.contains(copy));
-    let mut swept = 0;
-    for ((digest, copy), removal) in claims {
-        match blobs.delete_claimed(removal).await {
-            Ok(()) => {
-                swept += 1;
-                info!(%digest, %copy, "deleted orphaned replica");
-            }
-            Err(error) => {
-                warn!(code = "orphan_copy_delete_failed", %digest, %copy, %error, "could not delete orphaned replica")
-            }
-        }
-    }
-    Ok(swept)
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-
-    use super::*;
-    use crate::tests::harness::{Node, TestCluster};
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn replica_recorded_during_sweep_is_kept() {
-        let cluster = TestCluster::new();
-        let a = Node::start(&cluster, 1).await;
-        let bytes = Bytes::from_static(b"recorded in time");
-        let (digest, _) = a.push(&cluster, &bytes).await;
-        let recorded = cluster.holder(&a, &digest).unwrap();
-        let store_replica = async || {
-            let session = a.upload(&bytes).await;
-            a.context.blobs.complete(session, digest).await.unwrap()
-        };
-        let (pushed, pin) = store_replica().await;
-        let (orphan, unpinned) = store_replica().await;
-        drop(unpinned);
-        let found = a.context.blobs.inventory(None, 10).await.unwrap();
-        assert_eq!(found.len(), 3);
-        let candidates = found.into_iter().map(|(digest, copy, _)| (digest, copy)).collect();
-        let swept = delete_orphans(&a.context.blobs, candidates, async |claimed| {
-            assert!(!claimed.contains(&(digest, pushed.copy)), "a replica with a pending report must not be claimed");
-            // Simulate a report that commits after the metadata read but before the deletions.
-            drop(pin);
-            assert!(
-                !a.context.blobs.delete_replica(digest, orphan.copy).await.unwrap(),
-                "a claim lasts until the deletion"
-            );
-            Ok(claimed.into_iter().filter(|(_, copy)| *copy != recorded).collect())
-        });
-        assert_eq!(swept.await.unwrap(), 1);
-        let kept: BTreeSet<ReplicaId> =
-            a.context.blobs.inventory(None, 10).await.unwrap().into_iter().map(|(_, copy, _)| copy).collect();
-        assert_eq!(kept, BTreeSet::from([recorded, pushed.copy]));
-        assert!(a.context.blobs.delete_replica(digest, recorded).await.unwrap(), "unused claims are released");
-    }
 }

@@ -14,7 +14,7 @@ use replication::handle::DurabilityRequirement;
 use runtime::{TaskKind, Tasks, clock};
 use state::View;
 use state::command::{Command, NewNode, ReplicaRef, SetPolicy};
-use state::rows::RegionState;
+use state::rows::{Placement, RegionState};
 use test_support::ports::Ports;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -63,6 +63,16 @@ fn consensus_config(root: &Path, address: &str) -> consensus::Config {
 impl Node {
     /// Bootstraps a cluster, or joins the one that `member` belongs to.
     async fn start(folder: &Path, region: &str, member: Option<&str>, config: replication::Config) -> Node {
+        Node::start_at(state::FORMAT_LEVEL, folder, region, member, config).await
+    }
+
+    async fn start_at(
+        level: u32,
+        folder: &Path,
+        region: &str,
+        member: Option<&str>,
+        config: replication::Config,
+    ) -> Node {
         let root = folder.join(region);
         std::fs::create_dir_all(&root).unwrap();
         let ports = Ports::reserve(1);
@@ -76,6 +86,7 @@ impl Node {
             certificate: Vec::new(),
         };
         let (tasks, raft_config, stored) = (Tasks::new(), consensus_config(&root, &address), root.join("blobs"));
+        let raft_config = consensus::Config { format_level_max: level, ..raft_config };
         let formatting = stored.clone();
         let format: bootstrap::FormatStore =
             Box::new(move |cluster, _| match blobs::format(&formatting, cluster, false) {
@@ -161,6 +172,20 @@ impl Node {
             assert!(clock::now() < deadline, "timed out waiting until {description}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+    }
+
+    /// The path of this node's recorded replica.
+    fn file(&self, digest: &Digest) -> std::path::PathBuf {
+        let replica = self.metadata.local_view().unwrap().replica_in(digest, self.blobs.store()).unwrap().unwrap();
+        let hex = digest.hex();
+        self.root.join("blobs/data/sha256").join(&hex[..3]).join(format!("{hex}-{replica}"))
+    }
+
+    /// Narrows the placement to this node's region.
+    async fn take_placement(&self) {
+        let placement = Some(Placement::Regions([self.metadata.identity().region].into()));
+        let policy = SetPolicy { prefix: "team".to_owned(), placement, ..SetPolicy::default() };
+        self.metadata.propose(origin(), Command::SetPolicy(policy)).await.unwrap();
     }
 
     async fn stop(self) {
@@ -316,5 +341,105 @@ async fn requested_run_on_follower_honours_grace_period() {
     assert!(clock::elapsed_ms(started) >= 2_000, "the grace period must elapse");
     assert!(a.replication.gc_schedule().next_run() > Some(LIMIT), "no scheduled run was due");
     b.stop().await;
+    a.stop().await;
+}
+
+/// Two regions that both hold `count` blobs.
+async fn replicated_pair(level: u32, folder: &Path, count: usize) -> (Node, Node, Vec<(Digest, Bytes)>) {
+    let a = Node::start_at(level, folder, "paris", None, replication::Config::default()).await;
+    let push = async |number| {
+        let bytes = content(1000 + number, 1);
+        (a.push(&bytes).await, bytes)
+    };
+    let pushed = stream::iter(0..count).map(push).buffered(16).collect().await;
+    let b = Node::start_at(level, folder, "tokyo", Some(&a.address), replication::Config::default()).await;
+    let tokyo = b.metadata.identity().region;
+    let is_ready = |view: &View| view.region(tokyo).unwrap().is_some_and(|row| row.state == RegionState::Ready);
+    a.until("tokyo is ready", is_ready).await;
+    b.until("tokyo is ready", is_ready).await;
+    assert_eq!(a.metadata.format_level(), level);
+    (a, b, pushed)
+}
+
+/// Deletes a node's first file and overwrites its second, while the metadata still lists both.
+fn damage(node: &Node, pushed: &[(Digest, Bytes)]) {
+    std::fs::remove_file(node.file(&pushed[0].0)).unwrap();
+    std::fs::write(node.file(&pushed[1].0), vec![0; pushed[1].1.len()]).unwrap();
+}
+
+/// Below the level, `apply` condemns the files at once, and their node has to adopt them again.
+#[tokio::test(flavor = "multi_thread")]
+async fn narrowed_placement_repairs_its_target_before_deleting() {
+    for level in [state::level::SAFETY_LEVEL - 1, state::FORMAT_LEVEL] {
+        let folder = folder();
+        let (a, b, pushed) = replicated_pair(level, folder.path(), 3).await;
+        let surplus: Vec<_> = pushed.iter().map(|(digest, _)| a.file(digest)).collect();
+        damage(&b, &pushed);
+        b.take_placement().await;
+        a.until("paris has deleted its files", |_| !surplus.iter().any(|file| file.exists())).await;
+        for (digest, bytes) in &pushed {
+            assert!(b.read(*digest).await == *bytes, "level {level}");
+        }
+        b.stop().await;
+        a.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_with_paused_repair_confirms_nothing() {
+    let folder = folder();
+    let (a, b, pushed) = replicated_pair(state::FORMAT_LEVEL, folder.path(), 13).await;
+    for (digest, _) in &pushed[1..] {
+        std::fs::remove_file(b.file(digest)).unwrap();
+    }
+    b.replication.request_reconcile(false);
+    b.until("repair is paused", |_| b.replication.progress().confirm_loss).await;
+    b.take_placement().await;
+    a.until("every deletion is deferred", |_| a.replication.kept_files().deferred.files == 13).await;
+    for (digest, bytes) in &pushed {
+        assert!(b.read(*digest).await == *bytes, "a kept replica serves pulls");
+    }
+    let region = a.metadata.identity().region;
+    a.metadata.propose(origin(), Command::RemoveRegion { region, force: false }).await.unwrap();
+    let stays = |view: &View| view.region(region).unwrap().is_some_and(|row| row.counts_for_durability());
+    a.until("the decommission is aborted", stays).await;
+    b.replication.request_reconcile(true);
+    a.until("paris has released its replicas", |view| view.held_by(a.blobs.store(), None, 1).unwrap().is_empty()).await;
+    a.until("nothing is deferred", |_| a.replication.kept_files().cause.is_none()).await;
+    b.stop().await;
+    a.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn decommission_is_paged_and_repairs_the_remaining_region() {
+    let folder = folder();
+    let count = domain::limits::DECOMMISSION_BLOBS_MAX + 10;
+    let (a, b, pushed) = replicated_pair(state::FORMAT_LEVEL, folder.path(), count).await;
+    damage(&a, &pushed);
+    let region = b.metadata.identity().region;
+    let digests = pushed.iter().map(|(digest, _)| *digest).collect();
+    assert_eq!(b.replication.sole_replicas(region, Vec::new(), digests).await.unwrap(), [pushed[0].0].into());
+    a.metadata.propose(origin(), Command::RemoveRegion { region, force: false }).await.unwrap();
+    a.until("tokyo has left", |view| view.region(region).unwrap().is_none()).await;
+    b.stop().await;
+    for (digest, bytes) in &pushed {
+        assert!(a.read(*digest).await == *bytes);
+    }
+    a.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sweep_adopts_the_file_that_a_stale_row_hides() {
+    let folder = folder();
+    let config = replication::Config { sweep_after_ms: 50, ..replication::Config::default() };
+    let a = Node::start(folder.path(), "paris", None, config).await;
+    let bytes = content(1000, 1);
+    let digest = a.push(&bytes).await;
+    let replica = domain::ReplicaId([7; 16]);
+    let recorded = a.file(&digest);
+    std::fs::rename(&recorded, recorded.with_file_name(format!("{}-{replica}", digest.hex()))).unwrap();
+    a.blobs.rescan().await.unwrap();
+    a.until("the file is adopted", |view| view.replica_in(&digest, a.blobs.store()).unwrap() == Some(replica)).await;
+    assert!(a.read(digest).await == bytes);
     a.stop().await;
 }

@@ -33,6 +33,7 @@ mod replicas;
 pub(crate) mod retention;
 mod roles;
 mod stores;
+pub(crate) mod surplus;
 mod tags;
 mod takeover;
 pub(crate) mod trash;
@@ -242,6 +243,7 @@ impl ApplyContext<'_> {
             Command::ReplicasStored { claim, replicas } => self.record_stored_replicas(*claim, replicas),
             Command::ReplicasRecovered { claim, replicas } => self.record_recovered_replicas(*claim, replicas),
             Command::ReplicasLost { claim, replicas } => self.record_lost_replicas(*claim, replicas),
+            Command::ReleaseReplicas { claim, replicas } => self.release_replicas(*claim, replicas),
             Command::ReplicasDeleted { claim, replicas } => self.record_deleted_replicas(*claim, replicas),
             Command::MountBlob { from, to, digest } => self.mount_blob(from.as_ref(), to, digest),
             Command::UnlinkBlob { repository, digest } => self.unlink_blob(repository, digest),

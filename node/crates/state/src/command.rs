@@ -331,6 +331,8 @@ pub enum Command {
         /// Regions that the proposer cannot reach. Their replicas may be lost, so they do not count.
         unreachable: Vec<RegionId>,
     },
+    /// Condemns surplus replicas after their node has confirmed the remaining ones. Skips those that are needed again.
+    ReleaseReplicas { claim: StoreClaim, replicas: Vec<ReplicaRef> },
     /// Cancels a decommission in progress.
     CancelDecommission { region: RegionId },
     /// Moves the next page of links to their new placement. Compare-and-set on `from`.

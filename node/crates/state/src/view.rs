@@ -17,6 +17,7 @@ mod inventory;
 mod policies;
 mod pulls;
 mod remote;
+mod replicas;
 mod retention;
 mod trash;
 mod zones;
@@ -30,6 +31,7 @@ use kv::database::{Entry, Snapshot, prefix_end};
 pub use events::ImagePresence;
 pub use eviction::CacheUsage;
 pub use inventory::{Content, is_immutable, tag_subject};
+pub use replicas::RemainingReplicas;
 pub use retention::{RetentionCandidates, UntaggedManifest, scan_retention};
 pub use trash::{TrashScanStep, TrashedImage};
 pub use zones::{Zone, Zones, job_regions};
@@ -41,7 +43,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::rows::{self, BacklogEntry, TagMove};
 use crate::table;
 use crate::table::cluster::HashRow;
-use crate::table::content::{ChildKind, CondemnedRow, HeldRow, ReferrerRow, TagMoveRow};
+use crate::table::content::{ChildKind, HeldRow, ReferrerRow, TagMoveRow};
 use crate::table::hash::StateHasher;
 use crate::table::read::{Direction, ReadState, decode, parse_key};
 use crate::table::remote::ReadRemotes as _;
@@ -337,9 +339,7 @@ impl View {
     }
     /// Lists up to `limit` replicas that the store must delete.
     pub fn condemned(&self, store: StoreId, limit: usize) -> Result<Vec<rows::CondemnedReplica>, Error> {
-        let rows = self.rows.list(&space::condemned_prefix(store), None, limit)?;
-        let entry = |((digest, replica), CondemnedRow(index))| rows::CondemnedReplica { digest, replica, index };
-        Ok(rows.into_iter().map(entry).collect())
+        self.condemned_after(store, None, limit)
     }
     /// Lists garbage that has been unreferenced since before cluster time `before_ms`, up to `limit` items of each
     /// kind.

@@ -73,7 +73,8 @@ pub(crate) fn fixture_with_blobs(blobs: u16) -> Fixture {
 
 /// Runs a complete scan with an expired deadline, so that each batch is as small as possible.
 fn scan_all(fixture: &Fixture) -> Vec<LeaveResponse> {
-    let scope = Scope { region: RegionId(1), unreachable: Vec::new() };
+    let scope =
+        Scope { region: RegionId(1), unreachable: &[], find_sole_replicas: &|all| Ok(BTreeSet::from_iter(all)) };
     let mut batches: Vec<LeaveResponse> = Vec::new();
     loop {
         let cursor = decode_cursor(batches.last().map_or(&[][..], |batch| &batch.next[..])).unwrap();
@@ -94,7 +95,8 @@ fn batched_scan_counts_every_replica() {
     assert_eq!(batches.iter().map(|batch| batch.last_copies).sum::<u64>(), 1_100);
     assert_eq!(batches.iter().map(|batch| batch.repositories_total).sum::<u64>(), 30);
     assert_eq!(batches[1].examples[0].bytes, 1_099, "largest first");
-    let scope = Scope { region: RegionId(1), unreachable: Vec::new() };
+    let scope =
+        Scope { region: RegionId(1), unreachable: &[], find_sole_replicas: &|all| Ok(BTreeSet::from_iter(all)) };
     let single_batch =
         scan_batch(|| fixture.view(), &scope, Cursor::default(), clock::now() + Duration::from_secs(60)).unwrap();
     assert_eq!((single_batch.copies, single_batch.repositories_total, single_batch.next.is_empty()), (1_100, 30, true));

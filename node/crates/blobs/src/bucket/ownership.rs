@@ -7,15 +7,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use domain::{ClusterId, RegionId, StoreId, StoreIdentity};
+use domain::{ClusterId, RegionId, StoreApplicant, StoreId, StoreIdentity};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use object_store::path::Path as Key;
 use object_store::{Error, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, PutMode, PutPayload};
 use runtime::clock;
 
 use super::{Bucket, BucketConfig, run_on_new_thread, to_io_error};
-use crate::disk::format::{FormatError, format_as};
-use crate::disk::{BucketUnavailable, Layout, StoreMarker, encode_identity, if_exists, parse_identity, refuse_newer};
+use crate::disk::format::{FormatError, format_as, write_store_file};
+use crate::disk::{
+    BucketUnavailable, Layout, StoreMarker, encode_identity, if_exists, parse_identity, read_identity, refuse_newer,
+};
 use crate::model::BucketSection;
 
 /// On a server without conditional writes, how long to wait for concurrent claims before reading back the winner.
@@ -111,33 +113,46 @@ fn describe_mismatch(expected: StoreMarker, found: Option<StoreMarker>) -> Optio
 /// its capabilities. Blocks; safe to call from any thread.
 ///
 /// A bucket that already belongs to the region keeps its identity and blobs, so a replacement machine can reuse them.
-/// If it belongs to another region and sharing is enabled, this region gets its own section. Only the STORE marker
-/// decides ownership, never a listing.
+/// So does the bucket of a region that has left. If it belongs to another region and sharing is enabled, this region
+/// gets its own section.
 pub fn format(
     root: &Path,
     config: &BucketConfig,
     cluster: ClusterId,
-    region: RegionId,
+    applicant: StoreApplicant,
 ) -> Result<StoreIdentity, FormatError> {
+    let region = applicant.region;
+    let layout = Layout::new(root);
+    let storage_error = |source| FormatError::Storage { root: root.to_path_buf(), source };
+    let local = read_identity(&layout).map_err(storage_error)?;
+    let user_of = move |marker: StoreMarker| applicant.user_of(marker.store, marker.region?);
+    let former = local.filter(|local| local.bucket.is_some() && user_of(*local).is_none_or(|user| user == region));
     let failed = |reason: String| FormatError::Bucket { url: config.url.clone(), reason };
     let claimed = run_on_new_thread(config, move |bucket, config| {
         let capabilities = bucket.require_capabilities(config)?;
         bucket.write_settings.lock().integrity = capabilities.integrity_mode();
         let is_atomic = capabilities.has_conditional_create();
         let top = claim(bucket, cluster, region, None, is_atomic)?;
-        Ok((claim_section(bucket, top, (cluster, region), config.shared, is_atomic)?, capabilities))
+        // Several regions may join a shared bucket at once, so only its former user takes a vacant top-level store.
+        let may_take_over = !config.shared || local == Some(top);
+        let user = user_of(top).or(top.region.filter(|_| !may_take_over)).unwrap_or(region);
+        let claimed = claim_section(bucket, (top, user), (cluster, region), config.shared, is_atomic)?;
+        Ok((claimed, capabilities))
     });
     let (identity, capabilities) = claimed.map_err(|error| failed(error.to_string()))?;
+    if former.is_some_and(|former| former != identity && former.bucket == identity.bucket) {
+        // A region that rejoins has a new id, and therefore a new section. Its directory holds no replicas.
+        write_store_file(&layout, identity).map_err(storage_error)?;
+    }
     let store = format_as(root, identity)?;
-    let saved = capabilities.save(&Layout::new(root), identity.store);
-    saved.map_err(|source| FormatError::Storage { root: root.to_path_buf(), source })?;
+    capabilities.save(&layout, identity.store).map_err(storage_error)?;
     Ok(store)
 }
 
-/// Returns the region's store in a bucket whose top-level store is `top`, claiming a section if needed.
+/// Returns the region's store in a bucket whose top-level store `top` belongs to `user`. Claims a section if needed.
 pub(super) fn claim_section(
     bucket: &Bucket,
-    top: StoreMarker,
+    (top, user): (StoreMarker, RegionId),
     (cluster, region): (ClusterId, RegionId),
     is_shared: bool,
     has_conditional_create: bool,
@@ -145,17 +160,17 @@ pub(super) fn claim_section(
     if top.cluster != cluster {
         return Err(io::Error::other(format!("it belongs to store {} of another cluster, {}", top.store, top.cluster)));
     }
-    match top.region {
-        Some(owner) if owner != region && !is_shared => Err(io::Error::other(format!(
-            "region {owner} of this cluster already uses it; choose another prefix, or set `storage.bucket_shared = \
-             true` to share the bucket (both regions then count as one replica)"
-        ))),
-        Some(owner) if owner != region => {
-            let section = bucket.for_section(BucketSection::Region(region));
-            claim(&section, cluster, region, Some(top.store), has_conditional_create)
-        }
-        _ => Ok(top),
+    if user == region {
+        return Ok(top);
     }
+    if !is_shared {
+        return Err(io::Error::other(format!(
+            "region {user} of this cluster already uses it; choose another prefix, or set `storage.bucket_shared = \
+             true` to share the bucket (both regions then count as one replica)"
+        )));
+    }
+    let section = bucket.for_section(BucketSection::Region(region));
+    claim(&section, cluster, region, Some(top.store), has_conditional_create)
 }
 
 /// Writes a STORE marker unless one exists, and returns the bucket's identity, which may be another cluster's. Fails if

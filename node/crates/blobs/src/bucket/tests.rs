@@ -225,12 +225,13 @@ fn shared_bucket_sections_are_separate_and_mutually_readable() {
     let bucket = || Bucket::new(objects.clone(), "registry").unwrap();
     let (one, two, three) = (RegionId(1), RegionId(2), RegionId(3));
     let top = ownership::claim(&bucket(), CLUSTER, one, None, true).unwrap();
-    let permit = |region, is_shared| ownership::claim_section(&bucket(), top, (CLUSTER, region), is_shared, true);
+    let permit =
+        |region, is_shared| ownership::claim_section(&bucket(), (top, one), (CLUSTER, region), is_shared, true);
     assert_eq!(permit(one, true).unwrap(), top, "a replacement machine reuses its region's store");
     let refused = permit(two, false).unwrap_err().to_string();
     assert!(refused.contains("region 1 of this cluster") && refused.contains("storage.bucket_shared"), "{refused}");
     let foreign =
-        ownership::claim_section(&bucket(), top, (ClusterId([8; 16]), one), true, true).unwrap_err().to_string();
+        ownership::claim_section(&bucket(), (top, one), (ClusterId([8; 16]), one), true, true).unwrap_err().to_string();
     assert!(foreign.contains("another cluster"), "{foreign}");
     let second = permit(two, true).unwrap();
     assert_eq!((second.region, second.bucket), (Some(two), Some(top.store)));

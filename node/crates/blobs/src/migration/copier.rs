@@ -2,8 +2,11 @@
 //!
 //! A replica that the target already lists is skipped, unless a `doubt-` marker in the staging directory flags it for
 //! recopying. The marker means that the replica failed verification, or was sent to a bucket and not yet read back.
+//!
+//! Nothing is deleted from the target. The source may have lost a file since it was copied, and only the node can tell
+//! whether it is garbage.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -82,7 +85,7 @@ pub(super) struct Copier {
     pub(super) source_layout: Option<Layout>,
     pub(super) staging: PathBuf,
     pub(super) disk: DiskMonitor,
-    /// In the final pass, replicas that the source no longer has are deleted from the target.
+    /// The node is stopped, so a replica that disappears is a fault.
     pub(super) is_final_pass: bool,
     /// Updated by all workers.
     pub(super) report: Mutex<MigrationReport>,
@@ -95,10 +98,7 @@ impl Copier {
             let all = || (0..PREFIXES).collect::<BTreeSet<u16>>();
             let in_source = self.source.prefixes(algorithm)?.unwrap_or_else(all);
             let in_target = self.target.prefixes(algorithm)?.unwrap_or_else(all);
-            let target_only = in_target.difference(&in_source).filter(|_| self.is_final_pass);
-            let work =
-                in_source.iter().chain(target_only).map(|prefix| (algorithm, *prefix, in_target.contains(prefix)));
-            prefixes.extend(work);
+            prefixes.extend(in_source.iter().map(|prefix| (algorithm, *prefix, in_target.contains(prefix))));
         }
         self.report.lock().progress.prefixes_total = prefixes.len();
         let (next, failed) = (AtomicUsize::new(0), OnceLock::new());
@@ -131,10 +131,12 @@ impl Copier {
         // Listing also deletes chunk hashes whose replica never arrived. They are written again.
         let in_target =
             if target_has_prefix { self.target.list(algorithm, prefix, Some(&|_, _| false))? } else { Vec::new() };
-        let in_target: BTreeSet<_> = in_target.into_iter().map(|(digest, copy, _)| (digest, copy)).collect();
+        let in_target: BTreeMap<_, _> =
+            in_target.into_iter().map(|(digest, copy, size)| ((digest, copy), size)).collect();
         for &(digest, copy, size) in &in_source {
-            let is_in_target = in_target.contains(&(digest, copy));
-            if is_in_target && !self.recopy_marker(copy).try_exists()? {
+            let is_in_target = in_target.contains_key(&(digest, copy));
+            let is_whole = in_target.get(&(digest, copy)).is_some_and(|copied| *copied >= size);
+            if is_whole && !self.recopy_marker(copy).try_exists()? {
                 self.report.lock().progress.skipped += 1;
                 continue;
             }
@@ -152,12 +154,6 @@ impl Copier {
                         CopyError::Failed(error) => return Err(error),
                     }
                 }
-            }
-        }
-        if self.is_final_pass {
-            let in_source: BTreeSet<_> = in_source.into_iter().map(|(digest, copy, _)| (digest, copy)).collect();
-            for (digest, copy) in in_target.difference(&in_source) {
-                self.target.delete(digest, *copy).map_err(io::Error::other)?;
             }
         }
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use domain::{ClusterId, Incarnation, JoinAttemptId, NodeId, RegionId, RequestId, Revision};
+use domain::{ClusterId, Incarnation, JoinAttemptId, NodeId, RegionId, RequestId, Revision, StoreId};
 use identity::{InitialPeer, JoinCredentials};
 use proto::raft as pb;
 use state::command::{Command, NewNode, Proposal, ProposalSource};
@@ -25,6 +25,8 @@ pub(crate) struct Admission {
     pub(crate) incarnation: Incarnation,
     pub(crate) node: NodeId,
     pub(crate) region: RegionId,
+    /// See [`domain::StoreApplicant::stores`].
+    pub(crate) stores: Vec<(RegionId, Option<StoreId>)>,
     /// `None` in a cluster without mTLS.
     pub(crate) credentials: Option<JoinCredentials>,
 }
@@ -89,7 +91,7 @@ pub(crate) async fn send(config: &Config, member: &str, join: JoinRequest<'_>) -
             _ => unavailable(describe_status(&status)),
         })?
         .into_inner();
-    let AdmitReply { cluster, incarnation, node, region, refused, unavailable: reason, handed } = reply;
+    let AdmitReply { cluster, incarnation, node, region, refused, unavailable: reason, handed, stores } = reply;
     if !refused.is_empty() {
         return Err(Error::Refused { detail: refused });
     }
@@ -103,7 +105,8 @@ pub(crate) async fn send(config: &Config, member: &str, join: JoinRequest<'_>) -
         return Err(unavailable("issued no certificate for this node's key".to_owned()));
     }
     let (incarnation, node, region) = (Incarnation(incarnation), NodeId(node), RegionId(region));
-    Ok(Admission { cluster, incarnation, node, region, credentials })
+    let stores = stores.iter().map(|entry| (RegionId(entry.region), StoreId::from_slice(&entry.store))).collect();
+    Ok(Admission { cluster, incarnation, node, region, stores, credentials })
 }
 
 fn decode_credentials(issued: IssuedCredentials) -> JoinCredentials {

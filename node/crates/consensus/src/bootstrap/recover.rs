@@ -182,6 +182,7 @@ fn start_incarnation(
         .map_err(storage_error)?;
     log::reset_after(file, last, next.node, &next.identity_header()).map_err(storage_error)?;
     let has_lost_keys = write_keys(config, &view, next, cluster_keys)?;
+    super::UnconfirmedMarker::new(&config.data).create().map_err(storage_error)?;
     identity_file::write(&config.data, next)?;
     let nodes = view.nodes().map_err(storage_error)?;
     let others = view.regions().map_err(storage_error)?.into_iter().filter_map(|region| {
@@ -262,7 +263,8 @@ pub fn restore(
         let names = regions.iter().filter(|row| node_of(row).is_some()).map(|row| &row.name).join(", ");
         return Err(refused(format!("the backup has no region {region} with a node; choose one of: {names}")));
     };
-    let store = format(meta.cluster, row.id).map_err(|detail| Error::Storage { detail })?.id;
+    let applicant = domain::StoreApplicant { region: row.id, stores: view.stores_by_region().map_err(storage_error)? };
+    let store = format(meta.cluster, applicant).map_err(|detail| Error::Storage { detail })?.id;
     if let Some(other) = view.store(store).map_err(storage_error)?.filter(|store| store.region != row.id) {
         let name = regions.iter().find(|row| row.id == other.region).map_or("another region", |row| row.name.as_str());
         let detail = format!("this blob store belongs to {name}; restore as {name}, or mount the disk of {region}");

@@ -8,6 +8,7 @@ use state::scope::ReadScope;
 use state::view::{self, View, Zones};
 use tokio::sync::watch;
 
+use crate::bootstrap::UnconfirmedMarker;
 use crate::model::{
     DiskFault, DivergenceStatus, Identity, LeaseStatus, QuorumStatus, ReadConsistency, ReadError, Removal, WatchTopic,
 };
@@ -58,6 +59,15 @@ impl Reads {
 
     pub fn identity(&self) -> &Identity {
         &self.reader.member.identity
+    }
+
+    /// True if the cluster has ever been restored or recovered.
+    pub fn is_recovered(&self) -> bool {
+        self.reader.member.incarnation.0 > state::level::MIGRATED_INCARNATION
+    }
+
+    pub fn unconfirmed_marker(&self) -> UnconfirmedMarker {
+        UnconfirmedMarker::new(&self.reader.member.config.data)
     }
 
     /// The active format level, according to the local state.

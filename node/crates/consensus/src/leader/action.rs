@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use domain::limits::DECOMMISSION_BLOBS_MAX;
 use domain::{Digest, NodeId, RegionId, RepositoryName, StoreId};
 use state::command::Command;
 use state::rows::RegionState;
@@ -23,9 +22,6 @@ pub(crate) enum Action {
     LeaveJoint,
     /// Start the backfill of a region whose node has joined Raft.
     Backfill(RegionId),
-    /// Check the next page of a leaving region's blobs for sole replicas, starting at the digest. Replicas in the
-    /// listed unreachable regions do not count.
-    Decommission(RegionId, Option<Digest>, Vec<RegionId>),
     /// Delete one page of a closed store's rows.
     ForgetStore(StoreId),
     /// Delete one page of the remaining rows of a leaving region that has no store.
@@ -46,10 +42,6 @@ impl Action {
         match *self {
             Action::AddLearner(..) | Action::Promote(_) | Action::Remove(_) | Action::LeaveJoint => None,
             Action::Backfill(region) => Some(Command::SetRegionState { region, state: RegionState::Backfilling }),
-            Action::Decommission(region, from, ref unreachable) => {
-                let blobs = u32::try_from(DECOMMISSION_BLOBS_MAX).unwrap_or(u32::MAX);
-                Some(Command::AdvanceDecommission { region, from, blobs, unreachable: unreachable.clone() })
-            }
             Action::ForgetStore(store) => Some(Command::ForgetStore { store }),
             // The removal was already forced or found safe. Repeating it only deletes rows.
             Action::FinishRemoval(region) => Some(Command::RemoveRegion { region, force: true }),
@@ -64,11 +56,7 @@ impl Action {
     pub(crate) fn is_paged(&self) -> bool {
         matches!(
             self,
-            Action::Decommission(..)
-                | Action::ForgetStore(_)
-                | Action::FinishRemoval(_)
-                | Action::ApplyPlacement(_)
-                | Action::CountUsage(_)
+            Action::ForgetStore(_) | Action::FinishRemoval(_) | Action::ApplyPlacement(_) | Action::CountUsage(_)
         )
     }
 
@@ -89,7 +77,6 @@ impl Action {
             Action::Remove(nodes) => of_nodes("removing nodes from Raft", nodes),
             Action::LeaveJoint => plain("completing an interrupted membership change"),
             Action::Backfill(region) => of_region("starting backfill", *region),
-            Action::Decommission(region, ..) => of_region("checking a leaving region for sole replicas", *region),
             Action::ForgetStore(store) => {
                 Description { store: Some(store.to_string()), ..plain("deleting the metadata of a lost store") }
             }
@@ -143,7 +130,6 @@ mod tests {
             Action::Promote([node].into()),
             Action::Remove([node].into()),
             Action::Backfill(region),
-            Action::Decommission(region, None, vec![]),
             Action::FinishRemoval(region),
             Action::Recover(node, 2),
         ] {

@@ -54,7 +54,6 @@ pub(super) async fn perform(member: &Member, action: Action) -> Result<(), Strin
             with_timeout(timeout, raft.change_membership(target, false)).await
         }
         Action::Backfill(_)
-        | Action::Decommission(..)
         | Action::ForgetStore(_)
         | Action::FinishRemoval(_)
         | Action::RaiseFormat(_)

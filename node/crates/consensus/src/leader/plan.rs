@@ -106,15 +106,7 @@ pub(crate) fn plan(
         };
         regions.iter().find(is_drained).map(|region| Action::FinishRemoval(region.id))
     };
-    let decommission = || {
-        let (region, progress) = regions.iter().find_map(|region| Some((region.id, region.decommission.as_ref()?)))?;
-        let is_reachable = |region: RegionId| {
-            desired.values().any(|node| node.region == region && members.reachable.contains(&node.id))
-        };
-        let unreachable = regions.iter().map(|region| region.id).filter(|region| !is_reachable(*region)).collect();
-        Some(Action::Decommission(region, progress.next, unreachable))
-    };
-    forgotten.map(|store| Action::ForgetStore(store.id)).or_else(finish_removal).or_else(decommission)
+    forgotten.map(|store| Action::ForgetStore(store.id)).or_else(finish_removal)
 }
 
 /// Plans the next page of placement or quota work. Runs only when [`plan`] has nothing to do.

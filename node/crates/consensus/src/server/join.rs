@@ -22,6 +22,14 @@ use crate::removal;
 const JOIN_REQUEST_BYTES_MAX: usize = 4096;
 
 impl Service {
+    fn stores_by_region(&self) -> Result<Vec<pb::RegionStore>, view::Error> {
+        let stores = self.member.local_view()?.stores_by_region()?.into_iter().map(|(region, store)| pb::RegionStore {
+            region: region.0,
+            store: store.map(|store| Bytes::copy_from_slice(store.as_bytes())).unwrap_or_default(),
+        });
+        Ok(stores.collect())
+    }
+
     /// Issues a certificate and the cluster keys to an admitted node.
     fn issue_credentials(&self, keys: &Keys, node: NodeId, holder: &PublicKey) -> Result<IssuedCredentials, String> {
         let view = self.member.local_view().map_err(|error| error.to_string())?;
@@ -126,6 +134,7 @@ impl JoinService for Service {
                         node: node.0,
                         region: region.0,
                         handed: credentials,
+                        stores: self.stores_by_region().unwrap_or_default(),
                         ..AdmitReply::default()
                     },
                     // The node can retry with the same join attempt id.

@@ -15,6 +15,7 @@ use blobs::handle::{Pin, SessionKey, UploadError};
 use consensus::ReadConsistency;
 use domain::{Digest, ReplicaId};
 use parking_lot::Mutex;
+use state::command::ReplicaRef;
 use state::view::{self, View};
 use tokio_util::sync::CancellationToken;
 
@@ -118,6 +119,8 @@ pub(crate) async fn delete_if_unrecorded(blobs: &blobs::Handle, view: &View, dig
     let Some(removal) = blobs.claim_removal(digest, copy) else { return };
     let removed = match view.replica_in(&digest, blobs.store()) {
         Ok(Some(recorded)) if recorded == copy => return,
+        // An upload that was recorded may since have become the last intact replica. The deletion gate decides.
+        Ok(_) if view.is_condemned(blobs.store(), ReplicaRef { digest, replica: copy }).unwrap_or(true) => return,
         Ok(_) => blobs.delete_claimed(removal).await.map_err(|error| error.to_string()),
         Err(error) => Err(error.to_string()),
     };

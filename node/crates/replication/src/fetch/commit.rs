@@ -152,7 +152,12 @@ async fn report_replica(fetcher: &Fetcher, fetch: &InflightFetch, stored: &Commi
         ReportOutcome::Refused => true,
         ReportOutcome::Abandoned => false,
     };
-    if is_unneeded && let Err(error) = fetcher.context.blobs.delete_replica(digest, copy).await {
+    if !is_unneeded {
+        return;
+    }
+    if !fetcher.context.cluster.blob_info(&digest).is_ok_and(|info| info.blob.is_none()) {
+        fetcher.context.unrecorded.push(replica);
+    } else if let Err(error) = fetcher.context.blobs.delete_replica(digest, copy).await {
         warn!(code = "unwanted_copy_delete_failed", %digest, %copy, %error, "could not delete unneeded replica");
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Only the Raft log can decide which replica is the last, because two regions may detect corruption at the same time
 //! while each still sees the other's row. The node therefore reports the loss first, and quarantines the file once a
-//! state that includes the report lists another holder.
+//! state that includes the report lists another holder, and that holder confirms its replica. Without a confirmation,
+//! the file stays in place and goes to the deletion gate.
 //!
 //! If there is no other holder, the node reinstates the replica with `ReplicasRecovered`. That takes effect only while
 //! the blob has no holder, because a push may have repaired it in the meantime. A corrupt last replica is marked and
@@ -13,7 +14,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use blobs::handle::{ReadError, RemovalClaim, ReplicaDescriptor};
-use domain::{Digest, ReplicaId, Revision};
+use domain::{Digest, NodeId, ReplicaId, Revision};
+use futures_util::future::BoxFuture;
 use runtime::TaskKind;
 use state::command::ReplicaRef;
 use tracing::{error, info, warn};
@@ -21,6 +23,7 @@ use tracing::{error, info, warn};
 use super::ReplicaHealth;
 use super::loss_budget::Verdict;
 use crate::context::cluster::blocking;
+use crate::model::findings::ConfirmOptions;
 use crate::model::metadata::{BlobInfo, replica_ref};
 use crate::report::ReportOutcome;
 
@@ -110,7 +113,7 @@ impl ReplicaHealth {
     }
 
     /// Quarantines a replica that was reported lost, or reinstates it if it was the last.
-    async fn quarantine_unless_last(&self, removal: RemovalClaim, reported: Revision) {
+    async fn quarantine_unless_last(self: &Arc<Self>, removal: RemovalClaim, reported: Revision) {
         let (digest, copy) = removal.replica();
         let Some(info) = self.blob_info_after(&digest, reported).await else { return };
         if info.blob.is_some() && info.local_replica.is_none() && info.holders.is_empty() {
@@ -129,11 +132,33 @@ impl ReplicaHealth {
                 return self.keep_last(digest, copy).await;
             }
         } else {
+            let is_replaceable = self.is_intact_elsewhere(digest, &info).await;
             drop(removal);
+            if !is_replaceable {
+                return self.context.unrecorded.push(ReplicaRef { digest, replica: copy });
+            }
         }
         if let Err(error) = self.context.blobs.quarantine(digest, copy).await {
             error!(code = "quarantine_failed", %digest, %copy, %error, "could not quarantine corrupt replica");
         }
+    }
+
+    /// True if the blob has been deleted, or a listed holder confirms its contents.
+    async fn is_intact_elsewhere(self: &Arc<Self>, digest: Digest, info: &BlobInfo) -> bool {
+        let Some(blob) = &info.blob else { return true };
+        let own = info.local_replica.map(|_| self.context.cluster.node());
+        for node in own.into_iter().chain(info.holders.clone()) {
+            if self.confirms_contents(node, digest, blob.size).await {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Boxed, because a check can start the repair that calls this.
+    fn confirms_contents(self: &Arc<Self>, node: NodeId, digest: Digest, size: u64) -> BoxFuture<'_, bool> {
+        let options = ConfirmOptions { deep: true, repair: false, shared: false };
+        Box::pin(async move { self.confirm_at(node, &[(digest, size)], options).await == Ok(vec![digest]) })
     }
 
     /// Waits until revision `reported` is applied, then reads the blob's metadata. Returns `None` on shutdown.

@@ -74,3 +74,59 @@ pub enum ReplicaCondition {
     /// The contents do not match their hashes or cannot be read.
     Corrupt,
 }
+
+/// How a node confirms replicas before another one is given up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ConfirmOptions {
+    /// Read and verify the contents.
+    pub(crate) deep: bool,
+    /// Refetch bad replicas, within the loss budget.
+    pub(crate) repair: bool,
+    /// Also confirm another region's object in a shared bucket.
+    pub(crate) shared: bool,
+}
+
+const EXAMPLES_MAX: usize = 5;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FileCount {
+    pub files: u64,
+    pub bytes: u64,
+    /// The first few blobs.
+    pub examples: Vec<Digest>,
+}
+
+impl FileCount {
+    pub(crate) fn add(&mut self, digest: Digest, bytes: u64) {
+        self.merge(&FileCount { files: 1, bytes, examples: vec![digest] });
+    }
+
+    pub(crate) fn merge(&mut self, other: &FileCount) {
+        self.files += other.files;
+        self.bytes += other.bytes;
+        self.examples.extend(&other.examples);
+        self.examples.truncate(EXAMPLES_MAX);
+    }
+}
+
+/// The files that a node keeps although the metadata does not need them there.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeptFiles {
+    /// Kept because the remaining replicas are not confirmed.
+    pub deferred: FileCount,
+    /// Why the first of those is kept.
+    pub cause: Option<String>,
+    /// The node protects the files that it found after a restore, recovery or join.
+    pub is_unconfirmed: bool,
+    /// Protected files of blobs that the metadata does not know.
+    pub unknown: FileCount,
+    /// Protected files that are duplicates, or outside their placement.
+    pub redundant: FileCount,
+}
+
+impl KeptFiles {
+    pub(crate) fn defer(&mut self, digest: Digest, bytes: u64, cause: impl FnOnce() -> String) {
+        self.deferred.add(digest, bytes);
+        self.cause.get_or_insert_with(cause);
+    }
+}

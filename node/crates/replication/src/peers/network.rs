@@ -13,7 +13,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::wire::{MalformedMessage, Part, ReadRequest, SmallReply, digest_to_wire};
 use crate::context::Context;
-use crate::model::findings::{CheckOptions, ReplicaCondition};
+use crate::model::findings::{CheckOptions, ConfirmOptions, ReplicaCondition};
 use crate::model::metadata::FetchProgress;
 
 /// Timeout for a request that makes the peer scan many replicas.
@@ -226,9 +226,32 @@ pub(crate) async fn check(
     digests: &[Digest],
     CheckOptions { deep, repair }: CheckOptions,
 ) -> Result<Vec<ReplicaCondition>> {
-    let request = wire::CheckRequest { digests: digests.iter().map(digest_to_wire).collect(), deep, repair };
-    let mut client = client(context, node, ChannelClass::Bulk)?;
     let timeout = if deep { DEEP_CHECK_TIMEOUT } else { SCAN_TIMEOUT };
+    send_check(context, node, digests, wire::CheckRequest { deep, repair, ..Default::default() }, timeout).await
+}
+
+/// Like [`check`], but the peer refuses if its store is unhealthy. Releases before format level 14 only check the
+/// files.
+pub(crate) async fn confirm(
+    context: &Context,
+    node: NodeId,
+    digests: &[Digest],
+    ConfirmOptions { deep, repair, shared }: ConfirmOptions,
+    timeout: Duration,
+) -> Result<Vec<ReplicaCondition>> {
+    let request = wire::CheckRequest { digests: Vec::new(), deep, repair, confirm: true, shared };
+    send_check(context, node, digests, request, timeout).await
+}
+
+async fn send_check(
+    context: &Context,
+    node: NodeId,
+    digests: &[Digest],
+    mut request: wire::CheckRequest,
+    timeout: Duration,
+) -> Result<Vec<ReplicaCondition>> {
+    request.digests = digests.iter().map(digest_to_wire).collect();
+    let mut client = client(context, node, ChannelClass::Bulk)?;
     let reply = within(timeout, "replica check", client.check(request)).await?;
     let findings = reply.into_inner().findings;
     if findings.len() != digests.len() {

@@ -2,7 +2,7 @@
 //!
 //! A proposal with an unknown outcome can be applied after its own retry, and then records the replica again even if a
 //! newer one has replaced it. The replica therefore stays pinned until the state machine is certain to refuse that
-//! proposal as too old. It is then deleted unless it is recorded.
+//! proposal as too old. The deletion gate then decides about it.
 //!
 //! The list stays short: such a failure takes 30 s, affects at most a few hundred reports, and pins them for only
 //! minutes.
@@ -13,7 +13,7 @@ use std::time::Duration;
 use blobs::handle::Pin;
 use parking_lot::Mutex;
 use state::command::ReplicaRef;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use crate::context::Context;
 
@@ -74,23 +74,14 @@ pub(crate) async fn run(context: Context, pins: Arc<InDoubtPins>) {
     }
 }
 
-/// Releases the pins that have expired according to a linearizable read, and deletes their replicas if unrecorded.
+/// Releases the pins that have expired according to a linearizable read, and hands their replicas to the gate.
 pub(crate) async fn release_expired(context: &Context, pins: &InDoubtPins) {
     if !context.cluster.time_ms().is_ok_and(|now_ms| pins.is_due(now_ms)) {
         return;
     }
     let Some(now_ms) = context.cluster.linearizable_time_ms().await else { return };
-    for InDoubtPin { copy: ReplicaRef { digest, replica: copy }, pin, .. } in pins.take_expired(now_ms) {
+    for InDoubtPin { copy, pin, .. } in pins.take_expired(now_ms) {
         drop(pin);
-        // Claiming the removal prevents new reports. It fails while the replica has another pin.
-        let Some(removal) = context.blobs.claim_removal(digest, copy) else { continue };
-        let is_unneeded = context.cluster.blob_info(&digest).is_ok_and(|info| {
-            // Never delete a blob's last replica. The orphan sweep reinstates it.
-            let is_last = info.blob.is_some() && info.local_replica.is_none() && info.holders.is_empty();
-            info.local_replica != Some(copy) && !is_last
-        });
-        if is_unneeded && let Err(error) = context.blobs.delete_claimed(removal).await {
-            warn!(code = "unwanted_copy_delete_failed", %digest, %copy, %error, "could not delete unneeded replica");
-        }
+        context.unrecorded.push(copy);
     }
 }

@@ -21,7 +21,7 @@ use super::sketches::{self, Cells};
 use super::{ServeState, unavailable};
 use crate::context::residency::BARRED;
 use crate::model::config::SMALL_BLOB_BYTES;
-use crate::model::findings::CheckOptions;
+use crate::model::findings::{CheckOptions, ConfirmOptions};
 use crate::peers::wire::{self as ours, Part, ReadRequest, SmallBlob, SmallReply};
 
 /// The send queue of each stream, in messages of at most `BULK_MESSAGE_BYTES`.
@@ -297,10 +297,17 @@ impl Blobs for Server {
     }
 
     async fn check(&self, request: Request<wire::CheckRequest>) -> Result<Response<wire::CheckReply>, Status> {
-        let wire::CheckRequest { digests, deep, repair } = request.into_inner();
+        let wire::CheckRequest { digests, deep, repair, confirm, shared } = request.into_inner();
         let digests = ours::digests(&digests).map_err(|error| invalid(&error))?;
-        let findings =
-            self.shared.health.check_all(&digests, CheckOptions { deep, repair }).await.map_err(unavailable)?;
+        let findings = if confirm {
+            self.shared
+                .health
+                .confirm(digests, ConfirmOptions { deep, repair, shared })
+                .await
+                .map_err(Status::unavailable)?
+        } else {
+            self.shared.health.check_all(&digests, CheckOptions { deep, repair }).await.map_err(unavailable)?
+        };
         Ok(Response::new(wire::CheckReply { findings: findings.into_iter().map(ours::condition_to_wire).collect() }))
     }
 }

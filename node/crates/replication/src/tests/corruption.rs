@@ -42,10 +42,8 @@ async fn client_disconnect_does_not_interrupt_repair() {
         b.replica_path(&copy.digest, copy.copy).exists() || cluster.holder(&b, &copy.digest) != Some(copy.copy)
     };
     until("no row refers to a missing replica", || copies.iter().all(is_consistent)).await;
-    assert!(
-        copies.iter().any(|copy| !b.replica_path(&copy.digest, copy.copy).exists()),
-        "at least one read detected the corruption"
-    );
+    let is_any_quarantined = || copies.iter().any(|copy| !b.replica_path(&copy.digest, copy.copy).exists());
+    until("at least one read has detected the corruption", is_any_quarantined).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,7 +95,7 @@ async fn corrupt_last_replica_is_kept_and_serves_intact_chunks() {
 
 /// Each node sees the other's row and reports its own replica lost. The Raft log order decides which was the last.
 #[tokio::test(flavor = "multi_thread")]
-async fn one_of_two_corrupt_replicas_is_kept() {
+async fn one_of_two_corrupt_replicas_stays_in_service() {
     let (cluster, a, b) = two_nodes().await;
     let bytes = content(3 * MIB, 52);
     let (digest, blob) = a.push(&cluster, &bytes).await;
@@ -116,7 +114,7 @@ async fn one_of_two_corrupt_replicas_is_kept() {
     until("one replica is kept", || marked() == 1).await;
     assert_eq!(cluster.rows().holders.len(), 1);
     let kept = [&a, &b].into_iter().zip(copies).filter(|(node, copy)| node.replica_path(&digest, *copy).exists());
-    assert_eq!(kept.count(), 1);
+    assert_eq!(kept.count(), 2, "neither file has a confirmed replacement");
     assert!(read(&a, digest, &blob, 0, MIB).await.unwrap() == bytes[..MIB], "intact chunks are still served");
 }
 

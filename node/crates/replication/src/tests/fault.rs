@@ -232,14 +232,15 @@ async fn in_doubt_replica_stays_pinned() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unrecorded_in_doubt_replica_is_deleted_after_expiry() {
+async fn unrecorded_in_doubt_replica_goes_to_the_gate_after_expiry() {
     let (cluster, _a, b, digest, copy) = in_doubt().await;
     cluster.change(|rows| {
         rows.holders.remove(&(digest, b.id));
         rows.time_ms += 2 * domain::limits::DEDUPLICATION_WINDOW_MS + 1;
     });
     in_doubt::release_expired(&b.context, &b.reporter.in_doubt_pins).await;
-    assert!(!b.replica_path(&digest, copy).exists());
+    assert!(b.replica_path(&digest, copy).exists(), "the other region's row is no confirmation");
+    assert_eq!(b.context.unrecorded.take(), [state::command::ReplicaRef { digest, replica: copy }]);
 }
 
 /// If the replica were deleted before the lost proposal is applied, that proposal would condemn the push that repaired

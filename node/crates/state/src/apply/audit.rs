@@ -219,6 +219,7 @@ impl ApplyContext<'_> {
             | Command::RecordBlob { .. }
             | Command::ReplicasStored { .. }
             | Command::ReplicasRecovered { .. }
+            | Command::ReleaseReplicas { .. }
             | Command::ReplicasLost { .. }
             | Command::ReplicasDeleted { .. }
             | Command::MountBlob { .. }

@@ -54,11 +54,11 @@ impl ApplyContext<'_> {
         // Do not wait for backfill cursors. A pushed blob starts replicating immediately.
         self.schedule_replication(blob, |_| true)?;
         self.link_blob(repository, digest)?;
-        self.release_surplus_replicas(blob)?;
+        self.handle_surplus_replicas(blob)?;
         Ok(Outcome::Done)
     }
 
-    fn check_report_size(&self, replicas: &[ReplicaRef]) -> Result<(), ApplyError> {
+    pub(super) fn check_report_size(&self, replicas: &[ReplicaRef]) -> Result<(), ApplyError> {
         check_limit(LimitKind::Replicas, replicas.len(), self.rules.report_replicas_max)
     }
 
@@ -87,7 +87,7 @@ impl ApplyContext<'_> {
             } else if holders.is_empty() {
                 self.schedule_replication(blob, |_| true)?;
             }
-            self.release_surplus_replicas(blob)?;
+            self.handle_surplus_replicas(blob)?;
         }
         Ok(Outcome::Done)
     }

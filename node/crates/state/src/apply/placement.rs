@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - While a blob has links, its `BlobPlacementRow` counts those with a region list.
-//! - A non-target region never wants the blob, and drops its replica once every ready target region has one.
+//! - A non-target region never wants the blob, and its replica is surplus (see `surplus`).
 //!
 //! Changing a prefix's placement starts a move: later commands advance a cursor over the links. A link keeps its old
 //! placement until the cursor reaches it.
@@ -13,17 +13,15 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use domain::injected::{Bug, is_active};
 use domain::{Digest, Durability, RepositoryName};
 use kv::database::{Entry, prefix_end};
 
 use super::replicas::BlobInfo;
 use super::{ApplyContext, ApplyError, ApplyResult};
-use crate::level::PLACEMENT_LEVEL;
+use crate::level::{PLACEMENT_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{InvalidCommand, Outcome};
-use crate::rows::{Blob, Link, Placement, PlacementMove, RegionState, ReplicaAccess};
+use crate::rows::{Blob, Link, Placement, PlacementMove, RegionState};
 use crate::table::Error;
-use crate::table::content::CondemnedRow;
 use crate::table::placement::BlobPlacementRow;
 use crate::table::read::{Direction, ReadState, decode, parse_key};
 use crate::table::space::{self, KeyBuilder, Space};
@@ -75,44 +73,10 @@ impl ApplyContext<'_> {
                 self.increment_backfill(region, blob)?;
             }
         }
-        self.release_surplus_replicas(blob)
-    }
-
-    /// Condemns the replicas in non-target regions once every ready target region has a replica.
-    pub(super) fn release_surplus_replicas(&mut self, blob: BlobInfo<'_>) -> Result<(), Error> {
-        if self.meta.format_level < PLACEMENT_LEVEL {
-            return Ok(());
+        if self.meta.format_level >= SAFETY_LEVEL {
+            return self.mark_surplus_replicas(blob.digest);
         }
-        let targets = self.state.target_regions(blob.digest)?;
-        if targets.is_all_regions() {
-            return Ok(());
-        }
-        let holders = self.state.holders(blob.digest)?;
-        // A replica in a shared bucket serves every region that reads it.
-        let serves_target =
-            |store| holders.iter().any(|holder| holder.store == store && targets.includes(holder.region));
-        if holders.iter().all(|holder| serves_target(holder.store)) {
-            return Ok(());
-        }
-        let decommissioning = self.state.active_decommission()?.map(|(region, _)| region);
-        let mut has_target_replica = false;
-        for (region, row) in self.state.regions()? {
-            if !targets.includes(region) || row.state != RegionState::Ready || Some(region) == decommissioning {
-                continue;
-            }
-            if holders.iter().all(|holder| holder.region != region) && !is_active(Bug::DropEarly) {
-                return Ok(());
-            }
-            has_target_replica = true;
-        }
-        for holder in holders.iter().filter(|holder| {
-            has_target_replica && holder.access == ReplicaAccess::Local && !serves_target(holder.store)
-        }) {
-            self.remove_replica(holder.store, blob.digest, blob.size)?;
-            self.state.put(space::condemned(holder.store, blob.digest, holder.replica), &CondemnedRow(self.index))?;
-            self.increment_backfill(holder.region, blob)?;
-        }
-        Ok(())
+        self.handle_surplus_replicas(blob)
     }
 
     /// Sets a prefix's placement and moves the first links immediately, which completes the move for small prefixes.

@@ -127,6 +127,7 @@ impl ApplyContext<'_> {
     pub(super) fn remove_replica(&mut self, store: StoreId, digest: &Digest, size: u64) -> Result<(), Error> {
         self.state.delete(space::holder(digest, store))?;
         self.state.delete(space::held(store, digest))?;
+        self.unmark_surplus(store, digest)?;
         let mut totals = self.state.store_counters(store)?;
         totals.subtract(size);
         self.state.put(space::store_counters(store), &totals)?;

@@ -102,6 +102,7 @@ impl ApplyContext<'_> {
             totals.subtract(self.state.blob(&digest)?.map_or(0, |blob| blob.size));
             self.state.delete(space::held(store, &digest))?;
             self.state.delete(space::holder(&digest, store))?;
+            self.unmark_surplus(store, &digest)?;
             if self.meta.format_level >= SHARED_BUCKET_LEVEL {
                 // Other regions may have relied on this replica through the shared bucket.
                 self.rewind_decommission(&digest)?;

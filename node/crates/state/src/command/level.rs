@@ -79,6 +79,7 @@ impl Command {
             {
                 WEBHOOK_GAPS_LEVEL
             }
+            Command::ReleaseReplicas { .. } => SAFETY_LEVEL,
             Command::Consensus(_) => LEASE_LEVEL,
             Command::Events(_) => EVENTS_LEVEL,
             Command::CountPulls(_) | Command::Trash(_) | Command::Auth(AuthChange::Identity(_)) => MANAGEMENT_LEVEL,
@@ -145,6 +146,7 @@ impl Command {
             Command::RecordBlob { .. }
             | Command::ReplicasStored { .. }
             | Command::ReplicasRecovered { .. }
+            | Command::ReleaseReplicas { .. }
             | Command::ReplicasLost { .. }
             | Command::ReplicasDeleted { .. }
             | Command::MountBlob { .. }

@@ -272,6 +272,7 @@ impl Command {
             Command::ReplicasStored { claim, replicas: held } => ("held", replica_fields(claim, held)),
             Command::ReplicasRecovered { claim, replicas: held } => ("held_again", replica_fields(claim, held)),
             Command::ReplicasLost { claim, replicas: lost } => ("lost", replica_fields(claim, lost)),
+            Command::ReleaseReplicas { claim, replicas } => ("release", replica_fields(claim, replicas)),
             Command::ReplicasDeleted { claim, replicas: deleted } => ("deleted", replica_fields(claim, deleted)),
             Command::MountBlob { from, to, digest } => {
                 ("mount_blob", fields![repository: to, digest: digest, from: list(from)])

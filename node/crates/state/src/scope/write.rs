@@ -43,7 +43,7 @@ impl WriteScope {
             Command::ReplicasStored { replicas, .. } | Command::ReplicasRecovered { replicas, .. } => {
                 Self::new(replicas.iter().map(|replica| Key::ReplicaAdded(&replica.digest)))
             }
-            Command::ReplicasLost { replicas, .. } => {
+            Command::ReplicasLost { replicas, .. } | Command::ReleaseReplicas { replicas, .. } => {
                 Self::new(replicas.iter().map(|replica| Key::ReplicaLost(&replica.digest)))
             }
             // If the same bytes had other children before, those stay linked and only start their grace period.

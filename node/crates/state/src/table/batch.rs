@@ -76,7 +76,7 @@ const REMOTE_SPACES: [Space; 4] = [Space::Upstreams, Space::Imports, Space::Mirr
 pub struct ChangeSummary {
     /// Regions whose wanted rows changed.
     pub wanted: BTreeSet<RegionId>,
-    /// Stores whose condemned rows changed.
+    /// Stores whose condemned or surplus rows changed.
     pub condemned: BTreeSet<StoreId>,
     /// Some holder row changed.
     pub holders: bool,
@@ -243,7 +243,7 @@ impl Batch {
         self.summary.remotes |= REMOTE_SPACES.iter().any(|&remote| remote as u8 == space);
         if space == Space::Wanted as u8 {
             self.summary.wanted.insert(parse_key(key, 1)?);
-        } else if space == Space::Condemned as u8 {
+        } else if space == Space::Condemned as u8 || space == Space::Surplus as u8 {
             self.summary.condemned.insert(parse_key(key, 1)?);
         } else if space == Space::Meta as u8 {
             self.summary.meta = true;

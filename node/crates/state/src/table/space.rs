@@ -225,6 +225,8 @@ pub(crate) enum Space {
     MirrorRecords = 0xb1,
     /// `name` → empty. Present if the import completes a restore.
     RestoringImports = 0xb2,
+    /// `store ‖ digest` → empty. Present while the store's replica serves no target region.
+    Surplus = 0xa8,
 }
 
 pub(crate) struct KeyBuilder(Vec<u8>);
@@ -373,6 +375,10 @@ pub(crate) fn wanted_prefix(region: RegionId) -> Vec<u8> {
 
 pub(crate) fn wanted(region: RegionId, digest: &Digest) -> Vec<u8> {
     KeyBuilder::new(Space::Wanted).region(region).digest(digest).build()
+}
+
+pub(crate) fn surplus(store: StoreId, digest: &Digest) -> Vec<u8> {
+    KeyBuilder::new(Space::Surplus).store(store).digest(digest).build()
 }
 
 pub(crate) fn condemned_prefix(store: StoreId) -> Vec<u8> {

@@ -220,6 +220,9 @@ fn check_replicas(rows: &Rows<'_>) {
             assert_eq!(rows.0.store_counters(store).unwrap(), totals, "counters of store {store}");
         }
     }
+    for (store, digest) in rows.keys::<(StoreId, Digest)>(Space::Surplus) {
+        assert!(holders.contains_key(&(digest, store)), "store {store} does not hold its surplus replica of {digest}");
+    }
     for (store, digest, replica) in rows.keys::<(StoreId, Digest, ReplicaId)>(Space::Condemned) {
         assert_ne!(holders.get(&(digest, store)), Some(&replica), "replica {replica} is both held and condemned");
     }

@@ -184,6 +184,7 @@ fn encode_other_command(command: &Command) -> Kind {
             let from = from.as_ref().map(|(repository, digest)| named_digest(repository, digest));
             Kind::AdvanceMove(log::AdvanceMove { from })
         }
+        Command::ReleaseReplicas { claim, replicas } => Kind::Release(report(claim, replicas)),
         Command::ReplicasRecovered { claim, replicas } => Kind::HeldAgain(report(claim, replicas)),
         Command::CountUsage { prefix } => Kind::CountUsage(prefix.clone()),
         Command::Expire(requested) => Kind::Expire(expire(requested)),
@@ -376,6 +377,9 @@ fn read_command(kind: Kind) -> Result<Command, Error> {
         Kind::HeldAgain(report) => {
             read_report(report).map(|(claim, replicas)| Command::ReplicasRecovered { claim, replicas })?
         }
+        Kind::Release(report) => {
+            read_report(report).map(|(claim, replicas)| Command::ReleaseReplicas { claim, replicas })?
+        }
         Kind::Lost(report) => read_report(report).map(|(claim, replicas)| Command::ReplicasLost { claim, replicas })?,
         Kind::Deleted(report) => {
             read_report(report).map(|(claim, replicas)| Command::ReplicasDeleted { claim, replicas })?
@@ -461,6 +465,7 @@ fn read_other_command(kind: Kind) -> Result<Command, Error> {
         | Kind::Held(_)
         | Kind::HeldAgain(_)
         | Kind::Lost(_)
+        | Kind::Release(_)
         | Kind::Deleted(_)
         | Kind::MountBlob(_)
         | Kind::UnlinkBlob(_)

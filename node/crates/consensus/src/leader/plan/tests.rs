@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use domain::{Boot, Coordinates, Digest, NodeId, RegionId, RegionName, StoreId};
-use state::rows::{Decommission, Node, Region, RegionState, Store};
+use domain::{Boot, Coordinates, NodeId, RegionId, RegionName, StoreId};
+use state::rows::{Node, Region, RegionState, Store};
 
 use super::*;
 
@@ -147,26 +147,6 @@ fn leaving_region_is_fully_cleaned_up() {
     assert_eq!(next(&remaining), Some(Action::FinishRemoval(RegionId(2))));
     let orphan = [store(2, 2, false)];
     assert_eq!(plan(&nodes, &regions[..1], &orphan, &membership), Some(Action::ForgetStore(StoreId([2; 16]))));
-}
-
-#[test]
-fn decommission_resumes_from_stored_cursor() {
-    let membership = members(&[1, 2], &[], &[]);
-    let nodes = [node(1, false), node(2, false)];
-    let mut regions = [region(1, RegionState::Ready), region(2, RegionState::Ready)];
-    assert_eq!(plan(&nodes, &regions, &[], &membership), None);
-    regions[1].decommission = Some(Decommission::default());
-    let unreachable = RaftMembers { reachable: ids(&[2]), ..membership.clone() };
-    let action = plan(&nodes, &regions, &[], &unreachable);
-    assert_eq!(
-        action,
-        Some(Action::Decommission(RegionId(2), None, vec![RegionId(1)])),
-        "replicas in unreachable region 1 may be lost"
-    );
-    for next in [None, Some(Digest::Sha256([7; 32]))] {
-        regions[1].decommission = Some(Decommission { next, unreachable: vec![] });
-        assert_eq!(plan(&nodes, &regions, &[], &membership), Some(Action::Decommission(RegionId(2), next, vec![])));
-    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use domain::{Algorithm, Blake3Root, Digest, RegionId, ReplicaId, RepositoryName};
 use state::Command;
-use state::command::{ReplicaRef, StoreClaim};
+use state::command::StoreClaim;
 
 use super::{wait_for_same_state, write};
 use crate::Handle;
@@ -54,65 +54,6 @@ async fn removed_region_is_deleted_and_name_is_reusable() {
     rejoined.stop().await;
     write(&nodes[0], Command::RemoveRegion { region, force: true }).await;
     until("the empty region is gone", async || is_gone(nodes[0].handle(), region)).await;
-    for node in &mut nodes {
-        node.stop().await;
-    }
-}
-
-fn replicas(numbers: std::ops::Range<usize>) -> Vec<ReplicaRef> {
-    let one = |number| {
-        let placeholder =
-            StoreClaim { store: domain::StoreId([0; 16]), node: domain::NodeId(0), boot: domain::Boot(0) };
-        let Command::RecordBlob { digest, replica, .. } = record(number, placeholder) else {
-            unreachable!("record returns RecordBlob")
-        };
-        ReplicaRef { digest, replica }
-    };
-    numbers.map(one).collect()
-}
-
-/// The region has more blobs than one command can check. Progress is stored in the state, so it survives a leader
-/// change.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn decommission_is_paged_and_waits_for_sole_replicas() {
-    const BLOBS: usize = COMMAND_ROWS + 200;
-    let root = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(root.path(), 3).await;
-    let region = nodes[2].handle().identity().region;
-    let (staying, leaving) = (nodes[0].handle().claim().unwrap(), nodes[2].handle().claim().unwrap());
-    for first in (0..BLOBS).step_by(100) {
-        let writes = (first..first + 100).map(|number| write(&nodes[0], record(number, leaving)));
-        futures_util::future::join_all(writes).await;
-    }
-    for first in (0..BLOBS - 1).step_by(400) {
-        let copies = replicas(first..(first + 400).min(BLOBS - 1));
-        write(&nodes[0], Command::ReplicasStored { claim: staying, replicas: copies }).await;
-    }
-    let leave = || Command::RemoveRegion { region, force: false };
-    let row = || nodes[0].handle().local_view().unwrap().region(region).unwrap();
-    let started_at = write(&nodes[0], leave()).await.revision;
-    let awaited = || nodes[0].handle().local_view().unwrap().decommission_blocker(region, &[]).unwrap();
-    until("the decommission waits for the last blob", async || awaited().is_some()).await;
-    assert!(row().is_some_and(|row| row.decommission.is_some()));
-    let blocked_at = nodes[0].handle().local_view().unwrap().revision();
-    assert!(
-        blocked_at.0 >= started_at.0 + 2,
-        "{BLOBS} blobs were checked in only {} commands",
-        blocked_at.0 - started_at.0
-    );
-    let old = leader(&nodes).await;
-    let next = (0..2).find(|at| *at != old).unwrap();
-    drop(nodes[old].handle().transfer_leadership(Some(nodes[next].handle().identity().node)).await);
-    assert_eq!(awaited().map(|digest| digest.raw()[..8].to_vec()), Some((BLOBS as u64 - 1).to_be_bytes().to_vec()));
-    write(&nodes[0], Command::ReplicasStored { claim: staying, replicas: replicas(BLOBS - 1..BLOBS) }).await;
-    until("the region is gone", async || is_gone(nodes[0].handle(), region)).await;
-    nodes.pop().unwrap().stop().await;
-    wait_for_same_state(&nodes).await;
-    let view = nodes[0].handle().local_view().unwrap();
-    assert_eq!(view.held_by(leaving.store, None, 9).unwrap(), []);
-    assert!(view.stores().unwrap().iter().all(|store| store.id != leaving.store));
-    // A view keeps the state file open.
-    drop(view);
     for node in &mut nodes {
         node.stop().await;
     }

@@ -178,6 +178,9 @@ impl CommandGenerator {
 
     fn delete_replicas(&mut self, view: &View) -> Command {
         let claim = self.claim(view);
+        if self.rng.one_in(2) {
+            return Command::ReleaseReplicas { claim, replicas: view.surplus(claim.store, None, 6).unwrap() };
+        }
         let rows = view.condemned(claim.store, self.rng.below(6)).unwrap();
         let replicas = rows.iter().map(|row| ReplicaRef { digest: row.digest, replica: row.replica }).collect();
         Command::ReplicasDeleted { claim, replicas }

@@ -7,6 +7,7 @@ use domain::{Durability, RegionId};
 use super::backfill::{numbered_digest, record};
 use super::fixture::{Fixture, admit, digest, policy, put, store_id};
 use crate::command::{Command, SetPolicy};
+use crate::level::SAFETY_LEVEL;
 use crate::outcome::{InvalidCommand, Outcome, Refusal};
 use crate::rows::{Placement, RegionState};
 
@@ -32,6 +33,14 @@ impl Fixture {
         self.check_invariants();
     }
 
+    /// Releases every surplus replica, as nodes do once they have confirmed the remaining ones.
+    pub(super) fn release_surplus(&mut self) {
+        for store in self.view().stores().unwrap().into_iter().filter(|store| store.open) {
+            let replicas = self.view().surplus(store.id, None, 500).unwrap();
+            self.run_ok(Command::ReleaseReplicas { claim: self.claim(store.id.0[0]), replicas });
+        }
+    }
+
     pub(super) fn holder_regions(&self, number: u8) -> Vec<u32> {
         let holders = self.view().holders(&digest(number)).unwrap();
         holders.iter().map(|holder| holder.region.0).collect::<BTreeSet<_>>().into_iter().collect()
@@ -49,8 +58,10 @@ fn replica_outside_placement_is_dropped_after_handover() {
     fixture.record("eu/app", 7, 3);
     assert_eq!((fixture.holder_regions(7), fixture.backlog_regions(7)), (vec![3], vec![1, 2]));
     fixture.replicate(1, &[7]);
+    fixture.release_surplus();
     assert_eq!(fixture.holder_regions(7), [1, 3], "region 2 may still need to fetch from region 3");
     fixture.replicate(2, &[7]);
+    fixture.release_surplus();
     assert_eq!((fixture.holder_regions(7), fixture.backlog_regions(7)), (vec![1, 2], vec![]));
     assert_eq!(fixture.view().condemned(store_id(3), 9).unwrap().len(), 1, "the surplus replica is condemned");
     // Other prefixes replicate to all regions.
@@ -75,6 +86,7 @@ fn targets_are_union_of_link_placements() {
     fixture.run_ok(Command::UnlinkBlob { repository: super::fixture::repo("all"), digest: digest(7) });
     assert_eq!(fixture.backlog_regions(7), Vec::<u32>::new());
     fixture.run_ok(Command::UnlinkBlob { repository: super::fixture::repo("eu/app"), digest: digest(7) });
+    fixture.release_surplus();
     assert_eq!(fixture.holder_regions(7), [2]);
     fixture.run_ok(Command::UnlinkBlob { repository: super::fixture::repo("us/app"), digest: digest(7) });
     assert_eq!(fixture.holder_regions(7), [2], "an unlinked blob keeps its replicas until garbage collection");
@@ -91,6 +103,7 @@ fn placement_change_moves_existing_blobs() {
     }
     fixture.record("team-b", 50, 1);
     fixture.set_placement("team", regions(&[2, 3]));
+    fixture.release_surplus();
     assert_eq!((fixture.holder_regions(7), fixture.backlog_regions(7)), (vec![2, 3], vec![]));
     assert_eq!(fixture.backlog_regions(50), [2, 3], "`team-b` is not below `team`");
     fixture.set_placement("team/app", regions(&[1]));
@@ -100,6 +113,7 @@ fn placement_change_moves_existing_blobs() {
         "old replicas stay until region 1 has the blob"
     );
     fixture.replicate(1, &[7]);
+    fixture.release_surplus();
     assert_eq!(fixture.holder_regions(7), [1]);
     // A parent's placement does not affect a prefix that has its own.
     fixture.set_placement("team", Placement::Everywhere);
@@ -182,6 +196,7 @@ fn witness_has_no_backlog_and_adds_no_durability() {
     fixture.replicate(2, &[8]);
     fixture.put_ok(put("r", 100, &[8], &["t"]));
     fixture.replicate(3, &[8]);
+    fixture.release_surplus();
     assert_eq!(fixture.holder_regions(8), [1, 2, 3]);
     assert_eq!(
         fixture.run_refused(placement_command("r", regions(&[4]))),
@@ -244,4 +259,49 @@ fn decommission_fails_without_other_target_region() {
         panic!("expected the decommission to abort")
     };
     assert_eq!(count, 1);
+}
+
+/// Blob 7 is in all three regions when its placement narrows to region 3.
+fn narrowed_at(level: u32) -> Fixture {
+    let mut fixture = Fixture::three_regions_at(level);
+    fixture.record("team/app", 7, 1);
+    fixture.replicate(2, &[7]);
+    fixture.replicate(3, &[7]);
+    fixture.set_placement("team", regions(&[3]));
+    fixture
+}
+
+#[test]
+fn surplus_replicas_stay_until_released() {
+    assert_eq!(narrowed_at(SAFETY_LEVEL - 1).holder_regions(7), [3]);
+    let mut fixture = narrowed_at(SAFETY_LEVEL);
+    assert_eq!(fixture.holder_regions(7), [1, 2, 3]);
+    fixture.release_surplus();
+    assert_eq!(fixture.holder_regions(7), [3]);
+}
+
+#[test]
+fn release_is_ignored_once_the_replica_is_needed_again() {
+    let changes = [placement_command("team", regions(&[1])), admit("c", Some(3), 61)];
+    for change in changes {
+        let mut fixture = narrowed_at(SAFETY_LEVEL);
+        let replicas = fixture.view().surplus(store_id(1), None, 9).unwrap();
+        assert_eq!(replicas.len(), 1);
+        fixture.run_ok(change);
+        fixture.run_ok(Command::ReleaseReplicas { claim: fixture.claim(1), replicas });
+        assert!(fixture.holder_regions(7).contains(&1));
+    }
+}
+
+#[test]
+fn surplus_replica_stays_while_durability_needs_it() {
+    let losses = [admit("c", Some(3), 61), Command::RemoveRegion { region: RegionId(3), force: true }];
+    for loss in losses {
+        let mut fixture = narrowed_at(SAFETY_LEVEL);
+        fixture.set_placement("team", regions(&[2, 3]));
+        fixture.run_ok(Command::SetPolicy(SetPolicy { durability: Some(Durability::AtLeast(2)), ..policy("team") }));
+        fixture.run_ok(loss);
+        fixture.release_surplus();
+        assert_eq!(fixture.holder_regions(7), [1, 2]);
+    }
 }

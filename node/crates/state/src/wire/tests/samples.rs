@@ -73,6 +73,7 @@ fn content() -> Vec<(&'static str, Command)> {
             },
         ),
         ("held", Command::ReplicasStored { claim: CLAIM, replicas: replicas() }),
+        ("release", Command::ReleaseReplicas { claim: CLAIM, replicas: replicas() }),
         ("held-again", Command::ReplicasRecovered { claim: CLAIM, replicas: replicas() }),
         ("lost", Command::ReplicasLost { claim: CLAIM, replicas: replicas() }),
         ("deleted", Command::ReplicasDeleted { claim: CLAIM, replicas: replicas() }),

@@ -1,0 +1,152 @@
+//! The deletion gate. A file of an existing blob is deleted, and a region is given up, only after the stores of the
+//! remaining replicas have confirmed them. When in doubt, the file stays.
+//!
+//! Two nodes never delete on the strength of each other. A node first claims the file's removal, which keeps it from
+//! being recorded. It then relies only on replicas that a linearizable read lists while it does not list the file. Of
+//! two such reads, the later one cannot list the other node's file.
+
+mod decision;
+pub(crate) mod decommission;
+mod evidence;
+mod files;
+mod found;
+pub(crate) mod workers;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use domain::{NodeId, RegionId, ReplicaId};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use self::decision::Reason;
+use self::evidence::Evidence;
+pub(crate) use self::files::Age;
+use self::found::FoundFiles;
+use crate::context::Context;
+use crate::health::ReplicaHealth;
+use crate::metadata::Metadata;
+use crate::model::findings::{FileCount, KeptFiles};
+use crate::report::Reporter;
+
+/// The scans that pass files through the gate.
+#[derive(Clone, Copy)]
+pub(crate) enum Scan {
+    Surplus,
+    Condemned,
+    Orphans,
+    Decommission,
+}
+
+/// The progress of one scan.
+#[derive(Default)]
+pub(crate) struct Pass {
+    evidence: Evidence,
+    kept: KeptFiles,
+    should_retry: bool,
+    pub(crate) deleted: u64,
+}
+
+pub(crate) struct Gate {
+    context: Context,
+    metadata: Metadata,
+    health: Arc<ReplicaHealth>,
+    reporter: Arc<Reporter>,
+    found: Mutex<FoundFiles>,
+    /// Unrecorded files that failed verification, so that retries do not read them again.
+    corrupt: Mutex<BTreeSet<ReplicaId>>,
+    /// The result of the latest pass of each [`Scan`].
+    kept: Mutex<[KeptFiles; 4]>,
+    /// Cancelled once the files found after a restore or join have been adopted.
+    pub(crate) adopted: CancellationToken,
+    /// Cancelled once the orphans have been counted.
+    has_swept: CancellationToken,
+    pub(crate) sweep_requested: Notify,
+}
+
+impl Gate {
+    pub(crate) fn new(
+        context: Context,
+        metadata: Metadata,
+        health: Arc<ReplicaHealth>,
+        reporter: Arc<Reporter>,
+    ) -> Self {
+        let found = FoundFiles::parse(metadata.reads.unconfirmed_marker().read());
+        let adopted = CancellationToken::new();
+        if found != FoundFiles::Unlisted {
+            adopted.cancel();
+        }
+        Gate {
+            context,
+            metadata,
+            health,
+            reporter,
+            found: Mutex::new(found),
+            corrupt: Mutex::default(),
+            kept: Mutex::default(),
+            adopted,
+            has_swept: CancellationToken::new(),
+            sweep_requested: Notify::new(),
+        }
+    }
+
+    pub(crate) fn kept_files(&self) -> KeptFiles {
+        let mut total = KeptFiles { is_unconfirmed: self.is_unconfirmed(), ..KeptFiles::default() };
+        for kept in self.kept.lock().iter() {
+            total.deferred.merge(&kept.deferred);
+            total.cause = total.cause.or_else(|| kept.cause.clone());
+            if total.is_unconfirmed {
+                total.unknown.merge(&kept.unknown);
+                total.redundant.merge(&kept.redundant);
+            }
+        }
+        total
+    }
+
+    pub(crate) fn publish(&self, scan: Scan, mut pass: Pass) {
+        let mut kept = self.kept.lock();
+        if matches!(scan, Scan::Orphans) {
+            // Deferred orphans are queued, and counted with the condemned replicas.
+            pass.kept.deferred = FileCount::default();
+            pass.kept.cause = None;
+            self.has_swept.cancel();
+        }
+        kept[scan as usize] = pass.kept;
+    }
+
+    /// Counts a kept file of an existing blob.
+    fn count_kept(&self, pass: &mut Pass, digest: domain::Digest, bytes: u64, reason: Reason) {
+        pass.should_retry = true;
+        let is_reachable = |node| node == self.context.cluster.node() || self.metadata.peers.round_trip(node).is_some();
+        match reason {
+            Reason::Restore => pass.kept.redundant.add(digest, bytes),
+            Reason::Recent => {}
+            // An ordinary move, which the region's backlog shows.
+            Reason::NotFetched(region) if self.node_of(region).is_some_and(is_reachable) => {}
+            Reason::NotFetched(region) => {
+                pass.kept.defer(digest, bytes, || format!("{} is down and has no replica", self.region_name(region)));
+            }
+            Reason::Unconfirmed(node) => pass.kept.defer(digest, bytes, || {
+                format!(
+                    "{} did not confirm its replica: {}",
+                    self.context.cluster.peer_name(node),
+                    pass.evidence.cause(node)
+                )
+            }),
+            Reason::Durability => pass.kept.defer(digest, bytes, || {
+                "a placement has lost regions that its durability needs; see `cluster-cli policy show`".to_owned()
+            }),
+        }
+    }
+
+    fn node_of(&self, region: RegionId) -> Option<NodeId> {
+        let nodes = self.metadata.reads.local_view().ok()?.nodes().ok()?;
+        nodes.iter().find(|node| node.region == region && !node.removed).map(|node| node.id)
+    }
+
+    fn region_name(&self, region: RegionId) -> String {
+        let row = self.metadata.reads.local_view().and_then(|view| view.region(region));
+        row.ok().flatten().map_or_else(|| format!("region {region}"), |row| row.name.to_string())
+    }
+}

@@ -1,0 +1,206 @@
+//! Drives a decommission on the leader. `apply` checks the rows of each page of blobs, and the leader proposes a page
+//! only after other regions have confirmed the replicas that those rows promise.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::Origin;
+use domain::injected::{Bug, is_active};
+use domain::limits::DECOMMISSION_BLOBS_MAX;
+use domain::{Digest, RegionId};
+use futures_util::future::join_all;
+use state::command::Command;
+use state::outcome::{Outcome, Refusal};
+use state::rows::{Decommission, Holder, ReplicaAccess};
+use state::view::{Error, View};
+use tracing::{debug, warn};
+
+use super::evidence::{Evidence, Question};
+use super::{Gate, Pass, Scan};
+use crate::context::cluster::blocking;
+use crate::model::error::BoxError;
+use crate::model::findings::ConfirmOptions;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Pause between pages, so that other proposals are not starved.
+const PAGE_PAUSE: Duration = Duration::from_millis(10);
+/// A region is excluded for the rest of the decommission, so one failed call must not be enough.
+const PROBE_ATTEMPTS: u32 = 3;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const PROBE: ConfirmOptions = ConfirmOptions { deep: false, repair: false, shared: true };
+
+/// A blob that the leaving region provides, and the other regions that could provide it afterwards.
+struct Handover {
+    digest: Digest,
+    size: u64,
+    others: Vec<Holder>,
+    /// The rows show the last replica, so `apply` waits for a fetch or aborts.
+    is_last_by_rows: bool,
+}
+
+impl Handover {
+    fn read(view: &View, leaving: RegionId, excluded: &[RegionId], digest: Digest) -> Result<Option<Self>, Error> {
+        let Some(blob) = view.blob(&digest)? else { return Ok(None) };
+        let (own, mut elsewhere): (Vec<_>, Vec<_>) =
+            view.holders(&digest)?.into_iter().partition(|holder| holder.region == leaving);
+        if own.iter().all(|holder| holder.access == ReplicaAccess::Shared) {
+            return Ok(None);
+        }
+        elsewhere.retain(|holder| !excluded.contains(&holder.region));
+        let is_last_by_rows = elsewhere.is_empty() && own.iter().any(|holder| holder.is_local_to(leaving));
+        let mut others = Vec::new();
+        for holder in elsewhere {
+            // A region takes an object of a shared bucket over only if it is a target.
+            if holder.access == ReplicaAccess::Local || view.is_target(holder.region, &digest)? {
+                others.push(holder);
+            }
+        }
+        Ok(Some(Handover { digest, size: blob.size, others, is_last_by_rows }))
+    }
+
+    /// Asks about the contents if a single replica would remain.
+    fn sole_survivor(&self) -> Option<Question> {
+        let owner = self.others.iter().find(|holder| holder.access == ReplicaAccess::Local)?;
+        self.others.iter().all(|holder| holder.store == owner.store).then_some((owner.node, self.digest, self.size))
+    }
+}
+
+/// Reads the blobs of the next step, which ends at the first last replica, and those of them that need confirmation.
+fn read_page(view: &View, region: RegionId, progress: &Decommission) -> Result<(Vec<Digest>, Vec<Handover>), Error> {
+    let mut page = Vec::new();
+    let mut handovers = Vec::new();
+    for (digest, blob) in view.blobs_from(progress.next.as_ref(), DECOMMISSION_BLOBS_MAX)? {
+        page.push(digest);
+        if blob.references == 0 || is_active(Bug::LeaveWithLast) {
+            continue;
+        }
+        match Handover::read(view, region, &progress.unreachable, digest)? {
+            Some(handover) if handover.is_last_by_rows => break,
+            handover => handovers.extend(handover),
+        }
+    }
+    Ok((page, handovers))
+}
+
+/// Runs until shutdown.
+pub(crate) async fn run(gate: Arc<Gate>) {
+    let work = async {
+        loop {
+            let mut pass = Pass::default();
+            let result = gate.advance_decommission(&mut pass).await;
+            gate.publish(Scan::Decommission, pass);
+            let has_advanced =
+                result.inspect_err(|error| debug!(%error, "decommission step failed; will retry")).unwrap_or(false);
+            tokio::time::sleep(if has_advanced { PAGE_PAUSE } else { POLL_INTERVAL }).await;
+        }
+    };
+    gate.context.tasks.token().run_until_cancelled(work).await;
+}
+
+impl Gate {
+    /// Lists the regions outside `skipped` whose replicas cannot be relied on, each with the cause.
+    pub(crate) async fn unhealthy_regions(&self, skipped: &[RegionId]) -> Result<Vec<(RegionId, String)>, Error> {
+        let mut regions: Vec<RegionId> =
+            self.metadata.reads.local_view()?.regions()?.iter().map(|row| row.id).collect();
+        regions.retain(|region| !skipped.contains(region));
+        let probes = regions.into_iter().map(|region| async move { Some((region, self.probe(region).await.err()?)) });
+        Ok(join_all(probes).await.into_iter().flatten().collect())
+    }
+
+    async fn probe(&self, region: RegionId) -> Result<(), String> {
+        let node = self.node_of(region).ok_or("it has no node")?;
+        let mut result = Ok(());
+        for attempt in 0..PROBE_ATTEMPTS {
+            tokio::time::sleep(POLL_INTERVAL * attempt).await;
+            let answer = tokio::time::timeout(PROBE_TIMEOUT, self.health.confirm_at(node, &[], PROBE)).await;
+            result = answer.unwrap_or_else(|_| Err("it does not respond".to_owned())).map(drop);
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+
+    /// Returns those of the blobs that `leaving` provides and no other region confirms. Changes nothing.
+    pub(crate) async fn sole_replicas(
+        &self,
+        leaving: RegionId,
+        excluded: Vec<RegionId>,
+        digests: Vec<Digest>,
+    ) -> Result<BTreeSet<Digest>, Error> {
+        let view = self.metadata.reads.local_view()?;
+        let read = move |digest| Handover::read(&view, leaving, &excluded, digest).transpose();
+        let mut handovers: Vec<Handover> = blocking(move || digests.into_iter().filter_map(read).collect()).await?;
+        self.drop_unconfirmed(&mut handovers, &mut Evidence::default(), PROBE).await;
+        Ok(handovers.iter().filter(|blob| blob.others.is_empty()).map(|blob| blob.digest).collect())
+    }
+
+    async fn drop_unconfirmed(&self, handovers: &mut [Handover], evidence: &mut Evidence, options: ConfirmOptions) {
+        let mut questions = Vec::new();
+        for blob in handovers.iter() {
+            questions.extend(blob.others.iter().map(|holder| (holder.node, blob.digest, blob.size)));
+        }
+        let confirmed = evidence.ask(&self.health, questions, options).await;
+        for blob in handovers {
+            blob.others.retain(|holder| confirmed.contains(&(holder.node, blob.digest)));
+        }
+    }
+
+    /// Returns the digest and size of the first blob without a confirmed replica elsewhere. The regions that were asked
+    /// repair what they find missing or corrupt.
+    async fn first_unconfirmed(&self, mut handovers: Vec<Handover>, evidence: &mut Evidence) -> Option<(Digest, u64)> {
+        let options = ConfirmOptions { repair: true, ..PROBE };
+        self.drop_unconfirmed(&mut handovers, evidence, options).await;
+        let questions =
+            handovers.iter().take_while(|blob| !blob.others.is_empty()).filter_map(Handover::sole_survivor).collect();
+        let intact = evidence.ask(&self.health, questions, ConfirmOptions { deep: true, ..options }).await;
+        let is_unconfirmed = |blob: &&Handover| {
+            blob.others.is_empty()
+                || blob.sole_survivor().is_some_and(|(node, ..)| !intact.contains(&(node, blob.digest)))
+        };
+        handovers.iter().find(is_unconfirmed).map(|blob| (blob.digest, blob.size))
+    }
+
+    /// Proposes at most one step. Returns true if it did.
+    async fn advance_decommission(&self, pass: &mut Pass) -> Result<bool, BoxError> {
+        let reads = &self.metadata.reads;
+        if !reads.quorum().is_leader || !reads.quorum().has_quorum {
+            return Ok(false);
+        }
+        let active = reads.local_view()?.regions()?.into_iter().find_map(|row| Some((row.id, row.decommission?)));
+        let Some((region, mut progress)) = active else { return Ok(false) };
+        let unhealthy = self.unhealthy_regions(&[&progress.unreachable[..], &[region]].concat()).await?;
+        progress.unreachable.extend(unhealthy.into_iter().map(|(region, _)| region));
+        let Decommission { next: from, unreachable } = progress.clone();
+        let view = reads.local_view()?;
+        if view.decommission_blocker(region, &unreachable)?.is_some() {
+            return Ok(false);
+        }
+        let (mut page, handovers) = blocking(move || read_page(&view, region, &progress)).await?;
+        if let Some((blocker, size)) = self.first_unconfirmed(handovers, &mut pass.evidence).await {
+            page.retain(|digest| *digest < blocker);
+            let cause = || format!("{} cannot leave until another region confirms {blocker}", self.region_name(region));
+            pass.kept.defer(blocker, size, cause);
+        }
+        // The command counts blobs, and some may have been collected meanwhile.
+        let current = reads.local_view()?.blobs_from(from.as_ref(), DECOMMISSION_BLOBS_MAX)?;
+        let blobs = u32::try_from(current.partition_point(|(digest, _)| Some(digest) <= page.last()))?;
+        if blobs == 0 && !current.is_empty() {
+            return Ok(false);
+        }
+        let command = Command::AdvanceDecommission { region, from, blobs, unreachable };
+        let applied = self.metadata.writes.propose(Origin::system(), command).await?;
+        if let Outcome::DecommissionAborted(reason) = applied.outcome {
+            let first = if let Refusal::LastReplicas { digests, .. } = &reason { digests.first() } else { None };
+            warn!(
+                code = "region_leave_blocked",
+                region = %self.region_name(region),
+                %reason,
+                first = first.map(Digest::to_string),
+                "decommission cancelled because it would lose data"
+            );
+        }
+        Ok(true)
+    }
+}

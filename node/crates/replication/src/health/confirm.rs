@@ -1,0 +1,88 @@
+//! Confirms that replicas exist now, so that another replica may be given up. Only the file or object counts, and only
+//! in a healthy store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use domain::{Digest, NodeId};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::ReplicaHealth;
+use crate::model::findings::{CheckOptions, ConfirmOptions, ReplicaCondition};
+use crate::peers::network;
+
+const BLOBS_PER_CALL: usize = 250;
+const CONCURRENT_PROBES: usize = 32;
+const CONCURRENT_READS: usize = 4;
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// The slowest rate, in bytes per second, at which a store may verify contents.
+const READ_RATE_MIN: u64 = 2 << 20;
+
+impl ReplicaHealth {
+    /// Asks a node, possibly this one, which of these blobs it confirms. Each blob comes with its size. Fails if the
+    /// node is unreachable or its store is unhealthy, also for an empty list.
+    pub(crate) async fn confirm_at(
+        self: &Arc<Self>,
+        node: NodeId,
+        blobs: &[(Digest, u64)],
+        options: ConfirmOptions,
+    ) -> Result<Vec<Digest>, String> {
+        let mut confirmed = Vec::new();
+        for page in blobs.chunks(BLOBS_PER_CALL).chain(blobs.is_empty().then_some(blobs)) {
+            let digests: Vec<Digest> = page.iter().map(|(digest, _)| *digest).collect();
+            let bytes: u64 = if options.deep { page.iter().map(|(_, size)| size).sum() } else { 0 };
+            let limit = TIMEOUT + Duration::from_secs(bytes / READ_RATE_MIN);
+            let conditions = if node == self.context.cluster.node() {
+                let answer = tokio::time::timeout(limit, self.confirm(digests.clone(), options)).await;
+                answer.map_err(|_| "its store does not respond".to_owned())??
+            } else {
+                network::confirm(&self.context, node, &digests, options, limit)
+                    .await
+                    .map_err(|error| error.to_string())?
+            };
+            let intact = digests.into_iter().zip(conditions).filter(|(_, found)| *found == ReplicaCondition::Intact);
+            confirmed.extend(intact.map(|(digest, _)| digest));
+        }
+        Ok(confirmed)
+    }
+
+    /// Answers for this node's store.
+    pub(crate) async fn confirm(
+        self: &Arc<Self>,
+        digests: Vec<Digest>,
+        options: ConfirmOptions,
+    ) -> Result<Vec<ReplicaCondition>, String> {
+        self.require_healthy_store()?;
+        let checks = stream::iter(digests).map(|digest| self.confirm_one(digest, options));
+        let conditions =
+            checks.buffered(if options.deep { CONCURRENT_READS } else { CONCURRENT_PROBES }).try_collect().await?;
+        // These checks may have paused repair.
+        self.require_healthy_store()?;
+        Ok(conditions)
+    }
+
+    fn require_healthy_store(&self) -> Result<(), String> {
+        if self.needs_confirmation() {
+            return Err("its repair is paused".to_owned());
+        }
+        let failure = self.context.blobs.bucket_read_error().or_else(|| self.context.blobs.bucket_write_error());
+        failure.map_or(Ok(()), |error| Err(format!("its bucket is failing: {error}")))
+    }
+
+    async fn confirm_one(
+        self: &Arc<Self>,
+        digest: Digest,
+        options: ConfirmOptions,
+    ) -> Result<ReplicaCondition, String> {
+        let ConfirmOptions { deep, repair, shared } = options;
+        let (info, _) = self.blob_info(&digest).map_err(|error| error.to_string())?;
+        match info.readable_replica(digest) {
+            Some(replica) if self.is_suspect(replica.copy) => Ok(ReplicaCondition::Corrupt),
+            Some(replica) if shared && replica.section.is_some() => {
+                let exists = self.context.blobs.probe_shared(replica).await.map_err(|error| error.to_string())?;
+                Ok(if exists { ReplicaCondition::Intact } else { ReplicaCondition::Missing })
+            }
+            _ => self.check(&digest, CheckOptions { deep, repair }).await.map_err(|error| error.to_string()),
+        }
+    }
+}
