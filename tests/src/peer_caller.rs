@@ -7,8 +7,9 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{ClusterStatusRequest, NodeStatusRequest, ShowTrustRequest};
-use proto::blobs::CheckRequest;
 use proto::blobs::blobs_client::BlobsClient;
+use proto::blobs::read_many_reply::Outcome;
+use proto::blobs::{CheckRequest, ReadManyRequest, ReadRequest};
 use proto::raft::birth_client::BirthClient;
 use proto::raft::metadata_client::MetadataClient;
 use proto::raft::{MintRequest, PingRequest, ProposeRequest};
@@ -64,6 +65,17 @@ impl Caller {
             code(admin.show_trust(ShowTrustRequest {}).await),
             code(admin.node_status(NodeStatusRequest {}).await),
         ]
+    }
+
+    /// Whether the node sends a small blob through `Read`, and through `ReadMany`.
+    pub async fn receives_blob(&self, digest: &str) -> [bool; 2] {
+        let digest: Bytes = domain::Digest::parse(digest).expect("a digest").to_key().into();
+        let mut client = BlobsClient::new(self.0.clone());
+        let single = client.read(ReadRequest { digest: digest.clone(), ..ReadRequest::default() }).await;
+        let mut batch =
+            client.read_many(ReadManyRequest { digests: vec![digest] }).await.expect("a batch").into_inner();
+        let outcome = batch.message().await.expect("a reply").and_then(|reply| reply.outcome);
+        [single.is_ok(), matches!(outcome, Some(Outcome::Data(_)))]
     }
 
     /// Opens a request to `method` and never sends its body. Returns when the server responds or closes the connection.

@@ -198,9 +198,10 @@ async fn add(options: UpstreamAdd) -> Result<(), Failure> {
 async fn warm(UpstreamWarm { image, platforms, common }: UpstreamWarm) -> Result<(), Failure> {
     let request =
         WarmUpstreamRequest { repository: image.repository.to_string(), reference: image.reference, platforms };
+    let endpoints = common.endpoints.inside_placement(&request.repository).await;
     let progress = Progress::stderr();
     progress.show(&format!("downloading {}", request.repository));
-    let warmed = common.endpoints.call(TRANSFER, &request, Client::warm_upstream).await?;
+    let warmed = endpoints.call(TRANSFER, &request, Client::warm_upstream).await?;
     drop(progress);
     let totals = [count(warmed.manifests, "manifest"), count(warmed.blobs, "blob"), units::bytes(warmed.bytes)];
     let contents = [&totals, warmed.platforms.as_slice()].concat().join(", ");

@@ -6,9 +6,12 @@ use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::content::sha256;
 use tests::image::Image;
 use tests::operator::Operator;
+use tests::peer_caller::Caller;
 use tests::registry::Registry;
 use tests::source_registry::SourceRegistry;
+use tests::stolen_keys::StolenKeys;
 use tests::wait;
+use tls::PeerCredentials;
 
 const TOKYO: usize = 2;
 const LOOPBACK: &str = "--allow-http --allow-network 127.0.0.0/8";
@@ -34,6 +37,13 @@ async fn send(registry: &Registry, method: Method, path: &str) -> HttpResponse {
 
 fn is_in_tokyo(cluster: &Cluster, image: &Image) -> bool {
     image.blobs.iter().any(|blob| !cluster.regions[TOKYO].files(&blob.digest()["sha256:".len()..]).is_empty())
+}
+
+/// Asks paris for a blob as tokyo's node would, if it did not know the policy yet.
+async fn tokyo_receives(cluster: &Cluster, digest: &str) -> [bool; 2] {
+    let keys = StolenKeys::from_data_dir(&cluster.regions[TOKYO].data()).expect("a member's keys");
+    let identity = PeerCredentials::for_node(&keys.key, &keys.certificate, &keys.ca);
+    Caller::connect_as(&cluster.regions[0].peer.to_string(), &identity, &keys.ca).await.receives_blob(digest).await
 }
 
 async fn await_in_tokyo(cluster: &Cluster, image: &Image, expected: bool) {
@@ -92,10 +102,14 @@ async fn region_outside_redirects_pulls_and_refuses_uploads() {
         }
     }
     assert!(!is_in_tokyo(&cluster, &image));
+    assert_eq!(tokyo_receives(&cluster, &image.blobs[0].digest()).await, [false, false]);
 
     operator.run("policy set eu/open --residency off").await;
     push(&cluster, "eu/open/app", 1).await;
     tokyo.pull_image("eu/open/app", "v1", &image).await.expect("a shared layer follows the open repository");
+    assert_eq!(tokyo_receives(&cluster, &image.blobs[0].digest()).await, [true, true]);
+    push(&cluster, "team/app", 1).await;
+    await_output(&operator, "status --json", |text| text.contains("cluster-cli search sha256:")).await;
     cluster.finish().await;
 }
 
@@ -142,7 +156,7 @@ async fn jobs_run_and_fail_over_inside_the_placement() {
     other.push_image("eu/app", "v1", &image).await;
     let region = async |job: &str| operator.json(job).await.unwrap().remove(0)["region"].clone();
 
-    operator.run(&format!("import start old --from {url} {LOOPBACK} --wait")).await;
+    operator.run(&format!("import start old --from {url} --include eu {LOOPBACK} --wait")).await;
     assert_ne!(region("import status old").await, "tokyo");
     operator.run(&format!("mirror push eu {url}/copy {LOOPBACK} --wait")).await;
     assert_ne!(region("mirror status eu").await, "tokyo");

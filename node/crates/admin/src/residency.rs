@@ -1,6 +1,6 @@
 //! Data residency for operators: where a transfer should run, and what is still outside a strict zone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use domain::RegionId;
@@ -95,8 +95,17 @@ pub fn warnings(services: &Services) -> Result<Vec<Problem>, StateError> {
         texts.push("the search for layers outside their placement has not finished yet".to_owned());
     } else if report.temporary > 0 {
         texts.push(format!(
-            "temporary copies remain in this region (blobs: {}); they go when their transfers end, or when lost images are pushed again",
+            "temporary copies remain in this region (blobs: {}); they go once their transfers have ended and \
+             a region confirms a replica",
             report.temporary
+        ));
+    }
+    let replicas = report.replicas.unwrap_or_default();
+    if let Some(first) = replicas.shared.first() {
+        texts.push(format!(
+            "layers stay outside their placement because other repositories also have them (blobs: {}); find those \
+             with `cluster-cli search {first}`",
+            replicas.shared.len()
         ));
     }
     let view = services.metadata.local_view()?;
@@ -104,15 +113,17 @@ pub fn warnings(services: &Services) -> Result<Vec<Problem>, StateError> {
     let domains = view.failure_domains()?;
     for region in &regions {
         let name = &region.name;
-        if let Some(count) = report.replicas.as_ref().and_then(|replicas| replicas.get(&region.id)) {
+        if let Some(count) = replicas.pending.get(&region.id).map(BTreeSet::len) {
             texts.push(format!(
-                "{name} still stores layers outside their placement (blobs: {count}); it deletes them once it and the placement's regions are up and in sync"
+                "{name} still stores layers outside their placement (blobs: {count}); it deletes them once it and \
+                 the placement's regions are up and in sync"
             ));
         }
         let is_inside = |other: RegionId| zones.excluding(region.id).any(|zone| zone.permits(other));
         if let Some(other) = regions.iter().find(|row| domains.is_same_domain(region.id, row.id) && is_inside(row.id)) {
             texts.push(format!(
-                "{name} is outside a placement but shares the bucket of {}; place both regions or neither, or give each a bucket",
+                "{name} is outside a placement but shares the bucket of {}; place both regions or neither, or \
+                 give each a bucket",
                 other.name
             ));
         }

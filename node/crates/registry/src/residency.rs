@@ -109,7 +109,8 @@ impl Residency {
             let prefix = if zone.prefix.is_empty() { "/" } else { &zone.prefix };
             let effect = if zone.is_strict { "whose images will fail" } else { "whose layers will pass through it" };
             format!(
-                "the job runs in {name}, outside the placement of `{prefix}`, {effect}; run one for that prefix inside its placement"
+                "the job runs in {name}, outside the placement of `{prefix}`, {effect}; run one for that prefix \
+                 inside its placement"
             )
         };
         let is_overruled = chosen.is_some_and(|chosen| chosen != region.id);

@@ -161,7 +161,8 @@ impl Handle {
         let Services { context, reporter, health, backlog_stats, .. } = services.as_ref();
         let tasks = &context.tasks;
         let report = services.residency_report.clone();
-        let sweeper = Sweeper { context: context.clone(), reads: metadata.reads.clone(), report };
+        let sweeper =
+            Sweeper { context: context.clone(), health: health.clone(), reads: metadata.reads.clone(), report };
         supervise(tasks, "residency", sweeper, Sweeper::run);
         let gate = Arc::new(Gate::new(context.clone(), metadata.clone(), health.clone(), reporter.clone()));
         supervise(tasks, "backlog", (services.fetcher.clone(), gate.clone()), |(fetcher, gate)| async move {

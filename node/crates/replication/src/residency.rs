@@ -6,21 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::{Reads, WatchTopic};
-use domain::{Digest, RegionId};
+use domain::{Digest, NodeId};
 use parking_lot::Mutex;
-use runtime::clock;
-use state::view::{self, View, Zones};
+use state::view::{ReplicasOutside, Zones};
 
 use crate::context::Context;
 use crate::context::cluster::blocking;
+use crate::health::ReplicaHealth;
 use crate::model::error::BoxError;
+use crate::model::findings::ConfirmOptions;
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The pause is this many times as long as the last sweep, which bounds the cost of a large cache or zone.
-const PAUSE_FACTOR: u32 = 50;
+/// For each file and link that a sweep reads. This bounds the cost of a large cache or zone.
+const PAUSE_PER_ITEM: Duration = Duration::from_micros(500);
 const PAUSE_MAX: Duration = Duration::from_mins(10);
-/// Pending deletions that are examined for each store.
-const CONDEMNED_MAX: usize = 10_000;
 
 /// What the last sweep left outside the strict zones.
 #[derive(Clone, Debug, Default)]
@@ -29,13 +28,15 @@ pub struct ResidencyReport {
     pub zones: Option<Arc<Zones>>,
     /// Blobs in this node's cache, staging area or quarantine.
     pub temporary: usize,
-    /// The number of replicas in each region. Only the leader counts them.
-    pub replicas: Option<BTreeMap<RegionId, usize>>,
+    /// Only the leader looks for these.
+    pub replicas: Option<Arc<ReplicasOutside>>,
+    items_read: usize,
 }
 
 #[derive(Clone)]
 pub(crate) struct Sweeper {
     pub(crate) context: Context,
+    pub(crate) health: Arc<ReplicaHealth>,
     pub(crate) reads: Reads,
     pub(crate) report: Arc<Mutex<ResidencyReport>>,
 }
@@ -46,13 +47,13 @@ impl Sweeper {
         let sweeping = async {
             self.context.cluster.opened().await;
             loop {
-                let started = clock::now();
                 let zones = self.reads.zones().ok();
                 match self.sweep().await {
                     Ok(report) => *self.report.lock() = report,
                     Err(error) => tracing::debug!(%error, "sweep of temporary copies failed; will retry"),
                 }
-                let pause = (started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+                let items = u32::try_from(self.report.lock().items_read).unwrap_or(u32::MAX);
+                let pause = (PAUSE_PER_ITEM * items).clamp(PAUSE_MIN, PAUSE_MAX);
                 let changed = async { while self.reads.zones().ok() == zones && changes.changed().await.is_ok() {} };
                 let _timed_out = tokio::time::timeout(pause, changed).await;
             }
@@ -62,20 +63,25 @@ impl Sweeper {
 
     async fn sweep(&self) -> Result<ResidencyReport, BoxError> {
         let zones = self.reads.zones()?;
-        let mut report = ResidencyReport { zones: Some(zones.clone()), ..ResidencyReport::default() };
-        report.temporary = self.discard_copies(zones.clone()).await? + self.cancel_uploads(&zones).await;
+        let cached: Vec<Digest> = self.context.blobs.cached_blobs().await?.iter().map(|blob| blob.digest).collect();
+        let mut items_read = cached.len();
+        let temporary = self.cancel_uploads(&zones).await + self.discard_copies(zones.clone(), cached).await?;
+        let mut replicas = None;
         if zones.has_strict() && self.reads.quorum().is_leader {
             let view = self.reads.local_view()?;
-            report.replicas = Some(blocking(move || count_stray_replicas(&view, &zones)).await?);
+            let zones = zones.clone();
+            let found = blocking(move || view.replicas_outside(&zones)).await?;
+            items_read += found.links_read;
+            replicas = Some(Arc::new(found));
         }
-        Ok(report)
+        Ok(ResidencyReport { zones: Some(zones), temporary, replicas, items_read })
     }
 
-    /// Discards the copies of barred blobs, and cached copies of deleted ones. Returns how many barred blobs remain.
-    async fn discard_copies(&self, zones: Arc<Zones>) -> Result<usize, BoxError> {
+    /// Discards the copies of deleted and barred blobs. A copy of a linked blob may be its last, so it stays until a
+    /// holder confirms a replica. Returns how many barred blobs remain.
+    async fn discard_copies(&self, zones: Arc<Zones>, cached: Vec<Digest>) -> Result<usize, BoxError> {
         let blobs = &self.context.blobs;
         let region = self.reads.identity().region;
-        let cached: Vec<Digest> = blobs.cached_blobs().await?.iter().map(|blob| blob.digest).collect();
         let is_excluded = zones.excluding(region).next().is_some();
         let leftovers = if is_excluded { blobs.leftovers().await? } else { Vec::new() };
         if cached.is_empty() && leftovers.is_empty() {
@@ -83,23 +89,37 @@ impl Sweeper {
         }
         let view = self.reads.local_view()?;
         let select = move || {
-            let mut barred = view.barred_blobs(&zones, region, &[&cached[..], &leftovers].concat())?;
-            let mut unwanted = Vec::new();
+            let barred = view.barred_blobs(&zones, region, &[&cached[..], &leftovers].concat())?;
+            let mut deleted = BTreeSet::new();
+            let mut by_holder: BTreeMap<NodeId, Vec<(Digest, u64)>> = BTreeMap::new();
             for digest in cached.into_iter().chain(barred.clone()).collect::<BTreeSet<_>>() {
-                let is_linked = view.blob(&digest)?.is_some_and(|blob| blob.references > 0);
-                // A copy of a blob without replicas may be its last.
-                if !is_linked || (barred.contains(&digest) && !view.holders(&digest)?.is_empty()) {
-                    unwanted.push((digest, barred.remove(&digest)));
+                let Some(blob) = view.blob(&digest)?.filter(|blob| blob.references > 0) else {
+                    deleted.insert(digest);
+                    continue;
+                };
+                if barred.contains(&digest) {
+                    for holder in view.holders(&digest)? {
+                        by_holder.entry(holder.node).or_default().push((digest, blob.size));
+                    }
                 }
             }
-            Ok((unwanted, barred.len()))
+            Ok((barred, deleted, by_holder))
         };
-        let (unwanted, mut remaining) = blocking(select).await?;
-        for (digest, is_barred) in unwanted {
-            blobs.evict_cached(digest).await?;
-            remaining += usize::from(is_barred && !blobs.discard_leftovers(digest).await?);
+        let (mut barred, mut unwanted, by_holder) = blocking(select).await?;
+        for (node, mut held) in by_holder {
+            held.retain(|(digest, _)| !unwanted.contains(digest));
+            if !held.is_empty() {
+                let options = ConfirmOptions { deep: false, repair: false, shared: false };
+                unwanted.extend(self.health.confirm_at(node, &held, options).await.unwrap_or_default());
+            }
         }
-        Ok(remaining)
+        for digest in unwanted {
+            blobs.evict_cached(digest).await?;
+            if barred.contains(&digest) && blobs.discard_leftovers(digest).await? {
+                barred.remove(&digest);
+            }
+        }
+        Ok(barred.len())
     }
 
     /// Cancels the uploads that began before their repository became strict. Returns how many are still in use.
@@ -117,18 +137,4 @@ impl Sweeper {
         }
         remaining
     }
-}
-
-fn count_stray_replicas(view: &View, zones: &Zones) -> Result<BTreeMap<RegionId, usize>, view::Error> {
-    let mut strays: BTreeMap<RegionId, BTreeSet<Digest>> = BTreeMap::new();
-    for zone in zones.under("").into_iter().filter(|zone| zone.is_strict) {
-        for (region, digests) in view.stray_replicas(zones, zone)? {
-            strays.entry(region).or_default().extend(digests);
-        }
-    }
-    for store in view.stores()? {
-        let condemned: Vec<Digest> = view.condemned(store.id, CONDEMNED_MAX)?.iter().map(|row| row.digest).collect();
-        strays.entry(store.region).or_default().extend(view.barred_blobs(zones, store.region, &condemned)?);
-    }
-    Ok(strays.into_iter().map(|(region, digests)| (region, digests.len())).filter(|(_, count)| *count > 0).collect())
 }

@@ -34,7 +34,7 @@ pub use inventory::{Content, is_immutable, tag_subject};
 pub use replicas::RemainingReplicas;
 pub use retention::{RetentionCandidates, UntaggedManifest, scan_retention};
 pub use trash::{TrashScanStep, TrashedImage};
-pub use zones::{Zone, Zones, job_regions};
+pub use zones::{ReplicasOutside, Zone, Zones, job_regions};
 
 use crate::apply;
 use crate::command::{Proposal, PutManifest};

@@ -15,6 +15,19 @@ use crate::table::space::{self, KeyBuilder, Space};
 
 /// Stands for a region that joins later. No placement lists it.
 const FUTURE_REGION: RegionId = RegionId(u32::MAX);
+/// The size of an empty compressed layer. Unrelated images share it, and the empty config.
+const EMPTY_BLOB_BYTES_MAX: u64 = 32;
+/// Pending deletions that are examined for each store.
+const CONDEMNED_MAX: usize = 10_000;
+
+#[derive(Clone, Debug, Default)]
+pub struct ReplicasOutside {
+    /// The blobs that each region has yet to delete.
+    pub pending: BTreeMap<RegionId, BTreeSet<Digest>>,
+    /// The blobs that stay outside, because another repository places them there.
+    pub shared: BTreeSet<Digest>,
+    pub links_read: usize,
+}
 
 /// The repositories under a prefix, except those under a longer prefix that sets a placement or residency.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -131,23 +144,34 @@ impl View {
         Ok(true)
     }
 
-    /// The replicas of a zone's blobs in regions that no repository places them in. Reads all links of the zone.
-    pub fn stray_replicas(&self, zones: &Zones, zone: &Zone) -> Result<BTreeMap<RegionId, BTreeSet<Digest>>, Error> {
-        let is_moving = self.placement_move()?.is_some_and(|row| covers(&row.prefix, &zone.prefix));
-        let mut stores = self.stores()?;
-        stores.retain(|store| !zone.permits(store.region));
-        let mut strays: BTreeMap<RegionId, BTreeSet<Digest>> = BTreeMap::new();
-        self.visit_links(zones, zone, None, &mut |digest| {
-            for store in &stores {
-                if self.replica_in(&digest, store.id)?.is_some()
-                    && (is_moving || !self.is_target(store.region, &digest)?)
-                {
-                    strays.entry(store.region).or_default().insert(digest);
+    /// Finds the replicas of strict zones in other regions. Reads all links of those zones.
+    pub fn replicas_outside(&self, zones: &Zones) -> Result<ReplicasOutside, Error> {
+        let stores = self.stores()?;
+        let mut found = ReplicasOutside::default();
+        for zone in zones.by_prefix.values().filter(|zone| zone.is_strict) {
+            let is_moving = self.placement_move()?.is_some_and(|row| covers(&row.prefix, &zone.prefix));
+            self.visit_links(zones, zone, None, &mut |digest| {
+                found.links_read += 1;
+                for store in stores.iter().filter(|store| !zone.permits(store.region)) {
+                    if self.replica_in(&digest, store.id)?.is_none() {
+                        continue;
+                    }
+                    if is_moving || !self.is_target(store.region, &digest)? {
+                        found.pending.entry(store.region).or_default().insert(digest);
+                    } else if self.blob(&digest)?.is_some_and(|blob| blob.size > EMPTY_BLOB_BYTES_MAX) {
+                        found.shared.insert(digest);
+                    }
                 }
+                Ok(())
+            })?;
+        }
+        for store in stores {
+            let condemned: Vec<_> = self.condemned(store.id, CONDEMNED_MAX)?.iter().map(|row| row.digest).collect();
+            for digest in self.barred_blobs(zones, store.region, &condemned)? {
+                found.pending.entry(store.region).or_default().insert(digest);
             }
-            Ok(())
-        })?;
-        Ok(strays)
+        }
+        Ok(found)
     }
 
     /// True if the blob's links list all regions of the zone, and not `outside`.

@@ -59,7 +59,7 @@ fn blobs_are_barred_and_reported_before_the_placement_move_reaches_them() {
     assert!(view.placement_move().unwrap().is_some());
     assert_eq!(barred(&fixture, 3).len(), 20);
     let zones = view.zones().unwrap();
-    assert_eq!(view.stray_replicas(&zones, zones.of("eu")).unwrap()[&RegionId(3)].len(), 20);
+    assert_eq!(view.replicas_outside(&zones).unwrap().pending[&RegionId(3)].len(), 20);
 }
 
 #[test]
