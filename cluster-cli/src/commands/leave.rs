@@ -64,7 +64,7 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
     let progress = Progress::stderr();
     let impact = preview_leave(&endpoints, name, |replicas| progress.show(&scan_progress(name, replicas))).await?;
     progress.clear();
-    for warning in placement_warnings(&endpoints, name).await?.iter().chain(&impact.uncounted) {
+    for warning in leave_warnings(&endpoints, name).await?.iter().chain(&impact.uncounted) {
         if dry_run && !output.json {
             outln!("warning: {warning}");
         } else {
@@ -102,8 +102,8 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns a warning for each placement policy that includes the leaving region.
-async fn placement_warnings(endpoints: &Endpoints, leaving: &str) -> Result<Vec<String>, Failure> {
+/// Returns a warning for each placement policy that includes the leaving region, and one if it takes backups.
+async fn leave_warnings(endpoints: &Endpoints, leaving: &str) -> Result<Vec<String>, Failure> {
     let (cluster, policies) = (endpoints.cluster().await?, fetch_policies(endpoints, None).await?.policies);
     let affected = policies.iter().filter(|policy| policy.placement.iter().any(|region| region == leaving));
     let warning = |policy: &Policy| {
@@ -120,7 +120,7 @@ async fn placement_warnings(endpoints: &Endpoints, leaving: &str) -> Result<Vec<
              cluster-cli policy set '{prefix}' --placement …"
         )
     };
-    Ok(affected.map(warning).collect())
+    Ok(affected.map(warning).chain(health::backups::leave_warning(&cluster, leaving)).collect())
 }
 
 fn scan_progress(name: &str, replicas: u64) -> String {

@@ -157,15 +157,15 @@ fn check_synced(cluster: &Cluster, region: Option<&str>) -> Result<Option<String
         return Err(unknown_region_error(region));
     }
     let selected = cluster.regions.iter().filter(|status| region.is_none_or(|region| region == status.name));
-    let is_unreadable = region.is_none() && cluster.availability.as_ref().is_some_and(|all| all.unreadable_blobs > 0);
-    if is_unreadable || selected.clone().any(|status| status.lost_blobs > 0) {
+    let has_unreadable = cluster.availability.as_ref().is_some_and(|all| all.unreadable_blobs > 0);
+    if has_unreadable && region.is_none() || selected.clone().any(|status| status.lost_blobs > 0) {
         let problems = availability_problems(cluster).into_iter().filter(|problem| problem.code != PUSHES_BLOCKED);
         return Ok(Some(problems.map(|problem| problem.message).join("; ")));
     }
     // These replicas are in no backlog, because the metadata still lists them.
     for node in selected.clone().filter_map(|status| status.node()) {
-        let mut problems = node.problems.iter();
-        if let Some(damage) = problems.find(|found| matches!(&*found.code, "repair_paused" | "no_intact_replica")) {
+        let is_damage = |code: &str| code == "repair_paused" || has_unreadable && code == "no_intact_replica";
+        if let Some(damage) = node.problems.iter().find(|found| is_damage(&found.code)) {
             return Ok(Some(format!("{}: {}", node.region, damage.message)));
         }
     }

@@ -127,13 +127,18 @@ async fn missing_files_are_a_loss_unless_a_cache_can_fetch_them_again() {
     source.push_image("app", "v1", &cached).await;
     paris.run("upstream warm hub/app:v1").await;
     cluster.at(0).push_image("team/app", "v1", &pushed).await.unwrap();
+    wait::until("the size of the cache", WAIT_TIMEOUT, || async {
+        let status = paris.try_run("status").await?;
+        if status.contains("in 1 repository") { Ok(()) } else { Err(status) }
+    })
+    .await;
     let files = cluster.regions[0].files("/data/sha256/");
     cluster.at(0).push_image("team/app", "intact", &Image::new(200, &[4_000])).await.unwrap();
     files.iter().for_each(|file| std::fs::remove_file(file).unwrap());
 
     paris.sync(WAIT_TIMEOUT).await.unwrap();
     let confirm = format!("sync --confirm-loss --node {}", paris.0);
-    await_problem(&paris, "repair_paused", &confirm).await;
+    await_problem(&paris, "repair_paused", &format!("--confirm-loss --node {}", cluster.regions[0].peer)).await;
     await_problem(&paris, "images_unavailable", "(team/app:v1)").await;
     assert!(tests::binaries::cli().args(confirm.split(' ')).output().unwrap().status.success());
     await_metric(&cluster, "longshore_lost_blobs", 11).await;

@@ -69,7 +69,31 @@ pub struct Cluster {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub remotes: Vec<proto::admin::RemoteOverview>,
     /// What cannot be pulled or pushed. Older nodes do not send it.
-    pub availability: Option<proto::admin::AvailabilityStatus>,
+    pub availability: Option<Availability>,
+}
+
+/// What cannot be pulled or pushed, as the answering node sees it.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct Availability {
+    /// Tags whose image cannot be pulled.
+    pub unavailable_images: u64,
+    /// The first 1000, as `REPOSITORY:TAG`.
+    pub images: Vec<String>,
+    /// Prefixes that cannot take pushes.
+    pub blocked_prefixes: u64,
+    /// The first 1000.
+    pub prefixes: Vec<String>,
+    /// Blobs of images that have no replica.
+    pub lost_blobs: u64,
+    /// Blobs of images whose replicas are all damaged or unreachable.
+    pub unreadable_blobs: u64,
+    /// The numbers of images and blobs are lower bounds.
+    pub is_truncated: bool,
+    /// A scan is running, and may find more.
+    pub is_checking: bool,
+    /// Printed with the cluster's other problems.
+    #[serde(skip)]
+    pub problems: Vec<NodeProblem>,
 }
 
 /// The cluster-wide timing. Nodes with the profile `lan` or `wan` ignore it.

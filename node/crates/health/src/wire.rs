@@ -2,13 +2,13 @@
 
 use itertools::Itertools as _;
 use proto::admin::{
-    ClusterStatusResponse, Link as WireLink, MemberStatus, NodeStatusResponse, Phase as WirePhase, Problem,
-    RegionState as WireState, RegionStatus, Scrub as WireScrub,
+    AvailabilityStatus, ClusterStatusResponse, Link as WireLink, MemberStatus, NodeStatusResponse, Phase as WirePhase,
+    Problem, RegionState as WireState, RegionStatus, Scrub as WireScrub,
 };
 
 use crate::cluster::{
-    BackupSchedule, Cluster, LeaderPlacement, Member, Node, NodeProblem, PeerLink, Phase, Region, RegionState,
-    ScrubProgress, Timeouts, TimingSetting,
+    Availability, BackupSchedule, Cluster, LeaderPlacement, Member, Node, NodeProblem, PeerLink, Phase, Region,
+    RegionState, ScrubProgress, Timeouts, TimingSetting,
 };
 use crate::leases::ReadLease;
 
@@ -48,7 +48,21 @@ pub fn cluster_from_wire(response: ClusterStatusResponse) -> Cluster {
         leader_placement,
         regions: regions.collect(),
         remotes: response.remotes,
-        availability: response.availability,
+        availability: response.availability.map(availability_from_wire),
+    }
+}
+
+fn availability_from_wire(status: AvailabilityStatus) -> Availability {
+    Availability {
+        unavailable_images: status.unavailable_images,
+        images: status.images,
+        blocked_prefixes: status.blocked_prefixes,
+        prefixes: status.prefixes,
+        lost_blobs: status.lost_blobs,
+        unreadable_blobs: status.unreadable_blobs,
+        is_truncated: status.is_truncated,
+        is_checking: status.is_checking,
+        problems: status.problems.into_iter().map(|Problem { code, message }| NodeProblem { code, message }).collect(),
     }
 }
 

@@ -63,6 +63,7 @@ pub async fn get(context: &Context, _: NoInput) -> Result<Status, Error> {
             leader_placement: cluster.leader_placement.clone(),
         }),
         regions,
+        availability: cluster.availability.as_ref().filter(|_| context.has_role(Role::View)).cloned(),
         problems: explain(problems),
         warnings: explain(problems::warnings(cluster)),
     })

@@ -19,6 +19,9 @@ pub struct Status {
     /// The findings that make the verdict other than `ok`.
     pub problems: Vec<Problem>,
     pub warnings: Vec<Problem>,
+    /// Needs the role `view`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub availability: Option<cluster::Availability>,
 }
 
 #[derive(Serialize, JsonSchema)]
