@@ -49,7 +49,7 @@ async fn resolve(registry: &Registry, name: &Name) -> Result<Option<String>, Str
 
 /// Runs retention, and returns the digest of every tag.
 async fn observe_tags(world: &World) -> Result<BTreeMap<Name, String>, String> {
-    if world.model.metadata.policies.named().iter().any(|(_, setting)| *setting == "retention") {
+    if world.model.metadata.policies.names("retention") {
         let output = world.query("gc run --json").await;
         let result = output.json();
         // One deletion can make another one due.

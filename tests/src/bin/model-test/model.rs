@@ -206,9 +206,11 @@ impl Model {
             for name in Vec::from_iter(self.metadata.tags.keys().cloned()) {
                 self.delete_tag(&name);
             }
-            self.metadata.trash.clear();
+
             export.tags.iter().for_each(|(name, tagged)| self.set_tag(name, &tagged.artifact, 0..=self.step));
         }
+        // The import drops the trash entries whose blobs are lost.
+        self.metadata.trash.clear();
         let is_live =
             |name: &Name, tagged: &Tagged| !self.tags_of(name.repository, tagged.artifact.digest()).is_empty();
         let live = export.tags.iter().filter(|(name, tagged)| is_live(name, tagged));

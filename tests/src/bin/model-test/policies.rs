@@ -33,6 +33,11 @@ impl Policies {
         self.0.iter().flat_map(|(prefix, own)| own.keys().map(|setting| (prefix.clone(), *setting))).collect()
     }
 
+    /// True if any prefix names the setting.
+    pub(crate) fn names(&self, setting: &str) -> bool {
+        self.0.values().any(|own| own.contains_key(setting))
+    }
+
     /// The prefixes of `name` that name the setting, with their values, longest first.
     pub(crate) fn above<'a>(&'a self, name: &'a str, setting: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
         prefixes(name).filter_map(move |prefix| Some((prefix, self.0.get(prefix)?.get(setting)?.as_str())))

@@ -23,6 +23,7 @@ pub(crate) const REGIONS: usize = 3;
 pub(crate) const SPARE: usize = REGIONS;
 /// The CLI's exit code for a temporary failure, after which a change may have taken effect.
 pub(crate) const TEMPORARY: i32 = 3;
+pub(crate) const USAGE_ERROR: i32 = 2;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 const BUCKET: &str = "blobs";
 

@@ -39,8 +39,7 @@ pub(super) async fn back_up(world: &mut World) -> Step {
 }
 
 pub(super) async fn export(world: &mut World) -> Step {
-    let policies = world.model.metadata.policies.named();
-    let may_fail = world.model.has_had_loss || policies.iter().any(|(_, setting)| *setting == "residency");
+    let may_fail = world.model.has_had_loss || world.model.metadata.policies.names("residency");
     require(world.model.metadata.tags.values().all(|tagged| world.model.must_be_pullable(&tagged.artifact)))?;
     let path = format!("exports/step-{}", world.model.step);
     let since = world.exports.first().map(|full| format!("--since {}", full.path)).unwrap_or_default();
@@ -99,22 +98,27 @@ pub(super) async fn lose_everything(world: &mut World) -> Step {
     let exports = world.exports.clone();
     let (full, newest) = exports.first().zip(exports.last()).ok_or(Stop::NotApplicable)?;
     let backup = world.backups.last().cloned().ok_or(Stop::NotApplicable)?;
-    require(backup.step > world.model.restored)?;
+    // Under strict residency, each placement needs an export and an import of its own.
+    require(backup.step > world.model.restored && !backup.metadata.policies.names("residency"))?;
     require(world.testbed.has_flag(binaries::cli(), "import start", "--restore").await)?;
     let region = world.pick(backup.regions.clone())?;
     let is_export_newer = newest.step > backup.step;
     restore_backup(world, backup, region, &Vec::from_iter(0..REGIONS), true).await?;
-    for _ in world.regions(&[Detached]) {
-        rejoin(world).await?;
+    if world.one_in(2) {
+        for _ in world.regions(&[Detached]) {
+            rejoin(world).await?;
+        }
     }
+    attempt_briefly(world, &format!("wait --for ready={}", NAMES[region])).await;
     let locate = |export: &Archive| world.testbed.cluster.directory().join(&export.path).display().to_string();
     let base = if exports.len() > 1 { format!("--base {}", locate(full)) } else { String::new() };
     let job = format!("step-{}", world.model.step);
     let start = format!("import start {job} --from {} {base} --restore --wait", locate(newest));
-    for command in [start, format!("import finish {job}")] {
-        let output = world.command(&command).await?;
-        must_succeed(world, output)?;
-    }
+    let output = world.command(&start).await?;
+    // A newer backup can have images that no export has.
+    let force = if is_export_newer { must_succeed(world, output).map(|_| "")? } else { "--force" };
+    let output = world.command(&format!("import finish {job} {force}")).await?;
+    must_succeed(world, output)?;
     world.model.load_export(&newest.metadata, is_export_newer);
     Ok(())
 }

@@ -6,8 +6,8 @@ use tests::binaries;
 use tests::cluster::NAMES;
 
 use crate::checks::check_tags;
-use crate::model::Name;
 use crate::policies::{Policies, prefixes};
+use crate::testbed::USAGE_ERROR;
 use crate::world::{Rule, Step, World, require};
 
 pub(super) async fn set_trash(world: &mut World) -> Step {
@@ -87,7 +87,7 @@ async fn set(world: &mut World, settings: &[(&'static str, &str)]) -> Step {
 }
 
 async fn change(world: &mut World, command: &str, update: impl FnOnce(&mut Policies)) -> Step {
-    let preview = world.command(&format!("{command} --dry-run")).await?.text;
+    let preview = preview(world, command).await?;
     if !world.command(command).await?.is_ok() {
         return Ok(());
     }
@@ -107,26 +107,44 @@ async fn change(world: &mut World, command: &str, update: impl FnOnce(&mut Polic
     Ok(())
 }
 
-pub(super) async fn compare_preview(world: &mut World, preview: &str) -> Step {
-    let tags = world.model.metadata.tags.clone();
-    for name in check_tags(world).await? {
-        if !world.model.may_import(&name, None)
-            && find_line(preview, &name).is_none()
-            && tags[&name].artifact.subject.is_none()
-        {
-            world.violate(Rule::NoSurprise, "the preview names every tag that goes", format!("{name}\n{preview}"));
-        }
+/// The tags that a dry run of the command says would be deleted now, as `REPOSITORY:TAG`.
+pub(super) async fn preview(world: &World, command: &str) -> Step<BTreeSet<String>> {
+    let output = world.command(&format!("{command} --dry-run --json")).await?;
+    if output.code == USAGE_ERROR {
+        return Ok(parse_text_preview(&world.command(&format!("{command} --dry-run")).await?.stdout));
     }
-    Ok(())
+    let document = output.json();
+    let due = document["deletions"].as_array().into_iter().flatten().filter(|item| item["due"] == true);
+    Ok(due.filter_map(|item| Some(format!("{}:{}", item["repository"].as_str()?, item["tag"].as_str()?))).collect())
 }
 
-/// The line that lists a tag, by its full name or below its repository's.
-fn find_line<'a>(preview: &'a str, name: &Name) -> Option<&'a str> {
-    let full = name.to_string();
-    let group = preview.lines().skip_while(|line| *line != name.repository).skip(1);
-    let mut group = group.take_while(|line| line.starts_with(' '));
-    let grouped = group.find(|line| line.split_whitespace().next() == Some(&name.tag));
-    grouped.or_else(|| preview.lines().find(|line| line.contains(&full)))
+/// Releases before format level 14 print only text, with the tags below their repository.
+fn parse_text_preview(text: &str) -> BTreeSet<String> {
+    let mut repository = "";
+    let mut tags = BTreeSet::new();
+    for line in text.lines() {
+        match Vec::from_iter(line.split_whitespace())[..] {
+            [name] => repository = name,
+            [tag, _, "pushed", ..] => tags.extend([format!("{repository}:{tag}")]),
+            _ => {}
+        }
+    }
+    tags
+}
+
+pub(super) async fn compare_preview(world: &mut World, preview: &BTreeSet<String>) -> Step {
+    let before = world.model.metadata.tags.clone();
+    for name in check_tags(world).await? {
+        // A signature goes when its untagged image expires, whatever this step has changed.
+        let is_image = before[&name].artifact.subject.is_none();
+        if is_image && !world.model.may_import(&name, None) && !preview.contains(&name.to_string()) {
+            world.violate(Rule::NoSurprise, "the preview names every tag that goes", format!("{name}, {preview:?}"));
+        }
+    }
+    if let Some(kept) = world.model.metadata.tags.keys().find(|name| preview.contains(&name.to_string())) {
+        world.violate(Rule::NoSurprise, "every tag in the preview goes", format!("{kept}, {preview:?}"));
+    }
+    Ok(())
 }
 
 async fn compare_settings(world: &World) -> Result<(), String> {

@@ -6,7 +6,7 @@ use tests::cluster::NAMES;
 
 use super::images::pick_tag;
 use super::nodes::attempt_briefly;
-use super::policy::compare_preview;
+use super::policy::{compare_preview, preview};
 use crate::artifact::{Artifact, LAYER_BYTES};
 use crate::checks::check_tags;
 use crate::model::{CACHED, IMPORTED, Job, JobKind, Name};
@@ -152,15 +152,15 @@ pub(super) async fn end_import(world: &mut World) -> Step {
     require(world.model.metadata.jobs.contains_key(&JobKind::Import))?;
     world.command("import pause old").await?;
     check_tags(world).await?;
-    let mut said = String::new();
-    if world.one_in(2) {
-        said = world.command("import finish old --force").await?.text;
+    let is_finished = world.one_in(2);
+    let preview = preview(world, if is_finished { "import finish old" } else { "import cancel old" }).await?;
+    if is_finished {
+        world.command("import finish old --force").await?;
     }
-    let output = world.command("import cancel old").await?;
-    if output.is_ok() {
+    if world.command("import cancel old").await?.is_ok() {
         world.model.metadata.jobs.remove(&JobKind::Import);
     }
-    compare_preview(world, &(said + &output.text)).await
+    compare_preview(world, &preview).await
 }
 
 pub(super) async fn add_mirror(world: &mut World) -> Step {
