@@ -164,7 +164,8 @@ fn summary(recovered: &RecoveryReport, findings: &Findings) -> String {
 fn drill_steps(config: &Config) -> String {
     let local = shell_quote(&format!("unix:{}", socket(config)));
     format!(
-        "this is a drill: the node contacts nothing outside, uses no bucket and takes no backups. No region can join it.\n\
+        "this is a drill: the node contacts nothing outside, keeps blobs only in storage.data, and takes no \
+         backups. No region can join it.\n\
          next: start this node, and always pass its socket, because the saved endpoints lead to the real cluster:\n{}\
          To end the drill, stop the node and delete {}.\n",
         step(&format!("cluster-cli status --endpoint {local}"), "here"),

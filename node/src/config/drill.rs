@@ -22,6 +22,7 @@ impl Config {
     /// Forbids outbound connections for the rest of the process, and drops the destinations that production uses.
     pub(crate) fn enter_drill(&mut self) {
         tls::drill::activate();
+        self.storage.blobs = None;
         self.storage.bucket = None;
         self.backup.bucket = None;
         self.backup.directory = None;

@@ -102,19 +102,22 @@ async fn drill_contacts_nothing_and_fences_nobody() {
     drill.cluster.destroy(0);
     let outside = Tripwire::listen();
     let url = json!(format!("http://{}", outside.address())).to_string();
-    let [backups, credentials] = ["scheduled", "credentials"].map(|name| drill.cluster.directory().join(name));
+    let [backups, blobs, credentials] =
+        ["scheduled", "blobs", "credentials"].map(|name| drill.cluster.directory().join(name));
     fs::write(&credentials, "aws_access_key_id = a\naws_secret_access_key = b\n").expect("a file");
     let production = [
         ("storage.bucket", json!("s3://production/blobs").to_string()),
         ("storage.bucket_endpoint", url.clone()),
         ("storage.bucket_credentials", json!(credentials).to_string()),
+        ("storage.blobs", json!(blobs).to_string()),
         ("backup.directory", json!(backups).to_string()),
         ("tracing.endpoint", url),
         ("tracing.sample_ratio", "1.0".to_owned()),
     ];
     drill.cluster.configure(0, &production);
     // The drill takes the address of paris, where virginia looks for a later incarnation.
-    drill.follow_section(&RUNBOOK.replace("# spare", "# paris"), "Practise a restore").await;
+    let runbook = RUNBOOK.replace("# spare", "# paris").replace("unix:", "unix:$PWD/");
+    drill.follow_section(&runbook, "Practise a restore").await;
     other.clear_log();
     drill.cluster.stop(0).await;
     drill.start(0).await;
@@ -134,6 +137,6 @@ async fn drill_contacts_nothing_and_fences_nobody() {
     drill.run("owner", "cluster-cli status --endpoint 10.2.0.4:7000").await;
     outside.assert_untouched();
     assert_eq!(other.count(Match::any()), 0);
-    assert_eq!(fs::read_dir(backups).into_iter().flatten().count(), 0);
+    assert_eq!([backups, blobs].iter().flat_map(fs::read_dir).flatten().count(), 0);
     drill.cluster.finish().await;
 }
