@@ -108,6 +108,7 @@ struct RequestContext {
     address: Option<IpAddr>,
     /// The scheme and host that the client dialled. Empty if login is not required.
     origin: String,
+    is_encrypted: bool,
     permit: Arc<RequestPermit>,
 }
 
@@ -279,6 +280,7 @@ async fn handle_request(shared: &Arc<HttpState>, parts: Parts, body: RequestBody
     let authorized_read = access::is_read(&parts.method, &resource).then(|| (name.as_ref().ok().cloned(), permissions));
     let request = RequestContext {
         address: parts.extensions.get::<RequestSource>().map(|source| source.address),
+        is_encrypted: parts.extensions.get::<RequestSource>().is_some_and(|source| source.is_encrypted),
         origin: if client.is_unrestricted() { String::new() } else { access::origin(&parts) },
         client,
         shared: shared.clone(),

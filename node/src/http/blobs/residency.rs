@@ -9,6 +9,10 @@ use crate::http::error::{ApiError, Code, HttpResult};
 use crate::http::log_path::TICKET_PARAMETER;
 use crate::http::{RequestContext, headers};
 
+/// `cluster-cli dev` serves both schemes on one port. A client that chose HTTP may not trust its certificate.
+const DEV_HTTPS: &str = "https://127.0.0.1:";
+const DEV_HTTP: &str = "http://127.0.0.1:";
+
 /// Refuses instead if no URL leads inside, or if a redirect has led here.
 pub(super) fn redirect(
     request: &RequestContext,
@@ -16,11 +20,12 @@ pub(super) fn redirect(
     digest: Digest,
     outside: &Outside,
 ) -> HttpResult {
-    // A ticket that was requested over TLS must not travel in the clear.
-    let is_safe = |url: &&String| url.starts_with("https://") || !request.origin.starts_with("https://");
+    // A download that began with TLS must not continue in the clear.
+    let is_safe = |url: &&String| url.starts_with("https://") || !request.is_encrypted;
     let Some(url) = outside.urls.iter().find(is_safe).filter(|_| request.query.get(TICKET_PARAMETER).is_none()) else {
         return Err(ApiError::new(StatusCode::FORBIDDEN, Code::Denied, outside));
     };
+    let url = if request.is_encrypted { url.clone() } else { url.replacen(DEV_HTTPS, DEV_HTTP, 1) };
     let ticket = request.authorizer().issue_ticket(&request.client, name, &digest.to_string())?;
     let ticket = ticket.as_deref().unwrap_or("none");
     let response = Response::builder()
