@@ -63,7 +63,8 @@ mod tests {
         #[test]
         fn inventory_round_trips_with_any_line_ending(raw in any::<Vec<[u8; 32]>>(), ending in " ?(\n|\r\n|\r){1,2}") {
             let digests: BTreeSet<_> = raw.into_iter().map(Digest::Sha256).collect();
-            assert_eq!(parse(&render(&Provenance::default(), digests.iter().copied()).replace('\n', &ending)), Ok(digests));
+            let text = render(&Provenance::default(), digests.iter().copied());
+            assert_eq!(parse(&text.replace('\n', &ending)), Ok(digests));
         }
 
         #[test]

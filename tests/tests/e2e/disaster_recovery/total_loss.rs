@@ -97,6 +97,7 @@ impl Site {
         }
         self.drill.cluster.at(0).manifest("team/leak", &image(3).manifest.digest).await.expect_err("it was purged");
         assert!(!self.cli("trash list").await.contains("leak"));
+        assert!(!self.cli("repo list").await.contains("leak"));
         assert!(self.cli("robot list --json").await.contains(r#""ci""#));
         assert!(self.cli("policy explain us").await.contains("virginia"));
     }

@@ -80,8 +80,8 @@ pub fn upstream_warning(UpstreamStatus { name, state, activity, .. }: &UpstreamS
 
 pub fn describe_pause(kind: RemoteKind, name: &str) -> String {
     format!(
-        "{kind} {name} is paused after the restore or recovery; `cluster-cli {kind} resume {name} --dry-run` shows what \
-         resuming it would overwrite or delete"
+        "{kind} {name} is paused after the restore or recovery; `cluster-cli {kind} resume {name} --dry-run` shows \
+         what resuming it would overwrite or delete"
     )
 }
 

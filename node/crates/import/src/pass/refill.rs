@@ -103,12 +103,12 @@ impl Pass {
     }
 
     /// Forgets deleted content whose bytes are gone. It could not be restored, and would be reported as lost.
-    async fn drop_leftovers(&self, repository: &Repository, refills_trash: bool) -> Result<(), Failure> {
+    async fn drop_leftovers(&self, repository: &Repository, is_backup_newer: bool) -> Result<(), Failure> {
         if self.mode != Mode::Copy {
             return Ok(());
         }
         let name = &repository.target;
-        let lost = self.find_lost_trash(repository, refills_trash).await;
+        let lost = self.find_lost_trash(repository, is_backup_newer).await;
         let lost = self.park(name.as_str(), "", lost)?.unwrap_or_default();
         // Until `import finish`, the operator can still add a base or rejoin a region that has the bytes.
         if !self.job.is_finishing() {
@@ -121,6 +121,11 @@ impl Pass {
         let scanned = name.clone();
         for digest in self.services.scan(move |view| lost_unused_blobs(view, &scanned)).await? {
             self.forget(Command::UnlinkBlob { repository: name.clone(), digest }).await?;
+        }
+        if !is_backup_newer && self.view()?.manifests(name, None, 1)?.is_empty() {
+            let removal =
+                TrashChange::Repository { action: TrashAction::Delete, repository: name.clone(), since: None };
+            self.forget(Command::Trash(removal)).await?;
         }
         Ok(())
     }

@@ -71,6 +71,9 @@ impl ApplyContext<'_> {
                     self.forget_manifest(repository, digest)?;
                 }
             }
+            Command::Trash(TrashChange::Repository { action: TrashAction::Delete, repository, .. }) => {
+                self.remove_repository_if_empty(repository)?;
+            }
             _ => return Ok(None),
         }
         // Webhooks received these events before the loss.
