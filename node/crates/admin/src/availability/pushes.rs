@@ -30,7 +30,12 @@ pub(super) fn blocked_prefixes(view: &View, conditions: &Conditions) -> Result<B
         let own = rules(prefix);
         // A prefix with the rules of its parent is covered by the parent's message.
         let is_inherited = Policy::prefixes(prefix).nth(1).is_some_and(|parent| rules(parent) == own);
-        let shortage = if is_inherited { None } else { capacity.shortage(prefix, own.0, &own.1) };
+        let shortage = if is_inherited {
+            None
+        } else {
+            let is_resident = view.resident_regions(prefix)?.is_some();
+            capacity.shortage(prefix, own.0, &own.1, is_resident)
+        };
         let Some(reason) = shortage.or_else(|| exhausted_quota(prefix, quotas.get(prefix)?)) else { continue };
         let is_closed = Policy::prefixes(prefix).filter_map(|prefix| quotas.get(prefix)).any(is_closed);
         let refusal = RepositoryName::parse(prefix).ok().map(|name| view.push_refusal(&name)).transpose()?;
@@ -99,7 +104,13 @@ impl Capacity {
         Ok(Capacity { regions: regions.map(with_fault).collect(), domains: view.failure_domains()? })
     }
 
-    fn shortage(&self, prefix: &str, durability: Durability, placement: &Placement) -> Option<String> {
+    fn shortage(
+        &self,
+        prefix: &str,
+        durability: Durability,
+        placement: &Placement,
+        is_resident: bool,
+    ) -> Option<String> {
         let placed = || self.regions.iter().filter(|(region, _)| placement.includes(region.id));
         let counted = placed().filter(|(region, _)| region.counts_for_durability());
         let need = durability.required_replicas(self.domains.count(counted.map(|(region, _)| region.id)));
@@ -117,6 +128,8 @@ impl Capacity {
         let working = self.regions.iter().find(|(_, fault)| fault.is_none());
         let flags = match (have, working) {
             (0, None) => return Some(cause),
+            // Only the operator knows which other region may have the data.
+            (0, _) if is_resident => return Some(format!("{cause}; its residency is strict")),
             // The current regions stay in the placement, so that they keep their replicas.
             (0, Some(working)) => {
                 let names = placed().chain([working]).map(|(region, _)| &region.name).join(",");
