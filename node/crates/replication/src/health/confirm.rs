@@ -76,6 +76,9 @@ impl ReplicaHealth {
     ) -> Result<ReplicaCondition, String> {
         let ConfirmOptions { deep, repair, shared } = options;
         let (info, _) = self.blob_info(&digest).map_err(|error| error.to_string())?;
+        // A corrupt file exists too, so one that was found damaged has to be read again.
+        let deep =
+            deep || info.local_replica.is_some_and(|copy| self.state.lock().damage.contains_key(&(digest, copy)));
         match info.readable_replica(digest) {
             Some(replica) if self.is_suspect(replica.copy) => Ok(ReplicaCondition::Corrupt),
             Some(replica) if shared && replica.section.is_some() => {
