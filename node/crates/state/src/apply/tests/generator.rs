@@ -302,7 +302,11 @@ impl CommandGenerator {
                 Some(PlacementMove { last, .. }) => {
                     Command::AdvancePlacementMove { from: if self.rng.one_in(9) { None } else { last } }
                 }
-                None => self.policy(),
+                None => {
+                    let placement =
+                        if self.rng.one_in(2) { Placement::Regions([region].into()) } else { Placement::Everywhere };
+                    Command::SetPolicy(SetPolicy { placement: Some(placement), ..SetPolicy::default() })
+                }
             },
             18 => Command::CancelDecommission { region },
             16 => Command::RaiseFormat { level: self.rng.below(4) as u32 },

@@ -75,14 +75,15 @@ fn run(seed: u64, reopen: bool) -> (Fixture, Vec<(Proposal, CommandResponse)>) {
     (fixture, log)
 }
 
-/// Returns the full log of a short run, starting with `Genesis`.
+/// Returns the full log of the first short run in which every command succeeds, starting with `Genesis`.
 pub(super) fn recording() -> Vec<Proposal> {
-    let mut fixture = Fixture::three_regions();
-    fixture.set_grace(200_000);
-    let mut generator = CommandGenerator::new(2_030, true);
-    let done = count_by_kind(&write_log(&mut fixture, &mut generator, 4_000));
-    assert_eq!(done.len(), COMMAND_KINDS, "every command except Genesis must succeed at least once: {done:?}");
-    fixture.log
+    let record = |seed| {
+        let mut fixture = Fixture::three_regions();
+        fixture.set_grace(200_000);
+        let done = count_by_kind(&write_log(&mut fixture, &mut CommandGenerator::new(seed, true), 4_000));
+        (done.len() == COMMAND_KINDS).then_some(fixture.log)
+    };
+    (2_030..2_060).find_map(record).expect("every command except Genesis must succeed at least once")
 }
 
 /// Counts the successful commands by variant.
