@@ -103,7 +103,11 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
         return Err(invalid_file(path, validator.problems));
     }
     let policies = policy::plan(&cluster.settings.policies, &plan.target.policies);
-    let preview = preview::fetch(&endpoints, &PreviewChangeRequest { policies, ..Default::default() }).await?;
+    let preview = if policies.is_empty() {
+        PreviewChangeResponse { complete: true, ..Default::default() }
+    } else {
+        preview::fetch(&endpoints, &PreviewChangeRequest { policies, ..Default::default() }).await?
+    };
     plan.warnings.extend(preview.warnings.clone());
     let effects = effects::by_prefix(&preview, cluster.next_retention_ms);
     let mut report = Report { dry_run, plan, effects, preview, ..Report::default() };

@@ -118,7 +118,13 @@ async fn every_front_end_gives_the_same_preview() {
         let warnings = lines(&cli["warnings"]);
         assert_eq!(warnings.len(), expected.len(), "{cli}");
         assert!(warnings.iter().zip(expected).all(|(warning, part)| warning.contains(part)), "{cli}");
-        let file = report(&fixture.cli, &json!({ "policy": entries }).to_string(), "--prune --dry-run", 0).await;
+        let file = report(
+            &fixture.cli,
+            &json!({ "policy": entries, "grant": export["grant"] }).to_string(),
+            "--prune --dry-run",
+            0,
+        )
+        .await;
         assert_eq!([&file["warnings"], &file["preview"]["details"]], [&cli["warnings"], &cli["details"]]);
         let api = fixture.operator.call(200, &format!("{method} /policies/{prefix}?dry_run=true"), body).await;
         assert!(

@@ -22,7 +22,7 @@ pub(crate) fn render_scan(title: &str, scan: &PlacementReport, colour: bool) -> 
     let row = |region: &RegionSurvey| {
         vec![
             region.region.clone().into(),
-            if region.keeps { "replicated" } else { "on demand" }.into(),
+            if region.keeps { "replicated" } else { "not placed" }.into(),
             Cell::number(amount(region.held_blobs, region.held_bytes)),
             Cell::number(amount(region.copy_blobs, region.copy_bytes)),
             Cell::number(amount(region.drop_blobs, region.drop_bytes)),

@@ -70,7 +70,7 @@ pub(crate) async fn restore_warnings(
         {
             images::add_deletions(&mut findings, &before, &after, repository.as_str(), |_| false)?;
         }
-        findings.deletions.retain(|deletion| deletion.due && visibility.covers(&deletion.repository));
+        findings.deletions.retain(|deletion| visibility.covers(&deletion.repository));
         Ok(wording::describe(findings).warnings)
     })
     .await?

@@ -73,7 +73,7 @@ fn locations(policy: &Policy, regions: &[String]) -> Markup {
                 @if placement.is_empty() || placement.contains(region) {
                     span.location { (ui::icon(Icon::Server)) (region) }
                 } @else {
-                    s.location title="Fetches these images on demand" { span.sr-only { "not " } (region) }
+                    s.location title="Outside the placement" { span.sr-only { "not " } (region) }
                 }
             }
             @if policy.effective.is_resident() { (ui::badge(Tone::Neutral, "Strict residency")) }
