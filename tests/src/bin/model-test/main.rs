@@ -124,10 +124,10 @@ async fn run_steps(world: &mut World, seed: u64, steps: u64, totals: &mut Totals
     world.random = Random::new(seeds.next());
     operations::set_up(world).await?;
     checks::check_all(world).await?;
-    for step in 1..=steps {
+    for _ in 0..steps {
         world.random = Random::new(seeds.next());
         world.model.step += 1;
-        world.testbed.note(format!("# step {step}"));
+        world.testbed.note(format!("# step {}", world.model.step));
         *totals.operations.entry(run_operation(world).await?).or_default() += 1;
         checks::check_all(world).await?;
     }

@@ -12,7 +12,7 @@ mod remote;
 use futures_util::future::LocalBoxFuture;
 
 use crate::swarm::Feature;
-use crate::world::{Step, World};
+use crate::world::{Step, Stop, World};
 
 /// Enough blobs that the loss of a store pauses its repair.
 const INITIAL_PUSHES: usize = 6;
@@ -61,7 +61,7 @@ const OPERATIONS: &[Operation] = operations! {
     Caches 4 remote::add_upstream,
     Caches 6 remote::pull_through,
     Caches 2 remote::pull_during_outage,
-    Caches 1 remote::remove_upstream,
+    Caches 2 remote::remove_upstream,
     Imports 3 remote::start_import,
     Imports 2 remote::change_source,
     Imports 3 remote::sync_import,
@@ -78,12 +78,25 @@ const OPERATIONS: &[Operation] = operations! {
     Faults 2 nodes::wipe,
     Faults 2 nodes::lose_files,
     Faults 1 nodes::repair,
-    Restores 3 disasters::back_up,
-    Restores 3 disasters::restore,
+    Restores 2 disasters::back_up,
+    Restores 2 disasters::restore,
     Restores 1 disasters::recover,
     Restores 1 disasters::confirm,
     Restores 1 disasters::drill,
     Hours 3 nodes::pass_hours,
+};
+
+/// Turns a seed's features on before its first step. Here the number says how often the operation runs.
+const OPENING: &[Operation] = operations! {
+    Trash 1 policy::set_trash,
+    Protection 1 policy::set_immutable_tags,
+    Retention 2 policy::set_retention,
+    Quotas 1 policy::set_quota,
+    Placement 1 policy::set_placement,
+    Residency 1 policy::set_residency,
+    Caches 1 remote::add_upstream,
+    Mirrors 1 remote::add_mirror,
+    Restores 1 disasters::back_up,
 };
 
 pub(crate) fn draw(world: &mut World) -> Step<&'static Operation> {
@@ -100,11 +113,18 @@ pub(crate) async fn set_up(world: &mut World) -> Step {
         nodes::join(world).await?;
     }
     remote::fill(world).await;
-    if world.swarm.has(Feature::Trash) {
-        policy::set_trash(world).await?;
-    }
     for _ in 0..INITIAL_PUSHES {
+        world.model.step += 1;
         images::push(world).await?;
+    }
+    for operation in OPENING {
+        for _ in 0..operation.weight {
+            if world.swarm.has(operation.feature)
+                && let Err(stop @ Stop::Inconclusive(_)) = (operation.run)(world).await
+            {
+                return Err(stop);
+            }
+        }
     }
     Ok(())
 }

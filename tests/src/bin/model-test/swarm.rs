@@ -1,4 +1,4 @@
-//! What a seed concentrates on. Each seed leaves out about half of the features and names, so that the rest meet often.
+//! What a seed concentrates on. Each seed leaves out many features and names, so that the rest meet often.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,8 +46,9 @@ impl Swarm {
     pub(crate) fn draw(seed: u64, chosen: &[Feature]) -> Swarm {
         let mut random = Random::new(seed);
         let mut weights = BTreeMap::new();
+        let rarity = 2 + random.below(2);
         for feature in Feature::value_variants() {
-            let is_drawn = random.below(if *feature == Feature::Buckets { 6 } else { 2 }) == 0;
+            let is_drawn = random.below(if *feature == Feature::Buckets { 6 } else { rarity }) == 0;
             let weight = 1 + random.below(3);
             if chosen.contains(feature) || chosen.is_empty() && is_drawn {
                 weights.insert(*feature, weight);

@@ -77,6 +77,8 @@ pub(crate) struct Archive {
     pub(crate) step: u64,
     pub(crate) metadata: Metadata,
     pub(crate) regions: Vec<usize>,
+    /// A restore needs a region that had a node.
+    pub(crate) running: Vec<usize>,
 }
 
 pub(crate) struct World {

@@ -24,8 +24,13 @@ async fn describe(world: &mut World, path: String) -> Step<Option<Archive>> {
     };
     let before = digests(world);
     check_tags(world).await?;
-    let archive =
-        Archive { path, step: world.model.step, metadata: world.model.metadata.clone(), regions: world.members() };
+    let archive = Archive {
+        path,
+        step: world.model.step,
+        metadata: world.model.metadata.clone(),
+        regions: world.members(),
+        running: world.running(),
+    };
     Ok((before == digests(world)).then_some(archive))
 }
 
@@ -70,7 +75,7 @@ fn detach_all(world: &mut World, regions: &[usize]) {
 
 pub(super) async fn restore(world: &mut World) -> Step {
     let backup = world.pick(world.backups.clone())?;
-    let region = world.pick(backup.regions.clone())?;
+    let region = world.pick(backup.running.clone())?;
     let wiped = if world.one_in(4) { vec![region] } else { Vec::new() };
     let has_keys = !world.one_in(3);
     restore_backup(world, backup, region, &wiped, has_keys).await
@@ -101,7 +106,7 @@ pub(super) async fn lose_everything(world: &mut World) -> Step {
     // Under strict residency, each placement needs an export and an import of its own.
     require(backup.step > world.model.restored && !backup.metadata.policies.names("residency"))?;
     require(world.testbed.has_flag(binaries::cli(), "import start", "--restore").await)?;
-    let region = world.pick(backup.regions.clone())?;
+    let region = world.pick(backup.running.clone())?;
     let is_export_newer = newest.step > backup.step;
     restore_backup(world, backup, region, &Vec::from_iter(0..REGIONS), true).await?;
     if world.one_in(2) {
@@ -145,7 +150,7 @@ pub(super) async fn confirm(world: &mut World) -> Step {
 pub(super) async fn drill(world: &mut World) -> Step {
     let backup = world.pick(world.backups.clone())?;
     require(world.testbed.has_flag(environment::node_command(), "restore", "--drill").await)?;
-    let name = NAMES[world.pick(backup.regions)?];
+    let name = NAMES[world.pick(backup.running)?];
     world.running().into_iter().for_each(|region| world.testbed.cluster.regions[region].process().pause());
     let command = format!("restore {} --drill --region {name} --key-file backup.key", backup.path);
     let output = world.testbed.node(SPARE, &command).await;

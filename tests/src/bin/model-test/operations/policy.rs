@@ -80,7 +80,8 @@ fn draw_regions(world: &mut World) -> Step<String> {
 
 async fn set(world: &mut World, settings: &[(&'static str, &str)]) -> Step {
     let repository = world.pick(world.swarm.repositories.clone())?;
-    let prefix = world.pick(Vec::from_iter(prefixes(repository)))?;
+    // The root comes twice, because only it is above everything, including the cache.
+    let prefix = world.pick(Vec::from_iter(prefixes(repository).chain([""])))?;
     let flags = Vec::from_iter(settings.iter().map(|(setting, value)| format!("--{setting} '{value}'")));
     let update = |policies: &mut Policies| settings.iter().for_each(|(key, value)| policies.set(prefix, key, value));
     change(world, &format!("policy set '{prefix}' {}", flags.join(" ")), update).await
