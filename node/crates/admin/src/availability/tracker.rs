@@ -2,7 +2,7 @@
 //!
 //! Pushes, deletions and replica reports cost a few reads each, through the journal. Two paged scans do the rest. The
 //! scan of all blobs runs when a store stops being readable, unless another store has every blob. The scan of all
-//! references runs at startup and after blobs became unreadable, because no index leads from a blob to its repositories.
+//! references runs at startup and after blobs became unreadable, because no index maps blobs to repositories.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::mem::take;
