@@ -179,7 +179,8 @@ mod tests {
             let directory = tempfile::tempdir().expect("create temp dir");
             let text = format!("[storage]\ndata = {:?}\nprefixes_max = {time:?}", directory.path());
             let config = Config::parse("node.toml", &text, &[], false, false).expect("valid config").config;
-            format_store(&config)(ClusterId([1; 16]), domain::RegionId(1)).expect("format store");
+            let applicant = domain::StoreApplicant { region: domain::RegionId(1), stores: Vec::new() };
+            format_store(&config)(ClusterId([1; 16]), applicant).expect("format store");
             std::fs::read_dir(config.blobs_directory().join("data/sha256")).expect("read blob directory").count()
         };
         assert_eq!([created_within("0s"), created_within("1h")], [0, 4096]);

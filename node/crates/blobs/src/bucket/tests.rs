@@ -529,7 +529,8 @@ fn real_server_satisfies_backend_contract() {
     assert_eq!(ownership::claim(&bucket, CLUSTER, REGION, None, supported.has_conditional_create()).unwrap(), first);
     // A replacement machine probes the bucket too.
     let root = directory.path().join("blobs");
-    assert_eq!(format(&root, &config, CLUSTER, REGION).unwrap(), first.to_store_identity());
+    let applicant = domain::StoreApplicant { region: REGION, stores: Vec::new() };
+    assert_eq!(format(&root, &config, CLUSTER, applicant).unwrap(), first.to_store_identity());
     assert!(fs::read_to_string(Layout::new(&root).capabilities()).unwrap().contains("\nparts = yes\n"));
     let staging = staging();
     check_upload_ahead(&bucket.clone().with_marker_directory(staging.path()).unwrap(), staging.path());

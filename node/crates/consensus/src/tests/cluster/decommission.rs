@@ -4,9 +4,9 @@ use domain::{Algorithm, Blake3Root, Digest, RegionId, ReplicaId, RepositoryName}
 use state::Command;
 use state::command::StoreClaim;
 
-use super::{wait_for_same_state, write};
+use super::write;
 use crate::Handle;
-use crate::tests::support::{TestNode, cluster, leader, until};
+use crate::tests::support::{TestNode, cluster, until};
 
 /// The number of rows that one command may change at the current format level.
 const COMMAND_ROWS: usize = 1_000;
