@@ -95,7 +95,7 @@ pub(crate) fn tcp_endpoint(endpoint: &str) -> Result<Endpoint, String> {
 pub(crate) const UNTRUSTED_NODE: &str = "the node belongs to a cluster that you are not logged in to";
 pub(crate) const LOGIN_HINT: &str = "get a token from an owner (`cluster-cli operator invite NAME --role own`) \
      or on a node's machine (`cluster-cli recover-admin NAME --socket DATA/admin.sock`), \
-     then run `cluster-cli login NODE TOKEN`. A restore from a backup can also end a login";
+     then run `cluster-cli login NODE TOKEN`. A login can also end when the cluster returns to a backup";
 
 /// Converts a connection error into an `Unavailable` status. Adds the login hint if the node is untrusted.
 pub(crate) fn unavailable_status(reason: String) -> Status {
