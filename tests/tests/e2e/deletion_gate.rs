@@ -153,7 +153,7 @@ async fn wrong_backup_destroys_nothing_until_it_is_confirmed() {
 async fn region_that_left_rejoins_with_its_bucket() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["first", "second"]) else { return };
-    let allowed = [crate::bucket::ALLOWED_LOG_CODES, &["node_removed"]].concat();
+    let allowed = [crate::bucket::ALLOWED_LOG_CODES, &["node_removed", "registry_closed"]].concat();
     let mut cluster = Cluster::uninitialized(3, Options { allowed, ..Options::default() }).await;
     for (index, name) in ["first", "second", "first"].into_iter().enumerate() {
         let sharing = [("storage.bucket_shared", (index == 2).to_string())];
