@@ -257,7 +257,7 @@ async fn execute(
 fn print_plan(Report { plan, effects, preview, .. }: &Report) {
     let colour = should_use_colour();
     out!("{}", diff::render_changes(plan, colour));
-    preview.details.iter().for_each(|line| outln!("{line}"));
+    out!("{}", preview::render(preview));
     for effect in effects {
         if let Effect::Placement { prefix, preview } = effect {
             outln!("{}", render_scan(&format!("replicas under {prefix:?}"), preview, colour));

@@ -4,6 +4,7 @@ use std::io::{IsTerminal as _, stderr, stdin, stdout};
 use std::time::Duration;
 
 use clap::Args;
+use itertools::Itertools as _;
 use proto::admin::{ChangeRemoteResponse, PreviewChangeRequest, PreviewChangeResponse};
 use tonic::{Code, Response};
 
@@ -11,7 +12,7 @@ use super::remote::print_change;
 use crate::client::{CallOptions, Client, Endpoints};
 use crate::failure::Failure;
 use crate::options::{CommonArgs, Output};
-use crate::output::{errln, outln, print_json};
+use crate::output::{errln, out, print_json, units};
 
 const PREVIEW: CallOptions = CallOptions { deadline: Duration::from_secs(60), is_write: false };
 
@@ -53,7 +54,7 @@ impl Review {
         } else if common.output.json {
             print_json(&preview)?;
         } else {
-            preview.details.iter().for_each(|line| outln!("{line}"));
+            out!("{}", render(&preview));
         }
         preview.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
         if self.dry_run {
@@ -62,6 +63,24 @@ impl Review {
         self.confirm(&preview)?;
         Ok(preview)
     }
+}
+
+/// The details, with a table of each repository's deletions in place of the node's shorter lines.
+pub(crate) fn render(preview: &PreviewChangeResponse) -> String {
+    let mut lines: Vec<String> = preview.details.iter().filter(|line| !line.starts_with("Delete ")).cloned().collect();
+    let due = preview.deletions.iter().filter(|deletion| deletion.due);
+    let mut repository = "";
+    for deletion in due.sorted_by(|left, right| left.repository.cmp(&right.repository)) {
+        if deletion.repository != repository {
+            repository = deletion.repository.as_str();
+            lines.push(format!("\n{repository}"));
+        }
+        lines.push(match deletion.tag.as_str() {
+            "" => format!("  {}  untagged", deletion.digest),
+            tag => format!("  {tag}  {}  pushed {}", deletion.digest, units::timestamp(deletion.pushed_at_ms)),
+        });
+    }
+    lines.into_iter().map(|line| line + "\n").collect()
 }
 
 /// The revision is 0 if the node runs an earlier release, which has no preview.
