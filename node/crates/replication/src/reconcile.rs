@@ -202,8 +202,8 @@ impl Reconciler {
         Ok(more)
     }
 
-    /// Protects and adopts the files that the node finds after a restore, recovery or join. This comes before the search
-    /// for missing replicas, because adoption replaces stale rows.
+    /// Protects and adopts the files that the node finds after a restore, recovery or join. This comes before the
+    /// search for missing replicas, because adoption replaces stale rows.
     async fn adopt_found_files(&self) {
         while !self.gate.adopted.is_cancelled()
             && let Err(error) = self.gate.list_found_files().await

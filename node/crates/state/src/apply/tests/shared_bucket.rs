@@ -160,6 +160,8 @@ fn replica_read_by_target_region_is_kept() {
     fixture.record("eu/app", 8, 3);
     assert_eq!(fixture.backlog_regions(8), [2]);
     fixture.replicate(2, &[8]);
+    fixture.release_surplus();
+    assert_eq!(stores(&fixture, 7), [1]);
     assert_eq!(stores(&fixture, 8), [2]);
     fixture.check_invariants();
 }

@@ -1,7 +1,7 @@
 //! Tests of eviction. A blob has about 1,000 bytes, and a manifest 10.
 
 use super::{add_upstream, cache, index, with_cache};
-use crate::apply::tests::fixture::{Fixture, digest, policy, put, repo, store_id, subject};
+use crate::apply::tests::fixture::{Fixture, digest, policy, put, repo, store_id, subject, tag};
 use crate::command::{Command, Eviction, PutManifest, RemoteChange, SetPolicy};
 use crate::rows::{EvictionLimits, Quota, Retention, Upstream};
 
@@ -229,7 +229,11 @@ fn images_of_a_removed_upstream_do_not_displace_pushed_ones() {
         fixture.run_ok(Command::SetPolicy(size_policy(2_500)));
         fixture.store_as(None, put("team", 100, &[98], &["v1"])).unwrap();
         fixture.store_as(None, put("team", 101, &[99], &["v2"])).unwrap();
-        (2..70).for_each(|number| fixture.store_cached(put("hub/a", 100 + number, &[number], &[])));
+        // So many tags take several steps to purge.
+        for number in 2..12 {
+            let tags = (0..30).map(|at| tag(&format!("t{number}-{at}"))).collect();
+            fixture.store_cached(PutManifest { tags, ..put("hub/a", 100 + number, &[number], &[]) });
+        }
         fixture.change(RemoteChange::RemoveUpstream { name: "hub".into(), purge }).unwrap();
         assert!(!fixture.manifest_numbers("hub/a").is_empty());
         assert!(plan(&fixture).iter().all(|eviction| eviction.repository == repo("hub/a")));

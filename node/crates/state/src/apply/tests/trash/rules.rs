@@ -79,6 +79,7 @@ fn trashed_blob_follows_a_placement_change() {
     fixture.set(placed_in(3));
     assert_eq!([1, 3].map(|region| fixture.view().is_wanted(RegionId(region), &digest(1)).unwrap()), [false, true]);
     fixture.replicate(3, &[1]);
+    fixture.release_surplus();
     assert!(fixture.view().is_only_in(RegionId(3), &digest(1)).unwrap());
 }
 
