@@ -367,22 +367,36 @@ fn damage(node: &Node, pushed: &[(Digest, Bytes)]) {
     std::fs::write(node.file(&pushed[1].0), vec![0; pushed[1].1.len()]).unwrap();
 }
 
-/// Below the level, `apply` condemns the files at once, and their node has to adopt them again.
 #[tokio::test(flavor = "multi_thread")]
 async fn narrowed_placement_repairs_its_target_before_deleting() {
-    for level in [state::level::SAFETY_LEVEL - 1, state::FORMAT_LEVEL] {
-        let folder = folder();
-        let (a, b, pushed) = replicated_pair(level, folder.path(), 3).await;
-        let surplus: Vec<_> = pushed.iter().map(|(digest, _)| a.file(digest)).collect();
-        damage(&b, &pushed);
-        b.take_placement().await;
-        a.until("paris has deleted its files", |_| !surplus.iter().any(|file| file.exists())).await;
-        for (digest, bytes) in &pushed {
-            assert!(b.read(*digest).await == *bytes, "level {level}");
-        }
-        b.stop().await;
-        a.stop().await;
+    let folder = folder();
+    let (a, b, pushed) = replicated_pair(state::FORMAT_LEVEL, folder.path(), 3).await;
+    let surplus: Vec<_> = pushed.iter().map(|(digest, _)| a.file(digest)).collect();
+    damage(&b, &pushed);
+    b.take_placement().await;
+    a.until("paris has deleted its files", |_| !surplus.iter().any(|file| file.exists())).await;
+    for (digest, bytes) in &pushed {
+        assert!(b.read(*digest).await == *bytes);
     }
+    b.stop().await;
+    a.stop().await;
+}
+
+/// Below the level, `apply` condemns the files at once, and accepts one again only after the target's row is gone. A
+/// corrupt last replica keeps its row.
+#[tokio::test(flavor = "multi_thread")]
+async fn condemned_files_are_adopted_or_kept_while_needed() {
+    let folder = folder();
+    let (a, b, pushed) = replicated_pair(state::level::SAFETY_LEVEL - 1, folder.path(), 2).await;
+    let [of_missing, of_corrupt] = [0, 1].map(|index| a.file(&pushed[index].0));
+    damage(&b, &pushed);
+    b.take_placement().await;
+    a.until("the missing replica is handed over", |_| !of_missing.exists()).await;
+    assert!(b.read(pushed[0].0).await == pushed[0].1);
+    a.until("the other file is kept", |_| a.replication.kept_files().deferred.examples == [pushed[1].0]).await;
+    assert!(of_corrupt.exists());
+    b.stop().await;
+    a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
