@@ -16,12 +16,12 @@ use crate::roles::owner;
 async fn await_problem(operator: &Operator, code: &str, subject: &str) -> String {
     let message = wait::until(code, WAIT_TIMEOUT, || async {
         let problems = operator.json("status").await?.remove(0)["problems"].take();
-        let coded = problems.as_array().unwrap().iter().filter(|problem| problem["code"] == code);
+        let coded = problems.as_array().expect("a list of problems").iter().filter(|problem| problem["code"] == code);
         let found = coded.filter_map(|problem| problem["message"].as_str()).find(|text| text.contains(subject));
         found.map(str::to_owned).ok_or_else(|| problems.to_string())
     })
     .await;
-    assert!(operator.try_run("status --check").await.unwrap_err().contains(subject));
+    assert!(operator.try_run("status --check").await.expect_err("the check fails").contains(subject));
     message
 }
 
@@ -50,7 +50,8 @@ async fn assert_labelled(cluster: &Cluster, repository: &str, label: &str) {
         assert!(output.contains(&label.to_lowercase()) && !output.contains("complete"), "{output}");
     }
     for path in [format!("repository?name={repository}"), format!("image?repository={repository}&reference=v1")] {
-        let page = cluster.at(0).send(HttpRequest::new(Method::GET, format!("/console/{path}"))).await.unwrap().text();
+        let page =
+            cluster.at(0).send(HttpRequest::new(Method::GET, format!("/console/{path}"))).await.expect("a page").text();
         assert!(page.contains(label) && !page.contains("Complete"), "{page}");
     }
 }

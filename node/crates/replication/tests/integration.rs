@@ -457,3 +457,46 @@ async fn sweep_adopts_the_file_that_a_stale_row_hides() {
     assert!(a.read(digest).await == bytes);
     a.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sweep_keeps_a_file_whose_report_is_pending() {
+    let folder = folder();
+    let config = replication::Config { sweep_after_ms: 50, ..replication::Config::default() };
+    let a = Node::start(folder.path(), "paris", None, config).await;
+    let bytes = content(1000, 1);
+    let digest = a.push(&bytes).await;
+    let store_again = async || {
+        let session = a.blobs.create_upload(RepositoryName::parse("team/app").unwrap()).await.unwrap();
+        let body = stream::iter([Ok::<_, std::io::Error>(bytes.clone())]).boxed();
+        a.blobs.append(session, Some(0), Some(bytes.len() as u64), body).await.unwrap();
+        let (placed, pin) = a.blobs.complete(session, digest).await.unwrap();
+        a.blobs.finish_upload(session).await;
+        (a.file(&digest).with_file_name(format!("{}-{}", digest.hex(), placed.copy)), pin)
+    };
+    let (pending, pin) = store_again().await;
+    let (orphan, _) = store_again().await;
+    a.until("the orphan is swept", |_| !orphan.exists()).await;
+    assert!(pending.exists());
+    drop(pin);
+    a.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn decommission_continues_under_a_new_leader() {
+    let folder = folder();
+    let (a, b, _) = replicated_pair(state::FORMAT_LEVEL, folder.path(), 1).await;
+    let pause = |paused| Command::SetPaused { region: b.metadata.identity().region, paused };
+    b.metadata.propose(origin(), pause(true)).await.unwrap();
+    let bytes = content(2000, 1);
+    let digest = a.push(&bytes).await;
+    let region = a.metadata.identity().region;
+    a.metadata.propose(origin(), Command::RemoveRegion { region, force: false }).await.unwrap();
+    a.until("the last replica blocks", |view| view.decommission_blocker(region, &[]).unwrap() == Some(digest)).await;
+    drop(a.metadata.transfer_leadership(Some(b.metadata.identity().node)).await);
+    b.until("tokyo leads", |_| b.metadata.quorum().is_leader).await;
+    b.metadata.propose(origin(), pause(false)).await.unwrap();
+    b.until("paris has left", |view| view.region(region).unwrap().is_none()).await;
+    a.stop().await;
+    assert!(b.read(digest).await == bytes);
+    b.stop().await;
+}

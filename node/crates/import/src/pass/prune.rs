@@ -75,8 +75,8 @@ impl Pass {
         let sources: HashMap<_, _> = listed.iter().map(|listed| (&listed.target, &listed.source)).collect();
         let mut comparison = Comparison::default();
         let has_catalog = self.job.settings.options.repositories.is_empty();
-        for target in scope.repositories.iter().cloned() {
-            let (source, names) = match (sources.get(&target), self.job.row.names.to_source(&target)) {
+        for target in scope.repositories.iter() {
+            let (source, names) = match (sources.get(target), self.job.row.names.to_source(target)) {
                 (Some(&source), _) => (source.clone(), self.retry(&|| Box::pin(self.list_tags(source))).await?),
                 (None, Some(source))
                     if has_catalog && (self.source.provenance().is_none() || self.is_in_scope(&source)) =>

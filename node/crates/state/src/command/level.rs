@@ -21,6 +21,20 @@ impl SetPolicy {
     }
 }
 
+impl EventsChange {
+    fn level(&self) -> u32 {
+        match self {
+            EventsChange::Webhook(_, WebhookChange::Set { subscription, .. }) if subscription.skip_backfill => {
+                SAFEGUARDS_LEVEL
+            }
+            EventsChange::Report(reports) if reports.iter().any(|report| report.deliveries.progress.gaps > 0) => {
+                WEBHOOK_GAPS_LEVEL
+            }
+            _ => EVENTS_LEVEL,
+        }
+    }
+}
+
 impl Command {
     /// True if an older command uses something that was added with caches and imports.
     fn needs_remote_level(&self) -> bool {
@@ -60,11 +74,6 @@ impl Command {
             _ if self.needs_trash() => MANAGEMENT_LEVEL,
             Command::RecordBlob { is_repair: true, .. } => SAFEGUARDS_LEVEL,
             Command::SetPolicy(change) if change.needs_safeguards() => SAFEGUARDS_LEVEL,
-            Command::Events(EventsChange::Webhook(_, WebhookChange::Set { subscription, .. }))
-                if subscription.skip_backfill =>
-            {
-                SAFEGUARDS_LEVEL
-            }
             Command::Auth(
                 AuthChange::SetAuditRetention(_)
                 | AuthChange::FailedLogins(_)
@@ -74,14 +83,8 @@ impl Command {
             ) => AUDIT_LEVEL,
             Command::OpenStore { bucket: Some(_), .. } => SHARED_BUCKET_LEVEL,
             Command::Dns(_) | Command::SetCertificate(_) => DNS_LEVEL,
-            Command::Events(EventsChange::Report(reports))
-                if reports.iter().any(|report| report.deliveries.progress.gaps > 0) =>
-            {
-                WEBHOOK_GAPS_LEVEL
-            }
-            Command::ReleaseReplicas { .. } => SAFETY_LEVEL,
             Command::Consensus(_) => LEASE_LEVEL,
-            Command::Events(_) => EVENTS_LEVEL,
+            Command::Events(change) => change.level(),
             Command::CountPulls(_) | Command::Trash(_) | Command::Auth(AuthChange::Identity(_)) => MANAGEMENT_LEVEL,
             Command::Auth(AuthChange::BindOidc { .. } | AuthChange::LogIn { .. }) => IDENTITY_LEVEL,
             // Older releases would ignore `admin` and grant only the other actions.

@@ -67,6 +67,10 @@ fn manifest(put: &PutManifest) -> Fields {
     ]
 }
 
+fn admission(new: &NewNode, replace: Option<domain::NodeId>, is_witness: bool) -> Fields {
+    [node(new), fields![replace: list(replace), witness: list(is_witness.then_some("yes"))]].concat()
+}
+
 fn format_placement(placement: &Placement) -> Vec<String> {
     match placement {
         Placement::Everywhere => vec!["everywhere".to_owned()],
@@ -258,10 +262,7 @@ impl Command {
             Command::Tick { elapsed_ms, hash_index, hash } => {
                 ("tick", fields![elapsed_ms: elapsed_ms, hash_index: hash_index, hash: encode_hex(hash)])
             }
-            Command::AdmitNode { node: new, replace, witness, .. } => {
-                let witness = list(witness.then_some("yes"));
-                ("mint_node", [node(new), fields![replace: list(replace), witness: witness]].concat())
-            }
+            Command::AdmitNode { node: new, replace, witness, .. } => ("mint_node", admission(new, *replace, *witness)),
             Command::OpenStore { store, node, region, .. } => {
                 ("open_store", fields![store: store, node: node, region_id: region])
             }
