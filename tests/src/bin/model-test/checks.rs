@@ -18,7 +18,8 @@ use crate::world::{Rule, Step, Stop, World, poll};
 /// Limits a request for a blob that should not be served.
 const FUTILE_PULL_TIMEOUT: Duration = Duration::from_millis(500);
 /// One of these gauges must report an image that cannot be pulled.
-const LOSS_METRICS: [&str; 2] = ["longshore_lost_blobs", "longshore_unavailable_images"];
+const LOSS_METRICS: [&str; 2] = ["longshore_lost_blobs", UNAVAILABLE_METRIC];
+const UNAVAILABLE_METRIC: &str = "longshore_unavailable_images";
 
 pub(crate) async fn check_all(world: &mut World) -> Step {
     check_remote(world).await;
@@ -26,6 +27,7 @@ pub(crate) async fn check_all(world: &mut World) -> Step {
     check_files(world);
     world.expect(Rule::KeepBytes, "every image that no fault took can be pulled", pull_all).await;
     check_health(world).await;
+    world.expect(Rule::TrueHealth, "an intact image is not reported as unavailable", check_no_false_alarm).await;
     check_jobs(world).await;
     check_residency(world).await;
     Ok(())
@@ -140,6 +142,7 @@ pub(crate) fn check_files(world: &mut World) {
         let images = world.model.metadata.tags.iter().chain(&world.model.metadata.trash);
         let broken = images.filter(|(_, tagged)| tagged.artifact.blobs().any(|blob| missing.contains(&blob)));
         let names = Vec::from_iter(broken.map(|(name, _)| name.to_string()));
+        let claim = if names.is_empty() { "unknown files are kept until a restore is confirmed" } else { claim };
         world.violate(Rule::KeepBytes, claim, format!("{names:?} lost {missing:?}"));
         world.model.suffer_fault(&world.model.owed.clone(), stored);
     }
@@ -211,6 +214,17 @@ async fn check_health(world: &mut World) {
         verdict(world, sum > 0, "all gauges are 0")
     };
     world.expect(Rule::TrueHealth, "a metric counts a broken image", metrics).await;
+}
+
+async fn check_no_false_alarm(world: &World) -> Result<(), String> {
+    let is_intact = world.model.metadata.tags.iter().all(|(name, tagged)| {
+        world.model.must_be_pullable(&tagged.artifact) && !world.serving(name.repository).is_empty()
+    });
+    let region = &world.testbed.cluster.regions[world.entry()];
+    if is_intact && metric(region, UNAVAILABLE_METRIC).await.is_ok_and(|count| count > 0) {
+        return Err(world.query("status").await.text);
+    }
+    Ok(())
 }
 
 async fn check_jobs(world: &mut World) {

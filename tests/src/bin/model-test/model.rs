@@ -91,6 +91,8 @@ pub(crate) struct Model {
     pub(crate) permitted: BTreeSet<(Name, Option<String>)>,
     /// What the cluster must keep, for as long as an image uses it. Only an injected fault takes a blob out of it.
     pub(crate) owed: Stored,
+    /// Blobs that are newer than the restored backup. Their files stay until an operator confirms the restore.
+    pub(crate) unconfirmed: BTreeSet<String>,
     /// A fault has made some blob unreachable, perhaps of an untagged image.
     pub(crate) has_had_loss: bool,
     /// Cached images that must outlast an outage of the upstream.
@@ -181,6 +183,11 @@ impl Model {
         uploads.map(|(_, digest)| self.artifacts[digest].bytes()).sum()
     }
 
+    /// The blobs of everything that the test has generated.
+    pub(crate) fn all_blobs(&self) -> BTreeSet<String> {
+        self.artifacts.values().flat_map(|artifact| artifact.blobs()).collect()
+    }
+
     pub(crate) fn must_be_pullable(&self, artifact: &Artifact) -> bool {
         artifact.blobs().all(|blob| self.owed.reachable.contains(&blob))
     }
@@ -189,7 +196,8 @@ impl Model {
     pub(crate) fn owe(&mut self, stored: Stored) {
         let images = self.metadata.tags.values().chain(self.metadata.trash.values());
         let used: BTreeSet<String> = images.flat_map(|tagged| tagged.artifact.blobs()).collect();
-        self.owed.anywhere = &(&self.owed.anywhere | &stored.anywhere) & &used;
+        self.unconfirmed = &self.unconfirmed - &used;
+        self.owed.anywhere = &(&self.owed.anywhere | &stored.anywhere) & &(&used | &self.unconfirmed);
         self.owed.reachable = &(&self.owed.reachable | &stored.reachable) & &used;
     }
 
@@ -209,6 +217,7 @@ impl Model {
 
             export.tags.iter().for_each(|(name, tagged)| self.set_tag(name, &tagged.artifact, 0..=self.step));
         }
+        self.unconfirmed.clear();
         // The import drops the trash entries whose blobs are lost.
         self.metadata.trash.clear();
         let is_live =

@@ -78,6 +78,7 @@ const OPERATIONS: &[Operation] = operations! {
     Faults 2 nodes::wipe,
     Faults 2 nodes::lose_files,
     Faults 1 nodes::repair,
+    Faults 1 nodes::pause_or_resume,
     Restores 2 disasters::back_up,
     Restores 2 disasters::restore,
     Restores 1 disasters::recover,

@@ -1,5 +1,6 @@
 //! The state of one seed's run: the testbed, the model and the violations found so far.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
@@ -77,6 +78,8 @@ pub(crate) struct Archive {
     pub(crate) step: u64,
     pub(crate) metadata: Metadata,
     pub(crate) regions: Vec<usize>,
+    /// No other blob existed yet.
+    pub(crate) blobs: BTreeSet<String>,
     /// A restore needs a region that had a node.
     pub(crate) running: Vec<usize>,
 }

@@ -30,6 +30,7 @@ async fn describe(world: &mut World, path: String) -> Step<Option<Archive>> {
         metadata: world.model.metadata.clone(),
         regions: world.members(),
         running: world.running(),
+        blobs: world.model.all_blobs(),
     };
     Ok((before == digests(world)).then_some(archive))
 }
@@ -93,6 +94,7 @@ async fn restore_backup(world: &mut World, backup: Archive, region: usize, wiped
         world.testbed.node(region, &format!("restore {} --region {} {keys}", backup.path, NAMES[region])).await;
     must_succeed(world, output)?;
     world.model.restore(backup.metadata, has_keys);
+    world.model.unconfirmed = &world.model.owed.anywhere - &backup.blobs;
     world.exports.clear();
     world.testbed.remote.clear_log();
     resume(world, region).await
@@ -142,6 +144,7 @@ pub(super) async fn recover(world: &mut World) -> Step {
 
 pub(super) async fn confirm(world: &mut World) -> Step {
     require(world.model.has_had_loss && world.testbed.has_flag(binaries::cli(), "recover", "--confirm").await)?;
+    world.model.unconfirmed.clear();
     world.attempt("recover --confirm").await;
     Ok(())
 }

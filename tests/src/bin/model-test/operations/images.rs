@@ -59,6 +59,7 @@ async fn upload(world: &mut World, region: usize, name: Name, artifact: Rc<Artif
     let is_same = world.model.tags_of(name.repository, &digest).contains(&name);
     let is_forbidden = world.model.is_protected(&name) && !is_same;
     world.model.uploads.insert((name.repository, digest.clone()));
+    world.model.unconfirmed.retain(|unknown| artifact.blobs().all(|blob| blob != *unknown));
     let attempt = async || match artifact.push(&registry, name.repository, &name.tag).await {
         Err(error) if error.is_retryable() && world.query("status --check").await.is_ok() => Err(format!("{error:?}")),
         result => Ok(result),

@@ -125,6 +125,8 @@ pub(super) async fn leave(world: &mut World) -> Step {
         world.testbed.note(format!("cluster-cli {command}    # interrupted"));
     }
     world.model.confined.clear();
+    // Files that the cluster does not know leave with their region.
+    world.model.unconfirmed.clear();
     if !output.is_ok_and(|output| output.is_ok()) && cancel_leave(world, entry, name).await? {
         return Ok(());
     }
@@ -201,6 +203,14 @@ pub(super) async fn lose_files(world: &mut World) -> Step {
     };
     inject(world, fault).await;
     resume(world, region).await
+}
+
+/// A paused region falls behind, so that it lacks replicas that it should have.
+pub(super) async fn pause_or_resume(world: &mut World) -> Step {
+    let verb = world.pick(["pause", "resume"])?;
+    let name = NAMES[world.pick(world.members())?];
+    world.attempt(&format!("{verb} {name}")).await;
+    Ok(())
 }
 
 pub(super) async fn repair(world: &mut World) -> Step {

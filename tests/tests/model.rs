@@ -1,0 +1,45 @@
+//! Runs a few short seeds of the model-based test in `src/bin/model-test`.
+
+use std::process::Command;
+
+use tests::binaries::binaries;
+
+/// The exit code after a command whose outcome stayed unknown. A busy machine can cause that.
+const INCONCLUSIVE: i32 = 3;
+const ATTEMPTS_MAX: usize = 3;
+
+fn run(seed: u64, steps: u64, features: &str) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_model-test"));
+    command.args(["--seed", &seed.to_string(), "--steps", &steps.to_string(), "--features", features]);
+    command.arg("--programs").arg(binaries().node.parent().expect("a program is in a directory"));
+    // Skips are reported on standard error.
+    command.stderr(std::process::Stdio::inherit());
+    for _ in 0..ATTEMPTS_MAX {
+        let output = command.output().expect("the program starts");
+        println!("{}", String::from_utf8_lossy(&output.stdout));
+        if output.status.code() != Some(INCONCLUSIVE) {
+            return assert!(output.status.success(), "{command:?} failed");
+        }
+    }
+    panic!("{command:?} never ran to its end");
+}
+
+#[test]
+fn policies_delete_only_what_they_announce() {
+    run(1, 20, "trash,retention,protection");
+}
+
+#[test]
+fn caches_and_mirrors_harm_neither_registry() {
+    run(4, 20, "caches,mirrors,quotas,retention,exports");
+}
+
+#[test]
+fn failing_and_leaving_regions_lose_no_other_replicas() {
+    run(3, 12, "placement,faults,membership");
+}
+
+#[test]
+fn restored_cluster_keeps_its_files() {
+    run(3, 12, "placement,restores,hours");
+}
