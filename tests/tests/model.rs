@@ -1,4 +1,7 @@
 //! Runs a few short seeds of the model-based test in `src/bin/model-test`.
+//!
+//! A change to the operations or their weights changes what each seed does. Check with `--verbose` that it still fits
+//! the name of its test.
 
 use std::process::Command;
 
@@ -41,5 +44,5 @@ fn failing_and_leaving_regions_lose_no_other_replicas() {
 
 #[test]
 fn restored_cluster_keeps_its_files() {
-    run(3, 12, "placement,restores,hours");
+    run(740, 10, "placement,restores,hours,mirrors");
 }
