@@ -273,7 +273,9 @@ async fn show(PolicyShow { repository, endpoints, output }: PolicyShow) -> Resul
     out!("{}{}", quotas_table(&policies, colour), retentions_table(&policies, colour));
     out!("{}", schema1_table(&policies, colour));
     out!("{}", trash_table(&policies, colour));
-    out!("{}", sources_table(&policies, colour));
+    if repository.is_some() {
+        out!("{}", sources_table(&policies, colour));
+    }
     if let Some(prefix) = moving_prefix {
         outln!("  a placement change for {} is in progress", describe_prefix(&prefix));
     }
