@@ -83,6 +83,7 @@ impl Command {
             ) => AUDIT_LEVEL,
             Command::OpenStore { bucket: Some(_), .. } => SHARED_BUCKET_LEVEL,
             Command::Dns(_) | Command::SetCertificate(_) => DNS_LEVEL,
+            Command::ReleaseReplicas { .. } => SAFETY_LEVEL,
             Command::Consensus(_) => LEASE_LEVEL,
             Command::Events(change) => change.level(),
             Command::CountPulls(_) | Command::Trash(_) | Command::Auth(AuthChange::Identity(_)) => MANAGEMENT_LEVEL,
