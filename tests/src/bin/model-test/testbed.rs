@@ -81,7 +81,7 @@ impl Testbed {
                 let prefix = if is_shared { "shared" } else { region.name };
                 settings.extend(minio.settings(BUCKET, prefix));
                 settings.push(("storage.bucket_shared", is_shared.to_string()));
-                stores.push(directory.join("objects").join(BUCKET).join(prefix).join("data"));
+                stores.push(directory.join("objects").join(BUCKET).join(prefix));
             } else {
                 stores.push(region.data().join("blobs/data"));
             }
@@ -176,7 +176,7 @@ impl Testbed {
     /// Deletes the blob files whose digest starts with a hex digit up to `last`.
     pub(crate) fn delete_blob_files(&self, region: usize, last: char) {
         let store = &self.stores[region];
-        self.note(format!("rm -rf {}/sha256/[0-{last}]*/*", store.display()));
+        self.note(format!("rm -rf {}/**/sha256/[0-{last}]*/*", store.display()));
         let end = format!("sha256:{last}g");
         blob_files(store).iter().filter(|(digest, _)| *digest < end).for_each(|(_, path)| remove(path));
     }
