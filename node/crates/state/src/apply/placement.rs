@@ -20,7 +20,7 @@ use super::replicas::BlobInfo;
 use super::{ApplyContext, ApplyError, ApplyResult};
 use crate::level::{PLACEMENT_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{InvalidCommand, Outcome};
-use crate::rows::{Blob, Link, Placement, PlacementMove, RegionState};
+use crate::rows::{Blob, Link, Placement, PlacementMove, Policy, RegionState};
 use crate::table::Error;
 use crate::table::placement::BlobPlacementRow;
 use crate::table::read::{Direction, ReadState, decode, parse_key};
@@ -101,7 +101,11 @@ impl ApplyContext<'_> {
             return Err(InvalidCommand::MoveInProgress { prefix }.into());
         }
         let Placement::Regions(listed) = placement else { return Ok(()) };
-        for region in listed {
+        // A parent's placement can still list regions that have left.
+        let parent = Policy::prefixes(prefix).nth(1).filter(|_| self.meta.format_level >= SAFETY_LEVEL);
+        let parent = parent.map(|parent| self.state.effective_placement(parent)).transpose()?;
+        let is_inherited = parent.is_some_and(|(_, inherited)| inherited == *placement);
+        for region in listed.iter().filter(|_| !is_inherited) {
             if self.require_region(*region)?.state == RegionState::Leaving
                 || self.state.decommission(*region)?.is_some()
             {

@@ -70,3 +70,17 @@ fn placements_of_a_lost_region_can_be_repaired_one_by_one() {
         assert!(fixture.view().placement(&repo(prefix)).unwrap().1.includes(RegionId(1)));
     }
 }
+
+#[test]
+fn placement_that_lists_a_removed_region_can_be_inherited() {
+    let inherit = Inherit { placement: true, ..Inherit::default() };
+    for change in [SetPolicy { inherit, ..policy("team") }, SetPolicy { remove: true, ..policy("team") }] {
+        let mut fixture = Fixture::three_regions();
+        let parent = Placement::Regions([RegionId(1), RegionId(3)].into());
+        set(&mut fixture, SetPolicy { placement: Some(parent.clone()), ..policy("") });
+        set(&mut fixture, placed("team", 2));
+        fixture.run_ok(Command::RemoveRegion { region: RegionId(3), force: true });
+        set(&mut fixture, change);
+        assert_eq!(fixture.view().placement(&repo("team")).unwrap(), (String::new(), parent));
+    }
+}
