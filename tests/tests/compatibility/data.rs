@@ -94,6 +94,9 @@ async fn backup_of_36cb10a3_restores() {
 
 /// The fourth region is new, so it applies the whole old log.
 async fn dev_continues_with_another_region(commit: &str) {
+    // Each release adds two clusters to this suite, and a small machine cannot start them all at once.
+    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let _turn = TURN.lock().await;
     let (unpacked, ports) = (release::unpack(commit), Ports::reserve(8));
     let (data, log) = (unpacked.path().join("dev"), unpacked.path().join("dev.log"));
     let mut kept: Value =

@@ -14,7 +14,8 @@ use crate::commands::token::issue_token;
 use crate::failure::{Exit, Failure};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// All nodes must answer in the same round, also on a busy machine.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Long enough for a node to replay a large Raft log.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
