@@ -168,7 +168,8 @@ mod tests {
         assert_eq!(open_to(&CallerIdentity::Removed(NodeId(2))), public, "a removed node has only public access");
         let node = open_to(&CallerIdentity::Node(NodeId(2)));
         let admin = |open: &[&str]| open.iter().filter(|method| method.starts_with("Admin/")).count();
-        assert_eq!(admin(&node), 8, "a node must not have operator access: {node:?}");
+        assert!(node.contains(&"Admin/ConfirmRestore"), "a node forwards the confirmation to its peers");
+        assert_eq!(admin(&node), 9, "a node must not have operator access: {node:?}");
         assert_eq!(
             open_to(&CallerIdentity::UnconfirmedNode(NodeId(2))),
             public,
