@@ -96,7 +96,7 @@ impl Target {
                 let mut cursor = None;
                 while let Some(page) = repository.ledger.next_deleted(&mut cursor).await? {
                     for reference in page {
-                        if repository.judge(&reference).await? == Verdict::Sent {
+                        if repository.check_ownership(&reference).await? == Verdict::Sent {
                             report(Effect::Delete(reference));
                         }
                     }

@@ -84,7 +84,7 @@ impl Repository<'_> {
         if is_remembered { Ok(()) } else { self.ledger.forget(reference).await }
     }
 
-    pub(super) async fn judge(&self, reference: &Reference) -> Result<Verdict, Error> {
+    pub(super) async fn check_ownership(&self, reference: &Reference) -> Result<Verdict, Error> {
         let Some(theirs) = self.remote_digest(reference.clone()).await? else { return Ok(Verdict::Absent) };
         Ok(match reference {
             // An interrupted deletion can leave the placeholder behind.
@@ -157,7 +157,7 @@ impl Repository<'_> {
     }
 
     async fn delete(&self, reference: &Reference) -> Result<Verdict, Error> {
-        let verdict = self.judge(reference).await?;
+        let verdict = self.check_ownership(reference).await?;
         if verdict == Verdict::InUse
             || exists(&self.target.context.confirm_claim(&self.target.row).await?, self.local, reference)?
         {

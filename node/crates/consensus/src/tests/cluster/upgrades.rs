@@ -2,7 +2,7 @@
 
 use domain::NodeId;
 use runtime::Tasks;
-use state::command::RemoteChange;
+use state::command::SetPolicy;
 use state::outcome::Refusal;
 use state::{Command, FORMAT_LEVEL};
 
@@ -12,7 +12,7 @@ use crate::{Config, Handle, ProposeError, bootstrap};
 
 /// A command that needs the newest level.
 fn newest_level_command() -> Command {
-    Command::Remote(RemoteChange::AdvanceCleanup)
+    Command::SetPolicy(SetPolicy { strict_residency: Some(false), ..SetPolicy::default() })
 }
 
 fn active_level(node: &TestNode) -> u32 {
