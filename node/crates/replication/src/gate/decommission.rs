@@ -1,5 +1,8 @@
-//! Drives a decommission on the leader. `apply` checks the rows of each page of blobs, and the leader proposes a page
-//! only after other regions have confirmed the replicas that those rows promise.
+//! Drives a decommission on the leader. Other regions first confirm the replicas that their rows list, in one scan of
+//! all blobs. `apply` then checks the rows, and waits for last replicas. Those are verified as they are fetched.
+//!
+//! The scan has its own cursor. Each push to the leaving region rewinds that of `apply`, so steps that waited for
+//! other regions would never reach the end.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,6 +13,7 @@ use domain::injected::{Bug, is_active};
 use domain::limits::DECOMMISSION_BLOBS_MAX;
 use domain::{Digest, RegionId};
 use futures_util::future::join_all;
+use runtime::clock::{self, Instant};
 use state::command::Command;
 use state::outcome::{Outcome, Refusal};
 use state::rows::{Decommission, Holder, ReplicaAccess};
@@ -24,7 +28,11 @@ use crate::model::findings::ConfirmOptions;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between pages, so that other proposals are not starved.
-const PAGE_PAUSE: Duration = Duration::from_millis(10);
+const PAGE_PAUSE: Duration = Duration::from_millis(20);
+/// A scan stays valid for this many times its duration, and at least for the minimum.
+const VALIDITY_PER_SCAN: u32 = 10;
+const VALIDITY_MIN: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A region is excluded for the rest of the decommission, so one failed call must not be enough.
 const PROBE_ATTEMPTS: u32 = 3;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -66,33 +74,50 @@ impl Handover {
     }
 }
 
-/// Reads the blobs of the next step, which ends at the first last replica, and those of them that need confirmation.
-fn read_page(view: &View, region: RegionId, progress: &Decommission) -> Result<(Vec<Digest>, Vec<Handover>), Error> {
-    let mut page = Vec::new();
+/// Reads the blobs of one page that need confirmation, and the start of the next page.
+fn read_page(
+    view: &View,
+    region: RegionId,
+    excluded: &[RegionId],
+    from: Option<Digest>,
+) -> Result<(Vec<Handover>, Option<Digest>), Error> {
+    let mut page = view.blobs_from(from.as_ref(), DECOMMISSION_BLOBS_MAX + 1)?;
+    let next = if page.len() > DECOMMISSION_BLOBS_MAX { page.pop().map(|(digest, _)| digest) } else { None };
     let mut handovers = Vec::new();
-    for (digest, blob) in view.blobs_from(progress.next.as_ref(), DECOMMISSION_BLOBS_MAX)? {
-        page.push(digest);
-        if blob.references == 0 || is_active(Bug::LeaveWithLast) {
-            continue;
-        }
-        match Handover::read(view, region, &progress.unreachable, digest)? {
-            Some(handover) if handover.is_last_by_rows => break,
-            handover => handovers.extend(handover),
+    for (digest, blob) in page {
+        if blob.references > 0 && !is_active(Bug::LeaveWithLast) {
+            handovers.extend(Handover::read(view, region, excluded, digest)?.filter(|blob| !blob.is_last_by_rows));
         }
     }
-    Ok((page, handovers))
+    Ok((handovers, next))
+}
+
+/// This leader's scan for one decommission.
+struct Confirmation {
+    region: RegionId,
+    /// The regions whose replicas do not count, sorted.
+    excluded: Vec<RegionId>,
+    /// When the regions' health was last checked.
+    probed: Instant,
+    started: Instant,
+    next: Option<Digest>,
+    /// Set once the scan is complete. A decommission that lasts longer needs a new scan.
+    valid_until: Option<Instant>,
 }
 
 /// Runs until shutdown.
 pub(crate) async fn run(gate: Arc<Gate>) {
     let work = async {
+        let mut confirmation = None;
         loop {
             let mut pass = Pass::default();
-            let result = gate.advance_decommission(&mut pass).await;
+            let result = gate.advance_decommission(&mut confirmation, &mut pass).await;
+            let is_waiting = confirmation.is_none() || pass.kept.cause.is_some();
             gate.publish(Scan::Decommission, pass);
-            let has_advanced =
-                result.inspect_err(|error| debug!(%error, "decommission step failed; will retry")).unwrap_or(false);
-            tokio::time::sleep(if has_advanced { PAGE_PAUSE } else { POLL_INTERVAL }).await;
+            if let Err(error) = result {
+                debug!(%error, "decommission step failed; will retry");
+            }
+            tokio::time::sleep(if is_waiting { POLL_INTERVAL } else { PAGE_PAUSE }).await;
         }
     };
     gate.context.tasks.token().run_until_cancelled(work).await;
@@ -162,36 +187,76 @@ impl Gate {
         handovers.iter().find(is_unconfirmed).map(|blob| (blob.digest, blob.size))
     }
 
-    /// Proposes at most one step. Returns true if it did.
-    async fn advance_decommission(&self, pass: &mut Pass) -> Result<bool, BoxError> {
-        let reads = &self.metadata.reads;
-        if !reads.quorum().is_leader || !reads.quorum().has_quorum {
-            return Ok(false);
+    /// Continues the previous scan, unless it has expired or relied on a region that no longer counts.
+    async fn current_scan(
+        &self,
+        previous: Option<Confirmation>,
+        region: RegionId,
+        mut excluded: Vec<RegionId>,
+    ) -> Result<Confirmation, Error> {
+        let previous =
+            previous.filter(|scan| scan.region == region && scan.valid_until.is_none_or(|until| clock::now() < until));
+        let probed = previous.as_ref().map(|scan| scan.probed).filter(|at| clock::now() < *at + PROBE_INTERVAL);
+        excluded.extend(previous.iter().flat_map(|scan| &scan.excluded));
+        if probed.is_none() {
+            let unhealthy = self.unhealthy_regions(&[&excluded[..], &[region]].concat()).await?;
+            excluded.extend(unhealthy.into_iter().map(|(region, _)| region));
         }
-        let active = reads.local_view()?.regions()?.into_iter().find_map(|row| Some((row.id, row.decommission?)));
-        let Some((region, mut progress)) = active else { return Ok(false) };
-        let unhealthy = self.unhealthy_regions(&[&progress.unreachable[..], &[region]].concat()).await?;
-        progress.unreachable.extend(unhealthy.into_iter().map(|(region, _)| region));
-        let Decommission { next: from, unreachable } = progress.clone();
-        let view = reads.local_view()?;
-        if view.decommission_blocker(region, &unreachable)?.is_some() {
-            return Ok(false);
-        }
-        let (mut page, handovers) = blocking(move || read_page(&view, region, &progress)).await?;
+        let probed = probed.unwrap_or_else(clock::now);
+        excluded.sort_unstable();
+        excluded.dedup();
+        Ok(match previous.filter(|scan| scan.excluded == excluded) {
+            Some(scan) => Confirmation { probed, ..scan },
+            None => Confirmation { region, excluded, probed, started: clock::now(), next: None, valid_until: None },
+        })
+    }
+
+    async fn confirm_page(&self, scan: &mut Confirmation, pass: &mut Pass) -> Result<(), Error> {
+        let view = self.metadata.reads.local_view()?;
+        let Confirmation { region, next: from, .. } = *scan;
+        let excluded = scan.excluded.clone();
+        let (handovers, next) = blocking(move || read_page(&view, region, &excluded, from)).await?;
+        scan.next = next;
         if let Some((blocker, size)) = self.first_unconfirmed(handovers, &mut pass.evidence).await {
-            page.retain(|digest| *digest < blocker);
+            scan.next = Some(blocker);
             let cause = || format!("{} cannot leave until another region confirms {blocker}", self.region_name(region));
             pass.kept.defer(blocker, size, cause);
         }
-        // The command counts blobs, and some may have been collected meanwhile.
-        let current = reads.local_view()?.blobs_from(from.as_ref(), DECOMMISSION_BLOBS_MAX)?;
-        let blobs = u32::try_from(current.partition_point(|(digest, _)| Some(digest) <= page.last()))?;
-        if blobs == 0 && !current.is_empty() {
-            return Ok(false);
+        if scan.next.is_none() {
+            let now = clock::now();
+            scan.valid_until = Some(now + VALIDITY_MIN.max((now - scan.started) * VALIDITY_PER_SCAN));
         }
+        Ok(())
+    }
+
+    /// Confirms one page, or proposes one step.
+    async fn advance_decommission(
+        &self,
+        confirmation: &mut Option<Confirmation>,
+        pass: &mut Pass,
+    ) -> Result<(), BoxError> {
+        let reads = &self.metadata.reads;
+        let previous = confirmation.take();
+        if !reads.quorum().is_leader || !reads.quorum().has_quorum {
+            return Ok(());
+        }
+        let active = reads.local_view()?.regions()?.into_iter().find_map(|row| Some((row.id, row.decommission?)));
+        let Some((region, progress)) = active else { return Ok(()) };
+        let scan = confirmation.insert(self.current_scan(previous, region, progress.unreachable).await?);
+        if scan.valid_until.is_none() {
+            return Ok(self.confirm_page(scan, pass).await?);
+        }
+        let unreachable = scan.excluded.clone();
+        let progress = reads.local_view()?.region(region)?.and_then(|row| row.decommission);
+        let Some(Decommission { next: from, .. }) = progress else { return Ok(()) };
+        if reads.local_view()?.decommission_blocker(region, &unreachable)?.is_some() {
+            return Ok(());
+        }
+        let blobs = u32::try_from(DECOMMISSION_BLOBS_MAX)?;
         let command = Command::AdvanceDecommission { region, from, blobs, unreachable };
         let applied = self.metadata.writes.propose(Origin::system(), command).await?;
         if let Outcome::DecommissionAborted(reason) = applied.outcome {
+            *confirmation = None;
             let first = if let Refusal::LastReplicas { digests, .. } = &reason { digests.first() } else { None };
             warn!(
                 code = "region_leave_blocked",
@@ -201,6 +266,6 @@ impl Gate {
                 "decommission cancelled because it would lose data"
             );
         }
-        Ok(true)
+        Ok(())
     }
 }
