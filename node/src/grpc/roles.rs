@@ -73,7 +73,7 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
         "Hello" => RequiredAccess::Anonymous,
         "Diagnose" => RequiredAccess::NodeOr(Role::View),
         "DebugInfo" => RequiredAccess::NodeOr(Role::Operate),
-        "NodeStatus" | "LookAround" => RequiredAccess::NodeOr(Role::View),
+        "NodeStatus" | "LookAround" | "ReportPulls" => RequiredAccess::NodeOr(Role::View),
         "ClusterStatus" | "SurveyPolicy" | "ImageStatus" | "ShowPolicies" | "SurveyRetention" | "Removals"
         | "TagHistory" | "Comparison" | "ShowTrust" | "ShowAccess" | "Audit" | "ShowDns" => {
             RequiredAccess::Operator(Role::View)
@@ -169,7 +169,7 @@ mod tests {
         let node = open_to(&CallerIdentity::Node(NodeId(2)));
         let admin = |open: &[&str]| open.iter().filter(|method| method.starts_with("Admin/")).count();
         assert!(node.contains(&"Admin/ConfirmRestore"), "a node forwards the confirmation to its peers");
-        assert_eq!(admin(&node), 9, "a node must not have operator access: {node:?}");
+        assert_eq!(admin(&node), 10, "a node must not have operator access: {node:?}");
         assert_eq!(
             open_to(&CallerIdentity::UnconfirmedNode(NodeId(2))),
             public,

@@ -126,6 +126,7 @@ admin_methods! {
     set_policy(SetPolicyRequest) -> SetPolicyResponse = policy::set(services?, caller.origin, request).await;
     show_policies(ShowPoliciesRequest) -> ShowPoliciesResponse = policy::show(services?, request).await;
     preview_change(PreviewChangeRequest) -> PreviewChangeResponse = admin::preview::current(services?, request).await;
+    report_pulls(ReportPullsRequest) -> ReportPullsResponse = Ok(admin::preview::report_pulls(services?).await);
     survey_policy(PreviewPolicyRequest) -> PreviewPolicyResponse = policy::dry_run(services?, request).await;
     survey_retention(PreviewRetentionRequest) -> PreviewRetentionResponse =
         retention::dry_run(services?, request).await;

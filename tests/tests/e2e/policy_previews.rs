@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use tests::cluster::WAIT_TIMEOUT;
 use tests::image::{Image, Manifest};
+use tests::wait;
 
 use crate::apply_file::report;
 use crate::console_admin::visitor::Visitor;
@@ -146,6 +147,26 @@ async fn recursive_change_deletes_what_it_previewed_and_a_restore_warns() {
     let restore = preview(&fixture, "trash restore team/releases --since 0").await;
     assert_eq!(restore["tag_names"], json!(["old"]));
     assert!(restore["summary"].to_string().contains("to the trash: team/releases:old"), "{restore}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn eviction_preview_includes_the_latest_pulls_of_every_region() {
+    let fixture = Fixture::start(2).await;
+    for (number, tag) in [(1, "first"), (2, "second"), (3, "third")] {
+        let image = Image::new(number, &[10_000]);
+        fixture.cluster.at(0).push_image_with_retries("ci/app", tag, &image, WAIT_TIMEOUT).await.unwrap();
+    }
+    for (region, tag) in [(0, "first"), (1, "second")] {
+        fixture.cluster.at(region).manifest("ci/app", tag).await.unwrap();
+    }
+    let command = "policy set ci --retention size=25KB";
+    assert_eq!(preview(&fixture, command).await["deletions"][0]["tag"], "third");
+    fixture.cli.run(command).await;
+    let remaining = wait::until("the eviction", WAIT_TIMEOUT, || async {
+        let tags = fixture.cluster.at(0).tags("ci/app").await.unwrap();
+        if tags.len() < 3 { Ok(tags) } else { Err(format!("{tags:?}")) }
+    });
+    assert_eq!(remaining.await, ["first", "second"]);
 }
 
 #[tokio::test]

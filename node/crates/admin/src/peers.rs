@@ -14,8 +14,8 @@ use tonic::{Code, Request, Status};
 use crate::error::{Error, ErrorKind, LEADER_HINT};
 use crate::phase::Services;
 use crate::types::{
-    ConfirmRestoreRequest, NodeStatusRequest, NodeStatusResponse, TransferLeaderRequest, TransferLeaderResponse,
-    UnconfirmedStore,
+    ConfirmRestoreRequest, NodeStatusRequest, NodeStatusResponse, ReportPullsRequest, TransferLeaderRequest,
+    TransferLeaderResponse, UnconfirmedStore,
 };
 
 /// Timeout for a status request to another node.
@@ -58,6 +58,14 @@ pub(crate) async fn forward_confirmation(
         Ok(Ok(response)) => response.into_inner().stores.pop().ok_or_else(|| "it is not a member".to_owned()),
         Ok(Err(status)) => Err(root_cause(&status)),
         Err(_) => Err(format!("no response within {} s", CONFIRM_TIMEOUT.as_secs())),
+    }
+}
+
+/// Asks another node to report its pulls. A node that is down, or of an older release, reports none.
+pub(crate) async fn request_pull_report(services: &Services, node: NodeId, timeout: Duration) {
+    if let Some(channel) = services.metadata.channel(node, ChannelClass::Forward) {
+        let _result =
+            tokio::time::timeout(timeout, AdminClient::new(channel).report_pulls(ReportPullsRequest {})).await;
     }
 }
 

@@ -9,6 +9,8 @@ mod replicas;
 mod scan;
 mod wording;
 
+use std::time::Duration;
+
 use consensus::ReadConsistency;
 use domain::RepositoryName;
 use futures_util::future::join_all;
@@ -19,12 +21,15 @@ use tokio::task::spawn_blocking;
 
 use self::scan::Findings;
 use crate::error::Error;
-use crate::peers::fetch_status;
+use crate::peers::{fetch_status, request_pull_report};
 use crate::phase::Services;
 use crate::policy::explain_refusal;
+use crate::types::ReportPullsResponse;
 use crate::visibility::Visibility;
 
 const POLICY_CHANGES_MAX: usize = 10_000;
+/// How long a preview waits for a node to report its pulls.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Catches up with the leader if there is one, and previews the change.
 pub async fn current(services: &Services, request: PreviewChangeRequest) -> Result<PreviewChangeResponse, Error> {
@@ -37,6 +42,9 @@ pub async fn local(services: &Services, request: PreviewChangeRequest) -> Result
     if request.policies.len() > POLICY_CHANGES_MAX {
         let message = format!("cannot preview more than {POLICY_CHANGES_MAX} changes of policies");
         return Err(Error::invalid(message, "make the change in several parts"));
+    }
+    if depends_on_pulls(services, &request) {
+        collect_pulls(services).await?;
     }
     let view = services.metadata.local_view()?;
     let scan = move || match request.policies.as_slice() {
@@ -52,6 +60,30 @@ pub async fn local(services: &Services, request: PreviewChangeRequest) -> Result
         ));
     }
     Ok(wording::describe(findings))
+}
+
+fn depends_on_pulls(services: &Services, request: &PreviewChangeRequest) -> bool {
+    let mut rules = request.policies.iter().filter_map(|change| change.retention.as_ref());
+    services.registry.is_tracking_pulls() || rules.any(|rule| rule.size_bytes.is_some())
+}
+
+/// Nodes report pulls in batches. A batch that arrived after the preview would change the order of eviction.
+async fn collect_pulls(services: &Services) -> Result<(), Error> {
+    if !services.metadata.quorum().has_quorum {
+        return Ok(());
+    }
+    let nodes = services.metadata.local_view()?.nodes()?;
+    let peers = nodes.iter().filter(|node| !node.removed && node.id != services.metadata.identity().node);
+    let requests = peers.map(|node| request_pull_report(services, node.id, REPORT_TIMEOUT));
+    tokio::join!(join_all(requests), report_pulls(services));
+    services.metadata.view(ReadConsistency::Pull, None).await?;
+    Ok(())
+}
+
+/// Writes this node's unreported pulls to the log, if that is possible in time.
+pub async fn report_pulls(services: &Services) -> ReportPullsResponse {
+    let _elapsed = tokio::time::timeout(REPORT_TIMEOUT, services.registry.report_pulls()).await;
+    ReportPullsResponse {}
 }
 
 /// Warns about the images that rules would delete after a restore from the trash.

@@ -52,9 +52,10 @@ pub use proto::admin::{
     AddMirrorRequest, AddUpstreamRequest, ChangeImportRequest, ChangeMirrorRequest, ChangeRemoteResponse,
     CutoverImport, ExportRun, FinishImport, ImportSettings, ImportStatus, MirrorSettings, MirrorStatus,
     PlanImportResponse, PreviewChangeRequest, PreviewChangeResponse, RemoteConnection, RemoteOverview, RemoteProblem,
-    RemoteSummary, RemoveUpstreamRequest, ShowImportsRequest, ShowImportsResponse, ShowMirrorsRequest,
-    ShowMirrorsResponse, ShowUpstreamsRequest, ShowUpstreamsResponse, StartImportRequest, UpstreamSettings,
-    UpstreamStatus, WarmUpstreamRequest, WarmUpstreamResponse, change_import_request, change_mirror_request,
+    RemoteSummary, RemoveUpstreamRequest, ReportPullsRequest, ReportPullsResponse, ShowImportsRequest,
+    ShowImportsResponse, ShowMirrorsRequest, ShowMirrorsResponse, ShowUpstreamsRequest, ShowUpstreamsResponse,
+    StartImportRequest, UpstreamSettings, UpstreamStatus, WarmUpstreamRequest, WarmUpstreamResponse,
+    change_import_request, change_mirror_request,
 };
 
 #[cfg(test)]

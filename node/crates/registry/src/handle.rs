@@ -10,8 +10,8 @@ use credentials::Signer;
 use domain::fair_share::Client;
 use domain::{ByteRange, Digest, NodeId, Reference, RegionName, RepositoryName, Revision, Tag};
 use replication::handle::FetchError;
-use runtime::Tasks;
 use runtime::histogram::HistogramSnapshot;
+use runtime::{TaskKind, Tasks};
 use state::access::AccessControl;
 use state::command::AuthChange;
 use state::rows;
@@ -430,6 +430,22 @@ impl Handle {
     /// Counts a client's successful request for a manifest.
     pub fn count_pull(&self, repository: RepositoryName, digest: Digest, kind: PullKind) {
         self.inner.pull_counts.record(repository, digest, kind);
+    }
+
+    /// True if a retention policy or a cache uses pull times.
+    pub fn is_tracking_pulls(&self) -> bool {
+        self.inner.manifests.pulls.is_enabled()
+    }
+
+    /// Reports the buffered pulls now. What fails stays buffered for the next periodic report.
+    pub async fn report_pulls(&self) {
+        let inner = self.inner.clone();
+        let report = async move {
+            let _result = inner.pull_counts.flush().await;
+            inner.manifests.pulls.report(&inner.metadata).await;
+        };
+        // A cancelled report would lose the pulls that it has taken from the buffer.
+        self.inner.ingester.tasks.run_to_completion(TaskKind::Request, "report pulls", report).await;
     }
 
     /// Reports the remaining pull counts before shutdown. Takes at most two seconds.

@@ -167,7 +167,7 @@ pub(crate) struct Manifests {
     serve_stale_head: bool,
     verifier: verify::BodyVerifier,
     pub(crate) durability_waits: DurationHistogram,
-    pulls: PullTracker,
+    pub(crate) pulls: PullTracker,
 }
 
 impl Manifests {

@@ -143,7 +143,7 @@ impl PullCounter {
     }
 
     /// Sends only as many reports as are due at the start, so that steady pulls cannot keep it running.
-    async fn flush(&self) -> Result<(), ProposeError> {
+    pub(crate) async fn flush(&self) -> Result<(), ProposeError> {
         if self.metadata.reads.format_level() < MANAGEMENT_LEVEL {
             self.buffer.lock().pending.clear();
             return Ok(());

@@ -46,12 +46,18 @@ struct Inner {
     sequence: AtomicU64,
     pending: Mutex<Manifests>,
     flush: Notify,
+    /// Held during a report, so that reports stay in order.
+    reporting: tokio::sync::Mutex<()>,
 }
 
 impl PullTracker {
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.inner.is_enabled.load(Ordering::Relaxed)
+    }
+
     /// Does nothing unless a retention policy or cache uses pull times.
     pub(crate) fn record(&self, repository: &RepositoryName, digest: Digest) {
-        if !self.inner.is_enabled.load(Ordering::Relaxed) {
+        if !self.is_enabled() {
             return;
         }
         let mut pending = self.inner.pending.lock();
@@ -83,15 +89,17 @@ impl PullTracker {
                 },
             }
             last = clock::now();
-            let pending: Manifests = std::mem::take(&mut *self.inner.pending.lock());
-            if !pending.is_empty() {
-                self.report(&metadata, pending).await;
-            }
+            self.report(&metadata).await;
         }
     }
 
     /// Proposes the pulls that are due. A failed batch is buffered for the next report.
-    async fn report(&self, metadata: &MetadataClient, pending: Manifests) {
+    pub(crate) async fn report(&self, metadata: &MetadataClient) {
+        let _reporting = self.inner.reporting.lock().await;
+        let pending: Manifests = std::mem::take(&mut *self.inner.pending.lock());
+        if pending.is_empty() {
+            return;
+        }
         let reads = metadata.reads.clone();
         let Ok(Ok(due)) = blocking(move || select_due(&reads.local_view()?, pending)).await else { return };
         for manifests in due.chunks(REPORT_DIGESTS_MAX) {
