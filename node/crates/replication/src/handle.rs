@@ -48,9 +48,6 @@ use crate::{backfill, reconcile};
 
 const PRESIGNED_URL_TTL: Duration = Duration::from_mins(15);
 
-/// Timeout for checking a blob's only replica in another region.
-const LAST_REPLICA_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Transfer statistics for one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct PeerThroughput {
@@ -371,30 +368,18 @@ impl Handle {
         digests: &[Digest],
         options: CheckOptions,
     ) -> Result<Vec<ReplicaCondition>, String> {
-        let Services { context, health, .. } = self.services.as_ref();
-        if node != context.cluster.node() {
-            return network::check(context, node, digests, options).await.map_err(|error| error.to_string());
-        }
-        health.check_all(digests, options).await.map_err(|error| error.to_string())
+        self.services.health.check_at(node, digests, options).await
     }
 
-    /// True if a blob's only replica is known to be corrupt or missing, so that only a new push can restore it. A
-    /// remote replica is checked by its region, and counts as intact if the check times out.
+    /// True if every replica of a blob is known to be corrupt or missing, so that only a new push can restore it.
     pub async fn is_last_replica_corrupt(&self, digest: Digest) -> bool {
-        let Services { context, health, .. } = self.services.as_ref();
-        let Ok((info, bad)) = health.blob_info(&digest) else { return false };
-        match (info.local_replica, &info.holders[..]) {
-            _ if info.shared_replica.is_some() => false,
-            (Some(copy), []) => health.is_suspect(copy) || context.blobs.is_suspect(digest, copy),
-            (None, []) => bad.is_some(),
-            (None, [holder]) if context.cluster.round_trip(*holder).is_some() => {
-                let digests = [digest];
-                let check = network::check(context, *holder, &digests, CheckOptions { deep: false, repair: false });
-                let Ok(Ok(findings)) = tokio::time::timeout(LAST_REPLICA_TIMEOUT, check).await else { return false };
-                matches!(findings[..], [ReplicaCondition::Corrupt | ReplicaCondition::Missing])
-            }
-            _ => false,
-        }
+        self.services.health.damaged_holders(digest).await.is_some()
+    }
+
+    /// Like [`Handle::is_last_replica_corrupt`], before a new replica is recorded. Also has the damaged replicas marked
+    /// as lost, so that their regions fetch the new one and they do not count towards its durability.
+    pub async fn prepare_repair(&self, digest: Digest) -> bool {
+        self.services.health.prepare_repair(digest).await
     }
 
     /// Up to `limit` local replicas that the metadata lists, but that are known to be missing or corrupt.

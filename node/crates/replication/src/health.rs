@@ -28,6 +28,7 @@ mod confirm;
 mod damage;
 pub(crate) mod loss_budget;
 mod quarantine;
+mod reupload;
 
 use loss_budget::LossBudget;
 
@@ -143,13 +144,18 @@ impl ReplicaHealth {
         let stored = replica_ref(*digest, copy, &blob);
         let local = |error: &ReadError| FetchError::Local { digest: *digest, detail: error.to_string() };
         let exists = self.context.blobs.probe(*digest, copy, blob.size).await.map_err(|error| local(&error))?;
+        // A corrupt file exists too. Only reading it again can clear it, or justify its repair.
+        let is_known_corrupt = self.known_damage(*digest, copy) == Some(ReplicaCondition::Corrupt);
+        let deep = deep || repair && is_known_corrupt;
         let read = match (exists, deep) {
             (false, _) => Err(ReadError::Missing),
             (true, false) => Ok(()),
             (true, true) => self.context.blobs.scrub(stored, |_| std::future::ready(())).await,
         };
         let failure = match read {
-            Ok(()) if !deep && self.context.blobs.is_suspect(*digest, copy) => return Ok(ReplicaCondition::Corrupt),
+            Ok(()) if !deep && (is_known_corrupt || self.context.blobs.is_suspect(*digest, copy)) => {
+                return Ok(ReplicaCondition::Corrupt);
+            }
             Ok(()) => {
                 self.record_intact(*digest, copy, deep);
                 return Ok(ReplicaCondition::Intact);

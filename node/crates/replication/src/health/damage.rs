@@ -30,6 +30,10 @@ impl ReplicaHealth {
         }
     }
 
+    pub(crate) fn known_damage(&self, digest: Digest, replica: ReplicaId) -> Option<ReplicaCondition> {
+        self.state.lock().damage.get(&(digest, replica)).copied()
+    }
+
     /// Replaces the missing replicas with the result of a check of the whole store.
     pub(crate) fn record_missing(&self, missing: &[ReplicaRef]) {
         let damage = &mut self.state.lock().damage;

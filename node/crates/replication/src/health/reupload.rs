@@ -1,0 +1,73 @@
+//! Finds the blobs that only a new upload can restore. Clients skip the upload of a blob that the registry claims to
+//! have, so it must not claim these.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use domain::{Digest, NodeId};
+use futures_util::future::join_all;
+
+use super::ReplicaHealth;
+use crate::model::findings::{CheckOptions, ReplicaCondition};
+use crate::peers::network;
+
+/// A client waits for these checks. A replica whose check takes longer counts as intact.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+impl ReplicaHealth {
+    /// Makes a node, possibly this one, check its replicas of `digests`.
+    pub(crate) async fn check_at(
+        self: &Arc<Self>,
+        node: NodeId,
+        digests: &[Digest],
+        options: CheckOptions,
+    ) -> Result<Vec<ReplicaCondition>, String> {
+        if node != self.context.cluster.node() {
+            return network::check(&self.context, node, digests, options).await.map_err(|error| error.to_string());
+        }
+        self.check_all(digests, options).await.map_err(|error| error.to_string())
+    }
+
+    /// The holders of a blob, if the replica of each is corrupt or missing. A local replica without known damage costs
+    /// no I/O. Other regions are asked nearest first, until one has an intact replica.
+    pub(crate) async fn damaged_holders(self: &Arc<Self>, digest: Digest) -> Option<Vec<NodeId>> {
+        let (info, bad) = self.blob_info(&digest).ok()?;
+        let cluster = &self.context.cluster;
+        let mut holders = info.holders;
+        if info.shared_replica.is_some() || info.local_replica.is_none() && holders.is_empty() && bad.is_none() {
+            return None;
+        }
+        if let Some(copy) = info.local_replica {
+            let is_damaged = self.is_suspect(copy)
+                || self.context.blobs.is_suspect(digest, copy)
+                || self.known_damage(digest, copy).is_some() && self.is_damaged_at(cluster.node(), digest, false).await;
+            if !is_damaged {
+                return None;
+            }
+        }
+        holders.sort_by_cached_key(|holder| cluster.round_trip(*holder));
+        for holder in &holders {
+            if cluster.round_trip(*holder).is_none() || !self.is_damaged_at(*holder, digest, false).await {
+                return None;
+            }
+        }
+        holders.extend(info.local_replica.map(|_| cluster.node()));
+        Some(holders)
+    }
+
+    /// True if every replica is damaged. Their regions then mark them as lost, within their loss budgets.
+    pub(crate) async fn prepare_repair(self: &Arc<Self>, digest: Digest) -> bool {
+        let Some(mut holders) = self.damaged_holders(digest).await else { return false };
+        // The upload replaces the local replica.
+        holders.retain(|holder| *holder != self.context.cluster.node());
+        join_all(holders.into_iter().map(|holder| self.is_damaged_at(holder, digest, true))).await;
+        true
+    }
+
+    async fn is_damaged_at(self: &Arc<Self>, node: NodeId, digest: Digest, repair: bool) -> bool {
+        let digests = [digest];
+        let check = self.check_at(node, &digests, CheckOptions { deep: false, repair });
+        let Ok(Ok(findings)) = tokio::time::timeout(TIMEOUT, check).await else { return false };
+        matches!(findings[..], [ReplicaCondition::Corrupt | ReplicaCondition::Missing])
+    }
+}
