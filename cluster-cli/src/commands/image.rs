@@ -125,6 +125,7 @@ fn render_status(name: &str, image: &ImageReplication, colour: bool) -> String {
     let row = |region: &ImageInRegion| {
         let status = match region.complete_ms {
             _ if state.is_broken() => state_cell(state),
+            _ if region.offline => Cell::styled("offline", Style::Warn),
             Some(_) => state_cell(state),
             None if region.excluded => "excluded".into(),
             None if !region.keeps => "on demand".into(),
@@ -200,6 +201,8 @@ pub(crate) struct ImageInRegion {
     pub(crate) cached_blobs: Option<u64>,
     /// Strict residency keeps the image's blobs out of this region.
     pub(crate) excluded: bool,
+    /// The region serves no blob now.
+    pub(crate) offline: bool,
 }
 
 pub(crate) async fn image_replication(endpoints: &Endpoints, image: &Image) -> Result<ImageReplication, Failure> {
@@ -216,8 +219,9 @@ pub(crate) async fn image_replication(endpoints: &Endpoints, image: &Image) -> R
         partial,
         availability,
     } = endpoints.call(READ, &request, Client::image_status).await?;
-    let region = |WireInRegion { region, keeps, held_blobs, held_bytes, complete_ms, cached_blobs, excluded }| {
-        ImageInRegion { region, keeps, held_blobs, held_bytes, complete_ms, cached_blobs, excluded }
+    let region = |wire| {
+        let WireInRegion { region, keeps, held_blobs, held_bytes, complete_ms, cached_blobs, excluded, offline } = wire;
+        ImageInRegion { region, keeps, held_blobs, held_bytes, complete_ms, cached_blobs, excluded, offline }
     };
     let regions = regions.into_iter().map(region).collect();
     Ok(ImageReplication { revision, digest, blobs, bytes, regions, lost_blobs, copies_needed, partial, availability })
@@ -238,6 +242,7 @@ mod tests {
             complete_ms,
             cached_blobs: None,
             excluded: false,
+            offline: false,
         };
         let image = ImageReplication {
             revision: 9,

@@ -1,5 +1,6 @@
 //! `wait`: blocks until an image is replicated, a region is ready, or a replication backlog is empty.
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use clap::Args;
@@ -12,7 +13,7 @@ use crate::client::Endpoints;
 use crate::cluster::{Cluster, RegionState};
 use crate::commands::image::{Image, ImageReplication, image, image_replication};
 use crate::failure::{Exit, Failure};
-use crate::output::{errln, outln, units};
+use crate::output::{outln, units};
 use crate::value_parsers::{duration_ms, region_name};
 
 /// The polling interval starts here and grows with the elapsed time.
@@ -74,11 +75,11 @@ pub(crate) async fn wait(Wait { condition, timeout, endpoints }: Wait) -> Result
     let deadline = started + Duration::from_millis(timeout);
     loop {
         let reason = match check_condition(&endpoints, &condition).await {
-            Ok(None) => {
-                outln!("{}", success_message(&condition));
+            Ok(ControlFlow::Break(message)) => {
+                outln!("{message}");
                 return Ok(());
             }
-            Ok(Some(reason)) => reason,
+            Ok(ControlFlow::Continue(reason)) => reason,
             // Keep waiting during an outage. Other errors are permanent.
             Err(failure) if failure.exit == Exit::Unavailable => failure.message,
             Err(failure) => return Err(failure),
@@ -102,22 +103,23 @@ fn success_message(condition: &Condition) -> String {
     }
 }
 
-/// Returns the reason why the condition is not met yet, or `None` if it is met.
-async fn check_condition(endpoints: &Endpoints, condition: &Condition) -> Result<Option<String>, Failure> {
-    match condition {
+/// Breaks with the message of success, or continues with the reason why the condition is not met yet.
+async fn check_condition(endpoints: &Endpoints, condition: &Condition) -> Result<ControlFlow<String, String>, Failure> {
+    let unmet = match condition {
         Condition::Complete(image, region) => {
             let status = image_replication(endpoints, image).await?;
             let unmet = check_complete(&status, region.as_ref().map(|region| region.as_str()))?;
             if let (None, Some(reason)) = (&unmet, status.state().reason()) {
-                errln!("note: only the stored parts of {image} count: {reason}");
+                return Ok(ControlFlow::Break(format!("only the stored parts of {image} are replicated: {reason}")));
             }
-            Ok(unmet)
+            unmet
         }
-        Condition::Ready(region) => check_ready(&endpoints.cluster().await?, region.as_str()),
+        Condition::Ready(region) => check_ready(&endpoints.cluster().await?, region.as_str())?,
         Condition::Synced(region) => {
-            check_synced(&endpoints.cluster().await?, region.as_ref().map(|region| region.as_str()))
+            check_synced(&endpoints.cluster().await?, region.as_ref().map(|region| region.as_str()))?
         }
-    }
+    };
+    Ok(unmet.map_or_else(|| ControlFlow::Break(success_message(condition)), ControlFlow::Continue))
 }
 
 fn unknown_region_error(region: &str) -> Failure {

@@ -94,6 +94,66 @@ async fn outage_and_loss_of_the_only_holder_are_reported_until_repaired() {
     cluster.at(0).push_image("jp/app", "v1", &image).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_outside_a_strict_placement_do_not_make_an_image_available() {
+    let mut cluster = Cluster::start(3, Options::default()).await;
+    let paris = owner(&cluster);
+    let image = Image::new(1, &[2_000]);
+    cluster.at(0).push_image("eu/app", "v1", &image).await.unwrap();
+    paris.run("wait --for complete=eu/app:v1").await;
+    cluster.kill(2);
+    let status = paris.run("image status eu/app:v1").await;
+    assert_eq!([status.matches("complete").count(), status.matches("offline").count()], [2, 1], "{status}");
+
+    await_success(&paris, "policy set eu --placement tokyo --residency strict").await;
+    await_problem(&paris, "images_unavailable", "eu/app:v1").await;
+    await_metric(&cluster, "longshore_unavailable_images", 1).await;
+    assert_labelled(&cluster, "eu/app", "Unavailable").await;
+    let explained = paris.json("policy explain eu/empty").await.unwrap().remove(0);
+    assert_eq!(explained["regions"][2]["keeps"], true, "{explained}");
+
+    await_success(&paris, "leave tokyo --force").await;
+    let message = await_problem(&paris, "images_unavailable", "--placement paris`").await;
+    let refusal = format!("{:?}", cluster.at(0).start_upload("eu/app").await.unwrap_err());
+    assert!(refusal.contains("cluster-cli status"), "{refusal}");
+    repair_as_printed(&paris, &message).await;
+    cluster.at(0).pull_image("eu/app", "v1", &image).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn push_repairs_a_blob_whose_replicas_are_all_damaged() {
+    let allowed = vec!["copy_lost", "copies_missing", "last_copy_corrupt"];
+    let cluster = Cluster::start(2, Options { allowed, ..Options::default() }).await;
+    let paris = owner(&cluster);
+    for (seed, repository, is_deleted) in [(1, "missing", true), (100, "corrupt", false)] {
+        let image = Image::new(seed, &[300_000]);
+        let digest = image.blobs[1].digest();
+        cluster.at(0).push_image(repository, "v1", &image).await.unwrap();
+        paris.run(&format!("wait --for complete={repository}:v1")).await;
+        for file in cluster.regions.iter().flat_map(|region| region.files(&digest["sha256:".len()..])) {
+            let size = std::fs::metadata(&file).unwrap().len();
+            if is_deleted {
+                std::fs::remove_file(file).unwrap();
+            } else if size >= 300_000 {
+                std::fs::write(file, vec![0; usize::try_from(size).unwrap()]).unwrap();
+            }
+        }
+        paris.try_run("verify --deep").await.unwrap_err();
+        await_problem(&paris, "images_unavailable", &format!("{repository}:v1")).await;
+
+        let registry = cluster.at(0);
+        let head = || HttpRequest::new(Method::HEAD, format!("/v2/{repository}/blobs/{digest}"));
+        wait::until("a request for the upload", WAIT_TIMEOUT, || async {
+            registry.expect(head(), StatusCode::NOT_FOUND).await.map_err(|error| format!("{error:?}"))
+        })
+        .await;
+        registry.push_image_with_retries(repository, "v1", &image, WAIT_TIMEOUT).await.unwrap();
+        cluster.at(1).pull_image_with_retries(repository, "v1", &image, WAIT_TIMEOUT).await.unwrap();
+        await_success(&paris, "verify --deep").await;
+        await_success(&paris, "status --check").await;
+    }
+}
+
 #[tokio::test]
 async fn printed_commands_repair_a_deleted_platform_and_a_full_quota() {
     let cluster = Cluster::start(1, Options::default()).await;

@@ -68,7 +68,7 @@ fn facts(response: &ShowImageResponse) -> String {
 
 fn region_row(ImageRegion { region, state, summary, pulls, .. }: &ImageRegion) -> Vec<Cell> {
     let status = match state.as_str() {
-        "complete" => Cell::styled(summary, Style::Good),
+        "complete" if summary == state => Cell::styled(summary, Style::Good),
         "not_placed" | "partial" => Cell::styled(summary, Style::Dim),
         "lost" | "unavailable" => Cell::styled(summary, Style::Bad),
         "paused" => Cell::styled(format!("{summary} (paused)"), Style::Warn),

@@ -152,6 +152,7 @@ fn count_replicas(
     let (_, policy) = view.policy(name)?;
     response.copies_needed = policy.durability.required_replicas(eligible);
     let resident = view.resident_regions(name.as_str())?;
+    let nodes = view.nodes()?;
     let statuses = regions.iter().map(|region| {
         let RegionTotals { blobs, bytes, last_ms, unassigned } = held.get(&region.id).copied().unwrap_or_default();
         ImageInRegion {
@@ -161,6 +162,7 @@ fn count_replicas(
             held_bytes: bytes,
             cached_blobs: None,
             excluded: resident.as_ref().is_some_and(|resident| !resident.contains(&region.id)),
+            offline: conditions.region_fault(&nodes, region.id).is_some(),
             complete_ms: (blobs == response.blobs && !state.is_broken()).then(|| now_ms.saturating_sub(last_ms)),
         }
     });

@@ -90,12 +90,13 @@ pub fn warnings(services: &Services) -> Result<Vec<Problem>, StateError> {
     let report = services.replication.residency_report();
     let is_leader = services.metadata.quorum().is_leader;
     let is_excluded = zones.excluding(services.metadata.identity().region).next().is_some();
+    let own = &services.metadata.identity().region_name;
     let mut texts = Vec::new();
     if (is_leader || is_excluded) && report.zones.as_ref() != Some(&zones) || is_leader && report.replicas.is_none() {
-        texts.push("the search for layers outside their placement has not finished yet".to_owned());
+        texts.push(format!("{own} is still searching for layers outside their placement"));
     } else if report.temporary > 0 {
         texts.push(format!(
-            "temporary copies remain in this region (blobs: {}); they go once their transfers have ended and \
+            "temporary copies remain in {own} (blobs: {}); they go once their transfers have ended and \
              a region confirms a replica",
             report.temporary
         ));

@@ -40,6 +40,8 @@ codes! {
 
 pub const BLOBS_LOST: &str = CODES[Code::BlobsLost as usize].0;
 pub const PUSHES_BLOCKED: &str = "pushes_blocked";
+/// One node reports these for the whole cluster. Their messages name any region that they concern.
+const CLUSTER_WIDE: [&str; 2] = ["residency_pending", "policy_weaker"];
 
 #[derive(Debug, Serialize)]
 pub struct Problem {
@@ -71,7 +73,8 @@ impl Problem {
 /// Pairs the messages of a node with their codes.
 fn reported(region: &str, messages: &[String], coded: &[NodeProblem]) -> impl Iterator<Item = Problem> {
     messages.iter().enumerate().map(move |(index, message)| {
-        Problem::in_region(Code::Unclassified, region, message).with_code(coded.get(index).map(|problem| &problem.code))
+        let problem = Problem::new(Code::Unclassified, message).with_code(coded.get(index).map(|found| &found.code));
+        Problem { region: (!CLUSTER_WIDE.contains(&problem.code.as_str())).then(|| region.to_owned()), ..problem }
     })
 }
 

@@ -68,12 +68,15 @@ impl Residency {
         let mut urls: Vec<String> = inside.iter().map(|region| self.url(region)).collect();
         urls.retain(|url| leads_inside(url, &others));
         urls.dedup();
-        let advice = if urls.is_empty() {
+        let advice = if inside.is_empty() {
+            "ask an operator to set a new placement; `cluster-cli status` shows how".to_owned()
+        } else if urls.is_empty() {
             "connect to such a region, or ask an operator to give it an http.public_url of its own".to_owned()
         } else {
             format!("use {}", urls.join(" or "))
         };
         let name = if name.is_empty() { "/" } else { name };
+        let names = if inside.is_empty() { "regions that have left the cluster" } else { &names };
         let reason =
             format!("strict residency keeps the layers of `{name}` in {names}, and this is {}", own.region_name);
         Ok(Some(Outside { reason, advice, urls }))

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use domain::{Digest, NodeId, ReplicaId};
+use domain::{Digest, NodeId, RegionId, ReplicaId};
 use proto::admin::DamagedReplica;
-use state::rows::Holder;
+use state::rows::{Holder, Node};
+use state::view::{Error, View};
 
 use crate::types::NodeStatusResponse;
 
@@ -73,6 +74,19 @@ pub(crate) struct Conditions(pub(super) BTreeMap<NodeId, NodeCondition>);
 impl Conditions {
     pub(super) fn of(&self, node: NodeId) -> &NodeCondition {
         self.0.get(&node).unwrap_or(&HEALTHY)
+    }
+
+    /// Why a region serves no blob. Completes a sentence that starts with the region's name.
+    pub(crate) fn region_fault(&self, nodes: &[Node], region: RegionId) -> Option<&'static str> {
+        let members = nodes.iter().filter(|node| node.region == region && !node.removed);
+        members.map(|node| self.of(node.id).read_fault).min().unwrap_or(Some("has no node"))
+    }
+
+    /// True if strict residency lets only regions serve a repository or prefix that cannot do so now.
+    pub(super) fn is_cut_off(&self, view: &View, name: &str) -> Result<bool, Error> {
+        let Some(resident) = view.resident_regions(name)? else { return Ok(false) };
+        let nodes = view.nodes()?;
+        Ok(resident.iter().all(|region| self.region_fault(&nodes, *region).is_some()))
     }
 
     pub(crate) fn has_damage(&self) -> bool {

@@ -23,6 +23,8 @@ pub(crate) enum Fault {
     Damaged,
     /// No node with an intact replica can serve it now.
     Unreachable,
+    /// It could be supplied, but strict residency permits no working region to serve it.
+    CutOff,
     /// The repository does not have it: it was deleted, or never pushed.
     Absent,
 }
@@ -48,6 +50,7 @@ pub(crate) struct Checker<'a> {
     /// The source of a cut-over still supplies what was imported from it.
     has_fallback: bool,
     accepts_sparse: bool,
+    is_cut_off: bool,
     faults: HashMap<Digest, Option<Fault>>,
     /// By manifest: the absent children that clients request from this registry.
     unfetched: HashMap<Digest, BTreeSet<Digest>>,
@@ -66,6 +69,7 @@ impl<'a> Checker<'a> {
             is_cache: view.upstream_of(repository)?.is_some() || view.is_purging(repository.as_str())?,
             has_fallback: !view.fallbacks(repository)?.is_empty(),
             accepts_sparse: view.policy(repository)?.1.sparse,
+            is_cut_off: conditions.is_cut_off(view, repository.as_str())?,
             faults: HashMap::new(),
             unfetched: HashMap::new(),
         })
@@ -98,6 +102,7 @@ impl<'a> Checker<'a> {
         };
         Ok(match fault {
             _ if is_unneeded => ImageState::Available,
+            Fault::CutOff => ImageState::Unavailable,
             _ if self.is_refetchable(&parent)? => ImageState::PartlyCached,
             Fault::Absent if child.missing && self.accepts_sparse => ImageState::Sparse,
             Fault::Absent => ImageState::MissingLayers,
@@ -107,7 +112,7 @@ impl<'a> Checker<'a> {
 
     /// The fault of a manifest or blob, and the manifests that it breaks. `None` if it breaks none.
     pub(crate) fn breakage(&mut self, digest: Digest) -> Result<Option<(Fault, Vec<Digest>)>, Error> {
-        if self.is_cache {
+        if self.is_cache && !self.is_cut_off {
             return Ok(None);
         }
         let Some(fault) = self.fault(digest)? else { return Ok(None) };
@@ -125,7 +130,9 @@ impl<'a> Checker<'a> {
             return Ok(*known);
         }
         let fault = if self.view.link(self.repository, &digest)?.is_some_and(|link| link.present) {
-            blob_fault(self.view, self.conditions, &digest)?
+            let fault = blob_fault(self.view, self.conditions, &digest)?;
+            let has_source = fault.is_none() || self.is_cache || self.has_fallback && fault == Some(Fault::Unreachable);
+            if self.is_cut_off && has_source { Some(Fault::CutOff) } else { fault }
         } else {
             self.view.manifest(self.repository, &digest)?.is_none().then_some(Fault::Absent)
         };

@@ -83,6 +83,24 @@ fn quota_argument(quota: Quota) -> String {
     quota.bytes.map(domain::units::exact_size).into_iter().chain(counts).join(",")
 }
 
+/// Offers to add a region to a placement. The current regions stay in it, so that they keep their replicas.
+pub(super) fn widen_placement<'a>(
+    prefix: &str,
+    placed: impl Iterator<Item = &'a Region>,
+    added: &'a Region,
+    is_resident: bool,
+    flags: &str,
+) -> String {
+    let names = placed.chain([added]).map(|region| &region.name).join(",");
+    // Only the operator knows which other region may have the data.
+    let condition = if is_resident {
+        format!(". Its residency is strict. If {} may store its layers,", added.name)
+    } else {
+        ", or".to_owned()
+    };
+    format!("{condition} run `cluster-cli policy set '{prefix}' --placement {names}{flags}`")
+}
+
 /// The regions that store blobs, each with the reason why it cannot acknowledge a replica now.
 struct Capacity {
     regions: Vec<(Region, Option<&'static str>)>,
@@ -128,13 +146,10 @@ impl Capacity {
         let working = self.regions.iter().find(|(_, fault)| fault.is_none());
         let flags = match (have, working) {
             (0, None) => return Some(cause),
-            // Only the operator knows which other region may have the data.
-            (0, _) if is_resident => return Some(format!("{cause}; its residency is strict")),
-            // The current regions stay in the placement, so that they keep their replicas.
-            (0, Some(working)) => {
-                let names = placed().chain([working]).map(|(region, _)| &region.name).join(",");
-                let is_enough = faults.is_empty() && need == 1;
-                format!("--placement {names}{}", if is_enough { "" } else { " --durability local" })
+            (0, Some((working, _))) => {
+                let flags = if faults.is_empty() && need == 1 { "" } else { " --durability local" };
+                let placed = placed().map(|(region, _)| region);
+                return Some(cause + &widen_placement(prefix, placed, working, is_resident, flags));
             }
             (1, _) => "--durability local".to_owned(),
             _ => format!("--durability {}", Durability::AtLeast(have)),

@@ -6,12 +6,12 @@ use domain::{Digest, NodeId, RegionId, RepositoryName};
 use health::units::{bytes, count, thousands};
 use itertools::Itertools as _;
 use proto::admin::{AvailabilityStatus, Problem, RegionStatus};
-use state::rows::RegionState;
+use state::rows::{Region, RegionState};
 use state::view::{Error, View};
 
 use super::conditions::Conditions;
 use super::content::{Dependents, Fault, PARENTS_MAX};
-use super::pushes::blocked_prefixes;
+use super::pushes::{blocked_prefixes, widen_placement};
 use crate::problem::ProblemCode;
 
 /// Images or prefixes that messages name, and that the status lists.
@@ -57,6 +57,8 @@ struct Group {
     untagged: BTreeSet<String>,
     /// A deleted part that the trash still has.
     restorable: Option<String>,
+    /// The first repository with an affected tag.
+    repository: Option<RepositoryName>,
 }
 
 #[derive(Default)]
@@ -79,6 +81,9 @@ impl Findings {
         let found = Dependents::of(view, repository, broken, IMAGES_MAX.saturating_sub(group.tagged.len()))?;
         self.is_truncated |= found.is_truncated;
         group.tagged.extend(found.tags.iter().map(|tag| format!("{repository}:{tag}")));
+        if !found.tags.is_empty() {
+            group.repository.get_or_insert_with(|| repository.clone());
+        }
         let untagged = found.untagged.iter().take(IMAGES_MAX.saturating_sub(group.untagged.len()));
         group.untagged.extend(untagged.map(|digest| format!("{repository}@{digest}")));
         for digest in parts {
@@ -102,6 +107,10 @@ impl Findings {
                 }
                 _ if group.tagged.is_empty() => continue,
                 Fault::Absent => explain_absent(group),
+                Fault::CutOff => {
+                    report.status.unreadable_blobs += group.digests.len() as u64;
+                    explain_cut_off(view, conditions, group)?
+                }
                 Fault::Damaged | Fault::Unreachable => {
                     report.status.unreadable_blobs += group.digests.len() as u64;
                     explain_holders(view, conditions, *fault, group)?
@@ -184,6 +193,33 @@ fn explain_absent(group: &Group) -> String {
     }
 }
 
+/// Describes the first zone. Once that is repaired, the message describes the next.
+fn explain_cut_off(view: &View, conditions: &Conditions, group: &Group) -> Result<String, Error> {
+    let zones = view.zones()?;
+    let zone = zones.of(group.repository.as_ref().map_or("", RepositoryName::as_str));
+    let nodes = view.nodes()?;
+    let mut regions = view.regions()?;
+    regions.retain(|region| !region.witness && region.state != RegionState::Leaving);
+    let (inside, outside): (Vec<_>, Vec<_>) = regions.iter().partition(|region| zone.permits(region.id));
+    let fault = |region: &Region| conditions.region_fault(&nodes, region.id);
+    let faults = inside.iter().filter_map(|region| Some(format!("{} {}", region.name, fault(region)?))).join(", ");
+    let cause = match faults.as_str() {
+        "" => "which has no region left. Add a region".to_owned(),
+        faults => format!("but {faults}. Return the regions to service"),
+    };
+    let working = outside.into_iter().find(|region| fault(region).is_none());
+    let alternative = working.map(|working| widen_placement(&zone.prefix, inside.into_iter(), working, true, ""));
+    Ok(format!(
+        "only the placement of {} may serve the layers, {cause}{}",
+        describe_prefix(&zone.prefix),
+        alternative.unwrap_or_default()
+    ))
+}
+
+fn describe_prefix(prefix: &str) -> String {
+    if prefix.is_empty() { "the root prefix".to_owned() } else { format!("`{prefix}`") }
+}
+
 fn explain_holders(view: &View, conditions: &Conditions, fault: Fault, group: &Group) -> Result<String, Error> {
     let mut nodes = BTreeSet::<NodeId>::new();
     for digest in &group.digests {
@@ -209,7 +245,7 @@ fn explain_holders(view: &View, conditions: &Conditions, fault: Fault, group: &G
 
 fn add_blocked(status: &mut AvailabilityStatus, blocked: BTreeMap<String, String>) {
     for (prefix, reason) in blocked.iter().take(NAMED_MAX) {
-        let subject = if prefix.is_empty() { "the root prefix".to_owned() } else { format!("`{prefix}`") };
+        let subject = describe_prefix(prefix);
         status.problems.push(ProblemCode::PushesBlocked.with(format!("{subject} cannot take pushes: {reason}")));
     }
     if blocked.len() > NAMED_MAX {

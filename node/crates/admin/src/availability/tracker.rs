@@ -2,7 +2,8 @@
 //!
 //! Pushes, deletions and replica reports cost a few reads each, through the journal. Two paged scans do the rest. The
 //! scan of all blobs runs when a store stops being readable, unless another store has every blob. The scan of all
-//! references runs at startup and after blobs became unreadable, because no index maps blobs to repositories.
+//! references runs at startup and after blobs became unreadable, because no index maps blobs to repositories. It also
+//! runs when a strict placement has no working region left.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::mem::take;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 
 use domain::{Digest, RepositoryName, Revision, StoreId};
 use state::ContentKey;
-use state::rows::{Child, ImportPhase};
+use state::rows::{Child, ImportPhase, Policy};
 use state::view::{Content, Error, View};
 
 use super::conditions::Conditions;
@@ -45,6 +46,8 @@ pub(crate) struct Tracker {
     readable_stores: BTreeSet<StoreId>,
     open_stores: BTreeSet<StoreId>,
     exemptions: BTreeSet<String>,
+    /// By the prefix of each zone: whether it is cut off.
+    zones: BTreeMap<String, bool>,
     /// A running scan always finishes before the next starts, so that a flapping node cannot starve it.
     blob_scan: Option<BlobScan>,
     next_blob_scan: Option<BlobScan>,
@@ -72,6 +75,7 @@ impl Tracker {
         }
         self.revision = view.revision();
         self.follow_cluster(view, conditions)?;
+        self.follow_zones(view)?;
         let mut candidates = self.faulty.clone();
         self.follow_changes(view, changes.unwrap_or_default(), &mut candidates)?;
         self.scan_blobs(view)?;
@@ -122,6 +126,18 @@ impl Tracker {
                 }
             }
         }
+        Ok(())
+    }
+
+    fn follow_zones(&mut self, view: &View) -> Result<(), Error> {
+        let mut zones = BTreeMap::new();
+        for zone in view.zones()?.under("") {
+            zones.insert(zone.prefix.clone(), zone.is_strict && self.conditions.is_cut_off(view, &zone.prefix)?);
+        }
+        if zones != self.zones && zones.values().any(|is_cut_off| *is_cut_off) {
+            self.next_reference_scan.get_or_insert_default();
+        }
+        self.zones = zones;
         Ok(())
     }
 
@@ -182,7 +198,8 @@ impl Tracker {
         for (repository, child, _) in page {
             // A referenced blob cannot be unlinked, so only these two kinds of child can be absent.
             let may_be_absent = child.manifest || child.missing;
-            if may_be_absent || should_check_all || unreadable.contains(&child.digest) {
+            let is_cut_off = Policy::prefixes(repository.as_str()).find_map(|zone| self.zones.get(zone)) == Some(&true);
+            if may_be_absent || should_check_all || is_cut_off || unreadable.contains(&child.digest) {
                 candidates.entry(repository).or_default().insert(child.digest);
             }
         }
@@ -234,7 +251,7 @@ fn exemptions(view: &View) -> Result<BTreeSet<String>, Error> {
     let (sparse, strict): (Vec<_>, Vec<_>) = view.policies()?.into_iter().partition(|(_, policy)| policy.sparse);
     let mut exceptions = BTreeMap::from_iter(sparse.iter().map(|(prefix, _)| (prefix.as_str(), Vec::new())));
     for (prefix, _) in &strict {
-        if let Some(parent) = state::rows::Policy::prefixes(prefix).find(|parent| exceptions.contains_key(parent)) {
+        if let Some(parent) = Policy::prefixes(prefix).find(|parent| exceptions.contains_key(parent)) {
             exceptions.entry(parent).or_default().push(prefix);
         }
     }

@@ -33,6 +33,8 @@ pub(super) fn by_region(
     let holders = tree.blobs.keys().zip(&holders).map(|(digest, holders)| checker.conditions.intact(digest, holders));
     let holders: Vec<_> = holders.collect();
     let ((_, placement), pulls) = (view.placement(repository)?, view.image_pulls(repository, &root)?);
+    let is_strict = view.resident_regions(repository.as_str())?.is_some();
+    let nodes = view.nodes()?;
     let mut rows = Vec::new();
     let has_served = |region| pulls.of(region).last_used_ms() > 0;
     let regions = view.regions()?.into_iter().filter(|region| !region.witness || has_served(region.id));
@@ -55,7 +57,8 @@ pub(super) fn by_region(
             format!("{} of {} {}", row.held_layers, row.layers, if row.layers == 1 { "layer" } else { "layers" });
         let remaining = format_size(row.remaining_bytes);
         let (state, summary) = if !is_placed {
-            ("not_placed", "not placed here; fetched on demand".to_owned())
+            let pulls = if is_strict { "pulls are redirected" } else { "fetched on demand" };
+            ("not_placed", format!("not placed here; {pulls}"))
         } else if lost > 0 {
             ("lost", format!("unavailable; {held}, {remaining} missing"))
         } else if is_complete || image == ImageState::Unavailable {
@@ -65,7 +68,8 @@ pub(super) fn by_region(
                 ImageState::Sparse | ImageState::MissingLayers => "missing_layers",
                 ImageState::Unavailable => "unavailable",
             };
-            (state, image.label().to_lowercase())
+            let fault = checker.conditions.region_fault(&nodes, region.id).filter(|_| !image.is_broken());
+            (state, fault.map_or_else(|| image.label().to_lowercase(), |fault| format!("stored; the region {fault}")))
         } else {
             (if view.is_paused(region.id)? { "paused" } else { "replicating" }, format!("{held}, {remaining} to go"))
         };

@@ -90,6 +90,14 @@ fn scan_batch(
     deadline: Instant,
 ) -> Result<PreviewPolicyResponse, StateError> {
     let mut totals = ScanTotals::default();
+    // A repository without blobs has a placement too.
+    if let (false, Ok(repository)) = (scope.below, RepositoryName::parse(&scope.prefix)) {
+        let view = read()?;
+        let placement = scope.storage(&view, &repository)?.placement;
+        for region in view.regions()? {
+            totals.regions.entry(region.id).or_default().keeps = placement.includes(region.id) && !region.witness;
+        }
+    }
     loop {
         // Open a new view for each page, because a long-lived view pins pages of the state file.
         let view = read()?;
