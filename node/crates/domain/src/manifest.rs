@@ -6,7 +6,7 @@
 //! stay below the maximum body size, except for strings that contain escapes.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
 use crate::digest::{self, truncate_input};
@@ -287,6 +287,22 @@ pub fn config_digest(body: &[u8]) -> Option<Digest> {
         config: Config,
     }
     Digest::parse(&serde_json::from_slice::<Image>(body).ok()?.config.digest).ok()
+}
+
+/// The digest and annotations of each layer that has annotations. The state machine depends on this function, so its
+/// results must never change.
+pub fn annotated_layers(body: &[u8]) -> BTreeSet<(String, BTreeMap<String, String>)> {
+    #[derive(serde::Deserialize)]
+    struct Layer {
+        digest: String,
+        annotations: Option<BTreeMap<String, String>>,
+    }
+    #[derive(serde::Deserialize)]
+    struct Image {
+        layers: Vec<Layer>,
+    }
+    let layers = serde_json::from_slice::<Image>(body).into_iter().flat_map(|image| image.layers);
+    layers.filter_map(|layer| Some((layer.digest, layer.annotations.filter(|all| !all.is_empty())?))).collect()
 }
 
 #[cfg(test)]

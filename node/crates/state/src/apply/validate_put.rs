@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 
 use domain::injected::{Bug, is_active};
-use domain::manifest::UNKNOWN_SIZE;
+use domain::manifest::{UNKNOWN_SIZE, annotated_layers};
 use domain::media_type::is_schema1;
 use domain::{Digest, Durability, RegionId, Tag};
 
@@ -15,7 +15,7 @@ use super::immutability::Immutability;
 use super::retention::companion_subject;
 use super::{ApplyError, check_limit, quota};
 use crate::command::{Ingest, PutManifest};
-use crate::level::{Rules, SAFEGUARDS_LEVEL};
+use crate::level::{Rules, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{InvalidCommand, LimitKind, Refusal, RemoteRefusal};
 use crate::rows::{Holder, Manifest, Placement, Policy, RegionState, TagRow, Usage};
 use crate::table::content::ChildKind;
@@ -82,6 +82,9 @@ pub(super) fn validate_put(
             return Err(refusal);
         }
     }
+    if let Some(row) = existing.as_ref().filter(|row| row.media_type != put.media_type) {
+        immutability.check_signature(row)?;
+    }
     check_tag_count(state, put, &tags, rules)?;
     let new_tags = tags.values().filter(|row| row.is_none()).count() as u64;
     let mut bytes = if has_safeguards && existing.is_none() { put.body.len() as u64 } else { 0 };
@@ -106,6 +109,10 @@ fn is_append_only(state: &impl ReadState, put: &PutManifest, older: &Digest) -> 
     let (Some(row), Some(body)) = (state.manifest(&put.repository, older)?, state.body(&put.repository, older)?) else {
         return Ok(false);
     };
+    // cosign stores a signature in the annotations of a layer, and all signatures of an image can share one blob.
+    if state.is_level_active(SAFETY_LEVEL)? && !annotated_layers(&body.body).is_subset(&annotated_layers(&put.body)) {
+        return Ok(false);
+    }
     let config = domain::manifest::config_digest(&body.body);
     let new_children: BTreeSet<Digest> = put.children.iter().map(|child| child.digest).collect();
     // A child that became the config would no longer count as a signature.

@@ -40,6 +40,30 @@ fn another_signature_can_be_appended() {
 }
 
 #[test]
+fn signatures_that_share_a_layer_cannot_be_dropped() {
+    let mut fixture = immutable_image();
+    let signed_by = |number, signers: &[&str]| {
+        let layer = |signer| serde_json::json!({ "digest": digest(4).to_string(), "annotations": { "sig": signer } });
+        let body = serde_json::json!({ "layers": Vec::from_iter(signers.iter().map(layer)) }).to_string();
+        PutManifest { body: body.into(), ..put("r", number, &[4], &[&signature_tag()]) }
+    };
+    fixture.put_ok(signed_by(131, &["a"]));
+    fixture.put_ok(signed_by(132, &["b", "a"]));
+    for fewer in [signed_by(131, &["a"]), signed_by(133, &["a", "c"]), put("r", 134, &[4], &[&signature_tag()])] {
+        assert!(matches!(fixture.put_refused(fewer), Refusal::Immutable { .. }));
+    }
+}
+
+#[test]
+fn signing_referrer_keeps_its_media_type() {
+    let mut fixture = immutable_image();
+    let signature = referrer(140, 110, "application/vnd.cncf.notary.signature");
+    fixture.put_ok(signature.clone());
+    let retyped = PutManifest { media_type: domain::media_type::DOCKER_MANIFEST.to_owned(), ..signature };
+    assert!(matches!(fixture.put_refused(retyped), Refusal::Immutable { .. }));
+}
+
+#[test]
 fn signing_referrers_of_the_index_and_its_platforms_cannot_be_deleted() {
     let mut fixture = immutable_image();
     for (number, image, kind) in [
