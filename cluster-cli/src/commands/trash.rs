@@ -11,6 +11,8 @@ use crate::output::table::{self, Cell};
 use crate::output::{errln, units};
 
 const PAGE_ITEMS: u32 = 1_000;
+/// Keeps a request within gRPC's message size.
+const COMBINED_RESTORES_MAX: usize = 10_000;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TrashCommand {
@@ -167,8 +169,12 @@ async fn restore(TrashRestore { selection, since, options }: TrashRestore) -> Re
         let hint = "take the revision from `cluster-cli trash list`, or restore everything with --since 0";
         return Err(Failure::usage("--recursive needs --since REVISION", hint));
     }
-    for (repository, reference) in selection.resolve(&options.endpoints, since.unwrap_or(0)).await? {
-        let request = RestoreTrashRequest { repository, reference, since, dry_run: options.dry_run };
+    let targets = selection.resolve(&options.endpoints, since.unwrap_or(0)).await?;
+    for (position, (repository, reference)) in targets.iter().cloned().enumerate() {
+        // The last dry run warns about the combined result.
+        let earlier = if options.dry_run && position + 1 == targets.len() { &targets[..position] } else { &[] };
+        let earlier = earlier.iter().take(COMBINED_RESTORES_MAX).map(|(name, _)| name.clone()).collect();
+        let request = RestoreTrashRequest { repository, reference, since, dry_run: options.dry_run, earlier };
         options.finish(options.endpoints.call(WRITE, &request, Client::restore_trash).await?).await?;
     }
     Ok(())

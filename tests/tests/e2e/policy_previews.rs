@@ -218,3 +218,69 @@ async fn changes_of_imports_and_caches_name_the_images_that_go() {
         assert!(preview["warnings"].to_string().contains("cache/app:v1"), "{preview}");
     }
 }
+
+#[tokio::test]
+async fn shorter_period_names_the_images_that_go_sooner() {
+    let fixture = Fixture::start(1).await;
+    let _source = fixture.add_remotes("x").await;
+    fixture.cli.run("upstream warm cache/app:v1").await;
+    fixture.cli.run("policy set ci --retention pushed=30d").await;
+    assert!(push(&fixture, "ci/app", "v1", 1).await);
+    for (command, image) in
+        [("policy set ci --retention pushed=", "ci/app:v1"), ("upstream add x --replace --unused ", "cache/app:v1")]
+    {
+        let shorter = preview(&fixture, &format!("{command}1d")).await;
+        assert!(shorter["warnings"].to_string().contains(image), "{shorter}");
+        assert_eq!(preview(&fixture, &format!("{command}60d")).await["warnings"], json!([]));
+    }
+}
+
+#[tokio::test]
+async fn recursive_restore_previews_its_combined_result() {
+    let fixture = Fixture::start(1).await;
+    fixture.cli.run("policy set t --retention size=25KB --trash 7d").await;
+    for (seed, repository) in [(1, "t/live"), (2, "t/a"), (3, "t/b")] {
+        let image = Image::new(seed, &[10_000]);
+        fixture.cluster.at(0).push_image_with_retries(repository, "v1", &image, WAIT_TIMEOUT).await.unwrap();
+        if seed > 1 {
+            fixture.cli.run(&format!("repo delete {repository} --yes")).await;
+        }
+    }
+    let command = "trash restore t --recursive --since 0 --dry-run";
+    let warnings = fixture.cli.run(command).await;
+    assert!(warnings.contains("to the trash: t/live:v1"), "{warnings}");
+    fixture.cli.run("policy set t --quota tags=2").await;
+    let warnings = fixture.cli.run(command).await;
+    assert!(warnings.contains("t/b would still be in the trash"), "{warnings}");
+}
+
+#[tokio::test]
+async fn deleting_a_last_tag_names_the_image_that_retention_then_deletes() {
+    let fixture = Fixture::start(1).await;
+    fixture.cli.run("policy set ci --retention untagged=1d").await;
+    assert!(push(&fixture, "ci/app", "v1", 1).await);
+    let deletion = preview(&fixture, "tags delete ci/app v1").await;
+    assert!(deletion["summary"].to_string().contains("permanently delete 1 manifest later"), "{deletion}");
+}
+
+#[tokio::test]
+async fn keeping_cached_images_names_the_quota_that_they_use_up() {
+    let fixture = Fixture::start(1).await;
+    let _source = fixture.add_remotes("x").await;
+    fixture.cli.run("upstream warm cache/app:v1").await;
+    for (tags, count) in [(3, 0), (2, 1)] {
+        fixture.operator.call(200, "PUT /policies/_", json!({ "quota": { "tags": tags } })).await;
+        let removal = preview(&fixture, "upstream remove x --keep-images").await;
+        assert_eq!(lines(&removal["warnings"]).len(), count, "{removal}");
+    }
+}
+
+#[tokio::test]
+async fn import_that_starts_to_prune_names_the_tags_that_go() {
+    let fixture = Fixture::start(1).await;
+    let source = fixture.add_remotes("x").await;
+    source.push_image("app", "v2", &Image::new(2, &[100])).await;
+    source.delete_tag("app", "v1").await;
+    let change = fixture.cli.json("import start x --replace --prefix imported --prune").await.unwrap().remove(0);
+    assert!(change["warnings"].to_string().contains("deletes imported/app:v1"), "{change}");
+}

@@ -7,16 +7,16 @@ mod policies;
 mod remotes;
 mod replicas;
 mod scan;
+mod trash;
 mod wording;
 
 use std::time::Duration;
 
 use consensus::ReadConsistency;
-use domain::RepositoryName;
 use futures_util::future::join_all;
 pub use proto::admin::{PreviewChangeRequest, PreviewChangeResponse};
-use state::command::{Command, TrashChange};
-use state::rows::{Node, Retention};
+use state::command::TrashChange;
+use state::rows::Node;
 use tokio::task::spawn_blocking;
 
 use self::scan::Findings;
@@ -86,22 +86,15 @@ pub async fn report_pulls(services: &Services) -> ReportPullsResponse {
     ReportPullsResponse {}
 }
 
-/// Warns about the images that rules would delete after a restore from the trash.
-pub(crate) async fn restore_warnings(
+/// Warns about the images that rules would delete after restores from the trash, or once they lose their tags.
+pub(crate) async fn trash_warnings(
     services: &Services,
-    repository: RepositoryName,
-    change: TrashChange,
+    changes: Vec<TrashChange>,
     visibility: Visibility,
 ) -> Result<Vec<String>, Error> {
     let before = services.metadata.local_view()?;
     spawn_blocking(move || {
-        let mut findings = Findings::new(&before);
-        // The restore itself reports a refusal.
-        if before.retention(&repository)?.1.retention != Retention::default()
-            && let Ok(after) = before.after(&[Command::Trash(change)])?
-        {
-            images::add_deletions(&mut findings, &before, &after, repository.as_str(), |_| false)?;
-        }
+        let mut findings = trash::preview(&before, &changes)?;
         findings.deletions.retain(|deletion| visibility.covers(&deletion.repository));
         Ok(wording::describe(findings).warnings)
     })

@@ -57,7 +57,7 @@ pub async fn delete_tags(services: &Services, origin: Origin, request: DeleteTag
     let change = TrashChange::DeleteTags { repository: target.repository.clone(), tags };
     let origin = with_dry_run(origin, request.dry_run);
     fetch_from_source(services, &origin, &target).await?;
-    run(services, origin, &target, change).await
+    run_with_warnings(services, origin, &target, change, Vec::new()).await
 }
 
 /// During a cutover, an image may exist only at the source. Deleting it leaves a tombstone only once it is stored here.
@@ -83,22 +83,38 @@ fn is_stored(view: &View, repository: &RepositoryName, reference: &Reference) ->
 }
 
 pub async fn restore(services: &Services, origin: Origin, request: RestoreTrashRequest) -> OperationResult {
-    let RestoreTrashRequest { repository, reference, since, dry_run } = request;
+    let RestoreTrashRequest { repository, reference, since, dry_run, earlier } = request;
     if reference.is_some() && since.is_some() {
         return Err(Error::invalid("--since applies only to whole repositories", "omit it, or omit the tag or digest"));
     }
     let target = parse_target(TrashAction::Restore, &repository, reference.as_deref())?;
-    let change = target.change(since.map(Revision));
-    let origin = with_dry_run(origin, dry_run);
+    let since = since.map(Revision);
+    let to_change = |name: &String| parse_target(TrashAction::Restore, name, None).map(|other| other.change(since));
+    let earlier = earlier.iter().filter(|_| dry_run).map(to_change).collect::<Result<_, _>>()?;
+    run_with_warnings(services, with_dry_run(origin, dry_run), &target, target.change(since), earlier).await
+}
+
+/// Adds to the summary which images rules would delete after the `earlier` changes and this one.
+async fn run_with_warnings(
+    services: &Services,
+    origin: Origin,
+    target: &Target,
+    change: TrashChange,
+    earlier: Vec<TrashChange>,
+) -> OperationResult {
     let is_client = state::access::client_name(&origin.actor).is_some();
     if !is_client {
         services.metadata.view(ReadConsistency::Pull, None).await?;
     }
     // A shared size limit can reach repositories that a client without a role may not see.
-    let visibility =
-        if is_client && !origin.uses_role { Visibility::under(&[repository].into()) } else { Visibility::all() };
-    let warnings = preview::restore_warnings(services, target.repository.clone(), change.clone(), visibility).await?;
-    let mut operation = run(services, origin, &target, change).await?;
+    let visibility = if is_client && !origin.uses_role {
+        Visibility::under(&[target.repository.to_string()].into())
+    } else {
+        Visibility::all()
+    };
+    let changes = earlier.into_iter().chain([change.clone()]).collect();
+    let warnings = preview::trash_warnings(services, changes, visibility).await?;
+    let mut operation = run(services, origin, target, change).await?;
     operation.summary.extend(warnings.iter().map(|warning| format!(" Afterwards, {warning}.")));
     Ok(operation)
 }

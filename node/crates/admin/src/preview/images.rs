@@ -14,7 +14,8 @@ use super::scan::{Findings, ITEMS_MAX, PAGE_SIZE};
 /// Higher than [`ITEMS_MAX`], because a forecast includes deletions that the change does not cause.
 const FORECAST_ITEMS_MAX: usize = 20_000;
 
-/// Adds the deletions that `before` would not have. Where `has_new_rules`, adds all that are due.
+/// Adds the deletions that `before` would not have, or would have later. Where `has_new_rules`, adds all that
+/// are due.
 pub(super) fn add_deletions(
     findings: &mut Findings,
     before: &View,
@@ -26,13 +27,20 @@ pub(super) fn add_deletions(
     if !findings.may_continue(true) {
         return Ok(());
     }
-    let mut deletions = forecast(findings, after, prefix)?;
-    if !deletions.iter().all(|deletion| deletion.due && has_new_rules(&deletion.repository)) {
+    let forecast = after.forecast_deletions(prefix, FORECAST_ITEMS_MAX)?;
+    findings.is_complete &= forecast.is_complete;
+    let mut deletions = Vec::new();
+    for item in &forecast.items {
+        let is_new =
+            if item.is_due { has_new_rules(item.repository.as_str()) } else { is_sooner(before, after, item)? };
+        deletions.push((is_new, describe(after, item)?));
+    }
+    if !deletions.iter().all(|(is_new, _)| *is_new) {
         let earlier = before.forecast_deletions(prefix, FORECAST_ITEMS_MAX)?.items.into_iter();
         let earlier: HashSet<_> = earlier.map(|item| describe(after, &item)).collect::<Result<_, _>>()?;
-        deletions
-            .retain(|deletion| (deletion.due && has_new_rules(&deletion.repository)) || !earlier.contains(deletion));
+        deletions.retain(|(is_new, deletion)| *is_new || !earlier.contains(deletion));
     }
+    let deletions = deletions.into_iter().map(|(_, deletion)| deletion);
     // Prefixes that share a size limit have overlapping forecasts.
     findings.deletions = findings.deletions.drain(..).chain(deletions).unique().collect();
     findings.deletions.sort_by_key(|deletion| (!deletion.due, deletion.tag.is_empty()));
@@ -41,10 +49,14 @@ pub(super) fn add_deletions(
     Ok(())
 }
 
-fn forecast(findings: &mut Findings, view: &View, prefix: &str) -> Result<Vec<PlannedDeletion>, Error> {
-    let forecast = view.forecast_deletions(prefix, FORECAST_ITEMS_MAX)?;
-    findings.is_complete &= forecast.is_complete;
-    forecast.items.iter().map(|item| describe(view, item)).collect()
+/// True if a period that could keep the item is shortened or removed. A forecast does not say when an item goes.
+fn is_sooner(before: &View, after: &View, item: &ForecastItem) -> Result<bool, Error> {
+    let periods = |view: &View| -> Result<_, Error> {
+        let rules = view.retention(&item.repository)?.1.retention;
+        let untagged_ms = rules.untagged_ms.filter(|_| item.tag.is_none());
+        Ok([rules.pushed_ms, rules.pulled_ms, untagged_ms, view.unused_limit_ms(&item.repository)?])
+    };
+    Ok(periods(after)?.into_iter().zip(periods(before)?).any(|(new, old)| new < old))
 }
 
 fn describe(view: &View, item: &ForecastItem) -> Result<PlannedDeletion, Error> {

@@ -4,6 +4,7 @@ use proto::admin::PreviewChangeRequest;
 use registry::remote::OperationError;
 use state::View;
 use state::command::{Command, RemoteChange, WorkerChange};
+use state::rows::QuotaRow;
 
 use super::images;
 use super::scan::Findings;
@@ -16,6 +17,7 @@ pub(super) fn preview(view: &View, request: &PreviewChangeRequest) -> Result<Fin
     let Some((prefix, change)) = to_change(view, request)? else { return Ok(findings) };
     let is_purge = matches!(change, RemoteChange::RemoveUpstream { purge: true, .. });
     let is_cache = matches!(change, RemoteChange::SetUpstream(_));
+    let keeps_images = matches!(change, RemoteChange::RemoveUpstream { purge: false, .. });
     let after = view.after(&[Command::Remote(change)])??;
     if is_purge {
         images::add_purged(&mut findings, view, &prefix)?;
@@ -23,7 +25,40 @@ pub(super) fn preview(view: &View, request: &PreviewChangeRequest) -> Result<Fin
         images::add_deletions(&mut findings, view, &after, &prefix, |_| is_cache)?;
         images::add_unprotected(&mut findings, view, &after, &prefix)?;
     }
+    if keeps_images {
+        add_exhausted_quotas(&mut findings, after, &prefix)?;
+    }
     Ok(findings)
+}
+
+/// The images of a removed cache start to count for the quotas above it.
+fn add_exhausted_quotas(findings: &mut Findings, mut after: View, cache: &str) -> Result<(), Error> {
+    for prefix in policy::ancestors(cache).skip(1) {
+        while let Some((_, QuotaRow { allowed, used, cursor })) =
+            after.quotas()?.into_iter().find(|(name, _)| name == prefix)
+        {
+            let limits = [
+                (allowed.bytes, used.bytes),
+                (allowed.manifests, used.manifests),
+                (allowed.tags, used.tags),
+                (allowed.repositories, used.repositories),
+            ];
+            if limits.into_iter().any(|(limit, used)| limit.is_some_and(|limit| used >= limit)) {
+                findings.warnings.push(format!(
+                    "with the kept images, the quota of {} would be used up and refuse pushes; raise it, or remove the \
+                     images too",
+                    policy::describe_prefix(prefix)
+                ));
+                findings.ends_protection = true;
+                break;
+            }
+            if cursor.is_none() || !findings.may_continue(true) {
+                break;
+            }
+            after = after.after(&[Command::CountUsage { prefix: prefix.to_owned() }])??;
+        }
+    }
+    Ok(())
 }
 
 /// The change, and the prefix that it affects.

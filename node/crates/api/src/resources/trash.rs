@@ -64,7 +64,8 @@ pub async fn restore(context: &Context, RestoreInput { repository, reference, si
     }
     let write = context.begin(None).await?;
     let command = CliCommand::new("trash restore").arg(target(&repository, reference.as_deref()));
-    let request = RestoreTrashRequest { repository, reference, since, dry_run: write.is_dry_run() };
+    let request =
+        RestoreTrashRequest { repository, reference, since, dry_run: write.is_dry_run(), earlier: Vec::new() };
     report(&write, trash::restore(write.services(), write.origin(), request).await?, command.options("--since", since))
 }
 

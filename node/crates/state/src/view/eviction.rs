@@ -98,6 +98,11 @@ impl View {
             .collect())
     }
 
+    /// How long the cache that holds a repository keeps an image that is not pulled.
+    pub fn unused_limit_ms(&self, repository: &RepositoryName) -> Result<Option<u64>, Error> {
+        Ok(self.rows.active_cache_of(repository.as_str())?.and_then(|(_, cache)| cache.limits.unused_ms))
+    }
+
     /// Selects the pulls that a `RecordPulls` command must carry. `pulls` is in order of time, oldest first.
     ///
     /// Eviction needs none of them if they repeat the most recent uses, so polling one tag adds no log entries.

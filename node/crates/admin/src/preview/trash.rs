@@ -1,0 +1,55 @@
+//! Previews what rules delete after restores from the trash, or after a deletion of tags.
+
+use std::collections::BTreeSet;
+
+use domain::RepositoryName;
+use state::command::{Command, TrashChange};
+use state::rows::Retention;
+use state::view::{Error, View};
+
+use super::images;
+use super::scan::{Findings, outermost};
+
+/// Applies the changes in order. Repositories that each fit into a shared size limit or quota may not fit together.
+pub(super) fn preview(view: &View, changes: &[TrashChange]) -> Result<Findings, Error> {
+    let mut findings = Findings::new(view);
+    let mut changed: Option<View> = None;
+    let mut prefixes = BTreeSet::new();
+    // A single change reports its own refusal.
+    let is_single = changes.len() == 1;
+    for change in changes {
+        let (TrashChange::DeleteTags { repository, .. }
+        | TrashChange::Image { repository, .. }
+        | TrashChange::Repository { repository, .. }) = change
+        else {
+            continue;
+        };
+        let prefix = affected_prefix(view, repository, change)?;
+        if (is_single && prefix.is_none()) || !findings.may_continue(true) {
+            break;
+        }
+        match changed.as_ref().unwrap_or(view).after(&[Command::Trash(change.clone())])? {
+            Ok(after) => changed = Some(after),
+            Err(refusal) => {
+                let warning = format!("{repository} would still be in the trash: {refusal}");
+                findings.warnings.extend((!is_single).then_some(warning));
+                break;
+            }
+        }
+        prefixes.extend(prefix);
+    }
+    for prefix in outermost(&prefixes.iter().map(String::as_str).collect()) {
+        images::add_deletions(&mut findings, view, changed.as_ref().unwrap_or(view), prefix, |_| false)?;
+    }
+    Ok(findings)
+}
+
+/// The prefix under which the change can make rules delete something, if any.
+fn affected_prefix(view: &View, repository: &RepositoryName, change: &TrashChange) -> Result<Option<String>, Error> {
+    let (source, row) = view.retention(repository)?;
+    let has_rules = match change {
+        TrashChange::DeleteTags { .. } => row.retention.untagged_ms.is_some(),
+        _ => row.retention != Retention::default(),
+    };
+    Ok(has_rules.then(|| if row.retention.size_bytes.is_some() { source } else { repository.to_string() }))
+}
