@@ -22,7 +22,9 @@ pub(super) fn redirect(
 ) -> HttpResult {
     // A download that began with TLS must not continue in the clear.
     let is_safe = |url: &&String| url.starts_with("https://") || !request.is_encrypted;
-    let Some(url) = outside.urls.iter().find(is_safe).filter(|_| request.query.get(TICKET_PARAMETER).is_none()) else {
+    // The other regions of a drill are the real cluster, whose answer would hide a blob that the restore lacks.
+    let may_redirect = request.query.get(TICKET_PARAMETER).is_none() && !tls::drill::is_active();
+    let Some(url) = outside.urls.iter().find(is_safe).filter(|_| may_redirect) else {
         return Err(ApiError::new(StatusCode::FORBIDDEN, Code::Denied, outside));
     };
     let url = if request.is_encrypted { url.clone() } else { url.replacen(DEV_HTTPS, DEV_HTTP, 1) };

@@ -2,7 +2,9 @@
 
 use std::fs;
 
+use http::{Method, StatusCode};
 use serde_json::json;
+use tests::client::HttpRequest;
 use tests::cluster::{Cluster, WAIT_TIMEOUT};
 use tests::image::Image;
 use tests::issuer::Issuer;
@@ -97,6 +99,9 @@ async fn drill_contacts_nothing_and_fences_nobody() {
     let mut drill = Drill::new(Cluster::start(2, options()).await).await;
     let other = SourceRegistry::start().await;
     connect(&mut drill, &other).await;
+    drill.run("owner", "cluster-cli policy set us --placement virginia --residency strict").await;
+    let resident = Image::new(2, &[100]);
+    drill.cluster.at(1).push_image_with_retries("us/app", "v1", &resident, WAIT_TIMEOUT).await.expect("a push");
     drill.follow("Take a backup").await;
     drill.cluster.kill(1);
     drill.cluster.destroy(0);
@@ -130,6 +135,8 @@ async fn drill_contacts_nothing_and_fences_nobody() {
         .await
         .expect("a push");
     drill.cluster.at(0).manifest("hub/vendor/app", "v1").await.expect_err("the upstream is out of reach");
+    let layer = HttpRequest::new(Method::GET, format!("/v2/us/app/blobs/{}", resident.blobs[0].digest()));
+    drill.cluster.at(0).expect(layer, StatusCode::FORBIDDEN).await.expect("no redirect to the real cluster");
     drill.await_status("cluster-cli mirror status team", "restore drill").await;
     drill.start(1).await;
     drill.cluster.at(1).manifest("vendor/app", "v1").await.expect("the real cluster still serves");
