@@ -9,6 +9,7 @@ mod export;
 mod image;
 mod listing;
 mod prune;
+mod ranking;
 mod refill;
 
 use std::collections::BTreeMap;
@@ -30,7 +31,7 @@ use crate::failure::{Failure, RetryBudget};
 use crate::job::Job;
 use crate::progress::Position;
 use crate::services::Services;
-use crate::settings::Check;
+use crate::settings::{Check, Replay};
 use crate::source::Source;
 use crate::tally::{ProblemKind, Tally};
 
@@ -59,6 +60,8 @@ pub(crate) struct Pass {
     mode: Mode,
     tally: Arc<Mutex<Tally>>,
     transfers: blob::Transfers,
+    /// The newer exports that a restore has loaded already. Read when the pass starts.
+    newer: OnceLock<Vec<Replay>>,
 }
 
 #[derive(Default)]
@@ -77,15 +80,17 @@ impl Pass {
         tally: Arc<Mutex<Tally>>,
     ) -> Arc<Pass> {
         let transfers = blob::Transfers::new(job.settings.options.concurrency());
-        Arc::new(Pass { services, job, source, mode, tally, transfers })
+        Arc::new(Pass { services, job, source, mode, tally, transfers, newer: OnceLock::new() })
     }
 
     pub(crate) fn run(self: Arc<Self>) -> Step<'static, Vec<ListedRepository>> {
         Box::pin(async move {
             let is_restoring = self.job.settings.options.restore;
-            if is_restoring && !self.is_newer_than_backup()? {
+            if is_restoring && self.replay()?.is_none() {
                 return Box::pin(self.refill(true)).await.map(|()| Vec::new());
             }
+            let newer = self.newer_replays()?;
+            self.newer.get_or_init(|| newer.into_iter().map(|(_, replay)| replay).collect());
             if self.mode == Mode::Copy && self.source.is_delta() && !is_restoring {
                 let (services, job, source) = (self.services.clone(), self.job.clone(), self.source.clone());
                 Pass::new(services, job, source, Mode::Plan, Arc::default()).run().await?;
@@ -93,6 +98,9 @@ impl Pass {
             let mut listed = self.list().await?;
             self.visit_all(&mut listed).await?;
             self.handle_removed_tags(&listed).await?;
+            if is_restoring && self.mode == Mode::Copy {
+                Box::pin(self.rank_tags(&mut listed)).await?;
+            }
             if is_restoring && self.mode != Mode::Plan {
                 Box::pin(self.refill(false)).await?;
             }

@@ -1,9 +1,13 @@
 //! What the operator has asked of a job, validated and stored as JSON in the job's row.
 
+use std::cmp::Reverse;
+use std::collections::HashSet;
+
 use domain::{RepositoryName, Tag};
 use proto::admin::ImportSettings;
 use registry::remote::OperationError;
 use serde::{Deserialize, Serialize};
+use state::access::covers;
 use state::rows::{ImportJob, NameMap};
 
 use crate::source::SourceKind;
@@ -14,6 +18,7 @@ const PRUNE_PERCENT_DEFAULT: u32 = 25;
 const EVERY_MS: std::ops::RangeInclusive<u64> = 1000..=365 * 86_400_000;
 const FILTERS_MAX: usize = 32;
 const BASES_MAX: usize = 64;
+const REPLAYS_MAX: usize = 8;
 const NAME_LIST_BYTES_MAX: usize = 200 * 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +29,9 @@ pub(crate) struct Settings {
     pub(crate) options: Options,
     pub(crate) kind: SourceKind,
     pub(crate) export: Option<ExportId>,
+    /// The exports with which restores of this name have decided tags, newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) replays: Vec<Replay>,
     /// The node that opened a directory or bucket when the job was started.
     pub(crate) home_node: Option<u64>,
     /// Counts the changes that need a new pass.
@@ -32,6 +40,41 @@ pub(crate) struct Settings {
     pub(crate) checks: u64,
     /// The latest of them.
     pub(crate) check: Check,
+}
+
+impl Settings {
+    /// Keeps the newest export for each selection of repositories.
+    pub(crate) fn record_replay(&mut self, replay: Replay) {
+        self.replays.push(replay);
+        self.replays.sort_by_key(|replay| Reverse(replay.position));
+        let mut seen = HashSet::new();
+        self.replays.retain(|replay| seen.insert(Replay { position: (0, 0), ..replay.clone() }));
+        self.replays.truncate(REPLAYS_MAX);
+    }
+}
+
+/// An export that is newer than the backup, and the repositories that a restore takes from it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Replay {
+    /// The incarnation and the revision.
+    pub(crate) position: (u32, u64),
+    pub(crate) prefix: String,
+    pub(crate) include: Vec<String>,
+    pub(crate) exclude: Vec<String>,
+}
+
+impl Replay {
+    pub(crate) fn covers(&self, repository: &RepositoryName) -> bool {
+        let names = NameMap { include: self.include.clone(), exclude: self.exclude.clone(), ..NameMap::default() };
+        covers(&self.prefix, repository.as_str()) && names.selects(repository.as_str())
+    }
+
+    /// True if this one certainly covers every repository of `other`.
+    pub(crate) fn contains(&self, other: &Replay) -> bool {
+        covers(&self.prefix, &other.prefix)
+            && (self.include.is_empty() || self.include == other.include)
+            && (self.exclude.is_empty() || self.exclude == other.exclude)
+    }
 }
 
 /// Places a job's source among the exports of a cluster.

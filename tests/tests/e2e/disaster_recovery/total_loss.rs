@@ -12,7 +12,7 @@ struct Site {
     drill: Drill,
     runbook: String,
     hub: SourceRegistry,
-    _exports: tempfile::TempDir,
+    exports: tempfile::TempDir,
 }
 
 fn image(seed: u64) -> Image {
@@ -29,7 +29,7 @@ impl Site {
             drill: Drill::new(Cluster::start(2, options).await).await,
             runbook: RUNBOOK.replace(" /backup/", &format!(" {}/", exports.path().display())),
             hub: SourceRegistry::start().await,
-            _exports: exports,
+            exports,
         };
         site.cli("policy set team --trash 7d --immutable-tags 'v*' --quota 20KB --retention last=9 --durability 2")
             .await;
@@ -82,6 +82,18 @@ impl Site {
         self.cli("trash purge team/leak --yes").await;
     }
 
+    /// Runs a command whose paths start with `/backup/`.
+    async fn attempt(&mut self, arguments: &str) -> Result<String, String> {
+        let arguments = arguments.replace(" /backup/", &format!(" {}/", self.exports.path().display()));
+        self.drill.attempt("owner", &format!("cluster-cli {arguments} 2>&1")).await
+    }
+
+    async fn restore_metadata(&mut self) {
+        self.lose_everything();
+        self.drill.follow("Restore from a backup").await;
+        self.cli("wait --for ready=paris").await;
+    }
+
     fn lose_everything(&mut self) {
         (0..2).for_each(|index| self.drill.cluster.destroy(index));
         self.hub.set_down(true);
@@ -130,9 +142,7 @@ async fn newer_backup_decides_the_tags_and_names_what_no_export_has() {
     site.push("team/app", "late", 9).await;
     site.purge_leak().await;
     site.drill.follow("Take a backup").await;
-    site.lose_everything();
-    site.drill.follow("Restore from a backup").await;
-    site.cli("wait --for ready=paris").await;
+    site.restore_metadata().await;
     let import = site.runbook.lines().find(|line| line.contains("--restore")).expect("the runbook imports");
     let failed = site.drill.attempt("owner", import).await.expect_err("one image is lost");
     assert!(failed.contains("team/app:late"), "{failed}");
@@ -143,5 +153,75 @@ async fn newer_backup_decides_the_tags_and_names_what_no_export_has() {
     site.rejoin_and_check().await;
     site.cli("trash restore team/app:old").await;
     site.pull("team/app", "old", 4).await;
+    site.drill.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn older_export_does_not_undo_a_newer_one() {
+    let mut site = Site::start().await;
+    site.drill.follow("Take a backup").await;
+    site.push("team/leak", "again", 3).await;
+    site.attempt("export / --to /backup/older").await.expect("an export");
+    site.move_tags().await;
+    site.purge_leak().await;
+    site.export("--since").await;
+    site.restore_metadata().await;
+    site.attempt("import start first --restore --from /backup/older --wait").await.expect("an import");
+    let newest = "import start restore --restore --from /backup/monday --base /backup/full --wait";
+    let announced = site.attempt(newest).await.expect("an import");
+    assert!(announced.contains("deletes team/leak:v1") && announced.contains("moves team/app:prod"), "{announced}");
+    site.cli("policy set team --durability majority").await;
+    site.cli("trash purge team/leak --yes").await;
+    site.cli("import finish restore").await;
+    site.cli("import finish first").await;
+    for name in ["second", "restore"] {
+        site.attempt(&format!("import start {name} --restore --from /backup/older --wait")).await.expect(name);
+        site.cli(&format!("import finish {name}")).await;
+    }
+    site.rejoin_and_check().await;
+    site.drill.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retention_keeps_the_newest_tags_after_a_restore() {
+    let mut site = Site::start().await;
+    site.cli("policy set ci --retention last=9").await;
+    site.push("ci/app", "repeated", 30).await;
+    site.push("ci/app", "first", 31).await;
+    site.drill.follow("Take a backup").await;
+    site.push("ci/app", "second", 32).await;
+    site.push("ci/app", "third", 33).await;
+    site.attempt("export / --to /backup/sunday --since /backup/full").await.expect("an export");
+    site.push("ci/app", "fourth", 34).await;
+    site.push("ci/app", "repeated", 30).await;
+    site.attempt("export / --to /backup/monday --since /backup/sunday").await.expect("an export");
+    site.restore_metadata().await;
+    site.push("ci/app", "afterwards", 35).await;
+    let import = "import start restore --restore --from /backup/monday --base /backup/full --wait";
+    site.attempt(import).await.expect_err("a base is missing");
+    site.attempt(&format!("{import} --base /backup/sunday")).await.expect("the series is complete");
+    site.cli("import finish restore").await;
+    site.cli("policy set ci --retention last=3").await;
+    site.cli("gc run").await;
+    assert_eq!(site.drill.cluster.at(0).tags("ci/app").await.expect("a list"), ["afterwards", "fourth", "repeated"]);
+    site.drill.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pruning_import_announces_only_the_deletions_that_immutability_permits() {
+    let mut site = Site::start().await;
+    site.cli("policy set team --immutable-tags 'x*'").await;
+    site.purge_leak().await;
+    site.export("--since").await;
+    site.cli("policy set copy --immutable-tags 'v*'").await;
+    let import = "import start copy --prefix copy --include 'team/*' --prune --prune-max 100 --wait --from";
+    site.attempt(&format!("{import} /backup/full")).await.expect("an import");
+    let printed = site.attempt(&format!("{import} /backup/monday")).await.expect_err("an immutable tag stays");
+    assert!(printed.contains("deletes copy/team/app:old"), "{printed}");
+    for kept in ["deletes copy/team/leak:v1".to_owned(), format!("deletes copy/team/leak@{}", image(3).manifest.digest)]
+    {
+        assert!(!printed.contains(&kept), "{printed}");
+    }
+    site.pull("copy/team/leak", "v1", 3).await;
     site.drill.cluster.finish().await;
 }

@@ -52,6 +52,17 @@ pub(super) fn spool_error(error: &io::Error) -> Error {
     Error::unavailable(format!("the node cannot buffer the manifests of the export: {error}"), hint)
 }
 
+/// An import orders tags by time and then by name. A repeated push makes a tag newer but records no time, so times are
+/// raised until they give the order of `ranked`.
+fn push_times(ranked: Vec<(Tag, rows::TagRow)>) -> BTreeMap<Tag, u64> {
+    let mut times: Vec<(Tag, u64)> = Vec::new();
+    for (tag, row) in ranked {
+        let earliest_ms = times.last().map_or(0, |(previous, at_ms)| at_ms + u64::from(*previous > tag));
+        times.push((tag, row.at_ms.max(earliest_ms)));
+    }
+    times.into_iter().collect()
+}
+
 impl Plan {
     /// Blocks.
     pub(super) fn build(view: &View, options: &Options, directory: &Path) -> Result<Plan, Error> {
@@ -120,7 +131,8 @@ impl Planner<'_> {
         }
         self.plan.summary.repositories += u64::from(!digests.is_empty());
         self.plan.summary.manifests += digests.len() as u64;
-        digests.iter().try_for_each(|digest| self.add_entries(name, *digest, in_index.contains(digest)))?;
+        let times = push_times(self.view.tags_by_last_push(name, ITEMS_MAX + 1)?);
+        digests.iter().try_for_each(|digest| self.add_entries(name, *digest, in_index.contains(digest), &times))?;
         subjects.iter().try_for_each(|subject| self.add_referrers_tag(name, subject))
     }
 
@@ -182,7 +194,13 @@ impl Planner<'_> {
     }
 
     /// Adds one entry for each tag. An untagged manifest needs an entry unless an index leads to it.
-    fn add_entries(&mut self, name: &RepositoryName, digest: Digest, is_in_index: bool) -> Result<(), Error> {
+    fn add_entries(
+        &mut self,
+        name: &RepositoryName,
+        digest: Digest,
+        is_in_index: bool,
+        times: &BTreeMap<Tag, u64>,
+    ) -> Result<(), Error> {
         let row = self.view.manifest(name, &digest)?;
         let Some((row, size)) = row.zip(self.plan.manifests.get(&digest).copied()) else { return Ok(()) };
         let tags = self.view.tags_of(name, &digest, ITEMS_MAX + 1)?;
@@ -190,7 +208,7 @@ impl Planner<'_> {
             self.plan.index.push(&Entry::new((name, None), &row.media_type, digest, size, Some(row.pushed_at_ms)));
         }
         for tag in &tags {
-            let at_ms = self.view.tag(name, tag)?.map_or(row.pushed_at_ms, |tag| tag.at_ms);
+            let at_ms = times.get(tag).copied().unwrap_or(row.pushed_at_ms);
             self.plan.index.push(&Entry::new((name, Some(tag)), &row.media_type, digest, size, Some(at_ms)));
         }
         self.plan.summary.tags += tags.len() as u64;

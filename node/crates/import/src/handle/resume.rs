@@ -17,8 +17,8 @@ use crate::job::{Job, encode};
 use crate::pass::{Mode, Pass};
 use crate::tally::Tally;
 
-/// How long `import resume` compares the source before it proceeds.
-const PREVIEW_TIME_MAX: Duration = Duration::from_secs(8);
+/// How long `import start` and `import resume` compare the source before they proceed.
+pub(super) const PREVIEW_TIME_MAX: Duration = Duration::from_secs(8);
 
 /// The imports that a restore or recovery must pause: those that delete, or move tags that they have not set. A drill
 /// pauses every unfinished one.
@@ -46,12 +46,16 @@ impl Handle {
         let mut warnings = Vec::new();
         if is_preview || job.progress.is_restored {
             warnings = self.preview_pass(job, if is_preview { DRY_RUN_TIMEOUT } else { PREVIEW_TIME_MAX }).await;
+            if warnings.is_empty() {
+                warnings.push("the next pass moves and deletes nothing".to_owned());
+            }
         }
         origin.is_dry_run |= is_preview;
         Ok(ChangeRemoteResponse { revision: self.services.propose(origin, change).await?.0, warnings })
     }
 
-    async fn preview_pass(&self, job: Job, time_limit: Duration) -> Vec<String> {
+    /// Lists what the next pass would move or delete.
+    pub(super) async fn preview_pass(&self, job: Job, time_limit: Duration) -> Vec<String> {
         let tally: Arc<Mutex<Tally>> = Arc::default();
         let pass = async {
             let _permit = self.dry_runs.acquire().await;
@@ -64,9 +68,6 @@ impl Handle {
         };
         let mut lines = tally.lock().describe_changes();
         lines.extend(gap.map(|gap| format!("more may change, because the comparison is incomplete: {gap}")));
-        if lines.is_empty() {
-            lines.push("the next pass moves and deletes nothing".to_owned());
-        }
         lines
     }
 }

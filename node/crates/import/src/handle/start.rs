@@ -1,23 +1,30 @@
 //! Validates a request to start an import, and then stores it or carries out a dry run.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::Origin;
 use parking_lot::Mutex;
-use proto::admin::{ChangeRemoteResponse, PlanImportResponse, PlannedRepository, RemoteConnection, StartImportRequest};
+use proto::admin::{
+    ChangeRemoteResponse, ImportSettings, PlanImportResponse, PlannedRepository, RemoteConnection, StartImportRequest,
+};
 use registry::remote::OperationError;
 use registry::residency::takes_pushes;
 use state::rows::{ImportJob, Remote, RemoteKind};
+use state::{View, view};
 
+use super::resume::PREVIEW_TIME_MAX;
 use super::{DRY_RUNS_MAX, Handle, paused_message, set_job};
 use crate::job::Job;
 use crate::pass::{ListedRepository, Mode, Pass};
 use crate::services::{is_storage, location};
-use crate::settings::{ExportId, Options, parse_names};
+use crate::settings::{ExportId, Options, Settings, parse_names};
 use crate::source::SourceKind;
 use crate::tally::{self, LISTED_MAX, Tally, printable};
 
+/// The `created` of a job that is not stored yet. Everything that exists is older.
+const NOT_CREATED: domain::Revision = domain::Revision(u64::MAX);
 /// A listing that takes longer is left to the worker.
 const FIRST_LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(55 * 60);
@@ -27,17 +34,33 @@ fn unusable(error: impl std::fmt::Display) -> OperationError {
     OperationError::invalid(error.to_string(), "")
 }
 
-/// Says whether the backup or the export decides the tags of a restore.
-fn restore_notice(job: &Job, pass: &Pass) -> Result<Option<String>, OperationError> {
-    if !job.settings.options.restore {
-        return Ok(None);
-    }
-    let notice = if pass.is_newer_than_backup().map_err(unusable)? {
-        "the export is newer than the backup: tags follow the export, and the backup's other images are deleted"
-    } else {
-        "the metadata is at least as new as the export: only blobs are copied, and tags stay as they are"
+/// Says whether the backup, the export or a newer export decides the tags of a restore.
+fn restore_notices(job: &Job, pass: &Pass) -> Result<Vec<String>, OperationError> {
+    let Some(own) = pass.replay().map_err(unusable)? else {
+        let notice = "the metadata is at least as new as the export: only blobs are copied, and tags stay as they are";
+        return Ok(Vec::from_iter(job.settings.options.restore.then(|| notice.to_owned())));
     };
-    Ok(Some(notice.to_owned()))
+    let newer = pass.newer_replays().map_err(unusable)?;
+    let names: BTreeSet<_> = newer.iter().map(|(name, _)| name).collect();
+    let overtaken = names.into_iter().map(|name| {
+        format!(
+            "import `{name}` has loaded a newer export: for its repositories, only blobs are copied, and tags stay as \
+             they are"
+        )
+    });
+    let notice =
+        "the export is newer than the backup: tags follow the export, and the backup's other images are deleted";
+    let decides_tags = !newer.iter().any(|(_, replay)| replay.contains(&own));
+    Ok(decides_tags.then(|| notice.to_owned()).into_iter().chain(overtaken).collect())
+}
+
+/// True if the first pass may delete images, or move tags that the job has not set.
+fn may_change_images(view: &View, job: &Job) -> Result<bool, view::Error> {
+    let Settings { options, export, replays, .. } = &job.settings;
+    let is_replacing = job.row.created != NOT_CREATED;
+    let may_change =
+        if options.restore { !replays.is_empty() } else { export.is_some() || (options.prune && is_replacing) };
+    Ok(may_change && view.next_repository_under(&job.row.names.prefix, None)?.is_some())
 }
 
 impl Handle {
@@ -50,7 +73,10 @@ impl Handle {
         let should_list = !request.connection.as_ref().is_some_and(|connection| connection.skip_check);
         let mut job = Box::pin(self.build_job(origin.clone(), request)).await?;
         let pass = self.open_plan(&mut job, Arc::default()).await?;
-        let notice = restore_notice(&job, &pass)?;
+        let notices = restore_notices(&job, &pass)?;
+        if let Some(replay) = pass.replay().map_err(unusable)? {
+            job.settings.record_replay(replay);
+        }
         let mut samples = Vec::new();
         if should_list {
             match tokio::time::timeout(FIRST_LISTING_TIMEOUT, pass.select_repositories()).await {
@@ -60,8 +86,11 @@ impl Handle {
             }
         }
         let mut warnings = self.services.check_location(&job, &samples)?;
+        warnings.extend(job.row.is_paused.then(|| paused_message(&job.row.name)).into_iter().chain(notices));
+        if should_list && may_change_images(&self.services.reads.local_view()?, &job)? {
+            warnings.extend(Box::pin(self.preview_pass(job.clone(), PREVIEW_TIME_MAX)).await);
+        }
         let revision = self.services.propose(origin, set_job(&job)).await?.0;
-        warnings.extend(job.row.is_paused.then(|| paused_message(&job.row.name)).into_iter().chain(notice));
         Ok(ChangeRemoteResponse { revision, warnings })
     }
 
@@ -73,14 +102,13 @@ impl Handle {
             Box::pin(self.build_job(Origin::system(), StartImportRequest { replace: true, ..request })).await?;
         let tally: Arc<Mutex<Tally>> = Arc::default();
         let pass = self.open_plan(&mut job, tally.clone()).await?;
-        let notice = restore_notice(&job, &pass)?;
+        let notices = restore_notices(&job, &pass)?;
         let late = |_| OperationError::invalid("the dry run exceeded 55 minutes", "select less with --include");
         let listed = tokio::time::timeout(DRY_RUN_TIMEOUT, pass.run()).await.map_err(late)?.map_err(unusable)?;
         let changes = tally.lock().describe_changes();
         let Tally { counts, problems, .. } = std::mem::take(&mut *tally.lock());
         let (problems, problem_count) = (tally::to_messages(problems), counts.failed + counts.conflicts);
         let warnings = [
-            notice,
             (counts.pruned > 0).then(|| format!("tags that would be pruned: {}", counts.pruned)),
             (problem_count > LISTED_MAX as u64).then(|| format!("{LISTED_MAX} of {problem_count} problems are listed")),
         ];
@@ -100,7 +128,12 @@ impl Handle {
             untagged_visible: job.settings.kind.lists_untagged(),
             planned: listed.iter().take(LISTED_MAX).map(to_planned).collect(),
             problems,
-            warnings: warnings.into_iter().flatten().chain(placement).chain(changes).collect(),
+            warnings: notices
+                .into_iter()
+                .chain(warnings.into_iter().flatten())
+                .chain(placement)
+                .chain(changes)
+                .collect(),
         })
     }
 
@@ -127,12 +160,15 @@ impl Handle {
         let StartImportRequest { name, connection, settings, replace } = request;
         let given = settings.unwrap_or_default();
         let (options, names) = (Options::parse(&given)?, parse_names(&given)?);
-        let existing = self.find(&origin, &name).await?.filter(|job| !job.is_finished());
+        let stored = self.find(&origin, &name).await?;
+        let replays = stored.as_ref().filter(|_| options.restore).map(|job| job.settings.replays.clone());
+        let existing = stored.filter(|job| !job.is_finished());
         self.check_region(&options.via)?;
-        let created = domain::Revision(u64::MAX);
-        let new_job = || Job { row: ImportJob { name, created, ..ImportJob::default() }, ..Job::default() };
+        let new_job =
+            || Job { row: ImportJob { name, created: NOT_CREATED, ..ImportJob::default() }, ..Job::default() };
         let mut job = existing.clone().unwrap_or_else(new_job);
         (job.row.names, job.row.overwrites, job.settings.options) = (names, given.overwrite, options);
+        job.settings.replays = replays.unwrap_or_default();
         job.settings.generation += 1;
         // Checks the name, the filters, the caller's role and the format level before the source is contacted.
         self.services.propose(Origin { is_dry_run: true, ..origin }, set_job(&job)).await?;
@@ -180,13 +216,14 @@ impl Handle {
     }
 }
 
-/// True if a request repeats the job's command, possibly with the next export of a series.
+/// True if a request repeats the job's command, possibly with the next export of a series or with other bases.
 fn is_repetition(old: &Job, new: &Job) -> bool {
     let (before, after) = (&old.row.remote, &new.row.remote);
     let is_next_export = old.settings.kind == SourceKind::Layout && is_storage(&after.url);
+    let settings = |job: &Job| ImportSettings { bases: Vec::new(), ..job.settings.options.to_message(&job.row) };
     (before.url == after.url || is_next_export)
         && (&before.username, &before.credential_helper) == (&after.username, &after.credential_helper)
-        && old.settings.options.to_message(&old.row) == new.settings.options.to_message(&new.row)
+        && settings(old) == settings(new)
 }
 
 /// True if the request has no connection, or only repeats the address.

@@ -72,8 +72,8 @@ impl Pass {
             match result {
                 Err(Failure::Missing(_)) if self.source.omitted_root(&child.digest).is_some() => {
                     let reason = format!(
-                        "the incremental export omits blob {} of `{}`, which this registry lacks; name its base \
-                         export with --base",
+                        "the incremental export omits blob {} of `{}`, which this registry lacks; repeat \
+                         `cluster-cli import start` with a --base for each earlier export",
                         child.digest, repository.source
                     );
                     // A restore saves every image that it can.

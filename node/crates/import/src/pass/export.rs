@@ -12,20 +12,25 @@ use super::Pass;
 use super::document::Document;
 use super::listing::Repository;
 use crate::failure::Failure;
+use crate::job::Job;
+use crate::settings::Replay;
 use crate::source::ENTRIES_MAX;
 
-/// True if the export has changes that the restored cluster has not seen.
-fn is_newer(export: &Provenance, backup: RestorePoint) -> bool {
+/// The export's incarnation and revision, if it has changes that the backup lacks.
+fn position_after(export: &Provenance, backup: RestorePoint) -> Option<(u32, u64)> {
     let incarnation = export.incarnation.unwrap_or(backup.incarnation);
     // A cluster's first incarnation is 1 or 2.
     let position = |incarnation: u32, revision| (incarnation.max(MIGRATED_INCARNATION), revision);
-    incarnation != backup.successor
-        && position(incarnation, export.revision) > position(backup.incarnation, backup.revision.0)
+    Some(position(incarnation, export.revision))
+        .filter(|export| incarnation != backup.successor && *export > position(backup.incarnation, backup.revision.0))
 }
 
 impl Pass {
-    /// Fails unless the source is an export of this cluster.
-    pub(crate) fn is_newer_than_backup(&self) -> Result<bool, Failure> {
+    /// Describes the export of a restore, if it is newer than the backup. Fails unless it is of this cluster.
+    pub(crate) fn replay(&self) -> Result<Option<Replay>, Failure> {
+        if !self.job.settings.options.restore {
+            return Ok(None);
+        }
         let refuse = |reason: &str| Err(Failure::Permanent(format!("--restore: {reason}")));
         let view = self.view()?;
         let Some((export, meta)) = self.source.provenance().zip(view.meta()?) else {
@@ -34,7 +39,30 @@ impl Pass {
         if export.cluster.as_ref().is_some_and(|cluster| *cluster != meta.cluster.to_string()) {
             return refuse("the export is of another cluster; restore that cluster's backup first, or omit --restore");
         }
-        Ok(view.restore_point()?.is_some_and(|backup| is_newer(export, backup)))
+        let names = &self.job.row.names;
+        Ok(view.restore_point()?.and_then(|backup| position_after(export, backup)).map(|position| Replay {
+            position,
+            prefix: export.prefix.clone().unwrap_or_default(),
+            include: names.include.clone(),
+            exclude: names.exclude.clone(),
+        }))
+    }
+
+    /// The exports that restores have loaded and that are newer than this one, each with the name of its job.
+    pub(crate) fn newer_replays(&self) -> Result<Vec<(String, Replay)>, Failure> {
+        let Some(own) = self.replay()? else { return Ok(Vec::new()) };
+        let mut newer = Vec::new();
+        for row in self.view()?.imports()? {
+            let Job { row, settings, .. } = Job::decode(row)?;
+            let replays = settings.replays.into_iter().filter(|replay| replay.position > own.position);
+            newer.extend(replays.map(|replay| (row.name.clone(), replay)));
+        }
+        Ok(newer)
+    }
+
+    /// True if a newer export decides the repository's tags, so that this one only supplies blobs.
+    pub(super) fn is_overtaken(&self, repository: &RepositoryName) -> bool {
+        self.newer.get().into_iter().flatten().any(|replay| replay.covers(repository))
     }
 
     /// True if the source would list the repository if it had it.
@@ -107,7 +135,7 @@ mod tests {
         ] {
             let export = Provenance { incarnation, revision, ..Provenance::default() };
             let backup = RestorePoint { incarnation: backup, revision: Revision(100), successor: 90 };
-            assert_eq!(is_newer(&export, backup), expected, "{export:?} {backup:?}");
+            assert_eq!(position_after(&export, backup).is_some(), expected, "{export:?} {backup:?}");
         }
     }
 }

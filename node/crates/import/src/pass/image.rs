@@ -57,7 +57,7 @@ pub(super) async fn visit(
     first: &OnceLock<Document>,
     turn: Option<&CancellationToken>,
 ) -> Result<bool, Failure> {
-    if pass.is_cache(&repository.source, &repository.target)? {
+    if pass.is_cache(&repository.source, &repository.target)? || pass.is_overtaken(&repository.target) {
         return Ok(false);
     }
     if pass.should_skip_partial(repository, &entry.reference).await? {

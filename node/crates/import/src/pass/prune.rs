@@ -75,7 +75,7 @@ impl Pass {
         let sources: HashMap<_, _> = listed.iter().map(|listed| (&listed.target, &listed.source)).collect();
         let mut comparison = Comparison::default();
         let has_catalog = self.job.settings.options.repositories.is_empty();
-        for target in scope.repositories.iter() {
+        for target in scope.repositories.iter().filter(|name| !self.is_overtaken(name)) {
             let (source, names) = match (sources.get(target), self.job.row.names.to_source(target)) {
                 (Some(&source), _) => (source.clone(), self.retry(&|| Box::pin(self.list_tags(source))).await?),
                 (None, Some(source))
@@ -131,6 +131,11 @@ impl Pass {
         })
     }
 
+    /// A restore replays deletions that the cluster had accepted, so immutability does not stop it.
+    fn is_protected(&self, target: &RepositoryName, tag: &Tag) -> Result<bool, Failure> {
+        Ok(!self.job.settings.options.restore && self.view()?.is_tag_protected(target, tag)?)
+    }
+
     async fn prune(&self, removed: &RemovedTag) -> Result<(), Failure> {
         let RemovedTag { source, target, tag, digest } = removed;
         if !self.job.settings.options.prune && !self.job.settings.options.restore {
@@ -142,6 +147,9 @@ impl Pass {
         match self.source.resolve(source, tag).await {
             Err(SourceError::NotFound(_)) => {}
             other => return Ok(other.map(drop)?),
+        }
+        if self.mode == Mode::Plan && self.is_protected(target, tag)? {
+            return Err(Failure::Permanent("the source no longer has this tag, but it is immutable here".to_owned()));
         }
         self.announce(format_args!("deletes {target}:{tag}"));
         let is_pruned = match self.mode {

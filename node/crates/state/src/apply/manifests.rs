@@ -16,7 +16,7 @@ use crate::rows::{EventData, Manifest};
 use crate::table::Error;
 use crate::table::content::{BodyRow, ChildKind, ReferrerRow};
 use crate::table::read::ReadState;
-use crate::table::remote::{Tombstone, last_use_key};
+use crate::table::remote::{ReadRemotes as _, Tombstone, last_use_key};
 use crate::table::space;
 use crate::table::trash::Item;
 use crate::table::undo::last_restore;
@@ -43,7 +43,10 @@ impl ApplyContext<'_> {
             ..EventData::for_content(kind, &put.repository, &put.digest)
         };
         if validated.existing.is_some() {
-            self.renew(space::manifest_renewal(&put.repository, &put.digest))?;
+            // A renewal would keep a later export from deleting the manifest.
+            if !self.state.is_replay(self.ingest())? {
+                self.renew(space::manifest_renewal(&put.repository, &put.digest))?;
+            }
             // Restored rows have the revisions from before their deletion.
             revision = revision.max(last_restore(self.state, &put.repository, &put.digest)?.revision);
         } else {

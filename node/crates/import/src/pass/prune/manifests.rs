@@ -110,7 +110,9 @@ impl Pass {
         for tag in view.tags_of(target, digest, ENTRIES_MAX)? {
             // A dry run has not moved or deleted the job's tags.
             let row = view.tag(target, &tag)?.filter(|_| self.mode == Mode::Plan);
-            if !row.map_or(Ok(false), |row| scope.owns_tag(&view, target, &tag, &row))? {
+            if !row.map_or(Ok(false), |row| scope.owns_tag(&view, target, &tag, &row))?
+                || self.is_protected(target, &tag)?
+            {
                 return Ok(false);
             }
         }

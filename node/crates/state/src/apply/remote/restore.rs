@@ -6,15 +6,17 @@
 use domain::{Digest, Reference, RepositoryName, Revision, Tag};
 
 use super::imports::unfinished_job;
+use super::ingest::importer;
 use super::{check_fence, require};
 use crate::apply::retention::last_push;
 use crate::apply::{ApplyContext, ApplyError};
-use crate::command::{Command, Ingest, ReplicaRef, TrashChange};
+use crate::command::{Command, Ingest, PutManifest, ReplicaRef, TrashChange};
 use crate::outcome::{Outcome, Refusal, RemoteRefusal};
-use crate::rows::{ImportJob, ImportPhase, TrashAction};
-use crate::table::read::ReadState;
+use crate::rows::{ImportJob, ImportPhase, TagRow, TrashAction};
+use crate::table::content::TagMoveRow;
+use crate::table::read::{ReadState, decode};
 use crate::table::remote::{FlagRow, ReadRemotes as _, imported_key, restore_point};
-use crate::table::{Error, trash};
+use crate::table::{Error, space, trash};
 
 /// True if the job completes a restore, and the backup holds the write at revision `written`.
 pub(super) fn is_superseded(state: &impl ReadState, job: &ImportJob, written: Revision) -> Result<bool, Error> {
@@ -55,6 +57,9 @@ impl ApplyContext<'_> {
             Command::RecordBlob { repository, digest, claim, replica, .. } if self.is_in_use(repository, digest)? => {
                 self.record_stored_replicas(*claim, &[ReplicaRef { digest: *digest, replica: *replica }])?;
             }
+            Command::PutManifest(put) if self.is_repeated_tag(put)? => {
+                put.tags.iter().try_for_each(|tag| self.rank_as_newest(&put.repository, tag))?;
+            }
             Command::UnlinkBlob { repository, digest } => {
                 require(self.state.holders(digest)?.is_empty(), RemoteRefusal::OutOfScope)?;
                 self.unlink_blob(repository, digest)?;
@@ -86,6 +91,29 @@ impl ApplyContext<'_> {
             Some(link) => Ok(link.references > 0),
             None => self.state.contains_key(&trash::link_key(repository, blob)),
         }
+    }
+
+    fn is_repeated_tag(&self, put: &PutManifest) -> Result<bool, Error> {
+        let [tag] = &put.tags[..] else { return Ok(false) };
+        Ok(self.state.tag(&put.repository, tag)?.is_some_and(|row| row.digest == put.digest))
+    }
+
+    /// Makes a tag the newest for retention, and keeps who may move it.
+    fn rank_as_newest(&mut self, repository: &RepositoryName, tag: &Tag) -> Result<(), Error> {
+        let Some(mut row) = self.state.tag(repository, tag)? else { return Ok(()) };
+        if is_restored(self.state, &row.actor, row.revision, last_push(self.state, repository, tag, &row)?)? {
+            row.actor = self.authorship().1;
+        } else if importer(self.state, repository, (tag, &row))?.is_none() {
+            return self.renew(space::tag_renewal(repository, tag));
+        }
+        // A renewal would mark the tag as a client's, so its last move gets this revision instead.
+        if let Some((key, value)) = self.last_with_prefix(&space::history_prefix(repository, tag))? {
+            let last_move: TagMoveRow = decode(&key, &value)?;
+            self.state.delete(key)?;
+            self.state.put(space::history(repository, tag, self.index.0), &last_move)?;
+        }
+        self.forget_renewal(space::tag_renewal(repository, tag))?;
+        self.state.put(space::tag(repository, tag), &TagRow { revision: self.index, ..row })
     }
 
     fn replay_tag_deletion(&mut self, repository: &RepositoryName, tag: &Tag) -> Result<(), ApplyError> {

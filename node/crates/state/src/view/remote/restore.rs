@@ -1,5 +1,7 @@
 //! Reads what an import needs to complete a restore.
 
+use std::collections::BTreeMap;
+
 use domain::{Digest, RepositoryName, Tag};
 
 use crate::apply::remote::restore::is_restored;
@@ -26,6 +28,15 @@ impl View {
     /// True if the tag is as the backup or a restoring import left it.
     pub fn is_tag_restored(&self, repository: &RepositoryName, tag: &Tag, row: &TagRow) -> Result<bool, Error> {
         Ok(is_restored(&self.rows, &row.actor, row.revision, last_push(&self.rows, repository, tag, row)?)?)
+    }
+
+    /// Up to `limit` tags of a repository, in the order by which retention ranks them, oldest first.
+    pub fn tags_by_last_push(&self, repository: &RepositoryName, limit: usize) -> Result<Vec<(Tag, TagRow)>, Error> {
+        let mut ranked = BTreeMap::new();
+        for (tag, row) in self.tags(repository, None, limit)? {
+            ranked.insert((last_push(&self.rows, repository, &tag, &row)?, tag), row);
+        }
+        Ok(ranked.into_iter().map(|((_, tag), row)| (tag, row)).collect())
     }
 
     /// True if the manifest comes from the backup or a restoring import.
