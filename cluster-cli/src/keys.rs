@@ -1,9 +1,9 @@
 //! The operator's private configuration directory. It holds one private key for all clusters, and each known cluster's
 //! CA certificate, node keys and endpoints.
 
-use std::fs::{self, OpenOptions, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -165,14 +165,10 @@ impl ConfigDirectory {
 
     fn write_atomically(&self, file: &Path, bytes: &[u8]) -> Result<(), Failure> {
         let folder = file.parent().unwrap_or(&self.0);
-        let staged = file.with_extension(format!("{}.new", std::process::id()));
         let write = || {
             fs::create_dir_all(folder)?;
             fs::set_permissions(&self.0, Permissions::from_mode(0o700))?;
-            let mut new = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&staged)?;
-            new.write_all(bytes)?;
-            new.sync_all()?;
-            fs::rename(&staged, file)
+            atomic_file::write(file, bytes)
         };
         write().map_err(|error: io::Error| file_error(file, &error))
     }

@@ -16,6 +16,7 @@ mod module_graph;
 /// The layer of each server crate. A crate may import only from strictly lower layers.
 const LAYERS: &[(&str, u8)] = &[
     ("domain", 0),
+    ("atomic-file", 0),
     ("runtime", 1),
     ("kv", 1),
     ("tls", 1),
@@ -57,7 +58,10 @@ const IMPURE_DEPENDENCIES: &[&str] =
 /// Crates outside the layers, and the workspace crates that each may import.
 const UNLAYERED_CRATES: &[(&str, &[&str])] = &[
     ("proto", &[]),
-    ("cluster-cli", &["proto", "health", "policy", "domain", "tls", "credentials", "archive", "version"]),
+    (
+        "cluster-cli",
+        &["proto", "health", "policy", "domain", "tls", "credentials", "archive", "atomic-file", "version"],
+    ),
     ("tests", &["proto", "domain", "dns", "tls", "archive", "credentials", "upstream", TEST_SUPPORT]),
     ("jepsen", &["proto", "domain", "tests", TEST_SUPPORT]),
     (TEST_SUPPORT, &[]),

@@ -1,10 +1,12 @@
 //! Bounded reads, atomic writes and locks between processes.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use atomic_file::StagedFile;
 
 use crate::failure::{Failure, PROGRAM, Result};
 
@@ -47,25 +49,22 @@ pub(crate) fn write_json(path: &Path, value: &impl serde::Serialize, mode: Mode)
             return Err(io::Error::other(format!("it would be larger than {FILE_KIB_MAX} KiB")));
         }
         let target = if path.is_symlink() { path.canonicalize()? } else { path.to_owned() };
-        let directory = create_parent(&target)?;
-        let mut file = tempfile::NamedTempFile::new_in(directory)?;
+        create_parent(&target)?;
+        let file = StagedFile::create(&target)?;
         if let Ok(existing) = fs::metadata(&target) {
-            let _not_permitted = fchown(&file, Some(existing.uid()), Some(existing.gid()));
+            let _not_permitted = fchown(file.as_file(), Some(existing.uid()), Some(existing.gid()));
             if mode == Mode::Unchanged {
                 file.as_file().set_permissions(existing.permissions())?;
             }
         }
-        file.write_all(&json)?;
-        file.as_file().sync_all()?;
-        file.persist(&target)?;
-        File::open(directory)?.sync_all()
+        file.commit(&json)
     };
     write().map_err(Failure::io("write", path))
 }
 
 /// Takes an exclusive lock, which lasts until the file is dropped or the process exits.
 pub(crate) fn lock(path: &Path, timeout: Duration) -> Result<File> {
-    let file = create_parent(path).and_then(|_| File::options().append(true).create(true).mode(0o600).open(path));
+    let file = create_parent(path).and_then(|()| File::options().append(true).create(true).mode(0o600).open(path));
     let file = file.map_err(Failure::io("open", path))?;
     for _ in 0..=timeout.as_millis() / LOCK_POLL.as_millis() {
         match file.try_lock() {
@@ -77,8 +76,7 @@ pub(crate) fn lock(path: &Path, timeout: Duration) -> Result<File> {
     Err(Failure::new(format!("another {PROGRAM} has locked {}", path.display()), "try again when it has finished"))
 }
 
-fn create_parent(path: &Path) -> io::Result<&Path> {
+fn create_parent(path: &Path) -> io::Result<()> {
     let directory = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    Ok(directory)
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }

@@ -1,8 +1,5 @@
 //! Sets up the dev cluster's registry account, whose password is stored in the data directory.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -34,7 +31,7 @@ pub(crate) async fn configure(endpoints: &Endpoints, data: &Path, open: bool) ->
     let account_exists = access.principals.iter().any(|principal| principal.name == USERNAME);
     if !account_exists || !path.exists() {
         let (secret, secret_hash) = new_robot_secret();
-        write_secret(&path, &secret).map_err(|error| Failure::io("write", &path, &error, DATA_HINT))?;
+        atomic_file::write(&path, &secret).map_err(|error| Failure::io("write", &path, &error, DATA_HINT))?;
         let change =
             PrincipalChange { is_new: !account_exists, stored_credential: secret_hash, ..PrincipalChange::default() };
         set_principal(endpoints, USERNAME, change).await?;
@@ -59,10 +56,4 @@ async fn assign_role(endpoints: &Endpoints) -> Result<u64, Failure> {
         }
     }
     assign().await
-}
-
-/// Writes `secret` to a new file that only its owner can read.
-fn write_secret(path: &Path, secret: &str) -> io::Result<()> {
-    fs::remove_file(path).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
-    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?.write_all(secret.as_bytes())
 }

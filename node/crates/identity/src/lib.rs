@@ -8,16 +8,13 @@
 //! access_cache  cached permissions and the signer of client tokens
 //! keys          the node's certificate and the cluster keys; sealing of secrets in the state
 //! secret_files  owner-only files, optionally encrypted
-//! atomic_file   durable writes of small files
 //! ```
 
 mod access_cache;
-mod atomic_file;
 mod keys;
 mod secret_files;
 
 pub use access_cache::{AccessCache, LocalState};
-pub use atomic_file::write_synced;
 pub use keys::sealer::Sealer;
 pub use keys::{InitialPeer, InitialPeers, JoinCredentials, Keys, contains_key};
 pub use secret_files::{SealKeys, SecretFiles};

@@ -6,8 +6,6 @@ use std::path::PathBuf;
 use domain::digest::{decode_hex_bytes, encode_hex};
 use tls::ClusterKey;
 
-use crate::atomic_file::write_secret;
-
 /// The first line of a sealed file.
 const SEALED_HEADER: &str = "longshore sealed 1\n";
 /// The key derivation context. See `derive_key` in the BLAKE3 specification, section 2.3.
@@ -111,9 +109,9 @@ impl SecretFiles {
             Some(key) => {
                 // Security control: secrets-encrypted-at-rest
                 let sealed = encode_hex(&key.seal(name, text.as_bytes()));
-                write_secret(&self.dir, name, &format!("{SEALED_HEADER}{sealed}\n"))
+                atomic_file::write(&self.dir.join(name), format!("{SEALED_HEADER}{sealed}\n"))
             }
-            None => write_secret(&self.dir, name, text),
+            None => atomic_file::write(&self.dir.join(name), text),
         }
     }
 }

@@ -81,7 +81,7 @@ pub(crate) fn write(data: &Path, identity: &IdentityFile) -> Result<(), Error> {
 
 /// Writes a small file atomically and durably.
 pub(super) fn write_synced(data: &Path, name: &str, text: &str) -> Result<(), Error> {
-    identity::write_synced(data, name, text).map_err(|error| io_error(&data.join(name), &error))
+    atomic_file::write(&data.join(name), text).map_err(|error| io_error(&data.join(name), &error))
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ impl UnconfirmedMarker {
     }
 
     pub fn write(&self, text: &str) -> io::Result<()> {
-        identity::write_synced(&self.data, NAME, text)
+        atomic_file::write(&self.data.join(NAME), text)
     }
 
     pub fn remove(&self) -> io::Result<()> {

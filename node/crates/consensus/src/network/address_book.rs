@@ -15,7 +15,7 @@ pub(crate) fn write(data: &Path, addresses: &BTreeMap<NodeId, String>) -> io::Re
         return Ok(());
     }
     let lines: String = addresses.iter().map(|(node, address)| format!("{node} = {address}\n")).collect();
-    identity::write_synced(data, FILE_NAME, &format!("{HEADER}\n{lines}"))
+    atomic_file::write(&data.join(FILE_NAME), format!("{HEADER}\n{lines}"))
 }
 
 /// Returns the saved addresses, or an empty map if the file is missing or unreadable.
