@@ -197,6 +197,7 @@ impl Config {
     pub fn bucket(&self) -> Option<BucketConfig> {
         let storage = &self.storage;
         Some(BucketConfig {
+            section: "storage",
             url: storage.bucket.clone()?,
             endpoint: storage.bucket_endpoint.as_ref().map(|url| url.0.clone()),
             region: storage.bucket_region.clone(),

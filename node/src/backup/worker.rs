@@ -10,7 +10,6 @@ use tokio::sync::Mutex;
 use super::bucket::Bucket;
 use super::destination::Destination;
 use super::directory::Directory;
-use crate::config::keys::Backup;
 use crate::config::{Config, describe_io_error};
 
 /// Blocks.
@@ -29,7 +28,7 @@ pub(super) fn open(config: &Config) -> io::Result<Box<dyn Destination>> {
 pub(super) fn describe(config: &Config, action: &str, error: &io::Error) -> String {
     let reason = match error.raw_os_error() {
         Some(_) => describe_io_error(error),
-        None => Backup::rename_bucket_keys(&error.to_string()),
+        None => error.to_string(),
     };
     format!("cannot {action} {}: {reason}", config.backup.destination().as_deref().unwrap_or("the backups"))
 }

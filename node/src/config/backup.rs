@@ -21,6 +21,7 @@ const MANAGED_DIRECTORIES: [&str; 3] = ["snapshots", "index", "damaged"];
 impl Backup {
     pub(crate) fn bucket_config(&self) -> Option<BucketConfig> {
         Some(BucketConfig {
+            section: "backup",
             url: self.bucket.clone()?,
             endpoint: self.bucket_endpoint.as_ref().map(|url| url.0.clone()),
             region: self.bucket_region.clone(),
@@ -48,11 +49,6 @@ impl Backup {
             return Err(failed("the key file is larger than 64 KiB"));
         }
         ClusterKey::for_backup(&text).map(Some).map_err(failed)
-    }
-
-    /// The bucket client's errors name the keys of the `storage` section.
-    pub(crate) fn rename_bucket_keys(message: &str) -> String {
-        message.replace("storage.bucket", "backup.bucket")
     }
 }
 
@@ -112,7 +108,7 @@ pub(super) fn check_files(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
     }
     if let Some(Err(reason)) = backup.bucket_config().map(|bucket| bucket.check()) {
         let remedy = "correct the backup.bucket keys or the files they refer to";
-        errors.push(reader.diagnostic("backup.bucket", Backup::rename_bucket_keys(&reason), remedy));
+        errors.push(reader.diagnostic("backup.bucket", reason, remedy));
     }
     errors
 }

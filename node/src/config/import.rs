@@ -9,6 +9,7 @@ impl Import {
     pub(crate) fn bucket_configs(&self) -> Vec<BucketConfig> {
         let config = |url: &String| {
             Some(BucketConfig {
+                section: "import",
                 url: url.clone(),
                 endpoint: Some(self.bucket_endpoint.clone()?.0),
                 credentials: Some(self.bucket_credentials.clone()?),
@@ -37,5 +38,5 @@ pub(super) fn rules(Config { import, .. }: &Config, reader: &Reader) -> Vec<Diag
 pub(super) fn check_files(config: &Config, reader: &Reader) -> Option<Diagnostic> {
     let reason = config.import.bucket_configs().iter().find_map(|bucket| bucket.check().err())?;
     let remedy = "correct the import.bucket keys or the files they refer to";
-    Some(reader.diagnostic("import.buckets", reason.replace("storage.bucket", "import.bucket"), remedy))
+    Some(reader.diagnostic("import.buckets", reason, remedy))
 }

@@ -141,6 +141,8 @@ impl<T: ObjectStore + MultipartStore> Driver for T {}
 /// A bucket's location and credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BucketConfig {
+    /// The section of the configuration file that has these settings, for messages.
+    pub section: &'static str,
     /// `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`.
     pub url: String,
     /// Overrides the provider's default endpoint.
@@ -188,18 +190,18 @@ pub(super) fn connect(
     if name.is_empty() {
         return Err(format!("`{url}` has no bucket name"));
     }
-    for (is_misplaced, problem) in [
-        (config.account.is_some() && scheme != "az", "storage.bucket_account applies only to az://"),
-        (config.virtual_hosted && scheme != "s3", "storage.bucket_virtual_hosted applies only to s3://"),
-        (config.profile.is_some() && scheme == "gs", "storage.bucket_profile does not apply to gs://"),
-        (
-            config.profile.is_some() && config.credentials.is_none(),
-            "storage.bucket_profile needs storage.bucket_credentials",
-        ),
+    let key = |name: &str| format!("{}.bucket_{name}", config.section);
+    for (is_misplaced, name, problem) in [
+        (config.account.is_some() && scheme != "az", "account", "applies only to az://"),
+        (config.virtual_hosted && scheme != "s3", "virtual_hosted", "applies only to s3://"),
+        (config.profile.is_some() && scheme == "gs", "profile", "does not apply to gs://"),
     ] {
         if is_misplaced {
-            return Err(problem.to_owned());
+            return Err(format!("{} {problem}", key(name)));
         }
+    }
+    if config.profile.is_some() && config.credentials.is_none() {
+        return Err(format!("{} needs {}", key("profile"), key("credentials")));
     }
     config.endpoint.as_deref().map_or(Ok(()), check_url)?;
     let connector = Connector::new(config, interceptor)?;

@@ -10,7 +10,9 @@ const DEFAULT: &str = "default";
 /// Which profile of a file to use.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ProfileChoice {
-    /// `storage.bucket_profile`. The file must have it.
+    /// See [`super::BucketConfig::section`].
+    pub(super) section: &'static str,
+    /// The `bucket_profile` key. The file must have it.
     pub(super) configured: Option<String>,
     /// `AWS_PROFILE`. It may be meant for another file, so it only chooses among several profiles.
     pub(super) environment: Option<String>,
@@ -34,7 +36,8 @@ impl Profile {
         };
         let settings = profiles.remove(name).ok_or_else(|| {
             let names = names.join(", ");
-            escape(&format!("there is no profile [{name}]; set storage.bucket_profile to one of: {names}")).into_owned()
+            let key = format!("{}.bucket_profile", choice.section);
+            escape(&format!("there is no profile [{name}]; set {key} to one of: {names}")).into_owned()
         })?;
         Ok(Profile { name: escape(name).into_owned(), settings })
     }
@@ -86,7 +89,11 @@ mod tests {
     const SEVERAL: &str = "[ci]\nkey = c\n[default]\nkey = d\n[profile staging]\nkey = s\ntoken = t\n";
 
     fn read(text: &str, configured: Option<&str>, environment: Option<&str>) -> Result<String, String> {
-        let choice = ProfileChoice { configured: configured.map(Into::into), environment: environment.map(Into::into) };
+        let choice = ProfileChoice {
+            section: "storage",
+            configured: configured.map(Into::into),
+            environment: environment.map(Into::into),
+        };
         Profile::parse(text, &choice)?.require("key")
     }
 

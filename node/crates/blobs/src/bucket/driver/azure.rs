@@ -32,7 +32,7 @@ pub(super) fn connect(
     }
     let mut account = config.account.clone();
     if let Some(file) = &config.credentials {
-        let choice = ProfileChoice { configured: config.profile.clone(), environment: None };
+        let choice = ProfileChoice { section: config.section, configured: config.profile.clone(), environment: None };
         account = account.or(read_profile(file, &choice, |profile| Ok(profile.get("account")))?);
         builder = builder.with_credentials(FileCredentials::read(file, choice, credential)?);
     }
@@ -41,7 +41,12 @@ pub(super) fn connect(
         .or_else(|| builder.get_config_value(&AzureConfigKey::AccountName))
         .or_else(|| is_emulator.then(|| "devstoreaccount1".to_owned()))
         .filter(|account| account.chars().all(|char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_')))
-        .ok_or("the name of the Azure storage account is missing or invalid: set storage.bucket_account")?;
+        .ok_or_else(|| {
+            format!(
+                "the name of the Azure storage account is missing or invalid: set {}.bucket_account",
+                config.section
+            )
+        })?;
     let builder = builder.with_account(&account);
     let objects = Arc::new(builder.clone().build()?);
     let credentials = Arc::clone(objects.credentials());

@@ -31,7 +31,8 @@ pub(super) fn connect(
     if config.virtual_hosted {
         let keys = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
         if let Some(endpoint) = keys.iter().find_map(|key| builder.get_config_value(key)) {
-            builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, virtual_host(&endpoint, name)?);
+            builder =
+                builder.with_config(AmazonS3ConfigKey::S3Endpoint, virtual_host(&endpoint, name, config.section)?);
         }
         builder = builder.with_virtual_hosted_style_request(true);
     }
@@ -40,7 +41,7 @@ pub(super) fn connect(
     }
     if let Some(file) = &config.credentials {
         let environment = std::env::var("AWS_PROFILE").ok().filter(|name| !name.is_empty());
-        let choice = ProfileChoice { configured: config.profile.clone(), environment };
+        let choice = ProfileChoice { section: config.section, configured: config.profile.clone(), environment };
         builder = builder.with_credentials(FileCredentials::read(file, choice, credential)?);
     }
     let objects = Arc::new(builder.clone().build()?);
@@ -54,10 +55,10 @@ pub(super) fn connect(
 }
 
 /// Puts the bucket's name in front of the endpoint's host, unless it is there already.
-fn virtual_host(endpoint: &str, bucket: &str) -> Result<String, SetupError> {
+fn virtual_host(endpoint: &str, bucket: &str, section: &str) -> Result<String, SetupError> {
     let prefix = format!("://{bucket}.");
     let url = if endpoint.contains(&prefix) { endpoint.to_owned() } else { endpoint.replacen("://", &prefix, 1) };
-    super::check_url(&url).map_err(|reason| format!("{reason}; storage.bucket_virtual_hosted needs a host name"))?;
+    super::check_url(&url).map_err(|reason| format!("{reason}; {section}.bucket_virtual_hosted needs a host name"))?;
     Ok(url)
 }
 

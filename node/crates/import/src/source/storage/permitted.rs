@@ -79,8 +79,7 @@ impl Permitted {
     /// Blocks. A location that is not permitted is not touched, so the error does not reveal whether it exists.
     fn connect(&self, location: &str) -> Result<Medium, SourceError> {
         if let Some(config) = self.bucket(location) {
-            let failed = |reason: String| SourceError::Permanent(reason.replace("storage.bucket", "import.bucket"));
-            return BucketReader::connect(&config).map(Medium::Bucket).map_err(failed);
+            return BucketReader::connect(&config).map(Medium::Bucket).map_err(SourceError::Permanent);
         }
         if !is_bucket(location) && !location.starts_with('/') {
             return Err(SourceError::Permanent(format!("{location} is not an absolute path on the node's machine")));
