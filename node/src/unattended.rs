@@ -15,6 +15,7 @@ use consensus::bootstrap;
 use domain::encoding::read_text;
 use domain::{Token, TokenKind};
 use itertools::Itertools as _;
+use runtime::Backoff;
 use state::command::NewNode;
 
 use crate::config::describe_io_error;
@@ -43,7 +44,8 @@ pub(crate) async fn run(server: Arc<Server>) {
     let config = server.config();
     let Some(region) = config.bootstrap.region.clone() else { return };
     let node = new_node(&server, region, None);
-    let (mut reported, mut delay) = (None, POLL_INTERVAL);
+    let mut reported = None;
+    let mut backoff = Backoff::new(POLL_INTERVAL, RETRY_INTERVAL_MAX);
     while server.phase.get().services().is_none() && !server.phase.is_draining() {
         let result = match config.bootstrap.mode {
             BootstrapMode::Manual => return,
@@ -59,10 +61,11 @@ pub(crate) async fn run(server: Arc<Server>) {
                 tracing::warn!(code = "bootstrap_blocked", reason, "unattended bootstrap is blocked; will retry");
             }
         }
-        let should_back_off = is_repeated && matches!(obstacle, Obstacle::Blocked(_));
-        delay = if should_back_off { (delay * 2).min(RETRY_INTERVAL_MAX) } else { POLL_INTERVAL };
+        if !is_repeated || matches!(obstacle, Obstacle::Waiting(_)) {
+            backoff.reset();
+        }
         reported = Some(obstacle);
-        tokio::time::sleep(delay).await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
     if config.bootstrap.mode == BootstrapMode::Init && server.phase.get().services().is_some() {
         // An unused permission must not outlive this member's volume.
