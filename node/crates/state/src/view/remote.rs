@@ -9,7 +9,7 @@ use domain::{Digest, RegionId, RepositoryName, Tag};
 
 use super::{Error, View};
 use crate::apply;
-use crate::apply::remote::ingest::{importer, tag_ownership};
+use crate::apply::remote::ingest::tag_ownership;
 use crate::codec::Row;
 use crate::command::{Ingest, PutManifest, RemoteChange};
 use crate::outcome::Refusal;
@@ -124,12 +124,6 @@ impl View {
         tag: &Tag,
     ) -> Result<TagOwnership, Error> {
         Ok(tag_ownership(&self.rows, job, repository, tag)?)
-    }
-
-    /// True if the job made the last write to the tag, and so may prune it.
-    pub fn is_tag_set_by(&self, job: &ImportJob, repository: &RepositoryName, tag: &Tag) -> Result<bool, Error> {
-        let Some(row) = self.tag(repository, tag)? else { return Ok(false) };
-        Ok(importer(&self.rows, repository, (tag, &row))? == Some(job.name.as_str()))
     }
 
     /// True if the manifest or its repository was deleted here since the job began.
