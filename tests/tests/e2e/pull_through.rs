@@ -4,6 +4,7 @@ mod cutover;
 mod freshness;
 mod lists;
 mod regions;
+mod unusual_images;
 mod upstreams;
 
 use http::Method;

@@ -26,7 +26,8 @@ mod memo;
 mod peer;
 mod wire;
 
-pub(crate) use copy::parse;
+use copy::parse;
+pub(crate) use copy::parse_parts;
 use memo::{Memo, Path, Pending};
 
 /// How long a request without a cached copy waits. This leaves time to return a specific error.

@@ -1,6 +1,6 @@
 //! Selects the entries of an index by platform.
 
-use domain::{Digest, media_type};
+use domain::Digest;
 use serde::Deserialize;
 
 const PART_BYTES_MAX: usize = 32;
@@ -42,20 +42,15 @@ impl Platform {
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[serde(default)]
 pub(crate) struct Entry {
     digest: String,
-    media_type: Option<String>,
     pub(crate) platform: Option<Platform>,
 }
 
 impl Entry {
-    /// `None` for a blob, as in the index of a BuildKit cache.
-    pub(crate) fn manifest(&self) -> Option<Digest> {
-        use media_type::{DOCKER_LIST, DOCKER_MANIFEST, OCI_INDEX, OCI_MANIFEST, is_schema1};
-        let is_manifest =
-            |text| [OCI_MANIFEST, OCI_INDEX, DOCKER_MANIFEST, DOCKER_LIST].contains(&text) || is_schema1(text);
-        Digest::parse(&self.digest).ok().filter(|_| self.media_type.as_deref().is_none_or(is_manifest))
+    pub(crate) fn digest(&self) -> Option<Digest> {
+        Digest::parse(&self.digest).ok()
     }
 }
 

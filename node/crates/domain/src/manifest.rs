@@ -17,6 +17,7 @@ use crate::{Algorithm, Digest};
 mod document;
 mod object;
 mod schema1;
+pub mod walk;
 
 use document::{Annotations, Descriptor, Document, SchemaVersion, Text};
 use object::Object;

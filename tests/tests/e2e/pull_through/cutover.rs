@@ -18,7 +18,7 @@ async fn imported(regions: usize) -> Fixture {
 }
 
 /// No pass runs afterwards, so only client requests fetch from the source.
-async fn cut_over() -> Fixture {
+pub(super) async fn cut_over() -> Fixture {
     let fixture = imported(1).await;
     fixture.run("import cutover old").await;
     fixture.run("import pause old").await;

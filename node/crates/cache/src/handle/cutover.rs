@@ -9,7 +9,7 @@ use state::outcome::Refusal;
 use super::{Error, Handle, ManifestRequest, Served, Warning};
 use crate::answer::{Answer, Found, Mode, Query};
 use crate::health::Failure;
-use crate::lookup::parse;
+use crate::lookup::parse_parts;
 use crate::source::Source;
 
 impl Handle {
@@ -60,10 +60,10 @@ impl Handle {
     }
 
     async fn copy_children(&self, source: &Source, put: &PutRequest) -> Result<(), Failure> {
-        let parsed = parse(put.body.clone(), put.content_type.clone()).await?;
+        let parts = parse_parts(put.body.clone(), put.content_type.clone()).await?;
         // Catch up with blobs that were just pushed to other regions.
         self.reads.view(consensus::ReadConsistency::Pull, None).await.map(drop).map_err(Failure::other)?;
-        self.lookups.copy_for_push(source, parsed.children).await
+        self.lookups.copy_for_push(source, parts).await
     }
 
     /// Deletes a tag or manifest. One that exists only at the source of a cut-over is stored first, so that its

@@ -4,6 +4,8 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use consensus::{Origin, ReadConsistency};
+use domain::manifest::Child;
+use domain::manifest::walk::{Limits, Parts, Visit, Walk};
 use domain::text::escape;
 use domain::{Digest, Reference, RepositoryName};
 use futures_util::{StreamExt as _, stream};
@@ -18,11 +20,12 @@ use super::manifests::unknown;
 use crate::answer::{Answer, Found, Mode, Query};
 use crate::blob;
 use crate::health::FailureKind;
-use crate::lookup::parse;
+use crate::lookup::parse_parts;
 use crate::platform::{self, Platform};
 use crate::source::Source;
 
 const MANIFESTS_MAX: usize = 1000;
+const LIMITS: Limits = Limits { depth: MANIFESTS_MAX, manifests: MANIFESTS_MAX };
 const BLOBS_MAX: usize = 10_000;
 const PLATFORMS_MAX: usize = 64;
 const DOWNLOADS_MAX: usize = 4;
@@ -35,7 +38,6 @@ struct Plan {
     wanted: Vec<Platform>,
     offered: Vec<Platform>,
     manifests: HashSet<Digest>,
-    unread: Vec<Digest>,
     blobs: BTreeSet<Digest>,
     bytes: u64,
 }
@@ -45,25 +47,27 @@ impl Plan {
         self.wanted.is_empty() || self.wanted.iter().any(|wanted| wanted.matches(offered))
     }
 
-    async fn add(&mut self, manifest: StoredManifest) -> Result<(), OperationError> {
-        let parsed = parse(manifest.body.clone(), Some(manifest.media_type)).await.map_err(invalid_image)?;
-        let children = parsed.children.iter().filter(|child| !child.is_external);
-        let mut blobs: HashSet<Digest> = children.map(|child| child.digest).collect();
+    /// Returns the child manifests of the selected platforms.
+    async fn add(&mut self, manifest: StoredManifest) -> Result<Vec<Child>, OperationError> {
+        let parts = parse_parts(manifest.body.clone(), Some(manifest.media_type)).await;
+        let Parts { mut manifests, blobs } = parts.map_err(invalid_image)?;
+        let listed: HashSet<Digest> = manifests.iter().map(|child| child.digest).collect();
         for entry in platform::entries(&manifest.body).map_err(invalid_image)? {
-            let Some(digest) = entry.manifest() else { continue };
-            blobs.remove(&digest);
-            if entry.platform.as_ref().is_none_or(|offered| self.selects(offered)) && self.manifests.insert(digest) {
-                self.unread.push(digest);
+            let Some(digest) = entry.digest().filter(|digest| listed.contains(digest)) else { continue };
+            if entry.platform.as_ref().is_none_or(|offered| self.selects(offered)) {
+                self.manifests.insert(digest);
             }
             self.offered.extend(entry.platform);
         }
-        self.blobs.extend(blobs);
+        self.blobs.extend(blobs.iter().filter(|child| !child.is_external).map(|child| child.digest));
         self.bytes += manifest.size;
+        // An image that is too large is refused before its children cost any pulls.
         if self.manifests.len().max(self.offered.len()) > MANIFESTS_MAX || self.blobs.len() > BLOBS_MAX {
             let message = format!("the image has more than {MANIFESTS_MAX} manifests or {BLOBS_MAX} blobs");
             return Err(OperationError::invalid(message, "warm its parts by digest"));
         }
-        Ok(())
+        manifests.retain(|child| self.manifests.contains(&child.digest));
+        Ok(manifests)
     }
 
     /// The selected platforms. Fails if the index lacks one that was asked for.
@@ -127,9 +131,16 @@ impl Handle {
         let root = self.warm_manifest(source, reference).await?;
         let digest = root.digest;
         let mut plan = Plan { wanted, manifests: [digest].into(), ..Plan::default() };
-        plan.add(root).await?;
-        while let Some(child) = plan.unread.pop() {
-            plan.add(self.warm_manifest(source, Reference::Digest(child)).await?).await?;
+        let mut walk = Walk::new(LIMITS);
+        walk.open(digest, plan.add(root).await?);
+        while let Some(visit) = walk.advance() {
+            match visit.map_err(invalid_image)? {
+                Visit::Child(child) => {
+                    let manifest = self.warm_manifest(source, Reference::Digest(child.digest)).await?;
+                    walk.open(child.digest, plan.add(manifest).await?);
+                }
+                Visit::Finished(digest) => walk.mark_complete(digest),
+            }
         }
         let (platforms, blobs) = (plan.platforms()?, plan.blobs.len() as u64);
         let downloads = stream::iter(plan.blobs).map(|digest| self.warm_blob(source, digest));

@@ -1,12 +1,9 @@
 //! A verified and parsed manifest.
 
-use std::collections::HashSet;
-
 use bytes::Bytes;
+use domain::manifest::walk::Parts;
 use domain::manifest::{self, Child};
-use domain::media_type::{
-    DOCKER_LIST, DOCKER_MANIFEST, DOCKER_SCHEMA_1, DOCKER_SCHEMA_1_SIGNED, OCI_INDEX, OCI_MANIFEST,
-};
+use domain::media_type::{DOCKER_SCHEMA_1, DOCKER_SCHEMA_1_SIGNED, OCI_INDEX, OCI_MANIFEST};
 use domain::{Digest, Reference, RepositoryName};
 
 use crate::failure::Failure;
@@ -14,8 +11,6 @@ use crate::source::{Source, SourceManifest};
 
 /// Larger bodies are hashed and parsed on the blocking thread pool.
 const INLINE_BYTES_MAX: usize = 32 * 1024;
-const MANIFEST_TYPES: [&str; 6] =
-    [OCI_MANIFEST, OCI_INDEX, DOCKER_MANIFEST, DOCKER_LIST, DOCKER_SCHEMA_1, DOCKER_SCHEMA_1_SIGNED];
 
 #[derive(Clone, Debug)]
 pub(super) struct Document {
@@ -72,11 +67,7 @@ impl Document {
             body = registry::schema1::sign(&body).map_err(|error| error.to_string())?;
             media_type = DOCKER_SCHEMA_1_SIGNED.to_owned();
         }
-        let is_index = children.iter().any(|child| child.may_be_manifest);
-        let mut layers = if is_index { manifest::index_entries(&body) } else { Vec::new() };
-        layers.retain(|entry| !entry.media_type.is_empty() && !MANIFEST_TYPES.contains(&entry.media_type.as_str()));
-        let layers: HashSet<_> = layers.iter().map(|entry| entry.digest).collect();
-        let (manifests, blobs) = children.into_iter().partition(|child| is_index && !layers.contains(&child.digest));
+        let Parts { manifests, blobs } = Parts::classify(children, &body);
         let subject = subject.map(|subject| subject.digest);
         Ok(Document { digest, body, media_type, modified_ms, subject, manifests, blobs })
     }

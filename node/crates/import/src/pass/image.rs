@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::OnceLock;
 
-use domain::manifest::Child;
+use domain::manifest::walk::{LimitExceeded, Limits, Visit, Walk};
 use domain::media_type::is_schema1;
 use domain::{Digest, Reference, Tag};
 use futures_util::{StreamExt as _, stream};
@@ -19,23 +19,19 @@ use crate::failure::Failure;
 use crate::source::SourceManifest;
 use crate::tally::ProblemKind;
 
-/// Levels of indexes above a manifest.
-const DEPTH_MAX: usize = 8;
-/// Child manifests and referrers of one image.
-const MANIFESTS_MAX: usize = 10_000;
+/// Referrers count as manifests of their image.
+const LIMITS: Limits = Limits { depth: 8, manifests: 10_000 };
 /// Blobs of one manifest that are copied concurrently.
 const CONCURRENT_BLOBS_MAX: usize = 8;
 const PARTIAL: &str = "it was only partly cached, so it is skipped; `policy set PREFIX --sparse accept` permits it";
 const DELETED: &str = "it was deleted in this registry, so the import does not restore it";
 
-struct ImageWalk<'a> {
+struct ImageCopy<'a> {
     pass: &'a Pass,
     repository: &'a Repository,
     /// The first manifest that any attempt fetched. Retries would otherwise spend a scarce rate limit on it.
     first: &'a OnceLock<Document>,
-    /// Child manifests and referrers so far, including those that failed.
-    visits: usize,
-    complete: HashSet<Digest>,
+    walk: Walk<OpenManifest>,
     known_referrers: HashSet<Reference>,
     pending_referrers: Vec<Reference>,
     writes: u64,
@@ -47,6 +43,21 @@ struct Prepared {
     needs_put: bool,
     /// The tag to set, and the value that it must still have.
     tag: Option<(Tag, Condition)>,
+}
+
+/// A manifest whose children are being visited.
+struct OpenManifest {
+    prepared: Prepared,
+    /// The image's writes before the first child.
+    writes: u64,
+    /// The first failure among the children.
+    outcome: Result<(), Failure>,
+}
+
+impl From<LimitExceeded> for Failure {
+    fn from(limit: LimitExceeded) -> Failure {
+        Failure::Permanent(limit.to_string())
+    }
 }
 
 /// Returns true if anything was written. The last write waits for `turn`.
@@ -71,24 +82,30 @@ pub(super) async fn visit(
         }
         return Ok(false);
     }
-    let (complete, known_referrers, pending_referrers) = Default::default();
-    let mut walk =
-        ImageWalk { pass, repository, first, visits: 0, complete, known_referrers, pending_referrers, writes: 0 };
-    let Some(mut root) = walk.prepare(&entry.reference).await? else { return Ok(false) };
+    let mut image = ImageCopy {
+        pass,
+        repository,
+        first,
+        walk: Walk::new(LIMITS),
+        known_referrers: HashSet::new(),
+        pending_referrers: Vec::new(),
+        writes: 0,
+    };
+    let Some(mut root) = image.prepare(&entry.reference).await? else { return Ok(false) };
     root.document.modified_ms = entry.modified_ms.or(root.document.modified_ms);
-    if !walk.pending_referrers.is_empty() {
+    if !image.pending_referrers.is_empty() {
         // A client that sees the tag must also find its signatures.
-        walk.put(&root.document, std::mem::take(&mut root.needs_put), None).await?;
-        walk.visit_referrers().await?;
+        image.put(&root.document, std::mem::take(&mut root.needs_put), None).await?;
+        image.visit_referrers().await?;
     }
     if let Some(turn) = turn {
         turn.cancelled().await;
     }
-    walk.put(&root.document, root.needs_put, root.tag).await?;
-    Ok(walk.writes > 0)
+    image.put(&root.document, root.needs_put, root.tag).await?;
+    Ok(image.writes > 0)
 }
 
-impl ImageWalk<'_> {
+impl ImageCopy<'_> {
     /// Returns `None` if there is nothing to copy.
     fn prepare<'a>(&'a mut self, reference: &'a Reference) -> Step<'a, Option<Prepared>> {
         Box::pin(async move {
@@ -97,9 +114,8 @@ impl ImageWalk<'_> {
                 Reference::Digest(digest) if self.is_deleted(digest)? => None,
                 Reference::Digest(digest) => Some(self.load(*digest).await?),
             };
-            let Some(mut prepared) = selected else { return Ok(None) };
-            self.visit_children(&mut prepared, 0).await?;
-            Ok(Some(prepared))
+            let Some(root) = selected else { return Ok(None) };
+            self.visit_children(root).await.map(Some)
         })
     }
 
@@ -208,69 +224,82 @@ impl ImageWalk<'_> {
         Ok(document)
     }
 
-    /// Also visits the children of a stored manifest, because the fallback of a cut-over may have left it partial.
-    async fn visit_children(&mut self, parent: &mut Prepared, depth: usize) -> Result<(), Failure> {
-        let (pass, repository, document, writes) = (self.pass, self.repository, &parent.document, self.writes);
+    /// Stores all descendants of `root`. Every child is tried, because intact platforms are worth keeping.
+    async fn visit_children(&mut self, root: Prepared) -> Result<Prepared, Failure> {
+        self.open(root).await?;
+        loop {
+            let result = match self.walk.advance().expect("the root is still open") {
+                Ok(Visit::Child(child)) => self.open_child(child.digest).await,
+                Ok(Visit::Finished(root)) if self.walk.current().is_none() => return self.finish(root).await,
+                Ok(Visit::Finished(child)) => self.store_child(child).await,
+                Err(limit) => Err(limit.into()),
+            };
+            self.record(result)?;
+        }
+    }
+
+    /// Copies a manifest's blobs. A stored manifest needs that too, because the fallback of a cut-over may have left it
+    /// partial.
+    async fn open(&mut self, prepared: Prepared) -> Result<(), Failure> {
+        let ImageCopy { pass, repository, writes, .. } = *self;
+        let document = &prepared.document;
         if is_schema1(&document.media_type)
-            && parent.needs_put
+            && prepared.needs_put
             && !pass.view()?.accepts_schema1(repository.target.as_str())?
         {
             let refusal = RemoteRefusal::Schema1 { repository: repository.target.to_string() };
             return Err(Failure::Permanent(refusal.to_string()));
         }
-        // Every child is tried: a cancelled download would be repeated, and intact platforms are worth keeping.
-        let mut outcome = Ok(());
+        let mut manifests = Vec::new();
+        for child in &document.manifests {
+            if !pass.is_unfetched(repository, &child.digest) && !self.is_deleted(&child.digest)? {
+                manifests.push(child.clone());
+            }
+        }
         let blobs = stream::iter(document.blobs.clone()).map(|child| pass.visit_blob(repository, child));
         let mut blobs = blobs.buffer_unordered(CONCURRENT_BLOBS_MAX);
+        self.walk.open(OpenManifest { prepared, writes, outcome: Ok(()) }, manifests);
+        // A failure cancels no other download, because that would have to be repeated.
         while let Some(result) = blobs.next().await {
             self.writes += u64::from(result == Ok(true));
-            self.merge(&mut outcome, result.map(drop))?;
-        }
-        for child in &document.manifests {
-            if pass.is_unfetched(repository, &child.digest) {
-                continue;
-            }
-            let result = self.visit_child(child, depth + 1).await;
-            self.merge(&mut outcome, result)?;
-            if outcome.as_ref().is_err_and(|failure| !failure.is_permanent()) {
-                break;
-            }
-        }
-        outcome?;
-        parent.needs_put |= self.writes > writes;
-        self.queue_referrers(document.digest).await
-    }
-
-    /// Keeps the first failure among a manifest's children. A sparse prefix tolerates those that the source lacks.
-    fn merge(&self, outcome: &mut Result<(), Failure>, result: Result<(), Failure>) -> Result<(), Failure> {
-        match result {
-            Err(Failure::Missing(_)) if self.pass.view()?.policy(&self.repository.target)?.1.sparse => {}
-            Err(failure @ (Failure::Outage(_) | Failure::MissingBase(_))) => return Err(failure),
-            Err(failure) if outcome.is_ok() => *outcome = Err(failure),
-            _ => {}
+            self.record(result.map(drop))?;
         }
         Ok(())
     }
 
-    fn visit_child<'a>(&'a mut self, child: &'a Child, depth: usize) -> Step<'a, ()> {
-        Box::pin(async move {
-            if self.complete.contains(&child.digest) || self.is_deleted(&child.digest)? {
-                return Ok(());
-            }
-            if depth > DEPTH_MAX {
-                return Err(Failure::Permanent(format!("its indexes are nested more than {DEPTH_MAX} levels deep")));
-            }
-            self.count_visit()?;
-            let mut prepared = self.load(child.digest).await?;
-            self.visit_children(&mut prepared, depth).await?;
-            self.put(&prepared.document, prepared.needs_put, None).await
-        })
+    async fn open_child(&mut self, digest: Digest) -> Result<(), Failure> {
+        let prepared = self.load(digest).await?;
+        self.open(prepared).await
     }
 
-    fn count_visit(&mut self) -> Result<(), Failure> {
-        self.visits += 1;
-        if self.visits > MANIFESTS_MAX {
-            return Err(Failure::Permanent(format!("it has more than {MANIFESTS_MAX} child manifests and referrers")));
+    async fn finish(&mut self, manifest: OpenManifest) -> Result<Prepared, Failure> {
+        let OpenManifest { mut prepared, writes, outcome } = manifest;
+        outcome?;
+        prepared.needs_put |= self.writes > writes;
+        self.queue_referrers(prepared.document.digest).await?;
+        Ok(prepared)
+    }
+
+    async fn store_child(&mut self, child: OpenManifest) -> Result<(), Failure> {
+        let prepared = self.finish(child).await?;
+        self.put(&prepared.document, prepared.needs_put, None).await
+    }
+
+    /// Records the result of one child in its parent. A sparse prefix tolerates children that the source lacks. An
+    /// error ends the whole image.
+    fn record(&mut self, result: Result<(), Failure>) -> Result<(), Failure> {
+        let failure = match result {
+            Ok(()) => return Ok(()),
+            Err(Failure::Missing(_)) if self.pass.view()?.policy(&self.repository.target)?.1.sparse => return Ok(()),
+            Err(failure @ (Failure::Outage(_) | Failure::MissingBase(_))) => return Err(failure),
+            Err(failure) => failure,
+        };
+        let is_retried = !failure.is_permanent();
+        if let Some(parent) = self.walk.current().filter(|parent| parent.outcome.is_ok()) {
+            parent.outcome = Err(failure);
+            if is_retried {
+                self.walk.skip_children();
+            }
         }
         Ok(())
     }
@@ -282,7 +311,7 @@ impl ImageWalk<'_> {
         let attached = repository.attachments.get(&subject).into_iter().flatten().cloned();
         for referrer in listed.into_iter().map(Reference::Digest).chain(attached) {
             if self.known_referrers.insert(referrer.clone()) {
-                self.count_visit()?;
+                self.walk.count()?;
                 self.pending_referrers.push(referrer);
             }
         }
@@ -297,7 +326,7 @@ impl ImageWalk<'_> {
                 other => other.map(drop),
             };
             match result {
-                Err(Failure::Missing(reason) | Failure::Permanent(reason)) if self.visits <= MANIFESTS_MAX => {
+                Err(Failure::Missing(reason) | Failure::Permanent(reason)) if !self.walk.is_exhausted() => {
                     let target = self.repository.target.as_str();
                     self.pass.report_failure(target, &referrer.to_string(), &format!("referrer: {reason}"));
                 }
@@ -325,7 +354,7 @@ impl ImageWalk<'_> {
             counts.manifests += u64::from(is_new);
             counts.tags += u64::from(has_tag);
         }
-        self.complete.insert(document.digest);
+        self.walk.mark_complete(document.digest);
         Ok(())
     }
 
