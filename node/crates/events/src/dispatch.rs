@@ -15,8 +15,9 @@ use domain::injected::{Bug, is_active};
 use domain::{RegionId, Revision};
 use runtime::clock::{self, Instant};
 use state::command::{Command, EventsChange, WebhookChange};
-use state::rows::{Region, RegionState, Subscription, Webhook};
+use state::rows::{Region, Subscription, Webhook};
 use state::view;
+use state::view::ownership::{Assignment, keeps_bound_work};
 use tokio::task::JoinSet;
 
 use self::worker::{CompletedDelivery, DeliveryWorker};
@@ -47,7 +48,7 @@ struct DispatchSettings {
 impl DispatchSettings {
     /// Returns the region that a webhook is bound to, unless it is leaving or removed.
     fn bound_region(&self, region: Option<RegionId>) -> Option<&Region> {
-        self.regions.iter().find(|row| Some(row.id) == region && row.state != RegionState::Leaving)
+        self.regions.iter().find(|row| Some(row.id) == region && keeps_bound_work(row))
     }
 }
 
@@ -123,8 +124,8 @@ impl Dispatcher {
         let mut unclaimed = Vec::new();
         for (name, hook) in &settings.hooks {
             let bound_region = settings.bound_region(hook.subscription.region);
-            let is_owner =
-                quorum.has_quorum && bound_region.map_or(quorum.is_leader, |region| region.id == local_region);
+            let assignment = Assignment::bound_or_leader(bound_region.map(|region| region.id));
+            let is_owner = quorum.has_quorum && assignment.rank(local_region, quorum.is_leader).is_some();
             match self.claims.get(name) {
                 None if is_owner => unclaimed.push(name.clone()),
                 Some(claim) if *claim == hook.fence && !self.workers.contains_key(name) => {

@@ -10,6 +10,7 @@ use futures_util::FutureExt as _;
 use proto::admin::change_import_request::Change;
 use proto::admin::{ChangeImportRequest, ChangeRemoteResponse, ImportStatus};
 use registry::remote::{OperationError, RemoteSpec, Remotes};
+use registry::supervisor;
 use runtime::Tasks;
 use state::View;
 use state::command::{RemoteChange, WorkerChange};
@@ -19,11 +20,12 @@ use tokio::sync::Semaphore;
 
 pub use self::resume::paused_by_restore;
 use crate::job::{Job, encode};
+use crate::scheduler::Scheduler;
 use crate::services::{Services, is_storage};
 use crate::settings::Check;
 use crate::source::SourceKind;
 use crate::source::storage::NodeSources;
-use crate::{scheduler, status, tally};
+use crate::{status, tally};
 
 /// Dry runs that one node runs concurrently.
 const DRY_RUNS_MAX: usize = 4;
@@ -50,7 +52,8 @@ impl Handle {
         let shutdown = tasks.token();
         let handle = Handle { services: services.clone(), dry_runs: Arc::new(Semaphore::new(DRY_RUNS_MAX)) };
         tasks.supervise("imports", move || {
-            shutdown.clone().run_until_cancelled_owned(scheduler::run(services.clone())).map(drop)
+            let work = supervisor::run(services.reads.clone(), Scheduler::new(services.clone()));
+            shutdown.clone().run_until_cancelled_owned(work).map(drop)
         });
         handle
     }

@@ -9,6 +9,7 @@ use proto::admin::{
     AddMirrorRequest, ChangeMirrorRequest, ChangeRemoteResponse, MirrorSettings, MirrorStatus, RemoteProblem,
 };
 use registry::remote::{self, OperationError, Remotes};
+use registry::supervisor;
 use runtime::{Tasks, clock};
 use state::command::{RemoteChange, WorkerChange};
 use state::rows::{PushMirror, RemoteKind};
@@ -16,8 +17,9 @@ use state::{View, view};
 
 use crate::context::Context;
 use crate::progress::{Failure, Progress};
+use crate::scheduler::Scheduler;
 use crate::settings::Settings;
-use crate::{location, preview, supervisor};
+use crate::{location, preview};
 
 /// How long a change compares the target before it proceeds, and how long `resume --dry-run` does.
 const PREVIEW_TIME_MAX: Duration = Duration::from_secs(8);
@@ -43,7 +45,10 @@ impl Handle {
         let context = Context { reads: metadata.reads.clone(), writes: metadata.writes.clone(), registry, remotes };
         tasks.supervise("push replication", {
             let (context, shutdown) = (context.clone(), tasks.token());
-            move || shutdown.clone().run_until_cancelled_owned(supervisor::run(context.clone())).map(drop)
+            move || {
+                let work = supervisor::run(context.reads.clone(), Scheduler(context.clone()));
+                shutdown.clone().run_until_cancelled_owned(work).map(drop)
+            }
         });
         Handle { context }
     }

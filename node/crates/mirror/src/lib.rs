@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! handle              operators' commands and the status
-//! supervisor          claims mirrors and runs their workers
+//! scheduler           claims mirrors and runs their workers
 //! location            which node runs a mirror
 //! worker              follows events, runs full syncs, retries and reports
 //! preview             what a full sync would overwrite or delete
@@ -31,8 +31,8 @@ mod overwrite;
 mod preview;
 mod progress;
 mod scan;
+mod scheduler;
 mod settings;
-mod supervisor;
 mod target;
 mod worker;
 

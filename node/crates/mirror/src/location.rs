@@ -3,7 +3,8 @@
 use domain::{NodeId, RegionId};
 use state::access::covers;
 use state::level::SAFETY_LEVEL;
-use state::rows::{Node, Placement, PushMirror, RegionState};
+use state::rows::{Placement, PushMirror};
+use state::view::ownership::{Assignment, Failover, keeps_bound_work};
 use state::view::{Error, View, Zone, Zones, job_regions};
 
 use crate::context::Context;
@@ -20,7 +21,7 @@ fn zones_of<'a>(view: &View, zones: &'a Zones, prefix: &str) -> Result<Vec<&'a Z
 
 fn via_region(view: &View, via: &str) -> Result<Option<RegionId>, Error> {
     let mut regions = view.regions()?.into_iter();
-    Ok(regions.find(|region| region.name.as_str() == via && region.state != RegionState::Leaving).map(|row| row.id))
+    Ok(regions.find(|region| region.name.as_str() == via && keeps_bound_work(region)).map(|row| row.id))
 }
 
 pub(crate) fn warnings(context: &Context, view: &View, prefix: &str, via: &str) -> Result<Vec<String>, Error> {
@@ -32,24 +33,25 @@ pub(crate) fn warnings(context: &Context, view: &View, prefix: &str, via: &str) 
 ///
 /// Within a placement the leader decides, because nodes that disagree about which regions are down would take the
 /// claim from each other. Below `SAFETY_LEVEL`, a leader may run a release that takes every claim for itself.
-pub(crate) fn owner(context: &Context, view: &View, row: &PushMirror) -> Result<Option<NodeId>, Error> {
+pub(crate) fn owner(context: &Context, row: &PushMirror) -> Result<Option<NodeId>, Error> {
+    let view = &context.reads.local_view()?;
     let own = context.reads.identity();
     let is_leader = context.reads.quorum().is_leader;
     let via = via_region(view, &Settings::of(row).via)?;
     let zones = context.reads.zones()?;
     let zones = zones_of(view, &zones, &row.prefix)?;
     if context.reads.format_level() < SAFETY_LEVEL || zones.iter().all(|zone| zone.placement == Placement::Everywhere) {
-        return Ok(via.map_or(is_leader, |region| region == own.region).then_some(own.node));
+        return Ok(Assignment::bound_or_leader(via).rank(own.region, is_leader).map(|_| own.node));
     }
     if !is_leader {
         let may_run = job_regions(&zones, &[own.region], via).contains(&own.region);
         return Ok(row.claim.owner.filter(|owner| *owner == own.node && may_run));
     }
-    let mut regions = context.registry.residency().job_regions(&zones, via)?;
-    if regions.first().copied() == via {
-        // A mirror waits for its `--via` region.
-        regions.truncate(1);
-    }
-    let nodes = view.nodes()?.into_iter().filter(|node| !node.removed && regions.contains(&node.region));
-    Ok(nodes.min_by_key(|node: &Node| (Some(node.id) != row.claim.owner, node.region)).map(|node| node.id))
+    let regions = context.registry.residency().job_regions(&zones, via)?;
+    let mut nodes = view.nodes()?;
+    nodes.retain(|node| !node.removed);
+    let current = nodes.iter().find(|node| Some(node.id) == row.claim.owner).map(|node| node.region);
+    let assignment = Assignment { bound: via, eligible: Some(&regions), default: current, failover: Failover::Never };
+    nodes.retain(|node| assignment.rank(node.region, node.id == own.node).is_some());
+    Ok(nodes.iter().map(|node| node.id).min_by_key(|node| Some(*node) != row.claim.owner))
 }

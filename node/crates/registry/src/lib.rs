@@ -14,6 +14,7 @@
 //! deletion                        deletions that wait for durability
 //! pulls, pull_counts, logins      batched reports of pull times for retention, pull statistics and failed logins
 //! remote                          connections to other registries
+//! supervisor                      runs the workers of imports and mirrors
 //! permissions                     self-service permission changes
 //! read                            metadata reads and their consistency rules
 //! residency                       the regions that serve a placed repository
@@ -42,6 +43,7 @@ pub mod referrers;
 pub mod remote;
 pub mod residency;
 pub mod schema1;
+pub mod supervisor;
 pub mod upload;
 
 pub use condition::Condition;

@@ -14,6 +14,7 @@ pub mod forecast;
 #[allow(clippy::unwrap_used, reason = "the checker panics on the first violated invariant")]
 pub(crate) mod invariants;
 mod inventory;
+pub mod ownership;
 mod policies;
 mod pulls;
 mod remote;

@@ -111,6 +111,11 @@ impl Reads {
         self.reader.member.quorum.status()
     }
 
+    /// Subscribes to changes of the leader, the term or quorum contact.
+    pub fn watch_quorum(&self) -> watch::Receiver<QuorumStatus> {
+        self.reader.member.quorum.watch()
+    }
+
     /// Time since quorum contact was lost, or `None` while the node has quorum.
     pub fn quorum_lost_for(&self) -> Option<Duration> {
         self.reader.member.quorum.lost_for()
