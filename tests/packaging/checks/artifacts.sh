@@ -23,6 +23,12 @@ jq -r '.components[].purl | select(startswith("pkg:generic/longshore/") | not)' 
   fails grep -vxFf "$SCRATCH/share/doc/longshore/THIRD-PARTY-NOTICES"
 passed "the notices name every third-party component"
 
+licence=/usr/share/common-licenses/Apache-2.0
+cmp "$SCRATCH/share/doc/longshore/LICENSE-APACHE-2.0" "$licence"
+dpkg-deb --fsys-tarfile "$OUT"/*.deb | tar -xO ./usr/share/doc/longshore/LICENSE-APACHE-2.0 | cmp - "$licence"
+tar -xzOf "$OUT"/*.tgz longshore/LICENSE-APACHE-2.0 | cmp - "$licence"
+passed "the tarball, the package and the chart have the full licence text"
+
 "$TOOLS/helm/bin/helm" template "$OUT"/*.tgz --set region=paris | grep "image: .*:$(release_version)"
 passed "the packaged chart deploys this version"
 

@@ -12,6 +12,9 @@ passed "the image has no shell or other program"
 diff <(sort -u "$root/etc/ssl/certs/ca-certificates.crt") <(sort -u /usr/share/ca-certificates/mozilla/*)
 passed "the image has the public CA roots and no others"
 
+cmp "$root/usr/share/doc/longshore/LICENSE-APACHE-2.0" /usr/share/common-licenses/Apache-2.0
+passed "the image has the full licence text"
+
 mount --bind "$root" "$root"
 mount --bind "$root/var/lib/longshore" "$root/var/lib/longshore"
 mount -o remount,bind,ro "$root"
