@@ -15,6 +15,9 @@ const OPENAPI_FILES: [&str; 5] =
 /// Further such messages. They stay in admin.proto, because generated clients import a message by its file.
 const OPENAPI_MESSAGES: [&str; 5] =
     ["ExportRun", "TagHistoryRequest", "TagHistoryResponse", "RollbackTagRequest", "RollbackTagResponse"];
+/// Response messages that appear in the OpenAPI document under another name. Their schemas allow unknown fields.
+const OPENAPI_NAMES: [(&str, &str); 4] =
+    [("Link", "PeerLink"), ("Problem", "NodeProblem"), ("Scrub", "ScrubProgress"), ("WebhookAttempt", "Delivery")];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let root = Path::new("proto");
@@ -49,6 +52,7 @@ fn derive_serde(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builde
         .collect();
     let documented = files().filter(|file| OPENAPI_FILES.contains(&file.name())).flat_map(|file| &file.message_type);
     let documented = documented.map(|message| message.name()).chain(OPENAPI_MESSAGES);
+    let documented = documented.chain(OPENAPI_NAMES.map(|(message, _)| message));
     let documented: Vec<_> = documented.map(|name| format!(".{ADMIN_PACKAGE}.{name}")).collect();
     for name in &documented {
         let serde = if name.ends_with("Request") { "serde::Deserialize" } else { "serde::Serialize" };
@@ -64,9 +68,13 @@ fn derive_serde(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builde
     }
     for (name, traits) in derives {
         let traits = String::from_iter(traits);
+        let attribute = match OPENAPI_NAMES.iter().find(|(message, _)| *message == messages[name].name()) {
+            Some((_, schema)) => format!(r#"#[schemars(rename = "{schema}")]"#),
+            None => "#[serde(default, deny_unknown_fields)]".to_owned(),
+        };
         builder = builder
             .type_attribute(name, format!(r#"#[derive({traits})] #[serde(rename_all = "snake_case")]"#))
-            .message_attribute(name, "#[serde(default, deny_unknown_fields)]");
+            .message_attribute(name, attribute);
         for field in messages[name].field.iter().filter(|field| field.r#type() == Type::Bytes) {
             let attribute = match field.label() {
                 Label::Repeated => r#"#[serde(serialize_with = "crate::base64_field::serialize_list")]"#,

@@ -1,3 +1,3 @@
 //! Conversions from gRPC status responses.
 
-pub(crate) use health::wire::{cluster_from_wire, node_from_wire, non_empty, optional_node_id, scrub_from_wire};
+pub(crate) use health::wire::{cluster_from_wire, node_from_wire, non_empty, optional_node_id};

@@ -7,7 +7,6 @@ use proto::admin::{ComparisonRequest, ComparisonResponse, RegionCompared, SyncRe
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::client::wire::scrub_from_wire;
 use crate::client::{Client, call_node};
 use crate::cluster::ScrubProgress;
 use crate::failure::Failure;
@@ -200,7 +199,7 @@ async fn last_sync_report(endpoint: &str) -> Result<SyncReport, Failure> {
     let response = call_node(endpoint, ComparisonRequest {}, Client::comparison).await?;
     let ComparisonResponse { number, held, missing, took_ms, regions, scrub, confirm_loss } = response;
     let regions = regions.into_iter().map(comparison_from_wire).collect();
-    let scrub = scrub_from_wire(scrub.unwrap_or_default());
+    let scrub = scrub.unwrap_or_default();
     Ok(SyncReport { number, held, missing, took_ms, confirm_loss, regions, scrub })
 }
 

@@ -1,5 +1,6 @@
 //! Cluster status types. The CLI and the management API print them as JSON, so the field names must stay stable.
 
+pub use proto::admin::{Link as PeerLink, Problem as NodeProblem, Scrub as ScrubProgress};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -234,33 +235,6 @@ pub struct BackupSchedule {
     pub interval_ms: u64,
     /// The age of the node's newest backup.
     pub last_ago_ms: Option<u64>,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
-pub struct NodeProblem {
-    pub code: String,
-    pub message: String,
-}
-
-/// Latency and throughput that a node measured to one peer.
-#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
-pub struct PeerLink {
-    pub node: u64,
-    /// `None` if there was no recent contact with the peer.
-    pub round_trip_us: Option<u64>,
-    pub bytes_per_second: f64,
-    pub bytes: u64,
-}
-
-/// Progress of a node's scrub, which rereads every replica to detect corruption.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, JsonSchema)]
-pub struct ScrubProgress {
-    /// Progress of the current pass in thousandths, or `None` between passes.
-    pub permille: Option<u32>,
-    /// Time since the last complete pass.
-    pub finished_ago_ms: Option<u64>,
-    pub copies: u64,
-    pub damaged: u64,
 }
 
 impl Region {

@@ -2,13 +2,13 @@
 
 use itertools::Itertools as _;
 use proto::admin::{
-    AvailabilityStatus, ClusterStatusResponse, Link as WireLink, MemberStatus, NodeStatusResponse, Phase as WirePhase,
-    Problem, RegionState as WireState, RegionStatus, Scrub as WireScrub,
+    AvailabilityStatus, ClusterStatusResponse, MemberStatus, NodeStatusResponse, Phase as WirePhase,
+    RegionState as WireState, RegionStatus,
 };
 
 use crate::cluster::{
-    Availability, BackupSchedule, Cluster, LeaderPlacement, Member, Node, NodeProblem, PeerLink, Phase, Region,
-    RegionState, ScrubProgress, Timeouts, TimingSetting,
+    Availability, BackupSchedule, Cluster, LeaderPlacement, Member, Node, Phase, Region, RegionState, Timeouts,
+    TimingSetting,
 };
 use crate::leases::ReadLease;
 
@@ -62,7 +62,7 @@ fn availability_from_wire(status: AvailabilityStatus) -> Availability {
         unreadable_blobs: status.unreadable_blobs,
         is_truncated: status.is_truncated,
         is_checking: status.is_checking,
-        problems: status.problems.into_iter().map(|Problem { code, message }| NodeProblem { code, message }).collect(),
+        problems: status.problems,
     }
 }
 
@@ -107,11 +107,6 @@ fn region_from_wire(region: RegionStatus, read_lease: ReadLease, nodes: Vec<Memb
     }
 }
 
-pub fn scrub_from_wire(scrub: WireScrub) -> ScrubProgress {
-    let WireScrub { permille, finished_ago_ms, copies, damaged } = scrub;
-    ScrubProgress { permille, finished_ago_ms, copies, damaged }
-}
-
 pub fn node_from_wire(response: NodeStatusResponse) -> Node {
     let phase = match response.phase() {
         WirePhase::Unjoined => Phase::Unjoined,
@@ -140,22 +135,14 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
         read_wait_ms: timing.read_wait_ms,
         failover_wait_ms: timing.failover_wait_ms,
     });
-    let problem = |Problem { code, message }| NodeProblem { code, message };
-    let link = |WireLink { node, round_trip_us, bytes_per_second, bytes }| PeerLink {
-        node,
-        round_trip_us,
-        bytes_per_second,
-        bytes,
-    };
     #[rustfmt::skip]
     let node = Node {
         phase, node, region, cluster, version, process_id, uptime_ms, registry_url, peer_address, insecure,
         profile, leader: optional_node_id(leader), is_leader, quorum_heard, term, applied, committed, format_level,
         state_hash: domain::digest::encode_hex(&state_hash), state_hash_index, store_open, disk_total_bytes,
         disk_free_bytes, disk_reserve_bytes, fetches, fetched_bytes, fetched_blobs, fetch_failures, copies_damaged,
-        fetch_bytes_per_second, confirm_loss, scrub: scrub_from_wire(scrub.unwrap_or_default()), last_log_term,
-        last_log_index, impaired, links: links.into_iter().map(link).collect(), remarks, quorum_lost_ms, keys_in_clear,
-        problems: problems.into_iter().map(problem).collect(), warnings: warnings.into_iter().map(problem).collect(),
+        fetch_bytes_per_second, confirm_loss, scrub: scrub.unwrap_or_default(), last_log_term,
+        last_log_index, impaired, links, remarks, quorum_lost_ms, keys_in_clear, problems, warnings,
         commit: non_empty(commit), format_level_max: (format_level_max != 0).then_some(format_level_max), timeouts,
         backups: backup_interval_ms.map(|interval_ms| BackupSchedule { interval_ms, last_ago_ms: last_backup_ago_ms }),
     };

@@ -1,6 +1,7 @@
 //! The JSON form of webhooks and their deliveries.
 
 use admin::types;
+pub use admin::types::WebhookAttempt as Delivery;
 use domain::event::{Format, Kind, Kinds};
 use domain::units::exact_duration;
 use schemars::JsonSchema;
@@ -136,27 +137,8 @@ impl Webhook {
             failed: webhook.failed,
             gaps: webhook.gaps,
             dead_lettered: webhook.parked,
-            last_delivery: webhook.attempts.pop().map(Delivery::from),
+            last_delivery: webhook.attempts.pop(),
             etag,
         }
-    }
-}
-
-/// One attempt to deliver an event.
-#[derive(Clone, Debug, Serialize, JsonSchema)]
-pub struct Delivery {
-    /// The end of the event's id, such as 128/2.
-    pub event: String,
-    /// Unix time.
-    pub at_ms: u64,
-    pub took_ms: u32,
-    pub delivered: bool,
-    /// The receiver's status, or why there was none.
-    pub result: String,
-}
-
-impl From<types::WebhookAttempt> for Delivery {
-    fn from(types::WebhookAttempt { event, at_ms, took_ms, delivered, result }: types::WebhookAttempt) -> Delivery {
-        Delivery { event, at_ms, took_ms, delivered, result }
     }
 }
