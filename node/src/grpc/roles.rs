@@ -1,5 +1,6 @@
-//! The access table of the peer listener. Methods that are not listed are denied.
+//! The access table of the peer listener. Methods that are listed neither here nor in [`Operation`] are denied.
 
+use admin::operation::Operation;
 use consensus::CallerIdentity;
 use domain::Role;
 
@@ -56,47 +57,32 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
     if let Some(method) = method_of(FLIGHTS) {
         return matches!(method, "Acquire" | "Release" | "Follow" | "Head").then_some(RequiredAccess::Node);
     }
-    Some(match method_of(ADMIN)? {
-        "Events" | "Locate" | "ShowCert" | "ShowWebhooks" => RequiredAccess::Operator(Role::View),
-        "ChangeWebhook" | "CheckSetting" => RequiredAccess::Operator(Role::Operate),
-        // This role can already give an account permission to pull everything.
-        "Export" => RequiredAccess::Operator(Role::Operate),
-        "ShowUpstreams" | "ShowImports" | "ShowMirrors" => RequiredAccess::Operator(Role::View),
-        "AddUpstream" | "RemoveUpstream" | "WarmUpstream" | "StartImport" | "PlanImport" | "ChangeImport"
-        | "AddMirror" | "ChangeMirror" => RequiredAccess::Operator(Role::Operate),
-        "SetEvents" | "SetCert" => RequiredAccess::Operator(Role::Own),
-        "ListRoles" | "ListSsoIssuers" => RequiredAccess::Operator(Role::View),
-        "SetGroup" | "SetConsensus" => RequiredAccess::Operator(Role::Operate),
-        "SetRole" | "ChangeSso" => RequiredAccess::Operator(Role::Own),
-        "Init" | "Join" | "CheckJoin" => RequiredAccess::Local,
-        "Enrol" | "ProbeJoin" => RequiredAccess::Public,
-        "Hello" => RequiredAccess::Anonymous,
-        "Diagnose" => RequiredAccess::NodeOr(Role::View),
-        "DebugInfo" => RequiredAccess::NodeOr(Role::Operate),
-        "NodeStatus" | "LookAround" | "ReportPulls" => RequiredAccess::NodeOr(Role::View),
-        "ClusterStatus" | "SurveyPolicy" | "ImageStatus" | "ShowPolicies" | "SurveyRetention" | "Removals"
-        | "TagHistory" | "Comparison" | "ShowTrust" | "ShowAccess" | "Audit" | "ShowDns" => {
-            RequiredAccess::Operator(Role::View)
-        }
-        "PreviewChange" | "ListTrash" | "ShowTrashOperation" => RequiredAccess::Operator(Role::View),
-        "DeleteRepository" | "DeleteImage" | "DeleteTags" | "RestoreTrash" | "PurgeTrash" => {
-            RequiredAccess::Operator(Role::Operate)
-        }
-        "ListRepositories" | "ShowRepository" | "ListTags" | "ListImages" | "ShowImage" | "Search" | "ShowUsage"
-        | "ListUnused" | "PreviewRollback" => RequiredAccess::Operator(Role::View),
-        // The node that an owner calls passes this request on to the others.
-        "ConfirmRestore" => RequiredAccess::NodeOr(Role::Own),
-        // Followers forward this request to the leader.
-        "TransferLeader" => RequiredAccess::NodeOr(Role::Operate),
-        "CallOffLeave" | "Cordon" | "Pause" | "SetPolicy" | "RollbackTag" | "Sync" | "Verify" | "ListUploads"
-        | "CancelUploads" | "Reload" | "SetPrincipal" | "RemovePrincipal" | "SetGrant" | "SetDns" | "RunGc" => {
-            RequiredAccess::Operator(Role::Operate)
-        }
-        "Leave" | "Backup" | "Invite" | "Uninvite" | "Appoint" | "RemoveOperator" | "RequireLogin" | "KeepAudit"
-        | "RenewSecrets" => RequiredAccess::Operator(Role::Own),
+    let method = method_of(ADMIN)?;
+    Some(match (method, Operation::from_method(method)) {
+        ("Init" | "Join" | "CheckJoin", _) => RequiredAccess::Local,
+        ("Enrol" | "ProbeJoin", _) => RequiredAccess::Public,
+        ("Hello", _) => RequiredAccess::Anonymous,
+        (_, Some(operation)) if is_open_to_nodes(operation) => RequiredAccess::NodeOr(operation.role()),
+        (_, Some(operation)) => RequiredAccess::Operator(operation.role()),
         // Security control: unknown-method-denied
         _ => return None,
     })
+}
+
+/// True for the admin operations that nodes also call on each other.
+fn is_open_to_nodes(operation: Operation) -> bool {
+    matches!(
+        operation,
+        Operation::NodeStatus
+            | Operation::LookAround
+            | Operation::ReportPulls
+            | Operation::Diagnose
+            | Operation::DebugInfo
+            // The node that an owner calls passes this request on to the others.
+            | Operation::ConfirmRestore
+            // Followers forward this request to the leader.
+            | Operation::TransferLeader
+    )
 }
 
 /// Whether an authenticated caller meets the requirement.

@@ -2,8 +2,9 @@
 //!
 //! An operation is a function of the node's [`phase::Services`] and a request from [`types`]. A command also takes the
 //! caller's `Origin`, for the audit log. An adapter, such as the node's gRPC service, authenticates the caller, checks
-//! their role, calls the function and translates its [`error::Error`]. Operations on the server process itself (`init`,
-//! reload, DNS and the TLS certificate) have the same form, and are in the `node_admin` module of the `node` crate.
+//! their role against [`operation::Operation`], calls the function and translates its [`error::Error`]. Operations on
+//! the server process itself (`init`, reload, DNS and the TLS certificate) have the same form, and are in the
+//! `node_admin` module of the `node` crate.
 //!
 //! Each module depends only on modules listed below it:
 //!
@@ -37,7 +38,7 @@
 //! inventory_index                the in-memory index behind the inventory
 //! error, problem                 errors with hints; codes of status problems
 //! visibility                     the repositories that a caller may see
-//! types                          requests and responses
+//! operation, types               the role that each operation requires; requests and responses
 //! ```
 
 pub mod access;
@@ -57,6 +58,7 @@ pub mod join;
 pub mod kept_files;
 pub mod latency;
 pub mod leader;
+pub mod operation;
 pub mod overview;
 mod paging;
 pub mod parse;

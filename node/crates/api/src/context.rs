@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use admin::operation::Operation;
 use admin::phase::Services;
 use admin::visibility::Visibility;
 use auth::Viewer;
@@ -126,7 +127,17 @@ impl Context {
         self.viewer.role() >= Some(role)
     }
 
-    pub fn require_role(&self, role: Role) -> Result<(), Error> {
+    /// True if the caller's role permits the operation.
+    pub fn may(&self, operation: Operation) -> bool {
+        self.has_role(operation.role())
+    }
+
+    /// Fails unless the caller's role permits the operation.
+    pub fn authorize(&self, operation: Operation) -> Result<(), Error> {
+        self.require_role(operation.role())
+    }
+
+    pub(crate) fn require_role(&self, role: Role) -> Result<(), Error> {
         if self.has_role(role) {
             return Ok(());
         }

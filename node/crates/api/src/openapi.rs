@@ -60,6 +60,7 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
         Access::Account => "Needs a login. The caller's grants and role decide what is visible and allowed.",
         Access::View => "Needs the role `view`.",
         Access::Operate => "Needs the role `operate`.",
+        Access::Own => "Needs the role `own`.",
     };
     let basic = json!({ "basic": [] });
     let mut operation = json!({

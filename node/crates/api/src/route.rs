@@ -1,6 +1,8 @@
 //! One entry of the route table, from which both dispatch and the OpenAPI document are generated.
 
+use admin::operation::Operation;
 use axum::body::Body;
+use domain::Role;
 use futures_util::future::BoxFuture;
 use http::Method;
 use schemars::generate::SchemaSettings;
@@ -28,6 +30,17 @@ pub enum Access {
     Account,
     View,
     Operate,
+    Own,
+}
+
+impl From<Operation> for Access {
+    fn from(operation: Operation) -> Access {
+        match operation.role() {
+            Role::View => Access::View,
+            Role::Operate => Access::Operate,
+            Role::Own => Access::Own,
+        }
+    }
 }
 
 /// A resource function. `AsyncFn` cannot express that its future is `Send`.
@@ -112,8 +125,8 @@ impl Route {
         Route { method, path, id, summary, access: Access::Anyone, input, output, read_only: Vec::new(), handler }
     }
 
-    pub fn needs(self, access: Access) -> Route {
-        Route { access, ..self }
+    pub fn needs(self, access: impl Into<Access>) -> Route {
+        Route { access: access.into(), ..self }
     }
 
     /// For a route that another protocol defines. Its path is absolute, and it ignores unknown parameters.

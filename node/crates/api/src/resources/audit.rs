@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use admin::audit::AuditFilter;
+use admin::operation::Operation;
+use domain::Revision;
 use domain::audit::Record;
-use domain::{Revision, Role};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::rows::AuditEntry;
@@ -12,10 +13,10 @@ use state::rows::AuditEntry;
 use crate::context::Context;
 use crate::error::Error;
 use crate::paging::{Page, page_size};
-use crate::route::{Access, Route};
+use crate::route::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![Route::get("/audit", "listAuditRecords", "List audit records, newest first", list).needs(Access::View)]
+    vec![Route::get("/audit", "listAuditRecords", "List audit records, newest first", list).needs(Operation::Audit)]
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
@@ -58,7 +59,7 @@ fn describe(AuditEntry { record, link }: AuditEntry) -> AuditRecord {
 
 /// A request examines a bounded number of records, so a filtered page may be short although there is a next one.
 pub async fn list(context: &Context, input: ListAudit) -> Result<Page<AuditRecord>, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::Audit)?;
     let [actor, action, target] = [input.actor, input.action, input.target].map(Option::unwrap_or_default);
     let (filter, before, limit) =
         (AuditFilter { actor, action, target }, input.after.map(Revision), page_size(input.limit));

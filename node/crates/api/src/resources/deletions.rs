@@ -1,11 +1,11 @@
 //! Deletes repositories, images and tags.
 
+use admin::operation::Operation;
 use admin::trash::{self, DeleteImageRequest, DeleteRepositoryRequest, DeleteTagsRequest, TrashOperation};
-use domain::{RepositoryName, Role, Tag};
+use domain::{RepositoryName, Tag};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use state::Resource;
-use state::rows::TrashAction;
 
 use crate::change::{Change, Write};
 use crate::cli_command::CliCommand;
@@ -47,18 +47,22 @@ pub struct TagInput {
 }
 
 /// Checks the caller's permission on the repository. `apply` checks it again, and also checks each tag.
-pub(super) fn authorize(context: &Context, repository: &str, action: TrashAction) -> Result<RepositoryName, Error> {
+pub(super) fn authorize(context: &Context, operation: Operation, repository: &str) -> Result<RepositoryName, Error> {
     let name = context.visible_repository(repository)?;
     let (is_open, granted) = (context.viewer().is_registry_open(), context.viewer().permissions(&name).actions);
-    let (is_allowed, needed) = match action {
-        TrashAction::Delete => (is_open || granted.delete, "delete"),
-        TrashAction::Restore => (is_open || granted.push, "push"),
-        TrashAction::Purge => (!is_open && granted.admin, "admin"),
+    let (is_allowed, needed) = match operation {
+        Operation::DeleteRepository | Operation::DeleteImage | Operation::DeleteTags => {
+            (is_open || granted.delete, "delete")
+        }
+        Operation::RestoreTrash => (is_open || granted.push, "push"),
+        Operation::PurgeTrash => (!is_open && granted.admin, "admin"),
+        // No grant permits any other operation.
+        _ => return context.authorize(operation).map(|()| name),
     };
-    if is_allowed || context.has_role(Role::Operate) {
+    if is_allowed || context.may(operation) {
         return Ok(name);
     }
-    let message = format!("this needs the `{needed}` permission on `{name}`, or the role `operate`");
+    let message = format!("this needs the `{needed}` permission on `{name}`, or the role `{}`", operation.role());
     Err(context.denied(message, "ask an operator for access"))
 }
 
@@ -78,8 +82,13 @@ pub(super) fn report(write: &Write, operation: TrashOperation, command: CliComma
 }
 
 /// If-Match applies to the tag or the repository. A digest has no versions.
-async fn begin(context: &Context, repository: &str, reference: Option<&str>) -> Result<Write, Error> {
-    let name = authorize(context, repository, TrashAction::Delete)?;
+async fn begin(
+    context: &Context,
+    operation: Operation,
+    repository: &str,
+    reference: Option<&str>,
+) -> Result<Write, Error> {
+    let name = authorize(context, operation, repository)?;
     let resource = match reference {
         Some(reference) => Tag::parse(reference).ok().map(|tag| Resource::Tag(name.clone(), tag)),
         None => Some(Resource::Repository(name.clone())),
@@ -89,21 +98,21 @@ async fn begin(context: &Context, repository: &str, reference: Option<&str>) -> 
 }
 
 pub async fn delete_repository(context: &Context, RepositoryInput { repository }: RepositoryInput) -> ChangeResult {
-    let write = begin(context, &repository, None).await?;
+    let write = begin(context, Operation::DeleteRepository, &repository, None).await?;
     let command = CliCommand::new("repo delete").arg(&repository).flag("--yes");
     let request = DeleteRepositoryRequest { repository, dry_run: write.is_dry_run() };
     report(&write, trash::delete_repository(write.services(), write.origin(), request).await?, command)
 }
 
 pub async fn delete_image(context: &Context, ImageInput { repository, reference }: ImageInput) -> ChangeResult {
-    let write = begin(context, &repository, Some(&reference)).await?;
+    let write = begin(context, Operation::DeleteImage, &repository, Some(&reference)).await?;
     let command = CliCommand::new("image delete").arg(target(&repository, Some(&reference))).flag("--yes");
     let request = DeleteImageRequest { repository, reference, dry_run: write.is_dry_run() };
     report(&write, trash::delete_image(write.services(), write.origin(), request).await?, command)
 }
 
 pub async fn delete_tag(context: &Context, TagInput { repository, tag }: TagInput) -> ChangeResult {
-    let write = begin(context, &repository, Some(&tag)).await?;
+    let write = begin(context, Operation::DeleteTags, &repository, Some(&tag)).await?;
     let command = CliCommand::new("tags delete").arg(&repository).arg(&tag);
     let request = DeleteTagsRequest { repository, tags: vec![tag], dry_run: write.is_dry_run() };
     report(&write, trash::delete_tags(write.services(), write.origin(), request).await?, command)

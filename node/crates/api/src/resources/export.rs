@@ -3,20 +3,20 @@
 use std::sync::Arc;
 
 use admin::export::{Options, export, to_tar};
+use admin::operation::Operation;
 use admin::visibility::Visibility;
 use axum::body::Body;
-use domain::Role;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::context::Context;
 use crate::error::Error;
-use crate::route::{Access, Route};
+use crate::route::Route;
 use crate::syntax::describe_prefix;
 
 pub(crate) fn routes() -> Vec<Route> {
     let summary = "Download the images under a prefix that the caller may pull, as an OCI layout";
-    vec![Route::tar("/export", "exportImages", summary, download).needs(Access::Operate)]
+    vec![Route::tar("/export", "exportImages", summary, download).needs(Operation::Export)]
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
@@ -27,7 +27,7 @@ pub struct ExportImages {
 }
 
 pub async fn download(context: &Context, input: ExportImages) -> Result<Body, Error> {
-    context.require_role(Role::Operate)?;
+    context.authorize(Operation::Export)?;
     let (viewer, prefix) = (context.viewer(), input.prefix.unwrap_or_default());
     // A role shows metadata, but allows no pulls by itself.
     if !Visibility::of(Arc::clone(viewer.access()), viewer.name()).covers(&prefix) {

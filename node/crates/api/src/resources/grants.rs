@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use admin::operation::Operation;
 use admin::types::SetGrantRequest;
-use domain::Role;
 use domain::role::robot_owner;
 use itertools::Itertools as _;
 use schemars::JsonSchema;
@@ -94,14 +94,14 @@ impl Scope<'_> {
     }
 
     fn is_editable(&self, prefix: &str, grantee: &str) -> bool {
-        self.context.has_role(Role::Operate)
+        self.context.may(Operation::SetGrant)
             || (self.context.viewer().is_user() && robot_owner(grantee) == Some(self.name))
             || rows::Policy::prefixes(prefix).any(|above| self.administered.contains(above))
     }
 
     fn is_visible(&self, prefix: &str, grantee: &str) -> bool {
         let applies_to_caller = grantee == self.name || self.groups.contains(grantee);
-        self.context.has_role(Role::View) || applies_to_caller || self.is_editable(prefix, grantee)
+        self.context.may(Operation::ShowAccess) || applies_to_caller || self.is_editable(prefix, grantee)
     }
 
     fn describe(&self, (prefix, grantee, grant): (&str, &str, &rows::Grant)) -> Result<Grant, Error> {
@@ -157,7 +157,7 @@ impl GrantName {
         let stored = admin::access::set_grant(write.services(), write.origin(), false, request).await;
         let stored = stored.map_err(|error| write.refused(error))?;
         // The warnings tell which accounts and groups exist.
-        Ok((stored.revision, if write.has_role(Role::View) { stored.warnings } else { Vec::new() }))
+        Ok((stored.revision, if write.may(Operation::ShowAccess) { stored.warnings } else { Vec::new() }))
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use admin::operation::Operation;
 use admin::types::SetGroupRequest;
-use domain::Role;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::Resource;
@@ -16,16 +16,16 @@ use crate::cli_command::CliCommand;
 use crate::context::Context;
 use crate::error::Error;
 use crate::paging::{Listing, Page};
-use crate::route::{Access, Route};
+use crate::route::Route;
 use crate::syntax::{ACCOUNT, NAME};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/groups", "listGroups", "List groups", list).needs(Access::View),
-        Route::get("/groups/{group}", "getGroup", "Show a group", get).needs(Access::View),
-        Route::put("/groups/{group}", "putGroup", "Set the members of a group", put).needs(Access::Operate),
+        Route::get("/groups", "listGroups", "List groups", list).needs(Operation::ShowAccess),
+        Route::get("/groups/{group}", "getGroup", "Show a group", get).needs(Operation::ShowAccess),
+        Route::put("/groups/{group}", "putGroup", "Set the members of a group", put).needs(Operation::SetGroup),
         Route::delete("/groups/{group}", "deleteGroup", "Remove all members from a group", delete)
-            .needs(Access::Operate),
+            .needs(Operation::SetGroup),
     ]
 }
 
@@ -89,7 +89,7 @@ fn unknown(name: &str) -> Error {
 }
 
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Group>, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::ShowAccess)?;
     context
         .blocking(move |context| {
             Ok(input.page(all(context.viewer().access()).into_values(), |group| group.name.clone()))
@@ -98,12 +98,12 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Group>, Erro
 }
 
 pub async fn get(context: &Context, GroupName { group }: GroupName) -> Result<Group, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::ShowAccess)?;
     find(context, &group).await?.ok_or_else(|| unknown(&group))
 }
 
 pub async fn put(context: &Context, PutGroup { group, members }: PutGroup) -> Result<Change, Error> {
-    context.require_role(Role::Operate)?;
+    context.authorize(Operation::SetGroup)?;
     let write = context.begin(Some(Resource::Group(group.clone()))).await?;
     let members = BTreeSet::from_iter(members);
     if let Some(name) = members.iter().find(|name| accounts::find(&write, name).is_none()) {
@@ -117,7 +117,7 @@ pub async fn put(context: &Context, PutGroup { group, members }: PutGroup) -> Re
 }
 
 pub async fn delete(context: &Context, GroupName { group }: GroupName) -> Result<Change, Error> {
-    context.require_role(Role::Operate)?;
+    context.authorize(Operation::SetGroup)?;
     let write = context.begin(Some(Resource::Group(group.clone()))).await?;
     replace(&write, find(&write, &group).await?.ok_or_else(|| unknown(&group))?, BTreeSet::new()).await
 }

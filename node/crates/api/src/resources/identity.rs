@@ -1,28 +1,28 @@
 //! Role assignments and single sign-on issuers. Only an owner of the cluster changes them, with `cluster-cli`.
 
+use admin::operation::Operation;
 use admin::types::{RoleAssignment, SsoIssuer};
-use domain::Role;
 
 use crate::context::Context;
 use crate::error::Error;
 use crate::paging::{Listing, Page};
-use crate::route::{Access, Route};
+use crate::route::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/roles", "listRoles", "List role assignments", roles).needs(Access::View),
-        Route::get("/issuers", "listIssuers", "List single sign-on issuers", issuers).needs(Access::View),
+        Route::get("/roles", "listRoles", "List role assignments", roles).needs(Operation::ListRoles),
+        Route::get("/issuers", "listIssuers", "List single sign-on issuers", issuers).needs(Operation::ListSsoIssuers),
     ]
 }
 
 pub async fn roles(context: &Context, input: Listing) -> Result<Page<RoleAssignment>, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::ListRoles)?;
     let roles = admin::roles::list(context.viewer().access()).roles;
     Ok(input.page(roles, |role| role.grantee.clone()))
 }
 
 pub async fn issuers(context: &Context, input: Listing) -> Result<Page<SsoIssuer>, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::ListSsoIssuers)?;
     let issuers = admin::sso::list(context.viewer().access()).issuers;
     Ok(input.page(issuers, |issuer| issuer.name.clone()))
 }

@@ -3,9 +3,9 @@
 mod model;
 
 use admin::error::ErrorKind;
+use admin::operation::Operation;
 use admin::preview::{PreviewChangeRequest, PreviewChangeResponse};
 use admin::types::SetPolicyRequest;
-use domain::Role;
 use policy::{Policies, Setting};
 pub use policy::{PolicySettings, QuotaLimits, RetentionRules};
 use schemars::JsonSchema;
@@ -20,16 +20,17 @@ use crate::cli_command::CliCommand;
 use crate::context::Context;
 use crate::error::Error;
 use crate::paging::{Listing, Page};
-use crate::route::{Access, Route};
+use crate::route::Route;
 use crate::settings::Settings;
 use crate::syntax::{PREFIX, describe_prefix};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/policies", "listPolicies", "List policies", list).needs(Access::View),
-        Route::get("/policies/{prefix}", "getPolicy", "Show the policy of a prefix", get).needs(Access::View),
-        Route::put("/policies/{prefix}", "putPolicy", "Create or replace a policy", put).needs(Access::Operate),
-        Route::delete("/policies/{prefix}", "deletePolicy", "Remove a policy", delete).needs(Access::Operate),
+        Route::get("/policies", "listPolicies", "List policies", list).needs(Operation::ShowPolicies),
+        Route::get("/policies/{prefix}", "getPolicy", "Show the policy of a prefix", get)
+            .needs(Operation::ShowPolicies),
+        Route::put("/policies/{prefix}", "putPolicy", "Create or replace a policy", put).needs(Operation::SetPolicy),
+        Route::delete("/policies/{prefix}", "deletePolicy", "Remove a policy", delete).needs(Operation::SetPolicy),
     ]
 }
 
@@ -48,7 +49,7 @@ pub struct PutPolicy {
 }
 
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Policy>, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::ShowPolicies)?;
     let scan = move |context: &Context| {
         let rows = PolicyRows::read(context.view())?;
         // The slash keeps the cursor of the empty prefix from being empty.
@@ -60,12 +61,12 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Policy>, Err
 }
 
 pub async fn get(context: &Context, PolicyName { prefix }: PolicyName) -> Result<Policy, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::ShowPolicies)?;
     context.blocking(move |context| PolicyRows::read(context.view())?.describe(context, &prefix)).await
 }
 
 async fn begin(context: &Context, prefix: &str) -> Result<(Write, PolicyRows), Error> {
-    context.require_role(Role::Operate)?;
+    context.authorize(Operation::SetPolicy)?;
     PREFIX.check(prefix)?;
     let write = context.begin(Some(Resource::Policy(prefix.to_owned()))).await?;
     let rows = write.blocking(|context| PolicyRows::read(context.view())).await?;
@@ -112,7 +113,7 @@ fn replaced(current: &Policies, prefix: &str, mut settings: PolicySettings) -> P
 
 /// True if the settings bring new retention rules, or take a region out of the placement.
 pub async fn removes_data(context: &Context, prefix: &str, settings: PolicySettings) -> Result<bool, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::PreviewChange)?;
     if PREFIX.check(prefix).is_err() {
         return Ok(false);
     }

@@ -1,8 +1,9 @@
 //! Regions: their state, what their loss would cost, and cordon and pause.
 
+use admin::operation::Operation;
 use admin::overview::at_risk::Loss;
 use admin::types::{CordonRequest, PauseRequest};
-use domain::{NodeId, RegionId, RegionName, Role};
+use domain::{NodeId, RegionId, RegionName};
 use health::cluster::RegionState;
 use runtime::clock;
 use schemars::JsonSchema;
@@ -22,11 +23,11 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::get("/regions", "listRegions", "List the regions", list).needs(Access::Account),
         Route::get("/regions/{region}", "getRegion", "Show a region", get).needs(Access::Account),
         Route::get("/regions/{region}/at-risk", "getAtRisk", "Show what would be lost with a region", at_risk)
-            .needs(Access::View),
+            .needs(Operation::ClusterStatus),
         Route::put("/regions/{region}/cordon", "setCordon", "Cordon or uncordon a region", set_cordoned)
-            .needs(Access::Operate),
+            .needs(Operation::Cordon),
         Route::put("/regions/{region}/pause", "setPause", "Pause or resume replication to a region", set_paused)
-            .needs(Access::Operate),
+            .needs(Operation::Pause),
     ]
 }
 
@@ -99,7 +100,7 @@ pub async fn get(context: &Context, input: GetRegion) -> Result<Region, Error> {
 
 pub async fn at_risk(context: &Context, input: GetRegion) -> Result<AtRisk, Error> {
     if !status::may_see_figures(context) {
-        context.require_role(Role::View)?;
+        context.authorize(Operation::ClusterStatus)?;
     }
     let (id, monitor) = (resolve(context, &input.region)?, &context.backend().monitor);
     let scan = monitor.at_risk().await.and_then(|report| {
@@ -116,14 +117,14 @@ fn has_quorum_without(context: &Context, id: RegionId) -> Result<bool, Error> {
     Ok(context.services().metadata.is_majority(&reachable))
 }
 
-async fn begin(context: &Context, name: &str) -> Result<(Write, RegionId), Error> {
-    context.require_role(Role::Operate)?;
+async fn begin(context: &Context, operation: Operation, name: &str) -> Result<(Write, RegionId), Error> {
+    context.authorize(operation)?;
     let id = resolve(context, name)?;
     Ok((context.begin(Some(Resource::Region(id))).await?, id))
 }
 
 pub async fn set_cordoned(context: &Context, SetCordoned { region, cordoned }: SetCordoned) -> Result<Change, Error> {
-    let (write, id) = begin(context, &region).await?;
+    let (write, id) = begin(context, Operation::Cordon, &region).await?;
     let verb = if cordoned { "Cordon" } else { "Uncordon" };
     let command = CliCommand::new(&verb.to_lowercase()).arg(&region);
     if write.view().region(id)?.is_some_and(|row| row.cordoned == cordoned) {
@@ -160,7 +161,7 @@ async fn cordon_effects(context: &Context, id: RegionId, name: &str) -> Result<(
 }
 
 pub async fn set_paused(context: &Context, SetPaused { region, paused }: SetPaused) -> Result<Change, Error> {
-    let (write, id) = begin(context, &region).await?;
+    let (write, id) = begin(context, Operation::Pause, &region).await?;
     let (verb, detail) = if paused {
         ("Pause", "It fetches only the blobs that a client is waiting for. Its backlog grows until you resume.")
     } else {

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use admin::operation::Operation;
 use auth::account::{ROBOT_TTL_S, ROBOT_TTL_S_MAX};
 use credentials::new_robot_secret;
-use domain::Role;
 use domain::role::robot_owner;
 use domain::units::exact_duration;
 use schemars::JsonSchema;
@@ -138,7 +138,7 @@ fn is_own(context: &Context, robot: &str) -> bool {
 
 fn is_visible(context: &Context, account: &Principal) -> bool {
     let is_self = context.viewer().name() == Some(&account.name);
-    !account.is_user() && (context.has_role(Role::View) || is_self || is_own(context, &account.name))
+    !account.is_user() && (context.may(Operation::ShowAccess) || is_self || is_own(context, &account.name))
 }
 
 fn find<'a>(context: &'a Context, name: &str) -> Result<&'a Principal, Error> {
@@ -161,8 +161,8 @@ pub async fn get(context: &Context, RobotName { robot }: RobotName) -> Result<Ro
     describe(context, find(context, &robot)?)
 }
 
-async fn begin(context: &Context, robot: &str) -> Result<Write, Error> {
-    if !context.has_role(Role::Operate) && !is_own(context, robot) {
+async fn begin(context: &Context, operation: Operation, robot: &str) -> Result<Write, Error> {
+    if !context.may(operation) && !is_own(context, robot) {
         let message = "only its owner or an account with the role `operate` may change a robot";
         return Err(context.denied(message, "name your own robots USER+NAME"));
     }
@@ -173,7 +173,7 @@ async fn begin(context: &Context, robot: &str) -> Result<Write, Error> {
 fn lifetime_ms(context: &Context, robot: &str, requested: Option<u64>) -> Result<u64, Error> {
     match requested.unwrap_or(if robot_owner(robot).is_some() { ROBOT_TTL_S * 1000 } else { TTL_MS }) {
         ..TTL_MS_MIN => Err(Error::invalid("the lifetime is too short", "choose at least one second")),
-        ttl_ms if ttl_ms > ROBOT_TTL_S_MAX * 1000 && !context.has_role(Role::Operate) => {
+        ttl_ms if ttl_ms > ROBOT_TTL_S_MAX * 1000 && !context.may(Operation::SetPrincipal) => {
             let message = format!("your robots may live for at most {}", exact_duration(ROBOT_TTL_S_MAX * 1000));
             Err(context.denied(message, "choose a shorter lifetime"))
         }
@@ -190,7 +190,7 @@ fn login_settings(federation: Option<&Federation>) -> Settings {
 }
 
 pub async fn put(context: &Context, input: PutRobot) -> Result<Change<Secret>, Error> {
-    let write = begin(context, &input.robot).await?;
+    let write = begin(context, Operation::SetPrincipal, &input.robot).await?;
     input.groups.iter().flatten().try_for_each(|group| NAME.check(group))?;
     match accounts::find(&write, &input.robot) {
         None => create(&write, input).await,
@@ -207,7 +207,7 @@ async fn create(
 ) -> Result<Change<Secret>, Error> {
     let (ttl_ms, groups) = (lifetime_ms(write, &robot, ttl_ms)?, groups.filter(|groups| !groups.is_empty()));
     if groups.is_some() || federation.is_some() {
-        write.require_role(Role::Operate)?;
+        write.authorize(Operation::SetPrincipal)?;
     }
     let settings = login_settings(federation.as_ref())
         .with("group", groups.iter().flatten())
@@ -246,7 +246,7 @@ async fn update(
     if details.is_empty() {
         return Ok(write.kept(&subject, command).with_warnings(warnings));
     }
-    write.require_role(Role::Operate)?;
+    write.authorize(Operation::SetPrincipal)?;
     let revision =
         accounts::store(write, &robot, federation.map(Federation::encode).transpose()?, Some(groups), None).await?;
     Ok(write.stored(revision, &subject, command)?.with_details(details).with_warnings(warnings))
@@ -254,7 +254,7 @@ async fn update(
 
 /// A robot with a federation only gets a new lifetime.
 pub async fn renew(context: &Context, RenewRobot { robot, ttl_ms }: RenewRobot) -> Result<Change<Secret>, Error> {
-    let write = begin(context, &robot).await?;
+    let write = begin(context, Operation::SetPrincipal, &robot).await?;
     let (federation, ttl_ms) = (Federation::of(find(&write, &robot)?), lifetime_ms(&write, &robot, ttl_ms)?);
     let (secret, hash) = federation.is_none().then(new_robot_secret).unzip();
     let details = Vec::from_iter(hash.as_ref().map(|_| "The current secret stops working immediately".to_owned()));
@@ -266,7 +266,7 @@ pub async fn renew(context: &Context, RenewRobot { robot, ttl_ms }: RenewRobot) 
 }
 
 pub async fn delete(context: &Context, RobotName { robot }: RobotName) -> Result<Change, Error> {
-    let write = begin(context, &robot).await?;
+    let write = begin(context, Operation::RemovePrincipal, &robot).await?;
     find(&write, &robot)?;
     accounts::remove(&write, "robot", &robot).await
 }

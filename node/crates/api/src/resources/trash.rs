@@ -1,9 +1,9 @@
 //! Lists, restores and purges deleted content.
 
+use admin::operation::Operation;
 use admin::trash::{self, ListTrashRequest, ListTrashResponse, PurgeTrashRequest, RestoreTrashRequest, TrashOperation};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use state::rows::TrashAction;
 
 use super::deletions::{ChangeResult, authorize, report, target};
 use crate::cli_command::CliCommand;
@@ -58,7 +58,7 @@ pub async fn operation(context: &Context, input: OperationInput) -> Result<Trash
 }
 
 pub async fn restore(context: &Context, RestoreInput { repository, reference, since }: RestoreInput) -> ChangeResult {
-    authorize(context, &repository, TrashAction::Restore)?;
+    authorize(context, Operation::RestoreTrash, &repository)?;
     if reference.is_some() && since.is_some() {
         return Err(Error::conflict("`since` applies only to whole repositories", "omit `since` or `reference`"));
     }
@@ -70,7 +70,7 @@ pub async fn restore(context: &Context, RestoreInput { repository, reference, si
 }
 
 pub async fn purge(context: &Context, PurgeInput { repository, reference }: PurgeInput) -> ChangeResult {
-    authorize(context, &repository, TrashAction::Purge)?;
+    authorize(context, Operation::PurgeTrash, &repository)?;
     let write = context.begin(None).await?;
     let command = CliCommand::new("trash purge").arg(target(&repository, reference.as_deref())).flag("--yes");
     let request = PurgeTrashRequest { repository, reference, dry_run: write.is_dry_run() };

@@ -2,9 +2,9 @@
 
 use std::sync::LazyLock;
 
+use admin::operation::Operation;
 use auth::rate_limit::RateLimiter;
 use credentials::{StoredCredential, hash_password};
-use domain::Role;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::Resource;
@@ -32,11 +32,11 @@ static HASH_PERMITS: Semaphore = Semaphore::const_new(2);
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/users", "listUsers", "List users", list).needs(Access::View),
+        Route::get("/users", "listUsers", "List users", list).needs(Operation::ShowAccess),
         Route::get("/users/{user}", "getUser", "Show a user", get).needs(Access::Account),
-        Route::put("/users/{user}", "putUser", "Create or update a user", put).needs(Access::Operate),
+        Route::put("/users/{user}", "putUser", "Create or update a user", put).needs(Operation::SetPrincipal),
         Route::delete("/users/{user}", "deleteUser", "Delete a user with their robots and grants", delete)
-            .needs(Access::Operate),
+            .needs(Operation::RemovePrincipal),
     ]
 }
 
@@ -91,7 +91,7 @@ fn find<'a>(context: &'a Context, name: &str) -> Result<&'a Principal, Error> {
 }
 
 pub async fn list(context: &Context, input: Listing) -> Result<Page<User>, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::ShowAccess)?;
     let scan = move |context: &Context| {
         let users = context.viewer().access().principals().into_iter().filter(|account| account.is_user());
         input.page(users, |user| user.name.clone()).try_map(|user| describe(context, user))
@@ -102,13 +102,13 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<User>, Error
 /// Without a role, users see only themselves.
 pub async fn get(context: &Context, UserName { user }: UserName) -> Result<User, Error> {
     if context.require_account()? != user {
-        context.require_role(Role::View)?;
+        context.authorize(Operation::ShowAccess)?;
     }
     describe(context, find(context, &user)?)
 }
 
 pub async fn put(context: &Context, PutUser { user, password, groups }: PutUser) -> Result<Change, Error> {
-    context.require_role(Role::Operate)?;
+    context.authorize(Operation::SetPrincipal)?;
     groups.iter().flatten().chain([&user]).try_for_each(|name| NAME.check(name))?;
     let write = context.begin(Some(Resource::Principal(user.clone()))).await?;
     let before = accounts::find(&write, &user);
@@ -160,7 +160,7 @@ async fn hash_if_changed(user: Option<Principal>, password: String) -> Result<Op
 }
 
 pub async fn delete(context: &Context, UserName { user }: UserName) -> Result<Change, Error> {
-    context.require_role(Role::Operate)?;
+    context.authorize(Operation::RemovePrincipal)?;
     NAME.check(&user)?;
     let write = context.begin(Some(Resource::Principal(user.clone()))).await?;
     find(&write, &user)?;

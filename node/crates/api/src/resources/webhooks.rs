@@ -5,9 +5,9 @@ mod model;
 use std::collections::BTreeMap;
 
 use admin::error::ErrorKind;
+use admin::operation::Operation;
 use admin::types::change_webhook_request::Change as Action;
 use admin::types::{AddWebhook, ChangeWebhookRequest, RedeliverEvents};
-use domain::Role;
 use domain::event::Position;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use crate::cli_command::CliCommand;
 use crate::context::Context;
 use crate::error::Error;
 use crate::paging::{Listing, Page};
-use crate::route::{Access, Route};
+use crate::route::Route;
 use crate::syntax::{EVENT, REPOSITORY};
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -40,8 +40,8 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::post("/webhooks/{webhook}/resume", "resumeWebhook", "Resume delivery", resume),
         Route::post("/webhooks/{webhook}/rotate-secret", "rotateWebhookSecret", "Replace the signing secret", rotate),
     ];
-    let reads = reads.into_iter().map(|route| route.needs(Access::View));
-    reads.chain(changes.map(|route| route.needs(Access::Operate))).collect()
+    let reads = reads.into_iter().map(|route| route.needs(Operation::ShowWebhooks));
+    reads.chain(changes.map(|route| route.needs(Operation::ChangeWebhook))).collect()
 }
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
@@ -108,7 +108,7 @@ fn describe(context: &Context, name: &str) -> Result<Webhook, Error> {
 }
 
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Webhook>, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::ShowWebhooks)?;
     let scan = move |context: &Context| {
         input.page(context.view().webhooks()?, |(name, _)| name.clone()).try_map(|(name, _)| describe(context, &name))
     };
@@ -116,18 +116,18 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Webhook>, Er
 }
 
 pub async fn get(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Webhook, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::ShowWebhooks)?;
     describe(context, &webhook)
 }
 
 /// Newest first. The state keeps so few attempts that they always fit on one page.
 pub async fn deliveries(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Page<Delivery>, Error> {
-    context.require_role(Role::View)?;
-    Ok(Page { items: find(context, &webhook)?.attempts.into_iter().rev().map(Delivery::from).collect(), next: None })
+    context.authorize(Operation::ShowWebhooks)?;
+    Ok(Page { items: find(context, &webhook)?.attempts.into_iter().rev().collect(), next: None })
 }
 
 async fn begin(context: &Context, name: &str) -> Result<Write, Error> {
-    context.require_role(Role::Operate)?;
+    context.authorize(Operation::ChangeWebhook)?;
     REPOSITORY.check(name)?;
     context.begin(Some(Resource::Webhook(name.to_owned()))).await
 }

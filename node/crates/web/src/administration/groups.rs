@@ -1,8 +1,8 @@
 //! Lists groups and changes their members.
 
+use admin::operation::Operation;
 use api::Error;
 use api::resources::groups::{self, GroupName, PutGroup};
-use domain::Role;
 use maud::{Markup, html};
 use state::Resource;
 
@@ -57,7 +57,7 @@ fn name(request: &PageRequest) -> GroupName {
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {
-    request.api.require_role(Role::Operate)?;
+    request.api.authorize(Operation::SetGroup)?;
     let GroupName { group } = name(&request);
     let form = |title: &str, submit: &str| Form::new(Nav::People, title, submit, parts::people_url("groups"));
     let members = Field::textarea("members", "Members").required().help("Users and robots, separated by spaces.");

@@ -1,8 +1,8 @@
 //! The tabs of users, robots, groups, grants and roles.
 
+use admin::operation::Operation;
 use api::Error;
 use api::resources::identity;
-use domain::Role;
 use maud::{Markup, html};
 
 use super::{grants, groups, input, parts, robot_actions, robots, users};
@@ -14,7 +14,7 @@ const TABS: [(&str, &str); 5] =
     [("users", "Users"), ("robots", "Robots"), ("groups", "Groups"), ("grants", "Grants"), ("roles", "Roles")];
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
-    request.api.require_role(Role::View)?;
+    request.api.authorize(Operation::ShowAccess)?;
     let (current, _) = TABS.into_iter().find(|(tab, _)| *tab == request.get("tab")).unwrap_or(TABS[0]);
     let button = |label: &str, url: &str| parts::create_button(&request, label, url);
     let (list, create) = match current {

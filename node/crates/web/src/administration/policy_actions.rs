@@ -1,8 +1,8 @@
 //! Creates, edits and removes policies.
 
+use admin::operation::Operation;
 use api::Error;
 use api::resources::policies::{self, Policy, PolicyName, PolicySettings, PutPolicy, QuotaLimits, RetentionRules};
-use domain::Role;
 use domain::units::{exact_duration, exact_size};
 use itertools::Itertools as _;
 use state::Resource;
@@ -39,7 +39,7 @@ async fn get(request: &PageRequest, prefix: &str) -> Result<Policy, Error> {
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {
-    request.api.require_role(Role::Operate)?;
+    request.api.authorize(Operation::SetPolicy)?;
     let (prefix, is_new) = (input::prefix(&request).unwrap_or_default(), request.path == NEW);
     let resource = Resource::Policy(prefix.clone());
     let name = if prefix.is_empty() { "all repositories" } else { &prefix };

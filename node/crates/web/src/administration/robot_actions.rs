@@ -1,8 +1,9 @@
 //! Creates robots together with their first grant, and renews, edits and deletes them.
 
+use admin::operation::Operation;
 use api::resources::robots::{self, Federation, PutRobot, RenewRobot, Robot, RobotName};
 use api::{Change, Error, Precondition, Secret};
-use domain::{RepositoryName, Role};
+use domain::RepositoryName;
 use maud::{Markup, html};
 use state::Resource;
 
@@ -51,7 +52,7 @@ async fn new_form(request: PageRequest) -> Result<Form, Error> {
         let help = format!("It logs in as `{}+NAME`.", request.api.require_account()?);
         (form.intro("Your robot never has more permissions than you, and is deleted with your account."), help)
     } else {
-        request.api.require_role(Role::Operate)?;
+        request.api.authorize(Operation::SetPrincipal)?;
         let form = Form::new(Nav::People, "New robot", "Create robot", parts::people_url("robots"));
         (form.intro("A login for a pipeline or a cluster."), "Letters, digits and `. _ - @`".to_owned())
     };
@@ -136,7 +137,7 @@ async fn change_form(request: PageRequest) -> Result<Form, Error> {
     };
     Ok(match request.path.as_str() {
         EDIT => {
-            request.api.require_role(Role::Operate)?;
+            request.api.authorize(Operation::SetPrincipal)?;
             form("Groups of", "Save groups").field(groups::membership_field(&groups))
         }
         RENEW if federation.is_some() => form("Renew", "Renew robot").field(lifetime_field()),

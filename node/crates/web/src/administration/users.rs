@@ -1,8 +1,8 @@
 //! Lists, shows and changes users.
 
+use admin::operation::Operation;
 use api::Error;
 use api::resources::users::{self, PutUser, User, UserName};
-use domain::Role;
 use maud::{Markup, html};
 use state::Resource;
 
@@ -53,7 +53,7 @@ pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
 }
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
-    request.api.require_role(Role::View)?;
+    request.api.authorize(Operation::ShowAccess)?;
     let user = get(&request).await?;
     let (name, groups) = (&user.name, all_groups(&user));
     let access = grants::access_card(&request, name, &groups, request.can_operate()).await?;
@@ -75,7 +75,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {
-    request.api.require_role(Role::Operate)?;
+    request.api.authorize(Operation::SetPrincipal)?;
     let name = request.get("name");
     let (resource, back_url) = (Resource::Principal(name.to_owned()), parts::named(parts::USER, name));
     Ok(match request.path.as_str() {

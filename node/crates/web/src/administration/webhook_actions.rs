@@ -1,9 +1,9 @@
 //! Creates and edits webhooks, and controls their deliveries.
 
+use admin::operation::Operation;
 use api::resources::status;
 use api::resources::webhooks::{self, PutWebhook, Redeliver, Replay, Rotate, WebhookName, WebhookSettings};
 use api::{Change, Error, NoInput, Secret};
-use domain::Role;
 use domain::event::{Format, Kind};
 use domain::units::exact_duration;
 use state::Resource;
@@ -38,7 +38,7 @@ pub(super) fn name(request: &PageRequest) -> WebhookName {
 }
 
 async fn settings_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.require_role(Role::Operate)?;
+    request.api.authorize(Operation::ChangeWebhook)?;
     let (resource, url) = (Resource::Webhook(name(&request).webhook), Field::text("url", "URL"));
     let (form, settings) = if request.path == NEW {
         let url = url.required().placeholder("https://ci.example.com/hook");
@@ -111,7 +111,7 @@ fn with_secret(change: &Change<Secret>) -> Outcome {
 }
 
 async fn control_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.require_role(Role::Operate)?;
+    request.api.authorize(Operation::ChangeWebhook)?;
     let name = webhooks::get(&request.api, name(&request)).await?.name;
     let form = |label: &str, intro: &str| {
         Form::new(Nav::Webhooks, format!("{label}: {name}"), label, parts::named(parts::WEBHOOK, &name)).intro(intro)

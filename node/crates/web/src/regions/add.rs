@@ -4,9 +4,9 @@
 
 mod plan;
 
+use admin::operation::Operation;
 use api::NoInput;
 use api::resources::status::{self, Region, Status};
-use domain::Role;
 use health::cluster::{Node, RegionState};
 use maud::{Markup, html};
 
@@ -24,7 +24,7 @@ pub(super) fn button(request: &PageRequest) -> Markup {
 }
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
-    request.api.require_role(Role::View)?;
+    request.api.authorize(Operation::ClusterStatus)?;
     let (status, name) = (status::get(&request.api, NoInput {}).await?, request.get("name"));
     if name.is_empty() || request.is_checked("edit") {
         return Ok(form(&request, &status, None));

@@ -1,9 +1,9 @@
 //! The administration page for regions, and its actions: cordon and pause.
 
+use admin::operation::Operation;
 use api::NoInput;
 use api::resources::regions::{self, GetRegion, SetCordoned, SetPaused};
 use api::resources::status::{self, Region};
-use domain::Role;
 use maud::{Markup, html};
 
 use super::{add, figures, labels};
@@ -38,7 +38,7 @@ pub(super) fn buttons(request: &PageRequest, region: &Region) -> Markup {
 }
 
 async fn page(request: PageRequest) -> Result<Page, api::Error> {
-    request.api.require_role(Role::View)?;
+    request.api.authorize(Operation::ClusterStatus)?;
     let status = status::get(&request.api, NoInput {}).await?;
     let rows = html! {
         @for region in &status.regions {
@@ -64,7 +64,7 @@ async fn page(request: PageRequest) -> Result<Page, api::Error> {
 }
 
 async fn form(request: PageRequest, verb: &'static str) -> Result<Form, api::Error> {
-    request.api.require_role(Role::Operate)?;
+    request.api.authorize(Operation::Cordon)?;
     let region = regions::get(&request.api, GetRegion { region: request.get("name").to_owned() }).await?;
     Ok(Form::new(Nav::RegionSettings, format!("{verb} {}", region.name), verb, PATH))
 }

@@ -1,7 +1,8 @@
 //! A single tag: its target, its history, and rollback.
 
+use admin::operation::Operation;
 use admin::types::{RollbackTagRequest, RollbackTagResponse, TagHistoryRequest, TagHistoryResponse};
-use domain::{RepositoryName, Role, Tag};
+use domain::{RepositoryName, Tag};
 use registry::manifest::PutError;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -58,7 +59,7 @@ pub async fn history(context: &Context, request: TagHistoryRequest) -> Result<Ta
 pub async fn rollback(context: &Context, request: RollbackTagRequest) -> Result<Change<RollbackTagResponse>, Error> {
     let (repository, tag) = parse(context, &request.repository, &request.tag)?;
     // `apply` also checks the tag against the globs of the grants.
-    if !context.has_role(Role::Operate) && !context.viewer().permissions(&repository).actions.push {
+    if !context.may(Operation::RollbackTag) && !context.viewer().permissions(&repository).actions.push {
         let message = format!("a rollback needs the permission to push to `{repository}`");
         return Err(context.denied(message, "ask an operator for access"));
     }

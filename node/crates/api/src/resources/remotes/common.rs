@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use admin::operation::Operation;
 use admin::remotes::stored::is_stored;
 use admin::types::{ChangeRemoteResponse, RemoteConnection};
-use domain::Role;
 use schemars::JsonSchema;
 use serde::Serialize;
 use state::Resource;
@@ -50,8 +50,8 @@ impl Subject<'_> {
         CliCommand::new(&format!("{} {verb}", self.0)).arg(self.1)
     }
 
-    pub(super) fn authorize(self, context: &Context, role: Role) -> Result<(), Error> {
-        context.require_role(role)?;
+    pub(super) fn authorize(self, context: &Context, operation: Operation) -> Result<(), Error> {
+        context.authorize(operation)?;
         REMOTE.check(self.1)
     }
 
@@ -62,8 +62,8 @@ impl Subject<'_> {
         Ok(Versioned { status: status.ok_or_else(unknown)?, etag: context.etag(&self.resource())? })
     }
 
-    pub(super) async fn begin(self, context: &Context) -> Result<Write, Error> {
-        self.authorize(context, Role::Operate)?;
+    pub(super) async fn begin(self, context: &Context, operation: Operation) -> Result<Write, Error> {
+        self.authorize(context, operation)?;
         context.begin(Some(self.resource())).await
     }
 

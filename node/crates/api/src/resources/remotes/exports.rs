@@ -1,7 +1,7 @@
 //! The running and recent exports of all regions. Nodes keep them in memory only.
 
+use admin::operation::Operation;
 use admin::types::ExportRun;
-use domain::Role;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -11,7 +11,7 @@ use crate::paging::Page;
 use crate::route::{NoInput, Route};
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::get("/exports", "listExports", "List running and recent exports", list)]
+    vec![Route::get("/exports", "listExports", "List running and recent exports", list).needs(Operation::ClusterStatus)]
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -24,7 +24,7 @@ pub struct Export {
 
 /// Newest first, on one page.
 pub async fn list(context: &Context, _: NoInput) -> Result<Page<Export>, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::ClusterStatus)?;
     let peers = context.backend().monitor.peers(context.view())?.into_iter().map(|peer| (peer.region, peer.exports));
     let mut items = Vec::new();
     for (region, runs) in peers.chain([(context.as_of().region, context.services().exports.activity().runs)]) {

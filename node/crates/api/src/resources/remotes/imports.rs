@@ -1,11 +1,11 @@
 //! Imports. An action returns immediately, and `busy` stays true until the work that it started has ended.
 
+use admin::operation::Operation;
 use admin::types::change_import_request::Change as Action;
 use admin::types::{
     ChangeImportRequest, CutoverImport, FinishImport, ImportSettings, ImportStatus, PlanImportResponse,
     RemoteConnection, StartImportRequest,
 };
-use domain::Role;
 use domain::units::exact_duration;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -25,22 +25,30 @@ const PRUNE_PERCENT_DEFAULT: u32 = 25;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/imports", "listImports", "List imports", list),
-        Route::get("/imports/{import}", "getImport", "Show an import's progress and problems", get),
-        Route::put("/imports/{import}", "putImport", "Start an import, or replace its settings", put),
-        Route::delete("/imports/{import}", "cancelImport", "Remove an import, and keep its images", cancel),
-        Route::post("/imports/{import}/plan", "planImport", "Report what an import would copy", plan),
-        Route::post("/imports/{import}/sync", "syncImport", "Start another pass", sync),
-        Route::post("/imports/{import}/verify", "verifyImport", "Start a comparison with the source", verify),
+        Route::get("/imports", "listImports", "List imports", list).needs(Operation::ShowImports),
+        Route::get("/imports/{import}", "getImport", "Show an import's progress and problems", get)
+            .needs(Operation::ShowImports),
+        Route::put("/imports/{import}", "putImport", "Start an import, or replace its settings", put)
+            .needs(Operation::StartImport),
+        Route::delete("/imports/{import}", "cancelImport", "Remove an import, and keep its images", cancel)
+            .needs(Operation::ChangeImport),
+        Route::post("/imports/{import}/plan", "planImport", "Report what an import would copy", plan)
+            .needs(Operation::PlanImport),
+        Route::post("/imports/{import}/sync", "syncImport", "Start another pass", sync).needs(Operation::ChangeImport),
+        Route::post("/imports/{import}/verify", "verifyImport", "Start a comparison with the source", verify)
+            .needs(Operation::ChangeImport),
         Route::post(
             "/imports/{import}/cutover",
             "cutoverImport",
             "Accept pushes, with the source as fallback",
             cutover,
-        ),
-        Route::post("/imports/{import}/finish", "finishImport", "Start the last pass, then detach the source", finish),
-        Route::post("/imports/{import}/pause", "pauseImport", "Pause an import", pause),
-        Route::post("/imports/{import}/resume", "resumeImport", "Resume an import", resume),
+        )
+        .needs(Operation::ChangeImport),
+        Route::post("/imports/{import}/finish", "finishImport", "Start the last pass, then detach the source", finish)
+            .needs(Operation::ChangeImport),
+        Route::post("/imports/{import}/pause", "pauseImport", "Pause an import", pause).needs(Operation::ChangeImport),
+        Route::post("/imports/{import}/resume", "resumeImport", "Resume an import", resume)
+            .needs(Operation::ChangeImport),
     ]
 }
 
@@ -80,14 +88,14 @@ fn find(context: &Context, name: &str) -> Result<Option<ImportStatus>, Error> {
 }
 
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Versioned<ImportStatus>>, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::ShowImports)?;
     let page = input.page(context.services().imports.statuses(context.view(), None)?, |status| status.name.clone());
     page.try_map(|status| Subject(Import, &status.name.clone()).found(context, Some(status)))
 }
 
 pub async fn get(context: &Context, ImportName { import }: ImportName) -> Result<Versioned<ImportStatus>, Error> {
     let subject = Subject(Import, &import);
-    subject.authorize(context, Role::View)?;
+    subject.authorize(context, Operation::ShowImports)?;
     subject.found(context, find(context, &import)?)
 }
 
@@ -115,9 +123,13 @@ fn options(settings: &ImportSettings) -> Settings {
         .with("concurrency", Some(settings.concurrency).filter(|count| ![0, CONCURRENCY_DEFAULT].contains(count)))
 }
 
-async fn prepare(context: &Context, input: PutImport) -> Result<(Write, Put, StartImportRequest), Error> {
+async fn prepare(
+    context: &Context,
+    operation: Operation,
+    input: PutImport,
+) -> Result<(Write, Put, StartImportRequest), Error> {
     let PutImport { import: name, connection, settings } = input;
-    let write = Subject(Import, &name).begin(context).await?;
+    let write = Subject(Import, &name).begin(context, operation).await?;
     // The name of a finished import starts a new one.
     let before = find(&write, &name)?.filter(|status| status.state != "finished").and_then(|status| status.settings);
     let connection =
@@ -130,7 +142,8 @@ async fn prepare(context: &Context, input: PutImport) -> Result<(Write, Put, Sta
 
 pub async fn put(context: &Context, input: PutImport) -> Result<Change, Error> {
     let name = input.import.clone();
-    let (subject, (write, put, request)) = (Subject(Import, &name), prepare(context, input).await?);
+    let subject = Subject(Import, &name);
+    let (write, put, request) = prepare(context, Operation::StartImport, input).await?;
     if put.is_redundant {
         return Ok(write.kept(&subject.phrase(), put.command));
     }
@@ -139,7 +152,7 @@ pub async fn put(context: &Context, input: PutImport) -> Result<Change, Error> {
 }
 
 async fn plan(context: &Context, input: PutImport) -> Result<Change<PlanImportResponse>, Error> {
-    let (write, put, request) = prepare(context, input).await?;
+    let (write, put, request) = prepare(context, Operation::PlanImport, input).await?;
     let (summary, command) = (format!("Plan the import {}", request.name), put.command.flag("--dry-run"));
     let plan = transfer(&write, &command, admin::remotes::plan_import(write.services(), IS_OWNER, request)).await?;
     Ok(write.unchanged(summary, command).with_result(plan))
@@ -147,7 +160,7 @@ async fn plan(context: &Context, input: PutImport) -> Result<Change<PlanImportRe
 
 pub async fn act(context: &Context, name: &str, action: Action) -> Result<Change, Error> {
     let subject = Subject(Import, name);
-    let write = subject.begin(context).await?;
+    let write = subject.begin(context, Operation::ChangeImport).await?;
     let before = subject.found(&write, find(&write, name)?)?.status;
     let (verb, command) = match &action {
         Action::Pause(true) => ("Pause", subject.command("pause")),

@@ -1,8 +1,8 @@
 //! Push replication to other registries.
 
+use admin::operation::Operation;
 use admin::types::change_mirror_request::Change as Action;
 use admin::types::{AddMirrorRequest, ChangeMirrorRequest, MirrorSettings, MirrorStatus, RemoteConnection};
-use domain::Role;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use state::rows::RemoteKind::Mirror;
@@ -19,13 +19,17 @@ use crate::syntax::describe_prefix;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/mirrors", "listMirrors", "List push mirrors", list),
-        Route::get("/mirrors/{mirror}", "getMirror", "Show a mirror's lag and failed images", get),
-        Route::put("/mirrors/{mirror}", "putMirror", "Create or replace a push mirror", put),
-        Route::delete("/mirrors/{mirror}", "deleteMirror", "Remove a mirror", delete),
-        Route::post("/mirrors/{mirror}/sync", "syncMirror", "Start a comparison of every tag with the target", sync),
-        Route::post("/mirrors/{mirror}/pause", "pauseMirror", "Pause a mirror", pause),
-        Route::post("/mirrors/{mirror}/resume", "resumeMirror", "Resume a mirror", resume),
+        Route::get("/mirrors", "listMirrors", "List push mirrors", list).needs(Operation::ShowMirrors),
+        Route::get("/mirrors/{mirror}", "getMirror", "Show a mirror's lag and failed images", get)
+            .needs(Operation::ShowMirrors),
+        Route::put("/mirrors/{mirror}", "putMirror", "Create or replace a push mirror", put)
+            .needs(Operation::AddMirror),
+        Route::delete("/mirrors/{mirror}", "deleteMirror", "Remove a mirror", delete).needs(Operation::ChangeMirror),
+        Route::post("/mirrors/{mirror}/sync", "syncMirror", "Start a comparison of every tag with the target", sync)
+            .needs(Operation::ChangeMirror),
+        Route::post("/mirrors/{mirror}/pause", "pauseMirror", "Pause a mirror", pause).needs(Operation::ChangeMirror),
+        Route::post("/mirrors/{mirror}/resume", "resumeMirror", "Resume a mirror", resume)
+            .needs(Operation::ChangeMirror),
     ]
 }
 
@@ -48,14 +52,14 @@ fn find(context: &Context, name: &str) -> Result<Option<MirrorStatus>, Error> {
 }
 
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Versioned<MirrorStatus>>, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::ShowMirrors)?;
     let page = input.page(context.services().mirrors.statuses(context.view(), None)?, |status| status.name.clone());
     page.try_map(|status| Subject(Mirror, &status.name.clone()).found(context, Some(status)))
 }
 
 pub async fn get(context: &Context, MirrorName { mirror }: MirrorName) -> Result<Versioned<MirrorStatus>, Error> {
     let subject = Subject(Mirror, &mirror);
-    subject.authorize(context, Role::View)?;
+    subject.authorize(context, Operation::ShowMirrors)?;
     subject.found(context, find(context, &mirror)?)
 }
 
@@ -70,7 +74,7 @@ fn options(settings: &MirrorSettings) -> Settings {
 pub async fn put(context: &Context, input: PutMirror) -> Result<Change, Error> {
     let PutMirror { mirror: name, connection, settings } = input;
     let subject = Subject(Mirror, &name);
-    let write = subject.begin(context).await?;
+    let write = subject.begin(context, Operation::AddMirror).await?;
     let before = find(&write, &name)?.and_then(|status| status.settings);
     let connection = subject.new_connection(&write, connection);
     let command = CliCommand::new("mirror push").arg(non_empty(&settings.prefix).unwrap_or("/"));
@@ -86,7 +90,7 @@ pub async fn put(context: &Context, input: PutMirror) -> Result<Change, Error> {
 
 pub async fn act(context: &Context, name: &str, action: Action) -> Result<Change, Error> {
     let subject = Subject(Mirror, name);
-    let write = subject.begin(context).await?;
+    let write = subject.begin(context, Operation::ChangeMirror).await?;
     let before = subject.found(&write, find(&write, name)?)?.status;
     let (verb, command) = match action {
         Action::Pause(true) => ("Pause", "pause"),

@@ -1,10 +1,10 @@
 //! The upstreams of the pull-through cache.
 
+use admin::operation::Operation;
 use admin::types::{
     AddUpstreamRequest, RemoteConnection, RemoveUpstreamRequest, UpstreamSettings, UpstreamStatus, WarmUpstreamRequest,
     WarmUpstreamResponse,
 };
-use domain::Role;
 use domain::units::{exact_duration, exact_size};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -22,11 +22,14 @@ use crate::syntax::{REFERENCE, REPOSITORY};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/upstreams", "listUpstreams", "List upstreams", list),
-        Route::get("/upstreams/{upstream}", "getUpstream", "Show an upstream", get),
-        Route::put("/upstreams/{upstream}", "putUpstream", "Create or replace an upstream", put),
-        Route::delete("/upstreams/{upstream}", "deleteUpstream", "Stop caching a registry", delete),
-        Route::post("/upstreams/{upstream}/warm", "warmUpstream", "Download an image into the cache", warm),
+        Route::get("/upstreams", "listUpstreams", "List upstreams", list).needs(Operation::ShowUpstreams),
+        Route::get("/upstreams/{upstream}", "getUpstream", "Show an upstream", get).needs(Operation::ShowUpstreams),
+        Route::put("/upstreams/{upstream}", "putUpstream", "Create or replace an upstream", put)
+            .needs(Operation::AddUpstream),
+        Route::delete("/upstreams/{upstream}", "deleteUpstream", "Stop caching a registry", delete)
+            .needs(Operation::RemoveUpstream),
+        Route::post("/upstreams/{upstream}/warm", "warmUpstream", "Download an image into the cache", warm)
+            .needs(Operation::WarmUpstream),
     ]
 }
 
@@ -75,14 +78,14 @@ async fn statuses(context: &Context, name: Option<&str>) -> Result<Vec<UpstreamS
 }
 
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Versioned<UpstreamStatus>>, Error> {
-    context.require_role(Role::View)?;
+    context.authorize(Operation::ShowUpstreams)?;
     let page = input.page(statuses(context, None).await?, |status| status.name.clone());
     page.try_map(|status| Subject(Upstream, &status.name.clone()).found(context, Some(status)))
 }
 
 pub async fn get(context: &Context, input: UpstreamName) -> Result<Versioned<UpstreamStatus>, Error> {
     let subject = Subject(Upstream, &input.upstream);
-    subject.authorize(context, Role::View)?;
+    subject.authorize(context, Operation::ShowUpstreams)?;
     subject.found(context, statuses(context, Some(&input.upstream)).await?.pop())
 }
 
@@ -107,7 +110,7 @@ fn options(settings: &UpstreamSettings) -> Settings {
 pub async fn put(context: &Context, input: PutUpstream) -> Result<Change, Error> {
     let PutUpstream { upstream: name, connection, mut settings } = input;
     let subject = Subject(Upstream, &name);
-    let write = subject.begin(context).await?;
+    let write = subject.begin(context, Operation::AddUpstream).await?;
     let before = statuses(&write, Some(&name)).await?.pop().and_then(|status| status.settings);
     if let Some(before) = before.as_ref().filter(|_| settings.prefix.is_empty()) {
         settings.prefix.clone_from(&before.prefix);
@@ -129,7 +132,7 @@ pub async fn delete(
     DeleteUpstream { upstream, keep_images }: DeleteUpstream,
 ) -> Result<Change, Error> {
     let subject = Subject(Upstream, &upstream);
-    let write = subject.begin(context).await?;
+    let write = subject.begin(context, Operation::RemoveUpstream).await?;
     let before = subject.found(&write, statuses(&write, Some(&upstream)).await?.pop())?.status;
     let effect = if keep_images { "kept" } else { "deleted" };
     let details = vec![format!("{effect}: {}", health::remotes::upstream_summary(&before))];
@@ -143,7 +146,7 @@ pub async fn delete(
 pub async fn warm(context: &Context, input: Warm) -> Result<Change<WarmUpstreamResponse>, Error> {
     let Warm { upstream, repository, reference, platforms } = input;
     let subject = Subject(Upstream, &upstream);
-    let write = subject.begin(context).await?;
+    let write = subject.begin(context, Operation::WarmUpstream).await?;
     REPOSITORY.check(&repository).and(REFERENCE.check(&reference))?;
     let settings = subject.found(&write, statuses(&write, Some(&upstream)).await?.pop())?.status.settings;
     let repository = format!("{}/{repository}", settings.unwrap_or_default().prefix);

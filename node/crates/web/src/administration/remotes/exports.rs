@@ -1,5 +1,6 @@
 //! Shows running and recent exports, and downloads a new one.
 
+use admin::operation::Operation;
 use api::resources::remotes::exports::{self, Export};
 use api::{Error, NoInput};
 use maud::{Markup, html};
@@ -46,7 +47,7 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
 
 /// An export changes nothing, so the form leads straight to the download.
 async fn download_form(request: PageRequest) -> Result<Page, Error> {
-    request.api.require_role(domain::Role::Operate)?;
+    request.api.authorize(Operation::Export)?;
     let choices = [("false", "Refuse to export"), ("true", "Export what exists")];
     let body = html! {
         form.action.card action="/api/v1/export" {

@@ -1,10 +1,10 @@
 //! Starts and edits imports, and takes them through verification and cutover.
 
+use admin::operation::Operation;
 use admin::types::change_import_request::Change as Action;
 use admin::types::{CutoverImport, FinishImport, ImportSettings, ImportStatus};
 use api::Error;
 use api::resources::remotes::imports::{self, ImportName, PutImport};
-use domain::Role;
 use domain::units::exact_duration;
 use state::Resource;
 use state::rows::RemoteKind;
@@ -43,7 +43,7 @@ fn resource(request: &PageRequest) -> Resource {
 }
 
 async fn settings_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.require_role(Role::Operate)?;
+    request.api.authorize(Operation::StartImport)?;
     let (form, import) = if request.path == NEW {
         let form = Form::new(Nav::Registries, "New import", "Start import", IMPORTS)
             .field(Field::text("name", "Name").required().help("Lowercase letters, digits and `. _ -`"));
@@ -104,7 +104,7 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
 }
 
 async fn control_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.require_role(Role::Operate)?;
+    request.api.authorize(Operation::ChangeImport)?;
     let name = find(&request).await?.name;
     let form = |label: &str, intro: &str| {
         Form::new(Nav::Registries, format!("{label}: {name}"), label, parts::named(IMPORT, &name)).intro(intro)

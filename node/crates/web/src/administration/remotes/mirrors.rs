@@ -1,10 +1,10 @@
 //! Lists, shows and changes push mirrors.
 
+use admin::operation::Operation;
 use admin::types::change_mirror_request::Change as Action;
 use admin::types::{MirrorSettings, MirrorStatus};
 use api::Error;
 use api::resources::remotes::mirrors::{self, MirrorName, PutMirror};
-use domain::Role;
 use health::remotes::{mirror_settings, mirror_summary, seconds};
 use maud::html;
 use state::Resource;
@@ -94,7 +94,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
 }
 
 async fn settings_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.require_role(Role::Operate)?;
+    request.api.authorize(Operation::AddMirror)?;
     let (form, mirror) = if request.path == NEW {
         let form = Form::new(Nav::Registries, "New mirror", "Create mirror", MIRRORS)
             .field(Field::text("name", "Name").required().help("Lowercase letters, digits and `. _ -`"));
@@ -130,7 +130,7 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
 }
 
 async fn control_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.require_role(Role::Operate)?;
+    request.api.authorize(Operation::ChangeMirror)?;
     let name = find(&request).await?.name;
     let form = |label: &str, intro: &str| {
         Form::new(Nav::Registries, format!("{label}: {name}"), label, parts::named(MIRROR, &name)).intro(intro)

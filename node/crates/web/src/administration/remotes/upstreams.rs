@@ -1,9 +1,9 @@
 //! Lists, shows and changes the upstreams of the pull-through cache.
 
+use admin::operation::Operation;
 use admin::types::{UpstreamSettings, UpstreamStatus};
 use api::Error;
 use api::resources::remotes::upstreams::{self, DeleteUpstream, PutUpstream, UpstreamName, Warm};
-use domain::Role;
 use domain::units::{exact_duration, exact_size};
 use health::remotes::{hit_ratio, upstream_settings};
 use maud::html;
@@ -102,7 +102,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
 }
 
 async fn settings_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.require_role(Role::Operate)?;
+    request.api.authorize(Operation::AddUpstream)?;
     let (form, upstream) = if request.path == NEW {
         let name = Field::text("name", "Name").required().help("The registry's host name, such as `docker.io`.");
         let form = Form::new(Nav::Registries, "New upstream", "Add upstream", UPSTREAMS)
@@ -153,7 +153,7 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
 }
 
 async fn control_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.require_role(Role::Operate)?;
+    request.api.authorize(Operation::RemoveUpstream)?;
     let name = find(&request).await?.name;
     let form =
         |label: &str| Form::new(Nav::Registries, format!("{label}: {name}"), label, parts::named(UPSTREAM, &name));

@@ -1,0 +1,74 @@
+//! The admin operations, and the role that each requires. The gRPC service and the management API both check this
+//! table. For a registry account, the state machine checks the role again when it applies the command.
+
+use domain::Role;
+
+/// Defines [`Operation`] from lines of the form `Role: Operation, Operation;`.
+macro_rules! operations {
+    ($($role:ident: $($name:ident),+;)+) => {
+        /// An admin operation that requires a role. It has the name of its gRPC method.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Operation {
+            $($($name,)+)+
+        }
+
+        impl Operation {
+            /// `None` for any other name. The caller must then deny the request.
+            pub fn from_method(method: &str) -> Option<Operation> {
+                match method {
+                    $($(stringify!($name) => Some(Operation::$name),)+)+
+                    _ => None,
+                }
+            }
+
+            /// The lowest role that permits the operation.
+            pub fn role(self) -> Role {
+                match self {
+                    $($(Operation::$name)|+ => Role::$role,)+
+                }
+            }
+        }
+    };
+}
+
+operations! {
+    // Status and diagnostics.
+    View: NodeStatus, ClusterStatus, Diagnose, Comparison;
+    Operate: DebugInfo, Reload, Sync, Verify;
+    // Regions and consensus.
+    Operate: Cordon, Pause, CallOffLeave, TransferLeader, SetConsensus;
+    Own: Leave;
+    // Backups.
+    Own: Backup, ConfirmRestore;
+    // Policies and garbage collection.
+    View: ShowPolicies, SurveyPolicy, SurveyRetention, PreviewChange, ReportPulls, Removals;
+    Operate: SetPolicy, CheckSetting, RunGc;
+    // Inventory.
+    View: ListRepositories, ShowRepository, ListTags, ListImages, ShowImage, Search, ShowUsage, ListUnused;
+    // Images, tags and uploads.
+    View: ImageStatus, Locate, TagHistory, PreviewRollback;
+    Operate: RollbackTag, ListUploads, CancelUploads;
+    // Exports. This role can already give an account permission to pull everything.
+    Operate: Export;
+    // Deletions and the trash.
+    View: ListTrash, ShowTrashOperation;
+    Operate: DeleteRepository, DeleteImage, DeleteTags, RestoreTrash, PurgeTrash;
+    // Upstreams, imports and mirrors.
+    View: ShowUpstreams, ShowImports, ShowMirrors;
+    Operate: AddUpstream, RemoveUpstream, WarmUpstream, StartImport, PlanImport, ChangeImport, AddMirror, ChangeMirror;
+    // Operators and tokens.
+    View: ShowTrust;
+    Own: Invite, Uninvite, Appoint, RemoveOperator, RenewSecrets;
+    // Registry accounts.
+    View: ShowAccess, ListRoles, ListSsoIssuers;
+    Operate: SetPrincipal, RemovePrincipal, SetGroup, SetGrant;
+    Own: RequireLogin, SetRole, ChangeSso;
+    // The audit log, events and webhooks.
+    View: Audit, Events, ShowWebhooks;
+    Operate: ChangeWebhook;
+    Own: KeepAudit, SetEvents;
+    // DNS and the TLS certificate.
+    View: ShowDns, LookAround, ShowCert;
+    Operate: SetDns;
+    Own: SetCert;
+}
