@@ -8,7 +8,6 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use proto::admin::set_cert_request::Source;
 use proto::admin::{AcmeAuthority, GivenCert, SetCertRequest, ShowCertRequest, ShowCertResponse};
-use serde::Serialize;
 
 use crate::client::{Client, Endpoints, READ, WRITE};
 use crate::failure::{Exit, Failure, describe_io_error};
@@ -110,7 +109,7 @@ fn read_pem(file: &Path) -> Result<String, Failure> {
 }
 
 /// Polls until the change made at `revision` has produced a certificate or failed.
-async fn wait_for_certificate(endpoints: Endpoints, revision: u64) -> Result<CertStatus, Failure> {
+async fn wait_for_certificate(endpoints: Endpoints, revision: u64) -> Result<ShowCertResponse, Failure> {
     loop {
         match fetch_cert(&endpoints).await {
             Ok(cert) if cert.changed >= revision && !cert.failure.is_empty() => {
@@ -124,7 +123,7 @@ async fn wait_for_certificate(endpoints: Endpoints, revision: u64) -> Result<Cer
     }
 }
 
-fn print(output: Output, cert: &CertStatus) -> Result<(), Failure> {
+fn print(output: Output, cert: &ShowCertResponse) -> Result<(), Failure> {
     if output.json {
         return print_json(cert);
     }
@@ -150,22 +149,6 @@ fn print(output: Output, cert: &CertStatus) -> Result<(), Failure> {
     Ok(())
 }
 
-/// See proto/certificate.proto for the meaning of each field.
-#[derive(Serialize)]
-pub(crate) struct CertStatus {
-    changed: u64,
-    chain: String,
-    names: Vec<String>,
-    not_after: i64,
-    renews_at: Option<i64>,
-    directory: String,
-    is_due: bool,
-    failure: String,
-    is_shown: bool,
-}
-
-async fn fetch_cert(endpoints: &Endpoints) -> Result<CertStatus, Failure> {
-    let ShowCertResponse { changed, chain, names, not_after, renews_at, directory, is_due, failure, is_shown } =
-        endpoints.call(READ, &ShowCertRequest {}, Client::show_cert).await?;
-    Ok(CertStatus { changed, chain, names, not_after, renews_at, directory, is_due, failure, is_shown })
+async fn fetch_cert(endpoints: &Endpoints) -> Result<ShowCertResponse, Failure> {
+    endpoints.call(READ, &ShowCertRequest {}, Client::show_cert).await
 }
