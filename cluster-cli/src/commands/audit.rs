@@ -9,10 +9,11 @@ use std::time::Duration;
 use clap::Args;
 use domain::audit::ChainHash;
 use domain::digest::decode_hex;
+use proto::admin::KeepAuditRequest;
 
-use self::rpc::{AuditFilter, AuditRecord, audit_records_after, audit_records_before, set_audit_retention};
+use self::rpc::{AuditFilter, AuditRecord, audit_records_after, audit_records_before};
 use self::verify::{print_report, verify_cluster_log, verify_export};
-use crate::client::Endpoints;
+use crate::client::{Client, Endpoints, WRITE};
 use crate::failure::{Exit, Failure};
 use crate::options::Output;
 use crate::output::table::{self, Cell};
@@ -78,7 +79,8 @@ pub(crate) struct Audit {
 pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
     let Audit { last, from, follow, verify, file, checkpoint, keep, keep_records, endpoints, output, .. } = options;
     if keep.is_some() || keep_records.is_some() {
-        let retention = set_audit_retention(&endpoints, keep_records, keep).await?;
+        let request = KeepAuditRequest { records: keep_records, age_ms: keep };
+        let retention = endpoints.call(WRITE, &request, Client::keep_audit).await?;
         if output.json {
             return print_json(&retention);
         }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use domain::Revision;
 use domain::audit::{ChainHash, Record};
 use domain::digest::encode_hex;
-use proto::admin::{AuditDetail, AuditRecord as WireRecord, AuditRequest, KeepAuditRequest, KeepAuditResponse};
+use proto::admin::{AuditDetail, AuditRecord as WireRecord, AuditRequest};
 use serde::{Deserialize, Serialize};
 
-use crate::client::{Client, Endpoints, READ, WRITE};
+use crate::client::{Client, Endpoints, READ};
 use crate::failure::Failure;
 
 /// An audit record in the JSON format that `audit --json` writes and `audit --verify --file` reads.
@@ -58,13 +58,6 @@ pub(crate) struct AuditPage {
     pub(crate) latest_hash: ChainHash,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct AuditRetention {
-    pub(crate) revision: u64,
-    pub(crate) records: u64,
-    pub(crate) age_ms: u64,
-}
-
 fn record_from_wire(record: WireRecord) -> AuditRecord {
     let WireRecord { revision, at_ms, actor, region, address, request, action, target, details, link } = record;
     let details = details.into_iter().map(|AuditDetail { name, value }| (name, value)).collect();
@@ -108,15 +101,4 @@ async fn audit_page(
         base_hash: ChainHash::try_from(&page.before[..]).unwrap_or_default(),
         latest_hash: ChainHash::try_from(&page.newest[..]).unwrap_or_default(),
     })
-}
-
-/// Updates the given retention limits and returns the resulting settings.
-pub(crate) async fn set_audit_retention(
-    endpoints: &Endpoints,
-    records: Option<u64>,
-    age_ms: Option<u64>,
-) -> Result<AuditRetention, Failure> {
-    let KeepAuditResponse { revision, records, age_ms } =
-        endpoints.call(WRITE, &KeepAuditRequest { records, age_ms }, Client::keep_audit).await?;
-    Ok(AuditRetention { revision, records, age_ms })
 }
