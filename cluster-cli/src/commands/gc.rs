@@ -71,15 +71,7 @@ pub(crate) async fn run(command: GcCommand) -> Result<(), Failure> {
 
 async fn collect(options: CommonArgs) -> Result<(), Failure> {
     let result = options.endpoints.call(WRITE, &RunGcRequest {}, Client::run_gc).await?;
-    if options.output.json {
-        let RunGcResponse { revision, tags, manifests, links, blobs, bytes, gc_grace_ms, running } = result;
-        return print_json(&serde_json::json!({
-            "revision": revision, "tags": tags, "manifests": manifests, "links": links, "blobs": blobs, "bytes": bytes,
-            "gc_grace_ms": gc_grace_ms, "running": running,
-        }));
-    }
-    out!("{}", describe_run(&result));
-    Ok(())
+    options.output.print(&result, |_| describe_run(&result))
 }
 
 fn describe_run(result: &RunGcResponse) -> String {
