@@ -7,17 +7,6 @@ use super::wire::non_empty;
 use super::{Client, Endpoints, READ};
 use crate::failure::Failure;
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct OperatorKey {
-    pub(crate) name: String,
-    pub(crate) role: String,
-    pub(crate) key: String,
-    pub(crate) at_ms: u64,
-    pub(crate) by: String,
-    /// Time until the key expires. `None` if it never expires.
-    pub(crate) left_ms: Option<u64>,
-}
-
 /// An unused join token or operator enrollment token.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct PendingToken {
@@ -35,27 +24,13 @@ pub(crate) struct PendingToken {
 pub(crate) struct OperatorOverview {
     /// Whether the cluster uses mTLS. If false, any client that can reach a peer port has full access.
     pub(crate) has_certificates: bool,
-    pub(crate) operators: Vec<OperatorKey>,
-    pub(crate) appointed: Vec<OidcBinding>,
+    pub(crate) operators: Vec<Operator>,
+    pub(crate) appointed: Vec<Appointment>,
     pub(crate) invitations: Vec<PendingToken>,
-}
-
-/// An operator who logs in through an OIDC provider.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct OidcBinding {
-    pub(crate) name: String,
-    pub(crate) role: String,
-    pub(crate) issuer: String,
-    pub(crate) at_ms: u64,
-    pub(crate) by: String,
 }
 
 pub(crate) async fn operator_overview(endpoints: &Endpoints) -> Result<OperatorOverview, Failure> {
     let response = endpoints.call(READ, &ShowTrustRequest {}, Client::show_trust).await?;
-    let key_from_wire =
-        |Operator { name, role, key, at_ms, by, left_ms }| OperatorKey { name, role, key, at_ms, by, left_ms };
-    let binding_from_wire =
-        |Appointment { name, role, issuer, at_ms, by }| OidcBinding { name, role, issuer, at_ms, by };
     let token_from_wire = |Invitation { id, role, name, left_ms, by }| PendingToken {
         id,
         role: non_empty(role),
@@ -65,8 +40,8 @@ pub(crate) async fn operator_overview(endpoints: &Endpoints) -> Result<OperatorO
     };
     Ok(OperatorOverview {
         has_certificates: response.has_certificates,
-        operators: response.operators.into_iter().map(key_from_wire).collect(),
-        appointed: response.appointments.into_iter().map(binding_from_wire).collect(),
+        operators: response.operators,
+        appointed: response.appointments,
         invitations: response.invitations.into_iter().map(token_from_wire).collect(),
     })
 }

@@ -8,11 +8,11 @@ use credentials::Federation;
 use domain::token::OidcLoginToken;
 use domain::{KeyId, Role};
 use itertools::Itertools as _;
-use proto::admin::{AppointRequest, RemoveOperatorRequest};
+use proto::admin::{AppointRequest, Appointment, Operator, RemoveOperatorRequest};
 use serde::Serialize;
 use tls::token_id_from_secret;
 
-use crate::client::operators::{OidcBinding, OperatorKey, OperatorOverview, operator_overview};
+use crate::client::operators::{OperatorOverview, operator_overview};
 use crate::client::{Client, Endpoints, WRITE};
 use crate::commands::token::{TokenOutput, issue_token, new_secret, parse_ca_key_id, short_id};
 use crate::failure::{Failure, describe_io_error};
@@ -203,7 +203,7 @@ fn operators_table(trust: &OperatorOverview, colour: bool) -> String {
                 any client that can reach a peer port has full control\n"
             .to_owned();
     }
-    let row = |OperatorKey { name, role, key, at_ms, by, left_ms }: &OperatorKey| {
+    let row = |Operator { name, role, key, at_ms, by, left_ms }: &Operator| {
         let (since, remaining) = (units::timestamp(*at_ms), left_ms.map(units::duration_ms).unwrap_or_default());
         vec![name.into(), role.into(), short_id(key).into(), since.into(), remaining.into(), by.into()]
     };
@@ -213,8 +213,8 @@ fn operators_table(trust: &OperatorOverview, colour: bool) -> String {
         colour,
     );
     if !trust.appointed.is_empty() {
-        let row = |operator: &OidcBinding| {
-            let OidcBinding { name, role, issuer, at_ms, by } = operator.clone();
+        let row = |operator: &Appointment| {
+            let Appointment { name, role, issuer, at_ms, by } = operator.clone();
             vec![name.into(), role.into(), issuer.into(), units::timestamp(at_ms).into(), by.into()]
         };
         text.push('\n');
@@ -246,8 +246,8 @@ async fn remove_operator(OperatorRemove { name, endpoints }: OperatorRemove) -> 
 #[derive(Serialize)]
 #[serde(untagged)]
 enum OperatorOutput<'a> {
-    Key(&'a OperatorKey),
-    Oidc(&'a OidcBinding),
+    Key(&'a Operator),
+    Oidc(&'a Appointment),
 }
 
 /// Returns the names and roles of the operators that `by` added.
@@ -274,7 +274,7 @@ mod tests {
             left_ms: 3_000_000,
             by: "ada".to_owned(),
         };
-        let operator = OperatorKey {
+        let operator = Operator {
             name: "ada".to_owned(),
             role: "own".to_owned(),
             key: "fedcba9876543210".to_owned(),
@@ -282,7 +282,7 @@ mod tests {
             by: "grace".to_owned(),
             left_ms: None,
         };
-        let binding = OidcBinding {
+        let binding = Appointment {
             name: "bob".to_owned(),
             role: "view".to_owned(),
             issuer: "https://id.example.com".to_owned(),
