@@ -10,10 +10,10 @@ mod rpc;
 
 use domain::text::escape;
 use proto::admin::set_dns_request::Change;
-use proto::admin::{DnsMapping, DnsName, DnsNewKey, DnsTexts};
+use proto::admin::{DnsMapping, DnsName, DnsNewKey, DnsRegion, DnsTexts, DnsWay, DnsWhy};
 
 use self::args::{DnsCommand, DnsExplain, DnsMap, DnsRemoveKey, DnsSet, DnsTxt, DnsUnmap};
-use self::rpc::{DnsRegionStatus, DnsStatus, RouteCandidate, RoutingExplanation, change_dns, dns_status};
+use self::rpc::{DnsStatus, change_dns, dns_status};
 use crate::client::Endpoints;
 use crate::failure::Failure;
 use crate::options::CommonArgs;
@@ -188,7 +188,7 @@ impl Record {
 fn delegation_records(status: &DnsStatus) -> Result<Vec<Record>, Failure> {
     let name = zone_name(status)?;
     let (mut servers, mut addresses) = (Vec::new(), Vec::new());
-    for DnsRegionStatus { region, servers: server_addresses, .. } in
+    for DnsRegion { region, servers: server_addresses, .. } in
         status.regions.iter().filter(|region| !region.servers.is_empty())
     {
         let server = format!("{region}.ns.{name}");
@@ -211,7 +211,7 @@ fn render_status(status: &DnsStatus, colour: bool) -> String {
         }
         None => "no DNS name is configured; run `cluster-cli dns set NAME`\n".to_owned(),
     };
-    let row = |region: &DnsRegionStatus| {
+    let row = |region: &DnsRegion| {
         let join_or_dash = |all: &[String]| if all.is_empty() { units::DASH.to_owned() } else { all.join(" ") };
         let (text, style) = match region.is_answered {
             true => ("in rotation".to_owned(), Style::Good),
@@ -245,8 +245,8 @@ fn render_status(status: &DnsStatus, colour: bool) -> String {
     page
 }
 
-fn render_routing(client: &str, status: &DnsStatus, routing: &RoutingExplanation, colour: bool) -> String {
-    let RoutingExplanation { network, rule, ways: routes, answered: selected } = routing;
+fn render_routing(client: &str, status: &DnsStatus, routing: &DnsWhy, colour: bool) -> String {
+    let DnsWhy { network, rule, ways: routes, answered: selected } = routing;
     let reason = match rule.as_str() {
         "mapping" => "a static mapping matches",
         "measured" => "lowest measured latency",
@@ -255,7 +255,7 @@ fn render_routing(client: &str, status: &DnsStatus, routing: &RoutingExplanation
     };
     let mut page = format!("{client} is routed to {}: {reason}\n", selected.join(", "));
     page += &format!("this applies to all clients in {network} that query the name server in {}\n", status.answered_by);
-    let row = |route: &RouteCandidate| {
+    let row = |route: &DnsWay| {
         let region_status = status.regions.iter().find(|region| region.region == route.region);
         let state = match region_status {
             Some(region) if !region.is_answered => Cell::styled(region.obstacle.clone(), Style::Warn),
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     pub(super) fn test_status() -> DnsStatus {
-        let region = |name: &str, server: &str, obstacle: &str| DnsRegionStatus {
+        let region = |name: &str, server: &str, obstacle: &str| DnsRegion {
             region: name.to_owned(),
             addresses: vec!["192.0.2.1".to_owned()],
             servers: if server.is_empty() { Vec::new() } else { vec![server.to_owned()] },
