@@ -161,9 +161,8 @@ pub(crate) struct EventSettings {
     pub(crate) events_max: u64,
     pub(crate) age_ms_max: u64,
     pub(crate) recorded: Vec<String>,
-    pub(crate) networks: Vec<String>,
-    pub(crate) ports: Vec<u32>,
-    pub(crate) plain: bool,
+    #[serde(flatten)]
+    pub(crate) egress: WebhookEgress,
 }
 
 pub(crate) fn kind_names(kinds: &[Kind]) -> Vec<String> {
@@ -193,6 +192,5 @@ async fn fetch_events(endpoints: &Endpoints, options: &Events, after: Option<Str
 pub(crate) async fn set_events(endpoints: &Endpoints, request: &SetEventsRequest) -> Result<EventSettings, Failure> {
     let SetEventsResponse { events_max, age_ms_max, recorded, egress } =
         endpoints.call(WRITE, request, Client::set_events).await?;
-    let WebhookEgress { networks, ports, plain } = egress.unwrap_or_default();
-    Ok(EventSettings { events_max, age_ms_max, recorded, networks, ports, plain })
+    Ok(EventSettings { events_max, age_ms_max, recorded, egress: egress.unwrap_or_default() })
 }

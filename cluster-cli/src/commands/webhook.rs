@@ -6,10 +6,10 @@ mod rpc;
 use domain::event::{Format, Kind, Kinds};
 use domain::text::escape;
 use proto::admin::change_webhook_request::Change;
-use proto::admin::{AddWebhook, RedeliverEvents, SetEventsRequest, WebhookEgress, WebhookSettings};
+use proto::admin::{AddWebhook, RedeliverEvents, SetEventsRequest, WebhookAttempt, WebhookEgress, WebhookSettings};
 
 use self::args::{Preset, WebhookAdd, WebhookAllow, WebhookCommand, WebhookSelector};
-use self::rpc::{DeliveryAttempt, WebhookStatus, change_webhook, fetch_webhooks};
+use self::rpc::{WebhookStatus, change_webhook, fetch_webhooks};
 use crate::commands::events::{kind_names, set_events};
 use crate::failure::Failure;
 use crate::options::{CommonArgs, read_text};
@@ -117,9 +117,9 @@ async fn update_allowlist(options: WebhookAllow, forbid: bool) -> Result<(), Fai
     if options.common.output.json {
         return print_json(&rules);
     }
-    let networks: String = rules.networks.iter().map(|network| format!(", {network}")).collect();
-    let ports: String = rules.ports.iter().map(|port| format!(", {port}")).collect();
-    let (schemes, http_port) = if rules.plain { ("https:// and http://", "80, ") } else { ("https://", "") };
+    let networks: String = rules.egress.networks.iter().map(|network| format!(", {network}")).collect();
+    let ports: String = rules.egress.ports.iter().map(|port| format!(", {port}")).collect();
+    let (schemes, http_port) = if rules.egress.plain { ("https:// and http://", "80, ") } else { ("https://", "") };
     outln!(
         "allowed webhook destinations:\n  schemes: {schemes}\n  networks: public addresses{networks}\n  ports: \
          {http_port}443, 8443{ports}"
@@ -159,7 +159,7 @@ async fn history(WebhookSelector { name, common }: WebhookSelector) -> Result<()
     if common.output.json {
         return attempts.iter().try_for_each(print_json);
     }
-    let row = |DeliveryAttempt { event, at_ms, took_ms, delivered, result }| {
+    let row = |WebhookAttempt { event, at_ms, took_ms, delivered, result }| {
         vec![
             Cell::styled(event, Style::Plain),
             Cell::styled(units::timestamp(at_ms), Style::Plain),

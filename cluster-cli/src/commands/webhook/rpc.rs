@@ -9,27 +9,13 @@ use serde::Serialize;
 use crate::client::{Client, Endpoints, READ, WRITE};
 use crate::failure::Failure;
 
-/// A webhook's format, filters and retry settings.
-#[derive(Serialize)]
-pub(crate) struct DeliverySettings {
-    pub(crate) format: String,
-    pub(crate) kinds: Vec<String>,
-    pub(crate) prefix: String,
-    pub(crate) tags: Vec<String>,
-    pub(crate) region: String,
-    pub(crate) timeout_ms: u64,
-    pub(crate) threshold: u32,
-    pub(crate) backoff_ms: u64,
-    pub(crate) skip_backfill: bool,
-}
-
 /// See proto/events.proto for the meaning of each field.
 #[derive(Serialize)]
 pub(crate) struct WebhookStatus {
     pub(crate) name: String,
     pub(crate) receiver: String,
     #[serde(flatten)]
-    pub(crate) settings: DeliverySettings,
+    pub(crate) settings: WebhookSettings,
     pub(crate) state: String,
     pub(crate) owner: String,
     pub(crate) cursor: String,
@@ -39,16 +25,7 @@ pub(crate) struct WebhookStatus {
     pub(crate) gaps: u64,
     pub(crate) parked: Vec<String>,
     #[serde(skip)]
-    pub(crate) attempts: Vec<DeliveryAttempt>,
-}
-
-#[derive(Serialize)]
-pub(crate) struct DeliveryAttempt {
-    pub(crate) event: String,
-    pub(crate) at_ms: u64,
-    pub(crate) took_ms: u32,
-    pub(crate) delivered: bool,
-    pub(crate) result: String,
+    pub(crate) attempts: Vec<WebhookAttempt>,
 }
 
 #[derive(Serialize)]
@@ -63,18 +40,7 @@ pub(crate) struct WebhookActionResult {
 fn webhook_from_wire(wire: Webhook) -> WebhookStatus {
     let Webhook { name, receiver, settings, state, owner, cursor, behind, delivered, failed, gaps, parked, attempts } =
         wire;
-    let WebhookSettings { format, kinds, prefix, tags, region, timeout_ms, threshold, backoff_ms, skip_backfill } =
-        settings.unwrap_or_default();
-    let settings =
-        DeliverySettings { format, kinds, prefix, tags, region, timeout_ms, threshold, backoff_ms, skip_backfill };
-    let attempt = |WebhookAttempt { event, at_ms, took_ms, delivered, result }| DeliveryAttempt {
-        event,
-        at_ms,
-        took_ms,
-        delivered,
-        result,
-    };
-    let attempts = attempts.into_iter().map(attempt).collect();
+    let settings = settings.unwrap_or_default();
     WebhookStatus { name, receiver, settings, state, owner, cursor, behind, delivered, failed, gaps, parked, attempts }
 }
 
