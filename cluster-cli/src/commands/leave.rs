@@ -57,9 +57,9 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
     let name = region.as_str();
     if cancel {
         let request = CallOffLeaveRequest { region: name.to_owned() };
-        let revision = endpoints.call(WRITE, &request, Client::call_off_leave).await?.revision;
-        let text = format!("decommission of {name} cancelled at revision {}\n", units::thousands(revision));
-        return output.print(&serde_json::json!({ "revision": revision }), |_| text);
+        let response = endpoints.call(WRITE, &request, Client::call_off_leave).await?;
+        let text = format!("decommission of {name} cancelled at revision {}\n", units::thousands(response.revision));
+        return output.print(&response, |_| text);
     }
     let progress = Progress::stderr();
     let impact = preview_leave(&endpoints, name, |replicas| progress.show(&scan_progress(name, replicas))).await?;
@@ -82,7 +82,7 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
     let request = LeaveRequest { region: name.to_owned(), ..LeaveRequest::default() };
     let mut status = send_leave(&endpoints, LeaveRequest { force, ..request.clone() }).await?;
     let mut last_reported = None;
-    while status.in_progress {
+    while status.under_way {
         if last_reported != Some(status.vote_needed) && !output.json {
             outln!(
                 "{}; the decommission continues if you press Ctrl-C",
@@ -225,6 +225,7 @@ fn confirm(name: &str, impact: &DecommissionReport, force: bool) -> Result<(), F
 
 #[cfg(test)]
 mod tests {
+    use proto::admin::{LastCopy, LeaveResponse};
 
     use super::*;
 
@@ -240,21 +241,23 @@ mod tests {
             repositories_total: 1236,
             stranded: 0,
             uncounted: Vec::new(),
-            in_progress: false,
-            vote_needed: false,
-            next_cursor: Vec::new(),
         }
     }
 
     #[test]
     fn scan_pages_are_merged() {
         let mut total = test_impact(3);
-        let larger = ("sha256:aa".to_owned(), 900_000_000);
-        let part =
-            DecommissionReport { revision: 10, examples: vec![larger.clone()], next_cursor: vec![1], ..test_impact(2) };
-        total.merge_page(part);
+        total.merge_page(LeaveResponse {
+            revision: 10,
+            copies: 5,
+            last_copies: 2,
+            examples: vec![LastCopy { digest: "sha256:aa".to_owned(), bytes: 900_000_000 }],
+            repositories_total: 1236,
+            ..LeaveResponse::default()
+        });
         assert_eq!((total.copies, total.last_copies, total.repositories_total, total.revision), (10, 5, 2472, 10));
-        assert_eq!((total.examples.len(), &total.examples[0], &total.next_cursor[..]), (2, &larger, &[1u8][..]));
+        assert_eq!(total.examples.len(), 2);
+        assert_eq!(total.examples[0], ("sha256:aa".to_owned(), 900_000_000));
         assert_eq!(
             scan_progress("tokyo", 1_200_000),
             "scanning tokyo for blobs stored nowhere else: 1,200,000 blobs checked"

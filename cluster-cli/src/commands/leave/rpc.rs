@@ -25,25 +25,16 @@ pub(crate) struct DecommissionReport {
     pub(crate) stranded: u64,
     /// One sentence for each region whose replicas do not count.
     pub(crate) uncounted: Vec<String>,
-    /// The decommission has started and has not finished.
-    #[serde(skip)]
-    pub(crate) in_progress: bool,
-    /// The region is removed, but its node must keep running because the quorum needs its vote.
-    #[serde(skip)]
-    pub(crate) vote_needed: bool,
-    /// Cursor for the next page of the report. Empty on the last page.
-    #[serde(skip)]
-    pub(crate) next_cursor: Vec<u8>,
 }
 
 impl DecommissionReport {
-    pub(crate) fn merge_page(&mut self, page: DecommissionReport) {
+    pub(crate) fn merge_page(&mut self, page: LeaveResponse) {
         self.revision = page.revision;
         self.copies += page.copies;
         self.bytes += page.bytes;
         self.last_copies += page.last_copies;
         self.last_copy_bytes += page.last_copy_bytes;
-        self.examples.extend(page.examples);
+        self.examples.extend(page.examples.into_iter().map(|copy| (copy.digest, copy.bytes)));
         // Keep the largest blobs across all pages.
         self.examples.sort_by(|left, right| (right.1, &right.0).cmp(&(left.1, &left.0)));
         self.examples.truncate(LISTED_MAX);
@@ -52,7 +43,6 @@ impl DecommissionReport {
         self.repositories_total += page.repositories_total;
         self.stranded += page.stranded;
         self.uncounted = page.uncounted;
-        self.next_cursor = page.next_cursor;
     }
 }
 
@@ -67,7 +57,7 @@ pub(crate) async fn preview_leave(
     let mut total = DecommissionReport::default();
     loop {
         let page = send_leave(endpoints, request.clone()).await?;
-        request.after = page.next_cursor.clone().into();
+        request.after = page.next.clone();
         total.merge_page(page);
         if request.after.is_empty() {
             return Ok(total);
@@ -76,17 +66,6 @@ pub(crate) async fn preview_leave(
     }
 }
 
-pub(crate) async fn send_leave(endpoints: &Endpoints, request: LeaveRequest) -> Result<DecommissionReport, Failure> {
-    #[rustfmt::skip]
-    let LeaveResponse {
-        revision, copies, bytes, last_copies, last_copy_bytes, examples, repositories, repositories_total,
-        under_way: in_progress, vote_needed, next, stranded, uncounted,
-    } = endpoints.call(WRITE, &request, Client::leave).await?;
-    let examples = examples.into_iter().map(|copy| (copy.digest, copy.bytes)).collect();
-    #[rustfmt::skip]
-    let decommission = DecommissionReport {
-        revision, copies, bytes, last_copies, last_copy_bytes, examples, repositories, repositories_total, in_progress,
-        vote_needed, next_cursor: next.to_vec(), stranded, uncounted,
-    };
-    Ok(decommission)
+pub(crate) async fn send_leave(endpoints: &Endpoints, request: LeaveRequest) -> Result<LeaveResponse, Failure> {
+    endpoints.call(WRITE, &request, Client::leave).await
 }
