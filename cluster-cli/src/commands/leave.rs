@@ -115,9 +115,10 @@ async fn leave_warnings(endpoints: &Endpoints, leaving: &str) -> Result<Vec<Stri
             _ => format!("{} replicas, in {}", remaining.len(), remaining.join(", ")),
         };
         let prefix = &policy.prefix;
+        let placement = [&remaining[..], &["REGION"]].concat().join(",");
         format!(
             "without {leaving}, `{prefix}` has {replicas}; first add a region with: \
-             cluster-cli policy set '{prefix}' --placement …"
+             cluster-cli policy set '{prefix}' --placement {placement}"
         )
     };
     Ok(affected.map(warning).chain(health::backups::leave_warning(&cluster, leaving)).collect())
