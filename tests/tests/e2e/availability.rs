@@ -13,7 +13,7 @@ use crate::overview::get_when;
 use crate::roles::owner;
 
 /// Waits until `status --check` fails with a problem of this code that names `subject`, and returns its message.
-async fn await_problem(operator: &Operator, code: &str, subject: &str) -> String {
+pub(crate) async fn await_problem(operator: &Operator, code: &str, subject: &str) -> String {
     let message = wait::until(code, WAIT_TIMEOUT, || async {
         let problems = operator.json("status").await?.remove(0)["problems"].take();
         let coded = problems.as_array().expect("a list of problems").iter().filter(|problem| problem["code"] == code);

@@ -220,3 +220,27 @@ async fn blob_in_a_shared_bucket_only_is_at_risk_with_either_region() {
         assert_eq!(risk["scan"]["blobs"], 2, "{risk}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_pull_reveals_a_loss_in_the_part_of_a_region_that_is_down() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };
+    let mut cluster = start(&server).await;
+    let operator = tests::operator::Operator(cluster.regions[DISK].endpoint());
+    let placement = [FIRST, SECOND].map(|index| cluster.regions[index].name).join(",");
+    operator.run(&format!("policy set team --placement {placement} --durability local")).await;
+    let image = Image::new(1, &[5000]);
+    cluster.at(FIRST).push_image("team/app", "v1", &image).await.unwrap();
+    cluster.stop(FIRST).await;
+    for object in server.objects(image.blobs[1].digest().trim_start_matches("sha256:")) {
+        std::fs::remove_dir_all(object).unwrap();
+    }
+    wait::until("a pull to find the loss", WAIT_TIMEOUT, || async {
+        cluster.at(SECOND).pull_image("team/app", "v1", &image).await.expect_err("the layer is gone");
+        let status = operator.try_run("image status team/app:v1").await?;
+        if status.contains("unavailable") { Ok(()) } else { Err(status) }
+    })
+    .await;
+    let message = crate::availability::await_problem(&operator, "images_unavailable", "team/app:v1").await;
+    assert!(message.contains("Return the regions to service"), "{message}");
+}

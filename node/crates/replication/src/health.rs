@@ -206,9 +206,13 @@ impl ReplicaHealth {
     }
 
     /// Handles a failed read of another region's replica in a shared bucket. That region repairs it. If its store no
-    /// longer has a node, this node reports the loss.
+    /// longer has a node, this node reports the loss. The owner may also be down, so the status lists the replica.
     fn handle_shared_failure(self: &Arc<Self>, digest: Digest, copy: ReplicaId, failure: &ReadError) {
         let is_gone = matches!(failure, ReadError::Missing | ReadError::Corrupt { .. });
+        if is_gone {
+            // This node never checks the replica again. As a missing one, it is forgotten at the next reconciliation.
+            self.record_damage(digest, copy, true);
+        }
         let is_inherited =
             |info: BlobInfo| info.shared_replica.is_some_and(|shared| shared.copy == copy && shared.is_inherited);
         if is_gone && self.context.cluster.blob_info(&digest).is_ok_and(is_inherited) {

@@ -182,9 +182,21 @@ fn broken_images(world: &World) -> Vec<Name> {
     broken.map(|(name, _)| name.clone()).collect()
 }
 
+/// A restarted node checks only its own part of a shared bucket. Only a read finds a loss in the other parts.
+async fn request_blobs(world: &World, name: &Name) {
+    for region in world.serving(name.repository) {
+        for blob in world.model.metadata.tags[name].artifact.blobs() {
+            is_served(world, region, name.repository, &blob).await;
+        }
+    }
+}
+
 async fn check_health(world: &mut World) {
     let broken = broken_images(world);
     let Ok(name) = world.pick(broken.clone()) else { return };
+    if world.swarm.is_bucket_shared {
+        request_blobs(world, &name).await;
+    }
     // An import may repair the image meanwhile.
     let verdict = |world: &World, is_reported: bool, text: &str| {
         if is_reported || !broken_images(world).contains(&name) { Ok(()) } else { Err(format!("{name}\n{text}")) }

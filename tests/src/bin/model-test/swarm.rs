@@ -55,7 +55,8 @@ impl Swarm {
             }
         }
         weights.insert(Feature::Core, 2);
-        if weights.contains_key(&Feature::Buckets) {
+        let has_buckets = weights.contains_key(&Feature::Buckets);
+        if has_buckets {
             // An object store refuses the signature of a client whose clock is wrong.
             weights.remove(&Feature::Hours);
         }
@@ -69,7 +70,7 @@ impl Swarm {
             regions: if needs_regions { 3 } else { 1 },
             repositories,
             has_pull_cache: random.below(3) == 0,
-            is_bucket_shared: random.below(3) == 0,
+            is_bucket_shared: random.below(3) == 0 && has_buckets,
         }
     }
 

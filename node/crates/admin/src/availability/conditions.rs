@@ -94,11 +94,21 @@ impl Conditions {
     }
 
     /// The holders whose replica is not known to be damaged. In a shared bucket, its owner's report counts for all.
+    /// While the owner cannot read it, so does the report of any other region.
     pub(crate) fn intact(&self, digest: &Digest, holders: &[Holder]) -> Vec<Holder> {
+        let is_owner = |holder: &Holder| holder.is_local_to(holder.region);
+        let has_working_owner = |store| {
+            let mut owners = holders.iter().filter(|holder| holder.store == store && is_owner(holder));
+            owners.any(|owner| self.of(owner.node).read_fault.is_none())
+        };
         let reports_damage = |holder: &&Holder| {
             let node = self.of(holder.node);
-            holder.is_local_to(holder.region)
-                && (node.has_unlisted_damage || node.damaged.contains(&(*digest, holder.replica)))
+            let is_listed = node.damaged.contains(&(*digest, holder.replica));
+            if is_owner(holder) {
+                is_listed || node.has_unlisted_damage
+            } else {
+                is_listed && !has_working_owner(holder.store)
+            }
         };
         let damaged: Vec<_> = holders.iter().filter(reports_damage).map(|holder| holder.store).collect();
         holders.iter().filter(|holder| !damaged.contains(&holder.store)).copied().collect()

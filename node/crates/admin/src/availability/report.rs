@@ -235,8 +235,10 @@ fn explain_holders(view: &View, conditions: &Conditions, fault: Fault, group: &G
             confirmations.push(format!("`cluster-cli sync --confirm-loss --node {}`", node.peer_address));
         }
     }
+    let has_failed_holder = nodes.iter().any(|node| conditions.of(*node).read_fault.is_some());
     let repair = match confirmations.join(" and ").as_str() {
         _ if fault == Fault::Unreachable => "Return the regions to service; `cluster-cli doctor` tests them".to_owned(),
+        "" if has_failed_holder => "Return the regions to service, then push each image again".to_owned(),
         "" => "Run `cluster-cli verify --repair`, then push each image again".to_owned(),
         commands => format!("Check the blob disk. If the data is lost, run {commands}, then push each image again"),
     };

@@ -8,6 +8,7 @@ use state::command::ReplicaRef;
 
 use super::ReplicaHealth;
 use crate::model::findings::ReplicaCondition;
+use crate::model::metadata::BlobInfo;
 
 const REMEMBERED_MAX: usize = 10_000;
 
@@ -53,7 +54,10 @@ impl ReplicaHealth {
             if listed.len() == limit {
                 break;
             }
-            if self.context.cluster.blob_info(&digest).is_ok_and(|info| info.local_replica != Some(replica)) {
+            let is_gone = |info: BlobInfo| {
+                info.local_replica != Some(replica) && info.shared_replica.is_none_or(|shared| shared.copy != replica)
+            };
+            if self.context.cluster.blob_info(&digest).is_ok_and(is_gone) {
                 self.state.lock().damage.remove(&(digest, replica));
             } else {
                 listed.push((digest, replica));
