@@ -57,6 +57,8 @@ impl Residency {
         let view = self.reads.local_view()?;
         let (mut inside, others): (Vec<_>, Vec<_>) =
             view.regions()?.into_iter().partition(|region| zones.of(name).permits(region.id));
+        // The row of a removed region remains until its store is cleared.
+        inside.retain(|region| region.state != RegionState::Leaving);
         let names = inside.iter().map(|region| region.name.as_str()).collect::<Vec<_>>().join(", ");
         let nodes = view.nodes()?;
         inside.sort_by_cached_key(|region| {
