@@ -87,7 +87,8 @@ impl Worker {
                     let _timed_out = tokio::time::timeout(IDLE_INTERVAL, applied.changed()).await;
                 }
                 Err(error) => {
-                    if was_healthy {
+                    // The scheduler is about to stop a worker whose claim has ended.
+                    if was_healthy && !matches!(error, Error::Fenced) {
                         tracing::warn!(code = "mirror_stalled", mirror = row.name, %error, "push replication stalled; will retry");
                     }
                     sleep(outage.next_delay()).await;
