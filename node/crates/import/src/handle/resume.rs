@@ -12,13 +12,10 @@ use state::rows::ImportJob;
 use state::{View, view};
 
 use super::Handle;
-use super::start::DRY_RUN_TIMEOUT;
+use super::start::{DRY_RUN_TIMEOUT, PREVIEW_TIME_MAX};
 use crate::job::{Job, encode};
 use crate::pass::{Mode, Pass};
 use crate::tally::Tally;
-
-/// How long `import start` and `import resume` compare the source before they proceed.
-pub(super) const PREVIEW_TIME_MAX: Duration = Duration::from_secs(8);
 
 /// The imports that a restore or recovery must pause: those that delete, or move tags that they have not set. A drill
 /// pauses every unfinished one.

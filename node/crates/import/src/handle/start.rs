@@ -14,7 +14,6 @@ use registry::residency::takes_pushes;
 use state::rows::{ImportJob, Remote, RemoteKind};
 use state::{View, view};
 
-use super::resume::PREVIEW_TIME_MAX;
 use super::{DRY_RUNS_MAX, Handle, paused_message, set_job};
 use crate::job::Job;
 use crate::pass::{ListedRepository, Mode, Pass};
@@ -28,6 +27,8 @@ const NOT_CREATED: domain::Revision = domain::Revision(u64::MAX);
 /// A listing that takes longer is left to the worker.
 const FIRST_LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(55 * 60);
+/// How long `import start` and `import resume` compare the source before they proceed.
+pub(super) const PREVIEW_TIME_MAX: Duration = Duration::from_secs(8);
 
 /// Source errors carry their own advice.
 fn unusable(error: impl std::fmt::Display) -> OperationError {

@@ -6,7 +6,6 @@
 use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::imports::unfinished_job;
-use super::restore::{is_restored_for, is_superseded};
 use super::{check_fence, require};
 use crate::access::display_actor;
 use crate::apply::retention::last_push;
@@ -20,7 +19,7 @@ use crate::table::cache::CacheRow;
 use crate::table::cluster::Marker;
 use crate::table::identity::named;
 use crate::table::read::ReadState;
-use crate::table::remote::{FlagRow, ReadRemotes as _, Section, Tombstone, imported_key};
+use crate::table::remote::{FlagRow, ReadRemotes as _, Section, Tombstone, imported_key, restore_point};
 use crate::table::space::{self, KeyBuilder, Space};
 
 /// Manifests, and tags, that are examined when a missing child arrives.
@@ -78,6 +77,23 @@ pub(crate) fn tag_ownership(
     };
     let may_move = is_imported || job.overwrites && written < job.created || is_superseded(state, job, written)?;
     Ok(if may_move { TagOwnership::Job } else { TagOwnership::Local })
+}
+
+/// True if the job completes a restore, and the backup holds the write at revision `written`.
+fn is_superseded(state: &impl ReadState, job: &ImportJob, written: Revision) -> Result<bool, Error> {
+    Ok(state.is_restoring_import(&job.name)? && restore_point(state)?.is_some_and(|point| written <= point.revision))
+}
+
+/// True if `importer` has replayed a write that only `job` can have made, because clients cannot push there.
+fn is_restored_for(
+    state: &impl ReadState,
+    job: &ImportJob,
+    repository: &RepositoryName,
+    importer: &str,
+) -> Result<bool, Error> {
+    Ok(job.phase == ImportPhase::Copying
+        && state.is_restoring_import(importer)?
+        && state.row(&imported_key(job.created, repository))? == Some(FlagRow(true)))
 }
 
 fn check_not_cached(state: &impl ReadState, repository: &RepositoryName) -> Result<(), ApplyError> {

@@ -12,28 +12,11 @@ use crate::apply::retention::last_push;
 use crate::apply::{ApplyContext, ApplyError};
 use crate::command::{Command, Ingest, PutManifest, ReplicaRef, TrashChange};
 use crate::outcome::{Outcome, Refusal, RemoteRefusal};
-use crate::rows::{ImportJob, ImportPhase, TagRow, TrashAction};
+use crate::rows::{TagRow, TrashAction};
 use crate::table::content::TagMoveRow;
 use crate::table::read::{ReadState, decode};
-use crate::table::remote::{FlagRow, ReadRemotes as _, imported_key, restore_point};
+use crate::table::remote::{ReadRemotes as _, restore_point};
 use crate::table::{Error, space, trash};
-
-/// True if the job completes a restore, and the backup holds the write at revision `written`.
-pub(super) fn is_superseded(state: &impl ReadState, job: &ImportJob, written: Revision) -> Result<bool, Error> {
-    Ok(state.is_restoring_import(&job.name)? && restore_point(state)?.is_some_and(|point| written <= point.revision))
-}
-
-/// True if `importer` has replayed a write that only `job` can have made, because clients cannot push there.
-pub(super) fn is_restored_for(
-    state: &impl ReadState,
-    job: &ImportJob,
-    repository: &RepositoryName,
-    importer: &str,
-) -> Result<bool, Error> {
-    Ok(job.phase == ImportPhase::Copying
-        && state.is_restoring_import(importer)?
-        && state.row(&imported_key(job.created, repository))? == Some(FlagRow(true)))
-}
 
 /// True if a tag or manifest is as the backup or a restoring import left it.
 pub(crate) fn is_restored(
