@@ -50,7 +50,10 @@ impl World {
                 // Long enough for the host's requests to time out, and for the other nodes to continue without it.
                 self.partition(duration.max(Duration::from_millis(2_500)), |a, b| a == host || b == host).await;
             }
-            Event::AbandonLeader => self.abandon_leader(duration.max(Duration::from_secs(1)), clients).await,
+            Event::AbandonLeader { crash_after_ms } => {
+                let write_pause = Duration::from_millis(crash_after_ms);
+                self.abandon_leader(write_pause, duration.max(Duration::from_secs(1)), clients).await;
+            }
             Event::Partition { sides } => self.partition(duration, |a, b| (sides >> a) & 1 != (sides >> b) & 1).await,
             Event::DegradeNetwork { loss_percent, delay_ms_max } => {
                 self.network.set_conditions(loss_percent, delay_ms_max);
@@ -124,13 +127,11 @@ impl World {
     }
 
     /// See [`Event::AbandonLeader`].
-    async fn abandon_leader(&self, duration: Duration, clients: &Clients<'_>) {
+    async fn abandon_leader(&self, write_pause: Duration, duration: Duration, clients: &Clients<'_>) {
         let leader = self.host(LEADER).number();
         let others: Vec<&Host> =
             self.hosts.iter().filter(|host| host.number() != leader && host.handle().is_some()).collect();
         let (partitioned, crashing) = others.split_at(others.len() / 2);
-        // Timed so that the partitioned followers start an election while the leader still relies on its lease.
-        let write_pause = self.rng.millis(1_100..1_250);
         clients.writes_paused_until.set(Some(Instant::now() + REPLICATION_TIME + write_pause));
         sleep(REPLICATION_TIME).await;
         let is_leader_link = |a: u16, b: u16, hosts: &[&Host]| {

@@ -63,8 +63,10 @@ pub enum Event {
     },
     /// Tests lease reads. While writes pause, half of the followers are partitioned from the leader. The rest then
     /// crash and are partitioned too. The leader's lease still depends on them, so they must honor their vote lease
-    /// after the restart.
-    AbandonLeader,
+    /// after the restart. The crash should come just before the partitioned followers start an election.
+    AbandonLeader {
+        crash_after_ms: u64,
+    },
     /// Partitions the hosts into two sides. Bit N of `sides` selects the side of host N.
     Partition {
         sides: u16,

@@ -62,7 +62,7 @@ async fn round_trip_between_followers_sets_the_timing_of_all() {
     cluster.finish().await;
 }
 
-/// A log this long takes the new leader several probes, which it answers from the votes.
+/// In a log this long, a binary search for the end of each follower's log would take several round trips.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn regions_agree_after_failover_with_a_long_log() {
     let mut cluster = Cluster::start(3, options(0)).await;

@@ -260,7 +260,7 @@ impl Reconciler {
         let membership = metrics.membership_config.membership();
         let mut members = RaftMembers {
             voters: membership.voter_ids().map(NodeId).collect(),
-            learners: membership.learner_ids().map(NodeId).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId).collect(),
             joint: membership.get_joint_config().len() > 1,
             caught_up: BTreeSet::new(),
             reachable,

@@ -9,7 +9,6 @@ pub(crate) mod forward;
 pub(crate) mod join_protocol;
 pub(crate) mod lease;
 pub(crate) mod peers;
-mod probes;
 pub(crate) mod read_lease;
 pub(crate) mod responses;
 pub(crate) mod snapshots;

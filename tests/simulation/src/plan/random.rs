@@ -67,7 +67,7 @@ fn random_event(rng: &SeededRng, hosts: HostId) -> Event {
         46..52 => Event::BlockLink { from: pick_host(), to: pick_host() },
         52..60 => Event::Isolate { host: pick_host() },
         60..65 => Event::IsolateInboundFirst { host: pick_host() },
-        65..70 => Event::AbandonLeader,
+        65..70 => Event::AbandonLeader { crash_after_ms: rng.in_range(1_100..1_250) },
         70..78 => Event::Partition {
             sides: u16::try_from(rng.in_range(0..1 << (hosts + 1))).expect("host bitmap fits in u16"),
         },

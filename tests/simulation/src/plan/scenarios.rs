@@ -80,9 +80,7 @@ impl Scenario {
         let start = rng.in_range(100..250);
         match self {
             Scenario::Random => random::fill(plan, rng),
-            Scenario::AbandonLeader => {
-                plan.add(start, 1_000, Event::AbandonLeader).add(start, 3_000, Event::ExpectExclusiveLeaderLease);
-            }
+            Scenario::AbandonLeader => abandon_leader(plan, start, rng),
             Scenario::LostResponses => {
                 let host = *rng.pick(&[LEADER, HOLDER, HOLDER]);
                 plan.add(start, 2_500, Event::IsolateInboundFirst { host }).add(
@@ -196,6 +194,19 @@ fn changes_past_holder(plan: &mut Plan, start: u64, rng: &SeededRng) {
         };
         plan.add(start - 50 + rng.in_range(0..lease_ms / 2), rng.in_range(200..lease_ms + 400), event);
     }
+}
+
+/// Half of the plans have vote leases of four seconds, of which a restarted openraft enforces only a part.
+fn abandon_leader(plan: &mut Plan, mut start: u64, rng: &SeededRng) {
+    let mut crash_after_ms = rng.in_range(1_100..1_250);
+    if rng.percent(50) {
+        plan.set_profile(Profile::Auto);
+        plan.add(0, 0, Event::SetTiming(TimingSetting::Fixed { round_trip_ms: 1_000 }));
+        start += 1_500;
+        crash_after_ms = rng.in_range(2_300..2_800);
+    }
+    plan.add(start, 2_500, Event::AbandonLeader { crash_after_ms });
+    plan.add(start, crash_after_ms + 2_500, Event::ExpectExclusiveLeaderLease);
 }
 
 fn changing_timing(plan: &mut Plan, rng: &SeededRng) {

@@ -1,15 +1,16 @@
 //! Performs the reconcile actions that change Raft's membership.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::impls::BasicNode;
 
 use super::action::Action;
 use crate::member::Member;
 use crate::model::{Reachability, format_nodes};
+use crate::raft::types::TypeConfig;
 
 /// Applies a membership change. Does nothing for actions that are state machine commands.
 pub(super) async fn perform(member: &Member, action: Action) -> Result<(), String> {
@@ -71,8 +72,13 @@ async fn poll_members(member: &Member) -> Result<Reachability, String> {
 
 async fn with_timeout<T>(
     timeout: Duration,
-    change: impl Future<Output = Result<T, impl Display>>,
+    change: impl Future<Output = Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>>,
 ) -> Result<(), String> {
-    let changed = tokio::time::timeout(timeout, change).await.map_err(|_| "no quorum within the deadline")?;
-    changed.map(drop).map_err(|error| error.to_string())
+    match tokio::time::timeout(timeout, change).await.map_err(|_| "no quorum within the deadline")? {
+        // A new leader must first commit an entry of its own. The next reconciliation repeats the change.
+        Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+            ChangeMembershipError::UncommittedLeaderLog(_),
+        ))) => Ok(()),
+        changed => changed.map(drop).map_err(|error| error.to_string()),
+    }
 }

@@ -64,7 +64,7 @@ pub(crate) async fn sync_peer_addresses(member: Member) {
             // A state that predates this node's join may list nodes that were removed since.
             Ok(nodes) if nodes.iter().any(|node| node.id == member.identity.node) => {
                 let latest = member.membership().latest();
-                let members = latest.voter_ids().chain(latest.membership().learner_ids()).map(NodeId).collect();
+                let members = latest.voter_ids().chain(latest.membership().non_write_voter_ids()).map(NodeId).collect();
                 // Without mTLS, nodes have no keys.
                 let node_keys =
                     nodes.iter().map(|node| (node.id, KeyId::decode_list(&node.certificate).collect::<Vec<_>>()));

@@ -79,7 +79,7 @@ impl LeaderCheck {
             && metrics.current_leader == Some(me)
             && committed.leader_id.term == metrics.current_term;
         let members = metrics.membership_config.membership();
-        let is_only_member = || members.voter_ids().chain(members.learner_ids()).all(|id| id == me);
+        let is_only_member = || members.voter_ids().chain(members.non_write_voter_ids()).all(|id| id == me);
         (is_leader && is_only_member()).then_some(Revision(committed.index))
     }
 

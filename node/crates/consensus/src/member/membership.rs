@@ -24,7 +24,7 @@ impl Membership<'_> {
         let metrics = self.0.metrics();
         let metrics = metrics.borrow_watched();
         let both = [metrics.membership_config.membership(), metrics.committed_membership_config.membership()];
-        both.iter().flat_map(|config| config.voter_ids().chain(config.learner_ids())).map(NodeId).collect()
+        both.iter().flat_map(|config| config.voter_ids().chain(config.non_write_voter_ids())).map(NodeId).collect()
     }
 
     /// The voters of the latest membership. In a joint configuration, the union of both sets.

@@ -10,17 +10,17 @@ use domain::injected::{Bug, is_active};
 use futures_util::task::AtomicWaker;
 use futures_util::{Stream, StreamExt};
 use openraft::base::BoxStream;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use prost::Message as _;
 use proto::raft as pb;
 use runtime::clock;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::errors::{RECONNECT_DELAY, from_status, malformed, unreachable};
+use super::errors::{from_status, malformed, unreachable};
 use super::peers::Client;
-use crate::raft::types::{RpcError, TypeConfig};
+use crate::raft::types::{AppendResult, RpcError, TypeConfig};
 use crate::raft::wire;
 
 /// How long the oldest pending request may go unanswered, on top of its transfer time.
@@ -33,7 +33,7 @@ pub(super) const APPENDS_IN_FLIGHT_MAX: usize = 64;
 /// can exceed the limit by one log batch.
 pub(super) const APPEND_BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
 
-pub(super) type Replies = BoxStream<'static, Result<StreamAppendResult<TypeConfig>, RpcError>>;
+pub(super) type Replies = BoxStream<'static, Result<AppendResult, RpcError>>;
 
 /// Tracks unacknowledged requests, and wakes the sender when one completes.
 #[derive(Default)]
@@ -80,32 +80,19 @@ impl FlowControl {
 
 /// Encodes openraft's requests, and applies backpressure through [`FlowControl`].
 struct RequestStream<S> {
-    input: Arc<Mutex<Option<S>>>,
+    input: S,
     flow: Arc<FlowControl>,
-}
-
-/// Ends the requests when dropped, because hyper keeps sending a body whose response was abandoned. All of openraft's
-/// streams to a peer share one cursor, so an abandoned stream would take the requests of its successor.
-struct EndOnDrop<S>(RequestStream<S>);
-
-impl<S> Drop for EndOnDrop<S> {
-    fn drop(&mut self) {
-        *self.0.input.lock() = None;
-        self.0.flow.waker.wake();
-    }
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for RequestStream<S> {
     type Item = pb::AppendRequest;
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<pb::AppendRequest>> {
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<pb::AppendRequest>> {
         self.flow.waker.register(context.waker());
-        let mut input = self.input.lock();
-        let Some(input) = input.as_mut() else { return Poll::Ready(None) };
         if self.flow.is_full() {
             return Poll::Pending;
         }
-        let request = ready!(input.poll_next_unpin(context));
+        let request = ready!(self.input.poll_next_unpin(context));
         Poll::Ready(request.map(|request| {
             self.flow.matched.lock().get_or_insert(request.prev_log_id.as_ref().map_or(0, |id| id.index));
             let message = wire::append_to_wire(request);
@@ -124,9 +111,9 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
     let flow = Arc::new(FlowControl::default());
-    let input = Arc::new(Mutex::new(Some(input)));
-    let guard = EndOnDrop(RequestStream { input: input.clone(), flow: flow.clone() });
-    let requests = RequestStream { input, flow: flow.clone() };
+    // Dropping the guard ends the requests, because hyper keeps sending a body whose response was abandoned.
+    let (guard, abandoned) = oneshot::channel::<()>();
+    let requests = RequestStream { input, flow: flow.clone() }.take_until(abandoned);
     let opened = tokio::time::timeout(APPEND_TIMEOUT, client.append(requests)).await;
     let opened = opened.map_err(|_| unreachable("the peer did not open the append stream in time"))?;
     let replies = opened.map_err(|status| from_status(&status))?.into_inner();
@@ -135,11 +122,8 @@ where
         async move {
             let (mut replies, guard) = state?;
             let reply = next_reply(&mut replies, &flow, &purge).await?;
+            flow.record_reply();
             let rest = reply.is_ok().then_some((replies, guard));
-            match &rest {
-                Some(_) => flow.record_reply(),
-                None => tokio::time::sleep(RECONNECT_DELAY).await,
-            }
             Some((reply, rest))
         }
     })))
@@ -183,7 +167,7 @@ async fn next_reply(
     replies: &mut tonic::Streaming<pb::AppendReply>,
     flow: &FlowControl,
     purge: &watch::Receiver<u64>,
-) -> Option<Result<StreamAppendResult<TypeConfig>, RpcError>> {
+) -> Option<Result<AppendResult, RpcError>> {
     let mut waiting_since = clock::now();
     loop {
         if flow.matched.lock().is_some_and(|matched| matched < *purge.borrow()) {
@@ -196,11 +180,6 @@ async fn next_reply(
                     *flow.matched.lock() = Some(matched.index);
                 }
                 return Some(reply);
-            }
-            // Unless this is an error, openraft resumes an earlier command, whose entries may be purged. It would then
-            // send empty appends forever (0.10.0-alpha.37, `ReplicationCore::select_next_payload`).
-            Ok(Ok(None)) if flow.oldest_bytes().is_some() => {
-                return Some(Err(unreachable("the peer closed the append stream without answering")));
             }
             Ok(Ok(None)) => return None,
             Ok(Err(status)) => return Some(Err(from_status(&status))),

@@ -1,14 +1,9 @@
 //! Converts transport failures into openraft errors.
 
-use std::time::Duration;
-
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 
 use crate::raft::types::RpcError;
 use crate::raft::wire;
-
-/// Delay after a failed connection. Without it, openraft retries in a busy loop.
-pub(super) const RECONNECT_DELAY: Duration = Duration::from_millis(300);
 
 pub(super) fn unreachable(detail: &str) -> RpcError {
     RPCError::Unreachable(Unreachable::new(&std::io::Error::other(detail.to_owned())))

@@ -12,8 +12,8 @@
 //! - Suspending the machine stops the monotonic clock. A lease is void if that clock and the wall clock disagree.
 //! - A leadership transfer bypasses vote leases. openraft returns no read index once a transfer has started.
 //!
-//! openraft's own lease is not used. It credits the reply to one append to a later empty append (0.10.0-alpha.37,
-//! `InflightAppendQueue::drain_acked`), so a delayed reply would extend the lease too far.
+//! openraft's own lease is not used. It assumes that all voters have the leader's timeouts, and trusts the monotonic
+//! clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

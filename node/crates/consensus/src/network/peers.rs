@@ -20,7 +20,6 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::correlation;
 use super::lease::{ClockReading, LeaderLease, VoteLease};
-use super::probes::VoterLogs;
 use super::read_lease::ReadLeases;
 use crate::model::{ChannelClass, Profile, Timing};
 use crate::raft::types::LeaderId;
@@ -48,7 +47,6 @@ struct Inner {
     via: BTreeMap<NodeId, String>,
     timing: RwLock<Timing>,
     longest_round_trip_ms: AtomicU32,
-    voter_logs: Mutex<VoterLogs>,
     keys: Option<Keys>,
     state: Mutex<PoolState>,
     leader_lease: Mutex<LeaderLease>,
@@ -98,7 +96,6 @@ impl Peers {
             via,
             timing: RwLock::new(timing),
             longest_round_trip_ms: AtomicU32::new(0),
-            voter_logs: Mutex::default(),
             keys,
             state: Mutex::new(state),
             leader_lease: Mutex::default(),
@@ -130,10 +127,6 @@ impl Peers {
         let (profile, state) = (self.timing().profile, self.0.state.lock());
         profile == Profile::Wan
             || profile == Profile::Auto && state.addresses.keys().any(|node| state.is_distant(*node))
-    }
-
-    pub(super) fn voter_logs(&self) -> parking_lot::MutexGuard<'_, VoterLogs> {
-        self.0.voter_logs.lock()
     }
 
     /// This node's keys, or `None` in a cluster without mTLS.

@@ -9,21 +9,18 @@ use futures_util::{Stream, StreamExt as _};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout};
 use openraft::impls::BasicNode;
-use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest,
-};
+use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
+use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderRequest};
 use proto::raft as pb;
 use runtime::clock;
 
-use super::errors::{RECONNECT_DELAY, from_status, malformed, unreachable};
+use super::errors::{from_status, malformed, unreachable};
 use super::lease::ClockReading;
 use super::peers::{Client, Peers};
 use super::read_lease::commit_gate;
 use super::{appends, snapshots};
 use crate::model::ChannelClass;
-use crate::raft::types::{RpcError, TypeConfig, Vote, VoteRequest, VoteResponse};
+use crate::raft::types::{AppendResult, RpcError, TypeConfig, Vote, VoteRequest, VoteResponse};
 use crate::raft::wire;
 use crate::state_machine::{Snapshot, SnapshotSource};
 
@@ -64,30 +61,6 @@ impl PeerConnection {
         self.peers.client(self.target, class).ok_or_else(|| unreachable("no address is known for the node"))
     }
 
-    /// Sends a heartbeat, which openraft passes as a stream of one append. Uses a separate connection, so that it does
-    /// not queue behind log entries.
-    async fn send_heartbeat<'s, S>(
-        &'s mut self,
-        mut input: S,
-        option: RPCOption,
-    ) -> Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
-    {
-        let Some(request) = input.next().await else { return Ok(Box::pin(futures_util::stream::empty())) };
-        let previous = request.prev_log_id;
-        let response = match (self.append_entries(request, option).await?, previous) {
-            (AppendEntriesResponse::Success, previous) => Ok(previous),
-            (AppendEntriesResponse::PartialSuccess(matching), _) => Ok(matching),
-            (AppendEntriesResponse::HigherVote(vote), _) => Err(StreamAppendError::HigherVote(vote)),
-            (AppendEntriesResponse::Conflict, Some(previous)) => Err(StreamAppendError::Conflict(previous)),
-            (AppendEntriesResponse::Conflict, None) => {
-                return Err(unreachable("the peer reported a conflict for a heartbeat without a previous log id"));
-            }
-        };
-        Ok(Box::pin(futures_util::stream::iter([Ok(response)])))
-    }
-
     /// The connection for heartbeats and votes, which must never queue behind appends.
     fn priority_client(&self) -> Result<Client, RpcError> {
         self.client(ChannelClass::Heartbeat)
@@ -97,15 +70,17 @@ impl PeerConnection {
 impl RaftNetworkV2<TypeConfig> for PeerConnection {
     type SnapshotData = SnapshotSource;
 
+    /// Sends a heartbeat.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<AppendResult, RpcError> {
         let mut client = self.priority_client()?;
         let (leader, sent) = (rpc.vote.leader_id, ClockReading::now());
         // This is the peer's position according to openraft. It includes snapshots, which the commit gate does not see.
-        if let Some(matched) = rpc.prev_log_id.filter(|matched| matched.leader_id == leader) {
+        let previous = rpc.prev_log_id;
+        if let Some(matched) = previous.filter(|matched| matched.leader_id == leader) {
             self.peers.read_leases().record_ack(self.target, matched);
         }
         let read_lease = Some(self.peers.read_leases().offer(leader, self.target, &self.peers.leader_lease(), sent));
@@ -116,8 +91,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         };
         let reply = with_timeout(RPCTypes::AppendEntries, option.hard_ttl(), client.heartbeat(request)).await?;
         let (lease_ms, token) = (reply.promise_ms, reply.read_lease_token);
-        let response = wire::heartbeat_reply_from_wire(reply).map_err(|error| malformed(&error))?;
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        let response = wire::heartbeat_reply_from_wire(reply, previous).map_err(|error| malformed(&error))?;
+        if !matches!(response, Err(AppendError::HigherVote(_))) {
             self.peers.record_heartbeat_ack(leader, self.target, sent, lease_ms);
             self.peers.read_leases().record_reply(leader, self.target, sent, token);
         }
@@ -128,41 +103,27 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         if self.class == ChannelClass::Heartbeat && !is_active(Bug::BeatInLine) {
-            return Box::pin(self.send_heartbeat(input, option));
+            return stream_append_sequential(self, input, option);
         }
-        let (client, purge) = (self.client(ChannelClass::Raft), self.peers.purge_index().subscribe());
         let leader = Arc::new(OnceLock::new());
         let sender = leader.clone();
         let input = input.inspect(move |request| {
             sender.get_or_init(|| request.vote.leader_id);
         });
         Box::pin(async move {
-            let mut input = input.fuse();
-            let may_answer = self.class == ChannelClass::Raft && self.peers.voter_logs().contains(self.target);
-            let first = if may_answer { input.next().await } else { None };
-            if let Some(probe) = &first {
-                let last = probe.entries.last().map(|entry| entry.log_id);
-                if self.peers.voter_logs().answer(self.target, probe.vote.leader_id, last) {
-                    return Ok(futures_util::stream::iter([Ok(Ok(last))]).boxed());
-                }
-            }
-            let input = futures_util::stream::iter(first).chain(input);
-            let opened = match client {
-                Ok(client) if is_active(Bug::AckBeforeQuorum) => {
-                    appends::open_with_early_acks(client, input, purge).await
-                }
-                Ok(client) => appends::open(client, input, purge).await,
-                Err(error) => Err(error),
+            let client = self.client(ChannelClass::Raft)?;
+            let purge = self.peers.purge_index().subscribe();
+            let replies = if is_active(Bug::AckBeforeQuorum) {
+                appends::open_with_early_acks(client, input, purge).await?
+            } else {
+                appends::open(client, input, purge).await?
             };
-            if opened.is_err() {
-                tokio::time::sleep(RECONNECT_DELAY).await;
-            }
-            opened.map(|replies| commit_gate::wrap(replies, self.peers.read_leases().clone(), self.target, leader))
+            Ok(commit_gate::wrap(replies, self.peers.read_leases().clone(), self.target, leader))
         })
     }
 
@@ -172,11 +133,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
             with_timeout(RPCTypes::Vote, option.hard_ttl(), client.vote(wire::vote_request_to_wire(&rpc))).await?;
         let (me, remaining) = (rpc.vote.leader_id, Duration::from_millis(reply.read_lease_remaining_ms));
         self.peers.read_leases().grantor().succession.record_report(me, rpc.last_log_id, remaining, clock::now());
-        let response = wire::vote_reply_from_wire(reply).map_err(|error| malformed(&error))?;
-        if response.vote_granted {
-            self.peers.voter_logs().record(self.target, me, rpc.last_log_id, response.last_log_id);
-        }
-        Ok(response)
+        wire::vote_reply_from_wire(reply).map_err(|error| malformed(&error))
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
@@ -211,8 +168,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
                             "snapshot transfer interrupted; will resume"
                         );
                     }
-                    tokio::time::sleep(RECONNECT_DELAY).await;
-                    Err(from_status(&status).into())
+                    // openraft retries any other kind of error without a delay.
+                    Err(unreachable(status.message()).into())
                 }
             },
         }
@@ -234,10 +191,6 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         let pb::TransferReply { refused } =
             with_timeout(RPCTypes::TransferLeader, option.hard_ttl(), client.transfer_leader(request)).await?;
         if refused.is_empty() { Ok(Ok(())) } else { Err(unreachable(&refused)) }
-    }
-
-    fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(RECONNECT_DELAY)))
     }
 }
 

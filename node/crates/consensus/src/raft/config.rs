@@ -32,7 +32,7 @@ pub(crate) fn raft_config(timing: &Timing, cluster: String) -> Result<Arc<openra
         max_payload_entries: limits::BATCH_ENTRIES_MAX as u64,
         max_append_entries: Some(limits::BATCH_ENTRIES_MAX as u64 * 4),
         api_channel_size: Some(4096),
-        api_batch_capacity: 1024,
+        api_batch_capacity: Some(1024),
         notification_channel_size: Some(4096),
         // Together with the limit on in-flight proposal bytes, this bounds the state machine's queue.
         state_machine_channel_size: Some(64),
@@ -41,6 +41,7 @@ pub(crate) fn raft_config(timing: &Timing, cluster: String) -> Result<Arc<openra
         // Disables automatic purging, which could remove entries that a snapshot transfer or lagging peer needs.
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: 30_000,
+        backoff: Some("300ms".to_owned()),
         ..openraft::Config::default()
     };
     Ok(Arc::new(config.validate()?))

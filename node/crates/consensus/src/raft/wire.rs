@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::impls::BasicNode;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, ConflictHint, VoteRequest, VoteResponse};
 use prost::Message;
 use proto::raft as pb;
 
-use crate::raft::types::{Entry, EntryData, LeaderId, LogId, Membership, StoredMembership, TypeConfig, Vote};
+use crate::raft::types::{
+    AppendResult, Entry, EntryData, LeaderId, LogId, Membership, StoredMembership, TypeConfig, Vote,
+};
 
 /// A message that cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -165,45 +165,51 @@ pub(crate) fn append_from_wire(wire: pb::AppendRequest) -> Result<AppendEntriesR
     })
 }
 
-pub(crate) fn stream_result_to_wire(result: StreamAppendResult<TypeConfig>) -> pb::AppendReply {
+pub(crate) fn stream_result_to_wire(result: AppendResult) -> pb::AppendReply {
     use pb::append_reply::Result as Wire;
-    let result = match result {
-        Ok(log_id) => Wire::Matching(pb::Matching { log_id: log_id.as_ref().map(log_id_to_wire) }),
-        Err(StreamAppendError::Conflict(log_id)) => Wire::Conflict(log_id_to_wire(&log_id)),
-        Err(StreamAppendError::HigherVote(vote)) => Wire::HigherVote(vote_to_wire(&vote)),
+    let (result, hint) = match result {
+        Ok(log_id) => (Wire::Matching(pb::Matching { log_id: log_id.as_ref().map(log_id_to_wire) }), None),
+        Err(AppendError::Conflict { log_id, hint }) => (Wire::Conflict(log_id_to_wire(&log_id)), hint),
+        Err(AppendError::HigherVote(vote)) => (Wire::HigherVote(vote_to_wire(&vote)), None),
     };
-    pb::AppendReply { result: Some(result) }
+    let conflict_hint =
+        hint.map(|hint| pb::ConflictHint { log_ids: hint.log_ids.iter().map(log_id_to_wire).collect() });
+    pb::AppendReply { result: Some(result), conflict_hint }
 }
 
-pub(crate) fn stream_result_from_wire(wire: pb::AppendReply) -> Result<StreamAppendResult<TypeConfig>, Error> {
+pub(crate) fn stream_result_from_wire(wire: pb::AppendReply) -> Result<AppendResult, Error> {
     use pb::append_reply::Result as Wire;
+    let hint =
+        wire.conflict_hint.map(|hint| ConflictHint::new(hint.log_ids.into_iter().map(log_id_from_wire).collect()));
     Ok(match wire.result.ok_or_else(|| missing("append reply", "result"))? {
         Wire::Matching(pb::Matching { log_id }) => Ok(log_id.map(log_id_from_wire)),
-        Wire::Conflict(log_id) => Err(StreamAppendError::Conflict(log_id_from_wire(log_id))),
-        Wire::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_from_wire(vote))),
+        Wire::Conflict(log_id) => Err(AppendError::Conflict { log_id: log_id_from_wire(log_id), hint }),
+        Wire::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_wire(vote))),
     })
 }
 
-pub(crate) fn heartbeat_reply_to_wire(response: AppendEntriesResponse<TypeConfig>) -> pb::HeartbeatReply {
+pub(crate) fn heartbeat_result_to_wire(result: AppendResult) -> pb::heartbeat_reply::Result {
     use pb::heartbeat_reply::Result as Wire;
-    let result = match response {
-        AppendEntriesResponse::Success => Wire::Success(true),
-        AppendEntriesResponse::PartialSuccess(log_id) => {
-            Wire::Partial(pb::Matching { log_id: log_id.as_ref().map(log_id_to_wire) })
-        }
-        AppendEntriesResponse::Conflict => Wire::Conflict(true),
-        AppendEntriesResponse::HigherVote(vote) => Wire::HigherVote(vote_to_wire(&vote)),
-    };
-    pb::HeartbeatReply { result: Some(result), promise_ms: 0, read_lease_token: 0 }
+    match result {
+        Ok(_) => Wire::Success(true),
+        Err(AppendError::Conflict { .. }) => Wire::Conflict(true),
+        Err(AppendError::HigherVote(vote)) => Wire::HigherVote(vote_to_wire(&vote)),
+    }
 }
 
-pub(crate) fn heartbeat_reply_from_wire(wire: pb::HeartbeatReply) -> Result<AppendEntriesResponse<TypeConfig>, Error> {
+/// `previous` is the log id that the heartbeat carried.
+pub(crate) fn heartbeat_reply_from_wire(
+    wire: pb::HeartbeatReply,
+    previous: Option<LogId>,
+) -> Result<AppendResult, Error> {
     use pb::heartbeat_reply::Result as Wire;
     Ok(match wire.result.ok_or_else(|| missing("heartbeat reply", "result"))? {
-        Wire::Success(_) => AppendEntriesResponse::Success,
-        Wire::Partial(pb::Matching { log_id }) => AppendEntriesResponse::PartialSuccess(log_id.map(log_id_from_wire)),
-        Wire::Conflict(_) => AppendEntriesResponse::Conflict,
-        Wire::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote_from_wire(vote)),
+        Wire::Success(_) | Wire::Partial(_) => Ok(previous),
+        Wire::Conflict(_) => {
+            let log_id = previous.ok_or_else(|| missing("heartbeat conflict", "log id"))?;
+            Err(AppendError::Conflict { log_id, hint: None })
+        }
+        Wire::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_wire(vote))),
     })
 }
 
@@ -211,15 +217,18 @@ pub(crate) fn vote_request_to_wire(request: &VoteRequest<TypeConfig>) -> pb::Vot
     pb::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id_to_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
+        transfer_from: request.leadership_transfer_from.as_ref().map(vote_to_wire),
     }
 }
 
 pub(crate) fn vote_request_from_wire(wire: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Error> {
-    let pb::VoteRequest { vote, last, leadership_transfer } = wire;
-    let mut request = VoteRequest::new(require_vote(vote, "vote request")?, last.map(log_id_from_wire));
-    request.leadership_transfer = leadership_transfer;
-    Ok(request)
+    let pb::VoteRequest { vote, last, transfer_from, leadership_transfer: _ } = wire;
+    Ok(VoteRequest {
+        vote: require_vote(vote, "vote request")?,
+        last_log_id: last.map(log_id_from_wire),
+        leadership_transfer_from: transfer_from.map(vote_from_wire),
+    })
 }
 
 pub(crate) fn vote_reply_to_wire(response: &VoteResponse<TypeConfig>) -> pb::VoteReply {
@@ -270,6 +279,26 @@ mod tests {
         assert_eq!(golden[0], "0a06080310021807");
         assert_eq!(golden[1], "0a06080310021808120477697368");
         assert!(golden[2].starts_with("0a060803100218091a"), "{}", golden[2]);
+    }
+
+    /// An empty hint describes an empty log, and no hint an older release.
+    #[test]
+    fn conflict_hints_round_trip() {
+        let log_id = LogId::new(LeaderId { term: 5, node_id: 2 }, 9);
+        for log_ids in [None, Some(vec![]), Some(vec![log_id])] {
+            let conflict = Err(AppendError::Conflict { log_id, hint: log_ids.map(ConflictHint::new) });
+            let bytes = stream_result_to_wire(conflict.clone()).encode_to_vec();
+            assert_eq!(stream_result_from_wire(pb::AppendReply::decode(&bytes[..]).unwrap()), Ok(conflict));
+        }
+    }
+
+    #[test]
+    fn transfer_vote_names_its_leader_and_keeps_the_flag_for_older_voters() {
+        let from = Some(Vote::new_committed(5, 1));
+        let request = VoteRequest { vote: Vote::new(6, 2), last_log_id: None, leadership_transfer_from: from };
+        let wire = vote_request_to_wire(&request);
+        assert!(wire.leadership_transfer);
+        assert_eq!(vote_request_from_wire(wire), Ok(request));
     }
 
     #[test]

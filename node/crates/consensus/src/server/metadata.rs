@@ -10,7 +10,7 @@ use bytes::Bytes;
 use domain::{NodeId, Revision};
 use futures_util::{Stream, StreamExt as _};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesResponse, StreamAppendError, TransferLeaderRequest};
+use openraft::raft::{AppendError, TransferLeaderRequest};
 use proto::raft as pb;
 use proto::raft::metadata_server::Metadata;
 use runtime::clock;
@@ -43,19 +43,17 @@ impl Service {
         }
     }
 
-    /// A transfer overrides only the lease of the leader that started it. A later leader may rely on this node's vote
-    /// lease.
-    fn refuse_late_transfer(&self, candidate: &Vote) -> Result<(), Status> {
-        if has_newer_leader(&self.member.raft.metrics().borrow_watched().vote, candidate) {
-            return Err(Status::unavailable("another node has become the leader since the transfer started"));
-        }
-        Ok(())
+    /// The vote that this node has persisted.
+    fn accepted_vote(&self) -> Vote {
+        self.member.raft.metrics().borrow_watched().vote
     }
 }
 
-/// True if this node has accepted a leader in the candidate's term or a later one.
-fn has_newer_leader(accepted: &Vote, candidate: &Vote) -> bool {
-    accepted.is_committed() && accepted.leader_id.term >= candidate.leader_id.term
+/// The leader that started a transfer, if the candidate runs an older release and does not name it. It cannot be a
+/// leader in the candidate's term or a later one.
+fn assumed_transfer_source(accepted: Vote, candidate: &Vote) -> Option<Vote> {
+    let is_newer_leader = accepted.is_committed() && accepted.leader_id.term >= candidate.leader_id.term;
+    (!is_newer_leader).then_some(accepted)
 }
 
 type Replies = Pin<Box<dyn Stream<Item = Result<pb::AppendReply, Status>> + Send>>;
@@ -92,7 +90,7 @@ impl Metadata for Service {
             .take_until(Box::pin(stopping));
         let replies = self.member.raft.stream_append(requests).map(move |reply| {
             // Count only an accepted leader as contact. A deposed one keeps sending for a while.
-            if !matches!(reply, Ok(Err(StreamAppendError::HigherVote(_))) | Err(_)) {
+            if !matches!(reply, Ok(Err(AppendError::HigherVote(_))) | Err(_)) {
                 member.quorum.record_leader_contact(NodeId(leader.load(Ordering::Relaxed)));
             }
             reply.map(wire::stream_result_to_wire).map_err(fatal)
@@ -108,48 +106,37 @@ impl Metadata for Service {
         let leader = NodeId(vote.leader_id.node_id);
         let (leases, vote_lease) = (self.member.peers.read_leases(), self.member.timing().election_max);
         // Record it first, so that no later vote can miss it. A deposed leader gets no vote lease.
-        if vote.leader_id >= self.member.raft.metrics().borrow_watched().vote.leader_id {
+        if vote.leader_id >= self.accepted_vote().leader_id {
             leases.record_vote_lease(vote_lease);
         }
-        // openraft responds only after all earlier appends are durable. A heartbeat needs only the accepted vote, which
-        // is known sooner.
-        let response = tokio::select! {
-            biased;
-            response = self.member.raft.append_entries(request) => response.map_err(fatal)?,
-            true = self.member.vote_lease.has_accepted(vote, received_at) => {
-                if self.member.disks.fault() == Some(DiskFault::Log) {
-                    self.member.quorum.record_heartbeat(leader, leader_lacks_quorum);
-                    // Do not acknowledge. A leader that counted this node for quorum would accept writes that cannot
-                    // commit.
-                    return Err(Status::unavailable(DiskFault::Log.description()));
-                }
-                AppendEntriesResponse::Success
-            }
-        };
-        let is_accepted = !matches!(response, AppendEntriesResponse::HigherVote(_));
-        let read_lease_token = read_lease.filter(|_| is_accepted).map_or(0, |offer| leases.renew(offer));
+        let result = self.member.raft.append_entries(request).await.map_err(fatal)?;
+        let is_accepted = !matches!(result, Err(AppendError::HigherVote(_)));
         if is_accepted {
             self.member.quorum.record_heartbeat(leader, leader_lacks_quorum);
+            // A leader that counted this node for quorum would accept writes that cannot commit.
+            if self.member.disks.fault() == Some(DiskFault::Log) {
+                return Err(Status::unavailable(DiskFault::Log.description()));
+            }
         }
+        let read_lease_token = read_lease.filter(|_| is_accepted).map_or(0, |offer| leases.renew(offer));
         let vote_lease = if is_accepted { self.member.vote_lease.grant(received_at, vote_lease) } else { vote_lease };
         let promise_ms = u64::try_from(vote_lease.as_millis()).unwrap_or(0);
-        Ok(Response::new(pb::HeartbeatReply {
-            promise_ms,
-            read_lease_token,
-            ..wire::heartbeat_reply_to_wire(response)
-        }))
+        let result = Some(wire::heartbeat_result_to_wire(result));
+        Ok(Response::new(pb::HeartbeatReply { result, promise_ms, read_lease_token }))
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
         self.ensure_free_space()?;
-        let request = wire::vote_request_from_wire(request.into_inner())?;
-        let _permit = if request.leadership_transfer {
-            self.refuse_late_transfer(&request.vote)?;
-            None
-        } else {
-            Some(self.check_vote_lease(request.vote.leader_id.node_id)?)
-        };
+        let is_transfer = request.get_ref().leadership_transfer;
+        let mut request = wire::vote_request_from_wire(request.into_inner())?;
+        let accepted = self.accepted_vote();
+        if is_transfer && request.leadership_transfer_from.is_none() {
+            request.leadership_transfer_from = assumed_transfer_source(accepted, &request.vote);
+        }
         let candidate = request.vote.leader_id;
+        // A transfer overrides only the lease of the leader that started it. Another one may rely on this node's.
+        let is_authorized = request.leadership_transfer_from == Some(accepted);
+        let _permit = if is_authorized { None } else { Some(self.check_vote_lease(candidate.node_id)?) };
         let response = self.member.raft.vote(request).await.map_err(fatal)?;
         let leases = self.member.peers.read_leases();
         let read_lease_remaining_ms = if response.vote_granted { leases.record_vote(candidate) } else { 0 };
@@ -316,11 +303,12 @@ mod tests {
 
     /// openraft orders the votes of one term by node id, so a late candidate could displace that term's leader.
     #[test]
-    fn transfer_is_void_once_newer_leader_exists() {
+    fn unnamed_transfer_is_void_once_newer_leader_exists() {
         let candidate = Vote::new(6, 3);
-        assert!(!has_newer_leader(&Vote::new_committed(5, 1), &candidate), "the old leader started the transfer");
-        assert!(!has_newer_leader(&Vote::new(6, 2), &candidate), "the new term has no leader yet");
-        assert!(has_newer_leader(&Vote::new_committed(6, 2), &candidate));
-        assert!(has_newer_leader(&Vote::new_committed(7, 1), &candidate));
+        let overrides_lease = |accepted| assumed_transfer_source(accepted, &candidate) == Some(accepted);
+        assert!(overrides_lease(Vote::new_committed(5, 1)), "the old leader started the transfer");
+        assert!(overrides_lease(Vote::new(6, 2)), "the new term has no leader yet");
+        assert!(!overrides_lease(Vote::new_committed(6, 2)));
+        assert!(!overrides_lease(Vote::new_committed(7, 1)));
     }
 }

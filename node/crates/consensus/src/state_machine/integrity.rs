@@ -95,7 +95,7 @@ impl StateFile {
             // The membership entry's log id identifies the leader that added the learner.
             let joined_here = |id: &LogId| id.index > detected_at.0 && id.committed_leader_id().node_id == me.0;
             let has_joined_here = membership.log_id().as_ref().is_some_and(joined_here);
-            let is_learner = membership.membership().learner_ids().any(|id| id == target.0);
+            let is_learner = membership.membership().non_write_voter_ids().any(|id| id == target.0);
             let row = self.view(Freshness::Local).and_then(|view| view.node(target)).map_err(storage_error)?;
             // This node's own replacement must get its state from another node.
             Ok(has_joined_here && is_learner && row.is_some_and(|row| row.region != region))

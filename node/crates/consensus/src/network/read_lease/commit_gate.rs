@@ -9,17 +9,16 @@ use std::sync::{Arc, OnceLock};
 use domain::NodeId;
 use futures_util::StreamExt as _;
 use openraft::base::BoxStream;
-use openraft::raft::StreamAppendResult;
 use runtime::clock;
 use tokio::sync::watch;
 
 use super::ReadLeases;
-use crate::raft::types::{LeaderId, LogId, RpcError, TypeConfig};
+use crate::raft::types::{AppendResult, LeaderId, LogId, RpcError};
 
 /// Beyond this many, a new acknowledgement replaces the previous one, which it implies.
 const HELD_MAX: usize = 1024;
 
-type Reply = Result<StreamAppendResult<TypeConfig>, RpcError>;
+type Reply = Result<AppendResult, RpcError>;
 type Replies = BoxStream<'static, Reply>;
 
 struct Gate {
@@ -49,6 +48,10 @@ impl Gate {
     async fn next(&mut self) -> Option<Reply> {
         loop {
             self.changed.mark_unchanged();
+            // openraft drains the streams of a former leader. Waiting for holders there would suspend healthy ones.
+            if self.held.front().is_some_and(|entry| self.leases.grantor().succession.is_superseded(entry.leader_id)) {
+                self.held.clear();
+            }
             let expiry = match self.held.front().map(|entry| self.leases.grantor().release(*entry, clock::now())) {
                 Some(Ok(())) => return Some(Ok(Ok(self.held.pop_front()))),
                 Some(Err(expiry)) => Some(expiry),

@@ -48,7 +48,7 @@ impl Succession {
     }
 
     /// True if a lease from `leader` could outlast what this node has reported to a later candidate.
-    pub(super) fn is_superseded(&self, leader: LeaderId) -> bool {
+    pub(crate) fn is_superseded(&self, leader: LeaderId) -> bool {
         self.voted_for > Some(leader)
     }
 

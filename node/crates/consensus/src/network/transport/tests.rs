@@ -45,7 +45,8 @@ impl Metadata for MockPeer {
         let replies = request.into_inner().chunks(BATCH_SIZE).flat_map(|requests| {
             let replies = requests.into_iter().map(|request| {
                 let log_id = request?.prev;
-                Ok(pb::AppendReply { result: Some(pb::append_reply::Result::Matching(pb::Matching { log_id })) })
+                let result = Some(pb::append_reply::Result::Matching(pb::Matching { log_id }));
+                Ok(pb::AppendReply { result, conflict_hint: None })
             });
             futures_util::stream::iter(replies.collect::<Vec<_>>())
         });

@@ -48,7 +48,7 @@ impl PeerClient {
     pub(crate) async fn would_vote_for(&self, candidate: NodeId) -> Option<bool> {
         let vote = pb::Vote { term: 1_000_000, node: candidate.0, committed: false };
         let last = pb::LogId { term: 1_000_000, node: candidate.0, index: 1_000_000 };
-        let message = pb::VoteRequest { vote: Some(vote), last: Some(last), leadership_transfer: false };
+        let message = pb::VoteRequest { vote: Some(vote), last: Some(last), ..pb::VoteRequest::default() };
         let mut request = tonic::Request::new(message);
         request.metadata_mut().insert("longshore-cluster", self.header.clone());
         let reply = tokio::time::timeout(RESPONSE_TIMEOUT, self.client.clone().pre_vote(request)).await.ok()?;
