@@ -1,6 +1,7 @@
 //! Parsers for option values. Their errors show the expected format.
 
 use domain::{Coordinates, Durability, RegionName, RepositoryName, Tag, units};
+pub(crate) use policy::parse_period as duration_ms;
 
 pub(crate) fn claim(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
@@ -34,14 +35,6 @@ pub(crate) fn tag(text: &str) -> Result<Tag, String> {
 
 pub(crate) fn durability(text: &str) -> Result<Durability, String> {
     Durability::parse(&text.to_ascii_lowercase()).map_err(|error| error.to_string())
-}
-
-/// Parses a non-zero duration such as `1h30m` into milliseconds.
-pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {
-    match units::parse_duration_ms(text).map_err(|error| error.to_string())? {
-        0 => Err("the duration must be longer than zero".to_owned()),
-        ms => Ok(ms),
-    }
 }
 
 /// Parses a size such as `100GB`, `1.5 TB` or `512MiB`.

@@ -3,8 +3,9 @@
 pub(crate) mod args;
 mod rpc;
 
-use domain::event::{Format, Kind, Kinds};
+use domain::event::{Format, Kind};
 use domain::text::escape;
+use policy::webhooks::default_kinds;
 use proto::admin::change_webhook_request::Change;
 use proto::admin::{AddWebhook, RedeliverEvents, SetEventsRequest, WebhookAttempt, WebhookEgress, WebhookSettings};
 
@@ -69,17 +70,6 @@ fn resolve_format_and_kinds(options: &WebhookAdd) -> (Format, Vec<Kind>) {
     });
     let has_kinds = !options.kinds.is_empty();
     (format, if has_kinds { options.kinds.clone() } else { default_kinds(format, options.region.is_some()) })
-}
-
-pub(crate) fn default_kinds(format: Format, has_region: bool) -> Vec<Kind> {
-    match format {
-        Format::CloudEvents | Format::CloudEventsBinary | Format::CloudEventsBatch => Kinds::DEFAULT.iter().collect(),
-        Format::DockerV1 | Format::DockerV2 => {
-            vec![Kind::ManifestPushed, Kind::TagMoved, Kind::ManifestDeleted, Kind::TagDeleted]
-        }
-        Format::Acr if has_region => vec![Kind::RegionReady, Kind::ManifestDeleted],
-        Format::Acr => vec![Kind::ManifestPushed, Kind::TagMoved, Kind::ManifestDeleted],
-    }
 }
 
 fn build_add_request(options: WebhookAdd) -> Result<Change, Failure> {

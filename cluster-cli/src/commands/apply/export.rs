@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use domain::units::exact_duration;
+use policy::webhooks::{BACKOFF_MS, THRESHOLD, TIMEOUT_MS, default_kinds};
 use policy::{PolicySettings, RetentionRules, Setting};
 use proto::admin::Actions;
 use toml::Value;
 
 use super::settings::{Grant, Names, ResourceId, SECTIONS, Settings, Webhook};
-use crate::commands::webhook::default_kinds;
 
 /// The keys and values of an entry, without those that identify it.
 pub(super) type Fields = Vec<(&'static str, Value)>;
@@ -126,9 +126,9 @@ fn hook_fields(Webhook { receiver, settings, .. }: &Webhook) -> Fields {
         ("tags", (!settings.tags.is_empty()).then(|| list(&settings.tags))),
         ("region", text(&settings.region)),
         ("skip_backfill", settings.skip_backfill.then_some(true.into())),
-        ("timeout", (settings.timeout_ms != Webhook::TIMEOUT_MS).then(|| duration(settings.timeout_ms))),
-        ("threshold", (settings.threshold != Webhook::THRESHOLD).then(|| settings.threshold.into())),
-        ("backoff", (settings.backoff_ms != Webhook::BACKOFF_MS).then(|| duration(settings.backoff_ms))),
+        ("timeout", (settings.timeout_ms != TIMEOUT_MS).then(|| duration(settings.timeout_ms))),
+        ("threshold", (settings.threshold != THRESHOLD).then(|| settings.threshold.into())),
+        ("backoff", (settings.backoff_ms != BACKOFF_MS).then(|| duration(settings.backoff_ms))),
     ])
 }
 

@@ -5,13 +5,13 @@ use std::str::FromStr;
 
 use domain::event::{Format, Kind};
 use domain::role::{is_operator_name, is_user_robot_name};
-use policy::{EVERYWHERE, PolicySettings, QuotaLimits, RetentionRules, parse_trash};
+use policy::webhooks::{BACKOFF_MS, THRESHOLD, TIMEOUT_MS, default_kinds};
+use policy::{EVERYWHERE, PolicySettings, QuotaLimits, RetentionRules, parse_count, parse_trash};
 use proto::admin::WebhookSettings;
 
 use super::document::{self, Problem, Table, Value};
 use super::settings::{Destination, Grant, Names, ResourceId, SECTIONS, Settings, Webhook};
 use crate::commands::access::permissions::{NETWORK_PREFIX, canonical_grantee, parse_permissions};
-use crate::commands::webhook::default_kinds;
 use crate::value_parsers::{durability, duration_ms, repository};
 
 const POLICY_KEYS: &[&str] = &[
@@ -197,9 +197,9 @@ fn read_webhook(table: &mut Table<'_, '_>, all: &mut Settings, environment: &Env
         prefix: table.value("prefix", prefix).unwrap_or_default(),
         tags: table.list("tags", word).unwrap_or_default(),
         region: region.unwrap_or_default(),
-        timeout_ms: table.value("timeout", duration_ms).unwrap_or(Webhook::TIMEOUT_MS),
-        threshold: table.value("threshold", number).unwrap_or(Webhook::THRESHOLD),
-        backoff_ms: table.value("backoff", duration_ms).unwrap_or(Webhook::BACKOFF_MS),
+        timeout_ms: table.value("timeout", duration_ms).unwrap_or(TIMEOUT_MS),
+        threshold: table.value("threshold", parse_count).unwrap_or(THRESHOLD),
+        backoff_ms: table.value("backoff", duration_ms).unwrap_or(BACKOFF_MS),
         skip_backfill: table.value("skip_backfill", |text| switch(text, "true", "false")).unwrap_or_default(),
     };
     let destination = read_destination(table, environment);
@@ -286,12 +286,6 @@ fn grantee(text: &str) -> Result<String, String> {
         None if text.starts_with(NETWORK_PREFIX) => canonical_grantee(text, None),
         None => account(text),
     }
-}
-
-fn number<T: FromStr>(text: &str) -> Result<T, String> {
-    // Some generators of JSON write every number with a fraction.
-    let whole = text.strip_suffix(".0").unwrap_or(text);
-    whole.parse().map_err(|_| format!("`{text:.64}` is negative, too large or not a whole number"))
 }
 
 fn switch(text: &str, on: &str, off: &str) -> Result<bool, String> {

@@ -76,13 +76,6 @@ pub(super) struct Webhook {
     pub(super) settings: WebhookSettings,
 }
 
-/// The defaults of `webhook add`.
-impl Webhook {
-    pub(super) const TIMEOUT_MS: u64 = 15_000;
-    pub(super) const THRESHOLD: u32 = 10;
-    pub(super) const BACKOFF_MS: u64 = 1_000;
-}
-
 /// Holds secrets, so it implements neither `Debug` nor `Serialize`.
 #[derive(Clone, Default)]
 pub(super) struct Destination {

@@ -128,7 +128,7 @@ pub(crate) struct WebhookAdd {
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration_ms)]
     pub(crate) timeout: u64,
     /// Number of consecutive failures after which the receiver is considered down
-    #[arg(long, value_name = "N", default_value_t = 10)]
+    #[arg(long, value_name = "N", default_value_t = policy::webhooks::THRESHOLD)]
     pub(crate) threshold: u32,
     /// Initial retry delay while the receiver is down. The delay grows to 32 times this value
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration_ms)]

@@ -10,6 +10,7 @@
 //! tree       all policies of a cluster, and inheritance
 //! settings   the settings of one prefix
 //! rules      quotas and retention rules, and their text form
+//! webhooks   the defaults of a webhook, which the same front ends share
 //! ```
 
 mod plan;
@@ -17,9 +18,10 @@ mod rules;
 mod settings;
 mod tree;
 mod warnings;
+pub mod webhooks;
 
 pub use plan::plan;
-pub use rules::{GLOB_PATTERN, QuotaLimits, RetentionRules, parse_trash};
+pub use rules::{GLOB_PATTERN, QuotaLimits, RetentionRules, parse_count, parse_period, parse_trash};
 pub use settings::{EVERYWHERE, PolicySettings, REGION_PATTERN, Setting};
 pub use tree::{EffectivePolicy, Policies, ancestors, is_within};
 pub use warnings::{describe_prefix, lost_protections, overrides, weaker_policies};

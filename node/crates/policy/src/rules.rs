@@ -61,9 +61,9 @@ impl QuotaLimits {
         let usage = "expected a size, manifests=N, tags=N, repositories=N or none, such as 100GB,tags=5000";
         match key {
             "bytes" | "size" => self.bytes = Some(size(value)?),
-            "manifests" => self.manifests = Some(count(value)?),
-            "tags" => self.tags = Some(count(value)?),
-            "repositories" => self.repositories = Some(count(value)?),
+            "manifests" => self.manifests = Some(parse_count(value)?),
+            "tags" => self.tags = Some(parse_count(value)?),
+            "repositories" => self.repositories = Some(parse_count(value)?),
             _ => return Err(usage.to_owned()),
         }
         Ok(())
@@ -95,12 +95,12 @@ impl RetentionRules {
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         let usage = "expected last=N, pushed=30d, pulled=90d, matching=GLOB, untagged=7d, size=100GB or none";
         match key {
-            "last" if count(value) == Ok(0) => return Err("last=N requires a positive integer".to_owned()),
-            "last" => self.last = Some(count(value)?),
-            "pushed" => self.pushed_ms = Some(period(value)?),
-            "pulled" => self.pulled_ms = Some(period(value)?),
+            "last" if parse_count(value) == Ok(0) => return Err("last=N requires a positive integer".to_owned()),
+            "last" => self.last = Some(parse_count(value)?),
+            "pushed" => self.pushed_ms = Some(parse_period(value)?),
+            "pulled" => self.pulled_ms = Some(parse_period(value)?),
             "matching" => self.matching.push(value.to_owned()),
-            "untagged" => self.untagged_ms = Some(period(value)?),
+            "untagged" => self.untagged_ms = Some(parse_period(value)?),
             "size" => self.size_bytes = Some(size(value)?),
             _ => return Err(usage.to_owned()),
         }
@@ -168,7 +168,7 @@ pub fn parse_trash(text: &str) -> Result<u64, String> {
     if ["off", "none", "0"].iter().any(|word| word.eq_ignore_ascii_case(text)) {
         return Ok(0);
     }
-    let period_ms = Some(period(text)?).filter(|period_ms| (1_000..=365 * 86_400_000).contains(period_ms));
+    let period_ms = Some(parse_period(text)?).filter(|period_ms| (1_000..=365 * 86_400_000).contains(period_ms));
     period_ms.ok_or_else(|| "expected a duration between 1s and 365d, or off".to_owned())
 }
 
@@ -183,7 +183,7 @@ fn join(entries: &[(&str, String)]) -> String {
     entries.iter().map(|(key, value)| format!("{key}={value}")).join(",")
 }
 
-fn count<T: FromStr>(text: &str) -> Result<T, String> {
+pub fn parse_count<T: FromStr>(text: &str) -> Result<T, String> {
     // Some generators of JSON write every number with a fraction.
     let whole = text.strip_suffix(".0").unwrap_or(text);
     whole.parse().map_err(|_| format!("`{text:.64}` is negative, too large or not a whole number"))
@@ -193,7 +193,8 @@ fn size(text: &str) -> Result<u64, String> {
     parse_size(text).map_err(|error| error.to_string())
 }
 
-fn period(text: &str) -> Result<u64, String> {
+/// Parses a non-zero duration such as `1h30m` into milliseconds.
+pub fn parse_period(text: &str) -> Result<u64, String> {
     match parse_duration_ms(text).map_err(|error| error.to_string())? {
         0 => Err("the duration must be longer than zero".to_owned()),
         ms => Ok(ms),

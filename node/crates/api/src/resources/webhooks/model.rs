@@ -2,8 +2,9 @@
 
 use admin::types;
 pub use admin::types::WebhookAttempt as Delivery;
-use domain::event::{Format, Kind, Kinds};
+use domain::event::Format;
 use domain::units::exact_duration;
+use policy::webhooks::{BACKOFF_MS, THRESHOLD, TIMEOUT_MS, default_kinds};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -40,9 +41,13 @@ pub struct WebhookSettings {
 
 impl Default for WebhookSettings {
     fn default() -> WebhookSettings {
-        let format = Format::CloudEvents.name().to_owned();
-        types::WebhookSettings { format, timeout_ms: 15_000, threshold: 10, backoff_ms: 1000, ..Default::default() }
-            .into()
+        WebhookSettings::from(types::WebhookSettings {
+            format: Format::CloudEvents.name().to_owned(),
+            timeout_ms: TIMEOUT_MS,
+            threshold: THRESHOLD,
+            backoff_ms: BACKOFF_MS,
+            ..Default::default()
+        })
     }
 }
 
@@ -74,17 +79,12 @@ impl From<WebhookSettings> for types::WebhookSettings {
 }
 
 impl WebhookSettings {
-    /// Fills in the kinds that `cluster-cli webhook add` selects by default.
-    pub(super) fn with_default_kinds(self) -> WebhookSettings {
-        let changes = Kinds::from_slice(&[Kind::ManifestPushed, Kind::TagMoved, Kind::ManifestDeleted]);
-        let kinds = match self.format.parse() {
-            _ if !self.kinds.is_empty() => return self,
-            Ok(Format::DockerV1 | Format::DockerV2) => changes.union(Kinds::from_slice(&[Kind::TagDeleted])),
-            Ok(Format::Acr) if self.region.is_some() => Kinds::from_slice(&[Kind::RegionReady, Kind::ManifestDeleted]),
-            Ok(Format::Acr) => changes,
-            _ => Kinds::DEFAULT,
-        };
-        WebhookSettings { kinds: kinds.iter().map(|kind| kind.name().to_owned()).collect(), ..self }
+    pub(super) fn with_default_kinds(mut self) -> WebhookSettings {
+        if self.kinds.is_empty() {
+            let kinds = default_kinds(self.format.parse().unwrap_or(Format::CloudEvents), self.region.is_some());
+            self.kinds = kinds.iter().map(|kind| kind.name().to_owned()).collect();
+        }
+        self
     }
 
     /// All settings except `skip_backfill`, whose option takes no value.
