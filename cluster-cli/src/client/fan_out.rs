@@ -74,7 +74,7 @@ async fn find_route(views: &[(String, Cluster)], cluster: &str, member: &Member)
         Ok(status) if status.node == member.node && status.cluster == cluster => {
             Ok((member.peer_address.clone(), status))
         }
-        _ => Err(member.unreachable.as_deref().unwrap_or("no response").replace("cannot be reached: ", "")),
+        _ => Err(member.unreachable.as_deref().unwrap_or("no response").to_owned()),
     }
 }
 

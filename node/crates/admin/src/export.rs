@@ -44,7 +44,7 @@ pub async fn export(services: &Services, origin: Origin, options: Options) -> Re
         let (plan, _slot) = plan(services, &options).await?;
         return Ok(Box::pin(stream::iter(send::without_content(&plan, &options).into_iter().map(Ok))));
     }
-    check_export(services, &options.prefix, options.allow_incomplete).await?;
+    check_export(services, &options.prefix, options.allow_incomplete, options.allow_incomplete_syntax).await?;
     let run = services.exports.activity.start(&options.prefix, !options.base.is_empty(), &origin.actor);
     let (plan, slot) = plan(services, &options).await.inspect_err(|error| run.fail(error))?;
     run.set_plan(&plan.summary);

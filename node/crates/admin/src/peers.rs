@@ -25,7 +25,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for connecting to a peer address and reading its cluster id.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Also records the result for the availability check.
+/// Also records the result for the availability check. The error is only the cause, and callers word the rest.
 pub(crate) async fn fetch_status(services: &Services, node: NodeId) -> Result<NodeStatusResponse, String> {
     let answer = request_status(services, node).await;
     services.availability.observe(node, answer.as_ref().ok());
@@ -39,7 +39,7 @@ async fn request_status(services: &Services, node: NodeId) -> Result<NodeStatusR
     let response =
         tokio::time::timeout(NODE_TIMEOUT, AdminClient::new(channel).node_status(NodeStatusRequest {})).await;
     let response = response.map_err(|_| format!("no response within {} s", NODE_TIMEOUT.as_secs()))?;
-    let response = response.map_err(|status| format!("cannot be reached: {}", root_cause(&status)))?.into_inner();
+    let response = response.map_err(|status| root_cause(&status))?.into_inner();
     // Another process may have taken over the address.
     if response.node == node.0 { Ok(response) } else { Err("a different node is listening at its address".to_owned()) }
 }

@@ -58,7 +58,12 @@ pub async fn locate(services: &Services, request: LocateRequest) -> Result<Locat
 }
 
 /// Refuses an export that would take blobs out of a strict zone. An incomplete export may skip those of nested zones.
-pub(crate) async fn check_export(services: &Services, prefix: &str, allow_incomplete: bool) -> Result<(), Error> {
+pub(crate) async fn check_export(
+    services: &Services,
+    prefix: &str,
+    allow_incomplete: bool,
+    allow_incomplete_syntax: &'static str,
+) -> Result<(), Error> {
     let view = services.metadata.local_view()?;
     let own = services.metadata.identity().region;
     let residency = services.registry.residency().clone();
@@ -74,7 +79,7 @@ pub(crate) async fn check_export(services: &Services, prefix: &str, allow_incomp
             hint.push_str(&format!(", or `cluster-cli export` with --endpoint {}", node.peer_address));
         }
         if !permitted.is_empty() {
-            hint.push_str("; --allow-incomplete exports the rest here");
+            hint.push_str(&format!("; {allow_incomplete_syntax} exports the rest here"));
         }
         Err(Error::precondition(outside.reason, &hint))
     };

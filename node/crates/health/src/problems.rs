@@ -40,6 +40,7 @@ codes! {
 
 pub const BLOBS_LOST: &str = CODES[Code::BlobsLost as usize].0;
 pub const PUSHES_BLOCKED: &str = "pushes_blocked";
+pub const NO_QUORUM_CAUSE: &str = "a majority of the regions is unreachable";
 /// One node reports these for the whole cluster. Their messages name any region that they concern.
 const CLUSTER_WIDE: [&str; 2] = ["residency_pending", "policy_weaker"];
 
@@ -152,7 +153,7 @@ pub fn health_problems(cluster: &Cluster) -> Vec<Problem> {
 }
 
 pub fn no_writes_reason(cluster: &Cluster) -> &str {
-    cluster.no_writes.as_deref().unwrap_or("a majority of the regions is unreachable")
+    cluster.no_writes.as_deref().unwrap_or(NO_QUORUM_CAUSE)
 }
 
 /// Reports missing, non-voting, unreachable and degraded nodes, lost blobs, and state divergence.

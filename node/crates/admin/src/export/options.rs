@@ -19,6 +19,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_mins(10);
 pub struct Options {
     pub prefix: String,
     pub allow_incomplete: bool,
+    /// How the client turns on `allow_incomplete`, for hints.
+    pub allow_incomplete_syntax: &'static str,
     pub dry_run: bool,
     pub inventory_only: bool,
     pub base: BTreeSet<Digest>,
@@ -34,6 +36,7 @@ impl Options {
             let mut options = Options {
                 prefix: first.prefix.clone(),
                 allow_incomplete: first.allow_incomplete,
+                allow_incomplete_syntax: "--allow-incomplete",
                 dry_run: first.dry_run,
                 inventory_only: first.inventory_only,
                 partial: first.partial_digest.parse().ok().map(|digest| (digest, first.partial_bytes)),

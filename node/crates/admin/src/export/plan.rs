@@ -285,8 +285,9 @@ fn check_content(summary: &ExportSummary, options: &Options) -> Result<(), Error
         let details = &summary.missing_details[..summary.missing_details.len().min(DETAILS_IN_ERROR_MAX)];
         let message =
             format!("images are incomplete (missing blobs or manifests: {})\n{}", summary.missing, details.join("\n"));
-        let hint = "push or pull the missing content, or export what exists with --allow-incomplete";
-        return Err(Error::precondition(message, hint));
+        let hint =
+            format!("push or pull the missing content, or export what exists with {}", options.allow_incomplete_syntax);
+        return Err(Error::precondition(message, &hint));
     }
     Ok(())
 }

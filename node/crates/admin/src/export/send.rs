@@ -66,9 +66,10 @@ pub(super) fn without_content(plan: &Plan, options: &Options) -> Vec<ExportPart>
     [vec![summary_part(plan)], inventory.unwrap_or_default(), vec![summary_part(plan)]].concat()
 }
 
-fn fetch_error(error: &FetchError) -> Error {
-    let hint = "check `cluster-cli status`, then repeat the export; --allow-incomplete skips unreadable blobs";
-    Error::unavailable(error, hint)
+fn fetch_error(error: &FetchError, options: &Options) -> Error {
+    let option = options.allow_incomplete_syntax;
+    let hint = format!("check `cluster-cli status`, then repeat the export; {option} skips unreadable blobs");
+    Error::unavailable(error, &hint)
 }
 
 impl Sender {
@@ -143,11 +144,11 @@ impl Sender {
                     plan.report_missing(error.to_string());
                     continue;
                 }
-                Err(error) => return Err(fetch_error(&error).into()),
+                Err(error) => return Err(fetch_error(&error, &self.options).into()),
             };
             let offset = self.options.offset(digest, size);
             let mut file = Some(ExportFile { path: blob_path(digest), size, offset });
-            while let Some(chunk) = chunks.try_next().await.map_err(|error| fetch_error(&error))? {
+            while let Some(chunk) = chunks.try_next().await.map_err(|error| fetch_error(&error, &self.options))? {
                 self.run.advance(chunk.len() as u64);
                 for part in parts(file.take(), chunk) {
                     self.send(Ok(part)).await?;

@@ -34,11 +34,13 @@ pub async fn download(context: &Context, input: ExportImages) -> Result<Body, Er
         let message = format!("an export needs permission to pull from {}", describe_prefix(&prefix));
         return Err(context.denied(message, "grant this account pull on the prefix"));
     }
-    let allow_incomplete = input.allow_incomplete.unwrap_or_default();
-    let options = Options { prefix, allow_incomplete, dry_run: context.is_dry_run(), ..Options::default() };
-    let parts = export(context.services(), viewer.origin(&context.address), options).await.map_err(|mut error| {
-        error.hint = error.hint.replace("--allow-incomplete", "allow_incomplete=true");
-        error
-    })?;
+    let options = Options {
+        prefix,
+        allow_incomplete: input.allow_incomplete.unwrap_or_default(),
+        allow_incomplete_syntax: "allow_incomplete=true",
+        dry_run: context.is_dry_run(),
+        ..Options::default()
+    };
+    let parts = export(context.services(), viewer.origin(&context.address), options).await?;
     Ok(Body::from_stream(to_tar(parts)))
 }

@@ -93,7 +93,7 @@ fn explain(context: &Context, problems::Problem { code, region, message }: probl
     let (message, next_step) = match code.as_str() {
         _ if context.has_role(Role::View) => (message.as_str(), next_step),
         "node_unreachable" => ("its node does not respond", "Use another region, and tell an operator if this lasts."),
-        "no_quorum" => ("a majority of the regions is unreachable", "Retry pushes later, or try another region."),
+        "no_quorum" => (problems::NO_QUORUM_CAUSE, "Retry pushes later, or try another region."),
         _ if may_see_figures(context) => ("`cluster-cli status` shows the details", next_step),
         _ => return None,
     };

@@ -1,6 +1,7 @@
 //! Problems and warnings, each with its cause and the next step.
 
 use api::resources::status::{Problem, Status};
+use health::problems::NO_QUORUM_CAUSE;
 use health::verdict::is_join_progress;
 use maud::{Markup, html};
 
@@ -30,12 +31,17 @@ fn list<'a>(status: &Status, region: Option<&str>, tone: Tone, all: impl Iterato
             div.findings data-key=(tone.class()) {
                 @for problem in listed {
                     @let tone = if is_join_progress(&problem.code) { Tone::Busy } else { tone };
-                    @let cause = ui::sentence(problem.message.trim_start_matches("no writes: no quorum: "));
+                    @let cause = ui::sentence(cause(problem));
                     (ui::notice(tone, &title(status, problem), &cause, problem.next_step))
                 }
             }
         }
     }
+}
+
+/// The title of the cluster's lost quorum already says that writes are unavailable.
+fn cause(problem: &Problem) -> &str {
+    if problem.code == "no_quorum" && problem.region.is_none() { NO_QUORUM_CAUSE } else { &problem.message }
 }
 
 fn title(status: &Status, problem: &Problem) -> String {
