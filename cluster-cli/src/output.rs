@@ -2,6 +2,7 @@
 
 pub(crate) mod private_file;
 pub(crate) mod progress;
+pub(crate) mod prompt;
 pub(crate) mod table;
 
 pub(crate) use health::units;

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::client::{Client, Endpoints, READ, WRITE};
 use crate::failure::Failure;
 use crate::options::Output;
+use crate::output::prompt::require_answer;
 use crate::output::{errln, units};
 use crate::value_parsers;
 
@@ -135,11 +136,7 @@ pub(crate) fn confirm(name: &str, previews: &[TrashOperation]) -> Result<(), Fai
         return Err(failure.with_details(previews.iter().map(|preview| preview.summary.clone()).collect()));
     }
     errln!("{}Type `{name}` to confirm:", previews.iter().map(render).collect::<String>());
-    let mut line = String::new();
-    if std::io::stdin().read_line(&mut line).is_ok() && line.trim() == name {
-        return Ok(());
-    }
-    Err(Failure::failed("aborted; nothing was changed", ""))
+    require_answer(|answer| answer == name)
 }
 
 impl ChangeOptions {

@@ -2,7 +2,7 @@
 
 pub(super) mod rpc;
 
-use std::io::{BufRead, IsTerminal};
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
@@ -15,6 +15,7 @@ use crate::commands::policy::rpc::{Policy, fetch_policies};
 use crate::failure::Failure;
 use crate::options::Output;
 use crate::output::progress::Progress;
+use crate::output::prompt::require_answer;
 use crate::output::{errln, out, outln, print_json, units};
 use crate::value_parsers::region_name;
 
@@ -216,12 +217,7 @@ fn confirm(name: &str, impact: &DecommissionReport, force: bool) -> Result<(), F
     }
     outln!("{}", describe_impact(name, impact, force));
     out!("Permanently remove {name} from the cluster? Type the region name to confirm: ");
-    let mut line = String::new();
-    let read = std::io::stdin().lock().read_line(&mut line);
-    if read.is_ok() && line.trim() == name {
-        return Ok(());
-    }
-    Err(Failure::failed("aborted; nothing was changed", ""))
+    require_answer(|answer| answer == name)
 }
 
 #[cfg(test)]

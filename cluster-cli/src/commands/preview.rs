@@ -12,6 +12,7 @@ use super::remote::print_change;
 use crate::client::{CallOptions, Client, Endpoints};
 use crate::failure::Failure;
 use crate::options::{CommonArgs, Output};
+use crate::output::prompt::require_answer;
 use crate::output::{errln, out, print_json, units};
 
 const PREVIEW: CallOptions = CallOptions { deadline: Duration::from_secs(60), is_write: false };
@@ -33,11 +34,7 @@ impl Review {
             return Ok(());
         }
         errln!("Continue? [y/N]");
-        let mut line = String::new();
-        if stdin().read_line(&mut line).is_ok() && matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
-            return Ok(());
-        }
-        Err(Failure::failed("aborted; nothing was changed", ""))
+        require_answer(|answer| matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes"))
     }
 
     /// Prints the preview and has it confirmed. It is the output of a dry run, and otherwise goes to standard error.

@@ -7,6 +7,7 @@ use proto::admin::{ConfirmRestoreRequest, UnconfirmedStore};
 use crate::client::{Client, Endpoints, WRITE};
 use crate::failure::Failure;
 use crate::options::Output;
+use crate::output::prompt::require_answer;
 use crate::output::{errln, units};
 
 pub(super) async fn run(endpoints: &Endpoints, output: Output, dry_run: bool, yes: bool) -> Result<(), Failure> {
@@ -16,9 +17,7 @@ pub(super) async fn run(endpoints: &Endpoints, output: Output, dry_run: bool, ye
     let nodes: Vec<u64> = response.stores.iter().filter(|store| store.unconfirmed).map(|store| store.node).collect();
     if should_ask && !nodes.is_empty() {
         errln!("{}Another backup may need these files. Type yes to confirm:", render(&response.stores, true));
-        if !stdin().lines().next().is_some_and(|line| line.is_ok_and(|line| line.trim() == "yes")) {
-            return Err(Failure::failed("aborted; nothing was changed", ""));
-        }
+        require_answer(|answer| answer == "yes")?;
         // Confirm only the nodes that the preview covered.
         let request = ConfirmRestoreRequest { dry_run: false, nodes };
         response.stores.retain(|store| !store.unconfirmed);
