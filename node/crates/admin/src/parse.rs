@@ -10,12 +10,12 @@ pub fn parse_durability(text: &str) -> Result<Durability, Error> {
         .map_err(|error| Error::invalid(error, "see docs/operating/replication.md for the durability levels"))
 }
 
-pub(crate) fn parse_repository(text: &str) -> Result<RepositoryName, Error> {
+pub fn parse_repository(text: &str) -> Result<RepositoryName, Error> {
     RepositoryName::parse(text)
         .map_err(|error| Error::invalid(error, "use the repository name without the registry address"))
 }
 
-pub(crate) fn parse_tag(text: &str) -> Result<Tag, Error> {
+pub fn parse_tag(text: &str) -> Result<Tag, Error> {
     Tag::parse(text).map_err(|error| Error::invalid(error, "use the tag without the repository name"))
 }
 

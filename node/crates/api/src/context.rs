@@ -159,8 +159,7 @@ impl Context {
 
     /// Parses the name of a repository that the caller may see. It need not exist.
     pub fn visible_repository(&self, name: &str) -> Result<RepositoryName, Error> {
-        let hint = "use the repository name without the registry address";
-        let name = RepositoryName::parse(name).map_err(|error| Error::invalid(error, hint))?;
+        let name = admin::parse::parse_repository(name)?;
         if self.visibility.includes(&name) { Ok(name) } else { Err(Error::unknown_repository(name)) }
     }
 

@@ -1,4 +1,13 @@
-//! Whether an image can be pulled, in the words that every front end uses.
+//! The name of an image and whether it can be pulled, in the words that every front end uses.
+
+/// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`. Without a reference, only the repository.
+pub fn image_name(repository: &str, reference: &str) -> String {
+    match reference {
+        "" => repository.to_owned(),
+        digest if digest.contains(':') => format!("{repository}@{digest}"),
+        tag => format!("{repository}:{tag}"),
+    }
+}
 
 /// Ordered from best to worst. An image has the state of its worst part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

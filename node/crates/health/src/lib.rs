@@ -3,11 +3,11 @@
 //! `cluster-cli status`, the management API and the console all use this crate, so they agree on what is wrong.
 //!
 //! ```text
-//! backups, images                  wording for scheduled backups; whether an image can be pulled
+//! backups                          wording for scheduled backups
 //! verdict, remedies                one sentence about the cluster; the next step for each problem
 //! problems, wire, places           problems and warnings; conversion from gRPC; locations by name
 //! remotes                          wording for upstreams, imports and mirrors
-//! cluster                          status types
+//! cluster, images                  status types; the name of an image, and whether it can be pulled
 //! leases, units, cloud_regions     read lease states; formatting of figures; locations of cloud regions
 //! ```
 

@@ -3,6 +3,7 @@
 use domain::units::{exact_duration, exact_size};
 use proto::admin::{ImportStatus, MirrorStatus, RemoteProblem, RemoteSummary, UpstreamStatus};
 
+use crate::images::image_name;
 use crate::units::{bytes, count, duration_ms, percent, rate, thousands};
 
 /// Labelled values. They may contain text from another registry, and are not escaped.
@@ -14,11 +15,7 @@ pub fn url(remote: &Option<RemoteSummary>) -> &str {
 
 /// The image of a problem, as a client would name it.
 pub fn image(RemoteProblem { repository, reference, .. }: &RemoteProblem) -> String {
-    match reference.as_str() {
-        "" => repository.clone(),
-        digest if digest.contains(':') => format!("{repository}@{digest}"),
-        tag => format!("{repository}:{tag}"),
-    }
+    image_name(repository, reference)
 }
 
 /// Adds another node's view of an upstream. The most recent contact with the upstream decides the state.

@@ -3,6 +3,7 @@
 use admin::operation::Operation;
 use admin::trash::{self, DeleteImageRequest, DeleteRepositoryRequest, DeleteTagsRequest, TrashOperation};
 use domain::{RepositoryName, Tag};
+use health::images::image_name;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use state::Resource;
@@ -68,11 +69,7 @@ pub(super) fn authorize(context: &Context, operation: Operation, repository: &st
 
 /// The argument with which `cluster-cli` names an image or a repository.
 pub(super) fn target(repository: &str, reference: Option<&str>) -> String {
-    match reference {
-        Some(digest) if digest.contains(':') => format!("{repository}@{digest}"),
-        Some(tag) => format!("{repository}:{tag}"),
-        None => repository.to_owned(),
-    }
+    image_name(repository, reference.unwrap_or_default())
 }
 
 pub(super) fn report(write: &Write, operation: TrashOperation, command: CliCommand) -> ChangeResult {

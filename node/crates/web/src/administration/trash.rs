@@ -4,6 +4,7 @@ use admin::trash::{ListTrashRequest, TrashItem, TrashOperation};
 use api::resources::trash::{self, PurgeInput, RestoreInput};
 use api::{Change, Error};
 use domain::RepositoryName;
+use health::images::image_name;
 use maud::{Markup, html};
 
 use super::{input, parts};
@@ -65,25 +66,17 @@ fn empty(request: &PageRequest, prefix: &str) -> Markup {
 }
 
 /// The name as the CLI takes it. An empty reference selects the whole repository.
-fn full_name(repository: &str, reference: &str) -> String {
-    match reference {
-        "" => repository.to_owned(),
-        digest if digest.contains(':') => format!("{repository}@{digest}"),
-        tag => format!("{repository}:{tag}"),
-    }
-}
-
 fn row(request: &PageRequest, item: &TrashItem) -> Markup {
     let (repository, reference) = (item.repository.as_str(), item.reference.as_deref().unwrap_or_default());
     let allowed = RepositoryName::parse(repository).map(|name| request.viewer.permissions(&name).actions);
     let allowed = allowed.unwrap_or_default();
     let subject =
-        full_name(repository, item.tag_names.first().filter(|_| item.kind == "image").map_or(reference, |tag| tag));
+        image_name(repository, item.tag_names.first().filter(|_| item.kind == "image").map_or(reference, |tag| tag));
     let button = |label, path| {
         parts::row_button(label, &subject, &ui::url(path, &[("repository", repository), ("reference", reference)]))
     };
     html! {
-        tr id={ "trash-" (item.deleted_revision) "-" (full_name(repository, reference)) } {
+        tr id={ "trash-" (item.deleted_revision) "-" (image_name(repository, reference)) } {
             td {
                 a.strong href=(ui::url(parts::TRASH, &[("prefix", repository)])) { (ui::text(repository)) }
                 span.sub {
@@ -121,7 +114,7 @@ fn form(request: &PageRequest, label: &str) -> Result<Form, Error> {
     let repository = request.api.visible_repository(request.get("repository"))?;
     let name = match request.get("reference") {
         digest if digest.contains(':') => format!("{repository}@{}", ui::short_digest(digest)),
-        tag => full_name(repository.as_str(), tag),
+        tag => image_name(repository.as_str(), tag),
     };
     Ok(Form::new(Nav::Trash, format!("{label} {name}"), label, parts::TRASH))
 }

@@ -6,6 +6,7 @@ mod replicas;
 use admin::types::{ImageSummary, ShowImageRequest, ShowImageResponse};
 use api::resources::inventory;
 use health::images::ImageState;
+use health::images::image_name;
 use maud::{Markup, html};
 use state::rows::Actions;
 
@@ -61,7 +62,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
 /// Uses the client that can pull this kind of content.
 fn pull_command(origin: &str, repository: &str, reference: &str, kind: &str) -> String {
     let (scheme, host) = origin.split_once("://").unwrap_or_default();
-    let name = format!("{host}/{}", parts::image_name(repository, reference));
+    let name = format!("{host}/{}", image_name(repository, reference));
     let plain_http = if scheme == "http" { " --plain-http" } else { "" };
     match kind {
         "image" | "index" => ui::shell(["docker", "pull", &name]),

@@ -36,11 +36,6 @@ pub(super) fn is_allowed(request: &PageRequest, repository: &str, action: Action
     request.can_operate() || RepositoryName::parse(repository).is_ok_and(is_granted)
 }
 
-/// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
-pub(super) fn image_name(repository: &str, reference: &str) -> String {
-    format!("{repository}{}{reference}", if reference.contains(':') { '@' } else { ':' })
-}
-
 /// The first cell of a row: an icon, a link and a second line.
 pub(super) fn entry(icon: Icon, name: &str, href: &str, note: Markup) -> Markup {
     html! {

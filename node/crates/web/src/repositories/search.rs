@@ -2,6 +2,7 @@
 
 use admin::types::{SearchRequest, SearchResult};
 use api::resources::inventory;
+use health::images::image_name;
 use maud::{Markup, html};
 
 use super::parts::{self, PAGE_SIZE};
@@ -46,7 +47,7 @@ pub(super) async fn results(request: &PageRequest, prefix: &str) -> Result<Marku
 fn row(item: &SearchResult) -> Markup {
     let (repository, digest) = (&item.repository, item.digest.as_deref().unwrap_or_default());
     let (kind, icon, name, href) = match (item.kind.as_str(), &item.tag) {
-        (_, Some(tag)) => ("Tag", Icon::Tag, parts::image_name(repository, tag), ui::image_url(repository, tag)),
+        (_, Some(tag)) => ("Tag", Icon::Tag, image_name(repository, tag), ui::image_url(repository, tag)),
         ("manifest", _) => ("Manifest", Icon::File, repository.clone(), ui::image_url(repository, digest)),
         ("blob", _) => ("Blob", Icon::Layers, repository.clone(), ui::repository_url(repository)),
         _ => ("Repository", Icon::Box, repository.clone(), ui::repository_url(repository)),

@@ -28,7 +28,7 @@ pub struct TagTarget {
 }
 
 fn parse(context: &Context, repository: &str, tag: &str) -> Result<(RepositoryName, Tag), Error> {
-    let tag = Tag::parse(tag).map_err(|error| Error::invalid(error, "use the tag without the repository name"))?;
+    let tag = admin::parse::parse_tag(tag)?;
     Ok((context.visible_repository(repository)?, tag))
 }
 

@@ -6,6 +6,7 @@ use admin::types::{
     WarmUpstreamResponse,
 };
 use domain::units::{exact_duration, exact_size};
+use health::images::image_name;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use state::rows::RemoteKind::Upstream;
@@ -150,7 +151,7 @@ pub async fn warm(context: &Context, input: Warm) -> Result<Change<WarmUpstreamR
     REPOSITORY.check(&repository).and(REFERENCE.check(&reference))?;
     let settings = subject.found(&write, statuses(&write, Some(&upstream)).await?.pop())?.status.settings;
     let repository = format!("{}/{repository}", settings.unwrap_or_default().prefix);
-    let image = format!("{repository}{}{reference}", if reference.contains(':') { '@' } else { ':' });
+    let image = image_name(&repository, &reference);
     let command = CliCommand::new("upstream warm").arg(&image).options("--platform", &platforms);
     let change = Change { changed: true, ..write.unchanged(format!("Cache {image}"), command.clone()) };
     if write.is_dry_run() {
