@@ -5,10 +5,10 @@ pub(crate) mod rpc;
 
 use clap::{Args, Subcommand};
 use domain::RepositoryName;
-use proto::admin::RemovePrincipalRequest;
+use proto::admin::{RemovePrincipalRequest, RequireLoginRequest};
 
 use self::permissions::{NETWORK_PREFIX, Permissions, parse_permissions};
-use self::rpc::{AccessOverview, AccountInfo, GrantInfo, fetch_access, send_require_login};
+use self::rpc::{AccessOverview, AccountInfo, GrantInfo, fetch_access};
 use crate::client::{Client, Endpoints, WRITE};
 use crate::failure::Failure;
 use crate::options::{CommonArgs, Output};
@@ -85,15 +85,15 @@ pub(crate) async fn run(command: AccessCommand) -> Result<(), Failure> {
 }
 
 async fn require_login(endpoints: Endpoints, required: bool) -> Result<(), Failure> {
-    let (principals, grants) = send_require_login(&endpoints, required).await?;
+    let counts = endpoints.call(WRITE, &RequireLoginRequest { required }, Client::require_login).await?;
     if !required {
         outln!("login is disabled: anonymous clients have full access to the registry in all regions");
         return Ok(());
     }
     outln!("login is required for registry clients in all regions");
-    if principals == 0 {
+    if counts.principals == 0 {
         errln!("no users or robots exist yet; next: cluster-cli user add NAME");
-    } else if grants == 0 {
+    } else if counts.grants == 0 {
         errln!("no permissions are granted yet; next: cluster-cli grant NAME push PREFIX");
     }
     Ok(())

@@ -9,9 +9,9 @@ use std::time::Duration;
 use clap::Args;
 use domain::audit::ChainHash;
 use domain::digest::decode_hex;
-use proto::admin::KeepAuditRequest;
+use proto::admin::{AuditRequest, KeepAuditRequest};
 
-use self::rpc::{AuditFilter, AuditRecord, audit_records_after, audit_records_before};
+use self::rpc::{AuditRecord, audit_page};
 use self::verify::{print_report, verify_cluster_log, verify_export};
 use crate::client::{Client, Endpoints, WRITE};
 use crate::failure::{Exit, Failure};
@@ -97,7 +97,8 @@ pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
         };
         return print_report(&report, output.json);
     }
-    let filter = AuditFilter { actor: options.actor, action: options.action, target: options.target };
+    let filter =
+        AuditRequest { actor: options.actor, action: options.action, target: options.target, ..Default::default() };
     let mut after = from;
     if after.is_none() {
         let newest = fetch_latest(&endpoints, &filter, last).await?;
@@ -109,7 +110,7 @@ pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
     }
     if after.is_none() {
         // No existing record matches the filter, so follow from the end of the log.
-        let page = audit_records_before(&endpoints, &AuditFilter::default(), None).await?;
+        let page = audit_page(&endpoints, &AuditRequest::default()).await?;
         after = page.records.first().map(|record| record.revision);
     }
     let (endpoints, with_heading) = (endpoints.quiet(), from.is_some());
@@ -126,10 +127,10 @@ fn parse_chain_hash(text: &str) -> Result<ChainHash, Failure> {
 }
 
 /// Returns the `last` most recent matching records, oldest first.
-async fn fetch_latest(endpoints: &Endpoints, filter: &AuditFilter, last: usize) -> Result<Vec<AuditRecord>, Failure> {
+async fn fetch_latest(endpoints: &Endpoints, filter: &AuditRequest, last: usize) -> Result<Vec<AuditRecord>, Failure> {
     let (mut records, mut before) = (Vec::new(), None);
     while records.len() < last {
-        let page = audit_records_before(endpoints, filter, before).await?;
+        let page = audit_page(endpoints, &AuditRequest { before, ..filter.clone() }).await?;
         records.extend(page.records);
         before = page.last_scanned;
         if !page.has_more {
@@ -144,15 +145,15 @@ async fn fetch_latest(endpoints: &Endpoints, filter: &AuditFilter, last: usize) 
 /// Prints the records after revision `after`. With `follow`, keeps waiting for new records.
 async fn print_records_after(
     endpoints: &Endpoints,
-    filter: &AuditFilter,
+    filter: &AuditRequest,
     mut after: u64,
     follow: bool,
     json: bool,
     mut with_heading: bool,
 ) -> Result<(), Failure> {
+    let wait_ms = if follow { LONG_POLL_TIMEOUT.as_millis() as u64 } else { 0 };
     loop {
-        let wait = if follow { LONG_POLL_TIMEOUT } else { Duration::ZERO };
-        let page = match audit_records_after(endpoints, filter, after, wait).await {
+        let page = match audit_page(endpoints, &AuditRequest { after: Some(after), wait_ms, ..filter.clone() }).await {
             Ok(page) => page,
             // `--follow` keeps retrying during an outage.
             Err(failure) if follow && failure.exit == Exit::Unavailable => {

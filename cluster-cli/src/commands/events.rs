@@ -115,8 +115,10 @@ async fn print_events(endpoints: Endpoints, options: &Events) -> Result<(), Fail
         if std::mem::take(&mut needs_heading) {
             outln!("{}", format_columns(["EVENT", "TIME", "KIND", "ACTOR", "DETAILS"]));
         }
-        for event in &page.events {
-            if options.output.json { print_json(event)? } else { outln!("{}", escape(&format_event(event))) }
+        for text in &page.events {
+            let event: Value = serde_json::from_str(text)
+                .map_err(|error| Failure::failed(format!("cannot parse an event from the node: {error}"), ""))?;
+            if options.output.json { print_json(&event)? } else { outln!("{}", escape(&format_event(&event))) }
         }
         if !options.follow && !page.more {
             return Ok(());
@@ -148,13 +150,6 @@ fn format_event(event: &Value) -> String {
     format_columns([position, &text("time").replace('T', " "), text("kind"), text("actor"), details.trim_start()])
 }
 
-pub(crate) struct EventPage {
-    events: Vec<Value>,
-    next: String,
-    more: bool,
-    stale: bool,
-}
-
 /// Event retention settings and the webhook egress allowlist.
 #[derive(Serialize)]
 pub(crate) struct EventSettings {
@@ -170,7 +165,11 @@ pub(crate) fn kind_names(kinds: &[Kind]) -> Vec<String> {
 }
 
 /// Returns the events after the id `after`. If it is `None`, `options` selects the starting point.
-async fn fetch_events(endpoints: &Endpoints, options: &Events, after: Option<String>) -> Result<EventPage, Failure> {
+async fn fetch_events(
+    endpoints: &Endpoints,
+    options: &Events,
+    after: Option<String>,
+) -> Result<EventsResponse, Failure> {
     let request = &EventsRequest {
         // The first request must return a cursor immediately. Otherwise events could be missed if the node fails
         // while waiting.
@@ -182,11 +181,7 @@ async fn fetch_events(endpoints: &Endpoints, options: &Events, after: Option<Str
         kinds: kind_names(&options.kinds),
         prefix: options.prefix.as_ref().map(ToString::to_string).unwrap_or_default(),
     };
-    let EventsResponse { events, next, more, stale } = endpoints.call(LONG_POLL, request, Client::events).await?;
-    let events = events.iter().map(|text| serde_json::from_str(text)).collect::<Result<_, _>>();
-    let events =
-        events.map_err(|error| Failure::failed(format!("cannot parse an event from the node: {error}"), ""))?;
-    Ok(EventPage { events, next, more, stale })
+    endpoints.call(LONG_POLL, request, Client::events).await
 }
 
 pub(crate) async fn set_events(endpoints: &Endpoints, request: &SetEventsRequest) -> Result<EventSettings, Failure> {

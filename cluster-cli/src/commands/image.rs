@@ -4,11 +4,8 @@ mod render;
 
 use clap::{Args, Subcommand};
 use domain::{Reference, RepositoryName};
-use health::images::ImageState;
-use proto::admin::{
-    ImageInRegion as WireInRegion, ImageStatusRequest, ImageStatusResponse, ListImagesRequest, ShowImageRequest,
-};
-use serde::Serialize;
+use health::images::{ImageState, image_name};
+use proto::admin::{ImageInRegion, ImageStatusRequest, ImageStatusResponse, ListImagesRequest, ShowImageRequest};
 
 use super::delete;
 use super::listing::{ListOptions, QUERY, state_cell, warn_if_stale};
@@ -29,8 +26,7 @@ pub(crate) struct Image {
 
 impl std::fmt::Display for Image {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let separator = if self.reference.contains(':') { '@' } else { ':' };
-        write!(out, "{}{separator}{}", self.repository, self.reference)
+        out.write_str(&image_name(self.repository.as_str(), &self.reference))
     }
 }
 
@@ -118,10 +114,10 @@ async fn status(ImageStatus { image, endpoints, output }: ImageStatus) -> Result
     output.print(&replication, |colour| render_status(&image.to_string(), &replication, colour))
 }
 
-fn render_status(name: &str, image: &ImageReplication, colour: bool) -> String {
+fn render_status(name: &str, image: &ImageStatusResponse, colour: bool) -> String {
     let blobs = units::count(image.blobs, "blob");
     let mut page = format!("{name} · {:.19}… · {blobs} · {}\n\n", image.digest, units::bytes(image.bytes));
-    let state = image.state();
+    let state = image_state(image);
     let row = |region: &ImageInRegion| {
         let status = match region.complete_ms {
             _ if state.is_broken() => state_cell(state),
@@ -159,72 +155,19 @@ fn render_status(name: &str, image: &ImageReplication, colour: bool) -> String {
     page
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct ImageReplication {
-    pub(crate) revision: u64,
-    pub(crate) digest: String,
-    /// Number of distinct blobs that the image references.
-    pub(crate) blobs: u64,
-    pub(crate) bytes: u64,
-    pub(crate) regions: Vec<ImageInRegion>,
-    /// Number of blobs with no replica in any region.
-    pub(crate) lost_blobs: u64,
-    /// Number of regions that the durability policy requires.
-    pub(crate) copies_needed: u32,
-    /// A cache or an import has fetched only some platforms or layers. The other fields cover those.
-    pub(crate) partial: bool,
-    /// Whether the image can be pulled. Empty from an older node.
-    pub(crate) availability: String,
-}
-
-impl ImageReplication {
-    pub(crate) fn state(&self) -> ImageState {
-        match self.availability.as_str() {
-            "" if self.lost_blobs > 0 => ImageState::Unavailable,
-            "" if self.partial => ImageState::PartlyCached,
-            code => ImageState::from_code(code),
-        }
+/// Whether the image can be pulled. An older node sends no `availability`.
+pub(crate) fn image_state(image: &ImageStatusResponse) -> ImageState {
+    match image.availability.as_str() {
+        "" if image.lost_blobs > 0 => ImageState::Unavailable,
+        "" if image.partial => ImageState::PartlyCached,
+        code => ImageState::from_code(code),
     }
 }
 
-/// How much of an image one region stores.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct ImageInRegion {
-    pub(crate) region: String,
-    /// Whether the region is in the image's placement.
-    pub(crate) keeps: bool,
-    pub(crate) held_blobs: u64,
-    pub(crate) held_bytes: u64,
-    /// Time since the image became complete in this region. `None` while it is incomplete.
-    pub(crate) complete_ms: Option<u64>,
-    /// Blobs in the pull cache of a region outside the placement, if it answered.
-    pub(crate) cached_blobs: Option<u64>,
-    /// Strict residency keeps the image's blobs out of this region.
-    pub(crate) excluded: bool,
-    /// The region serves no blob now.
-    pub(crate) offline: bool,
-}
-
-pub(crate) async fn image_replication(endpoints: &Endpoints, image: &Image) -> Result<ImageReplication, Failure> {
+pub(crate) async fn image_replication(endpoints: &Endpoints, image: &Image) -> Result<ImageStatusResponse, Failure> {
     let Image { repository, reference } = image;
     let request = ImageStatusRequest { repository: repository.to_string(), reference: reference.clone() };
-    let ImageStatusResponse {
-        revision,
-        digest,
-        blobs,
-        bytes,
-        regions,
-        lost_blobs,
-        copies_needed,
-        partial,
-        availability,
-    } = endpoints.call(READ, &request, Client::image_status).await?;
-    let region = |wire| {
-        let WireInRegion { region, keeps, held_blobs, held_bytes, complete_ms, cached_blobs, excluded, offline } = wire;
-        ImageInRegion { region, keeps, held_blobs, held_bytes, complete_ms, cached_blobs, excluded, offline }
-    };
-    let regions = regions.into_iter().map(region).collect();
-    Ok(ImageReplication { revision, digest, blobs, bytes, regions, lost_blobs, copies_needed, partial, availability })
+    endpoints.call(READ, &request, Client::image_status).await
 }
 
 #[cfg(test)]
@@ -244,7 +187,7 @@ mod tests {
             excluded: false,
             offline: false,
         };
-        let image = ImageReplication {
+        let image = ImageStatusResponse {
             revision: 9,
             digest: "sha256:3f0011223344556677".to_owned(),
             blobs: 4,

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use credentials::{Federation, new_robot_secret};
+use proto::admin::{Groups, SetPrincipalRequest};
 use serde::Serialize;
 
 use crate::client::Endpoints;
-use crate::commands::access::rpc::{PrincipalChange, access_for, set_principal};
+use crate::commands::access::rpc::{access_for, set_principal};
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
 use crate::failure::Failure;
 use crate::options::{CommonArgs, Output};
@@ -110,11 +111,12 @@ async fn warn_if_ttl_extended(endpoints: &Endpoints, name: &str) -> Result<(), F
 
 async fn set_robot_credential(options: RobotSecret, is_new: bool) -> Result<(), Failure> {
     let RobotSecret { name, ttl, groups, issuer, claims, audience, endpoints, output } = options;
-    let groups = (is_new || !groups.is_empty()).then_some(groups);
+    let groups = (is_new || !groups.is_empty()).then_some(Groups { names: groups });
     if !is_new && ttl.is_none() {
         warn_if_ttl_extended(&endpoints, &name).await?;
     }
     let ttl = ttl.unwrap_or(DEFAULT_ROBOT_TTL_MS);
+    let request = SetPrincipalRequest { name: name.clone(), is_new, kept: String::new(), groups, ttl_ms: Some(ttl) };
     if let Some(issuer) = issuer {
         let count = claims.len();
         let claims: BTreeMap<String, String> = claims.into_iter().collect();
@@ -123,8 +125,8 @@ async fn set_robot_credential(options: RobotSecret, is_new: bool) -> Result<(), 
             return Err(Failure::usage("the same claim is specified twice", hint));
         }
         let login = Federation { issuer, audience: audience.unwrap_or_default(), claims };
-        let change = PrincipalChange { is_new, stored_credential: login.encode(), groups, ttl_ms: Some(ttl) };
-        let (_, service) = set_principal(&endpoints, &name, change).await?;
+        let service =
+            set_principal(&endpoints, &SetPrincipalRequest { kept: login.encode(), ..request }).await?.service;
         let Federation { issuer, audience, .. } = login;
         let audience = if audience.is_empty() { service } else { audience };
         if output.json {
@@ -138,8 +140,7 @@ async fn set_robot_credential(options: RobotSecret, is_new: bool) -> Result<(), 
         return Ok(());
     }
     let (secret, credential) = new_robot_secret();
-    let change = PrincipalChange { is_new, stored_credential: credential, groups, ttl_ms: Some(ttl) };
-    set_principal(&endpoints, &name, change).await?;
+    set_principal(&endpoints, &SetPrincipalRequest { kept: credential, ..request }).await?;
     if output.json {
         return print_json(&RobotSecretOutput { name, secret, ttl_ms: ttl });
     }

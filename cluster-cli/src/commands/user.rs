@@ -6,9 +6,10 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 
 use clap::{Args, Subcommand};
 use credentials::hash_password;
+use proto::admin::{Groups, SetPrincipalRequest};
 
 use crate::client::Endpoints;
-use crate::commands::access::rpc::{PrincipalChange, set_principal};
+use crate::commands::access::rpc::set_principal;
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
@@ -118,26 +119,28 @@ fn read_password(name: &str, from_stdin: bool) -> Result<String, Failure> {
 }
 
 async fn add_user(UserAdd { name, groups, password_stdin, endpoints }: UserAdd) -> Result<(), Failure> {
-    let credential = hash_password(&read_password(&name, password_stdin)?);
-    let change = PrincipalChange { is_new: true, stored_credential: credential, groups: Some(groups), ttl_ms: None };
-    let (revision, _) = set_principal(&endpoints, &name, change).await?;
+    let kept = hash_password(&read_password(&name, password_stdin)?);
+    let groups = Some(Groups { names: groups });
+    let request = SetPrincipalRequest { name: name.clone(), is_new: true, kept, groups, ttl_ms: None };
+    let revision = set_principal(&endpoints, &request).await?.revision;
     outln!("user {name} created at revision {}", units::thousands(revision));
     errln!("next: cluster-cli grant {name} push PREFIX");
     Ok(())
 }
 
 async fn set_password(UserPasswd { name, password_stdin, endpoints }: UserPasswd) -> Result<(), Failure> {
-    let credential = hash_password(&read_password(&name, password_stdin)?);
-    let change = PrincipalChange { stored_credential: credential, ..PrincipalChange::default() };
-    let (revision, _) = set_principal(&endpoints, &name, change).await?;
+    let kept = hash_password(&read_password(&name, password_stdin)?);
+    let request = SetPrincipalRequest { name: name.clone(), kept, ..Default::default() };
+    let revision = set_principal(&endpoints, &request).await?.revision;
     outln!("password of {name} changed at revision {}; existing sessions are revoked", units::thousands(revision));
     Ok(())
 }
 
 pub(crate) async fn set_groups(UserGroups { name, groups, endpoints }: UserGroups) -> Result<(), Failure> {
     let group_list = if groups.is_empty() { "no group".to_owned() } else { groups.join(", ") };
-    let change = PrincipalChange { groups: Some(groups), ..PrincipalChange::default() };
-    let (revision, _) = set_principal(&endpoints, &name, change).await?;
+    let request =
+        SetPrincipalRequest { name: name.clone(), groups: Some(Groups { names: groups }), ..Default::default() };
+    let revision = set_principal(&endpoints, &request).await?.revision;
     outln!("{name} belongs to {group_list} as of revision {}", units::thousands(revision));
     Ok(())
 }

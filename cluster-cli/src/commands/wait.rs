@@ -7,11 +7,12 @@ use clap::Args;
 use domain::RegionName;
 use health::problems::{PUSHES_BLOCKED, availability_problems};
 use itertools::Itertools as _;
+use proto::admin::ImageStatusResponse;
 use tokio::time::Instant;
 
 use crate::client::Endpoints;
 use crate::cluster::{Cluster, RegionState};
-use crate::commands::image::{Image, ImageReplication, image, image_replication};
+use crate::commands::image::{Image, image, image_replication, image_state};
 use crate::failure::{Exit, Failure};
 use crate::output::{outln, units};
 use crate::value_parsers::{duration_ms, region_name};
@@ -109,7 +110,7 @@ async fn check_condition(endpoints: &Endpoints, condition: &Condition) -> Result
         Condition::Complete(image, region) => {
             let status = image_replication(endpoints, image).await?;
             let unmet = check_complete(&status, region.as_ref().map(|region| region.as_str()))?;
-            if let (None, Some(reason)) = (&unmet, status.state().reason()) {
+            if let (None, Some(reason)) = (&unmet, image_state(&status).reason()) {
                 return Ok(ControlFlow::Break(format!("only the stored parts of {image} are replicated: {reason}")));
             }
             unmet
@@ -126,7 +127,7 @@ fn unknown_region_error(region: &str) -> Failure {
     Failure::usage(format!("region {region} not found"), "run `cluster-cli regions` to list the regions")
 }
 
-fn check_complete(image: &ImageReplication, region: Option<&str>) -> Result<Option<String>, Failure> {
+fn check_complete(image: &ImageStatusResponse, region: Option<&str>) -> Result<Option<String>, Failure> {
     let selected = image.regions.iter().filter(|status| region.map_or(status.keeps, |region| region == status.region));
     let mut selected = selected.peekable();
     if selected.peek().is_none() {
@@ -134,7 +135,8 @@ fn check_complete(image: &ImageReplication, region: Option<&str>) -> Result<Opti
         let unplaced = || Failure::usage("the image's placement contains no active region", hint);
         return Err(region.map_or_else(unplaced, unknown_region_error));
     }
-    if let Some(reason) = image.state().reason().filter(|_| image.state().is_broken()) {
+    let state = image_state(image);
+    if let Some(reason) = state.reason().filter(|_| state.is_broken()) {
         return Ok(Some(format!("the image cannot be pulled: {reason}")));
     }
     let lagging = selected.find(|status| status.complete_ms.is_none());

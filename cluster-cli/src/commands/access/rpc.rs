@@ -1,10 +1,7 @@
 //! Admin API calls for users, robots and grants.
 
 use domain::RepositoryName;
-use proto::admin::{
-    Actions, Grant, Groups, Principal, RequireLoginRequest, RequireLoginResponse, SetPrincipalRequest,
-    SetPrincipalResponse, ShowAccessRequest,
-};
+use proto::admin::{Actions, Grant, Principal, SetPrincipalRequest, SetPrincipalResponse, ShowAccessRequest};
 use serde::Serialize;
 
 use crate::client::{Client, Endpoints, READ, WRITE};
@@ -63,16 +60,6 @@ pub(crate) struct AccessOverview {
     pub(crate) allowed: Option<GrantInfo>,
 }
 
-/// Settings for creating or updating a user or robot.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PrincipalChange {
-    pub(crate) is_new: bool,
-    /// The credential in its stored form, such as a password hash. Never the plaintext secret.
-    pub(crate) stored_credential: String,
-    pub(crate) groups: Option<Vec<String>>,
-    pub(crate) ttl_ms: Option<u64>,
-}
-
 fn grant_from_wire(grant: Grant) -> GrantInfo {
     let Grant { prefix, grantee, actions, tags } = grant;
     let Actions { pull, push, delete, admin } = actions.unwrap_or_default();
@@ -81,24 +68,12 @@ fn grant_from_wire(grant: Grant) -> GrantInfo {
     GrantInfo { who: grantee, prefix, rights: permissions, tags }
 }
 
-/// Turns registry authentication on or off. Returns the number of accounts and the number of grants.
-pub(crate) async fn send_require_login(endpoints: &Endpoints, required: bool) -> Result<(u64, u64), Failure> {
-    let RequireLoginResponse { principals, grants, .. } =
-        endpoints.call(WRITE, &RequireLoginRequest { required }, Client::require_login).await?;
-    Ok((principals, grants))
-}
-
-/// Creates or updates a user or robot. Returns the revision and the cluster's default OIDC audience.
+/// Creates or updates a user or robot. `kept` is the credential in its stored form, never the plaintext secret.
 pub(crate) async fn set_principal(
     endpoints: &Endpoints,
-    name: &str,
-    change: PrincipalChange,
-) -> Result<(u64, String), Failure> {
-    let PrincipalChange { is_new, stored_credential, groups, ttl_ms } = change;
-    let groups = groups.map(|names| Groups { names });
-    let request = SetPrincipalRequest { name: name.to_owned(), is_new, kept: stored_credential, groups, ttl_ms };
-    let SetPrincipalResponse { revision, service } = endpoints.call(WRITE, &request, Client::set_principal).await?;
-    Ok((revision, service))
+    request: &SetPrincipalRequest,
+) -> Result<SetPrincipalResponse, Failure> {
+    endpoints.call(WRITE, request, Client::set_principal).await
 }
 
 /// Returns one user, robot or grantee, and the grants that apply to it.

@@ -1,7 +1,5 @@
 //! Admin API calls for the audit log.
 
-use std::time::Duration;
-
 use domain::Revision;
 use domain::audit::{ChainHash, Record};
 use domain::digest::encode_hex;
@@ -38,14 +36,6 @@ impl AuditRecord {
     }
 }
 
-/// Selects audit records. An empty field matches all records.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct AuditFilter {
-    pub(crate) actor: String,
-    pub(crate) action: String,
-    pub(crate) target: String,
-}
-
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct AuditPage {
     pub(crate) records: Vec<AuditRecord>,
@@ -64,36 +54,9 @@ fn record_from_wire(record: WireRecord) -> AuditRecord {
     AuditRecord { revision, at_ms, actor, region, address, request, action, target, details, link: encode_hex(&link) }
 }
 
-/// Returns records after a revision, oldest first. Waits up to `wait` if there are none yet.
-pub(crate) async fn audit_records_after(
-    endpoints: &Endpoints,
-    filter: &AuditFilter,
-    after: u64,
-    wait: Duration,
-) -> Result<AuditPage, Failure> {
-    audit_page(endpoints, filter, Some(after), None, wait).await
-}
-
-/// Returns records newest first, starting at the end of the log or before the given revision.
-pub(crate) async fn audit_records_before(
-    endpoints: &Endpoints,
-    filter: &AuditFilter,
-    before: Option<u64>,
-) -> Result<AuditPage, Failure> {
-    audit_page(endpoints, filter, None, before, Duration::ZERO).await
-}
-
-async fn audit_page(
-    endpoints: &Endpoints,
-    filter: &AuditFilter,
-    after: Option<u64>,
-    before: Option<u64>,
-    wait: Duration,
-) -> Result<AuditPage, Failure> {
-    let AuditFilter { actor, action, target } = filter.clone();
-    let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-    let request = AuditRequest { after, before, actor, action, target, wait_ms };
-    let page = endpoints.call(READ, &request, Client::audit).await?;
+/// With `after`, returns records oldest first. Otherwise returns them newest first.
+pub(crate) async fn audit_page(endpoints: &Endpoints, request: &AuditRequest) -> Result<AuditPage, Failure> {
+    let page = endpoints.call(READ, request, Client::audit).await?;
     Ok(AuditPage {
         records: page.records.into_iter().map(record_from_wire).collect(),
         last_scanned: page.looked_at,

@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::time::Duration;
 
 use domain::audit::{ChainHash, INITIAL_HASH};
 use domain::digest::{decode_hex, encode_hex};
+use proto::admin::AuditRequest;
 use serde::Serialize;
 
-use super::rpc::{AuditFilter, AuditRecord, audit_records_after};
+use super::rpc::{AuditRecord, audit_page};
 use crate::client::Endpoints;
 use crate::failure::Failure;
 use crate::output::{outln, print_json, units};
@@ -83,15 +83,15 @@ pub(crate) async fn verify_cluster_log(
     endpoints: &Endpoints,
     checkpoint: Option<ChainHash>,
 ) -> Result<ChainReport, Failure> {
-    let filter = AuditFilter::default();
-    let mut page = audit_records_after(endpoints, &filter, 0, Duration::ZERO).await?;
+    let after = |revision| AuditRequest { after: Some(revision), ..AuditRequest::default() };
+    let mut page = audit_page(endpoints, &after(0)).await?;
     let mut verifier = ChainVerifier::new(Some(page.base_hash), checkpoint);
     loop {
         page.records.iter().for_each(|record| verifier.add_record(record));
         if !page.has_more {
             return Ok(verifier.finish(Some(page.latest_hash)));
         }
-        page = audit_records_after(endpoints, &filter, page.last_scanned.unwrap_or(0), Duration::ZERO).await?;
+        page = audit_page(endpoints, &after(page.last_scanned.unwrap_or(0))).await?;
     }
 }
 

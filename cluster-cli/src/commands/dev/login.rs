@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use credentials::new_robot_secret;
 use domain::Role;
+use proto::admin::{RequireLoginRequest, SetPrincipalRequest};
 
 use super::DATA_HINT;
-use crate::client::Endpoints;
+use crate::client::{Client, Endpoints, WRITE};
 use crate::commands::access::permissions::Permissions;
-use crate::commands::access::rpc::{PrincipalChange, fetch_access, send_require_login, set_principal};
+use crate::commands::access::rpc::{fetch_access, set_principal};
 use crate::commands::grant::set_grant;
 use crate::commands::role::set_role;
 use crate::failure::{Exit, Failure};
@@ -32,14 +33,14 @@ pub(crate) async fn configure(endpoints: &Endpoints, data: &Path, open: bool) ->
     if !account_exists || !path.exists() {
         let (secret, secret_hash) = new_robot_secret();
         atomic_file::write(&path, &secret).map_err(|error| Failure::io("write", &path, &error, DATA_HINT))?;
-        let change =
-            PrincipalChange { is_new: !account_exists, stored_credential: secret_hash, ..PrincipalChange::default() };
-        set_principal(endpoints, USERNAME, change).await?;
+        let name = USERNAME.to_owned();
+        let request = SetPrincipalRequest { name, is_new: !account_exists, kept: secret_hash, ..Default::default() };
+        set_principal(endpoints, &request).await?;
         let permissions = Permissions { pull: true, push: true, delete: true, admin: false };
         set_grant(endpoints, USERNAME, "", permissions, Vec::new()).await?;
     }
     if access.login_required == open {
-        send_require_login(endpoints, !open).await?;
+        endpoints.call(WRITE, &RequireLoginRequest { required: !open }, Client::require_login).await?;
     }
     if let Err(failure) = assign_role(endpoints).await {
         errln!("warning: {USERNAME} cannot change settings in the console: {}", failure.message);

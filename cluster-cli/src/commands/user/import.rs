@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use credentials::htpasswd::{self, Account, FILE_BYTES_MAX};
+use proto::admin::{Groups, SetPrincipalRequest};
 use serde::Serialize;
 
 use crate::client::Endpoints;
-use crate::commands::access::rpc::{PrincipalChange, fetch_access, set_principal};
+use crate::commands::access::rpc::{fetch_access, set_principal};
 use crate::failure::{Exit, Failure};
 use crate::options::CommonArgs;
 use crate::output::{errln, print_json, shell_word};
@@ -94,9 +95,11 @@ impl Accounts {
                 Ok(Account { name, .. }) if existing.contains(name) => report.existing.push(name.to_owned()),
                 Ok(Account { name, .. }) if dry_run => report.created.push(name.to_owned()),
                 Ok(Account { name, hash }) => {
-                    let (stored_credential, groups) = (hash.to_owned(), Some(groups.to_vec()));
-                    let change = PrincipalChange { is_new: true, stored_credential, groups, ttl_ms: None };
-                    match set_principal(endpoints, name, change).await {
+                    let kept = hash.to_owned();
+                    let groups = Some(Groups { names: groups.to_vec() });
+                    let request =
+                        SetPrincipalRequest { name: name.to_owned(), is_new: true, kept, groups, ttl_ms: None };
+                    match set_principal(endpoints, &request).await {
                         Ok(_) => report.created.push(name.to_owned()),
                         Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
                         Err(failure) => report.failed.push(FailedLine { line, reason: failure.message }),
