@@ -5,10 +5,11 @@ import json
 from collections import defaultdict
 from pathlib import Path
 
-from sandbox import LONGSHORE_IMAGE, TOOLS, Container, add_host, new_directory, run
+from local_cluster import output
+from sandbox import LONGSHORE_IMAGE, TOOLS, Container, add_host, new_directory
 
 COMPOSE = [TOOLS / "bin/docker-compose", "--file", "config/compose/compose.yaml", "--profile", "*"]
-SERVICES = json.loads(run(*COMPOSE, "config", "--format", "json"))["services"]
+SERVICES = json.loads(output(*COMPOSE, "config", "--format", "json"))["services"]
 IMAGES = {
     "localhost/longshore": LONGSHORE_IMAGE,
     "busybox": {f"/bin/{name}": Path("/bin/busybox") for name in ("busybox", "sh", "cat")},

@@ -7,8 +7,9 @@ from typing import Any
 
 import yaml
 from images import pull, push
+from local_cluster import until
 from project import SERVICES, Project
-from sandbox import http_get, wait_until
+from sandbox import http_get
 
 REGIONS = {"paris", "virginia", "tokyo"}
 
@@ -20,7 +21,7 @@ def address(service: str) -> str:
 def ask_prometheus(path: str) -> Any:
     """Uses the URL of Grafana's data source."""
     url = yaml.safe_load(Path("config/compose/grafana/datasource.yml").read_text())["datasources"][0]["url"]
-    wait_until("Prometheus is ready", lambda: http_get(f"{url}/-/ready")[0] == 200)
+    until("Prometheus is ready", lambda: http_get(f"{url}/-/ready")[0] == 200)
     return json.loads(http_get(f"{url}/api/v1/{path}")[1])["data"]
 
 
@@ -54,7 +55,7 @@ class Services(unittest.TestCase):
         return self.project.containers[region].cli(*arguments)
 
     def wait_until_healthy(self) -> None:
-        wait_until("the cluster is healthy", lambda: self.cli("tokyo", "status", "--check"))
+        until("the cluster is healthy", lambda: self.cli("tokyo", "status", "--check"))
 
     def recreate_without(self, *volumes: str) -> None:
         self.wait_until_healthy()
@@ -64,7 +65,7 @@ class Services(unittest.TestCase):
 
     def assert_paris_refuses_to_initialize(self) -> None:
         paris = self.project.containers["paris"]
-        wait_until("paris decides", lambda: "bootstrap_blocked" in paris.log())
+        until("paris decides", lambda: "bootstrap_blocked" in paris.log())
         self.assertFalse((self.project.volumes["bootstrap"] / "init").exists())
         self.assertEqual(http_get("http://paris:5100/readyz")[0], 503)
 
@@ -86,7 +87,7 @@ class Services(unittest.TestCase):
         def scraped() -> set[str]:
             return {series["metric"]["region"] for series in ask_prometheus("query?query=up==1")["result"]}
 
-        wait_until("all regions are scraped", lambda: scraped() == REGIONS)
+        until("all regions are scraped", lambda: scraped() == REGIONS)
 
     def test_prometheus_loads_the_alerts(self) -> None:
         groups = yaml.safe_load(Path("config/monitoring/alerts.yml").read_text())["groups"]
@@ -111,7 +112,7 @@ class Services(unittest.TestCase):
         self.recreate_without("paris")
         self.project.up()
         self.assert_paris_refuses_to_initialize()
-        wait_until("a leader is elected", lambda: http_get("http://tokyo:5100/readyz?for=push")[0] == 200)
+        until("a leader is elected", lambda: http_get("http://tokyo:5100/readyz?for=push")[0] == 200)
         token = self.cli("tokyo", "token", "create", "--join", "--region", "paris").strip()
         self.cli("paris", "join", "tokyo:7000", "--region", "paris", "--replace", "1", "--token", token)
         self.assertEqual(pull(address("paris"), self.login), manifest)

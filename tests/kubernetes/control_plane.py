@@ -8,7 +8,8 @@ import unittest
 from pathlib import Path
 from typing import Any
 
-from sandbox import GATEWAY, TOOLS, WORK, run, wait_until
+from local_cluster import output, run, until
+from sandbox import GATEWAY, TOOLS, WORK
 
 BIN = TOOLS / "current/bin"
 HELMS = [BIN / "helm", TOOLS / "helm3/bin/helm"]
@@ -56,9 +57,9 @@ def start() -> list[subprocess.Popen[bytes]]:
         *(f"--service-account-key-file={KEY}", f"--service-account-signing-key-file={KEY}"),
         *("--service-account-issuer=https://kubernetes.example.com", "--service-cluster-ip-range=10.98.0.0/16"),
     )
-    wait_until("the API server is ready", lambda: run(BIN / "kubectl", "get", "--raw=/readyz"))
+    until("the API server is ready", lambda: output(BIN / "kubectl", "get", "--raw=/readyz"))
     run(BIN / "kubectl", "create", "--filename=-", stdin=SERVICE_MONITOR)
-    wait_until("ServiceMonitor is registered", lambda: run(BIN / "kubectl", "get", "servicemonitors", "-o=json"))
+    until("ServiceMonitor is registered", lambda: output(BIN / "kubectl", "get", "servicemonitors", "-o=json"))
     controllers = spawn(
         "kube-controller-manager",
         *(f"--kubeconfig={WORK}/.kube/config", "--leader-elect=false", "--secure-port=0"),
@@ -76,7 +77,7 @@ class NamespaceTest(unittest.TestCase):
         self.kubectl("label", "namespace", self.namespace, *labels)
 
     def kubectl(self, *arguments: str, stdin: str = "") -> str:
-        return run(BIN / "kubectl", "--namespace", self.namespace, *arguments, stdin=stdin)
+        return output(BIN / "kubectl", "--namespace", self.namespace, *arguments, stdin=stdin)
 
     def get(self, *arguments: str) -> Object:
         return json.loads(self.kubectl("get", "--output=json", *arguments))
@@ -84,7 +85,7 @@ class NamespaceTest(unittest.TestCase):
     def deploy(self, release: str, values: Object, *flags: str, chart: Path = CHART, helm: Path = HELMS[0]) -> str:
         """Installs or upgrades a release, and returns its notes."""
         command = [helm, "upgrade", "--install", release, chart, "--namespace", self.namespace, "--values=-", *flags]
-        return run(*command, stdin=json.dumps(values))
+        return output(*command, stdin=json.dumps(values))
 
     def pod(self, release: str) -> Object:
         """Waits for the pod of the release's current revision."""
@@ -95,7 +96,7 @@ class NamespaceTest(unittest.TestCase):
             is_observed = owner["status"].get("observedGeneration") == owner["metadata"]["generation"]
             return is_observed and owner["status"].get("updatedReplicas") == 1
 
-        wait_until(f"the pod of {release} is admitted", is_current)
+        until(f"the pod of {release} is admitted", is_current)
         return self.get("pods", selector)["items"][0]
 
     def report_status(self, release: str, is_ready: bool) -> None:

@@ -7,7 +7,8 @@ from collections import defaultdict
 from pathlib import Path
 
 from control_plane import NamespaceTest, Object
-from sandbox import LONGSHORE_IMAGE, Container, http_get, new_directory, run
+from local_cluster import run
+from sandbox import LONGSHORE_IMAGE, Container, http_get, new_directory
 
 
 def new_disk() -> Path:

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import yaml
 from control_plane import CHART, HELMS, NamespaceTest, Object
-from sandbox import CommandFailed, new_directory, run, wait_until
+from local_cluster import CommandFailed, output, run, until
+from sandbox import new_directory
 
 EVERYTHING = yaml.safe_load(Path(__file__).with_name("everything.yaml").read_text())
 EXAMPLES = re.findall(r"```yaml\n(.*?)```", Path("docs/operating/kubernetes.md").read_text(), re.DOTALL)
@@ -51,7 +52,7 @@ INVALID = {
 
 
 def render(values: Object, *flags: str) -> str:
-    return run(HELMS[0], "template", "paris", CHART, "--values=-", *flags, stdin=json.dumps(values))
+    return output(HELMS[0], "template", "paris", CHART, "--values=-", *flags, stdin=json.dumps(values))
 
 
 def pod_spec(values: Object) -> Object:
@@ -66,8 +67,8 @@ class Templates(unittest.TestCase):
     def test_every_value_set_passes_strict_lint(self) -> None:
         for helm in HELMS:
             for values in VALUE_SETS:
-                output = run(helm, "lint", "--strict", CHART, "--values=-", stdin=json.dumps(values))
-                self.assertIn(" 0 chart(s) failed", output)
+                report = output(helm, "lint", "--strict", CHART, "--values=-", stdin=json.dumps(values))
+                self.assertIn(" 0 chart(s) failed", report)
 
     def test_invalid_values_are_refused_by_name(self) -> None:
         for argument, error in INVALID.items():
@@ -103,7 +104,7 @@ class ApiServer(NamespaceTest):
         self.deploy("paris", EVERYTHING)
         self.pod("paris")
         self.deploy("tokyo", {"securityContext": {"allowPrivilegeEscalation": True}})
-        wait_until("tokyo's pod is refused", lambda: "violates PodSecurity" in self.kubectl("get", "events"))
+        until("tokyo's pod is refused", lambda: "violates PodSecurity" in self.kubectl("get", "events"))
 
     def test_upgrade_to_another_version_and_values_replaces_a_pod_that_is_not_ready(self) -> None:
         directory = new_directory()
@@ -150,9 +151,9 @@ class ApiServer(NamespaceTest):
         metadata = {"name": self.pod("paris")["metadata"]["name"]}
         self.kubectl("create", "--filename=-", stdin=json.dumps(binding | {"metadata": metadata}))
         self.report_status("paris", is_ready=True)
-        wait_until("every Service has the pod", lambda: serving() == {"", "-peer", "-metrics", "-dns"})
+        until("every Service has the pod", lambda: serving() == {"", "-peer", "-metrics", "-dns"})
         self.report_status("paris", is_ready=False)
-        wait_until("only clients lose the pod", lambda: serving() == {"-peer", "-metrics", "-dns"})
+        until("only clients lose the pod", lambda: serving() == {"-peer", "-metrics", "-dns"})
 
     def test_service_monitor_selects_only_the_metrics_port(self) -> None:
         self.deploy("paris", EVERYTHING)
@@ -165,7 +166,7 @@ class ApiServer(NamespaceTest):
         def is_counted() -> bool:
             return self.get("pdb/longshore-paris")["status"]["currentHealthy"] == healthy
 
-        wait_until("the budget is up to date", is_counted)
+        until("the budget is up to date", is_counted)
         pod = self.pod(release)["metadata"]["name"]
         eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})
         path = f"/api/v1/namespaces/{self.namespace}/pods/{pod}/eviction"
@@ -186,7 +187,7 @@ class ApiServer(NamespaceTest):
             self.deploy(release, {"podDisruptionBudget": {"enabled": release == "paris", "scope": "namespace"}})
             self.report_status(release, is_ready=True)
         self.assertIn("Success", self.evict("tokyo", healthy=3))
-        wait_until("tokyo has a new pod", lambda: self.get("pod/longshore-tokyo-0"))
-        wait_until("it is counted", lambda: self.get("pdb/longshore-paris")["status"]["expectedPods"] == 3)
+        until("tokyo has a new pod", lambda: self.get("pod/longshore-tokyo-0"))
+        until("it is counted", lambda: self.get("pdb/longshore-paris")["status"]["expectedPods"] == 3)
         with self.assertRaisesRegex(CommandFailed, "disruption budget"):
             self.evict("virginia", healthy=2)

@@ -11,7 +11,8 @@ import yaml
 from control_plane import CERTIFICATE, KEY, NamespaceTest, Object
 from images import pull, push
 from kubelet import Pod, new_disk
-from sandbox import add_host, wait_until
+from local_cluster import until
+from sandbox import add_host
 
 REGIONS = ("paris", "virginia", "tokyo")
 PASSWORD = secrets.token_hex()
@@ -37,17 +38,17 @@ class Regions(NamespaceTest):
         for service in self.get("services", f"--selector=app.kubernetes.io/instance={region}")["items"]:
             for domain in ("", f".{self.namespace}.svc.cluster.local"):
                 add_host(service["metadata"]["name"] + domain, pod.address)
-        wait_until(f"{region} has started", lambda: pod.passes("startupProbe"))
+        until(f"{region} has started", lambda: pod.passes("startupProbe"))
         return pod
 
     def stop(self, region: str) -> None:
         self.pods[region].stop(self.pods[region].spec["terminationGracePeriodSeconds"])
 
     def wait_until_ready(self, region: str) -> None:
-        wait_until(f"{region} is ready", lambda: self.pods[region].passes("readinessProbe"))
+        until(f"{region} is ready", lambda: self.pods[region].passes("readinessProbe"))
 
     def wait_until_healthy(self, region: str) -> None:
-        wait_until("the cluster is healthy", lambda: self.pods[region].cli("status", "--check"))
+        until("the cluster is healthy", lambda: self.pods[region].cli("status", "--check"))
 
     def follow_notes(self, region: str) -> None:
         """Runs the `kubectl exec` of the release's notes, and the command that it is piped to."""
@@ -90,7 +91,7 @@ class Regions(NamespaceTest):
         self.assertEqual(self.get("statefulset/longshore-paris")["spec"]["replicas"], 0)
         [job] = self.get("jobs")["items"]
         selector = f"--selector=job-name={job['metadata']['name']}"
-        wait_until("the Job's pod is admitted", lambda: self.get("pods", selector)["items"])
+        until("the Job's pod is admitted", lambda: self.get("pods", selector)["items"])
         return Pod(self, self.get("pods", selector)["items"][0], self.disks).wait()
 
     def end_maintenance(self) -> None:
@@ -100,7 +101,7 @@ class Regions(NamespaceTest):
 
     def assert_bootstrap_is_blocked(self, region: str) -> None:
         pod = self.pods[region]
-        wait_until(f"{region} decides", lambda: "bootstrap_blocked" in pod.log() or pod.passes("readinessProbe"))
+        until(f"{region} decides", lambda: "bootstrap_blocked" in pod.log() or pod.passes("readinessProbe"))
         self.assertEqual((pod.passes("livenessProbe"), pod.passes("readinessProbe")), (True, False))
 
     def test_three_releases_form_one_registry(self) -> None:
@@ -167,7 +168,7 @@ class Regions(NamespaceTest):
         self.start("paris")
         self.follow_notes("paris")
         backups = self.disks["backups"]
-        wait_until("a backup is written", lambda: list(backups.rglob("*.backup")))
+        until("a backup is written", lambda: list(backups.rglob("*.backup")))
         self.pods["paris"].kill()
         del self.disks["data-longshore-paris-0"]
         file = f"/var/backups/longshore/{next(backups.rglob('*.backup')).relative_to(backups)}"

@@ -5,7 +5,8 @@ import hashlib
 import json
 import os
 
-from sandbox import new_directory, run
+from local_cluster import run
+from sandbox import new_directory
 
 COPY = ["skopeo", "--insecure-policy", "copy", "--preserve-digests", "--retry-times=3"]
 

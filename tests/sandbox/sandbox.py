@@ -6,12 +6,12 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
 import unittest
 import urllib.error
 import urllib.request
-from collections.abc import Callable
 from pathlib import Path
+
+from local_cluster import output, run
 
 WORK = Path.home()
 TOOLS = Path(os.environ["TOOLS"])
@@ -21,29 +21,6 @@ LONGSHORE_IMAGE = {f"/usr/bin/{name}": WORK / name for name in ("longshore-node"
 
 _numbers = itertools.count(2)
 _hosts = {"localhost": "127.0.0.1"}
-
-
-class CommandFailed(AssertionError):
-    pass
-
-
-def run(*command: str | Path, stdin: str = "") -> str:
-    result = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=180, check=False)
-    if result.returncode != 0:
-        raise CommandFailed(f"exit code {result.returncode}\n{result.stdout}{result.stderr}")
-    return result.stdout
-
-
-def wait_until(what: str, condition: Callable[[], object]) -> None:
-    deadline, last_error = time.monotonic() + 120, None
-    while time.monotonic() < deadline:
-        try:
-            if condition():
-                return
-        except (CommandFailed, OSError) as error:
-            last_error = error
-        time.sleep(0.25)
-    raise AssertionError(f"timed out waiting until {what}; last error: {last_error}")
 
 
 def http_get(url: str) -> tuple[int, str]:
@@ -103,7 +80,7 @@ class Container:
             self._process = subprocess.Popen(self._prefix + command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def cli(self, *arguments: str, stdin: str = "") -> str:
-        return run(*self._prefix, "cluster-cli", *arguments, stdin=stdin)
+        return output(*self._prefix, "cluster-cli", *arguments, stdin=stdin)
 
     def log(self) -> str:
         return self._log.read_text()

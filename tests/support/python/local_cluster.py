@@ -1,7 +1,8 @@
-"""Nodes on loopback addresses, and a runner, for check suites that run in their own network and PID namespaces."""
+"""Commands and polling for the Python suites. Also nodes and a runner, for those in their own network and PID namespaces."""
 
 import json
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -19,14 +20,26 @@ Check = Callable[[], None]
 processes: dict[str, subprocess.Popen[bytes]] = {}
 
 
-def run(*command: str, code: int | None = 0, stdin: str = "") -> subprocess.CompletedProcess[str]:
+class CommandFailed(AssertionError):
+    pass
+
+
+def run(*command: str | Path, code: int | None = 0, stdin: str = "") -> subprocess.CompletedProcess[str]:
     done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
-    assert code in (None, done.returncode), f"{command} exited with {done.returncode}: {done.stdout}{done.stderr}"
+    if code not in (None, done.returncode):
+        error = CommandFailed(f"exit code {done.returncode}\n{done.stdout}{done.stderr}")
+        # Not in the message, where a test that looks for a word in the output would match the arguments.
+        error.add_note(shlex.join(map(str, command)))
+        raise error
     return done
 
 
+def output(*command: str | Path, stdin: str = "") -> str:
+    return run(*command, stdin=stdin).stdout
+
+
 def cli(arguments: str, code: int = 0) -> subprocess.CompletedProcess[str]:
-    return run("cluster-cli", *arguments.split(), code=code)
+    return run("cluster-cli", *shlex.split(arguments), code=code)
 
 
 def start(name: str, *command: str) -> None:
@@ -49,7 +62,7 @@ def until(what: str, condition: Callable[[], object]) -> None:
         except (AssertionError, OSError) as error:
             last = error
         time.sleep(0.2)
-    raise AssertionError(f"timed out waiting for {what}: {last}")
+    raise AssertionError(f"timed out: {what}") from last
 
 
 def start_node(region: str) -> None:
