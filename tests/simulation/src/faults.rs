@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::clients::Clients;
 use crate::disk::Health;
 use crate::host::{BootstrapMode, Host};
+use crate::machine::Freeze;
 use crate::plan::{Event, LEADER, ScheduledEvent};
 use crate::run::World;
 
@@ -30,12 +31,7 @@ impl World {
             }
             Event::CorruptLog { host } => self.corrupt_log(self.host(host)),
             Event::CrashAfterSteps { host, steps } => self.disks.fail_after(self.host(host).drive(), steps),
-            Event::FailSyncs { host } => {
-                let drive = self.host(host).drive();
-                self.disks.set_health(drive, Health::FailsSyncs);
-                sleep(duration).await;
-                self.disks.set_health(drive, Health::Healthy);
-            }
+            Event::FailSyncs { host } => self.fail_syncs(self.host(host), duration).await,
             Event::BlockLink { from, to } => {
                 let link = (self.host(from).number(), self.host(to).number());
                 self.partition(duration, |a, b| (a, b) == link).await;
@@ -79,6 +75,7 @@ impl World {
             Event::StepWallClock { host, by_ms } => self.host(host).machine().step_wall_clock(by_ms),
             Event::StallDisk { host } => self.host(host).machine().stall_disk(duration),
             Event::Restart { host, is_graceful } => self.restart(self.host(host), is_graceful).await,
+            Event::Stop { host, is_graceful } => self.stop(self.host(host), is_graceful, duration).await,
             Event::Reconfigure { host, profile, leases } => {
                 self.host(host).reconfigure(profile, leases);
                 self.restart(self.host(host), false).await;
@@ -88,9 +85,17 @@ impl World {
             Event::Write { host } => _ = clients.write(self.host(host)).await,
             Event::WriteAtLeader => self.write_at_leader(duration, clients).await,
             Event::ExpectOneDelay => self.expect_one_delay(duration, clients).await,
+            Event::ExpectNoDelay => self.expect_no_delay(duration, clients).await,
             Event::ExpectLeases => self.expect_leases(duration).await,
             Event::ExpectExclusiveLeaderLease => self.expect_exclusive_leader_lease(duration).await,
         }
+    }
+
+    async fn fail_syncs(&self, host: &Host, duration: Duration) {
+        let drive = host.drive();
+        self.disks.set_health(drive, Health::FailsSyncs);
+        sleep(duration).await;
+        self.disks.set_health(drive, Health::Healthy);
     }
 
     fn corrupt_log(&self, host: &Host) {
@@ -112,6 +117,13 @@ impl World {
         }
         self.quick_restarts.borrow_mut().insert(host.number());
         self.disks.cut_power(drive, 100);
+    }
+
+    async fn stop(&self, host: &Host, is_graceful: bool, downtime: Duration) {
+        self.restart(host, is_graceful).await;
+        // The pause postpones the start.
+        let _frozen = host.machine().freeze(Freeze::Pause);
+        sleep(downtime).await;
     }
 
     async fn exclude_from_leases(&self, host: &Host, duration: Duration) {

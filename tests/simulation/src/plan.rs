@@ -120,6 +120,11 @@ pub enum Event {
         host: HostId,
         is_graceful: bool,
     },
+    /// Stops a node, and keeps it down for the duration.
+    Stop {
+        host: HostId,
+        is_graceful: bool,
+    },
     /// Kills a node and starts it immediately with other settings.
     Reconfigure {
         host: HostId,
@@ -138,6 +143,8 @@ pub enum Event {
     WriteAtLeader,
     /// Writes through the leader. Exactly one write must be delayed, and by at most one lease.
     ExpectOneDelay,
+    /// Writes through the leader. No write may be delayed.
+    ExpectNoDelay,
     /// Every node must hold a lease before the event ends.
     ExpectLeases,
     /// No other node may be elected while the leader's lease is valid. Only for plans without leadership transfers.

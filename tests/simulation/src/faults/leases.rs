@@ -75,6 +75,23 @@ impl World {
         }
     }
 
+    /// See [`crate::plan::Event::ExpectNoDelay`].
+    pub(super) async fn expect_no_delay(&self, duration: Duration, clients: &Clients<'_>) {
+        let leader = self.host(LEADER);
+        let end = Instant::now() + duration;
+        let fail = |violation| self.verdict.fail(&self.trace, violation);
+        while Instant::now() < end {
+            let started = Instant::now();
+            if clients.write(leader).await.is_none() {
+                return fail("a write failed".to_owned());
+            }
+            if started.elapsed() > WRITE_TIME_MAX {
+                return fail(format!("a write was delayed: it took {:?}", started.elapsed()));
+            }
+            sleep(self.rng.millis(20..150)).await;
+        }
+    }
+
     /// See [`crate::plan::Event::ExpectExclusiveLeaderLease`].
     pub(super) async fn expect_exclusive_leader_lease(&self, duration: Duration) {
         let (old, end) = (self.host(LEADER), Instant::now() + duration);

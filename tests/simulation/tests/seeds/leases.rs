@@ -46,6 +46,38 @@ fn flapping_holder_delays_writes_once() {
     assert_delays_writes_once(HolderFailure::Flapping);
 }
 
+/// Plans that restart a holder during writes, and expect no delay. The seeds vary the time between two heartbeats.
+///
+/// The downtime exceeds the lease. A node that is back sooner can get a new lease while replication to it still backs
+/// off, and a write then waits for the rest of that backoff.
+fn restart_plans(is_graceful: bool) -> impl Iterator<Item = Plan> {
+    let profiles = [(Profile::Lan, 800), (Profile::Auto, 800), (Profile::Wan, 3_000)];
+    (1..=12).zip(profiles.into_iter().cycle()).map(move |(seed, (profile, lease_ms))| {
+        let mut plan = Plan { write_percent: 0, ..Plan::without_faults(3, seed) };
+        plan.set_profile(profile);
+        plan.add(0, 1_500 + lease_ms * 2, Event::ExpectNoDelay);
+        plan.add(100 + seed * 37, lease_ms * 3 / 2, Event::Stop { host: HOLDER, is_graceful });
+        plan
+    })
+}
+
+#[test]
+fn graceful_restart_delays_no_write() {
+    for plan in restart_plans(true) {
+        let outcome = assert_passes(&plan);
+        assert!(outcome.crashes == 1 && outcome.writes > 10, "seed {}: {outcome:?}", plan.seed);
+    }
+}
+
+/// The control for the test above.
+#[test]
+fn forced_restart_delays_a_write() {
+    for plan in restart_plans(false) {
+        let violation = run_isolated(&plan, false).violation.unwrap_or_default();
+        assert!(violation.starts_with("a write was delayed"), "seed {}: {violation:?}", plan.seed);
+    }
+}
+
 #[test]
 fn recovered_holder_gets_a_lease_again() {
     let mut plan = Plan { write_percent: 0, ..Plan::for_scenario(Scenario::IsolatedHolder, 1) };
