@@ -1,8 +1,7 @@
 //! The list of commands. Each module holds the arguments, admin API calls and output of one command group.
 
 mod access;
-mod apply;
-mod audit;
+mod activity;
 mod backup;
 mod bench;
 mod cert;
@@ -12,9 +11,7 @@ mod delete;
 mod dev;
 mod dns;
 mod doctor;
-mod events;
 mod export;
-mod gc;
 mod grant;
 mod group;
 mod image;
@@ -30,8 +27,7 @@ mod mirror;
 mod node;
 mod operator;
 mod pause;
-mod policy;
-mod preview;
+mod policies;
 mod recover;
 mod regions;
 mod remote;
@@ -53,10 +49,11 @@ mod usage;
 mod user;
 mod verify;
 mod wait;
-mod webhook;
 
 use clap::Subcommand;
 
+use self::activity::{audit, events, webhook};
+use self::policies::{apply, gc, policy};
 use crate::client::Endpoints;
 use crate::failure::Failure;
 use crate::keys::ConfigDirectory;

@@ -11,7 +11,7 @@ use proto::admin::{
 use serde::Serialize;
 
 use self::args::{ImportCommand, ImportStart};
-use super::preview::{Review, print_result};
+use super::policies::preview::{Review, print_result};
 use super::remote::follow::{self, Job as _};
 use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, print_change, warn};
 use super::user::import::Accounts;

@@ -11,7 +11,7 @@ use proto::admin::{CallOffLeaveRequest, LeaveRequest};
 
 use self::rpc::{DecommissionReport, preview_leave, send_leave};
 use crate::client::{Client, Endpoints, WRITE};
-use crate::commands::policy::rpc::{Policy, fetch_policies};
+use crate::commands::policies::policy::rpc::{Policy, fetch_policies};
 use crate::failure::Failure;
 use crate::options::Output;
 use crate::output::progress::Progress;

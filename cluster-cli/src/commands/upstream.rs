@@ -11,7 +11,7 @@ use proto::admin::{
 };
 
 use super::image::{Image, image};
-use super::preview::{Review, print_result};
+use super::policies::preview::{Review, print_result};
 use super::remote::connection::Connection;
 use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, render_facts, state_cell, time};
 use crate::client::{Client, READ, WRITE};

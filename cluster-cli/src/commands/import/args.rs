@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use domain::{RegionName, RepositoryName};
 use proto::admin::{ImportSettings, StartImportRequest};
 
-use crate::commands::preview::Review;
+use crate::commands::policies::preview::Review;
 use crate::commands::remote::connection::Connection;
 use crate::commands::remote::{Named, or_empty};
 use crate::failure::Failure;

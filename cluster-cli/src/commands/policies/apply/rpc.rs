@@ -9,7 +9,7 @@ use tonic::Code;
 use super::settings::{Grant, Snapshot, Webhook};
 use crate::client::{CallOptions, Client, Endpoints, READ, WRITE};
 use crate::cluster::RegionState;
-use crate::commands::policy::rpc::{fetch_policies, set_policy_in_turn};
+use crate::commands::policies::policy::rpc::{fetch_policies, set_policy_in_turn};
 use crate::failure::Failure;
 use crate::output::errln;
 

@@ -9,7 +9,7 @@ use super::plan::{Plan, has_drift, plan, validate};
 use super::settings::Snapshot;
 use super::{diff, export, steps};
 
-const EXAMPLE: &str = include_str!("../../../../config/settings.example.toml");
+const EXAMPLE: &str = include_str!("../../../../../config/settings.example.toml");
 
 fn parse(text: &str) -> Result<SettingsFile, Vec<Problem>> {
     let variable = |name: &str| (name == "DEPLOY_AUTHORIZATION").then(|| "Bearer s3cret".to_owned());

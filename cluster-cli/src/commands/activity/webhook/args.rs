@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use domain::event::{Format, Kind, Position};
 use domain::{Network, RegionName, RepositoryName};
 
-use crate::commands::events::kind;
+use crate::commands::activity::events::kind;
 use crate::options::CommonArgs;
 use crate::value_parsers::{duration_ms, region_name, repository};
 

@@ -8,8 +8,8 @@ use itertools::Itertools as _;
 use proto::admin::{ChangeRemoteResponse, PreviewChangeRequest, PreviewChangeResponse};
 use tonic::{Code, Response};
 
-use super::remote::print_change;
 use crate::client::{CallOptions, Client, Endpoints};
+use crate::commands::remote::print_change;
 use crate::failure::Failure;
 use crate::options::{CommonArgs, Output};
 use crate::output::prompt::require_answer;

@@ -5,7 +5,7 @@ use domain::{Durability, RepositoryName};
 use policy::{QuotaLimits, RetentionRules, Setting, parse_trash};
 
 use crate::client::Endpoints;
-use crate::commands::preview::Review;
+use crate::commands::policies::preview::Review;
 use crate::options::{CommonArgs, Output};
 use crate::value_parsers::{durability, duration_ms, repository};
 

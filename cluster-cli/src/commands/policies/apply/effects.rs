@@ -6,8 +6,8 @@ use policy::ancestors;
 use proto::admin::{PlannedDeletion, PreviewChangeResponse};
 use serde::Serialize;
 
-use crate::commands::gc::retention::{RetentionCandidates, RetentionPreview};
-use crate::commands::policy::placement::PlacementReport;
+use crate::commands::policies::gc::retention::{RetentionCandidates, RetentionPreview};
+use crate::commands::policies::policy::placement::PlacementReport;
 
 #[derive(Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]

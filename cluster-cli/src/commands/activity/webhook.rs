@@ -11,7 +11,7 @@ use proto::admin::{AddWebhook, RedeliverEvents, SetEventsRequest, WebhookAttempt
 
 use self::args::{Preset, WebhookAdd, WebhookAllow, WebhookCommand, WebhookSelector};
 use self::rpc::{WebhookStatus, change_webhook, fetch_webhooks};
-use crate::commands::events::{kind_names, set_events};
+use crate::commands::activity::events::{kind_names, set_events};
 use crate::failure::Failure;
 use crate::options::{CommonArgs, read_text};
 use crate::output::table::{self, Cell, Style};

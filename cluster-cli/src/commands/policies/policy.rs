@@ -16,9 +16,9 @@ use self::args::{Admission, PolicyCommand, PolicyExplain, PolicyRemove, PolicySe
 use self::placement::{placement_report, render_scan};
 use self::rpc::{Policy, PolicyList, fetch_policies, set_policy, set_policy_in_turn};
 use crate::client::Endpoints;
-use crate::commands::gc::describe_next_run;
-use crate::commands::gc::retention::{preview_retention, render_preview};
-use crate::commands::preview::Review;
+use crate::commands::policies::gc::describe_next_run;
+use crate::commands::policies::gc::retention::{preview_retention, render_preview};
+use crate::commands::policies::preview::Review;
 use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::table::{self, Cell};

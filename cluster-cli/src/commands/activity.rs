@@ -1,0 +1,5 @@
+//! `audit`, `events` and `webhook`: the records of what happens in a cluster, and their delivery.
+
+pub(crate) mod audit;
+pub(crate) mod events;
+pub(crate) mod webhook;
