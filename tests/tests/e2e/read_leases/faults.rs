@@ -2,7 +2,10 @@
 
 use http::Method;
 use tests::client::HttpRequest;
-use tests::cluster::{Cluster, Options};
+use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::metrics::metric;
+use tests::wait;
+use tokio::time::Instant;
 
 use super::{HELD, TAG, await_lease, count, move_tag, options, read_tag, strict};
 
@@ -82,21 +85,43 @@ async fn partitioned_holder_stops_answering_before_a_write_succeeds() {
     cluster.finish().await;
 }
 
+/// Waits until the leader reports one of `states` for the holder, and returns it.
+async fn await_holder_state(cluster: &Cluster, states: &[&'static str]) -> &'static str {
+    let peer = cluster.regions[HOLDER].name;
+    wait::until("the holder's lease state", WAIT_TIMEOUT, || async {
+        for state in states {
+            let name = format!("longshore_read_lease_state{{peer=\"{peer}\",state=\"{state}\"}}");
+            if metric(&cluster.regions[LEADER], &name).await.is_ok() {
+                return Ok(*state);
+            }
+        }
+        Err(format!("it is none of {states:?}"))
+    })
+    .await
+}
+
+/// The simulation shows that a returned lease delays no write. This shows that the process returns it.
+///
+/// Only a returned lease is ever `declined`, so a slow machine cannot make this pass. It can miss that state, which
+/// becomes `unreachable` after one lease, and then the test repeats the restart.
 #[tokio::test]
-async fn graceful_restart_delays_no_write() {
+async fn holder_returns_its_lease_on_sigterm() {
     let mut cluster = start(options()).await;
-    // A busy machine can also cause a suspension, but not every time.
-    for number in 1..=3 {
-        let before = suspensions(&cluster).await;
-        cluster.stop(HOLDER).await;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    for number in 1.. {
+        await_holder_state(&cluster, &["held"]).await;
+        let mut process = cluster.take_process(HOLDER);
+        process.terminate();
+        let state = await_holder_state(&cluster, &["declined", "unreachable"]).await;
+        assert!(process.await_exit(WAIT_TIMEOUT).await.success());
         let digest = move_tag(&cluster, LEADER, number).await;
-        let after = suspensions(&cluster).await;
         cluster.restart(HOLDER);
         await_lease(&cluster.regions[HOLDER]).await;
         assert_eq!(read_tag(&cluster.regions[HOLDER]).await, digest);
-        if after == before {
-            return cluster.finish().await;
+        if state == "declined" {
+            break;
         }
+        assert!(Instant::now() < deadline, "the leader saw no returned lease in {number} restarts");
     }
-    panic!("every restart made a write wait for the lease");
+    cluster.finish().await;
 }

@@ -9,7 +9,7 @@ use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::image::{Image, Manifest};
 use tests::wait;
 
-use super::{LEASED_READS, TAG, count, move_tag, options, push_app, read, read_tag, repository_reads};
+use super::{LEASED_READS, TAG, await_lease, count, move_tag, options, push_app, read, read_tag, repository_reads};
 
 const LEADER: usize = 0;
 const NEAR: usize = 1;
@@ -35,32 +35,49 @@ fn revision(response: &HttpResponse) -> u64 {
     response.header("longshore-revision").parse().expect("a revision")
 }
 
-#[tokio::test]
-async fn every_read_reflects_the_preceding_write() {
-    let (cluster, far, image) = start().await;
-    let (writer, blob) = (cluster.at(LEADER), &image.blobs[0]);
-    let get = async |path: &str| read(&far, Method::GET, path).await;
+/// Makes each kind of write, and immediately reads it in the far region. Each round writes new values.
+async fn assert_reads_reflect_writes(cluster: &Cluster, far: &Client, image: &Image, round: u64) {
+    let writer = cluster.at(LEADER);
+    let blob = &image.blobs[0];
+    let get = async |path: &str| read(far, Method::GET, path).await;
     let delete = async |path: &str| {
         assert_eq!(writer.send(HttpRequest::new(Method::DELETE, path)).await.expect("a response").status, 202);
     };
-    for (number, at, other) in [(1, LEADER, FAR), (2, NEAR, FAR), (3, FAR, NEAR)] {
-        assert_eq!(move_tag(&cluster, at, number).await, read_tag(&cluster.regions[other]).await);
+    for (number, at) in [(2 * round, LEADER), (2 * round + 1, NEAR)] {
+        assert_eq!(move_tag(cluster, at, number).await, read_tag(&cluster.regions[FAR]).await);
     }
-    writer.put_manifest("app", "v2", &image.manifest).await.expect("a put");
-    assert!(get("/v2/app/tags/list").await.text().contains("v2"));
+    let [tag, first, second] = ["tag", "first", "second"].map(|name| format!("{name}{round}"));
+    writer.put_manifest("app", &tag, &image.manifest).await.expect("a put");
+    assert!(get("/v2/app/tags/list").await.text().contains(&tag));
     delete(TAG).await;
     assert_eq!(get(TAG).await.status, 404);
-    writer.push_blob("first", blob).await.expect("an upload");
-    assert_eq!(get("/v2/first/manifests/v1").await.code(), "MANIFEST_UNKNOWN");
-    writer.push_blob("second", blob).await.expect("an upload");
-    assert!(get("/v2/_catalog").await.text().contains("second"));
+    writer.push_blob(&first, blob).await.expect("an upload");
+    assert_eq!(get(&format!("/v2/{first}/manifests/v1")).await.code(), "MANIFEST_UNKNOWN");
+    writer.push_blob(&second, blob).await.expect("an upload");
+    assert!(get("/v2/_catalog").await.text().contains(&second));
     let path = format!("/v2/third/blobs/{}", blob.digest());
     for method in [Method::HEAD, Method::GET] {
         writer.push_blob("third", blob).await.expect("an upload");
-        assert_eq!(read(&far, method.clone(), &path).await.status, 200, "{method}");
+        assert_eq!(read(far, method.clone(), &path).await.status, 200, "{method}");
         delete(&path).await;
-        assert_eq!(read(&far, method.clone(), &path).await.status, 404, "{method}");
+        assert_eq!(read(far, method.clone(), &path).await.status, 404, "{method}");
     }
+}
+
+#[tokio::test]
+async fn every_read_reflects_the_preceding_write() {
+    let (cluster, far, image) = start().await;
+    // A write through the far region reads there too, so it stays outside the counted rounds.
+    assert_eq!(move_tag(&cluster, FAR, 1).await, read_tag(&cluster.regions[NEAR]).await);
+    let region = &cluster.regions[FAR];
+    let round = Cell::new(1);
+    wait::until("a checked read to use the lease", WAIT_TIMEOUT, || async {
+        await_lease(region).await;
+        let before = count(region, LEASED_READS).await;
+        assert_reads_reflect_writes(&cluster, &far, &image, round.replace(round.get() + 1)).await;
+        if count(region, LEASED_READS).await > before { Ok(()) } else { Err("all used a read index".to_owned()) }
+    })
+    .await;
     cluster.finish().await;
 }
 
