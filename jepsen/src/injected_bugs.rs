@@ -6,6 +6,7 @@ use clap::Args;
 use domain::injected::Bug;
 use serde::Serialize;
 use tests::bucket::proxy::Fault;
+use tests::rotation::Rotation;
 use tokio::time::Instant;
 
 use crate::checker::{Verdict, VerdictStatus};
@@ -34,6 +35,24 @@ pub(crate) struct Options {
     /// Print the results as JSON
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    rotation: Rotation,
+}
+
+impl Options {
+    /// The bugs to inject, and how many the rotation leaves out.
+    fn select(&self) -> (Vec<(Bug, Strategy)>, usize) {
+        let requested = if self.bugs.is_empty() { Bug::ALL } else { &self.bugs };
+        let mut candidates = Vec::new();
+        for &bug in requested {
+            match strategy_for(bug) {
+                Some(strategy) => candidates.push((bug, strategy)),
+                None => eprintln!("{bug}: only tested by `tests/simulation`"),
+            }
+        }
+        let (selected, left_out) = self.rotation.split(candidates);
+        (selected, left_out.len())
+    }
 }
 
 fn parse(name: &str) -> Result<Bug, String> {
@@ -192,13 +211,12 @@ fn detect(runner: &Runner, bug: Bug, strategy: &Strategy, options: &Options) -> 
 pub(crate) fn run(options: &Options) -> Result<ExitCode, String> {
     tests::binaries::node_with_injected_bugs();
     let Some(runner) = Runner::prepare("planted")? else { return Ok(Outcome::NotRun.into()) };
-    let bugs = if options.bugs.is_empty() { Bug::ALL } else { &options.bugs };
+    let (selected, left_out) = options.select();
+    if left_out > 0 {
+        eprintln!("left out by the rotation: {left_out} of {} injected bugs", selected.len() + left_out);
+    }
     let (mut detections, mut outcomes) = (Vec::new(), Vec::new());
-    for &bug in bugs {
-        let Some(strategy) = strategy_for(bug) else {
-            eprintln!("{bug}: only tested by `tests/simulation`");
-            continue;
-        };
+    for (bug, strategy) in selected {
         if let Some(detection) = detect(&runner, bug, &strategy, options)? {
             eprintln!("{}", describe(&detection));
             outcomes.push(if detection.caught_by.is_some() { Outcome::Held } else { Outcome::Broken });
@@ -246,6 +264,8 @@ fn table(detections: &[Detection]) -> String {
 
 #[cfg(test)]
 mod test {
+    use clap::FromArgMatches as _;
+
     use super::*;
     use crate::invariant::Invariant;
 
@@ -253,6 +273,17 @@ mod test {
     fn every_strategy_names_a_scenario() {
         for strategy in Bug::ALL.iter().filter_map(|bug| strategy_for(*bug)) {
             assert!(SCENARIOS.iter().any(|scenario| scenario.name == strategy.scenario), "{}", strategy.scenario);
+        }
+    }
+
+    #[test]
+    fn rotation_spends_no_place_on_a_bug_of_the_simulation() {
+        let candidates = Bug::ALL.iter().filter_map(|bug| strategy_for(*bug)).count();
+        for key in 0..Bug::ALL.len() {
+            let command = Options::augment_args(clap::Command::new("planted"));
+            let matches = command.get_matches_from(["planted", "--rotate", &key.to_string(), "--count=3"]);
+            let (selected, left_out) = Options::from_arg_matches(&matches).unwrap().select();
+            assert_eq!((selected.len(), left_out), (3, candidates - 3));
         }
     }
 

@@ -1,8 +1,7 @@
 //! Selects the scenarios of `jepsen smoke`.
 
-use std::num::NonZeroUsize;
-
 use clap::Args;
+use tests::rotation::Rotation;
 
 use crate::scenario::{SCENARIOS, Scenario};
 
@@ -19,12 +18,8 @@ pub(crate) struct Options {
     /// --all
     #[arg(long)]
     seconds: Option<u64>,
-    /// Run only --count of the smoke scenarios. The same key always selects the same scenarios
-    #[arg(long, value_name = "KEY", requires = "count")]
-    rotate: Option<u64>,
-    /// Number of scenarios that --rotate selects
-    #[arg(long, value_name = "N", requires = "rotate")]
-    count: Option<NonZeroUsize>,
+    #[command(flatten)]
+    rotation: Rotation,
     /// Run every scenario, not only the smoke scenarios
     #[arg(long, conflicts_with_all = ["rotate", "count"])]
     all: bool,
@@ -33,15 +28,7 @@ pub(crate) struct Options {
 impl Options {
     /// The scenarios to run, and the smoke scenarios that the rotation leaves out.
     pub(crate) fn select(&self) -> (Vec<&'static Scenario>, Vec<&'static Scenario>) {
-        let mut selected: Vec<_> = SCENARIOS.iter().filter(|scenario| self.all || scenario.smoke_seconds > 0).collect();
-        let Some((key, count)) = self.rotate.zip(self.count) else { return (selected, Vec::new()) };
-        let total = selected.len();
-        let count = count.get().min(total);
-        let key = usize::try_from(key % total as u64).expect("the remainder is less than a length");
-        // Each key starts where the previous key ended, so that consecutive keys cover all scenarios soonest.
-        selected.rotate_left(key * count % total);
-        let left_out = selected.split_off(count);
-        (selected, left_out)
+        self.rotation.split(SCENARIOS.iter().filter(|scenario| self.all || scenario.smoke_seconds > 0).collect())
     }
 
     /// The minimum duration of the main phase of `scenario`.
@@ -51,38 +38,19 @@ impl Options {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
+mod test {
+    use clap::FromArgMatches as _;
 
     use super::*;
 
-    fn names(scenarios: &[&Scenario]) -> BTreeSet<&'static str> {
-        scenarios.iter().map(|scenario| scenario.name).collect()
-    }
-
-    fn rotate(key: u64, count: usize) -> (Vec<&'static Scenario>, Vec<&'static Scenario>) {
-        Options { rotate: Some(key), count: NonZeroUsize::new(count), ..Options::default() }.select()
-    }
-
     #[test]
-    fn rotation_selects_or_leaves_out_each_smoke_scenario() {
-        let smoke = names(&Options::default().select().0);
-        for (key, count) in [(0, 1), (7, 3), (u64::MAX, 4), (3, usize::MAX)] {
-            let (selected, left_out) = rotate(key, count);
-            assert_eq!(selected.len(), count.min(smoke.len()));
-            assert_eq!(selected.len() + left_out.len(), smoke.len());
-            assert_eq!(names(&[selected, left_out].concat()), smoke);
-        }
-    }
-
-    #[test]
-    fn consecutive_keys_cover_every_smoke_scenario() {
-        let smoke = names(&Options::default().select().0);
-        for count in 1..=smoke.len() {
-            let keys = (1_000..).take(smoke.len().div_ceil(count));
-            let covered: Vec<_> = keys.flat_map(|key| rotate(key, count).0).collect();
-            assert_eq!(names(&covered), smoke, "--count {count}");
-        }
+    fn rotation_selects_among_the_smoke_scenarios() {
+        let command = Options::augment_args(clap::Command::new("smoke"));
+        let matches = command.get_matches_from(["smoke", "--rotate=7", "--count=3"]);
+        let (selected, left_out) = Options::from_arg_matches(&matches).unwrap().select();
+        assert_eq!(selected.len(), 3);
+        assert_eq!(left_out.len(), Options::default().select().0.len() - 3);
+        assert!(selected.iter().all(|scenario| scenario.smoke_seconds > 0));
     }
 
     #[test]

@@ -7,28 +7,43 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
+use clap::Parser;
 use tests::binaries::{remove_package_variables, repository};
+use tests::rotation::Rotation;
 use tests::security_controls::{SecurityControl, Sources, load, read_sources};
 
-const USAGE: &str = "\
-usage: cargo run --bin defences -- [--check | --list] [--in-place] [WORD...]
-
-  WORD        select the controls whose id or description contains it (default: all)
-  --check     only type-check the mutants, many at a time
-  --list      only print what each mutation changes
-  --in-place  mutate the working tree instead of a copy in target/defences; this reuses its build cache,
-              but an interrupted run leaves a control disabled
-
-Running the tests needs root, because they are confined to a loopback-only network.";
+/// Disables each security control in turn, and checks that its test fails.
+///
+/// Running the tests needs root, because they are confined to a loopback-only network.
+#[derive(Debug, Parser)]
+#[command(name = "defences")]
+struct Arguments {
+    /// Select the controls whose id or description contains one of these words. Default: all
+    #[arg(value_name = "WORD")]
+    words: Vec<String>,
+    /// Only type-check the mutants, many at a time
+    #[arg(long)]
+    check: bool,
+    /// Only print what each mutation changes
+    #[arg(long)]
+    list: bool,
+    /// Mutate the working tree instead of a copy in target/defences. This reuses its build cache, but an interrupted
+    /// run leaves a control disabled
+    #[arg(long)]
+    in_place: bool,
+    #[command(flatten)]
+    rotation: Rotation,
+}
 
 fn main() -> ExitCode {
-    let (flags, words): (Vec<String>, Vec<String>) = std::env::args().skip(1).partition(|word| word.starts_with('-'));
-    if flags.iter().any(|flag| !["--check", "--list", "--in-place"].contains(&flag.as_str())) {
-        eprintln!("{USAGE}");
-        return ExitCode::from(64);
-    }
-    let has_flag = |name: &str| flags.iter().any(|flag| flag == name);
-    let root = if has_flag("--in-place") || has_flag("--list") { repository().to_owned() } else { copy_project() };
+    let Arguments { words, check, list, in_place, rotation } = match Arguments::try_parse() {
+        Ok(arguments) => arguments,
+        Err(usage) => {
+            eprint!("{usage}");
+            return ExitCode::from(64);
+        }
+    };
+    let root = if in_place || list { repository().to_owned() } else { copy_project() };
     let project = Project { sources: read_sources(&root), root };
     let mut controls = match load(&project.root, &project.sources) {
         Ok(controls) => controls,
@@ -44,14 +59,19 @@ fn main() -> ExitCode {
         eprintln!("error: no control matches; --list shows all controls");
         return ExitCode::from(64);
     }
-    if has_flag("--list") {
+    let (controls, left_out) = rotation.split(controls);
+    if !left_out.is_empty() {
+        let total = controls.len() + left_out.len();
+        eprintln!("left out by the rotation: {} of {total} security mutants", left_out.len());
+    }
+    if list {
         for SecurityControl { id, file, edit, .. } in &controls {
             let original = &project.sources[file][edit.range.clone()];
             println!("{id} ({})\n  - {original}\n  + {}", file.display(), edit.replacement);
         }
         return ExitCode::SUCCESS;
     }
-    let is_success = if has_flag("--check") { type_check(&project, &controls) } else { test(&project, &controls) };
+    let is_success = if check { type_check(&project, &controls) } else { test(&project, &controls) };
     ExitCode::from(u8::from(!is_success))
 }
 
