@@ -1,6 +1,7 @@
 //! A local cluster of node processes that a test can start, kill, partition, wipe and restore.
 
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -444,6 +445,8 @@ impl Cluster {
 
     /// Shuts down all regions and fails on unexpected warnings or errors in their logs.
     pub async fn finish(mut self) {
+        // The shutdown itself can cost the last regions their quorum, which is not worth counting.
+        self.record_always_allowed_warnings();
         for region in self.regions.iter().filter(|region| region.is_running()) {
             region.process().terminate();
         }
@@ -455,6 +458,22 @@ impl Cluster {
         }
         let unexpected_log_lines = self.unexpected_log_lines();
         assert!(unexpected_log_lines.is_empty(), "unexpected log lines:\n{}", unexpected_log_lines.join("\n"));
+    }
+
+    /// Appends lines of the form `CODE COUNT TEST` to the file that `LONGSHORE_TEST_WARNINGS` names, for `.ci/summary`.
+    fn record_always_allowed_warnings(&self) {
+        let Some(path) = std::env::var_os("LONGSHORE_TEST_WARNINGS") else { return };
+        let file = fs::OpenOptions::new().create(true).append(true).open(path);
+        let mut file = file.expect("LONGSHORE_TEST_WARNINGS names a writable file");
+        let thread = std::thread::current();
+        let test = thread.name().unwrap_or("unnamed test");
+        for (code, count) in self.regions.iter().flat_map(|region| logs::count_codes(&region.log())) {
+            if ALWAYS_ALLOWED.contains(&code.as_str()) {
+                // A single write keeps the lines of parallel tests apart.
+                let line = format!("{code} {count} {test}\n");
+                file.write_all(line.as_bytes()).expect("the file of warnings is writable");
+            }
+        }
     }
 
     fn unexpected_log_lines(&self) -> Vec<String> {

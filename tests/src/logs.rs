@@ -1,5 +1,6 @@
 //! Reads a node's JSON log. An unexpected warning or error fails the test that caused it.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -38,6 +39,17 @@ pub fn with_code(log: &Path, code: &str) -> Vec<Value> {
     read(log).lines().filter_map(|line| serde_json::from_str(line).ok()).filter(has_code).collect()
 }
 
+/// Counts the entries of a log by their code.
+pub fn count_codes(log: &Path) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    for entry in read(log).lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
+        if let Some(code) = entry["code"].as_str() {
+            *counts.entry(code.to_owned()).or_default() += 1;
+        }
+    }
+    counts
+}
+
 fn read(log: &Path) -> String {
     String::from_utf8_lossy(&fs::read(log).unwrap_or_default()).into_owned()
 }
@@ -58,7 +70,15 @@ fn is_unexpected(line: &str, allowed: &[&str]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{ANY_CODE, is_unexpected};
+    use super::{ANY_CODE, BTreeMap, count_codes, is_unexpected};
+
+    #[test]
+    fn entries_are_counted_by_code() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let lines = [r#"{"code":"a"}"#, r#"{"code":"b"}"#, r#"{"message":"a"}"#, "not JSON", r#"{"code":"a"}"#];
+        std::fs::write(log.path(), lines.join("\n")).unwrap();
+        assert_eq!(count_codes(log.path()), BTreeMap::from([("a".to_owned(), 2), ("b".to_owned(), 1)]));
+    }
 
     #[test]
     fn panics_errors_and_unlisted_warnings_are_unexpected() {

@@ -56,6 +56,14 @@ fn unlisted_skip_fails_and_is_named() {
 }
 
 #[test]
+fn always_allowed_warnings_are_counted_and_do_not_fail() {
+    let warnings = "quorum_lost 2 first\nquorum_lost 1 first\ndisk_stalled 1 first\nquorum_lost 4 second\n";
+    let (has_passed, text) = summarize(&[FAULTS_PASSED, ("warnings", warnings)]);
+    assert!(has_passed && text.contains("quorum_lost: 7 logged, tests affected: 2\n"), "{text}");
+    assert!(text.contains("disk_stalled: 1 logged, tests affected: 1\n"), "{text}");
+}
+
+#[test]
 fn failure_message_is_repeated() {
     let log = "noise\nfailures:\n\nthread 'culprit' panicked at a.rs:1:1:\nthe tag is stale\ntest result: FAILED.\n";
     let (_, text) = summarize(&[FAULTS_PASSED, ("tests.result", "101 5\n"), ("tests.log", log)]);
