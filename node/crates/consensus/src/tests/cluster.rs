@@ -21,7 +21,7 @@ use state::view::Freshness;
 use state::{Command, wire};
 use tokio::task::JoinSet;
 
-use crate::tests::support::network::{PeerClient, ProposeResponse};
+use crate::tests::support::network::{PeerClient, ProposeResponse, vote_request};
 use crate::tests::support::{TIMEOUT, TestNode, cluster, leader, origin, until};
 use crate::{AppliedProposal, DivergenceStatus, ProposeError, ReadConsistency, ReadError, TransferError};
 
@@ -265,13 +265,13 @@ async fn vote_lease_survives_restart() {
         let before_start = runtime::clock::now();
         nodes[at].start().await;
         let client = PeerClient::for_node(&nodes[at]);
-        responses = (client.would_vote_for(other).await, client.would_vote_for(old).await);
+        responses = (client.votes(vote_request(other)).await, client.votes(vote_request(old)).await);
         before_start.elapsed() < std::time::Duration::from_secs(4)
     })
     .await;
     assert_eq!(responses, (None, Some(true)), "only the previous leader may get a vote");
     let client = PeerClient::for_node(&nodes[at]);
-    until("the vote lease expires", async || client.would_vote_for(other).await == Some(true)).await;
+    until("the vote lease expires", async || client.would_vote_for(other).await.is_some()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

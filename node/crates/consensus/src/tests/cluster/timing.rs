@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use openraft::async_runtime::watch::WatchReceiver as _;
+use proto::raft as pb;
 use runtime::clock::{self, Instant};
 use state::command::ConsensusChange;
 use state::rows::TimingSetting;
 
 use super::*;
 use crate::Profile;
+use crate::raft::wire::vote_to_wire;
 use crate::tests::support::cluster_with;
 
 const LONG_LEASE: Duration = Duration::from_secs(3);
@@ -44,6 +47,32 @@ async fn vote_lease_survives_shorter_timing() {
     let (follower, granted_at) = follower_with_old_lease(root.path()).await;
     await_vote(&follower).await;
     assert!(granted_at.elapsed() >= LONG_LEASE, "voted after {:?}", granted_at.elapsed());
+}
+
+/// A request of node 9, to which `from` has transferred leadership. An older release does not name `from`.
+fn transfer_vote(from: Option<pb::Vote>) -> pb::VoteRequest {
+    pb::VoteRequest { leadership_transfer: true, transfer_from: from, ..vote_request(NodeId(9)) }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn vote_lease_survives_a_transfer_by_another_leader() {
+    let root = tempfile::tempdir().unwrap();
+    let (follower, granted_at) = follower_with_old_lease(root.path()).await;
+    let client = PeerClient::for_node(&follower);
+    let request = transfer_vote(Some(pb::Vote { term: 1, node: 8, committed: true }));
+    until("the vote lease expires", async || client.votes(request).await == Some(true)).await;
+    assert!(granted_at.elapsed() >= LONG_LEASE, "voted after {:?}", granted_at.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transfer_overrides_the_lease_of_its_own_leader() {
+    for is_named in [true, false] {
+        let root = tempfile::tempdir().unwrap();
+        let (follower, _) = follower_with_old_lease(root.path()).await;
+        let leader = vote_to_wire(&follower.handle().member().raft.metrics().borrow_watched().vote);
+        let granted = PeerClient::for_node(&follower).votes(transfer_vote(is_named.then_some(leader))).await;
+        assert_eq!(granted, Some(true), "named: {is_named}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

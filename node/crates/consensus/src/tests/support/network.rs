@@ -28,6 +28,13 @@ pub(crate) enum ProposeResponse {
     Unknown,
 }
 
+/// A request for a later term, from a candidate with a complete log.
+pub(crate) fn vote_request(candidate: NodeId) -> pb::VoteRequest {
+    let vote = pb::Vote { term: 1_000_000, node: candidate.0, committed: false };
+    let last = pb::LogId { term: 999_999, node: candidate.0, index: 1_000_000 };
+    pb::VoteRequest { vote: Some(vote), last: Some(last), ..pb::VoteRequest::default() }
+}
+
 #[derive(Clone)]
 pub(crate) struct PeerClient {
     client: MetadataClient<Channel>,
@@ -46,13 +53,22 @@ impl PeerClient {
 
     /// Sends a pre-vote for a later term. Returns whether it was granted, or `None` if the call failed.
     pub(crate) async fn would_vote_for(&self, candidate: NodeId) -> Option<bool> {
-        let vote = pb::Vote { term: 1_000_000, node: candidate.0, committed: false };
-        let last = pb::LogId { term: 1_000_000, node: candidate.0, index: 1_000_000 };
-        let message = pb::VoteRequest { vote: Some(vote), last: Some(last), ..pb::VoteRequest::default() };
-        let mut request = tonic::Request::new(message);
-        request.metadata_mut().insert("longshore-cluster", self.header.clone());
+        let request = self.with_header(vote_request(candidate));
         let reply = tokio::time::timeout(RESPONSE_TIMEOUT, self.client.clone().pre_vote(request)).await.ok()?;
         reply.ok().map(|reply| reply.into_inner().granted)
+    }
+
+    /// The same for a real vote.
+    pub(crate) async fn votes(&self, message: pb::VoteRequest) -> Option<bool> {
+        let request = self.with_header(message);
+        let reply = tokio::time::timeout(RESPONSE_TIMEOUT, self.client.clone().vote(request)).await.ok()?;
+        reply.ok().map(|reply| reply.into_inner().granted)
+    }
+
+    fn with_header<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert("longshore-cluster", self.header.clone());
+        request
     }
 
     /// Forwards a proposal, as a follower would.
