@@ -47,23 +47,21 @@ fn flapping_holder_delays_writes_once() {
 }
 
 /// Plans that restart a holder during writes, and expect no delay. The seeds vary the time between two heartbeats.
-///
-/// The downtime exceeds the lease. A node that is back sooner can get a new lease while replication to it still backs
-/// off, and a write then waits for the rest of that backoff.
-fn restart_plans(is_graceful: bool) -> impl Iterator<Item = Plan> {
+fn restart_plans(is_graceful: bool, is_immediate: bool) -> impl Iterator<Item = Plan> {
     let profiles = [(Profile::Lan, 800), (Profile::Auto, 800), (Profile::Wan, 3_000)];
     (1..=12).zip(profiles.into_iter().cycle()).map(move |(seed, (profile, lease_ms))| {
         let mut plan = Plan { write_percent: 0, ..Plan::without_faults(3, seed) };
         plan.set_profile(profile);
         plan.add(0, 1_500 + lease_ms * 2, Event::ExpectNoDelay);
-        plan.add(100 + seed * 37, lease_ms * 3 / 2, Event::Stop { host: HOLDER, is_graceful });
+        let downtime_ms = if is_immediate { 0 } else { lease_ms * 3 / 2 };
+        plan.add(100 + seed * 37, downtime_ms, Event::Stop { host: HOLDER, is_graceful });
         plan
     })
 }
 
 #[test]
 fn graceful_restart_delays_no_write() {
-    for plan in restart_plans(true) {
+    for plan in restart_plans(true, true).chain(restart_plans(true, false)) {
         let outcome = assert_passes(&plan);
         assert!(outcome.crashes == 1 && outcome.writes > 10, "seed {}: {outcome:?}", plan.seed);
     }
@@ -72,7 +70,7 @@ fn graceful_restart_delays_no_write() {
 /// The control for the test above.
 #[test]
 fn forced_restart_delays_a_write() {
-    for plan in restart_plans(false) {
+    for plan in restart_plans(false, false) {
         let violation = run_isolated(&plan, false).violation.unwrap_or_default();
         assert!(violation.starts_with("a write was delayed"), "seed {}: {violation:?}", plan.seed);
     }

@@ -27,6 +27,7 @@ struct Gate {
     node: NodeId,
     leader: Arc<OnceLock<LeaderId>>,
     replies: Replies,
+    _open_stream: Arc<()>,
     has_ended: bool,
     held: VecDeque<LogId>,
 }
@@ -39,7 +40,8 @@ pub(crate) fn wrap(
     leader: Arc<OnceLock<LeaderId>>,
 ) -> Replies {
     let changed = leases.changed.subscribe();
-    let gate = Gate { leases, changed, node, leader, replies, has_ended: false, held: VecDeque::new() };
+    let _open_stream = leases.grantor().open_stream(node);
+    let gate = Gate { leases, changed, node, leader, replies, _open_stream, has_ended: false, held: VecDeque::new() };
     Box::pin(futures_util::stream::unfold(gate, |mut gate| async move { Some((gate.next().await?, gate)) }))
 }
 

@@ -3,6 +3,7 @@
 mod ack_times;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use domain::NodeId;
@@ -85,6 +86,8 @@ pub(crate) struct Grantor {
     pub(crate) succession: Succession,
     term: Term,
     suspensions: BTreeMap<NodeId, Suspension>,
+    /// The latest append stream to each node.
+    streams: BTreeMap<NodeId, Weak<()>>,
 }
 
 impl Term {
@@ -100,7 +103,19 @@ impl Term {
 
 impl Grantor {
     pub(super) fn new(now: Instant) -> Self {
-        Grantor { succession: Succession::new(now), term: Term::default(), suspensions: BTreeMap::new() }
+        Grantor {
+            succession: Succession::new(now),
+            term: Term::default(),
+            suspensions: BTreeMap::new(),
+            streams: BTreeMap::new(),
+        }
+    }
+
+    /// Records an append stream, which counts as open until the result is dropped.
+    pub(super) fn open_stream(&mut self, node: NodeId) -> Arc<()> {
+        let stream = Arc::new(());
+        self.streams.insert(node, Arc::downgrade(&stream));
+        stream
     }
 
     /// Brings the table to the term of `leader` and to the time `now`. Returns false for an earlier term.
@@ -155,6 +170,7 @@ impl Grantor {
         }
         self.term.followers.retain(|node, follower| policy.members.contains(node) || follower.is_holder(now));
         self.suspensions.retain(|node, _| policy.members.contains(node));
+        self.streams.retain(|node, _| policy.members.contains(node));
         self.term.policy = policy;
     }
 
@@ -233,7 +249,10 @@ impl Grantor {
         } else if let Some(remaining) = suspended {
             Some(LeaseState::Suspended { remaining })
         } else {
-            (follower.matched == 0 || term.is_lagging(follower, now)).then_some(LeaseState::Lagging)
+            // Heartbeats reach a restarted node before appends do. With a new lease, it would delay writes until then.
+            let is_reconnecting =
+                !follower.is_holder(now) && self.streams.get(&node).is_some_and(|stream| stream.strong_count() == 0);
+            (follower.matched == 0 || is_reconnecting || term.is_lagging(follower, now)).then_some(LeaseState::Lagging)
         }
     }
 
