@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
+use heck::ToSnakeCase as _;
 use protox::prost_reflect::prost_types::FileDescriptorSet;
 use protox::prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
 use tonic_prost_build::Builder;
@@ -31,12 +32,26 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     files.sort();
     let descriptors = protox::compile(&files, [root])?;
+    std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("dispatch.rs"), dispatch_function(&descriptors))?;
     // Generate `Bytes` fields, so that payloads are shared instead of copied.
     let builder = tonic_prost_build::configure().bytes(".").build_transport(true);
     // Sorted maps always encode to the same bytes, which the deterministic simulation needs.
     let builder = builder.btree_map(".");
     derive_serde(builder, &descriptors).compile_fds(descriptors)?;
     Ok(())
+}
+
+/// The source of `unary::dispatch`.
+fn dispatch_function(descriptors: &FileDescriptorSet) -> String {
+    let files = descriptors.file.iter().filter(|file| file.package() == ADMIN_PACKAGE);
+    let methods = files.flat_map(|file| &file.service).flat_map(|service| &service.method);
+    let unary = methods.filter(|method| !method.client_streaming() && !method.server_streaming());
+    let arm = |name: &str| format!("{name:?} => call(request, |request| service.{}(request)),\n", name.to_snake_case());
+    let arms: String = unary.map(|method| arm(method.name())).collect();
+    format!(
+        r#"pub fn dispatch<'a>(service: &'a impl Admin, method: &str, request: Request<Bytes>)
+            -> Result<Reply<'a, Bytes>, Status> {{ match method {{ {arms} _ => Err(Status::unimplemented("")) }} }}"#
+    )
 }
 
 /// Derives `Deserialize` for admin requests and `Serialize` for admin responses, including the messages in them.

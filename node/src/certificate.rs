@@ -116,7 +116,7 @@ impl Certificate {
     /// Reloads from the paths that were configured at startup, and reports a failure as an error in the config `file`.
     pub async fn reload_for_config(&self, file: &Path) -> Result<(), ConfigErrors> {
         let certificate = self.clone();
-        let reloaded = tokio::task::spawn_blocking(move || certificate.reload()).await;
+        let reloaded = runtime::spawn_blocking(move || certificate.reload()).await;
         let reloaded = reloaded.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
         let file = file.display().to_string();
         reloaded.map(|_is_new| ()).map_err(|problem| {
@@ -131,7 +131,7 @@ impl Certificate {
         let mut last_error = String::new();
         while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
             let certificate = self.clone();
-            match tokio::task::spawn_blocking(move || certificate.reload()).await {
+            match runtime::spawn_blocking(move || certificate.reload()).await {
                 Ok(Ok(false)) => last_error.clear(),
                 Ok(Ok(true)) => {
                     last_error.clear();

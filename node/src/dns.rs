@@ -384,7 +384,7 @@ impl DnsServer {
                 Some(())
             };
             let (dns_server, task_services) = (self.clone(), Arc::clone(&services));
-            tokio::task::spawn_blocking(move || dns_server.refresh(&task_services)).await.ok();
+            runtime::spawn_blocking(move || dns_server.refresh(&task_services)).await.ok();
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
                 Some(()) = aliases_changed => {}

@@ -4,6 +4,8 @@ pub(crate) mod auth;
 pub(crate) mod connections;
 mod errors;
 mod roles;
+mod routes;
 mod service;
 
+pub(crate) use routes::admin_routes;
 pub use service::AdminService;

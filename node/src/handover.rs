@@ -24,7 +24,7 @@ pub(crate) async fn wait(metadata: &consensus::Handle, limit: Duration) {
     let mut has_logged = false;
     while metadata.quorum().has_quorum {
         let task_metadata = metadata.clone();
-        let needed = tokio::task::spawn_blocking(move || has_unreplicated_blobs(&task_metadata)).await;
+        let needed = runtime::spawn_blocking(move || has_unreplicated_blobs(&task_metadata)).await;
         match needed.map_err(|error| error.to_string()).and_then(|scan| scan.map_err(|error| error.to_string())) {
             Ok(true) => {}
             Ok(false) if has_logged => {

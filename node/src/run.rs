@@ -9,7 +9,6 @@ use std::time::Duration;
 use axum::Router;
 use consensus::{SealKeys, bootstrap};
 use futures_util::FutureExt as _;
-use proto::admin::admin_server::AdminServer;
 use runtime::{TaskKind, Tasks};
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
@@ -20,9 +19,9 @@ use crate::arguments::{Arguments, NodeCommand, RunOptions};
 use crate::certificate::Certificate;
 use crate::config::{self, Config, ConfigChanges, LoadMode, Source};
 use crate::dns::Sockets;
-use crate::grpc::AdminService;
 use crate::grpc::auth::{self, with_authorization};
 use crate::grpc::connections::{self, Acceptor, Connections};
+use crate::grpc::{AdminService, admin_routes};
 use crate::node_admin::status::{monitor_cluster, watch_regions};
 use crate::output::{CommandResult, fail};
 use crate::server::Server;
@@ -232,8 +231,8 @@ fn serve_metrics(groups: &TaskGroups, metrics: TcpListener, routes: Router) {
 
 fn serve_peers(server: &Arc<Server>, groups: &TaskGroups, peers: TcpListener) {
     let (stream_window, connection_window) = server.config().raft.profile.windows();
-    let admin = tonic::service::Routes::new(AdminServer::new(AdminService(Arc::clone(server))));
-    let routes = http::propagate_request_id(admin.into_axum_router().fallback_service(server.peer_routes.clone()));
+    let admin = admin_routes(AdminService(Arc::clone(server)));
+    let routes = http::propagate_request_id(admin.fallback_service(server.peer_routes.clone()));
     let routes = telemetry::trace_peer_calls(routes);
     let routes = with_authorization(routes, Arc::clone(server));
     let shutdown = groups.peers.clone();

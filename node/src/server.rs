@@ -141,7 +141,7 @@ impl Server {
         let _lock = self.reload_lock.lock().await;
         let source = self.source.clone();
         // The file may be on a slow disk.
-        let read = tokio::task::spawn_blocking(move || Config::load(&source, LoadMode::Reload)).await;
+        let read = runtime::spawn_blocking(move || Config::load(&source, LoadMode::Reload)).await;
         let newer = read.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?.config;
         if let Some(certificate) = &self.certificate {
             certificate.reload_for_config(self.source.name()).await?;

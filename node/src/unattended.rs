@@ -78,7 +78,7 @@ pub(crate) async fn run(server: Arc<Server>) {
 async fn join(server: &Arc<Server>, node: &NewNode) -> Result<(), Obstacle> {
     let config = server.config();
     let file = config.bootstrap.token_file.clone();
-    let read = tokio::task::spawn_blocking(move || file.as_deref().map(read_token).transpose()).await;
+    let read = runtime::spawn_blocking(move || file.as_deref().map(read_token).transpose()).await;
     let token = read.map_err(|error| Obstacle::Blocked(error.to_string()))??;
     let options = JoinOptions { replace: None, witness: config.bootstrap.witness, token };
     let mut reasons = Vec::new();

@@ -51,3 +51,5 @@ pub mod raft {
 pub mod sessions {
     tonic::include_proto!("longshore.sessions.v1");
 }
+#[cfg(feature = "services")]
+pub mod unary;

@@ -81,7 +81,7 @@ impl AcmeClient {
 
     async fn account(&mut self, directory: &str, retry_after: &RetryAfter) -> Result<Account, Error> {
         let ca_bundle = self.authorities.clone();
-        let client = tokio::task::spawn_blocking(move || Client::trusting_or_system(&ca_bundle, Protocol::Http1)).await;
+        let client = runtime::spawn_blocking(move || Client::trusting_or_system(&ca_bundle, Protocol::Http1)).await;
         let client = client.map_err(|error| Error::Other(error.into()))?.map_err(|error| Error::Other(error.into()))?;
         let builder = Account::builder_with_http(Box::new(Http(WebClient::new(Some(client)), retry_after.clone())));
         // If this version of the library cannot parse the credentials, register a new account.

@@ -18,7 +18,7 @@ pub(super) async fn watch_file(dns_server: DnsServer, path: PathBuf) {
             tokio::fs::metadata(&path).await.ok().map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()));
         if last_version.replace(version) != Some(version) {
             let path = path.clone();
-            let read = tokio::task::spawn_blocking(move || read_countries(&path)).await;
+            let read = runtime::spawn_blocking(move || read_countries(&path)).await;
             match read.unwrap_or_else(|error| Err(error.to_string())) {
                 Ok(prefix_map) => {
                     dns_server.0.countries.set(Arc::new(prefix_map));

@@ -52,7 +52,7 @@ impl Sockets {
         // On a dedicated blocking thread a query costs two system calls and never queues behind blob transfers.
         tasks.spawn_fallible(TaskKind::Listener, "dns over udp", async move {
             let _cancel_on_drop = cancel.clone().drop_guard();
-            tokio::task::spawn_blocking(move || serve_udp(&socket, &udp_server, &cancel)).await
+            runtime::spawn_blocking(move || serve_udp(&socket, &udp_server, &cancel)).await
         });
         tasks.spawn(TaskKind::Listener, "dns over tcp", serve_tcp(self.tcp, dns_server.clone(), tasks.clone()));
     }

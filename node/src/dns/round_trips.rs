@@ -61,7 +61,7 @@ pub(super) async fn measure(dns_server: DnsServer, local_region: RegionId, liste
     for sample in 1.. {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         let samples =
-            tokio::task::spawn_blocking(move || clients(listener)).await.unwrap_or_else(|error| Err(error.into()));
+            runtime::spawn_blocking(move || clients(listener)).await.unwrap_or_else(|error| Err(error.into()));
         if let (Err(error), false) = (&samples, has_failed) {
             tracing::info!(%error, "cannot measure client round-trip times on this system");
         }

@@ -36,7 +36,7 @@ pub(super) async fn encode(mut response: Response<Body>, is_wanted: bool) -> Htt
     }
     let (mut parts, body) = response.into_parts();
     let plain = axum::body::to_bytes(body, usize::MAX).await.map_err(|error| ApiError::internal(&error))?;
-    let compressing = tokio::task::spawn_blocking(move || {
+    let compressing = runtime::spawn_blocking(move || {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::new(3));
         encoder.write_all(&plain).and_then(|()| encoder.finish())
     });

@@ -66,7 +66,7 @@ impl Traces {
     /// Exports the queued spans, for at most two seconds.
     pub async fn flush(self) {
         let Some(provider) = self.0 else { return };
-        let flushing = tokio::task::spawn_blocking(move || provider.shutdown_with_timeout(FLUSH_TIMEOUT));
+        let flushing = runtime::spawn_blocking(move || provider.shutdown_with_timeout(FLUSH_TIMEOUT));
         // The SDK's own timeout does not cover the wait for its thread to exit.
         if !matches!(tokio::time::timeout(FLUSH_TIMEOUT, flushing).await, Ok(Ok(Ok(())))) {
             tracing::warn!(code = "trace_spans_dropped", "the OTLP receiver did not take the last spans in time");

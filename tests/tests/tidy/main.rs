@@ -151,6 +151,7 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("prometheus-client", &["node"]),
     ("prost", &["proto", "state", "consensus", "replication", "node", "tests"]),
     ("protox", &["proto"]),
+    ("heck", &["proto"]),
     ("quick-xml", &["blobs"]),
     ("rcgen", &["tls", "tests"]),
     ("redb", &["kv"]),
@@ -186,6 +187,7 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
 /// Library paths, and the file path prefixes under which they may appear.
 const RESTRICTED_PATHS: &[(&str, &[&str])] = &[
     ("openraft::", &["node/crates/consensus/"]),
+    ("task::spawn_blocking", &["node/crates/runtime/", "cluster-cli/", "jepsen/"]),
     ("redb::", &["node/crates/kv/src/database"]),
     ("sled::", &["node/crates/kv/src/cache"]),
     ("object_store::", &["node/crates/blobs/"]),

@@ -122,7 +122,7 @@ pub async fn show(services: &Services, request: AuditRequest) -> Result<AuditRes
             Err(_) => services.metadata.local_view()?,
         };
         let task_filter = filter.clone();
-        let result = tokio::task::spawn_blocking(move || {
+        let result = runtime::spawn_blocking(move || {
             Ok::<_, Error>((task_filter.scan(&view, from, RESPONSE_RECORDS_MAX)?, view.audit_chain()?))
         });
         let (result, chain) = result.await??;

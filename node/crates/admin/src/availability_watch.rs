@@ -81,5 +81,5 @@ async fn step(services: &Services) -> Result<(), Error> {
         }
         Ok(())
     };
-    tokio::task::spawn_blocking(run).await?
+    runtime::spawn_blocking(run).await?
 }

@@ -196,7 +196,7 @@ pub async fn show(services: &Services) -> Result<ShowWebhooksResponse, Error> {
     let all = move || {
         WebhookStatus::list(&view)?.into_iter().map(|item| webhook_to_api(&view, item)).collect::<Result<_, _>>()
     };
-    let webhooks = tokio::task::spawn_blocking(all).await?;
+    let webhooks = runtime::spawn_blocking(all).await?;
     Ok(ShowWebhooksResponse { webhooks: webhooks? })
 }
 

@@ -77,5 +77,5 @@ async fn plan(services: &Services, options: &Arc<Options>) -> Result<(Plan, Owne
         Err(_) => services.metadata.local_view()?,
     };
     let (options, directory) = (Arc::clone(options), services.exports.directory.clone());
-    tokio::task::spawn_blocking(move || Ok((Plan::build(&view, &options, &directory)?, slot))).await?
+    runtime::spawn_blocking(move || Ok((Plan::build(&view, &options, &directory)?, slot))).await?
 }

@@ -36,7 +36,7 @@ pub async fn status(services: &Services, request: ImageStatusRequest) -> Result<
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
     let nodes = view.nodes()?;
     let regions = view.regions()?;
-    let reading = tokio::task::spawn_blocking(move || read_status(&view, &conditions, &repository, &reference));
+    let reading = runtime::spawn_blocking(move || read_status(&view, &conditions, &repository, &reference));
     let (mut response, blobs) = reading.await??;
     let mut queries = Vec::new();
     for (status, region) in response.regions.iter_mut().zip(regions) {

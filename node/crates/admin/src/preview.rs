@@ -15,9 +15,9 @@ use std::time::Duration;
 use consensus::ReadConsistency;
 use futures_util::future::join_all;
 pub use proto::admin::{PreviewChangeRequest, PreviewChangeResponse};
+use runtime::spawn_blocking;
 use state::command::TrashChange;
 use state::rows::Node;
-use tokio::task::spawn_blocking;
 
 use self::scan::Findings;
 use crate::error::Error;

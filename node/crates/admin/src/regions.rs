@@ -94,7 +94,7 @@ async fn scan_replicas(
         let scope = Scope { region, unreachable: &unreachable, find_sole_replicas: &find };
         scan_batch(|| metadata.local_view(), &scope, cursor, clock::now() + limit)
     };
-    Ok(LeaveResponse { uncounted, ..tokio::task::spawn_blocking(scan).await?? })
+    Ok(LeaveResponse { uncounted, ..runtime::spawn_blocking(scan).await?? })
 }
 
 /// Rejects a decommission that would leave no reachable majority of voters. This also applies with `--force`: if the

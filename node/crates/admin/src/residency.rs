@@ -54,7 +54,7 @@ pub async fn locate(services: &Services, request: LocateRequest) -> Result<Locat
         let endpoints = nodes.into_iter().map(|node| node.peer_address).collect();
         Ok(LocateResponse { is_outside: !regions.contains(&own), endpoints })
     };
-    tokio::task::spawn_blocking(find).await?
+    runtime::spawn_blocking(find).await?
 }
 
 /// Refuses an export that would take blobs out of a strict zone. An incomplete export may skip those of nested zones.
@@ -83,7 +83,7 @@ pub(crate) async fn check_export(
         }
         Err(Error::precondition(outside.reason, &hint))
     };
-    tokio::task::spawn_blocking(check).await?
+    runtime::spawn_blocking(check).await?
 }
 
 /// This node's temporary copies and, on the leader, all replicas and buckets outside a strict zone.

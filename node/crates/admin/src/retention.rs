@@ -5,11 +5,11 @@ use std::time::Duration;
 use consensus::{Origin, ProposeError, ReadConsistency};
 use domain::{Digest, RepositoryName, Revision};
 use runtime::clock;
+use runtime::spawn_blocking;
 use state::command::{Command, SetPolicy};
 use state::rows::{Policy, Quota, QuotaRow, Removal, RemovedItem, Retention, Usage};
 use state::view::forecast::{ForecastItem, NextRun};
 use state::view::{Error as StateError, View};
-use tokio::task::spawn_blocking;
 
 use crate::audit::record_action;
 use crate::error::Error;

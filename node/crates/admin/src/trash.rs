@@ -126,7 +126,7 @@ pub async fn purge(services: &Services, origin: Origin, request: PurgeTrashReque
 
 pub async fn list(services: &Services, request: ListTrashRequest) -> Result<ListTrashResponse, Error> {
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
-    tokio::task::spawn_blocking(move || page(&view, &Visibility::all(), &request)).await?
+    runtime::spawn_blocking(move || page(&view, &Visibility::all(), &request)).await?
 }
 
 pub async fn show_operation(services: &Services, request: ShowTrashOperationRequest) -> OperationResult {
@@ -171,7 +171,7 @@ async fn run(services: &Services, origin: Origin, target: &Target, change: Trash
         let (revision, first) = propose(services, with_dry_run(origin.clone(), true), target, change.clone()).await?;
         if first.job.is_some() {
             let view = services.metadata.local_view()?;
-            let preview = tokio::task::spawn_blocking(move || view.preview_trash_job(action, &repository, since));
+            let preview = runtime::spawn_blocking(move || view.preview_trash_job(action, &repository, since));
             let report = preview.await??.map_err(|refusal| explain(services, target, refusal))?;
             if is_dry_run {
                 return Ok(target.describe(revision, report, true));

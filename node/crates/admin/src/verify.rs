@@ -96,7 +96,7 @@ pub async fn verify(services: &Services, request: VerifyRequest) -> Result<Verif
     loop {
         let (metadata, prefix) = (services.metadata.clone(), prefix.clone());
         // Open a new view for each page, because a long-lived view pins pages of the state file.
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = runtime::spawn_blocking(move || {
             let view = metadata.local_view()?;
             Ok::<_, Error>((view.revision().0, read_page(&view, &prefix, &cursor, deep)?))
         });

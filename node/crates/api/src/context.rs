@@ -169,6 +169,6 @@ impl Context {
         scan: impl FnOnce(&Context) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let context = self.clone();
-        tokio::task::spawn_blocking(move || scan(&context)).await?
+        runtime::spawn_blocking(move || scan(&context)).await?
     }
 }

@@ -124,7 +124,7 @@ impl OidcVerifier {
             return Ok(https.clone());
         }
         let pem = ca_pem.to_owned();
-        let client = tokio::task::spawn_blocking(move || Client::trusting_and_system(pem.as_bytes(), Protocol::Http1));
+        let client = runtime::spawn_blocking(move || Client::trusting_and_system(pem.as_bytes(), Protocol::Http1));
         let client = client.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         let https = HttpsClient::new(client).with_forbidden_addresses(self.fetcher.is_forbidden);
         let mut clients = self.private_clients.lock();
@@ -243,7 +243,7 @@ impl KeyFetcher {
 
     async fn connect(&self) -> Result<HttpsClient, String> {
         let ca_file = self.ca_file.clone();
-        let client = tokio::task::spawn_blocking(move || match ca_file {
+        let client = runtime::spawn_blocking(move || match ca_file {
             Some(file) => {
                 let pem = std::fs::read(&file).map_err(|error| format!("{}: {error}", file.display()))?;
                 Client::trusting_and_system(&pem, Protocol::Http1)

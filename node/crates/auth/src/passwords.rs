@@ -121,7 +121,7 @@ impl PasswordVerifier {
         let stored = stored.filter(StoredCredential::is_slow_to_verify).map(|stored| stored.0.to_owned());
         let (this, secret) = (self.clone(), secret.to_owned());
         // The task outlives a disconnect, and holds the lock and the permit until it has recorded the result.
-        let task = tokio::task::spawn_blocking(move || {
+        let task = runtime::spawn_blocking(move || {
             let _guards = (address_guard, permit);
             // Another address may have tried the same password in the meantime.
             let is_correct =

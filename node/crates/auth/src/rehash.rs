@@ -32,7 +32,7 @@ impl Rehasher {
         let (name, before) = (account.name.clone(), account.credential.clone());
         let (registry, password) = (self.registry.clone(), password.to_owned());
         self.tasks.spawn(TaskKind::Worker, "password rehash", async move {
-            let Ok(after) = tokio::task::spawn_blocking(move || hash_password(&password)).await else { return };
+            let Ok(after) = runtime::spawn_blocking(move || hash_password(&password)).await else { return };
             let change = AuthChange::RehashPassword { name, before, after };
             if let Err(error) = registry.change_permissions(consensus::Origin::system(), change).await {
                 tracing::debug!(%error, "failed to replace an imported password hash");

@@ -12,6 +12,6 @@ pub(crate) async fn read<T: Send + 'static>(
     view: View,
     work: impl FnOnce(&View) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let result = tokio::task::spawn_blocking(move || work(&view)).await;
+    let result = runtime::spawn_blocking(move || work(&view)).await;
     result.map_err(|error| Error { detail: error.to_string() })?
 }

@@ -109,7 +109,7 @@ impl Sender {
         let keys = secrets.keys.iter().map(|text| WebhookKey::parse(text)).collect::<Option<_>>();
         let keys = keys.ok_or_else(|| misconfigured("a signing secret is malformed".to_owned()))?;
         let (ca_bundle, is_encrypted) = (secrets.authorities.clone(), target.is_encrypted);
-        let client = tokio::task::spawn_blocking(move || {
+        let client = runtime::spawn_blocking(move || {
             is_encrypted.then(|| Client::trusting_or_system(&ca_bundle, Protocol::Http1)).transpose()
         });
         let client = client.await.map_err(|error| misconfigured(error.to_string()))?;

@@ -66,6 +66,6 @@ impl Services {
         work: impl FnOnce(&View) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let view = self.reads.local_view()?;
-        tokio::task::spawn_blocking(move || work(&view)).await.map_err(|error| Error { detail: error.to_string() })?
+        runtime::spawn_blocking(move || work(&view)).await.map_err(|error| Error { detail: error.to_string() })?
     }
 }

@@ -41,7 +41,7 @@ impl Context {
         work: impl FnOnce(&View) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let view = self.reads.local_view()?;
-        let result = tokio::task::spawn_blocking(move || work(&view)).await;
+        let result = runtime::spawn_blocking(move || work(&view)).await;
         result.map_err(|error| view::Error { detail: error.to_string() })?
     }
 

@@ -92,7 +92,7 @@ impl Residency {
         }
         let view = self.reads.local_view()?;
         let repository = repository.clone();
-        let check = tokio::task::spawn_blocking(move || view.may_link(&zones, &repository, digest));
+        let check = runtime::spawn_blocking(move || view.may_link(&zones, &repository, digest));
         check.await.map_err(|error| Error { detail: error.to_string() })?
     }
 

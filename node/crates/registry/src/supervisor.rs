@@ -79,5 +79,5 @@ pub async fn run<S: Scheduler>(reads: consensus::Reads, mut scheduler: S) {
 async fn load<S: Scheduler>(reads: &consensus::Reads) -> Result<Vec<S::Job>, Error> {
     let view = reads.local_view()?;
     let load: fn(&View) -> Result<Vec<S::Job>, Error> = S::load;
-    tokio::task::spawn_blocking(move || load(&view)).await.map_err(|error| Error { detail: error.to_string() })?
+    runtime::spawn_blocking(move || load(&view)).await.map_err(|error| Error { detail: error.to_string() })?
 }

@@ -267,7 +267,7 @@ impl DurabilityWaiter {
     /// Returns `None` if the state is unreadable.
     async fn shortfall(&self, pending: Vec<Digest>, requirement: &DurabilityRequirement) -> Option<Shortfall> {
         let (cluster, requirement) = (self.fetcher.context.cluster.clone(), requirement.clone());
-        tokio::task::spawn_blocking(move || cluster.shortfall(&pending, &requirement)).await.ok()?.ok()
+        runtime::spawn_blocking(move || cluster.shortfall(&pending, &requirement)).await.ok()?.ok()
     }
 }
 

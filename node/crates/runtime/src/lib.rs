@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! tasks                   spawning, supervision and graceful shutdown
+//! blocking                short blocking work
 //! correlation             the request id of the current task
 //! trace                   the spans of sampled requests
 //! backoff, threads        retry delays; thread pools with stall detection
@@ -14,6 +15,7 @@
 //! ```
 
 pub mod backoff;
+mod blocking;
 pub mod clock;
 pub mod correlation;
 pub mod histogram;
@@ -25,6 +27,7 @@ pub mod threads;
 pub mod trace;
 
 pub use backoff::Backoff;
+pub use blocking::spawn_blocking;
 pub use histogram::DurationHistogram;
 pub use tasks::{TaskKind, Tasks};
 pub use threads::ThreadPool;

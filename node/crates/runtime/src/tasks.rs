@@ -1,4 +1,6 @@
 //! Spawns and supervises async tasks, and coordinates their graceful shutdown.
+//!
+//! Futures are boxed before they reach tokio, which would otherwise compile its task machinery for each of them.
 
 use std::any::Any;
 use std::fmt;
@@ -52,6 +54,8 @@ struct Shared {
     restarts: AtomicU64,
 }
 
+type StartWorker = Box<dyn Fn() -> BoxFuture<'static, ()> + Send>;
+
 /// The delay before a panicked worker restarts. It doubles with each consecutive panic.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Consecutive panics that stop the node.
@@ -66,11 +70,15 @@ impl Tasks {
 
     /// Spawns a task, which should end soon after [`Tasks::cancelled`]. A panic is logged, and stops the node if `kind`
     /// requires it.
-    #[expect(clippy::disallowed_methods, reason = "this is the one place that spawns")]
     pub fn spawn<F>(&self, kind: TaskKind, name: &'static str, future: F) -> JoinHandle<()>
     where
         F: Future<Output = ()> + Send + 'static,
     {
+        self.spawn_boxed(kind, name, Box::pin(future))
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "this is the one place that spawns")]
+    fn spawn_boxed(&self, kind: TaskKind, name: &'static str, future: BoxFuture<'static, ()>) -> JoinHandle<()> {
         tokio::spawn(self.track(kind, name, future).map(drop))
     }
 
@@ -86,16 +94,16 @@ impl Tasks {
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        SpawnOnDrop(Some(Box::pin(self.track(kind, name, work))))
+        SpawnOnDrop(Some(Box::pin(self.track(kind, name, Box::pin(work)))))
     }
 
     /// Wraps `work` so that shutdown waits for it, it keeps the current request id, and a panic is reported.
-    fn track<F: Future>(
+    fn track<T>(
         &self,
         kind: TaskKind,
         name: &'static str,
-        work: F,
-    ) -> impl Future<Output = Option<F::Output>> + use<F> {
+        work: BoxFuture<'static, T>,
+    ) -> impl Future<Output = Option<T>> + use<T> {
         let tasks = self.clone();
         let report = move |panic: Box<dyn Any + Send>| {
             let error = threads::panic_message(&*panic);
@@ -104,8 +112,7 @@ impl Tasks {
                 tasks.fail();
             }
         };
-        // Box the future first. It can be kilobytes in size, and each wrapper would copy it.
-        let work = AssertUnwindSafe(Box::pin(work)).catch_unwind().map(|outcome| outcome.map_err(report).ok());
+        let work = AssertUnwindSafe(work).catch_unwind().map(|outcome| outcome.map_err(report).ok());
         self.0.tracker.track_future(correlation::propagate(work))
     }
 
@@ -116,15 +123,11 @@ impl Tasks {
         F: Fn() -> W + Send + 'static,
         W: Future<Output = ()> + Send + 'static,
     {
-        self.supervise_with(name, start_worker, RESTART_DELAY)
+        self.supervise_with(name, Box::new(move || Box::pin(start_worker())), RESTART_DELAY)
     }
 
     #[expect(clippy::disallowed_methods, reason = "this is the one place that spawns")]
-    fn supervise_with<F, W>(&self, name: &'static str, start_worker: F, first_delay: Duration) -> JoinHandle<()>
-    where
-        F: Fn() -> W + Send + 'static,
-        W: Future<Output = ()> + Send + 'static,
-    {
+    fn supervise_with(&self, name: &'static str, start_worker: StartWorker, first_delay: Duration) -> JoinHandle<()> {
         let tasks = self.clone();
         self.spawn(TaskKind::Worker, name, async move {
             let mut panics = 0;
@@ -223,7 +226,7 @@ impl<T: Send + 'static> Drop for SpawnOnDrop<T> {
         if let Some(rest) = self.0.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            drop(runtime.spawn(rest));
+            drop(runtime.spawn(rest.map(drop).boxed()));
         }
     }
 }
@@ -283,11 +286,11 @@ mod tests {
         };
         let tasks = Tasks::new();
         let few = work.clone();
-        let outcome = tasks.supervise_with("worker", move || few(2), Duration::from_millis(1));
+        let outcome = tasks.supervise_with("worker", Box::new(move || Box::pin(few(2))), Duration::from_millis(1));
         assert!(tokio::time::timeout(LIMIT, outcome).await.is_ok());
         assert_eq!((runs.load(Ordering::Relaxed), tasks.restarts(), tasks.0.failed.is_cancelled()), (3, 2, false));
 
-        tasks.supervise_with("hopeless", move || work(u64::MAX), Duration::from_millis(1));
+        tasks.supervise_with("hopeless", Box::new(move || Box::pin(work(u64::MAX))), Duration::from_millis(1));
         assert!(tokio::time::timeout(LIMIT, tasks.failed()).await.is_ok(), "the node stops");
         assert_eq!(runs.load(Ordering::Relaxed), 3 + u64::from(PANICS_MAX));
     }

@@ -159,7 +159,7 @@ impl Transport {
             [] => tls::Client::system(Protocol::Http1),
             pem => tls::Client::trusting_and_system(pem, Protocol::Http1),
         };
-        let tls = tokio::task::spawn_blocking(move || is_encrypted.then(load).transpose()).await;
+        let tls = runtime::spawn_blocking(move || is_encrypted.then(load).transpose()).await;
         let tls = tls.map_err(|error| Error::new(ErrorKind::Unavailable, error))?;
         let tls = tls.map_err(|error| Error::new(ErrorKind::Misconfigured, error))?;
         Ok(WebClient::with_resolver(tls, move |host, route| {

@@ -102,7 +102,7 @@ impl Sender {
             self.send_blobs(&mut plan, group).await?;
         }
         let summary = summary_part(&plan);
-        let rendering = tokio::task::spawn_blocking(move || {
+        let rendering = runtime::spawn_blocking(move || {
             [
                 (layout::INVENTORY_FILE, plan.inventory()),
                 (layout::BASE_FILE, archive::inventory::render_base(plan.omitted.into_iter())),

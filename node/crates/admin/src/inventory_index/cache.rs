@@ -48,7 +48,7 @@ impl Cache {
             let (view, index) = update(&metadata, slot.take())?.map_or_else(|| build(&metadata), Ok)?;
             query(view, OwnedMutexGuard::map(slot, |slot| slot.insert(index)))
         };
-        tokio::task::spawn_blocking(run).await?
+        runtime::spawn_blocking(run).await?
     }
 
     /// Maintains the index. Never returns.
@@ -74,7 +74,7 @@ impl Cache {
             }
             slot.is_some()
         };
-        tokio::task::spawn_blocking(run).await.unwrap_or(false)
+        runtime::spawn_blocking(run).await.unwrap_or(false)
     }
 }
 

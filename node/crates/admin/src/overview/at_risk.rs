@@ -70,7 +70,7 @@ impl Scanner {
         while !scan.is_done() {
             // Each page has its own view, because a long-lived view pins pages of the state file.
             let view = services.metadata.local_view()?;
-            scan = tokio::task::spawn_blocking(move || scan.advance(&view).map(|()| scan)).await??;
+            scan = runtime::spawn_blocking(move || scan.advance(&view).map(|()| scan)).await??;
         }
         Ok(Report { at, revision, losses: Arc::new(scan.losses), unreachable })
     }

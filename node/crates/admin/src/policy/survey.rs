@@ -78,7 +78,7 @@ pub async fn dry_run(services: &Services, request: PreviewPolicyRequest) -> Resu
     let scope = Scope { prefix, below, placement, durability };
     let cursor = decode_cursor(&after)?;
     let (metadata, deadline) = (services.metadata.clone(), clock::now() + BATCH_DURATION);
-    Ok(tokio::task::spawn_blocking(move || scan_batch(|| metadata.local_view(), &scope, cursor, deadline)).await??)
+    Ok(runtime::spawn_blocking(move || scan_batch(|| metadata.local_view(), &scope, cursor, deadline)).await??)
 }
 
 /// Scans from the cursor until the deadline, and always at least one page. The response's `next` is empty when the scan

@@ -156,7 +156,7 @@ async fn hash_if_changed(user: Option<Principal>, password: String) -> Result<Op
         }
         Some(hash_password(&password))
     };
-    Ok(tokio::task::spawn_blocking(hash).await?)
+    Ok(runtime::spawn_blocking(hash).await?)
 }
 
 pub async fn delete(context: &Context, UserName { user }: UserName) -> Result<Change, Error> {

@@ -356,7 +356,7 @@ fn hung_disk_blocks_only_blob_io() {
             while store.handle.stalled_for() < Duration::from_millis(50) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            tokio::task::spawn_blocking(|| ()).await.unwrap();
+            runtime::spawn_blocking(|| ()).await.unwrap();
         };
         let seen = tokio::select! {
             _ = &mut reading => panic!("the reads finished although the pipe has no writer"),

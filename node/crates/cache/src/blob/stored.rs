@@ -33,7 +33,7 @@ pub(super) async fn link(context: &Context, flight: &Flight) -> Result<bool, Err
         return Ok(false);
     } else {
         let prefix = source.remote.prefix.clone();
-        let search = tokio::task::spawn_blocking(move || find_under(&view, &prefix, &digest));
+        let search = runtime::spawn_blocking(move || find_under(&view, &prefix, &digest));
         let Some(from) = search.await.map_err(Error::storage)?? else { return Ok(false) };
         // The upstream decides which of its repositories contain the blob. After a failure, the GET gives the answer.
         if peers::head(context, source, digest).await.is_err() {

@@ -168,5 +168,5 @@ fn tag_page(
 async fn blocking<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, view::Error> + Send + 'static,
 ) -> Result<T, Error> {
-    Ok(tokio::task::spawn_blocking(read).await.map_err(|error| ReadFault::Internal { detail: error.to_string() })??)
+    Ok(runtime::spawn_blocking(read).await.map_err(|error| ReadFault::Internal { detail: error.to_string() })??)
 }

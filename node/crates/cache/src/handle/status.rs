@@ -53,7 +53,7 @@ impl Handle {
         let mut measured = self.measured.lock().await;
         let Some(view) = self.reads.local_view().ok().filter(|view| view.revision() != *measured) else { return };
         let revision = view.revision();
-        if let Ok(Ok(usage)) = tokio::task::spawn_blocking(move || measure(&view)).await {
+        if let Ok(Ok(usage)) = runtime::spawn_blocking(move || measure(&view)).await {
             *self.usage.lock() = usage;
             *measured = revision;
         }

@@ -35,13 +35,13 @@ const PULL_WAIT: Duration = Duration::from_millis(500);
 const PUSH_WAIT: Duration = Duration::from_secs(12);
 
 pub(crate) async fn parse(body: Bytes, media_type: Option<String>) -> Result<manifest::Manifest, Failure> {
-    let parsed = tokio::task::spawn_blocking(move || manifest::parse(&body, media_type.as_deref())).await;
+    let parsed = runtime::spawn_blocking(move || manifest::parse(&body, media_type.as_deref())).await;
     parsed.map_err(Failure::other)?.map_err(Failure::other)
 }
 
 pub(crate) async fn parse_parts(body: Bytes, media_type: Option<String>) -> Result<Parts, Failure> {
     let children = parse(body.clone(), media_type).await?.children;
-    tokio::task::spawn_blocking(move || Parts::classify(children, &body)).await.map_err(Failure::other)
+    runtime::spawn_blocking(move || Parts::classify(children, &body)).await.map_err(Failure::other)
 }
 
 /// A manifest whose children are being copied.
@@ -143,7 +143,7 @@ impl Lookups {
         let select = move || -> Result<_, Failure> {
             Ok((missing(&view, &repository, parts.manifests)?, missing(&view, &repository, parts.blobs)?))
         };
-        let (mut manifests, blobs) = tokio::task::spawn_blocking(select).await.map_err(Failure::other)??;
+        let (mut manifests, blobs) = runtime::spawn_blocking(select).await.map_err(Failure::other)??;
         let copies =
             stream::iter(blobs).map(|child| async move { (self.copy_blob(source, child.digest).await, child) });
         let mut copies = copies.buffer_unordered(BLOBS_MAX);

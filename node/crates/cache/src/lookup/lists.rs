@@ -27,7 +27,7 @@ pub(super) async fn tags(source: &Source) -> Result<Found, Failure> {
         tags.dedup();
         Found::Tags(tags.into())
     };
-    tokio::task::spawn_blocking(sort).await.map_err(Failure::other)
+    runtime::spawn_blocking(sort).await.map_err(Failure::other)
 }
 
 pub(super) async fn referrers(source: &Source, subject: &Digest) -> Result<Found, Failure> {

@@ -27,7 +27,7 @@ async fn lagging_region_delays_only_first_pull() {
     let (member, reader) = (handle.member().clone(), handle.reads.reader.clone());
     // Holding the write transaction blocks the state machine.
     let database = member.state_file.database();
-    let transaction = tokio::task::spawn_blocking(move || database.write()).await.expect("runs").expect("begins");
+    let transaction = runtime::spawn_blocking(move || database.write()).await.expect("runs").expect("begins");
     let writer = handle.clone();
     let (written, writing) = oneshot::channel();
     tasks.spawn(TaskKind::Request, "write", async move {

@@ -29,7 +29,7 @@ fn writes_succeed_while_blocking_pool_is_exhausted() {
         let dir = tempfile::tempdir().expect("folder");
         let (handle, tasks) = start_single_node(dir.path(), |_| {}).await;
         let (release, held) = std::sync::mpsc::channel::<()>();
-        let hanging = tokio::task::spawn_blocking(move || held.recv());
+        let hanging = runtime::spawn_blocking(move || held.recv());
         let written = tokio::time::timeout(TIMEOUT, handle.propose(origin(), cordon(true))).await;
         // Release the thread before asserting, or a failure would hang the test.
         drop(release);
@@ -42,7 +42,7 @@ fn writes_succeed_while_blocking_pool_is_exhausted() {
 
 /// Simulates a stalled disk by holding the database's only write transaction.
 async fn stall(database: Database) -> Write {
-    tokio::task::spawn_blocking(move || database.write()).await.expect("runs").expect("begins")
+    runtime::spawn_blocking(move || database.write()).await.expect("runs").expect("begins")
 }
 
 fn id(node: &TestNode) -> NodeId {

@@ -43,7 +43,7 @@ impl Document {
         let parsed = if given.body.len() <= INLINE_BYTES_MAX {
             Document::parse(given)
         } else {
-            let parsed = tokio::task::spawn_blocking(|| Document::parse(given)).await;
+            let parsed = runtime::spawn_blocking(|| Document::parse(given)).await;
             parsed.map_err(|error| Failure::Outage(error.to_string()))?
         };
         parsed.map_err(|reason| Failure::Permanent(format!("manifest {digest}: {reason}")))

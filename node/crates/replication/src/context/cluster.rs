@@ -93,7 +93,7 @@ pub(crate) trait Cluster: Send + Sync + 'static {
 
 /// Runs a long state read on the blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(read: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    let joined = tokio::task::spawn_blocking(read).await;
+    let joined = runtime::spawn_blocking(read).await;
     joined.unwrap_or_else(|error| Err(view::Error { detail: error.to_string() }))
 }
 

@@ -89,7 +89,7 @@ impl Gate {
             let saved = if ids.is_empty() { marker.remove() } else { marker.write(&ids.iter().join("\n")) };
             saved.map(|()| ids)
         };
-        let ids = tokio::task::spawn_blocking(save).await??;
+        let ids = runtime::spawn_blocking(save).await??;
         *self.found.lock() = FoundFiles::Listed(ids);
         Ok(())
     }

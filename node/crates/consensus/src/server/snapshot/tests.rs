@@ -25,7 +25,7 @@ async fn uninstalled_snapshots_leave_no_files() {
     let member = handle.member().clone();
     let spools = member.spools.clone();
     let snapshots = spools.dir.to_path_buf();
-    let meta = tokio::task::spawn_blocking(move || {
+    let meta = runtime::spawn_blocking(move || {
         let guard = spools.acquire(&SnapshotMeta::default()).expect("spooled");
         guard.file.clone()
     });

@@ -51,7 +51,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 ) -> io::Result<T> {
     let running = async {
         let permit = THREADS.acquire().await.map_err(io::Error::other)?;
-        tokio::task::spawn_blocking(move || (work(), permit).0).await?
+        runtime::spawn_blocking(move || (work(), permit).0).await?
     };
     tokio::time::timeout(deadline, running).await?
 }

@@ -10,7 +10,8 @@ use archive::layout::{
 use archive::provenance::Provenance;
 use domain::limits::MANIFEST_BYTES_MAX;
 use domain::{Blake3Root, Digest, Reference, RepositoryName, Tag};
-use tokio::task::{JoinError, spawn_blocking};
+use runtime::spawn_blocking;
+use tokio::task::JoinError;
 
 use super::files::{Files, missing_manifest, optional};
 use crate::source::{BlobStream, Reply, Source, SourceError, SourceKind, SourceManifest};
