@@ -288,7 +288,7 @@ impl Server {
     pub async fn hand_over_uploads(&self, limit: Duration) {
         if !limit.is_zero()
             && let Some(services) = self.phase.get().services()
-            && tokio::time::timeout(limit, services.registry.hand_over_uploads()).await.is_err()
+            && tokio::time::timeout(limit, services.registry.uploads().hand_over()).await.is_err()
         {
             tracing::info!("some uploads were not moved in time; they can resume after the restart");
         }

@@ -31,7 +31,7 @@ pub(super) async fn serve(request: &RequestContext, name: RepositoryName, digest
     match request.method {
         Method::DELETE => {
             let condition = headers::condition(&request.headers)?;
-            let deleting = request.registry().blob_delete(&name, digest, condition, request.origin());
+            let deleting = request.registry().blobs().delete(&name, digest, condition, request.origin());
             request.accepted(request.permit.run_write(deleting).await?)
         }
         _ => Ok(revocable_download(request, &name, get(request, &name, digest).await?)),
@@ -54,8 +54,8 @@ fn revocable_download(request: &RequestContext, name: &RepositoryName, response:
 /// Serves GET and HEAD.
 async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) -> HttpResult {
     let found = match request.method {
-        Method::HEAD => request.registry().blob_head(name, digest, request.read_options).await,
-        _ => request.registry().blob_find(name, digest, request.read_options).await,
+        Method::HEAD => request.registry().blobs().head(name, digest, request.read_options).await,
+        _ => request.registry().blobs().find(name, digest, request.read_options).await,
     };
     // The lookup comes first, because it brings the local policies up to date.
     if !request.is_head()

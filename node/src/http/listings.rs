@@ -12,7 +12,11 @@ use super::{RequestContext, json_page, paging, upstream_warning};
 pub(super) async fn catalog(request: &RequestContext) -> HttpResult {
     let read_options = paging::with_previous_revision(&request.query, request.read_options);
     let readable_prefixes = || request.authorizer().listable_prefixes(&request.client, request.address);
-    let page = request.registry().catalog(readable_prefixes()?, paging::page(&request.query)?, read_options).await?;
+    let page = request
+        .registry()
+        .metadata()
+        .catalog(readable_prefixes()?, paging::page(&request.query)?, read_options)
+        .await?;
     // The read may have waited for a newer state in which the client has fewer permissions.
     // Security control: catalog-recheck
     if let Some(prefixes) = readable_prefixes()?

@@ -36,7 +36,7 @@ pub(super) async fn begin(request: &RequestContext, name: RepositoryName, body: 
     let length = body.length();
     let body = non_empty_body(request, &name, body);
     let closing = CloseRequest { digest, chunk, length, body, actor: request.origin().actor };
-    let recorded = request.registry().upload_monolithic(&name, request.permit.client(), closing).await?;
+    let recorded = request.registry().uploads().upload_monolithic(&name, request.permit.client(), closing).await?;
     created(&name, digest, recorded)
 }
 
@@ -52,17 +52,17 @@ pub(super) async fn serve(
         Method::PATCH => {
             let chunk = parse_chunk(request, &body)?;
             let patch = Patch { chunk, length: body.length(), body: revocable_upload(request, &name, body) };
-            let session = request.registry().append(&name, id, request.permit.client(), patch).await;
+            let session = request.registry().uploads().append(&name, id, request.permit.client(), patch).await;
             let session = session.map_err(|error| upload_error(error, &location(request, &name, id)))?;
             headers::finish(session_response(request, StatusCode::ACCEPTED, &name, &session), Body::empty())
         }
         Method::PUT => close(request, &name, id, body).await,
         Method::DELETE => {
-            request.registry().cancel_upload(&name, id).await?;
+            request.registry().uploads().cancel(&name, id).await?;
             headers::finish(Response::builder().status(StatusCode::NO_CONTENT), Body::empty())
         }
         _ => {
-            let session = request.registry().upload_status(&name, id).await?;
+            let session = request.registry().uploads().status(&name, id).await?;
             headers::finish(session_response(request, StatusCode::NO_CONTENT, &name, &session), Body::empty())
         }
     }
@@ -75,7 +75,7 @@ async fn close(request: &RequestContext, name: &RepositoryName, id: &str, body: 
     let length = body.length();
     let (body, body_done) = notify_on_drop(non_empty_body(request, name, body));
     let closing = CloseRequest { digest, chunk, length, body, actor: request.origin().actor };
-    let mut closing = std::pin::pin!(request.registry().close(name, id, request.permit.client(), closing));
+    let mut closing = std::pin::pin!(request.registry().uploads().close(name, id, request.permit.client(), closing));
     // The request counts as an active push while its body arrives. After that it may become a waiter.
     let recorded = tokio::select! {
         biased;
@@ -113,14 +113,14 @@ async fn mount(
         }
     };
     let Some(from) = from else { return start_session(request, &name).await };
-    match request.registry().mount(&name, digest, from, request.origin(), request.permit.client()).await? {
+    match request.registry().uploads().mount(&name, digest, from, request.origin(), request.permit.client()).await? {
         MountOutcome::Linked(recorded) => created(&name, digest, recorded),
         MountOutcome::Session(session) => new_session_response(request, &name, &session),
     }
 }
 
 async fn start_session(request: &RequestContext, name: &RepositoryName) -> HttpResult {
-    let session = request.registry().create_upload(name, request.permit.client()).await?;
+    let session = request.registry().uploads().create(name, request.permit.client()).await?;
     new_session_response(request, name, &session)
 }
 

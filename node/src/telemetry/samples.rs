@@ -187,7 +187,7 @@ fn blob_samples(services: &Services) -> Vec<(Metric, Value)> {
     }
     let (space, progress) = (services.blobs.space(), services.replication.progress());
     let availability = services.availability.report();
-    let kept = services.replication.kept_files();
+    let kept = services.replication.gate().kept_files();
     let sent = progress.sources.iter().map(|(node, link)| (*node, link.bytes));
     let missing = services.replication.reconcile_report().peers.into_iter().map(|(node, peer)| (node, peer.missing));
     list.extend([

@@ -54,7 +54,7 @@ pub(crate) async fn poll_peers(services: &Services) -> Result<(), Error> {
 }
 
 pub(crate) fn local_damage(services: &Services) -> ReplicaDamage {
-    let damaged = services.replication.damaged_replicas(DAMAGED_LISTED_MAX + 1);
+    let damaged = services.replication.health().damaged_replicas(DAMAGED_LISTED_MAX + 1);
     let listed = damaged.iter().take(DAMAGED_LISTED_MAX).map(|(digest, replica)| DamagedReplica {
         digest: digest.to_string(),
         replica: replica.as_bytes().to_vec().into(),

@@ -79,7 +79,7 @@ async fn scan_replicas(
     limit: Duration,
 ) -> Result<LeaveResponse, Error> {
     let mut causes: Vec<_> = unreachable.iter().map(|region| (*region, "it is unreachable".to_owned())).collect();
-    causes.extend(services.replication.unhealthy_regions(&[&unreachable[..], &[region]].concat()).await?);
+    causes.extend(services.replication.gate().unhealthy_regions(&[&unreachable[..], &[region]].concat()).await?);
     unreachable = causes.iter().map(|(region, _)| *region).collect();
     let mut uncounted = Vec::new();
     for (other, cause) in causes {
@@ -90,7 +90,7 @@ async fn scan_replicas(
     let replication = services.replication.clone();
     let runtime = tokio::runtime::Handle::current();
     let scan = move || {
-        let find = |digests| runtime.block_on(replication.sole_replicas(region, unreachable.clone(), digests));
+        let find = |digests| runtime.block_on(replication.gate().sole_replicas(region, unreachable.clone(), digests));
         let scope = Scope { region, unreachable: &unreachable, find_sole_replicas: &find };
         scan_batch(|| metadata.local_view(), &scope, cursor, clock::now() + limit)
     };

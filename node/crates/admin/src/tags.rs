@@ -20,7 +20,7 @@ fn history_limit(requested: u32) -> usize {
 pub async fn history(services: &Services, request: TagHistoryRequest) -> Result<TagHistoryResponse, Error> {
     let TagHistoryRequest { repository, tag, limit } = request;
     let (repository, tag) = (parse_repository(&repository)?, parse_tag(&tag)?);
-    let (moves, as_of) = services.registry.tag_history(&repository, &tag, history_limit(limit)).await?;
+    let (moves, as_of) = services.registry.metadata().tag_history(&repository, &tag, history_limit(limit)).await?;
     Ok(TagHistoryResponse { revision: as_of.revision.0, moves: describe(&services.metadata.local_view()?, moves)? })
 }
 
@@ -81,7 +81,7 @@ pub async fn restore(
     to: Option<u64>,
 ) -> Result<RollbackTagResponse, history::Error> {
     let Rollback { from, to, revision } =
-        services.registry.tag_rollback(repository, tag, to.map(Revision), origin).await?;
+        services.registry.manifests().roll_back_tag(repository, tag, to.map(Revision), origin).await?;
     Ok(RollbackTagResponse {
         revision: revision.0,
         from: from.map(|digest| digest.to_string()).unwrap_or_default(),

@@ -18,7 +18,7 @@ pub async fn list(services: &Services, request: ListUploadsRequest) -> ListUploa
         client: client.map(|client| client.as_str().to_owned()).unwrap_or_default(),
         silent_ms: u64::try_from(idle.as_millis()).unwrap_or(u64::MAX),
     };
-    let mut uploads: Vec<Upload> = services.registry.uploads().await.into_iter().map(to_api).collect();
+    let mut uploads: Vec<Upload> = services.registry.uploads().list_local().await.into_iter().map(to_api).collect();
     let next = keep_page(&mut uploads, request.from.as_deref(), |upload| &upload.uuid);
     let identity = services.metadata.identity();
     ListUploadsResponse { node: identity.node.0, region: identity.region_name.to_string(), uploads, next }
@@ -32,7 +32,7 @@ pub async fn cancel(
     let CancelUploadsRequest { uuids } = request;
     let (mut cancelled, mut unknown) = (Vec::new(), Vec::new());
     for uuid in uuids {
-        match services.registry.cancel_local_upload(&uuid).await {
+        match services.registry.uploads().cancel_local(&uuid).await {
             Ok(true) => cancelled.push(uuid),
             Ok(false) => unknown.push(uuid),
             Err(error) => return Err(Error::unavailable(format!("{uuid}: {error}"), "retry")),

@@ -261,7 +261,7 @@ impl Batch<'_> {
         }
         for digest in &digests {
             let reference = Reference::Digest(*digest);
-            match self.services.registry.manifest(repository, &reference, ReadOptions::default(), false).await {
+            match self.services.registry.manifests().get(repository, &reference, ReadOptions::default(), false).await {
                 // An unknown manifest was deleted concurrently.
                 Ok(_) | Err(GetError::Unknown { .. } | GetError::UnknownRepository { .. }) => {}
                 Err(error) => self.report_problem(repository, digest, "", &format!("manifest is unreadable: {error}")),
@@ -284,7 +284,7 @@ impl Batch<'_> {
         // Check all regions concurrently.
         let (services, options) = (self.services, self.options);
         let checks = rows.replicas.into_iter().map(|(node, (region, digests))| async move {
-            let result = services.replication.check_replicas(node, &digests, options).await;
+            let result = services.replication.health().check_at(node, &digests, options).await;
             (region, digests, result)
         });
         for (region, digests, result) in futures_util::future::join_all(checks).await {

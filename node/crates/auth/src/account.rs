@@ -144,7 +144,7 @@ impl AccountChange<'_> {
     async fn propose(self, change: AuthChange) -> Result<Revision, Error> {
         let client = self.user.client();
         let origin = Origin { address: self.address, generation: client.generation(), ..Origin::new(client.actor()) };
-        self.registry.change_permissions(origin, change).await.map_err(|error| match error {
+        self.registry.metadata().change_permissions(origin, change).await.map_err(|error| match error {
             permissions::Error::Invalid(_) => Error::InvalidRequest(error.to_string()),
             permissions::Error::LimitReached { .. } => Error::Denied(error.to_string()),
             permissions::Error::Fault(fault) => fault.into(),

@@ -259,7 +259,7 @@ impl Authorizer {
             None if token.is_none() => return Ok(Some(None)),
             prefixes => prefixes.unwrap_or_else(|| [String::new()].into()),
         };
-        let Some(from) = self.registry.find_mount_source(digest, &prefixes).await? else { return Ok(None) };
+        let Some(from) = self.registry.uploads().find_mount_source(digest, &prefixes).await? else { return Ok(None) };
         if token.is_some_and(|token| !token.actions(from.as_str()).pull) {
             return Err(Error::InsufficientScope { scope: mount_scope(to, &from) });
         }

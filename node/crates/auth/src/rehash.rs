@@ -34,7 +34,7 @@ impl Rehasher {
         self.tasks.spawn(TaskKind::Worker, "password rehash", async move {
             let Ok(after) = runtime::spawn_blocking(move || hash_password(&password)).await else { return };
             let change = AuthChange::RehashPassword { name, before, after };
-            if let Err(error) = registry.change_permissions(consensus::Origin::system(), change).await {
+            if let Err(error) = registry.metadata().change_permissions(consensus::Origin::system(), change).await {
                 tracing::debug!(%error, "failed to replace an imported password hash");
             }
             drop(permit);

@@ -198,7 +198,7 @@ impl Sessions {
 /// Retries until the cluster has decided. Returns false if it refused the change.
 async fn replicate(registry: &Handle, change: IdentityChange) -> bool {
     loop {
-        match registry.change_permissions(Origin::system(), AuthChange::Identity(change.clone())).await {
+        match registry.metadata().change_permissions(Origin::system(), AuthChange::Identity(change.clone())).await {
             Err(permissions::Error::Fault(_)) => tokio::time::sleep(RETRY_INTERVAL).await,
             decided => return decided.is_ok(),
         }

@@ -88,7 +88,7 @@ fn is_near_gc(link: &rows::Link, now_ms: u64, grace_ms: u64) -> bool {
     link.unreferenced_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) > grace_ms / 2)
 }
 
-pub(crate) struct Blobs {
+pub struct Blobs {
     metadata: MetadataClient,
     deletions: Deletions,
     store: blobs::Handle,
@@ -101,7 +101,7 @@ impl Blobs {
     }
 
     /// Succeeds only if the client may skip uploading the blob.
-    pub(crate) async fn head(
+    pub async fn head(
         &self,
         repository: &RepositoryName,
         digest: Digest,
@@ -126,7 +126,7 @@ impl Blobs {
 
     /// Looks up a blob for a GET. A linked blob with a local replica needs no read index, provided that this node has
     /// completed a linearizable read since it started.
-    pub(crate) async fn find(
+    pub async fn find(
         &self,
         repository: &RepositoryName,
         digest: Digest,
@@ -161,7 +161,7 @@ impl Blobs {
     }
 
     /// Unlinks a blob from a repository if the condition holds.
-    pub(crate) async fn delete(
+    pub async fn delete(
         &self,
         repository: &RepositoryName,
         digest: Digest,

@@ -1,38 +1,30 @@
-//! The crate's public API, with one method per registry operation.
+//! The crate's public API, which leads to the operations on blobs, uploads, manifests and listings.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::{ByteStream, OpenUpload};
-use consensus::{Origin, ReadConsistency, WatchTopic};
+use blobs::handle::ByteStream;
+use consensus::{ReadConsistency, WatchTopic};
 use credentials::Signer;
-use domain::fair_share::Client;
-use domain::{ByteRange, Digest, NodeId, Reference, RegionName, RepositoryName, Revision, Tag};
+use domain::{ByteRange, Digest, NodeId, RegionName, RepositoryName};
 use replication::handle::FetchError;
 use runtime::histogram::HistogramSnapshot;
 use runtime::{TaskKind, Tasks};
 use state::access::AccessControl;
-use state::command::AuthChange;
 use state::rows;
 use state::scope::ReadTarget;
 
 use crate::blob::{self, Blobs};
-use crate::condition::Condition;
-use crate::fault::{AsOf, ReadFault};
-use crate::history::{self, HistoryEntry, Rollback};
+use crate::fault::ReadFault;
 use crate::ingest::Ingester;
-use crate::listing::{self, Page, PageRequest};
 use crate::logins::FailedLogins;
-use crate::manifest::{self, Manifests, PutOutcome, PutRequest};
+use crate::manifest::Manifests;
 use crate::metadata::Metadata;
-use crate::permissions;
 use crate::pull_counts::{PullCounter, PullKind};
 use crate::pulls::PullTracker;
-use crate::read::{MetadataClient, ReadOptions, Revisions};
-use crate::referrers::{self, ReferrersQuery};
+use crate::read::{MetadataClient, Revisions};
 use crate::residency::Residency;
-use crate::upload::{self, BlobCommit, CloseRequest, MountOutcome, Patch, Session, Uploads};
+use crate::upload::Uploads;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -132,6 +124,23 @@ impl Handle {
         self.inner.uploads.add_services(routes);
     }
 
+    pub fn blobs(&self) -> &Blobs {
+        &self.inner.blobs
+    }
+
+    pub fn uploads(&self) -> &Uploads {
+        &self.inner.uploads
+    }
+
+    pub fn manifests(&self) -> &Manifests {
+        &self.inner.manifests
+    }
+
+    /// Listings, tag history and permission changes.
+    pub fn metadata(&self) -> &MetadataClient {
+        &self.inner.metadata
+    }
+
     /// Writes on behalf of an upstream or an import job.
     pub fn ingest(&self) -> &Ingester {
         &self.inner.ingester
@@ -205,11 +214,6 @@ impl Handle {
         self.inner.logins.record(name.unwrap_or_default(), address);
     }
 
-    /// Changes permissions on behalf of a client, if the client is authorized to.
-    pub async fn change_permissions(&self, origin: Origin, change: AuthChange) -> Result<Revision, permissions::Error> {
-        permissions::change(&self.inner.metadata, origin, change).await
-    }
-
     /// The service name in bearer tokens, which is the same in every region.
     pub fn service(&self) -> String {
         format!("longshore/{}", self.inner.metadata.reads.identity().cluster)
@@ -254,26 +258,6 @@ impl Handle {
 
 /// Blobs.
 impl Handle {
-    /// Handles HEAD. Succeeds only if the client may skip uploading the blob.
-    pub async fn blob_head(
-        &self,
-        repository: &RepositoryName,
-        digest: Digest,
-        options: ReadOptions,
-    ) -> Result<blob::BlobInfo, blob::ReadError> {
-        self.inner.blobs.head(repository, digest, options).await
-    }
-
-    /// Looks up a blob for a GET.
-    pub async fn blob_find(
-        &self,
-        repository: &RepositoryName,
-        digest: Digest,
-        options: ReadOptions,
-    ) -> Result<blob::BlobInfo, blob::ReadError> {
-        self.inner.blobs.find(repository, digest, options).await
-    }
-
     /// Streams a verified range of a blob, from the local store or by fetch-through.
     pub async fn blob_read(
         &self,
@@ -298,135 +282,10 @@ impl Handle {
     pub async fn blob_presigned_url(&self, digest: Digest) -> Option<String> {
         self.inner.replication.presigned_url(digest).await
     }
-
-    /// Unlinks a blob from a repository if the condition holds.
-    pub async fn blob_delete(
-        &self,
-        repository: &RepositoryName,
-        digest: Digest,
-        condition: Option<Condition>,
-        origin: Origin,
-    ) -> Result<AsOf, blob::DeleteError> {
-        self.inner.blobs.delete(repository, digest, condition, origin).await
-    }
 }
 
-/// Upload sessions.
+/// Pull statistics.
 impl Handle {
-    /// Opens a session on this node. Session slots are shared fairly between clients.
-    pub async fn create_upload(&self, repository: &RepositoryName, client: &Client) -> Result<Session, upload::Error> {
-        self.inner.uploads.create(repository, client).await
-    }
-
-    /// Uploads a blob in a single request.
-    pub async fn upload_monolithic(
-        &self,
-        repository: &RepositoryName,
-        client: &Client,
-        request: CloseRequest,
-    ) -> Result<BlobCommit, upload::Error> {
-        self.inner.uploads.upload_monolithic(repository, client, request).await
-    }
-
-    /// A session's durable offset.
-    pub async fn upload_status(&self, repository: &RepositoryName, id: &str) -> Result<Session, upload::Error> {
-        self.inner.uploads.status(repository, id).await
-    }
-
-    /// Appends a chunk.
-    pub async fn append(
-        &self,
-        repository: &RepositoryName,
-        id: &str,
-        client: &Client,
-        patch: Patch,
-    ) -> Result<Session, upload::Error> {
-        self.inner.uploads.append(repository, id, client, patch).await
-    }
-
-    /// Completes an upload and adds the blob to the repository.
-    pub async fn close(
-        &self,
-        repository: &RepositoryName,
-        id: &str,
-        client: &Client,
-        request: CloseRequest,
-    ) -> Result<BlobCommit, upload::Error> {
-        self.inner.uploads.close(repository, id, client, request).await
-    }
-
-    /// Moves active sessions to other nodes before shutdown. Sessions that cannot be moved stay on this node.
-    pub async fn hand_over_uploads(&self) {
-        self.inner.uploads.hand_over().await;
-    }
-
-    /// Cancels a session and deletes its staged data.
-    pub async fn cancel_upload(&self, repository: &RepositoryName, id: &str) -> Result<(), upload::Error> {
-        self.inner.uploads.cancel(repository, id).await
-    }
-
-    /// Searches a bounded number of repositories under `prefixes` for one that contains the blob.
-    pub async fn find_mount_source(
-        &self,
-        digest: Digest,
-        prefixes: &BTreeSet<String>,
-    ) -> Result<Option<RepositoryName>, ReadFault> {
-        self.inner.uploads.find_mount_source(digest, prefixes).await
-    }
-
-    /// Mounts a blob from another repository. Falls back to opening an upload session.
-    pub async fn mount(
-        &self,
-        repository: &RepositoryName,
-        digest: Digest,
-        from: Option<RepositoryName>,
-        origin: Origin,
-        client: &Client,
-    ) -> Result<MountOutcome, upload::Error> {
-        self.inner.uploads.mount(repository, digest, from, origin, client).await
-    }
-
-    /// This node's sessions, most recently used first.
-    pub async fn uploads(&self) -> Vec<OpenUpload> {
-        self.inner.uploads.list_local().await
-    }
-
-    /// Cancels one of this node's sessions. Returns `false` if it does not exist.
-    pub async fn cancel_local_upload(&self, uuid: &str) -> Result<bool, upload::Error> {
-        self.inner.uploads.cancel_local(uuid).await
-    }
-}
-
-/// Manifests and tags.
-impl Handle {
-    /// Looks up a manifest by tag or digest. With `is_head` the body is not read, and [`Config::serve_stale_head`]
-    /// applies.
-    pub async fn manifest(
-        &self,
-        repository: &RepositoryName,
-        reference: &Reference,
-        options: ReadOptions,
-        is_head: bool,
-    ) -> Result<manifest::StoredManifest, manifest::GetError> {
-        self.inner.manifests.get(repository, reference, options, is_head).await
-    }
-
-    /// Like [`Handle::manifest`], but a miss is not confirmed with a quorum, and so must not be reported as 404.
-    pub async fn manifest_if_stored(
-        &self,
-        repository: &RepositoryName,
-        reference: &Reference,
-        options: ReadOptions,
-        is_head: bool,
-    ) -> Result<Option<manifest::StoredManifest>, ReadFault> {
-        self.inner.manifests.get_if_stored(repository, reference, options, is_head).await
-    }
-
-    /// A view in which the repository's manifests and tags have the requested consistency.
-    pub async fn repository_view(&self, name: &RepositoryName, options: ReadOptions) -> Result<state::View, ReadFault> {
-        self.inner.manifests.view(name, options).await
-    }
-
     /// Counts a client's successful request for a manifest.
     pub fn count_pull(&self, repository: RepositoryName, digest: Digest, kind: PullKind) {
         self.inner.pull_counts.record(repository, digest, kind);
@@ -451,73 +310,5 @@ impl Handle {
     /// Reports the remaining pull counts before shutdown. Takes at most two seconds.
     pub async fn flush_pull_counts(&self) {
         self.inner.pull_counts.finish().await;
-    }
-
-    /// Stores a manifest and moves its tags.
-    pub async fn manifest_put(&self, put: PutRequest) -> Result<PutOutcome, manifest::PutError> {
-        self.inner.manifests.put(put).await
-    }
-
-    /// Deletes a tag, or a manifest with all its tags, if the condition holds.
-    pub async fn manifest_delete(
-        &self,
-        repository: &RepositoryName,
-        reference: &Reference,
-        condition: Option<Condition>,
-        origin: Origin,
-    ) -> Result<AsOf, manifest::DeleteError> {
-        self.inner.manifests.delete(repository, reference, condition, origin).await
-    }
-
-    /// A tag's history, newest first. Deleted tags keep their history.
-    pub async fn tag_history(
-        &self,
-        repository: &RepositoryName,
-        tag: &Tag,
-        limit: usize,
-    ) -> Result<(Vec<HistoryEntry>, AsOf), history::Error> {
-        history::list(&self.inner.metadata, repository, tag, limit).await
-    }
-
-    /// Restores a tag to its manifest at revision `at`, or by default to its previous manifest.
-    pub async fn tag_rollback(
-        &self,
-        repository: &RepositoryName,
-        tag: &Tag,
-        at: Option<Revision>,
-        origin: Origin,
-    ) -> Result<Rollback, history::Error> {
-        history::rollback(&self.inner.manifests, repository, tag, at, origin).await
-    }
-}
-
-/// Listings.
-impl Handle {
-    pub async fn tags(
-        &self,
-        repository: &RepositoryName,
-        page: PageRequest,
-        options: ReadOptions,
-    ) -> Result<Page<String>, listing::Error> {
-        listing::tags(&self.inner.metadata, repository, page, options).await
-    }
-
-    /// Lists all repositories, or only those under `prefixes`.
-    pub async fn catalog(
-        &self,
-        prefixes: Option<BTreeSet<String>>,
-        page: PageRequest,
-        options: ReadOptions,
-    ) -> Result<Page<String>, listing::Error> {
-        listing::catalog(&self.inner.metadata, prefixes, page, options).await
-    }
-
-    /// Lists the manifests that refer to a subject.
-    pub async fn referrers(
-        &self,
-        query: ReferrersQuery,
-        options: ReadOptions,
-    ) -> Result<referrers::Page, referrers::Error> {
-        referrers::list(&self.inner.metadata, query, options).await
     }
 }

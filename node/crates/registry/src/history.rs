@@ -77,73 +77,79 @@ fn rollback_target(newest_first: &[TagMove], at: Option<Revision>) -> Result<Dig
     earlier.ok_or(NoTarget::NoOtherManifest)
 }
 
-/// Returns a tag's history, newest first. Deleted tags keep their history.
-pub(crate) async fn list(
-    metadata: &MetadataClient,
-    repository: &RepositoryName,
-    tag: &Tag,
-    limit: usize,
-) -> Result<(Vec<HistoryEntry>, AsOf), Error> {
-    let (name, tag_name) = (repository.clone(), tag.clone());
-    let find = move |view: &View| {
-        let changes = view.tag_history(&name, &tag_name, limit.min(TAG_HISTORY_MAX))?;
-        let digests: BTreeSet<Digest> = changes.iter().filter_map(|change| change.digest).collect();
-        let mut stored = BTreeSet::new();
-        for digest in digests {
-            if view.manifest(&name, &digest)?.is_some() {
-                stored.insert(digest);
+impl MetadataClient {
+    /// Returns a tag's history, newest first. Deleted tags keep their history.
+    pub async fn tag_history(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        limit: usize,
+    ) -> Result<(Vec<HistoryEntry>, AsOf), Error> {
+        let (name, tag_name) = (repository.clone(), tag.clone());
+        let find = move |view: &View| {
+            let changes = view.tag_history(&name, &tag_name, limit.min(TAG_HISTORY_MAX))?;
+            let digests: BTreeSet<Digest> = changes.iter().filter_map(|change| change.digest).collect();
+            let mut stored = BTreeSet::new();
+            for digest in digests {
+                if view.manifest(&name, &digest)?.is_some() {
+                    stored.insert(digest);
+                }
             }
+            let to_entry = |change: TagMove| HistoryEntry {
+                is_stored: change.digest.is_some_and(|at| stored.contains(&at)),
+                change,
+            };
+            Ok(changes.into_iter().map(to_entry).collect::<Vec<_>>())
+        };
+        let (moves, as_of) = self.query(ReadOptions::default().strict(), find).await?;
+        if moves.is_empty() {
+            return Err(Error::Unknown { repository: repository.clone(), tag: tag.clone() });
         }
-        let to_entry =
-            |change: TagMove| HistoryEntry { is_stored: change.digest.is_some_and(|at| stored.contains(&at)), change };
-        Ok(changes.into_iter().map(to_entry).collect::<Vec<_>>())
-    };
-    let (moves, as_of) = metadata.query(ReadOptions::default().strict(), find).await?;
-    if moves.is_empty() {
-        return Err(Error::Unknown { repository: repository.clone(), tag: tag.clone() });
+        Ok((moves, as_of))
     }
-    Ok((moves, as_of))
 }
 
-/// Restores a tag to its manifest at revision `at`, or by default to its previous manifest.
-pub(crate) async fn rollback(
-    manifests: &Manifests,
-    repository: &RepositoryName,
-    tag: &Tag,
-    at: Option<Revision>,
-    origin: Origin,
-) -> Result<Rollback, Error> {
-    let (name, tag_name) = (repository.clone(), tag.clone());
-    let find = move |view: &View| {
-        let changes = view.tag_history(&name, &tag_name, TAG_HISTORY_MAX)?;
-        let Some(current) = changes.first() else { return Ok(None) };
-        let from = current.digest;
-        let to = match rollback_target(&changes, at) {
-            Ok(digest) => Ok((digest, view.manifest(&name, &digest)?.zip(view.manifest_body(&name, &digest)?))),
-            Err(error) => Err(error),
+impl Manifests {
+    /// Restores a tag to its manifest at revision `at`, or by default to its previous manifest.
+    pub async fn roll_back_tag(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        at: Option<Revision>,
+        origin: Origin,
+    ) -> Result<Rollback, Error> {
+        let (name, tag_name) = (repository.clone(), tag.clone());
+        let find = move |view: &View| {
+            let changes = view.tag_history(&name, &tag_name, TAG_HISTORY_MAX)?;
+            let Some(current) = changes.first() else { return Ok(None) };
+            let from = current.digest;
+            let to = match rollback_target(&changes, at) {
+                Ok(digest) => Ok((digest, view.manifest(&name, &digest)?.zip(view.manifest_body(&name, &digest)?))),
+                Err(error) => Err(error),
+            };
+            Ok(Some((from, to)))
         };
-        Ok(Some((from, to)))
-    };
-    let consistency = Some(if origin.is_dry_run { Consistency::Local } else { Consistency::Strict });
-    let (found, _) = manifests.metadata.query(ReadOptions { consistency, ..ReadOptions::default() }, find).await?;
-    let unknown = || Error::Unknown { repository: repository.clone(), tag: tag.clone() };
-    let (from, to) = found.ok_or_else(unknown)?;
-    let (digest, stored) = to.map_err(Error::NoTarget)?;
-    let gone = || Error::ManifestDeleted { repository: repository.clone(), digest };
-    let (Manifest { media_type, .. }, body) = stored.ok_or_else(gone)?;
-    let condition = from.map_or(Condition::Absent, |current| Condition::Matches(vec![current]));
-    let put = PutRequest {
-        repository: repository.clone(),
-        reference: Reference::Digest(digest),
-        tags: vec![tag.clone()],
-        body,
-        content_type: Some(media_type),
-        condition: Some(condition),
-        origin,
-        wait_policy: WaitPolicy::always(),
-    };
-    let stored = manifests.put(put).await?;
-    Ok(Rollback { from, to: digest, revision: stored.revision })
+        let consistency = Some(if origin.is_dry_run { Consistency::Local } else { Consistency::Strict });
+        let (found, _) = self.metadata.query(ReadOptions { consistency, ..ReadOptions::default() }, find).await?;
+        let unknown = || Error::Unknown { repository: repository.clone(), tag: tag.clone() };
+        let (from, to) = found.ok_or_else(unknown)?;
+        let (digest, stored) = to.map_err(Error::NoTarget)?;
+        let gone = || Error::ManifestDeleted { repository: repository.clone(), digest };
+        let (Manifest { media_type, .. }, body) = stored.ok_or_else(gone)?;
+        let condition = from.map_or(Condition::Absent, |current| Condition::Matches(vec![current]));
+        let put = PutRequest {
+            repository: repository.clone(),
+            reference: Reference::Digest(digest),
+            tags: vec![tag.clone()],
+            body,
+            content_type: Some(media_type),
+            condition: Some(condition),
+            origin,
+            wait_policy: WaitPolicy::always(),
+        };
+        let stored = self.put(put).await?;
+        Ok(Rollback { from, to: digest, revision: stored.revision })
+    }
 }
 
 #[cfg(test)]

@@ -151,7 +151,7 @@ impl Ingester {
         }
         let claim = writes.claim().ok_or_else(|| Error::unavailable("the region's blob store is not open yet"))?;
         let blob @ CommittedBlob { digest, size, root, copy: replica } = spool.blob();
-        let is_repair = self.replication.prepare_repair(digest).await;
+        let is_repair = self.replication.health().prepare_repair(digest).await;
         let command =
             Command::RecordBlob { repository: repository.clone(), digest, size, root, claim, replica, is_repair };
         // A cache at its quota would otherwise write a replica and a log entry for every pull.

@@ -6,7 +6,7 @@
 //! between regions.
 //!
 //! ```text
-//! handle                          public API, one method per operation
+//! handle                          public API; starts the workers
 //! ingest                          writes on behalf of upstreams and import jobs
 //! history                         tag history and rollback
 //! upload, manifest, referrers     upload sessions; manifests and tags; the referrers API

@@ -68,50 +68,52 @@ pub fn truncate_page<T>(mut rows: Vec<T>, limit: usize) -> (Vec<T>, bool) {
     (rows, has_more)
 }
 
-pub(crate) async fn tags(
-    metadata: &MetadataClient,
-    repository: &RepositoryName,
-    page: PageRequest,
-    options: ReadOptions,
-) -> Result<Page<String>, Error> {
-    let (name, limit) = (repository.clone(), page.limit());
-    let find = move |view: &View| {
-        let tags = view.tags(&name, page.last.as_deref(), limit.saturating_add(1))?;
-        let tags: Vec<String> = tags.into_iter().map(|(tag, _)| tag.as_str().to_owned()).collect();
-        let repository_exists = !tags.is_empty() || view.repository(&name)?.is_some();
-        Ok(Tags { tags, repository_exists })
-    };
-    let (Tags { tags, repository_exists }, as_of) =
-        metadata.query_of(ReadTarget::Manifests(repository), options, find).await?;
-    if !repository_exists {
-        return Err(Error::UnknownRepository { repository: repository.clone(), revision: as_of.revision });
-    }
-    let (rows, has_more) = truncate_page(tags, limit);
-    Ok(Page { rows, has_more, as_of })
-}
-
-/// Lists all repositories, or only those under `prefixes`.
-pub(crate) async fn catalog(
-    metadata: &MetadataClient,
-    prefixes: Option<BTreeSet<String>>,
-    page: PageRequest,
-    options: ReadOptions,
-) -> Result<Page<String>, Error> {
-    let limit = page.limit();
-    let find = move |view: &View| {
-        let (last, rows) = (page.last.as_deref(), limit.saturating_add(1));
-        let names = match &prefixes {
-            Some(prefixes) => {
-                merge_prefixes(prefixes, last, rows, |prefix, last| view.next_repository_under(prefix, last))?
-            }
-            None => view.repositories(last, rows)?,
+impl MetadataClient {
+    pub async fn tags(
+        &self,
+        repository: &RepositoryName,
+        page: PageRequest,
+        options: ReadOptions,
+    ) -> Result<Page<String>, Error> {
+        let (name, limit) = (repository.clone(), page.limit());
+        let find = move |view: &View| {
+            let tags = view.tags(&name, page.last.as_deref(), limit.saturating_add(1))?;
+            let tags: Vec<String> = tags.into_iter().map(|(tag, _)| tag.as_str().to_owned()).collect();
+            let repository_exists = !tags.is_empty() || view.repository(&name)?.is_some();
+            Ok(Tags { tags, repository_exists })
         };
-        let names: Vec<String> = names.into_iter().map(|name| name.as_str().to_owned()).collect();
-        Ok((!names.is_empty()).then_some(names))
-    };
-    let (names, as_of) = metadata.query_of(ReadTarget::Catalog, options, find).await?;
-    let (rows, has_more) = truncate_page(names.unwrap_or_default(), limit);
-    Ok(Page { rows, has_more, as_of })
+        let (Tags { tags, repository_exists }, as_of) =
+            self.query_of(ReadTarget::Manifests(repository), options, find).await?;
+        if !repository_exists {
+            return Err(Error::UnknownRepository { repository: repository.clone(), revision: as_of.revision });
+        }
+        let (rows, has_more) = truncate_page(tags, limit);
+        Ok(Page { rows, has_more, as_of })
+    }
+
+    /// Lists all repositories, or only those under `prefixes`.
+    pub async fn catalog(
+        &self,
+        prefixes: Option<BTreeSet<String>>,
+        page: PageRequest,
+        options: ReadOptions,
+    ) -> Result<Page<String>, Error> {
+        let limit = page.limit();
+        let find = move |view: &View| {
+            let (last, rows) = (page.last.as_deref(), limit.saturating_add(1));
+            let names = match &prefixes {
+                Some(prefixes) => {
+                    merge_prefixes(prefixes, last, rows, |prefix, last| view.next_repository_under(prefix, last))?
+                }
+                None => view.repositories(last, rows)?,
+            };
+            let names: Vec<String> = names.into_iter().map(|name| name.as_str().to_owned()).collect();
+            Ok((!names.is_empty()).then_some(names))
+        };
+        let (names, as_of) = self.query_of(ReadTarget::Catalog, options, find).await?;
+        let (rows, has_more) = truncate_page(names.unwrap_or_default(), limit);
+        Ok(Page { rows, has_more, as_of })
+    }
 }
 
 /// Merges the repositories under `prefixes` that sort after `last`, in byte order. `next` returns the next repository

@@ -159,7 +159,7 @@ pub struct PutOutcome {
     pub tags: Vec<Tag>,
 }
 
-pub(crate) struct Manifests {
+pub struct Manifests {
     pub(crate) metadata: MetadataClient,
     deletions: Deletions,
     replication: replication::Handle,
@@ -191,7 +191,7 @@ impl Manifests {
     }
 
     /// Stores a manifest and moves its tags.
-    pub(crate) async fn put(&self, put: PutRequest) -> Result<PutOutcome, PutError> {
+    pub async fn put(&self, put: PutRequest) -> Result<PutOutcome, PutError> {
         let PutRequest { repository, reference, tags, body, content_type, condition, origin, wait_policy } = put;
         if origin.ingest.is_none() {
             self.metadata.check_writable(&repository).await?;
@@ -246,7 +246,7 @@ impl Manifests {
     }
 
     /// Deletes a tag, or a manifest with all its tags, if the condition holds.
-    pub(crate) async fn delete(
+    pub async fn delete(
         &self,
         repository: &RepositoryName,
         reference: &Reference,

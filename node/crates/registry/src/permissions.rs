@@ -20,15 +20,19 @@ pub enum Error {
     Fault(#[from] WriteFault),
 }
 
-/// Proposes a change. The state machine checks that `origin` is authorized to make it.
-pub(crate) async fn change(metadata: &MetadataClient, origin: Origin, change: AuthChange) -> Result<Revision, Error> {
-    let refusal = match metadata.writes.propose(origin, Command::Auth(change)).await {
-        Ok(applied) => return Ok(applied.revision),
-        Err(error) => fault::extract_refusal(error, &metadata.unavailable(""))?,
-    };
-    Err(match refusal {
-        Refusal::Invalid(InvalidCommand::TooMany { kind, allowed, .. }) => Error::LimitReached { what: kind, allowed },
-        Refusal::Invalid(reason) => Error::Invalid(reason),
-        other => WriteFault::from_refusal(&other, &metadata.unavailable("")).into(),
-    })
+impl MetadataClient {
+    /// Proposes a change. The state machine checks that `origin` is authorized to make it.
+    pub async fn change_permissions(&self, origin: Origin, change: AuthChange) -> Result<Revision, Error> {
+        let refusal = match self.writes.propose(origin, Command::Auth(change)).await {
+            Ok(applied) => return Ok(applied.revision),
+            Err(error) => fault::extract_refusal(error, &self.unavailable(""))?,
+        };
+        Err(match refusal {
+            Refusal::Invalid(InvalidCommand::TooMany { kind, allowed, .. }) => {
+                Error::LimitReached { what: kind, allowed }
+            }
+            Refusal::Invalid(reason) => Error::Invalid(reason),
+            other => WriteFault::from_refusal(&other, &self.unavailable("")).into(),
+        })
+    }
 }

@@ -81,7 +81,7 @@ pub struct Revisions {
 
 /// Access to the replicated metadata. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct MetadataClient {
+pub struct MetadataClient {
     pub(crate) reads: consensus::Reads,
     pub(crate) writes: consensus::Writes,
     pub(crate) peers: consensus::PeerChannels,

@@ -57,20 +57,18 @@ pub struct Page {
     pub as_of: AsOf,
 }
 
-/// Lists one page, bounded in rows and bytes. An empty result is confirmed by a linearizable read.
-pub(crate) async fn list(
-    metadata: &MetadataClient,
-    query: ReferrersQuery,
-    options: ReadOptions,
-) -> Result<Page, Error> {
-    let repository = query.repository.clone();
-    let find = move |view: &View| {
-        let (rows, next) = read_page(view, &query, Vec::new(), true)?;
-        Ok((!rows.is_empty() || next.is_some()).then_some((rows, next)))
-    };
-    let (found, as_of) = metadata.query_of(ReadTarget::Manifests(&repository), options, find).await?;
-    let (rows, next) = found.unwrap_or_default();
-    Ok(Page { rows, next, as_of })
+impl MetadataClient {
+    /// Lists one page, bounded in rows and bytes. An empty result is confirmed by a linearizable read.
+    pub async fn referrers(&self, query: ReferrersQuery, options: ReadOptions) -> Result<Page, Error> {
+        let repository = query.repository.clone();
+        let find = move |view: &View| {
+            let (rows, next) = read_page(view, &query, Vec::new(), true)?;
+            Ok((!rows.is_empty() || next.is_some()).then_some((rows, next)))
+        };
+        let (found, as_of) = self.query_of(ReadTarget::Manifests(&repository), options, find).await?;
+        let (rows, next) = found.unwrap_or_default();
+        Ok(Page { rows, next, as_of })
+    }
 }
 
 /// A page of another registry's referrers, with the stored ones if `lists_stored`. `remote` holds the first rows that

@@ -42,7 +42,7 @@ use session_id::{SessionContent, SessionId, SessionIdSigner};
 const MOUNT_SOURCES_MAX: usize = 1000;
 
 /// The entry point for both local and remote upload sessions.
-pub(crate) struct Uploads {
+pub struct Uploads {
     metadata: MetadataClient,
     blobs: blobs::Handle,
     replication: replication::Handle,
@@ -128,8 +128,8 @@ impl Uploads {
         outside()?.map_or(Ok(()), |outside| Err(WriteFault::ReadOnly { detail: outside.to_string() }.into()))
     }
 
-    /// Opens a session on this node.
-    pub(crate) async fn create(&self, repository: &RepositoryName, client: &Client) -> Result<Session, Error> {
+    /// Opens a session on this node. Session slots are shared fairly between clients.
+    pub async fn create(&self, repository: &RepositoryName, client: &Client) -> Result<Session, Error> {
         self.metadata.check_writable(repository).await?;
         self.check_resident(repository).await?;
         self.check_accepts_uploads().await?;
@@ -139,7 +139,7 @@ impl Uploads {
     }
 
     /// Uploads a blob in a single request.
-    pub(crate) async fn upload_monolithic(
+    pub async fn upload_monolithic(
         &self,
         repository: &RepositoryName,
         client: &Client,
@@ -166,12 +166,12 @@ impl Uploads {
     }
 
     /// This node's sessions, most recently used first.
-    pub(crate) async fn list_local(&self) -> Vec<OpenUpload> {
+    pub async fn list_local(&self) -> Vec<OpenUpload> {
         self.blobs.uploads().await
     }
 
     /// Cancels one of this node's sessions. Returns `false` if it does not exist.
-    pub(crate) async fn cancel_local(&self, uuid: &str) -> Result<bool, Error> {
+    pub async fn cancel_local(&self, uuid: &str) -> Result<bool, Error> {
         let open = self.blobs.uploads().await.into_iter();
         let mut found = open.map(|open| (SessionId { key: open.session, node: self.node() }, open.status.repository));
         let Some((id, repository)) = found.find(|(id, _)| id.uuid() == uuid) else { return Ok(false) };
@@ -179,7 +179,7 @@ impl Uploads {
     }
 
     /// Mounts a blob from another repository. Falls back to opening an upload session.
-    pub(crate) async fn mount(
+    pub async fn mount(
         &self,
         repository: &RepositoryName,
         digest: Digest,
@@ -208,7 +208,7 @@ impl Uploads {
     }
 
     /// Searches the first `MOUNT_SOURCES_MAX` repositories under `prefixes` for one that contains the blob.
-    pub(crate) async fn find_mount_source(
+    pub async fn find_mount_source(
         &self,
         digest: Digest,
         prefixes: &BTreeSet<String>,

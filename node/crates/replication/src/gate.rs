@@ -48,7 +48,7 @@ pub(crate) struct Pass {
     pub(crate) deleted: u64,
 }
 
-pub(crate) struct Gate {
+pub struct Gate {
     context: Context,
     metadata: Metadata,
     health: Arc<ReplicaHealth>,
@@ -91,7 +91,8 @@ impl Gate {
         }
     }
 
-    pub(crate) fn kept_files(&self) -> KeptFiles {
+    /// The files that the gate keeps, as of its latest scans.
+    pub fn kept_files(&self) -> KeptFiles {
         let mut total = KeptFiles { is_unconfirmed: self.is_unconfirmed(), ..KeptFiles::default() };
         for kept in self.kept.lock().iter() {
             total.deferred.merge(&kept.deferred);

@@ -1,6 +1,5 @@
 //! The crate's public API, which also starts all background workers.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,10 +23,10 @@ pub use crate::eager::{EagerUpload, EagerUploads, RunningPush, UploadRequest};
 use crate::fetch::backlog;
 pub use crate::fetch::deferred::DeferredFetch;
 use crate::fetch::fetcher::Fetcher;
-use crate::gate::{self, Gate};
+pub use crate::gate::Gate;
 use crate::gc::collector;
 pub use crate::gc::collector::GcSchedule;
-use crate::health::ReplicaHealth;
+pub use crate::health::ReplicaHealth;
 use crate::metadata::Metadata;
 use crate::model::config::Config;
 pub use crate::model::error::FetchError;
@@ -44,7 +43,7 @@ use crate::report::{Reporter, in_doubt};
 pub use crate::residency::ResidencyReport;
 use crate::residency::Sweeper;
 use crate::serve::{ServeState, reader, server};
-use crate::{backfill, reconcile};
+use crate::{backfill, gate, reconcile};
 
 const PRESIGNED_URL_TTL: Duration = Duration::from_mins(15);
 
@@ -323,29 +322,18 @@ impl Handle {
         ReconcileReport { peers, ..self.services.reconcile_report.lock().clone() }
     }
 
-    /// The files that the deletion gate keeps, as of its latest scans.
-    pub fn kept_files(&self) -> KeptFiles {
-        self.gate.kept_files()
+    /// Decides whether a file may be deleted, or a region may leave.
+    pub fn gate(&self) -> &Gate {
+        &self.gate
+    }
+
+    pub fn health(&self) -> &Arc<ReplicaHealth> {
+        &self.services.health
     }
 
     /// Lets this node delete the files that it found after a restore, recovery or join. Returns what it had kept.
     pub async fn confirm_restore(&self, dry_run: bool) -> Result<KeptFiles, String> {
         self.gate.confirm_restore(dry_run).await.map_err(|error| error.to_string())
-    }
-
-    /// Lists the regions outside `skipped` whose replicas a decommission would not count, each with the cause.
-    pub async fn unhealthy_regions(&self, skipped: &[RegionId]) -> Result<Vec<(RegionId, String)>, state::view::Error> {
-        self.gate.unhealthy_regions(skipped).await
-    }
-
-    /// Returns those of the blobs that `leaving` provides, and that no region outside `excluded` confirms.
-    pub async fn sole_replicas(
-        &self,
-        leaving: RegionId,
-        excluded: Vec<RegionId>,
-        digests: Vec<Digest>,
-    ) -> Result<BTreeSet<Digest>, state::view::Error> {
-        self.gate.sole_replicas(leaving, excluded, digests).await
     }
 
     pub fn gc_schedule(&self) -> &GcSchedule {
@@ -361,30 +349,9 @@ impl Handle {
         self.services.scrubber.progress.lock().clone()
     }
 
-    /// Makes a node, possibly this one, check its replicas of `digests`.
-    pub async fn check_replicas(
-        &self,
-        node: NodeId,
-        digests: &[Digest],
-        options: CheckOptions,
-    ) -> Result<Vec<ReplicaCondition>, String> {
-        self.services.health.check_at(node, digests, options).await
-    }
-
     /// True if every replica of a blob is known to be corrupt or missing, so that only a new push can restore it.
     pub async fn is_last_replica_corrupt(&self, digest: Digest) -> bool {
         self.services.health.damaged_holders(digest).await.is_some()
-    }
-
-    /// Like [`Handle::is_last_replica_corrupt`], before a new replica is recorded. Also has the damaged replicas marked
-    /// as lost, so that their regions fetch the new one and they do not count towards its durability.
-    pub async fn prepare_repair(&self, digest: Digest) -> bool {
-        self.services.health.prepare_repair(digest).await
-    }
-
-    /// Up to `limit` local replicas that the metadata lists, but that are known to be missing or corrupt.
-    pub fn damaged_replicas(&self, limit: usize) -> Vec<(Digest, domain::ReplicaId)> {
-        self.services.health.damaged_replicas(limit)
     }
 
     /// Sets the total bandwidth for background fetches in bytes per second. `None` means unlimited.

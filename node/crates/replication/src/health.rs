@@ -63,7 +63,7 @@ impl HealthState {
 }
 
 /// Tracks and repairs the integrity of this store's replicas.
-pub(crate) struct ReplicaHealth {
+pub struct ReplicaHealth {
     context: Context,
     reporter: Arc<Reporter>,
     state: Mutex<HealthState>,

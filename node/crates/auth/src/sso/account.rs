@@ -50,7 +50,7 @@ impl Authorizer {
         let known = user.and_then(|user| user.sso.as_ref()).filter(|known| known.issuer == issuer.name);
         let origin =
             Origin { address: caller.address.as_str().to_owned(), ..Origin::new(format!("sso:{}", issuer.name)) };
-        let propose = |change| self.registry.change_permissions(origin, AuthChange::Identity(change));
+        let propose = |change| self.registry.metadata().change_permissions(origin, AuthChange::Identity(change));
         if let Some(claim) = issuer.unmet_claim(claims) {
             self.registry.record_failed_login(user.map(|user| user.name.as_str()), caller.address.as_str());
             if let Some(user) = user.filter(|_| known.is_some_and(|known| known.robots_until_ms > 0)) {

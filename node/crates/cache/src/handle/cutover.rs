@@ -32,7 +32,7 @@ impl Handle {
         let Answer { found, failure, revision, .. } = self.lookups.ask(source, &query, Mode::Cached, timeout).await;
         // The lookup or a client may have changed the tag in the meantime.
         let options = ReadOptions { min_revision: request.options.min_revision.max(Some(revision)), ..request.options };
-        let view = self.registry.repository_view(request.repository, options).await?;
+        let view = self.registry.manifests().view(request.repository, options).await?;
         let warning = match (found, failure) {
             _ if source.is_detached(&view)? || source.is_overridden(&view, request.reference)? => None,
             (_, Some(failure)) if !can_do_without => return Err(failure.into()),
@@ -53,7 +53,7 @@ impl Handle {
             Some(source) => Box::pin(self.copy_children(&source, &put)).await,
             None => Ok(()),
         };
-        match (self.registry.manifest_put(put).await, copied) {
+        match (self.registry.manifests().put(put).await, copied) {
             (Err(PutError::Missing { .. }), Err(failure)) => Err(failure.into()),
             (result, _) => Ok(result?),
         }
@@ -75,7 +75,7 @@ impl Handle {
         condition: Option<Condition>,
         origin: Origin,
     ) -> Result<AsOf, Error> {
-        let delete = || self.registry.manifest_delete(repository, reference, condition.clone(), origin.clone());
+        let delete = || self.registry.manifests().delete(repository, reference, condition.clone(), origin.clone());
         let result = delete().await;
         let is_unknown = matches!(result, Err(DeleteError::Unknown { .. } | DeleteError::UnknownRepository { .. }));
         if is_unknown && Box::pin(self.store_for_deletion(repository, reference)).await? {

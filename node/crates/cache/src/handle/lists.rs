@@ -29,28 +29,28 @@ impl Handle {
     ) -> Result<Served<Page<String>>, Error> {
         let source = match self.source(repository)? {
             Some(source) => source,
-            None => match self.registry.tags(repository, page.clone(), options).await {
+            None => match self.registry.metadata().tags(repository, page.clone(), options).await {
                 Ok(page) => return Ok(page.into()),
                 // Confirming the miss may have applied the entry that adds a source.
                 Err(error) => self.source(repository)?.ok_or(error)?,
             },
         };
-        let is_stored = self.registry.repository_view(repository, options).await?.repository(repository)?.is_some();
+        let is_stored = self.registry.manifests().view(repository, options).await?.repository(repository)?.is_some();
         let answer = self.list(&source, Query::Tags, is_stored, page.last.is_some()).await;
         let warning = warning(&source, &answer);
         let remote = match (answer.found, answer.failure) {
             (Found::Tags(tags), _) => tags,
             _ if is_stored => [].into(),
             (_, Some(failure)) => return Err(failure.into()),
-            (_, None) => return Ok(self.registry.tags(repository, page, options).await?.into()),
+            (_, None) => return Ok(self.registry.metadata().tags(repository, page, options).await?.into()),
         };
-        let view = self.registry.repository_view(repository, options).await?;
+        let view = self.registry.manifests().view(repository, options).await?;
         let remote = if source.is_detached(&view)? { [].into() } else { remote };
         let (needs_quorum, wanted) = (is_unconfirmed(&source, &view), page.clone());
         let mut value =
             blocking(move || tag_page(&view, &source, &remote, lists_stored(&source, warning), &wanted)).await?;
         if needs_quorum && value.rows.is_empty() {
-            value = self.registry.tags(repository, page, options).await?;
+            value = self.registry.metadata().tags(repository, page, options).await?;
         }
         Ok(Served { value, warning })
     }
@@ -63,14 +63,14 @@ impl Handle {
         let source = match self.source(&query.repository)? {
             Some(source) => source,
             None => {
-                let page = self.registry.referrers(query.clone(), options).await.map_err(|error| error.0)?;
+                let page = self.registry.metadata().referrers(query.clone(), options).await.map_err(|error| error.0)?;
                 let Some(source) = self.source(&query.repository)? else { return Ok(page.into()) };
                 source
             }
         };
         // Clients probe this API before they push a referrer, so a dead source of a cut-over must not fail it.
         let is_stored = source.is_fallback()
-            || has_attachments(&self.registry.repository_view(&query.repository, options).await?, &query)?;
+            || has_attachments(&self.registry.manifests().view(&query.repository, options).await?, &query)?;
         let answer = self.list(&source, Query::Referrers(query.subject), is_stored, query.last.is_some()).await;
         let warning = warning(&source, &answer);
         let remote = match (answer.found, answer.failure) {
@@ -78,7 +78,7 @@ impl Handle {
             (_, Some(failure)) if !is_stored => return Err(failure.into()),
             _ => [].into(),
         };
-        let view = self.registry.repository_view(&query.repository, options).await?;
+        let view = self.registry.manifests().view(&query.repository, options).await?;
         let remote = if source.is_detached(&view)? { [].into() } else { remote };
         let confirmation = is_unconfirmed(&source, &view).then(|| query.clone());
         let read = move || {
@@ -95,7 +95,7 @@ impl Handle {
         };
         let mut value = blocking(read).await?;
         if let Some(query) = confirmation.filter(|_| value.rows.is_empty() && value.next.is_none()) {
-            value = self.registry.referrers(query, options).await.map_err(|error| error.0)?;
+            value = self.registry.metadata().referrers(query, options).await.map_err(|error| error.0)?;
         }
         Ok(Served { value, warning })
     }

@@ -88,14 +88,19 @@ impl Handle {
         revision: Option<Revision>,
     ) -> Result<Option<StoredManifest>, Error> {
         let options = ReadOptions { min_revision: request.options.min_revision.max(revision), ..request.options };
-        Ok(self.registry.manifest_if_stored(request.repository, request.reference, options, request.is_head).await?)
+        Ok(self
+            .registry
+            .manifests()
+            .get_if_stored(request.repository, request.reference, options, request.is_head)
+            .await?)
     }
 
     /// Reads the manifest as if its repository had no source.
     pub(super) async fn read_confirmed(&self, request: ManifestRequest<'_>) -> Result<Served<StoredManifest>, Error> {
         Ok(self
             .registry
-            .manifest(request.repository, request.reference, request.options, request.is_head)
+            .manifests()
+            .get(request.repository, request.reference, request.options, request.is_head)
             .await?
             .into())
     }

@@ -181,7 +181,7 @@ impl Handle {
             Answer { found: Found::Stored(_), revision, .. } => {
                 // The read counts as a pull, so that the image is not the first to be evicted.
                 let options = ReadOptions { min_revision: Some(revision), ..ReadOptions::default() };
-                self.registry.manifest(&source.repository, &reference, options, false).await.map_err(unavailable)
+                self.registry.manifests().get(&source.repository, &reference, options, false).await.map_err(unavailable)
             }
             _ => Err(OperationError::Conflict(format!(
                 "`{reference}` was fetched but could not be stored; check the quota of `{}` and `cluster-cli status`",

@@ -99,7 +99,7 @@ impl Lookups {
 
     async fn find_tag(self: &Arc<Self>, source: &Source, tag: &Tag, mode: Mode) -> Result<Found, Failure> {
         // The write is conditional on a read that precedes the source's answer, so tags never move back.
-        let view = self.registry.repository_view(&source.repository, ReadOptions::default()).await;
+        let view = self.registry.manifests().view(&source.repository, ReadOptions::default()).await;
         let before = view.map_err(Failure::other)?.tag(&source.repository, tag)?.map(|row| row.digest);
         // Signature tags may grow even if they are immutable.
         let (_, policy) = self.reads.local_view()?.policy(&source.repository)?;
@@ -176,7 +176,7 @@ impl Lookups {
         let reference = Reference::Digest(digest);
         if self.is_stored(source, &digest)?
             && let Ok(stored) =
-                self.registry.manifest(&source.repository, &reference, ReadOptions::default(), false).await
+                self.registry.manifests().get(&source.repository, &reference, ReadOptions::default(), false).await
         {
             return Ok(Some(Content { digest, media_type: stored.media_type, body: stored.body }));
         }

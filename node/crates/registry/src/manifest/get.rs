@@ -37,7 +37,7 @@ pub struct StoredManifest {
 impl Manifests {
     /// Looks up a manifest by tag or digest. With `is_head` the body is not read. Clients act on a tag's digest from
     /// HEAD, so operators can disable stale responses to it.
-    pub(crate) async fn get(
+    pub async fn get(
         &self,
         repository: &RepositoryName,
         reference: &Reference,
@@ -58,8 +58,8 @@ impl Manifests {
         }
     }
 
-    /// Like [`Manifests::get`], but does not confirm a miss with a linearizable read.
-    pub(crate) async fn get_if_stored(
+    /// Like [`Manifests::get`], but a miss is not confirmed with a quorum, and so must not be reported as 404.
+    pub async fn get_if_stored(
         &self,
         repository: &RepositoryName,
         reference: &Reference,
@@ -72,7 +72,8 @@ impl Manifests {
         self.load(view, repository, digest, *row, is_head).await.map(Some)
     }
 
-    pub(crate) async fn view(&self, repository: &RepositoryName, options: ReadOptions) -> Result<View, ReadFault> {
+    /// A view in which the repository's manifests and tags have the requested consistency.
+    pub async fn view(&self, repository: &RepositoryName, options: ReadOptions) -> Result<View, ReadFault> {
         Ok(self.metadata.lookup_with_view(ReadTarget::Manifests(repository), options, |_| Ok(Some(()))).await?.1)
     }
 

@@ -301,7 +301,7 @@ impl LocalSessions {
             .ok_or_else(|| WriteFault::Unavailable(self.metadata.unavailable("its blob store is not open yet")))?;
         let CommittedBlob { digest, size, root, copy: replica } = committed;
         let is_repair = self.metadata.reads.format_level() >= state::SAFEGUARDS_LEVEL
-            && self.replication.prepare_repair(digest).await;
+            && self.replication.health().prepare_repair(digest).await;
         self.replication.trace_replication(digest);
         let has_peers = self.metadata.reads.region_count().is_ok_and(|count| count > 1);
         // Older nodes deny the call.

@@ -34,7 +34,7 @@ fn is_empty_blob_digest(digest: &Digest) -> bool {
 
 impl Uploads {
     /// A session's durable offset.
-    pub(crate) async fn status(&self, repository: &RepositoryName, id: &str) -> Result<Session, Error> {
+    pub async fn status(&self, repository: &RepositoryName, id: &str) -> Result<Session, Error> {
         let (id, _) = self.verify(id, repository)?;
         let (id, offset) = match self.status_at(id, repository).await {
             // Never assume offset 0 for an unreachable owner: the client may be using a `Location` from before its
@@ -49,7 +49,7 @@ impl Uploads {
     }
 
     /// Appends a chunk.
-    pub(crate) async fn append(
+    pub async fn append(
         &self,
         repository: &RepositoryName,
         id: &str,
@@ -81,7 +81,7 @@ impl Uploads {
     }
 
     /// Completes an upload. A retry after success also succeeds, in any region and even if the owner is down.
-    pub(crate) async fn close(
+    pub async fn close(
         &self,
         repository: &RepositoryName,
         id: &str,
@@ -134,7 +134,7 @@ impl Uploads {
     }
 
     /// Cancels a session and deletes its staged data.
-    pub(crate) async fn cancel(&self, repository: &RepositoryName, id: &str) -> Result<(), Error> {
+    pub async fn cancel(&self, repository: &RepositoryName, id: &str) -> Result<(), Error> {
         let (id, _) = self.verify(id, repository)?;
         let existed = match self.cancel_at(id, repository).await {
             Err(error) if may_be_elsewhere(&error) => {
@@ -145,8 +145,8 @@ impl Uploads {
         if existed { Ok(()) } else { Err(Error::Unknown) }
     }
 
-    /// See [`crate::Handle::hand_over_uploads`].
-    pub(crate) async fn hand_over(&self) {
+    /// Moves active sessions to other nodes before shutdown. Sessions that cannot be moved stay on this node.
+    pub async fn hand_over(&self) {
         let metadata = &self.metadata;
         let Ok(view) = metadata.reads.local_view() else { return };
         let regions = view.regions().unwrap_or_default();

@@ -125,7 +125,7 @@ pub(crate) async fn run(gate: Arc<Gate>) {
 
 impl Gate {
     /// Lists the regions outside `skipped` whose replicas cannot be relied on, each with the cause.
-    pub(crate) async fn unhealthy_regions(&self, skipped: &[RegionId]) -> Result<Vec<(RegionId, String)>, Error> {
+    pub async fn unhealthy_regions(&self, skipped: &[RegionId]) -> Result<Vec<(RegionId, String)>, Error> {
         let mut regions: Vec<RegionId> =
             self.metadata.reads.local_view()?.regions()?.iter().map(|row| row.id).collect();
         regions.retain(|region| !skipped.contains(region));
@@ -148,7 +148,7 @@ impl Gate {
     }
 
     /// Returns those of the blobs that `leaving` provides and no other region confirms. Changes nothing.
-    pub(crate) async fn sole_replicas(
+    pub async fn sole_replicas(
         &self,
         leaving: RegionId,
         excluded: Vec<RegionId>,

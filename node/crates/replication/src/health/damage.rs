@@ -44,7 +44,7 @@ impl ReplicaHealth {
     }
 
     /// Lists up to `limit` damaged replicas, and forgets those that the metadata no longer lists.
-    pub(crate) fn damaged_replicas(&self, limit: usize) -> Vec<(Digest, ReplicaId)> {
+    pub fn damaged_replicas(&self, limit: usize) -> Vec<(Digest, ReplicaId)> {
         let mut known = self.context.blobs.suspects();
         known.extend(self.state.lock().damage.keys());
         known.sort_unstable();

@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ReplicaHealth {
     /// Makes a node, possibly this one, check its replicas of `digests`.
-    pub(crate) async fn check_at(
+    pub async fn check_at(
         self: &Arc<Self>,
         node: NodeId,
         digests: &[Digest],
@@ -56,7 +56,8 @@ impl ReplicaHealth {
     }
 
     /// True if every replica is damaged. Their regions then mark them as lost, within their loss budgets.
-    pub(crate) async fn prepare_repair(self: &Arc<Self>, digest: Digest) -> bool {
+    /// Call it before a new replica is recorded, so that they fetch that one and do not count towards its durability.
+    pub async fn prepare_repair(self: &Arc<Self>, digest: Digest) -> bool {
         let Some(mut holders) = self.damaged_holders(digest).await else { return false };
         // The upload replaces the local replica.
         holders.retain(|holder| *holder != self.context.cluster.node());
