@@ -339,7 +339,7 @@ impl Server {
         );
         let registry = registry::Handle::start(
             registry_config(&self.config()),
-            registry::Metadata::from(&metadata),
+            &metadata,
             blobs.clone(),
             replication.clone(),
             self.tasks.clone(),

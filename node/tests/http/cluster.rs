@@ -267,14 +267,8 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
     let blobs = blobs::Handle::open(store, tasks.clone()).await.unwrap();
     let replication =
         replication::Handle::start(replication, replication::Metadata::from(&metadata), blobs.clone(), tasks.clone());
-    let registry = registry::Handle::start(
-        registry,
-        registry::Metadata::from(&metadata),
-        blobs.clone(),
-        replication.clone(),
-        tasks.clone(),
-        tasks.clone(),
-    );
+    let registry =
+        registry::Handle::start(registry, &metadata, blobs.clone(), replication.clone(), tasks.clone(), tasks.clone());
     let mut routes = tonic::service::RoutesBuilder::default();
     metadata.add_services(&mut routes);
     replication.add_services(&mut routes);

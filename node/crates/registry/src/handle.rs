@@ -19,7 +19,6 @@ use crate::fault::ReadFault;
 use crate::ingest::Ingester;
 use crate::logins::FailedLogins;
 use crate::manifest::Manifests;
-use crate::metadata::Metadata;
 use crate::pull_counts::{PullCounter, PullKind};
 use crate::pulls::PullTracker;
 use crate::read::{MetadataClient, Revisions};
@@ -74,7 +73,7 @@ impl Handle {
     /// for a quorum.
     pub fn start(
         config: Config,
-        metadata: Metadata,
+        metadata: &consensus::Handle,
         blobs: blobs::Handle,
         replication: replication::Handle,
         tasks: Tasks,

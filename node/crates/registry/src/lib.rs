@@ -20,7 +20,6 @@
 //! residency                       the regions that serve a placed repository
 //! condition, fault, bounded_map   conditional requests, shared errors, a size-limited map
 //! schema1                         signs schema 1 manifests
-//! metadata                        the handles to `consensus`
 //! ```
 
 pub mod blob;
@@ -34,7 +33,6 @@ pub mod ingest;
 pub mod listing;
 mod logins;
 pub mod manifest;
-mod metadata;
 pub mod permissions;
 mod pull_counts;
 mod pulls;
@@ -49,6 +47,5 @@ pub mod upload;
 pub use condition::Condition;
 pub use fault::{AsOf, QuotaExceeded, ReadFault, Unavailable, WriteFault};
 pub use handle::{Config, Handle};
-pub use metadata::Metadata;
 pub use pull_counts::PullKind;
 pub use read::{Consistency, ReadOptions, Revisions};

@@ -12,7 +12,6 @@ use state::scope::{ReadScope, ReadTarget};
 use state::view::{self, Freshness, View};
 
 use crate::fault::{AsOf, ReadFault, Unavailable, WriteFault};
-use crate::metadata::Metadata;
 use crate::residency::Residency;
 
 /// Timeout for an applied write to reach more regions than a majority, in multiples of the failover timeout.
@@ -92,8 +91,8 @@ pub struct MetadataClient {
 }
 
 impl MetadataClient {
-    pub(crate) fn new(metadata: Metadata, response_max: Duration) -> Self {
-        let Metadata { reads, writes, peers, security } = metadata;
+    pub(crate) fn new(metadata: &consensus::Handle, response_max: Duration) -> Self {
+        let consensus::Handle { reads, writes, peers, security } = metadata.clone();
         let residency = Residency::new(reads.clone(), peers.clone());
         MetadataClient { reads, writes, peers, security, residency, response_max }
     }
