@@ -4,12 +4,12 @@ use crate::cluster::TestCluster;
 
 /// The sha256 digest of `bytes`.
 pub(crate) fn digest(bytes: &[u8]) -> String {
-    let digest = registry::manifest::compute_digest(domain::Algorithm::Sha256, bytes);
+    let digest = domain::Algorithm::Sha256.digest(bytes);
     digest.to_string()
 }
 
 pub(crate) fn sha512_digest(bytes: &[u8]) -> String {
-    registry::manifest::compute_digest(domain::Algorithm::Sha512, bytes).to_string()
+    domain::Algorithm::Sha512.digest(bytes).to_string()
 }
 
 /// Deterministic test data.

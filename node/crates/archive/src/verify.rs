@@ -1,9 +1,9 @@
 //! Checks content against its digest.
 
+use domain::Digest;
 use domain::limits::MANIFEST_BYTES_MAX;
 use domain::manifest::digest_of;
-use domain::{Algorithm, Digest};
-use ring::digest::{Context, SHA256, SHA512};
+use ring::digest::Context;
 
 pub(crate) struct Verifier {
     expected: Digest,
@@ -14,11 +14,7 @@ pub(crate) struct Verifier {
 
 impl Verifier {
     pub(crate) fn new(expected: Digest) -> Verifier {
-        let algorithm = match expected.algorithm() {
-            Algorithm::Sha256 => &SHA256,
-            Algorithm::Sha512 => &SHA512,
-        };
-        Verifier { expected, context: Context::new(algorithm), body: Some(Vec::new()) }
+        Verifier { expected, context: expected.algorithm().hasher(), body: Some(Vec::new()) }
     }
 
     pub(crate) fn update(&mut self, bytes: &[u8]) {

@@ -7,4 +7,4 @@ mod digest;
 pub(crate) use cache::ChunkHashCache;
 pub(crate) use chunks::{ChunkHasher, HASH_BYTES, HasherCheckpoint, chunk_range};
 pub use chunks::{ChunkHashes, chunk_count};
-pub(crate) use digest::{HashState, context, finish};
+pub(crate) use digest::HashState;

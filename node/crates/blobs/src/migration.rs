@@ -287,18 +287,18 @@ mod tests {
     use super::*;
     use crate::disk::format::format;
     use crate::disk::{PREFIXES, ReplicaEntry};
-    use crate::hash::{ChunkHasher, chunk_count, context, finish};
+    use crate::hash::{ChunkHasher, chunk_count};
     use crate::model::CommittedBlob;
 
     const SIZES: [usize; 4] = [0, 10, 1024 * 1024, 2_100_000];
 
     fn put(store: &LocalBackend, size: usize, seed: u8) -> ReplicaEntry {
         let bytes: Vec<u8> = (0..size).map(|offset| (offset / 5) as u8 ^ seed).collect();
-        let (mut sha256, mut hasher) = (context(Algorithm::Sha256), ChunkHasher::default());
+        let (mut sha256, mut hasher) = (Algorithm::Sha256.hasher(), ChunkHasher::default());
         sha256.update(&bytes);
         hasher.update(&bytes);
         let (root, hashes) = hasher.finish();
-        let (digest, copy) = (finish(Algorithm::Sha256, sha256), ReplicaId([seed; 16]));
+        let (digest, copy) = (Algorithm::Sha256.finish(sha256), ReplicaId([seed; 16]));
         if chunk_count(size as u64) > 1 {
             store.add_chunk_hashes(&digest, copy, hashes.as_bytes()).unwrap();
         }

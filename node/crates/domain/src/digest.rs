@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use data_encoding::HEXLOWER;
+use ring::digest::{Context, SHA256, SHA512};
 
 /// The supported digest algorithms (OCI image-spec, descriptor, "Registered Algorithms").
 ///
@@ -30,6 +31,25 @@ impl Algorithm {
             Algorithm::Sha256 => 32,
             Algorithm::Sha512 => 64,
         }
+    }
+
+    /// Starts an incremental hash, for [`Algorithm::finish`].
+    pub fn hasher(self) -> Context {
+        Context::new(match self {
+            Algorithm::Sha256 => &SHA256,
+            Algorithm::Sha512 => &SHA512,
+        })
+    }
+
+    /// The digest of what a [`Algorithm::hasher`] of the same algorithm has read.
+    pub fn finish(self, hasher: Context) -> Digest {
+        Digest::from_raw(self, hasher.finish().as_ref()).expect("the hash has its algorithm's length")
+    }
+
+    pub fn digest(self, bytes: &[u8]) -> Digest {
+        let mut hasher = self.hasher();
+        hasher.update(bytes);
+        self.finish(hasher)
     }
 
     /// Parses a name such as `sha256`.

@@ -171,12 +171,7 @@ pub fn payload(body: &[u8]) -> Cow<'_, [u8]> {
 
 /// The digest of a manifest. Not for blobs, see [`payload`].
 pub fn digest_of(algorithm: Algorithm, body: &[u8]) -> Digest {
-    let function = match algorithm {
-        Algorithm::Sha256 => &ring::digest::SHA256,
-        Algorithm::Sha512 => &ring::digest::SHA512,
-    };
-    let hash = ring::digest::digest(function, &payload(body));
-    Digest::from_raw(algorithm, hash.as_ref()).expect("the hash length matches its algorithm")
+    algorithm.digest(&payload(body))
 }
 
 /// The entries of an index, for referrers stored under a fallback tag. Empty for anything that is not an index.

@@ -351,14 +351,6 @@ pub(crate) async fn parse_and_hash(
     Ok(if large { blocking(work).await?? } else { work()? })
 }
 
-pub fn compute_digest(algorithm: Algorithm, bytes: &[u8]) -> Digest {
-    let hash = match algorithm {
-        Algorithm::Sha256 => hash::digest(&hash::SHA256, bytes),
-        Algorithm::Sha512 => hash::digest(&hash::SHA512, bytes),
-    };
-    Digest::from_raw(algorithm, hash.as_ref()).expect("the hash length matches its algorithm")
-}
-
 /// A short hash of a response body, used as its `ETag`.
 pub fn fingerprint(bytes: &[u8]) -> String {
     domain::digest::encode_hex(&hash::digest(&hash::SHA256, bytes).as_ref()[..16])

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use domain::{Algorithm, Digest, RepositoryName};
+use domain::{Digest, RepositoryName};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::{Method, StatusCode};
-use ring::digest::{Context, SHA256, SHA512};
+use ring::digest::Context;
 use runtime::clock;
 
 use crate::client::Client;
@@ -37,7 +37,7 @@ pub struct Blob {
 impl Client {
     /// The size of a blob. Success also proves that the registry serves the blob in this repository.
     pub async fn head_blob(&self, name: &RepositoryName, digest: &Digest) -> Result<u64, Error> {
-        let is_empty = finish(hasher(digest), digest) == *digest;
+        let is_empty = digest.algorithm().digest(b"") == *digest;
         match self.request_blob(Method::HEAD, name, digest, None).await {
             // Some servers report the length of the empty HEAD body.
             Ok(response) => {
@@ -58,7 +58,7 @@ impl Client {
     /// Streams a blob. The last bytes are withheld unless the whole blob matches its digest.
     pub async fn get_blob(&self, name: &RepositoryName, digest: &Digest, size: Option<u64>) -> Result<Blob, Error> {
         let Blob { size, body } = self.get_blob_unverified(name, digest, size, 0).await?;
-        let (client, hasher) = (self.clone(), Some(hasher(digest)));
+        let (client, hasher) = (self.clone(), Some(digest.algorithm().hasher()));
         let verifier = Verifier { client, body, digest: *digest, hasher, remaining: size, withheld: Bytes::new() };
         let body = stream::try_unfold(verifier, |mut it| async { Ok(it.next().await?.map(|chunk| (chunk, it))) });
         Ok(Blob { size, body: body.boxed() })
@@ -274,7 +274,7 @@ impl Verifier {
                 return Ok(Some(chunk));
             }
         }
-        let actual = finish(hasher, &self.digest);
+        let actual = self.digest.algorithm().finish(hasher);
         if actual != self.digest {
             let message =
                 format!("{} sent wrong bytes for blob {}: their digest is {actual}", self.client.url(), self.digest);
@@ -282,15 +282,4 @@ impl Verifier {
         }
         Ok(Some(std::mem::take(&mut self.withheld)).filter(|chunk| !chunk.is_empty()))
     }
-}
-
-fn hasher(expected: &Digest) -> Context {
-    Context::new(match expected.algorithm() {
-        Algorithm::Sha256 => &SHA256,
-        Algorithm::Sha512 => &SHA512,
-    })
-}
-
-fn finish(hasher: Context, expected: &Digest) -> Digest {
-    Digest::from_raw(expected.algorithm(), hasher.finish().as_ref()).expect("the hasher uses the same algorithm")
 }

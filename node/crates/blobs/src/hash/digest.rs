@@ -1,7 +1,7 @@
-//! SHA-2 digests of whole blobs, and the hash state that an upload keeps between requests.
+//! The hash state that an upload keeps between requests.
 
-use domain::{Algorithm, Digest};
-use ring::digest::{Context, SHA256, SHA512};
+use domain::Algorithm;
+use ring::digest::Context;
 
 use super::chunks::ChunkHasher;
 
@@ -13,17 +13,6 @@ pub(crate) struct HashState {
 
 impl HashState {
     pub(crate) fn new() -> Self {
-        HashState { sha256: context(Algorithm::Sha256), chunks: ChunkHasher::default() }
+        HashState { sha256: Algorithm::Sha256.hasher(), chunks: ChunkHasher::default() }
     }
-}
-
-pub(crate) fn context(algorithm: Algorithm) -> Context {
-    Context::new(match algorithm {
-        Algorithm::Sha256 => &SHA256,
-        Algorithm::Sha512 => &SHA512,
-    })
-}
-
-pub(crate) fn finish(algorithm: Algorithm, context: Context) -> Digest {
-    Digest::from_raw(algorithm, context.finish().as_ref()).expect("the hash has its algorithm's length")
 }

@@ -26,7 +26,7 @@ use crate::disk::{
     ALGORITHMS, Backend, DiskMonitor, Layout, MIGRATION_PREFIX, PREFIXES, ReplicaEntry, Source, WriteError, if_exists,
     is_unreadable, sync_directory, sync_written,
 };
-use crate::hash::{ChunkHasher, HASH_BYTES, chunk_count, chunk_range, context, finish};
+use crate::hash::{ChunkHasher, HASH_BYTES, chunk_count, chunk_range};
 use crate::model::{CommittedBlob, ReadError, ReplicaDescriptor};
 
 /// Concurrent copies. The work is bound by I/O, not CPU.
@@ -253,7 +253,7 @@ struct HashResult {
 
 /// Hashes a replica, and also writes it to `file` if given.
 fn hash_and_copy(source: &dyn Source, digest: Digest, size: u64, file: Option<&File>) -> Result<HashResult, CopyError> {
-    let (mut digest_context, mut hasher) = (context(digest.algorithm()), ChunkHasher::default());
+    let (mut digest_context, mut hasher) = (digest.algorithm().hasher(), ChunkHasher::default());
     for range in (0..chunk_count(size)).map(|index| chunk_range(size, index)).filter(|range| !range.is_empty()) {
         let bytes = read_chunk(source, &range)?;
         digest_context.update(&bytes);
@@ -262,5 +262,5 @@ fn hash_and_copy(source: &dyn Source, digest: Digest, size: u64, file: Option<&F
             file.write_all_at(&bytes, range.start)?;
         }
     }
-    Ok(HashResult { is_intact: finish(digest.algorithm(), digest_context) == digest, hasher })
+    Ok(HashResult { is_intact: digest.algorithm().finish(digest_context) == digest, hasher })
 }

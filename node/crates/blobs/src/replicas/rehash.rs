@@ -8,7 +8,7 @@ use domain::{Algorithm, Digest};
 use runtime::threads::heartbeat;
 
 use crate::disk::Source;
-use crate::hash::{self, ChunkHasher};
+use crate::hash::ChunkHasher;
 use crate::store::Store;
 
 /// Bytes hashed per permit. Releasing the permit between steps keeps a large file from blocking small ones.
@@ -22,7 +22,7 @@ pub(crate) async fn rehash(
     size: u64,
     algorithm: Algorithm,
 ) -> io::Result<(Digest, ChunkHasher)> {
-    let (mut digest, mut chunks) = (hash::context(algorithm), ChunkHasher::default());
+    let (mut digest, mut chunks) = (algorithm.hasher(), ChunkHasher::default());
     while chunks.size() < size {
         let permit = Arc::clone(&store.rehash_permits).acquire_owned().await.map_err(io::Error::other)?;
         let file = Arc::clone(file);
@@ -36,7 +36,7 @@ pub(crate) async fn rehash(
         });
         (digest, chunks) = step.await?;
     }
-    Ok((hash::finish(algorithm, digest), chunks))
+    Ok((algorithm.finish(digest), chunks))
 }
 
 /// Passes a range to `consume` in small pieces. Blocks.

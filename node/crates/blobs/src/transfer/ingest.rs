@@ -18,7 +18,7 @@ use runtime::threads::heartbeat;
 use super::staged::{StagedReader, StagingFile};
 use super::transfers::{StagingClaim, Transfers};
 use crate::disk::{Source, WriteError, if_exists, is_bucket_unavailable, is_unreadable};
-use crate::hash::{self, ChunkHashes, chunk_range};
+use crate::hash::{ChunkHashes, chunk_range};
 use crate::model::{CommittedBlob, ReadError, UploadError};
 use crate::pins::Pin;
 use crate::pipeline::PipelineStage;
@@ -81,7 +81,7 @@ pub(crate) async fn begin(
         Ok::<_, UploadError>((hashes, file, next, written))
     });
     let (hashes, file, next, written) = opened.await??;
-    let stage = PipelineStage::new(hash::context(digest.algorithm()), &store.hash_permits, &store.threads);
+    let stage = PipelineStage::new(digest.algorithm().hasher(), &store.hash_permits, &store.threads);
     let (threads, file) = (store.threads.clone(), Arc::new(file.into()));
     let staged = Arc::new(StagingFile { threads, file, hashes, written: AtomicU64::new(written) });
     let hashing = (next == 0).then_some(stage);
@@ -278,7 +278,7 @@ async fn compute_digest(ingest: &mut Ingest) -> Result<Digest, UploadError> {
     if let Some(stage) = ingest.hashing.take()
         && let (Some(context), Ok(())) = stage.finish().await
     {
-        return Ok(hash::finish(algorithm, context));
+        return Ok(algorithm.finish(context));
     }
     let staged = Arc::clone(&ingest.staged);
     let file: Arc<dyn Source> = staged.file.clone();

@@ -17,7 +17,7 @@ use super::replica::StagedReplica;
 use super::transfers::Transfers;
 use crate::buffers::Block;
 use crate::disk::{OpenFile, WriteError};
-use crate::hash::{self, ChunkHasher, ChunkHashes};
+use crate::hash::{ChunkHasher, ChunkHashes};
 use crate::model::{CommittedBlob, UploadError};
 use crate::pins::Pin;
 use crate::pipeline::PipelineStage;
@@ -43,7 +43,7 @@ impl Spool {
         Ok(Spool {
             staged: StagedReplica::create(transfers, Some(size)).await?,
             digest,
-            hashing: PipelineStage::new(hash::context(digest.algorithm()), &store.hash_permits, &store.threads),
+            hashing: PipelineStage::new(digest.algorithm().hasher(), &store.hash_permits, &store.threads),
             writing: PipelineStage::new(ChunkHasher::default(), &store.write_permits, &store.threads),
             written: watch::Sender::new(0),
         })
@@ -126,7 +126,7 @@ impl Spool {
         let ((context, hashed), (hasher, written)) = tokio::join!(hashing.finish(), writing.finish());
         written.and(hashed)?;
         let (context, hasher) = context.zip(hasher).ok_or(UploadError::Stopping)?;
-        let actual = hash::finish(digest.algorithm(), context);
+        let actual = digest.algorithm().finish(context);
         if actual != digest {
             return Err(UploadError::DigestMismatch { expected: digest, actual });
         }

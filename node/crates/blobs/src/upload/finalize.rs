@@ -16,7 +16,7 @@ use super::small;
 use super::table::SessionGuard;
 use super::uploads::Uploads;
 use crate::disk::{OpenFile, Source};
-use crate::hash::{self, HashState};
+use crate::hash::HashState;
 use crate::model::{BodyFault, CommittedBlob, SessionKey, UploadError};
 use crate::pins::Pin;
 use crate::replicas::{rehash, write_chunk_hashes};
@@ -91,7 +91,7 @@ async fn prepare_replica(
     let algorithm = expected.algorithm();
     let running = hash.filter(|hash| algorithm == Algorithm::Sha256 && hash.chunks.size() == size);
     let (actual, (root, hashes)) = match running {
-        Some(running) => (hash::finish(algorithm, running.sha256.clone()), running.chunks.finish()),
+        Some(running) => (algorithm.finish(running.sha256.clone()), running.chunks.finish()),
         None => {
             let file: Arc<dyn Source> = file.clone();
             let (digest, chunks) = rehash(&uploads.store, &file, size, algorithm).await?;

@@ -16,7 +16,7 @@ use super::table::SessionGuard;
 use super::uploads::Uploads;
 use crate::buffers::BLOCK_BYTES;
 use crate::disk::WriteError;
-use crate::hash::{self, ChunkHasher};
+use crate::hash::ChunkHasher;
 use crate::model::{BodyFault, CommittedBlob, UploadError};
 use crate::pins::Pin;
 
@@ -55,9 +55,9 @@ pub(super) async fn complete(
     let pin = uploads.store.pins.pin(expected, copy).ok_or(UploadError::Unknown)?;
     let bytes = batch.into_bytes();
     let committed = uploads.store.run(move |store| {
-        let mut context = hash::context(expected.algorithm());
+        let mut context = expected.algorithm().hasher();
         context.update(&bytes);
-        let actual = hash::finish(expected.algorithm(), context);
+        let actual = expected.algorithm().finish(context);
         if actual != expected {
             return Ok(Err(actual));
         }

@@ -8,7 +8,6 @@ use domain::fair_share::Client;
 use domain::{Digest, NodeId, RepositoryName};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use ring::digest as hash;
 use state::scope::ReadTarget;
 
 use super::Uploads;
@@ -29,7 +28,7 @@ fn may_be_elsewhere(error: &Error) -> bool {
 }
 
 fn is_empty_blob_digest(digest: &Digest) -> bool {
-    [&hash::SHA256, &hash::SHA512].iter().any(|algorithm| hash::digest(algorithm, b"").as_ref() == digest.raw())
+    digest.algorithm().digest(b"") == *digest
 }
 
 impl Uploads {
