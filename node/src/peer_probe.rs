@@ -19,34 +19,27 @@ const ADDRESS_BYTES_MAX: usize = 253 + 6;
 pub(crate) type Client = AdminClient<Channel>;
 
 /// Never contains bytes that a server of another protocol sent.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
 pub(crate) enum ProbeError {
+    #[display("not an address of the form host:port")]
     InvalidAddress,
+    #[display("the host name does not resolve")]
     Unresolved,
+    #[display("connection refused")]
     Refused,
+    #[display("no route to the host")]
     NoRoute,
+    #[display("timed out")]
     TimedOut,
+    #[display("its certificate belongs to another node or cluster")]
     Untrusted,
+    #[display("the connection closed without a valid response")]
     WrongProtocol,
+    #[display("a different node is listening there")]
     WrongNode,
     /// The node responded with an error.
+    #[display("{:.300}", _0.message())]
     Rejected(Status),
-}
-
-impl std::fmt::Display for ProbeError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            ProbeError::InvalidAddress => "not an address of the form host:port",
-            ProbeError::Unresolved => "the host name does not resolve",
-            ProbeError::Refused => "connection refused",
-            ProbeError::NoRoute => "no route to the host",
-            ProbeError::TimedOut => "timed out",
-            ProbeError::Untrusted => "its certificate belongs to another node or cluster",
-            ProbeError::WrongProtocol => "the connection closed without a valid response",
-            ProbeError::WrongNode => "a different node is listening there",
-            ProbeError::Rejected(status) => return write!(f, "{:.300}", status.message()),
-        })
-    }
 }
 
 /// A random id of this process. It shows whether an address leads to this node.

@@ -68,13 +68,9 @@ impl Metrics {
 
 type Samples = Vec<(Metric, Value)>;
 
+#[derive(derive_more::Debug)]
+#[debug("NodeCollector")]
 struct NodeCollector(Box<dyn Fn() -> Samples + Send + Sync>);
-
-impl fmt::Debug for NodeCollector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("NodeCollector")
-    }
-}
 
 impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {

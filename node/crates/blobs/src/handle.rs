@@ -37,18 +37,13 @@ const THREADS_MAX: usize = 256;
 const SKETCH_PAGE: usize = 2_000;
 
 /// A handle to an open blob store. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Handle {{ store: {:?}, .. }}", store.identity.store)]
 pub struct Handle {
     store: Arc<Store>,
     uploads: Arc<Uploads>,
     transfers: Arc<Transfers>,
     reads: ReadBudgets,
-}
-
-impl std::fmt::Debug for Handle {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Handle").field("store", &self.store.identity.store).finish_non_exhaustive()
-    }
 }
 
 fn weak<T: Reclaimable + 'static>(reclaimable: &Arc<T>) -> Weak<dyn Reclaimable> {

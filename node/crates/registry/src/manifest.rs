@@ -1,6 +1,5 @@
 //! Manifest operations: GET, PUT and DELETE.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,7 +104,8 @@ pub enum DeleteError {
 }
 
 /// Decides whether a put may wait for its blobs to replicate, which can take minutes.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("WaitPolicy")]
 pub struct WaitPolicy(Arc<dyn Fn() -> bool + Send + Sync>);
 
 impl WaitPolicy {
@@ -120,12 +120,6 @@ impl WaitPolicy {
 
     fn may_wait(&self) -> bool {
         (self.0)()
-    }
-}
-
-impl fmt::Debug for WaitPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("WaitPolicy")
     }
 }
 

@@ -1,7 +1,5 @@
 //! Conditions that make a command a compare-and-set on one resource.
 
-use std::fmt;
-
 use domain::{RegionId, RepositoryName, Tag};
 
 use crate::rows::RemoteKind;
@@ -28,7 +26,8 @@ pub enum Resource {
 }
 
 /// A hash of a resource's settings. It is equal on all nodes, and does not change with usage or progress.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{:032x}", u128::from_be_bytes(self.0))]
 pub struct Version(pub [u8; 16]);
 
 impl Version {
@@ -36,12 +35,6 @@ impl Version {
     pub fn parse(text: &str) -> Option<Version> {
         let version = Version(u128::from_str_radix(text, 16).ok()?.to_be_bytes());
         (version.to_string() == text).then_some(version)
-    }
-}
-
-impl fmt::Display for Version {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{:032x}", u128::from_be_bytes(self.0))
     }
 }
 

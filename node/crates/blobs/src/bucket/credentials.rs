@@ -1,6 +1,5 @@
 //! Reads bucket credentials from a file, and reloads it periodically so that rotation needs no restart.
 
-use std::fmt;
 use std::fs;
 use std::future::ready;
 use std::io;
@@ -33,6 +32,8 @@ pub(super) fn read_profile<T>(file: &Path, choice: &ProfileChoice, parse: Parser
 }
 
 /// A credential provider backed by a file.
+#[derive(derive_more::Debug)]
+#[debug("credentials from {}", file.display())]
 pub(super) struct FileCredentials<T> {
     file: PathBuf,
     choice: ProfileChoice,
@@ -68,12 +69,6 @@ impl<T> FileCredentials<T> {
             }
         }
         Arc::clone(keys)
-    }
-}
-
-impl<T> fmt::Debug for FileCredentials<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "credentials from {}", self.file.display())
     }
 }
 

@@ -30,6 +30,8 @@ use crate::writeback::Writeback;
 ///
 /// Dropping it without [`Ingest::finish`] or [`Ingest::discard`] keeps the staged data for the next transfer of the
 /// digest.
+#[derive(derive_more::Debug)]
+#[debug("Ingest {{ digest: {digest:?}, next: {next}, .. }}")]
 pub struct Ingest {
     store: Arc<Store>,
     digest: Digest,
@@ -45,12 +47,6 @@ pub struct Ingest {
     is_poisoned: bool,
     /// Taken only on drop.
     claim: Option<StagingClaim>,
-}
-
-impl std::fmt::Debug for Ingest {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Ingest").field("digest", &self.digest).field("next", &self.next).finish_non_exhaustive()
-    }
 }
 
 /// Starts or resumes a transfer. See [`crate::Handle::ingest`].

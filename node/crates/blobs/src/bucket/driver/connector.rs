@@ -1,6 +1,5 @@
 //! The HTTP transport of all drivers: deadlines, checksums, and pauses after throttling.
 
-use std::fmt;
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +28,8 @@ const THROTTLED_WRITE_PAUSE: Duration = Duration::from_millis(1100);
 type Hook = dyn Fn(HttpRequest) -> BoxFuture<'static, object_store::Result<HttpRequest>> + Send + Sync;
 
 /// Sends the requests of `object_store` through the HTTP client of the `tls` crate.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Connector")]
 pub(super) struct Connector {
     http_client: WebClient<HttpRequestBody>,
     interceptor: Option<Arc<Interceptor>>,
@@ -38,12 +38,6 @@ pub(super) struct Connector {
     /// driver that has lost its keys cannot fall back to a cloud's metadata service.
     #[cfg(test)]
     allowed_endpoint: Option<String>,
-}
-
-impl fmt::Debug for Connector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Connector")
-    }
 }
 
 impl Connector {

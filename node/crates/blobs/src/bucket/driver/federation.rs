@@ -1,7 +1,6 @@
 //! Google's workload identity federation: exchanges another provider's token for a Google access token (RFC 8693).
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,6 +58,8 @@ struct CachedToken {
 }
 
 /// Provides access tokens, and refreshes each halfway through its lifetime.
+#[derive(derive_more::Debug)]
+#[debug("Federation")]
 pub(super) struct Federation {
     account: ExternalAccount,
     connector: Connector,
@@ -164,12 +165,6 @@ impl Federation {
 fn token_field(json: &Value, field: &str) -> Result<String, SetupError> {
     let token = json[field].as_str().filter(|token| !token.contains(is_unprintable));
     Ok(token.ok_or_else(|| format!("there is no token in the field `{field}`"))?.to_owned())
-}
-
-impl fmt::Debug for Federation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Federation")
-    }
 }
 
 impl CredentialProvider for Federation {
