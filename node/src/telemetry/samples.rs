@@ -112,7 +112,7 @@ fn certificate_samples(phase: &Phase, certificate: &Certificate) -> [(Metric, Va
 fn state_samples(services: &Services) -> Result<Vec<(Metric, Value)>, view::Error> {
     let metadata = &services.metadata;
     let (view, region) = (metadata.local_view()?, metadata.identity().region);
-    let now_ms = view.meta()?.map_or(0, |meta| meta.cluster_time_ms);
+    let now_ms = view.cluster_time_ms()?;
     let oldest_ms = services.replication.backlog(region).oldest_ms.unwrap_or(now_ms);
     let nodes = view.nodes()?;
     let peers = view.regions()?.into_iter().filter(|peer| peer.id != region).filter_map(|peer| {

@@ -79,7 +79,7 @@ fn collect_tree(view: &View, repository: &RepositoryName, root: Digest) -> Resul
     while let Some(manifest) = pending.pop() {
         for Child { digest, manifest, blob, missing } in view.children(repository, &manifest)? {
             // A missing child may have arrived since. Until then it needs no replica, even if it is stored elsewhere.
-            if blob && view.link(repository, &digest)?.is_some_and(|link| link.present) {
+            if blob && view.is_linked(repository, &digest)? {
                 tree.blobs.insert(digest);
             }
             if (manifest || missing) && view.manifest(repository, &digest)?.is_some() && tree.manifests.insert(digest) {
@@ -145,7 +145,7 @@ fn count_replicas(
             held.unassigned += u64::from(!view.is_target(*region, digest)?);
         }
     }
-    let now_ms = view.meta()?.map_or(0, |meta| meta.cluster_time_ms);
+    let now_ms = view.cluster_time_ms()?;
     let (_, placement) = view.placement(name)?;
     let eligible = regions.iter().filter(|region| region.counts_for_durability() && placement.includes(region.id));
     let eligible = view.failure_domains()?.count(eligible.map(|region| region.id));

@@ -67,19 +67,12 @@ async fn fetch_from_source(services: &Services, origin: &Origin, target: &Target
     }
     let references = Vec::from_iter(target.tags.iter().cloned().map(Reference::Tag).chain(target.reference.clone()));
     for reference in references {
-        if !is_stored(&services.metadata.local_view()?, &target.repository, &reference)? {
+        if !services.metadata.local_view()?.contains(&target.repository, &reference)? {
             let stored = services.cache.store_for_deletion(&target.repository, &reference).await;
             stored.map_err(|error| Error::unavailable(error, "retry when the import's source is reachable"))?;
         }
     }
     Ok(())
-}
-
-fn is_stored(view: &View, repository: &RepositoryName, reference: &Reference) -> Result<bool, Error> {
-    Ok(match reference {
-        Reference::Tag(tag) => view.tag(repository, tag)?.is_some(),
-        Reference::Digest(digest) => view.manifest(repository, digest)?.is_some(),
-    })
 }
 
 pub async fn restore(services: &Services, origin: Origin, request: RestoreTrashRequest) -> OperationResult {

@@ -123,7 +123,7 @@ pub async fn enrol(
         enrol_with_oidc(services, oidc, name, &proof, &id_token, key).await?;
     }
     let view = services.metadata.local_view()?;
-    let (now_ms, operator) = (view.meta()?.map_or(0, |meta| meta.cluster_time_ms), view.operator(key)?);
+    let (now_ms, operator) = (view.cluster_time_ms()?, view.operator(key)?);
     let left_ms = operator.as_ref().and_then(|operator| operator.until_ms).map(|until| until.saturating_sub(now_ms));
     let (name, role) = operator.map(|operator| (operator.name, operator.role.to_string())).unwrap_or_default();
     let anchors = trust_anchors(services, &view)?;
@@ -230,7 +230,7 @@ pub async fn remove_operator(
 /// Lists operators, OIDC role bindings and unexpired tokens.
 pub fn show(services: &Services) -> Result<ShowTrustResponse, Error> {
     let view = services.metadata.local_view()?;
-    let (now_ms, operators) = (view.meta()?.map_or(0, |meta| meta.cluster_time_ms), view.operators()?);
+    let (now_ms, operators) = (view.cluster_time_ms()?, view.operators()?);
     let (tokens, bindings, anchors) = (view.tokens()?, view.oidc_bindings()?, trust_anchors(services, &view)?);
     let operator = |Operator { key, name, role, at_ms, actor, until_ms }: Operator| ApiOperator {
         name,

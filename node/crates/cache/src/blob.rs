@@ -103,7 +103,7 @@ impl Blobs {
 
     fn linked_size(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, Error> {
         let view = self.0.reads.local_view()?;
-        let is_linked = stored::is_linked(&view, repository, digest)?;
+        let is_linked = view.is_linked(repository, digest)?;
         Ok(view.blob(digest)?.filter(|_| is_linked).map(|row| row.size))
     }
 

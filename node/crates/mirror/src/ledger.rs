@@ -5,9 +5,9 @@
 
 use consensus::Origin;
 use domain::{Algorithm, Digest, Reference, RepositoryName, manifest};
+use state::SAFETY_LEVEL;
 use state::command::{RemoteChange, SentItem, SentReport};
 use state::rows::PushMirror;
-use state::{SAFETY_LEVEL, View};
 
 use crate::context::{Context, Error};
 use crate::settings::split_url;
@@ -25,13 +25,6 @@ pub(crate) struct Ledger<'m> {
 fn target_id(url: &str, remote: &RepositoryName) -> u64 {
     let digest = manifest::digest_of(Algorithm::Sha256, format!("{}/{remote}", split_url(url).0).as_bytes());
     u64::from_be_bytes(digest.raw().first_chunk().copied().unwrap_or_default())
-}
-
-pub(crate) fn exists(view: &View, repository: &RepositoryName, reference: &Reference) -> Result<bool, Error> {
-    Ok(match reference {
-        Reference::Tag(tag) => view.tag(repository, tag)?.is_some(),
-        Reference::Digest(digest) => view.manifest(repository, digest)?.is_some(),
-    })
 }
 
 impl<'m> Ledger<'m> {
@@ -77,7 +70,7 @@ impl<'m> Ledger<'m> {
             let page = view.sent_references(&name, (&local, target), last, PAGE_ROWS)?;
             let mut deleted = Vec::new();
             for reference in &page {
-                if !exists(view, &local, reference)? {
+                if !view.contains(&local, reference)? {
                     deleted.push(reference.clone());
                 }
             }

@@ -165,7 +165,7 @@ impl Ingester {
         let pin = spool.commit().await?;
         // No session has this key, so a pin in doubt expires with the deduplication window.
         let key = SessionKey(runtime::random::bytes());
-        self.pins.hold(key, pin, reads.local_view()?.meta()?.map_or(0, |meta| meta.cluster_time_ms));
+        self.pins.hold(key, pin, reads.local_view()?.cluster_time_ms()?);
         let is_import = matches!(origin.ingest, Some(state::command::Ingest::Import { .. }));
         // An import's next manifest waits for the other replicas.
         let should_push = is_import && reads.region_count()? > 1;

@@ -277,7 +277,7 @@ impl<T> LookupResult for Option<T> {
 }
 
 /// Runs `work` on the blocking thread pool.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ReadFault> {
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ReadFault> {
     runtime::spawn_blocking(work).await.map_err(|error| ReadFault::Internal { detail: error.to_string() })
 }
 

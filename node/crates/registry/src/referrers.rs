@@ -3,20 +3,17 @@
 use std::collections::BTreeMap;
 
 use domain::limits::{PAGE_BYTES_MAX, PAGE_ROWS_MAX};
-use domain::{Digest, RepositoryName, Tag, manifest};
+use domain::{Digest, RepositoryName, manifest};
 use state::rows::Referrer;
 use state::scope::ReadTarget;
 use state::{View, view};
+use upstream::referrers_tag;
 
 use crate::fault::{AsOf, ReadFault};
 use crate::read::{MetadataClient, ReadOptions};
 
 /// A page ends after the artifact type filter has skipped this many bytes. The next page continues from there.
 const SKIPPED_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Maximum length of the algorithm in a fallback tag.
-const FALLBACK_ALGORITHM_MAX: usize = 32;
-/// Maximum length of the hex digits in a fallback tag.
-const FALLBACK_ENCODED_MAX: usize = 64;
 
 /// Listing referrers fails only if the metadata read fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -169,7 +166,7 @@ fn quotes(text: &str) -> usize {
 /// distribution-spec, "Referrers Tag Schema" and "Enabling the Referrers API".
 fn read_fallback_index(view: &View, query: &ReferrersQuery) -> Result<BTreeMap<Digest, Referrer>, view::Error> {
     let mut fallback_entries = BTreeMap::new();
-    let Some(tag) = fallback_tag(&query.subject) else { return Ok(fallback_entries) };
+    let tag = referrers_tag(&query.subject);
     let Some(tag) = view.tag(&query.repository, &tag)? else { return Ok(fallback_entries) };
     let Some(index) = view.manifest_body(&query.repository, &tag.digest)? else { return Ok(fallback_entries) };
     let entries = distinct(manifest::index_entries(&index), query.last.as_ref());
@@ -205,15 +202,6 @@ fn distinct(
         }
     }
     distinct
-}
-
-/// Builds `sha256-<hex>` (OCI distribution-spec, "Referrers Tag Schema"). Each part is truncated separately, so a
-/// SHA-512 subject also gets 64 hex digits.
-fn fallback_tag(subject: &Digest) -> Option<Tag> {
-    let (algorithm, encoded) = (subject.algorithm().name(), subject.hex());
-    let truncate = |text: &str, max_chars: usize| text.chars().take(max_chars).collect::<String>();
-    Tag::parse(&format!("{}-{}", truncate(algorithm, FALLBACK_ALGORITHM_MAX), truncate(&encoded, FALLBACK_ENCODED_MAX)))
-        .ok()
 }
 
 #[cfg(test)]
@@ -278,9 +266,9 @@ mod tests {
 
     #[test]
     fn fallback_tags_follow_the_specification() {
-        let short = fallback_tag(&Digest::Sha256([0xab; 32])).expect("valid tag");
+        let short = referrers_tag(&Digest::Sha256([0xab; 32]));
         assert_eq!(short.as_str(), format!("sha256-{}", "ab".repeat(32)));
-        let long = fallback_tag(&Digest::Sha512([0xab; 64])).expect("valid tag");
+        let long = referrers_tag(&Digest::Sha512([0xab; 64]));
         assert_eq!(long.as_str(), format!("sha512-{}", "ab".repeat(32)));
     }
 }

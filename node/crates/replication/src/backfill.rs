@@ -117,7 +117,7 @@ async fn run_step(metadata: &Metadata, stats: &BacklogStats, ended_ms: &mut Opti
 /// The region's row and cluster time.
 fn read_region(metadata: &Metadata) -> Result<Option<(Region, u64)>, view::Error> {
     let view = metadata.reads.local_view()?;
-    let now_ms = view.meta()?.map_or(0, |meta| meta.cluster_time_ms);
+    let now_ms = view.cluster_time_ms()?;
     Ok(view.region(metadata.reads.identity().region)?.map(|region| (region, now_ms)))
 }
 

@@ -26,7 +26,7 @@ mod zones;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use domain::{Algorithm, Digest, RegionId, RepositoryName, Revision, StoreId, Tag};
+use domain::{Algorithm, Digest, Reference, RegionId, RepositoryName, Revision, StoreId, Tag};
 use kv::database::{Entry, Snapshot, prefix_end};
 
 pub use events::ImagePresence;
@@ -156,6 +156,11 @@ impl View {
     pub fn meta(&self) -> Result<Option<rows::Meta>, Error> {
         Ok(self.rows.meta()?)
     }
+
+    /// The cluster time, or 0 before the cluster is initialized.
+    pub fn cluster_time_ms(&self) -> Result<u64, Error> {
+        Ok(self.meta()?.map_or(0, |meta| meta.cluster_time_ms))
+    }
     /// Returns the incrementally maintained state hash.
     pub fn state_hash(&self) -> Result<[u8; 32], Error> {
         View::stored_hash(&self.rows)
@@ -217,6 +222,14 @@ impl View {
     pub fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<rows::Manifest>, Error> {
         Ok(self.rows.manifest(repository, digest)?)
     }
+
+    /// True if the tag or the manifest exists.
+    pub fn contains(&self, repository: &RepositoryName, reference: &Reference) -> Result<bool, Error> {
+        Ok(match reference {
+            Reference::Tag(tag) => self.tag(repository, tag)?.is_some(),
+            Reference::Digest(digest) => self.manifest(repository, digest)?.is_some(),
+        })
+    }
     /// Lists up to `limit` manifest digests after `last`.
     pub fn manifests(
         &self,
@@ -273,6 +286,11 @@ impl View {
     }
     pub fn link(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<rows::Link>, Error> {
         Ok(self.rows.link(repository, digest)?)
+    }
+
+    /// True if the blob is in the repository, and not only named by one of its manifests.
+    pub fn is_linked(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+        Ok(self.link(repository, digest)?.is_some_and(|link| link.present))
     }
     /// Lists up to `limit` links after `last`, including those to blobs that were never pushed.
     pub fn links(
@@ -347,7 +365,7 @@ impl View {
     pub fn gc_candidates(&self, before_ms: u64, limit: usize) -> Result<GcCandidates, Error> {
         let tags_before_ms = match self.rows.deleted_tag_ms_min()? {
             0 => before_ms,
-            age_ms => before_ms.min(self.meta()?.map_or(0, |meta| meta.cluster_time_ms).saturating_sub(age_ms)),
+            age_ms => before_ms.min(self.cluster_time_ms()?.saturating_sub(age_ms)),
         };
         Ok(GcCandidates {
             links: self.list_before(Space::IdleLinks, before_ms, limit)?,

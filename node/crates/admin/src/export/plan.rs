@@ -175,7 +175,7 @@ impl Planner<'_> {
     /// Returns false if the repository cannot supply the blob.
     fn add_blob(&mut self, name: &RepositoryName, digest: Digest) -> Result<bool, Error> {
         // A sparse manifest may name a blob that only another repository has.
-        if !self.view.link(name, &digest)?.is_some_and(|link| link.present) {
+        if !self.view.is_linked(name, &digest)? {
             return Ok(false);
         }
         if self.plan.blobs.contains_key(&digest) || self.plan.omitted.contains_key(&digest) {

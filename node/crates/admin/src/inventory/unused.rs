@@ -53,7 +53,7 @@ pub async fn unused(
     query::run(services, visibility, move |view, index, visibility| {
         let window = Window {
             unix_ms: clock::wall_ms().saturating_sub(window_ms),
-            cluster_ms: view.meta()?.map_or(0, |meta| meta.cluster_time_ms).saturating_sub(window_ms),
+            cluster_ms: view.cluster_time_ms()?.saturating_sub(window_ms),
             revision: view.revision_older_than(window_ms)?,
         };
         let (items, next) = scan(view, &index, visibility, &prefix, page, &window)?;

@@ -119,7 +119,7 @@ pub struct RenewRobot {
 }
 
 fn describe(context: &Context, robot: &Principal) -> Result<Robot, Error> {
-    let now_ms = context.view().meta()?.map_or(0, |meta| meta.cluster_time_ms);
+    let now_ms = context.view().cluster_time_ms()?;
     Ok(Robot {
         name: robot.name.clone(),
         owner: robot_owner(&robot.name).map(str::to_owned),

@@ -14,10 +14,6 @@ use super::peers;
 /// Beyond this many repositories of an upstream, a shared layer may be downloaded again.
 const SEARCHED_REPOSITORIES_MAX: usize = 20_000;
 
-pub(super) fn is_linked(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<bool, view::Error> {
-    Ok(view.link(repository, digest)?.is_some_and(|link| link.present))
-}
-
 /// Links a held blob to the flight's repository if it is entitled to it. Returns whether the blob is linked now.
 pub(super) async fn link(context: &Context, flight: &Flight) -> Result<bool, Error> {
     let (source, digest, ingester) = (&flight.source, flight.digest, context.registry.ingest());
@@ -25,7 +21,7 @@ pub(super) async fn link(context: &Context, flight: &Flight) -> Result<bool, Err
         return Ok(true);
     }
     let view = context.reads.local_view()?;
-    let from = if is_linked(&view, &source.repository, &digest)? {
+    let from = if view.is_linked(&source.repository, &digest)? {
         // Linking again restarts the grace period of garbage collection.
         source.repository.clone()
     } else if source.is_fallback() {
@@ -48,7 +44,7 @@ fn find_under(view: &View, prefix: &str, digest: &Digest) -> Result<Option<Repos
     let mut last: Option<RepositoryName> = None;
     for _ in 0..SEARCHED_REPOSITORIES_MAX {
         let Some(next) = view.next_repository_under(prefix, last.as_ref().map(RepositoryName::as_str))? else { break };
-        if is_linked(view, &next, digest)? {
+        if view.is_linked(&next, digest)? {
             return Ok(Some(next));
         }
         last = Some(next);

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use domain::{Reference, RepositoryName, Tag};
 use registry::listing::{self, Page, PageRequest};
+use registry::read::blocking;
 use registry::referrers::{self, ReferrersQuery};
-use registry::{AsOf, ReadFault, ReadOptions};
+use registry::{AsOf, ReadOptions};
 use runtime::clock;
 use state::{View, view};
 
@@ -48,7 +49,7 @@ impl Handle {
         let remote = if source.is_detached(&view)? { [].into() } else { remote };
         let (needs_quorum, wanted) = (is_unconfirmed(&source, &view), page.clone());
         let mut value =
-            blocking(move || tag_page(&view, &source, &remote, lists_stored(&source, warning), &wanted)).await?;
+            blocking(move || tag_page(&view, &source, &remote, lists_stored(&source, warning), &wanted)).await??;
         if needs_quorum && value.rows.is_empty() {
             value = self.registry.metadata().tags(repository, page, options).await?;
         }
@@ -93,7 +94,7 @@ impl Handle {
             }
             referrers::merged_page(&view, &query, rows, lists_stored(&source, warning))
         };
-        let mut value = blocking(read).await?;
+        let mut value = blocking(read).await??;
         if let Some(query) = confirmation.filter(|_| value.rows.is_empty() && value.next.is_none()) {
             value = self.registry.metadata().referrers(query, options).await.map_err(|error| error.0)?;
         }
@@ -163,10 +164,4 @@ fn tag_page(
     }
     let (rows, has_more) = listing::truncate_page(Vec::from_iter(tags), limit);
     Ok(Page { rows, has_more, as_of: AsOf::from_view(view) })
-}
-
-async fn blocking<T: Send + 'static>(
-    read: impl FnOnce() -> Result<T, view::Error> + Send + 'static,
-) -> Result<T, Error> {
-    Ok(runtime::spawn_blocking(read).await.map_err(|error| ReadFault::Internal { detail: error.to_string() })??)
 }

@@ -16,7 +16,6 @@ use super::Repository;
 use crate::blobs::found;
 use crate::context::Error;
 use crate::image::referrers_subject;
-use crate::ledger::exists;
 
 const CONCURRENT_TAGS: usize = 8;
 /// In a repository with more tags, those that the mirror maintains are assumed to be as it sent them.
@@ -159,7 +158,7 @@ impl Repository<'_> {
     async fn delete(&self, reference: &Reference) -> Result<Verdict, Error> {
         let verdict = self.check_ownership(reference).await?;
         if verdict == Verdict::InUse
-            || exists(&self.target.context.confirm_claim(&self.target.row).await?, self.local, reference)?
+            || self.target.context.confirm_claim(&self.target.row).await?.contains(self.local, reference)?
         {
             return Ok(verdict);
         }

@@ -15,8 +15,8 @@ use blobs::handle::{Pin, SessionKey, UploadError};
 use consensus::ReadConsistency;
 use domain::{Digest, ReplicaId};
 use parking_lot::Mutex;
+use state::View;
 use state::command::ReplicaRef;
-use state::view::{self, View};
 use tokio_util::sync::CancellationToken;
 
 use crate::fault::ReadFault;
@@ -92,12 +92,12 @@ pub(super) async fn run(pins: &Pins, metadata: &MetadataClient, blobs: &blobs::H
 /// Releases each pin whose session is gone and whose proposal, according to a linearizable read, is too old to be
 /// applied.
 async fn release_expired(pins: &Pins, metadata: &MetadataClient, blobs: &blobs::Handle) -> Result<(), ReadFault> {
-    let local_ms = time_ms(&metadata.reads.local_view()?)?;
+    let local_ms = metadata.reads.local_view()?.cluster_time_ms()?;
     if pins.older_than(local_ms.saturating_sub(PROPOSAL_EXPIRY_MS)).is_empty() {
         return Ok(());
     }
     let view = metadata.view(ReadConsistency::Linearizable, None).await?;
-    let now_ms = time_ms(&view)?;
+    let now_ms = view.cluster_time_ms()?;
     for session in pins.older_than(now_ms.saturating_sub(PROPOSAL_EXPIRY_MS)) {
         if matches!(blobs.upload_status(session).await, Err(UploadError::Unknown))
             && let Some((digest, copy)) = pins.release(session)
@@ -106,10 +106,6 @@ async fn release_expired(pins: &Pins, metadata: &MetadataClient, blobs: &blobs::
         }
     }
     Ok(())
-}
-
-fn time_ms(view: &View) -> Result<u64, view::Error> {
-    Ok(view.meta()?.map_or(0, |meta| meta.cluster_time_ms))
 }
 
 /// Deletes a replica unless `view` records it. The proposal's outcome must be final in `view`. After an error, the

@@ -334,13 +334,13 @@ impl Cluster for Metadata {
     }
 
     fn time_ms(&self) -> Result<u64> {
-        Ok(self.reads.local_view()?.meta()?.map_or(0, |meta| meta.cluster_time_ms))
+        self.reads.local_view()?.cluster_time_ms()
     }
 
     fn linearizable_time_ms(&self) -> BoxFuture<'_, Option<u64>> {
         Box::pin(async {
             let view = self.reads.view(ReadConsistency::Linearizable, None).await.ok()?;
-            Some(view.meta().ok()?.map_or(0, |meta| meta.cluster_time_ms))
+            view.cluster_time_ms().ok()
         })
     }
 

@@ -97,7 +97,7 @@ impl<'a> ReadTarget<'a> {
                 }
             }
             ReadTarget::BlobData(repository, digest, store) => {
-                if !view.link(repository, digest)?.is_some_and(|link| link.present) {
+                if !view.is_linked(repository, digest)? {
                     keys.push(Key::LinkAdded(repository, digest));
                 } else if view.replica_in(digest, store)?.is_none() {
                     keys.push(Key::ReplicaAdded(digest));

@@ -72,7 +72,7 @@ impl View {
     pub fn access(&self) -> Result<AccessControl, Error> {
         let mut access = AccessControl {
             is_login_required: self.rows.contains_key(&space::root(Space::LoginRequired))?,
-            now_ms: self.meta()?.map_or(0, |meta| meta.cluster_time_ms),
+            now_ms: self.cluster_time_ms()?,
             roles: self.rows.all(Space::Roles)?.into_iter().map(|(grantee, RoleRow(role))| (grantee, role)).collect(),
             issuers: self.sso_issuers()?.into_iter().collect(),
             ended_sessions: self.rows.all(Space::EndedSessions)?.into_iter().collect(),
@@ -101,7 +101,7 @@ impl View {
     /// Returns a token's purpose, or `None` if the token is unknown or expired.
     pub fn token_purpose(&self, id: InvitationId) -> Result<Option<TokenPurpose>, Error> {
         let row: Option<TokenRow> = self.rows.row(&space::token(id))?;
-        let now_ms = self.meta()?.map_or(0, |meta| meta.cluster_time_ms);
+        let now_ms = self.cluster_time_ms()?;
         Ok(row.filter(|row| now_ms < row.expires_ms).map(|row| row.purpose))
     }
 

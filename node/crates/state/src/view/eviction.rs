@@ -110,7 +110,7 @@ impl View {
         &self,
         pulls: Vec<(RepositoryName, Digest)>,
     ) -> Result<Vec<(RepositoryName, Digest)>, Error> {
-        let now_ms = self.meta()?.map_or(0, |meta| meta.cluster_time_ms);
+        let now_ms = self.cluster_time_ms()?;
         let (mut expected, mut is_repetition, mut selected) = (self.rows.newest_use()?.number, true, Vec::new());
         for (repository, digest) in pulls.into_iter().rev() {
             let rules = self.rows.eviction_rules_of(&repository)?;

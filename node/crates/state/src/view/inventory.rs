@@ -174,7 +174,7 @@ impl View {
     }
     /// Returns the newest revision that is known to be at least `age_ms` old, in cluster time.
     pub fn revision_older_than(&self, age_ms: u64) -> Result<Revision, Error> {
-        let now_ms = self.meta()?.map_or(0, |meta| meta.cluster_time_ms);
+        let now_ms = self.cluster_time_ms()?;
         Ok(self.rows.revision_older_than(now_ms, age_ms)?)
     }
 }
