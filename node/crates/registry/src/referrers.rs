@@ -15,11 +15,6 @@ use crate::read::{MetadataClient, ReadOptions};
 /// A page ends after the artifact type filter has skipped this many bytes. The next page continues from there.
 const SKIPPED_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Listing referrers fails only if the metadata read fails.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(transparent)]
-pub struct Error(#[from] pub ReadFault);
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReferrersQuery {
     pub repository: RepositoryName,
@@ -56,7 +51,7 @@ pub struct Page {
 
 impl MetadataClient {
     /// Lists one page, bounded in rows and bytes. An empty result is confirmed by a linearizable read.
-    pub async fn referrers(&self, query: ReferrersQuery, options: ReadOptions) -> Result<Page, Error> {
+    pub async fn referrers(&self, query: ReferrersQuery, options: ReadOptions) -> Result<Page, ReadFault> {
         let repository = query.repository.clone();
         let find = move |view: &View| {
             let (rows, next) = read_page(view, &query, Vec::new(), true)?;

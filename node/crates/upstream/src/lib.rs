@@ -42,8 +42,8 @@ pub use error::{Error, ErrorKind};
 pub use listing::{Catalog, Pages};
 pub use manifest::{Manifest, ManifestHead};
 pub use parse::Descriptor;
-pub use push::{Pushed, Upload};
-pub use referrers::{Referrers, referrers_tag};
+pub use push::Upload;
+pub use referrers::referrers_tag;
 pub use usage::{Budget, Counters};
 pub use well_known::{is_docker_hub, well_known_url};
 

@@ -30,12 +30,6 @@ pub struct Upload {
     scope: String,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pushed {
-    /// The registry indexed the manifest's subject, so it needs no referrers tag.
-    pub has_subject: bool,
-}
-
 impl Client {
     /// Returns `None` if the blob was mounted. A refused mount falls back to an upload.
     pub async fn start_upload(
@@ -141,7 +135,7 @@ impl Client {
         reference: &Reference,
         media_type: &str,
         body: Bytes,
-    ) -> Result<Pushed, Error> {
+    ) -> Result<(), Error> {
         let request = Request::new(Method::PUT, self.repository_url(name, &format!("manifests/{reference}")));
         let mut response = self.send(request.body(media_type, body.clone()), &self.scope(name, "pull,push")).await?;
         response.drain().await;
@@ -149,7 +143,7 @@ impl Client {
         if let Some(stored) = stored.filter(|stored| *stored != digest_of(stored.algorithm(), &body)) {
             return Err(response.error(ErrorKind::Invalid, format!("changed the manifest, and stored it as {stored}")));
         }
-        Ok(Pushed { has_subject: response.header("oci-subject").is_some() })
+        Ok(())
     }
 
     /// Deletes a tag or a manifest. Succeeds if it is already gone.

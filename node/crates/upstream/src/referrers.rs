@@ -21,13 +21,6 @@ const LIST_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The time for all pages, in timeouts.
 const TIMEOUTS_MAX: u32 = 4;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Referrers {
-    pub descriptors: Vec<Descriptor>,
-    /// The registry has no referrers API.
-    pub is_from_tag: bool,
-}
-
 /// The tag `sha256-<hex>`. The specification truncates the digest, so a SHA-512 subject also gets 64 hex digits.
 pub fn referrers_tag(subject: &Digest) -> Tag {
     Tag::parse(&format!("{}-{:.64}", subject.algorithm().name(), subject.hex()))
@@ -36,16 +29,15 @@ pub fn referrers_tag(subject: &Digest) -> Tag {
 
 impl Client {
     /// Uses the referrers API, or else the referrers tag.
-    pub async fn referrers(&self, name: &RepositoryName, subject: &Digest) -> Result<Referrers, Error> {
+    pub async fn referrers(&self, name: &RepositoryName, subject: &Digest) -> Result<Vec<Descriptor>, Error> {
         if let Some(descriptors) = self.referrers_api(name, subject).await? {
-            return Ok(Referrers { descriptors, is_from_tag: false });
+            return Ok(descriptors);
         }
-        let descriptors = match self.get_manifest(name, &Reference::Tag(referrers_tag(subject))).await {
-            Ok(index) => parse::descriptors(&index.body).unwrap_or_default(),
-            Err(error) if error.is_not_found() => Vec::new(),
-            Err(error) => return Err(error),
-        };
-        Ok(Referrers { descriptors, is_from_tag: true })
+        match self.get_manifest(name, &Reference::Tag(referrers_tag(subject))).await {
+            Ok(index) => Ok(parse::descriptors(&index.body).unwrap_or_default()),
+            Err(error) if error.is_not_found() => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Reads all pages. Returns `None` if the registry has no referrers API.
@@ -128,6 +120,6 @@ impl Client {
         entries.extend(entry);
         // The same referrers give the same index, in whatever order they are removed and added again.
         entries.sort_by(|first, second| first["digest"].as_str().cmp(&second["digest"].as_str()));
-        self.put_manifest(name, &tag, OCI_INDEX, index.to_string().into()).await.map(drop)
+        self.put_manifest(name, &tag, OCI_INDEX, index.to_string().into()).await
     }
 }

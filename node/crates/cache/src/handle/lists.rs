@@ -64,7 +64,7 @@ impl Handle {
         let source = match self.source(&query.repository)? {
             Some(source) => source,
             None => {
-                let page = self.registry.metadata().referrers(query.clone(), options).await.map_err(|error| error.0)?;
+                let page = self.registry.metadata().referrers(query.clone(), options).await?;
                 let Some(source) = self.source(&query.repository)? else { return Ok(page.into()) };
                 source
             }
@@ -96,7 +96,7 @@ impl Handle {
         };
         let mut value = blocking(read).await??;
         if let Some(query) = confirmation.filter(|_| value.rows.is_empty() && value.next.is_none()) {
-            value = self.registry.metadata().referrers(query, options).await.map_err(|error| error.0)?;
+            value = self.registry.metadata().referrers(query, options).await?;
         }
         Ok(Served { value, warning })
     }

@@ -100,7 +100,7 @@ impl Repository<'_> {
             return Ok(true);
         }
         // Some registries delete referrers with their subject.
-        for referrer in self.client.referrers(&self.remote, digest).await?.descriptors {
+        for referrer in self.client.referrers(&self.remote, digest).await? {
             let referrer = Reference::Digest(referrer.digest);
             if self.ledger.sent(&referrer)?.is_empty() && self.remote_digest(referrer).await?.is_some() {
                 return Ok(true);

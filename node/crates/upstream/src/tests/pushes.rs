@@ -50,5 +50,5 @@ async fn referrers_tag_lists_each_current_referrer_once() {
         client.add_to_referrers_tag(&app(), &subject, entry(body)).await.unwrap();
     }
     client.remove_from_referrers_tag(&app(), &subject, &digest(b"a")).await.unwrap();
-    assert_eq!(client.referrers(&app(), &subject).await.unwrap().descriptors, [entry(b"b")]);
+    assert_eq!(client.referrers(&app(), &subject).await.unwrap(), [entry(b"b")]);
 }
