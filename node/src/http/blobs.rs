@@ -77,7 +77,7 @@ async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) ->
         return full_response(request, name, response, digest, blob).await;
     }
     if should_redirect(request, size)
-        && let Some(address) = request.registry().blob_presigned_url(digest).await
+        && let Some(address) = request.registry().replication().presigned_url(digest).await
     {
         return redirect(request, digest, &blob, address);
     }

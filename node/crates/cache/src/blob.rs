@@ -118,7 +118,7 @@ impl Blobs {
     ) -> Result<ByteStream<FetchError>, ReadError> {
         match self.0.sources.resolve(repository) {
             Ok(Some(source)) => self.read_cached(source, digest, row, range).boxed().await,
-            Ok(None) | Err(_) => self.0.registry.blob_read(digest, row, range).await,
+            Ok(None) | Err(_) => self.0.registry.blobs().read(digest, row, range).await,
         }
     }
 
@@ -140,7 +140,7 @@ impl Blobs {
         // Listed first, because a failure of this read says nothing about a replica that is repaired meanwhile.
         let holders = self.0.reads.local_view().and_then(|view| view.holders(&digest)).unwrap_or_default();
         let tried: Vec<_> = holders.iter().map(|holder| holder.replica).collect();
-        let mut opening = std::pin::pin!(self.0.registry.blob_read(digest, row, range));
+        let mut opening = std::pin::pin!(self.0.registry.blobs().read(digest, row, range));
         let opened = timeout(fetch::STORED_WAIT, &mut opening).await;
         if !matches!(opened, Ok(Ok(_) | Err(ReadError::Fetch(FetchError::Busy { .. }))))
             && let Some(body) = self.read_flight(&source, digest, (range, size), tried.clone()).await

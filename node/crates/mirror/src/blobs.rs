@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
-use domain::{Digest, RepositoryName};
+use domain::{ByteRange, Digest, RepositoryName};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use state::rows;
@@ -50,7 +50,7 @@ impl BlobSender {
         let is_uploaded = upload.is_some();
         if let Some(upload) = upload {
             let size = row.size;
-            let body = registry.blob_read_for_job(digest, row).await;
+            let body = registry.replication().read_for_job(digest, row, ByteRange { start: 0, end: size }).await;
             let body = body.map_err(|error| Error::Image(format!("cannot read blob {digest}: {error}")))?;
             client.finish_upload(upload, size, body.map_err(io::Error::other).boxed()).await?;
         }

@@ -148,7 +148,7 @@ impl Repository<'_> {
         if result.is_err() && self.remote_digest(reference.clone()).await.is_ok_and(|now| now != Some(digest)) {
             self.ledger.record(&reference, before).await?;
         }
-        Ok(result.map(drop)?)
+        Ok(result?)
     }
 
     /// Returns the tag's value at the target and here, if it has to be sent.

@@ -1,7 +1,8 @@
 //! Blob operations: HEAD, GET and DELETE.
 
+use blobs::handle::ByteStream;
 use consensus::Origin;
-use domain::{Digest, Reference, RepositoryName, Revision};
+use domain::{ByteRange, Digest, Reference, RepositoryName, Revision};
 use replication::handle::FetchError;
 use state::command::Command;
 use state::outcome::Refusal;
@@ -158,6 +159,16 @@ impl Blobs {
         let Some(row) = find_linked(&view, repository, digest)? else { return Ok(None) };
         let has_local_replica = view.replica_in(digest, self.store.store())?.is_some();
         Ok(has_local_replica.then(|| BlobInfo { row, as_of: AsOf::at(view.revision()) }))
+    }
+
+    /// Streams a verified range of a blob, from the local store or by fetch-through.
+    pub async fn read(
+        &self,
+        digest: Digest,
+        row: rows::Blob,
+        range: ByteRange,
+    ) -> Result<ByteStream<FetchError>, ReadError> {
+        Ok(self.replication.read(digest, row, range).await?)
     }
 
     /// Unlinks a blob from a repository if the condition holds.

@@ -3,18 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::ByteStream;
 use consensus::{ReadConsistency, WatchTopic};
 use credentials::Signer;
-use domain::{ByteRange, Digest, NodeId, RegionName, RepositoryName};
-use replication::handle::FetchError;
+use domain::{Digest, NodeId, RegionName, RepositoryName};
 use runtime::histogram::HistogramSnapshot;
 use runtime::{TaskKind, Tasks};
 use state::access::AccessControl;
-use state::rows;
 use state::scope::ReadTarget;
 
-use crate::blob::{self, Blobs};
+use crate::blob::Blobs;
 use crate::fault::ReadFault;
 use crate::ingest::Ingester;
 use crate::logins::FailedLogins;
@@ -145,6 +142,10 @@ impl Handle {
         &self.inner.ingester
     }
 
+    pub fn replication(&self) -> &replication::Handle {
+        &self.inner.replication
+    }
+
     pub fn residency(&self) -> &Residency {
         &self.inner.metadata.residency
     }
@@ -252,34 +253,6 @@ impl Handle {
 
     pub fn revisions(&self) -> Revisions {
         self.inner.metadata.revisions()
-    }
-}
-
-/// Blobs.
-impl Handle {
-    /// Streams a verified range of a blob, from the local store or by fetch-through.
-    pub async fn blob_read(
-        &self,
-        digest: Digest,
-        row: rows::Blob,
-        range: ByteRange,
-    ) -> Result<ByteStream<FetchError>, blob::ReadError> {
-        Ok(self.inner.replication.read(digest, row, range).await?)
-    }
-
-    /// See [`replication::Handle::read_for_job`].
-    pub async fn blob_read_for_job(
-        &self,
-        digest: Digest,
-        row: rows::Blob,
-    ) -> Result<ByteStream<FetchError>, FetchError> {
-        let range = ByteRange { start: 0, end: row.size };
-        self.inner.replication.read_for_job(digest, row, range).await
-    }
-
-    /// A short-lived presigned URL for downloading the blob directly from the bucket.
-    pub async fn blob_presigned_url(&self, digest: Digest) -> Option<String> {
-        self.inner.replication.presigned_url(digest).await
     }
 }
 

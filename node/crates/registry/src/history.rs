@@ -10,6 +10,7 @@ use domain::limits::TAG_HISTORY_MAX;
 use domain::{Digest, Reference, RepositoryName, Revision, Tag};
 use state::View;
 use state::rows::{Manifest, TagMove};
+use state::scope::ReadTarget;
 
 use crate::condition::Condition;
 use crate::fault::{AsOf, ReadFault};
@@ -101,7 +102,7 @@ impl MetadataClient {
             };
             Ok(changes.into_iter().map(to_entry).collect::<Vec<_>>())
         };
-        let (moves, as_of) = self.query(ReadOptions::default().strict(), find).await?;
+        let (moves, as_of) = self.query_of(ReadTarget::Everything, ReadOptions::default().strict(), find).await?;
         if moves.is_empty() {
             return Err(Error::Unknown { repository: repository.clone(), tag: tag.clone() });
         }
@@ -130,7 +131,10 @@ impl Manifests {
             Ok(Some((from, to)))
         };
         let consistency = Some(if origin.is_dry_run { Consistency::Local } else { Consistency::Strict });
-        let (found, _) = self.metadata.query(ReadOptions { consistency, ..ReadOptions::default() }, find).await?;
+        let (found, _) = self
+            .metadata
+            .query_of(ReadTarget::Everything, ReadOptions { consistency, ..ReadOptions::default() }, find)
+            .await?;
         let unknown = || Error::Unknown { repository: repository.clone(), tag: tag.clone() };
         let (from, to) = found.ok_or_else(unknown)?;
         let (digest, stored) = to.map_err(Error::NoTarget)?;

@@ -186,15 +186,6 @@ impl MetadataClient {
         Ok(if options.after.is_some() { self.reads.local_view()?.revision() } else { Revision(0) })
     }
 
-    /// Like [`MetadataClient::query_of`], for a `find` that may read any row.
-    pub(crate) async fn query<T, F>(&self, options: ReadOptions, find: F) -> Result<(T, AsOf), ReadFault>
-    where
-        T: LookupResult + Send + 'static,
-        F: Fn(&View) -> Result<T, view::Error> + Send + Sync + 'static,
-    {
-        self.query_of(ReadTarget::Everything, options, find).await
-    }
-
     /// Runs `find` at the requested consistency. A negative result is retried with a linearizable read. `find` runs on
     /// the blocking thread pool, because it may scan a page of rows. It must read nothing but `target`.
     pub(crate) async fn query_of<T, F>(

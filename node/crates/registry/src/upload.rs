@@ -225,7 +225,7 @@ impl Uploads {
             }
             Ok(None)
         };
-        Ok(self.metadata.query(ReadOptions::default().strict(), find).await?.0)
+        Ok(self.metadata.query_of(ReadTarget::Everything, ReadOptions::default().strict(), find).await?.0)
     }
 
     async fn is_mountable(&self, digest: Digest, from: Option<&RepositoryName>) -> Result<bool, ReadFault> {

@@ -198,7 +198,7 @@ impl Fetch {
         let Some(row) = self.context.reads.local_view()?.blob(&digest)? else { return Ok(false) };
         self.unreadable.extend(replicas);
         let (start, size) = (self.offset(), row.size);
-        let opening = self.context.registry.blob_read(digest, row.clone(), ByteRange { start, end: size });
+        let opening = self.context.registry.blobs().read(digest, row.clone(), ByteRange { start, end: size });
         let body = timeout(STORED_WAIT, opening).await.map_err(lost)?.map_err(lost)?;
         if self.spool.is_some() {
             // Readers already have unverified bytes, so the rest must go through the same digest check.

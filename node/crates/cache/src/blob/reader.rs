@@ -27,7 +27,7 @@ pub(super) fn read(
         }
         Ok::<_, Error>(match flight.content().await?.0 {
             Content::Stored(row) => {
-                let body = context.registry.blob_read(flight.digest, row, range).await.map_err(Error::storage)?;
+                let body = context.registry.blobs().read(flight.digest, row, range).await.map_err(Error::storage)?;
                 body.map_err(Error::storage).boxed()
             }
             Content::Spool(spool) => stream::try_unfold(Reader { context, flight, spool, range }, Reader::next).boxed(),
