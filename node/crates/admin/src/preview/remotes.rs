@@ -74,7 +74,7 @@ fn to_change(view: &View, request: &PreviewChangeRequest) -> Result<Option<(Stri
     let Some(name) = &request.end_import else { return Ok(None) };
     let job = view.import(name)?.ok_or_else(|| not_found("import", name))?;
     // The job may have had another prefix earlier.
-    let imported = view.import_repositories(&job, None, IMPORTED_MAX)?;
+    let imported = view.import_repositories(&job, IMPORTED_MAX)?;
     let is_inside = imported.iter().all(|name| policy::is_within(name.as_str(), &job.names.prefix));
     let prefix = if is_inside && imported.len() < IMPORTED_MAX { job.names.prefix } else { String::new() };
     Ok(Some((prefix, RemoteChange::Import(job.name, WorkerChange::Remove))))

@@ -134,7 +134,7 @@ impl Pass {
         let name = repository.target.clone();
         let mut lost = HashSet::new();
         let mut indexes = Vec::new();
-        for digest in self.services.scan(move |view| view.manifests_in_trash(&name, None, ENTRIES_MAX)).await? {
+        for digest in self.services.scan(move |view| view.manifests_in_trash(&name, ENTRIES_MAX)).await? {
             tokio::task::coop::consume_budget().await;
             let (blobs, children) = self.view()?.parts_in_trash(&repository.target, &digest)?;
             if refills {

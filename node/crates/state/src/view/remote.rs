@@ -15,7 +15,7 @@ use crate::command::{Ingest, PutManifest, RemoteChange};
 use crate::outcome::Refusal;
 use crate::rows::{ImportJob, ImportPhase, PushMirror, Remote, RemoteKind, TagOwnership, Upstream};
 use crate::table::read::ReadState;
-use crate::table::remote::{FlagRow, OpaqueRow, ReadRemotes as _, Section, Tombstone, imported_key};
+use crate::table::remote::{FlagRow, OpaqueRow, ReadRemotes as _, Section, Tombstone};
 use crate::table::space::Space;
 
 type Records = Vec<(String, Vec<u8>)>;
@@ -101,15 +101,9 @@ impl View {
         Ok(rows.into_iter().map(|(key, OpaqueRow(value))| (key, value)).collect())
     }
 
-    /// Lists up to `limit` of the repositories that an unfinished job has written to, after `last`.
-    pub fn import_repositories(
-        &self,
-        job: &ImportJob,
-        last: Option<&RepositoryName>,
-        limit: usize,
-    ) -> Result<Vec<RepositoryName>, Error> {
-        let last = last.map(|last| imported_key(job.created, last));
-        Ok(self.rows.keys(&Section::Repositories.key(job.created).build(), last, limit)?)
+    /// Lists up to `limit` of the repositories that an unfinished job has written to.
+    pub fn import_repositories(&self, job: &ImportJob, limit: usize) -> Result<Vec<RepositoryName>, Error> {
+        Ok(self.rows.keys(&Section::Repositories.key(job.created).build(), None, limit)?)
     }
 
     /// True if the job has downloaded the blob from its source. Linking it then exposes nothing new.

@@ -41,7 +41,7 @@ impl Scope {
             is_restoring: options.restore,
         };
         if !is_export {
-            return Ok(Scope { repositories: view.import_repositories(&job.row, None, REPOSITORIES_MAX)?, ..scope });
+            return Ok(Scope { repositories: view.import_repositories(&job.row, REPOSITORIES_MAX)?, ..scope });
         }
         for row in view.imports()? {
             let other = Job::decode(row)?;

@@ -44,15 +44,10 @@ impl View {
         Ok(is_restored(&self.rows, &row.actor, row.revision, row.revision)?)
     }
 
-    /// Lists up to `limit` of the manifests in a repository's trash, after `last`.
-    pub fn manifests_in_trash(
-        &self,
-        repository: &RepositoryName,
-        last: Option<&Digest>,
-        limit: usize,
-    ) -> Result<Vec<Digest>, Error> {
+    /// Lists up to `limit` of the manifests in a repository's trash.
+    pub fn manifests_in_trash(&self, repository: &RepositoryName, limit: usize) -> Result<Vec<Digest>, Error> {
         let prefix = KeyBuilder::new(Space::TrashManifests).repository(repository).build();
-        Ok(self.rows.keys(&prefix, last.map(|last| trash::manifest_key(repository, last)), limit)?)
+        Ok(self.rows.keys(&prefix, None, limit)?)
     }
 
     /// The blobs and the child manifests of a manifest in the trash.
