@@ -131,10 +131,8 @@ impl Manifests {
             Ok(Some((from, to)))
         };
         let consistency = Some(if origin.is_dry_run { Consistency::Local } else { Consistency::Strict });
-        let (found, _) = self
-            .metadata
-            .query_of(ReadTarget::Everything, ReadOptions { consistency, ..ReadOptions::default() }, find)
-            .await?;
+        let options = ReadOptions { consistency, ..ReadOptions::default() };
+        let (found, _) = self.metadata.query_of(ReadTarget::Everything, options, find).await?;
         let unknown = || Error::Unknown { repository: repository.clone(), tag: tag.clone() };
         let (from, to) = found.ok_or_else(unknown)?;
         let (digest, stored) = to.map_err(Error::NoTarget)?;
