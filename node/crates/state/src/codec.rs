@@ -21,8 +21,8 @@ pub trait Row: Sized {
         Self::VERSION
     }
 
-    /// Reads the fields of a later version.
-    fn read_later_version(_version: u8, _reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    /// Reads the fields of version 2.
+    fn read_version_2(_reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Err(UNKNOWN_VERSION)
     }
 
@@ -44,11 +44,11 @@ pub trait Row: Sized {
     fn decode(value: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader(value);
         let version = reader.u8()?;
-        let row = if version == Self::VERSION {
-            Self::read(&mut reader)
-        } else {
-            Self::read_later_version(version, &mut reader)
-        }?;
+        let row = match version {
+            _ if version == Self::VERSION => Self::read(&mut reader)?,
+            2 => Self::read_version_2(&mut reader)?,
+            _ => return Err(UNKNOWN_VERSION),
+        };
         if reader.0.is_empty() { Ok(row) } else { Err(DecodeError("trailing bytes after the last field")) }
     }
 }

@@ -114,10 +114,7 @@ impl Row for Webhook {
         if self.subscription.skip_backfill { 2 } else { 1 }
     }
 
-    fn read_later_version(version: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        if version != 2 {
-            return Err(crate::codec::UNKNOWN_VERSION);
-        }
+    fn read_version_2(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut webhook = Self::read(reader)?;
         webhook.subscription.skip_backfill = true;
         Ok(webhook)
@@ -185,10 +182,7 @@ impl Row for Deliveries {
         if self.progress.gaps > 0 { 2 } else { 1 }
     }
 
-    fn read_later_version(version: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        if version != 2 {
-            return Err(crate::codec::UNKNOWN_VERSION);
-        }
+    fn read_version_2(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut row = Self::read(reader)?;
         row.progress.gaps = reader.u64()?;
         Ok(row)

@@ -12,10 +12,7 @@ impl Row for QuotaRow {
         if self.allowed.repositories.is_some() || self.used.repositories > 0 { 2 } else { 1 }
     }
 
-    fn read_later_version(version: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        if version != 2 {
-            return Err(crate::codec::UNKNOWN_VERSION);
-        }
+    fn read_version_2(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut row = Self::read(reader)?;
         (row.allowed.repositories, row.used.repositories) = (reader.option(Reader::u64)?, reader.u64()?);
         Ok(row)
@@ -73,10 +70,7 @@ impl Row for RetentionRow {
         if self.retention.size_bytes.is_some() { 2 } else { 1 }
     }
 
-    fn read_later_version(version: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        if version != 2 {
-            return Err(crate::codec::UNKNOWN_VERSION);
-        }
+    fn read_version_2(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut row = Self::read(reader)?;
         row.retention.size_bytes = Some(reader.u64()?);
         Ok(row)
@@ -180,10 +174,7 @@ impl Row for RemovalRow {
         if self.is_eviction { 2 } else { 1 }
     }
 
-    fn read_later_version(version: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        if version != 2 {
-            return Err(crate::codec::UNKNOWN_VERSION);
-        }
+    fn read_version_2(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let row = Self::read(reader)?;
         Ok(RemovalRow { is_eviction: reader.bool()?, ..row })
     }
