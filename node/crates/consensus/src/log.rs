@@ -143,10 +143,16 @@ impl LogStore {
         self.shared.lock().committed
     }
 
-    /// Raises the commit index to the applied index, because the stored commit index can lag behind it.
+    /// Raises the commit index to the applied index, because the stored commit index can lag behind it. If the log is
+    /// older than the state, also raises the term. The node could otherwise lead again in a term that it has applied.
     pub(crate) fn advance_committed(&self, applied: Option<LogId>) {
         let mut state = self.shared.lock();
         state.committed = state.committed.max(applied).min(state.last);
+        if let Some((leader, vote)) = applied.map(|applied| applied.leader_id).zip(state.vote)
+            && vote.leader_id.term < leader.term
+        {
+            state.vote = Some(Vote::new(leader.term, leader.node_id));
+        }
     }
 
     /// How long a pending write has made no progress. Zero when idle.
