@@ -137,12 +137,15 @@ fn totals(runs: &[RunSummary]) -> [String; 3] {
     ]
 }
 
+/// With fewer samples, the 99th percentile is the maximum.
+const P99_SAMPLES_MIN: usize = 100;
+
 /// Renders the Markdown page. `chart` is the file name of its image.
 pub(crate) fn page(runs: &[RunSummary], chart: &str) -> String {
     let mut text = String::from(
         "# Longshore under faults\n\n\
          Results of the [Jepsen-style harness](../../jepsen/src/main.rs), which injects faults into real nodes.\n\
-         [Testing](testing.md) describes the invariants. `jepsen publish` generates this page.\n\n\
+         [Testing](testing.md) describes the invariants. `jepsen publish` generates the tables.\n\n\
          ## Runs\n\n\
          | Scenario | Seeds | Duration | Requests | Faults | Invariants held | Broken | Not tested |\n\
          | --- | --: | --: | --: | --: | --: | --: | --: |\n",
@@ -175,7 +178,7 @@ pub(crate) fn page(runs: &[RunSummary], chart: &str) -> String {
         "\n## Recovery times\n\n\
          Rows marked *WAN* have round-trip times of up to 220 ms. The other rows have 2 ms.\n\
          Read latencies cover healthy regions, from the leader fault until the first successful write.\n\
-         A few reads fail with a retryable error during that time.\n\n\
+         A few reads fail with a retryable error during that time. A p99 needs 100 samples.\n\n\
          ![Recovery times on a logarithmic scale]({chart})\n\n\
          | Measurement | Count | p50 | p99 | Max | Failed |\n\
          | --- | --: | --: | --: | --: | --: |"
@@ -183,6 +186,7 @@ pub(crate) fn page(runs: &[RunSummary], chart: &str) -> String {
     for Row { name, times, failures } in rows(runs) {
         let [p50, p99, max] =
             [50, 99, 100].map(|share| percentile(&times, share).map(format_duration).unwrap_or_default());
+        let p99 = if times.len() < P99_SAMPLES_MIN { "–" } else { &p99 };
         line(format!("| {name} | {} | {p50} | {p99} | {max} | {failures} |", format_count(times.len())));
     }
     text
