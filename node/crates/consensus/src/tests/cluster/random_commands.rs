@@ -10,7 +10,7 @@ use bytes::Bytes;
 use domain::{RegionId, Revision};
 use state::command::{Proposal, ProposalSource};
 use state::outcome::Refusal;
-use state::{Outcome, wire};
+use state::{Command, Outcome, wire};
 use tokio::task::JoinSet;
 
 use super::wait_for_same_state;
@@ -88,6 +88,23 @@ impl Workload {
 
     async fn step(&self, rng: &mut SeededRng) {
         let command = random_command(rng, &lock(&self.model));
+        self.submit(rng, command).await;
+    }
+
+    /// Submits only the commands of a decommission, until each was accepted. Among all other commands, they rarely
+    /// arrive before the leader has finished the decommission itself.
+    async fn start_with_decommissions(&self, rng: &mut SeededRng) {
+        let kinds = ["admit node", "remove region", "cancel decommission", "advance decommission"];
+        let is_accepted = |kind: &&str| lock(&self.counts).get(kind).is_some_and(|(accepted, _)| *accepted > 0);
+        for _ in 0..20_000 {
+            let command = random_command(rng, &lock(&self.model));
+            if kinds.contains(&kind(&command)) && !kinds.iter().all(is_accepted) {
+                self.submit(rng, command).await;
+            }
+        }
+    }
+
+    async fn submit(&self, rng: &mut SeededRng, command: Command) {
         let index = self.index.load(Ordering::Relaxed);
         let back = if rng.once_in(40) { rng.below(4000) } else { 0 };
         let as_of = Revision(index.saturating_sub(back));
@@ -191,11 +208,12 @@ async fn nodes_converge_under_random_commands() {
         too_old: AtomicU64::new(0),
     });
     lock(&workload.model).claims = nodes.iter().filter_map(|node| node.handle().claim()).collect();
+    workload.start_with_decommissions(&mut SeededRng(seed)).await;
     let mut installed = 0;
     for victim in [0_usize, 1, 2] {
         let behind = nodes[victim].handle().quorum().applied;
         nodes[victim].stop().await;
-        let writers = write_until(&workload, seed, (victim as u64 + 1) * total / 4);
+        let writers = write_until(&workload, seed, workload.completed() + total / 4);
         let half = workload.completed() + total / 8;
         until("half of the writes complete", async || workload.completed() >= half).await;
         change_leader(&nodes, victim).await;
@@ -209,11 +227,12 @@ async fn nodes_converge_under_random_commands() {
         installed += nodes[victim].handle().snapshot_stats().installed;
     }
     // Rolling restart under load.
-    let writers = write_until(&workload, seed, total);
+    let end = workload.completed() + total / 4;
+    let writers = write_until(&workload, seed, end);
     for victim in [0_usize, 1, 2] {
         nodes[victim].stop().await;
         let next = workload.completed() + total / 16;
-        until("writes complete without the node", async || workload.completed() >= next.min(total)).await;
+        until("writes complete without the node", async || workload.completed() >= next.min(end)).await;
         nodes[victim].start().await;
         until("the node follows", async || nodes[victim].handle().quorum().has_quorum).await;
     }
