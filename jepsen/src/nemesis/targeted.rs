@@ -19,6 +19,8 @@ use crate::partition::Partition;
 use crate::testbed::{Node, Region, WAIT_TIMEOUT};
 use crate::tool;
 
+/// How long a leader may keep leading with a stalled disk, after the duration of the fault.
+const TAKEOVER_MAX: Duration = Duration::from_secs(10);
 /// Number of reads queued at a paused leader, and the time allowed for sending them.
 const QUEUED_READS: usize = 8;
 const SEND_DELAY: Duration = Duration::from_millis(50);
@@ -125,10 +127,15 @@ pub(super) async fn stall_leader_disk(context: &FaultContext<'_>) -> InjectionRe
     let (hung, other) = (&regions[leader], &regions[(leader + 1) % regions.len()]);
     let node = hung.node.lock().await;
     let _frozen = node.log.freeze()?;
-    // The leader keeps working from memory at first.
     context.wait_duration().await;
-    if let Err(error) = context.canary.await_write(other).await {
-        let description = format!("writes stopped while the log disk of leader {} was stalled: {error}", hung.name);
+    // A write alone shows nothing, because the leader keeps working from memory until its log queue is full.
+    let takeover = tool::until(TAKEOVER_MAX, || async {
+        context.canary.await_write(other).await?;
+        let successor = context.testbed.leader().await.filter(|successor| *successor != leader);
+        successor.map(drop).ok_or_else(|| "no other node leads".to_owned())
+    });
+    if let Err(error) = takeover.await {
+        let description = format!("no takeover while the log disk of leader {} was stalled: {error}", hung.name);
         context.testbed.recorder.record_liveness_violation(other.name, description);
     }
     Ok(Injection::Done)
