@@ -7,8 +7,8 @@ use tokio::task::{JoinError, JoinHandle};
 
 type AnyValue = Box<dyn Any + Send>;
 
-/// Like tokio's function of this name: the work starts at once, and continues if the future is dropped. It hides the
-/// types from tokio, which would otherwise compile its task machinery for each caller.
+/// Like tokio's function of this name: the work starts immediately, and continues if the future is dropped. It hides
+/// the types from tokio, which would otherwise compile its task machinery for each caller.
 pub fn spawn_blocking<T, F>(work: F) -> impl Future<Output = Result<T, JoinError>> + Unpin + use<T, F>
 where
     T: Send + 'static,
