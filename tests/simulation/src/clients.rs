@@ -117,10 +117,16 @@ impl<'a> Clients<'a> {
 
     /// The command may be invalid, so any rejection is acceptable.
     async fn propose_random_command(&self, host: &Host) {
-        let command = random_command(
+        let mut command = random_command(
             &mut command_generator::SeededRng(self.rng.next_u64()),
             &self.history.borrow().generator_state,
         );
+        // A quota on all repositories could refuse every write, and the run ends only after accepted ones.
+        if let state::Command::SetPolicy(policy) = &mut command
+            && policy.prefix.is_empty()
+        {
+            policy.quota = None;
+        }
         if let Some(Ok(applied)) = host.propose(Origin::new("clients"), command.clone()).await {
             self.history.borrow_mut().generator_state.observe(&command, &applied.outcome);
         }
