@@ -223,8 +223,12 @@ async fn isolated_follower_refuses_linearizable_read() {
     for at in [(follower + 1) % 3, (follower + 2) % 3] {
         nodes[at].stop().await;
     }
-    let read = nodes[follower].handle().view(ReadConsistency::Linearizable, None).await;
-    assert!(matches!(read, Err(ReadError::Unavailable { .. })), "a linearizable read must fail without a leader");
+    // Until its lease expires, the follower can still prove that its state is current.
+    until("linearizable reads fail without a leader", async || {
+        let read = nodes[follower].handle().view(ReadConsistency::Linearizable, None).await;
+        matches!(read, Err(ReadError::Unavailable { .. }))
+    })
+    .await;
     let pull = nodes[follower].handle().view(ReadConsistency::Pull, None).await.unwrap();
     assert_eq!(pull.freshness(), Freshness::Stale);
 }
