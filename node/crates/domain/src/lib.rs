@@ -6,6 +6,7 @@
 //! crates.
 //!
 //! ```text
+//! rate_limit                               rate limits of registry clients
 //! reference, upload_id, correlation_id     manifest references, upload session ids, request ids
 //! token                                    join, enrollment and OIDC login tokens
 //! audit, event, calendar                   audit records, event types, timestamp formatting
@@ -38,6 +39,7 @@ pub mod network;
 pub mod path;
 pub mod query;
 pub mod range;
+pub mod rate_limit;
 pub mod reference;
 pub mod region;
 pub mod repository;

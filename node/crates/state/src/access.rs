@@ -1,13 +1,14 @@
-//! Computes a registry client's effective permissions in a repository.
+//! Computes a registry client's effective permissions in a repository, and its rate limit.
 //!
-//! They are the union of the grants to the client, to its groups and to `*`, on the repository and on every prefix of
-//! its name. Anything not granted is denied.
+//! The permissions are the union of the grants to the client, to its groups and to `*`, on the repository and on every
+//! prefix of its name. Anything not granted is denied.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 
 use domain::network::address_bits;
+use domain::rate_limit::{self, RateLimit};
 use domain::role::robot_owner;
 use domain::{Network, RepositoryName, Revision, Role};
 
@@ -133,7 +134,7 @@ fn union_of_grants<E>(
     Ok(Permissions { actions: combined, push_tags: tags(push_tags), delete_tags: tags(delete_tags) })
 }
 
-/// An in-memory snapshot of all principals and grants.
+/// An in-memory snapshot of all principals, grants and rate limits.
 #[derive(Debug, Default)]
 pub struct AccessControl {
     /// If false, access control is off and every client has all permissions.
@@ -143,6 +144,8 @@ pub struct AccessControl {
     /// By account name or `@group`.
     pub roles: BTreeMap<String, Role>,
     pub issuers: BTreeMap<String, SsoIssuer>,
+    /// By subject.
+    pub rate_limits: BTreeMap<String, RateLimit>,
     pub(crate) ended_sessions: HashMap<String, EndedSessions>,
     pub(crate) principals: HashMap<String, Principal>,
     pub(crate) grants: HashMap<String, BTreeMap<String, Grant>>,
@@ -172,6 +175,39 @@ impl AccessControl {
     /// Returns the highest role of an active account and its groups.
     pub fn role(&self, name: &str) -> Option<Role> {
         role_grantees(self.principal(name)).iter().filter_map(|grantee| self.roles.get(&**grantee).copied()).max()
+    }
+
+    /// Returns the rule that limits a client, and its subject. `name` is `None` for an anonymous client.
+    pub fn rate_limit(&self, name: Option<&str>) -> Option<(&str, RateLimit)> {
+        if self.rate_limits.is_empty() {
+            return None;
+        }
+        let rule = match name {
+            Some(name) => self.account_rate_limit(robot_owner(name).unwrap_or(name)),
+            None => self.rate_limit_rule(rate_limit::ANONYMOUS),
+        };
+        rule.or_else(|| self.rate_limit_rule(rate_limit::DEFAULT))
+    }
+
+    /// The account's own rule, or else that of its most generous group. A user's robots share the user's counters, so
+    /// their own groups do not count.
+    fn account_rate_limit(&self, account: &str) -> Option<(&str, RateLimit)> {
+        self.rate_limit_rule(account).filter(|_| rate_limit::is_account(account)).or_else(|| {
+            let groups = self.principals.get(account)?.all_groups();
+            let rules = groups.filter_map(|group| self.rate_limit_rule(&format!("{GROUP_PREFIX}{group}")));
+            rules.max_by_key(|(_, limit)| limit.generosity())
+        })
+    }
+
+    fn rate_limit_rule(&self, subject: &str) -> Option<(&str, RateLimit)> {
+        self.rate_limits.get_key_value(subject).map(|(subject, limit)| (subject.as_str(), *limit))
+    }
+
+    /// True if the group has members, or if an issuer can give it some.
+    pub fn has_group(&self, name: &str) -> bool {
+        let mut mapped = self.issuers.values().flat_map(|issuer| &issuer.group_mappings);
+        self.principals.values().any(|principal| principal.groups.contains(name))
+            || mapped.any(|(_, group)| group == name)
     }
 
     /// Returns the user who is linked to an account at an issuer, even if the user has expired.

@@ -27,6 +27,7 @@ mod placement;
 mod policies;
 mod pulls;
 mod quota;
+mod rate_limits;
 mod regions;
 pub(crate) mod remote;
 mod replicas;

@@ -46,7 +46,8 @@ pub const LEASE_LEVEL: u32 = 12;
 /// Adds upstreams, imports, push mirrors, eviction, schema 1 manifests, bcrypt passwords and network grants.
 pub const REMOTE_LEVEL: u32 = 13;
 
-/// Adds inherited protections, residency, exact restores from the trash, and safeguards for replicas and mirrors.
+/// Adds inherited protections, residency, exact restores from the trash, safeguards for replicas and mirrors, and rate
+/// limits.
 pub const SAFETY_LEVEL: u32 = 14;
 
 /// The incarnation of a cluster that was migrated from cc11a46, which only ever had incarnation 1. Nodes of different

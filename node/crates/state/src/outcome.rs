@@ -273,6 +273,8 @@ pub enum LimitKind {
     Roles,
     #[display("issuers")]
     Issuers,
+    #[display("rate limits")]
+    RateLimits,
     #[display("bytes of certificates and keys")]
     CertificateBytes,
     #[display("events in one request")]

@@ -1,6 +1,7 @@
 //! Manages registry users, robots and grants, and authorizes client writes.
 
 use domain::injected::{Bug, is_active};
+use domain::rate_limit::is_account;
 use domain::role::{is_operator_name, is_user_robot_name, robot_owner};
 use domain::{Digest, RepositoryName, Tag};
 
@@ -86,6 +87,9 @@ impl ApplyContext<'_> {
         self.state.delete(key)?;
         for space in [Space::Roles, Space::SsoUsers, Space::EndedSessions] {
             self.state.delete(named(space, name))?;
+        }
+        if is_account(name) {
+            self.state.delete(named(Space::RateLimits, name))?;
         }
         for (key, _) in
             self.state.entries_with_prefix(&named(Space::EndedSessions, &format!("{name}+")), None, usize::MAX)?

@@ -52,6 +52,7 @@ impl ApplyContext<'_> {
                 Ok(self.state.delete(named(Space::SsoUsers, name))?)
             }
             IdentityChange::LogOut { name } => self.log_out_user(name),
+            IdentityChange::SetRateLimit { subject, limit } => self.set_rate_limit(subject, limit.as_ref()),
         }
     }
 

@@ -41,7 +41,7 @@ fn is_allowed_to_operate(command: &Command) -> bool {
             AuthChange::SetPrincipal(_)
             | AuthChange::RemovePrincipal { .. }
             | AuthChange::AuditOnly { .. }
-            | AuthChange::Identity(IdentityChange::SetGroup { .. }),
+            | AuthChange::Identity(IdentityChange::SetGroup { .. } | IdentityChange::SetRateLimit { .. }),
         )
         | Command::Events(EventsChange::Webhook(..))
         | Command::SetPolicy(_)

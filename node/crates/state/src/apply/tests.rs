@@ -21,6 +21,7 @@ mod manifests;
 mod placement;
 mod pulls;
 mod random;
+mod rate_limits;
 mod recovery;
 mod remote;
 mod retention;

@@ -88,7 +88,7 @@ pub enum AuthChange {
     /// Replaces a bcrypt hash with a stronger hash of the same password, if it still equals `before`. Sessions and
     /// tokens stay valid. Requires format level 13.
     RehashPassword { name: String, before: String, after: String },
-    /// Deletes a user or robot and its grants.
+    /// Deletes a user or robot with its grants and its rate limit.
     RemovePrincipal { name: String },
     /// Sets a grantee's permissions under a prefix.
     Grant {
@@ -99,7 +99,7 @@ pub enum AuthChange {
         /// `None` revokes the grant.
         grant: Option<Grant>,
     },
-    /// Changes roles, groups, sessions or single sign-on. Requires format level 11.
+    /// Changes roles, groups, sessions, single sign-on or rate limits. Requires format level 11.
     Identity(IdentityChange),
     /// Sets the audit log's retention. Values below the format level's minimum are raised to it.
     SetAuditRetention(AuditRetention),

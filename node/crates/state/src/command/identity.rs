@@ -1,7 +1,8 @@
-//! Commands for roles, groups, sessions and single sign-on (format level 11 and later).
+//! Commands for roles, groups, sessions, single sign-on and rate limits (format level 11 and later).
 
 use std::collections::BTreeSet;
 
+use domain::rate_limit::RateLimit;
 use domain::{Revision, Role};
 
 use crate::rows::SsoIssuer;
@@ -38,6 +39,8 @@ pub enum IdentityChange {
     Unlink { name: String },
     /// Ends all sessions of a linked user. Their robots and groups from the issuer lapse until the next login.
     LogOut { name: String },
+    /// Replaces the rate limit of a subject. `None` removes it. Requires format level 14.
+    SetRateLimit { subject: String, limit: Option<RateLimit> },
 }
 
 /// A user's name, and their account at an issuer.
@@ -81,6 +84,20 @@ impl IdentityChange {
             Self::Link(link) => ("sso.link", &link.name, account(link)),
             Self::Unlink { name } => ("sso.unlink", name, vec![]),
             Self::LogOut { name } => ("sso.logout", name, vec![]),
+            Self::SetRateLimit { subject, limit: Some(limit) } => ("limit.set", subject, rate_limit_details(limit)),
+            Self::SetRateLimit { subject, limit: None } => ("limit.remove", subject, vec![]),
         }
     }
+}
+
+/// Plain numbers, because the spelling of units may change between releases.
+fn rate_limit_details(limit: &RateLimit) -> Details {
+    let numbers = [
+        ("requests-per-hour", limit.requests.map(|rate| rate.per_hour)),
+        ("burst", limit.burst.map(u64::from)),
+        ("manifest-pushes-per-hour", limit.manifest_pushes.map(|rate| rate.per_hour)),
+        ("bytes-per-second", limit.bandwidth),
+    ];
+    let numbers = numbers.into_iter().filter_map(|(name, number)| Some((name, number?.to_string())));
+    numbers.chain(limit.is_observed.then(|| ("observe", "true".to_owned()))).collect()
 }

@@ -1,6 +1,6 @@
 //! Classifies commands by required format level, and by whether they are allowed during state divergence.
 
-use super::{AuthChange, Command, EventsChange, SetPolicy, WebhookChange};
+use super::{AuthChange, Command, EventsChange, IdentityChange, SetPolicy, WebhookChange};
 use crate::level::{
     AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, IDENTITY_LEVEL, LEASE_LEVEL, MANAGEMENT_LEVEL, PLACEMENT_LEVEL,
     QUOTA_LEVEL, REMOTE_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL, SHARED_BUCKET_LEVEL, WEBHOOK_GAPS_LEVEL,
@@ -83,7 +83,8 @@ impl Command {
             ) => AUDIT_LEVEL,
             Command::OpenStore { bucket: Some(_), .. } => SHARED_BUCKET_LEVEL,
             Command::Dns(_) | Command::SetCertificate(_) => DNS_LEVEL,
-            Command::ReleaseReplicas { .. } => SAFETY_LEVEL,
+            Command::ReleaseReplicas { .. }
+            | Command::Auth(AuthChange::Identity(IdentityChange::SetRateLimit { .. })) => SAFETY_LEVEL,
             Command::Consensus(_) => LEASE_LEVEL,
             Command::Events(change) => change.level(),
             Command::CountPulls(_) | Command::Trash(_) | Command::Auth(AuthChange::Identity(_)) => MANAGEMENT_LEVEL,

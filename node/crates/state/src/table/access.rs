@@ -1,8 +1,9 @@
-//! Row encodings for principals, grants and the token signing key.
+//! Row encodings for principals, grants, rate limits and the token signing key.
 
 use std::collections::BTreeSet;
 
 use domain::Revision;
+use domain::rate_limit::{Rate, RateLimit};
 
 use crate::codec::{DecodeError, Reader, Row, Writer, impl_row};
 use crate::rows::{Actions, Grant, Principal};
@@ -74,3 +75,6 @@ impl Row for Grant {
 pub(crate) struct GrantAuthor(pub(crate) String);
 
 impl_row!(GrantAuthor(_));
+
+impl_row!(Rate { per_hour });
+impl_row!(RateLimit { requests, burst, manifest_pushes, bandwidth, is_observed });

@@ -399,6 +399,19 @@ fn inheritance_and_undo_rows(lines: &mut GoldenLines) {
     lines.row("eviction", &space::removal(Revision(9)), &eviction);
 }
 
+/// Since format level 14.
+fn rate_limit_rows(lines: &mut GoldenLines) {
+    use domain::rate_limit::{Rate, RateLimit};
+    let limit = RateLimit {
+        requests: Some(Rate { per_hour: 1 }),
+        burst: Some(2),
+        manifest_pushes: Some(Rate { per_hour: 3 }),
+        bandwidth: Some(4),
+        is_observed: true,
+    };
+    lines.row("rate-limit", &named(Space::RateLimits, "@ci"), &limit);
+}
+
 /// A line of `golden.txt` (name, key, value) never changes; new lines may be added.
 #[test]
 fn rows_match_golden_bytes() {
@@ -412,6 +425,7 @@ fn rows_match_golden_bytes() {
     consensus_rows(&mut lines);
     remote_rows(&mut lines);
     inheritance_and_undo_rows(&mut lines);
+    rate_limit_rows(&mut lines);
     assert_eq!(lines.0, include_str!("golden.txt"), "\n{}", lines.0);
 }
 

@@ -189,6 +189,8 @@ pub(crate) enum Space {
     SsoUsers = 0x82,
     /// `account` → sessions that ended before they expired.
     EndedSessions = 0x83,
+    /// `subject` → rate limit.
+    RateLimits = 0x84,
     /// `name` → upstream.
     Upstreams = 0x90,
     /// `name` → import job.

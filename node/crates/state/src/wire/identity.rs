@@ -1,7 +1,8 @@
-//! Converts commands for roles, groups, sessions and single sign-on to and from protobuf.
+//! Converts commands for roles, groups, sessions, single sign-on and rate limits to and from protobuf.
 
 use std::collections::BTreeSet;
 
+use domain::rate_limit::{Rate, RateLimit};
 use domain::{Revision, Role};
 use proto::log::{self, identity_change::Kind};
 
@@ -46,6 +47,15 @@ pub(super) fn identity_change(change: &IdentityChange) -> log::IdentityChange {
         IdentityChange::Link(link) => Kind::Link(to_link(link)),
         IdentityChange::Unlink { name } => Kind::Unlink(name),
         IdentityChange::LogOut { name } => Kind::LogOut(name),
+        IdentityChange::SetRateLimit { subject, limit: Some(limit) } => Kind::SetRateLimit(log::SetRateLimit {
+            subject,
+            requests_per_hour: limit.requests.map_or(0, |rate| rate.per_hour),
+            burst: limit.burst.unwrap_or_default(),
+            manifest_pushes_per_hour: limit.manifest_pushes.map_or(0, |rate| rate.per_hour),
+            bytes_per_second: limit.bandwidth.unwrap_or_default(),
+            observe: limit.is_observed,
+        }),
+        IdentityChange::SetRateLimit { subject, limit: None } => Kind::RemoveRateLimit(subject),
     };
     log::IdentityChange { kind: Some(kind) }
 }
@@ -88,5 +98,21 @@ pub(super) fn read_identity_change(message: log::IdentityChange) -> Result<Ident
         Kind::Link(link) => IdentityChange::Link(to_link(link)),
         Kind::Unlink(name) => IdentityChange::Unlink { name },
         Kind::LogOut(name) => IdentityChange::LogOut { name },
+        Kind::SetRateLimit(set) => {
+            let limit = read_rate_limit(&set);
+            IdentityChange::SetRateLimit { subject: set.subject, limit: Some(limit) }
+        }
+        Kind::RemoveRateLimit(subject) => IdentityChange::SetRateLimit { subject, limit: None },
     })
+}
+
+fn read_rate_limit(message: &log::SetRateLimit) -> RateLimit {
+    let rate = |per_hour: u64| (per_hour > 0).then_some(Rate { per_hour });
+    RateLimit {
+        requests: rate(message.requests_per_hour),
+        burst: (message.burst > 0).then_some(message.burst),
+        manifest_pushes: rate(message.manifest_pushes_per_hour),
+        bandwidth: (message.bytes_per_second > 0).then_some(message.bytes_per_second),
+        is_observed: message.observe,
+    }
 }

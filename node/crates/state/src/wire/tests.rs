@@ -185,6 +185,7 @@ fn cluster_command() -> impl Strategy<Value = Command> {
         prop::option::of((repository(), digest())).prop_map(|from| Command::AdvancePlacementMove { from }),
         retention_command(),
         prop::sample::select(samples::consensus().map(|(_, command)| command).to_vec()),
+        prop::sample::select(samples::rate_limits().map(|(_, command)| command).to_vec()),
         dns(),
         auth_change().prop_map(Command::Auth),
     ]

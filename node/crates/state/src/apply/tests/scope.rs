@@ -29,7 +29,8 @@ fn answer(view: &View, target: ReadTarget<'_>) -> String {
             let sessions: BTreeMap<_, _> = access.ended_sessions.iter().collect();
             let accounts = (access.is_login_required, access.principals(), &access.roles, &access.issuers);
             let cluster = (view.signing_key(), view.policies(), view.nodes(), view.stores(), view.remotes());
-            format!("{:?}", (grants, sessions, accounts, cluster, view.meta().unwrap().unwrap().gc_grace_ms))
+            let grace_ms = view.meta().unwrap().unwrap().gc_grace_ms;
+            format!("{:?}", (grants, sessions, accounts, &access.rate_limits, cluster, grace_ms))
         }
         ReadTarget::Catalog => format!("{:?}", view.repositories(None, 1000)),
         ReadTarget::Manifests(name) => {

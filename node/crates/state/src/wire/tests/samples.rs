@@ -375,6 +375,7 @@ pub(super) fn proposals() -> Vec<(&'static str, Proposal)> {
             .chain(dns())
             .chain(single_sign_on())
             .chain(consensus())
+            .chain(rate_limits())
             .map(to_proposal)
             .map(with_source),
     );
@@ -542,4 +543,21 @@ pub(super) fn consensus() -> [(&'static str, Command); 9] {
         ("leader-pinned", SetLeader(LeaderPlacement::Pinned(region))),
     ];
     changes.map(|(name, change)| (name, Command::Consensus(change)))
+}
+
+/// Since format level 14.
+pub(super) fn rate_limits() -> [(&'static str, Command); 3] {
+    use domain::rate_limit::{Rate, RateLimit};
+    let limit = RateLimit {
+        requests: Some(Rate { per_hour: 1 }),
+        burst: Some(2),
+        manifest_pushes: Some(Rate { per_hour: 3 }),
+        bandwidth: Some(4),
+        is_observed: true,
+    };
+    let rules = [("limit-set", Some(limit)), ("limit-exempt", Some(RateLimit::default())), ("limit-remove", None)];
+    rules.map(|(name, limit)| {
+        let change = IdentityChange::SetRateLimit { subject: "@ci".to_owned(), limit };
+        (name, Command::Auth(AuthChange::Identity(change)))
+    })
 }

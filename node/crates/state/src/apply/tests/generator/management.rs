@@ -1,7 +1,8 @@
-//! Generates the commands of format level 11: trash, pull counts, roles, single sign-on and conditions.
+//! Generates commands for the trash, pull counts, roles, single sign-on and rate limits, and their conditions.
 
 use std::collections::BTreeSet;
 
+use domain::rate_limit::{Rate, RateLimit};
 use domain::{Digest, Reference, Revision, Role};
 
 use super::{CommandGenerator, NAMES, TAGS};
@@ -16,7 +17,7 @@ use crate::{Condition, Resource};
 
 impl CommandGenerator {
     pub(super) fn management(&mut self, view: &View) -> Command {
-        match self.rng.below(16) {
+        match self.rng.below(17) {
             0 => self.count_pulls(view),
             1..=3 => Command::Auth(AuthChange::Identity(self.identity(view))),
             4 => Command::SetPolicy(SetPolicy {
@@ -36,6 +37,7 @@ impl CommandGenerator {
                 ..policy(["", "team", "a"][self.rng.below(3)])
             }),
             5 => self.put_unusual(view),
+            16 => Command::Auth(AuthChange::Identity(self.rate_limit())),
             _ => Command::Trash(self.trash(view)),
         }
     }
@@ -51,6 +53,9 @@ impl CommandGenerator {
             Command::Auth(AuthChange::SetPrincipal(set)) => Resource::Principal(set.name.clone()),
             Command::Auth(AuthChange::Identity(IdentityChange::SetGroup { group, .. })) => {
                 Resource::Group(group.clone())
+            }
+            Command::Auth(AuthChange::Identity(IdentityChange::SetRateLimit { subject, .. })) => {
+                Resource::RateLimit(subject.clone())
             }
             _ => return,
         };
@@ -110,6 +115,19 @@ impl CommandGenerator {
             is_counting: !self.rng.one_in(8),
             images: (100..120).step_by(2).map(|number| (repository.clone(), digest(number), pulls)).collect(),
         })
+    }
+
+    fn rate_limit(&mut self) -> IdentityChange {
+        let subject = ["*", "anonymous", "@dev", "a", "b", "a+ci"][self.rng.below(6)].to_owned();
+        let rate = Rate { per_hour: 1 + self.rng.below(9000) as u64 };
+        let limit = RateLimit {
+            requests: self.rng.one_in(2).then_some(rate),
+            burst: self.rng.one_in(2).then_some(5),
+            manifest_pushes: self.rng.one_in(2).then_some(rate),
+            bandwidth: self.rng.one_in(2).then_some(1 << 20),
+            is_observed: self.rng.one_in(3),
+        };
+        IdentityChange::SetRateLimit { subject, limit: (!self.rng.one_in(4)).then_some(limit) }
     }
 
     fn identity(&mut self, view: &View) -> IdentityChange {

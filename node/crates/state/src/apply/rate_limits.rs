@@ -1,0 +1,30 @@
+//! Sets and removes the rate limits of registry clients.
+
+use domain::rate_limit::{RateLimit, is_account, is_subject};
+
+use super::{ApplyContext, ApplyError, check_limit};
+use crate::outcome::{InvalidCommand, LimitKind};
+use crate::table::identity::named;
+use crate::table::read::ReadState;
+use crate::table::space::{self, Space};
+
+/// Part of format level 14.
+const RATE_LIMITS_MAX: usize = 1000;
+
+impl ApplyContext<'_> {
+    pub(super) fn set_rate_limit(&mut self, subject: &str, limit: Option<&RateLimit>) -> Result<(), ApplyError> {
+        if !is_subject(subject) {
+            return Err(InvalidCommand::OperatorName.into());
+        }
+        let key = named(Space::RateLimits, subject);
+        if limit.is_some() && !self.state.contains_key(&key)? {
+            // A misspelled name would limit nobody, and an exemption must not pass to a later account of that name.
+            if is_account(subject) && !self.state.contains_key(&space::principal(subject))? {
+                return Err(InvalidCommand::UnknownPrincipal.into());
+            }
+            let others = self.state.entries_with_prefix(&space::root(Space::RateLimits), None, usize::MAX)?.len();
+            check_limit(LimitKind::RateLimits, others + 1, RATE_LIMITS_MAX)?;
+        }
+        Ok(self.state.set(key, limit)?)
+    }
+}
