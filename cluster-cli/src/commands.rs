@@ -20,6 +20,7 @@ mod init;
 mod join;
 mod latency;
 mod leave;
+mod limit;
 mod listing;
 mod login;
 mod manual;
@@ -68,7 +69,10 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
         &["repo", "tags", "image", "search", "usage", "wait", "trash", "policy", "apply", "gc", "uploads"],
     ),
     ("Other registries", &["upstream", "import", "mirror", "export"]),
-    ("Registry access", &["user", "robot", "group", "grant", "revoke", "role", "sso", "access", "can-i", "explain"]),
+    (
+        "Registry access",
+        &["user", "robot", "group", "grant", "revoke", "role", "limit", "sso", "access", "can-i", "explain"],
+    ),
     ("Operator access", &["login", "whoami", "operator", "rotate-keys"]),
     ("TLS and DNS", &["cert", "dns"]),
     ("Latency", &["lease", "timing", "leader"]),
@@ -107,6 +111,9 @@ pub(crate) enum CliCommand {
     /// Give registry accounts a role in the web console and the management API
     #[command(subcommand)]
     Role(role::RoleCommand),
+    /// Limit the request rate and bandwidth of accounts, groups and anonymous clients
+    #[command(subcommand)]
+    Limit(limit::LimitCommand),
     /// Configure single sign-on (OIDC) for registry users
     #[command(subcommand)]
     Sso(sso::SsoCommand),
@@ -169,7 +176,7 @@ pub(crate) enum CliCommand {
     /// Manage repository policies: durability, placement, quotas, retention and immutable tags
     #[command(subcommand)]
     Policy(policy::args::PolicyCommand),
-    /// Apply policies, groups, grants and webhooks from a file, or export them
+    /// Apply policies, groups, grants, webhooks and rate limits from a file, or export them
     Apply(apply::Apply),
     /// Run or inspect retention and garbage collection
     #[command(subcommand)]
@@ -249,6 +256,7 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
         CliCommand::User(command) => user::run(command).await,
         CliCommand::Robot(command) => robot::run(command).await,
         CliCommand::Role(command) => role::run(command).await,
+        CliCommand::Limit(command) => limit::run(command).await,
         CliCommand::Sso(command) => sso::run(command).await,
         CliCommand::Group(command) => group::run(command).await,
         CliCommand::Explain(options) => access::explain(options).await,

@@ -196,6 +196,9 @@ admin_methods! {
     set_group(SetGroupRequest) -> SetGroupResponse = access::set_group(services?, caller.origin, request).await;
     set_role(SetRoleRequest) -> SetRoleResponse = admin::roles::set(services?, caller.origin, request).await;
     list_roles(ListRolesRequest) -> ListRolesResponse = admin::roles::show(services?);
+    set_rate_limit(SetRateLimitRequest) -> SetRateLimitResponse =
+        admin::rate_limits::set(services?, caller.origin, request).await;
+    list_rate_limits(ListRateLimitsRequest) -> ListRateLimitsResponse = admin::rate_limits::list(services?, request);
     change_sso(ChangeSsoRequest) -> ChangeSsoResponse =
         admin::sso::change(services?, &server.oidc, caller.origin, request).await;
     list_sso_issuers(ListSsoIssuersRequest) -> ListSsoIssuersResponse = admin::sso::show(services?);

@@ -1,4 +1,4 @@
-//! `apply`: makes the cluster's policies, groups, grants and webhooks match a file, or exports them to one.
+//! `apply`: makes the cluster's policies, groups, grants, webhooks and rate limits match a file, or exports them.
 
 mod diff;
 mod document;
@@ -190,7 +190,7 @@ impl Validator<'_> {
             let id = &plan.changes[*change].id;
             let warnings = self.check(id, request.clone()).await?.warnings;
             // The node would call a group empty that this file is about to fill.
-            let group = if let Setting::Grant(grant) = request { grant.grantee.strip_prefix('@') } else { None };
+            let group = id.group();
             if group
                 .is_none_or(|name| cluster.settings.groups.contains_key(name) == plan.target.groups.contains_key(name))
             {

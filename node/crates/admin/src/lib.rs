@@ -20,7 +20,7 @@
 //! preview                        what a change would delete, unprotect or move
 //! policy                         repository policies
 //! regions, join, leader          cordon, pause and decommission; repeated joins; leadership transfer
-//! roles, sso                     roles of registry accounts; single sign-on issuers
+//! roles, sso, rate_limits        roles of registry accounts; single sign-on issuers; rate limits
 //! reseal                         re-encrypts the credentials of remote registries after a key rotation
 //! access, trust                  users, robots and grants; operators and tokens
 //! inventory                      repositories, images, sizes and search
@@ -67,6 +67,7 @@ pub mod phase;
 pub mod policy;
 pub mod preview;
 pub mod problem;
+pub mod rate_limits;
 pub mod readiness;
 pub mod regions;
 pub mod remotes;

@@ -60,8 +60,8 @@ operations! {
     View: ShowTrust;
     Own: Invite, Uninvite, Appoint, RemoveOperator, RenewSecrets;
     // Registry accounts.
-    View: ShowAccess, ListRoles, ListSsoIssuers;
-    Operate: SetPrincipal, RemovePrincipal, SetGroup, SetGrant;
+    View: ShowAccess, ListRoles, ListSsoIssuers, ListRateLimits;
+    Operate: SetPrincipal, RemovePrincipal, SetGroup, SetGrant, SetRateLimit;
     Own: RequireLogin, SetRole, ChangeSso;
     // The audit log, events and webhooks.
     View: Audit, Events, ShowWebhooks;

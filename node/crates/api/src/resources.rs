@@ -10,6 +10,7 @@ pub mod groups;
 pub mod identity;
 pub mod inventory;
 pub mod policies;
+pub mod rate_limits;
 pub mod regions;
 pub mod remotes;
 pub mod robots;
@@ -32,6 +33,7 @@ pub(crate) fn routes() -> Vec<Route> {
         identity::routes(),
         inventory::routes(),
         policies::routes(),
+        rate_limits::routes(),
         regions::routes(),
         remotes::routes(),
         robots::routes(),

@@ -27,7 +27,7 @@ impl Syntax {
     }
 }
 
-pub(crate) const ALL: [Syntax; 15] = [
+pub(crate) const ALL: [Syntax; 16] = [
     REMOTE,
     WINDOW,
     REPOSITORY,
@@ -40,6 +40,7 @@ pub(crate) const ALL: [Syntax; 15] = [
     NAME,
     ACCOUNT,
     GRANTEE,
+    SUBJECT,
     GLOB,
     POLICY_GLOB,
     EVENT,
@@ -99,6 +100,12 @@ pub(crate) const GRANTEE: Syntax = Syntax {
         Some(rest) => (1..=43).contains(&rest.len()) && rest.bytes().all(|byte| b"0123456789abcdef.:/".contains(&byte)),
         None => state::access::is_grantee(text) || is_user_robot_name(text),
     },
+};
+/// Whom a rate limit applies to.
+pub(crate) const SUBJECT: Syntax = Syntax {
+    pattern: "^([*]|@?[A-Za-z0-9][A-Za-z0-9._@-]{0,63})$",
+    expected: "a user (with all their robots), a robot without a user, @GROUP, anonymous, or * for the default",
+    is_valid: domain::rate_limit::is_subject,
 };
 pub(crate) const GLOB: Syntax = Syntax {
     pattern: "^[A-Za-z0-9_.*?-]{1,128}$",

@@ -5,15 +5,17 @@
 //! Each module depends only on modules listed below it:
 //!
 //! ```text
-//! warnings   protections that a change ends, policies that override it, and policies weaker than their parent
-//! plan       the requests that turn one set of policies into another
-//! tree       all policies of a cluster, and inheritance
-//! settings   the settings of one prefix
-//! rules      quotas and retention rules, and their text form
-//! webhooks   the defaults of a webhook, which the same front ends share
+//! warnings      protections that a change ends, policies that override it, and policies weaker than their parent
+//! plan          the requests that turn one set of policies into another
+//! tree          all policies of a cluster, and inheritance
+//! settings      the settings of one prefix
+//! rules         quotas and retention rules, and their text form
+//! webhooks      the defaults of a webhook, which the same front ends share
+//! rate_limits   the messages for rate limits
 //! ```
 
 mod plan;
+pub mod rate_limits;
 mod rules;
 mod settings;
 mod tree;

@@ -1,4 +1,4 @@
-//! The pages for policies, accounts, grants, webhooks, other registries, the audit log and the trash.
+//! The pages for policies, accounts, grants, rate limits, webhooks, other registries, the audit log and the trash.
 
 mod account;
 mod audit;
@@ -9,6 +9,7 @@ mod parts;
 mod people;
 mod policies;
 mod policy_actions;
+mod rate_limits;
 mod remotes;
 mod robot_actions;
 mod robots;
@@ -34,6 +35,7 @@ pub(crate) fn routes() -> Vec<Route> {
     routes.extend(grants::actions());
     routes.extend(groups::actions());
     routes.extend(policy_actions::actions());
+    routes.extend(rate_limits::actions());
     routes.extend(remotes::routes());
     routes.extend(robot_actions::actions());
     routes.extend(trash::actions());

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use domain::rate_limit::RateLimit;
 use domain::units::exact_duration;
 use policy::webhooks::{BACKOFF_MS, THRESHOLD, TIMEOUT_MS, default_kinds};
 use policy::{PolicySettings, RetentionRules, Setting};
@@ -17,7 +18,7 @@ pub(super) type Fields = Vec<(&'static str, Value)>;
 const RECEIVER: &str = "receiver";
 
 pub(super) fn entries(settings: &Settings) -> BTreeMap<ResourceId, Fields> {
-    let Settings { policies, groups, grants, webhooks } = settings;
+    let Settings { policies, groups, grants, webhooks, limits } = settings;
     let policies = policies.own.iter().map(|(prefix, policy)| (ResourceId::policy(prefix), policy_fields(policy)));
     // A group exists only as long as it has members.
     let groups = groups.iter().filter(|(_, members)| !members.is_empty());
@@ -26,7 +27,8 @@ pub(super) fn entries(settings: &Settings) -> BTreeMap<ResourceId, Fields> {
         (ResourceId::Grant { prefix: prefix.clone(), grantee: grantee.clone() }, grant_fields(grant))
     });
     let webhooks = webhooks.iter().map(|(name, hook)| (ResourceId::Webhook { name: name.clone() }, hook_fields(hook)));
-    policies.chain(groups).chain(grants).chain(webhooks).collect()
+    let limits = limits.iter().map(|(name, limit)| (ResourceId::Limit { subject: name.clone() }, limit_fields(limit)));
+    policies.chain(groups).chain(grants).chain(webhooks).chain(limits).collect()
 }
 
 /// Removes the values that a policy has without declaring them.
@@ -49,6 +51,7 @@ fn exported(settings: &Settings) -> impl Iterator<Item = (&'static str, Fields)>
             ResourceId::Policy { prefix } => vec![("prefix", prefix.into())],
             ResourceId::Group { name } | ResourceId::Webhook { name } => vec![("name", name.into())],
             ResourceId::Grant { prefix, grantee } => vec![("grantee", grantee.into()), ("prefix", prefix.into())],
+            ResourceId::Limit { subject } => vec![("subject", subject.into())],
         };
         (id.section(), [identity, without_inherited(settings, &id, fields)].concat())
     })
@@ -129,6 +132,18 @@ fn hook_fields(Webhook { receiver, settings, .. }: &Webhook) -> Fields {
         ("timeout", (settings.timeout_ms != TIMEOUT_MS).then(|| duration(settings.timeout_ms))),
         ("threshold", (settings.threshold != THRESHOLD).then(|| settings.threshold.into())),
         ("backoff", (settings.backoff_ms != BACKOFF_MS).then(|| duration(settings.backoff_ms))),
+    ])
+}
+
+fn limit_fields(limit: &RateLimit) -> Fields {
+    let [requests, _, manifest_pushes, bandwidth] = limit.options().map(|(_, text)| text.map(Value::String));
+    present([
+        ("requests", requests),
+        ("burst", limit.burst.map(Value::from)),
+        ("manifest_pushes", manifest_pushes),
+        ("bandwidth", bandwidth),
+        ("observe", limit.is_observed.then_some(true.into())),
+        ("unlimited", limit.is_unlimited().then_some(true.into())),
     ])
 }
 

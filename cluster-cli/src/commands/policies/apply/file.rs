@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use domain::event::{Format, Kind};
+use domain::rate_limit::{Rate, RateLimit, parse_bandwidth, parse_burst, parse_subject};
 use domain::role::{is_operator_name, is_user_robot_name};
 use policy::webhooks::{BACKOFF_MS, THRESHOLD, TIMEOUT_MS, default_kinds};
 use policy::{EVERYWHERE, PolicySettings, QuotaLimits, RetentionRules, parse_count, parse_trash};
@@ -34,6 +35,7 @@ const WEBHOOK_KEYS: &[&str] = &[
     "name", "url", "url_env", "headers_env", "ca_file", "format", "kinds", "prefix", "tags", "region", "skip_backfill",
     "timeout", "threshold", "backoff",
 ];
+const LIMIT_KEYS: &[&str] = &["subject", "requests", "burst", "manifest_pushes", "bandwidth", "observe", "unlimited"];
 
 /// Looks up the values that a file refers to.
 pub(super) struct Environment<'a> {
@@ -67,11 +69,12 @@ type EntryReader<'a> = &'a dyn Fn(&mut Table<'_, '_>, &mut Settings) -> Option<R
 pub(super) fn parse(text: &str, environment: &Environment<'_>) -> Result<SettingsFile, Vec<Problem>> {
     let root = document::parse(text).map_err(|problem| vec![problem])?;
     let (mut file, mut problems) = (SettingsFile::default(), Vec::new());
-    let readers: [(&[&str], EntryReader<'_>); 4] = [
+    let readers: [(&[&str], EntryReader<'_>); 5] = [
         (POLICY_KEYS, &read_policy),
         (GROUP_KEYS, &read_group),
         (GRANT_KEYS, &read_grant),
         (WEBHOOK_KEYS, &|table, settings| read_webhook(table, settings, environment)),
+        (LIMIT_KEYS, &read_limit),
     ];
     let sections = Table::open(&root, &SECTIONS, &mut problems).map(|root| SECTIONS.map(|name| (name, root.get(name))));
     for ((section, entries), (keys, read)) in sections.into_iter().flatten().zip(readers) {
@@ -87,7 +90,8 @@ pub(super) fn parse(text: &str, environment: &Environment<'_>) -> Result<Setting
         }
     }
     if file.sections.is_empty() && problems.is_empty() {
-        problems.push(root.problem("the file declares nothing; add a [[policy]], [[group]], [[grant]] or [[webhook]]"));
+        let message = "the file declares nothing; add a [[policy]], [[group]], [[grant]], [[webhook]] or [[limit]]";
+        problems.push(root.problem(message));
     }
     if problems.is_empty() { Ok(file) } else { Err(problems) }
 }
@@ -184,6 +188,31 @@ fn read_grant(table: &mut Table<'_, '_>, settings: &mut Settings) -> Option<Reso
     }
     settings.grants.insert((prefix.clone(), grantee.clone()), grant);
     Some(ResourceId::Grant { prefix, grantee })
+}
+
+fn read_limit(table: &mut Table<'_, '_>, settings: &mut Settings) -> Option<ResourceId> {
+    let earlier_problems = table.problems.len();
+    table.require(&["subject"]);
+    let flag = |text: &str| switch(text, "true", "false");
+    let limit = RateLimit {
+        requests: table.value("requests", Rate::parse),
+        burst: table.value("burst", parse_burst),
+        manifest_pushes: table.value("manifest_pushes", Rate::parse),
+        bandwidth: table.value("bandwidth", parse_bandwidth),
+        is_observed: table.value("observe", flag).unwrap_or_default(),
+    };
+    let is_exempt = table.value("unlimited", flag).unwrap_or_default();
+    // A value that could not be read would look like a missing one.
+    if table.problems.len() == earlier_problems {
+        if is_exempt != limit.is_unlimited() {
+            table.problems.push(table.node.problem("a limit needs either a rate or bandwidth, or `unlimited = true`"));
+        } else if let Err(reason) = limit.check() {
+            table.problems.push(table.node.problem(reason));
+        }
+    }
+    let subject = table.value("subject", parse_subject)?;
+    settings.limits.insert(subject.clone(), limit);
+    Some(ResourceId::Limit { subject })
 }
 
 fn read_webhook(table: &mut Table<'_, '_>, all: &mut Settings, environment: &Environment<'_>) -> Option<ResourceId> {

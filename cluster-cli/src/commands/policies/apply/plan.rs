@@ -112,12 +112,14 @@ fn target(file: &SettingsFile, current: &Settings, prune: bool) -> Settings {
     target.groups.retain(|name, _| stays(ResourceId::Group { name: name.clone() }));
     target.grants.retain(|(prefix, to), _| stays(ResourceId::Grant { prefix: prefix.clone(), grantee: to.clone() }));
     target.webhooks.retain(|name, _| stays(ResourceId::Webhook { name: name.clone() }));
+    target.limits.retain(|subject, _| stays(ResourceId::Limit { subject: subject.clone() }));
     // A prefix sorts after its parents, so their values are final by then.
     for (prefix, policy) in declared.policies.own {
         target.policies.replace(&prefix, policy);
     }
     target.groups.extend(declared.groups);
     target.grants.extend(declared.grants);
+    target.limits.extend(declared.limits);
     for (name, mut hook) in declared.webhooks {
         if let Some(stored) = current.webhooks.get(&name).filter(|_| hook.receiver.is_empty()) {
             hook.receiver.clone_from(&stored.receiver);

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use proto::admin::check_setting_request::Setting;
-use proto::admin::{CheckSettingRequest, CheckSettingResponse, ShowAccessRequest, ShowWebhooksRequest};
+use proto::admin::{
+    CheckSettingRequest, CheckSettingResponse, ListRateLimitsRequest, ShowAccessRequest, ShowWebhooksRequest,
+};
 use tonic::Code;
 
 use super::settings::{Grant, Snapshot, Webhook};
@@ -13,8 +15,10 @@ use crate::commands::policies::policy::rpc::{fetch_policies, set_policy_in_turn}
 use crate::failure::Failure;
 use crate::output::errln;
 
-/// The format level from which a cluster supports every request that `apply` sends.
+/// The format level from which a cluster supports every request that `apply` sends, except for rate limits.
 const FORMAT_LEVEL_MIN: u32 = 11;
+/// Below this level, a cluster has no rate limits, and its nodes may not know the request that lists them.
+const RATE_LIMITS_LEVEL: u32 = 14;
 /// Checking a webhook includes a DNS lookup.
 const CHECK: CallOptions = CallOptions { deadline: Duration::from_secs(20), is_write: false };
 
@@ -40,6 +44,11 @@ pub(super) async fn read_cluster(endpoints: &Endpoints) -> Result<Snapshot, Fail
     for hook in endpoints.call(READ, &ShowWebhooksRequest {}, Client::show_webhooks).await?.webhooks {
         let (receiver, settings) = (hook.receiver, hook.settings.unwrap_or_default());
         snapshot.settings.webhooks.insert(hook.name, Webhook { receiver, settings, ..Webhook::default() });
+    }
+    if cluster.format_level >= RATE_LIMITS_LEVEL {
+        for rule in endpoints.call(READ, &ListRateLimitsRequest::default(), Client::list_rate_limits).await?.limits {
+            snapshot.settings.limits.insert(rule.subject.clone(), policy::rate_limits::from_message(&rule));
+        }
     }
     Ok(snapshot)
 }
@@ -92,6 +101,7 @@ pub(super) async fn send(endpoints: &Endpoints, setting: &Setting) -> Result<(u6
         Setting::Policy(request) => set_policy_in_turn(endpoints, request).await?,
         Setting::Group(request) => endpoints.call(WRITE, request, Client::set_group).await?.revision,
         Setting::Grant(request) => endpoints.call(WRITE, request, Client::set_grant).await?.revision,
+        Setting::RateLimit(request) => endpoints.call(WRITE, request, Client::set_rate_limit).await?.revision,
         Setting::Webhook(request) => {
             let response = endpoints.call(WRITE, request, Client::change_webhook).await?;
             return Ok((response.revision, Some(response.secret).filter(|secret| !secret.is_empty())));

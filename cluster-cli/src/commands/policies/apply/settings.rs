@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use domain::rate_limit::RateLimit;
 use policy::Policies;
 use proto::admin::{Actions, WebhookSettings};
 use serde::Serialize;
 
 /// The top-level keys of a file.
-pub(super) const SECTIONS: [&str; 4] = ["policy", "group", "grant", "webhook"];
+pub(super) const SECTIONS: [&str; 5] = ["policy", "group", "grant", "webhook", "limit"];
 
 pub(super) type Names = BTreeSet<String>;
 
@@ -19,6 +20,7 @@ pub(super) enum ResourceId {
     Group { name: String },
     Grant { prefix: String, grantee: String },
     Webhook { name: String },
+    Limit { subject: String },
 }
 
 impl ResourceId {
@@ -31,12 +33,21 @@ impl ResourceId {
         matches!(self, ResourceId::Grant { grantee, .. } if domain::role::is_user_robot_name(grantee))
     }
 
+    /// The group that a grant or rate limit applies to.
+    pub(super) fn group(&self) -> Option<&str> {
+        match self {
+            ResourceId::Grant { grantee: name, .. } | ResourceId::Limit { subject: name } => name.strip_prefix('@'),
+            _ => None,
+        }
+    }
+
     pub(super) fn section(&self) -> &'static str {
         match self {
             ResourceId::Policy { .. } => "policy",
             ResourceId::Group { .. } => "group",
             ResourceId::Grant { .. } => "grant",
             ResourceId::Webhook { .. } => "webhook",
+            ResourceId::Limit { .. } => "limit",
         }
     }
 }
@@ -48,6 +59,7 @@ impl fmt::Display for ResourceId {
                 write!(f, "{} {name:?}", self.section())
             }
             ResourceId::Grant { prefix, grantee } => write!(f, "grant to {grantee:?} on {prefix:?}"),
+            ResourceId::Limit { subject } => write!(f, "limit for {subject:?}"),
         }
     }
 }
@@ -59,6 +71,8 @@ pub(super) struct Settings {
     /// By prefix and grantee.
     pub(super) grants: BTreeMap<(String, String), Grant>,
     pub(super) webhooks: BTreeMap<String, Webhook>,
+    /// By subject.
+    pub(super) limits: BTreeMap<String, RateLimit>,
 }
 
 #[derive(Clone, Default)]

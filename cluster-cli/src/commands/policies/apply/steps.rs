@@ -25,6 +25,9 @@ enum Phase {
     AddMembers,
     RemoveWebhooks,
     SetWebhooks,
+    /// Before the removals, so that an account that moves to another rule is limited in between.
+    SetLimits,
+    RemoveLimits,
 }
 
 pub(super) fn steps(plan: &Plan, current: &Settings) -> Vec<Step> {
@@ -63,6 +66,11 @@ fn requests(id: &ResourceId, current: &Settings, target: &Settings) -> Vec<(Phas
         ResourceId::Webhook { name } => {
             let hook = target.webhooks.get(&name);
             vec![(if hook.is_some() { Phase::SetWebhooks } else { Phase::RemoveWebhooks }, set_webhook(&name, hook))]
+        }
+        ResourceId::Limit { subject } => {
+            let limit = target.limits.get(&subject).copied();
+            let request = Setting::RateLimit(policy::rate_limits::request(&subject, limit));
+            vec![(if limit.is_some() { Phase::SetLimits } else { Phase::RemoveLimits }, request)]
         }
     }
 }

@@ -179,3 +179,20 @@ fn copy_of_the_parents_value_is_released_but_is_no_drift() {
         assert_eq!((plan.changes.len(), has_drift(&plan, &cluster(&before).settings)), (1, is_drift));
     }
 }
+
+#[test]
+fn limit_is_compared_by_value_and_replaced_as_a_whole() {
+    let before = "limit = [{ subject = '@ci', requests = '120/min', bandwidth = '1000kB/s' }]";
+    let after = "limit = [{ subject = '@ci', requests = '2/s', burst = 5 }]";
+    let expected = "~ update limit for \"@ci\"\n    + burst = 5\n    - bandwidth = \"1MB/s\"\n\n";
+    assert_eq!(diff::render_changes(&plan_between(before, after, false), false), expected);
+}
+
+#[test]
+fn exemption_from_limits_must_be_explicit_and_survives_an_export() {
+    for keys in ["", "unlimited = false", "unlimited = true\nrequests = '5/s'"] {
+        assert_eq!(problem_lines(&format!("[[limit]]\nsubject = 'ci'\n{keys}")), [1], "{keys}");
+    }
+    let exempt = "limit = [{ subject = 'ci', unlimited = true }]";
+    assert!(plan_between(exempt, &export::to_toml(&cluster(exempt).settings), true).changes.is_empty());
+}

@@ -35,7 +35,12 @@ pub(super) fn prefix_value(prefix: &str) -> &str {
     if prefix.is_empty() { ALL_REPOSITORIES } else { prefix }
 }
 
-fn optional<T, E: Display>(text: &str, label: &str, parse: fn(&str) -> Result<T, E>) -> Result<Option<T>, Error> {
+/// `None` for an empty field.
+pub(super) fn optional<T, E: Display>(
+    text: &str,
+    label: &str,
+    parse: fn(&str) -> Result<T, E>,
+) -> Result<Option<T>, Error> {
     let parsed = (!text.is_empty()).then(|| parse(text)).transpose();
     parsed.map_err(|error| Error::invalid(format!("{label}: {error}"), "correct the field, and preview again"))
 }

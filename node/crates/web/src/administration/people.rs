@@ -1,17 +1,23 @@
-//! The tabs of users, robots, groups, grants and roles.
+//! The tabs of users, robots, groups, grants, roles and rate limits.
 
 use admin::operation::Operation;
 use api::Error;
 use api::resources::identity;
 use maud::{Markup, html};
 
-use super::{grants, groups, input, parts, robot_actions, robots, users};
+use super::{grants, groups, input, parts, rate_limits, robot_actions, robots, users};
 use crate::page::{Nav, Page};
 use crate::request::PageRequest;
 use crate::ui;
 
-const TABS: [(&str, &str); 5] =
-    [("users", "Users"), ("robots", "Robots"), ("groups", "Groups"), ("grants", "Grants"), ("roles", "Roles")];
+const TABS: [(&str, &str); 6] = [
+    ("users", "Users"),
+    ("robots", "Robots"),
+    ("groups", "Groups"),
+    ("grants", "Grants"),
+    ("roles", "Roles"),
+    ("limits", "Rate limits"),
+];
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     request.api.authorize(Operation::ShowAccess)?;
@@ -25,6 +31,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
             (list, button("Grant access", &grants::new_url(&request, "", "")))
         }
         "roles" => (roles(&request).await?, html! {}),
+        "limits" => (rate_limits::list(&request).await?, button("New rate limit", rate_limits::NEW)),
         _ => (users::list(&request).await?, button("New user", users::NEW)),
     };
     let body = html! {
